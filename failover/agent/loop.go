@@ -184,6 +184,10 @@ func (s *inspection) unseen() bool {
 	return notLooked || s.unread()
 }
 
+// ending reports that the processes that a look has found are on their way out: they are no sign that the server runs again. A
+// logger outlives its postmaster.
+func (s *inspection) ending() bool { return s.Stopping || s.postmaster == cluster.PostmasterGone }
+
 // trackChanges derives what only successive inspections tell: since when the server is
 // down or does not stream.
 func (l *loop) trackChanges(s inspection) {
@@ -206,12 +210,12 @@ func (l *loop) trackChanges(s inspection) {
 	}
 	switch s.State {
 	case cluster.ServerPrimary, cluster.ServerStandby, cluster.ServerStarting, cluster.ServerHung, cluster.ServerUnknown:
-		// One that was being shut down when the agent began may have been told so by the agent before it.
-		if v.DownSince = (time.Time{}); !s.Stopping || v.Stopped != StoppedBeforeAgent {
+		// One that was ending when the agent began may have been told so by the agent before it.
+		if v.DownSince = (time.Time{}); !s.ending() || v.Stopped != StoppedBeforeAgent {
 			l.setStopped(StoppedUnknown)
 		}
 		l.program = s.program
-		if l.task == nil && !s.Stopping { // else a step may have told it to
+		if l.task == nil && !s.ending() { // else a step may have told it to
 			l.mayHaveStopped = false
 		}
 	case cluster.ServerStopped, cluster.ServerMissing, cluster.ServerBusy:

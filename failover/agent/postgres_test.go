@@ -330,13 +330,19 @@ func (w *world) failover(to string, standbys ...string) {
 // stopFor is the first half of a switchover to another server: the primary is stopped.
 func (w *world) stopFor(to string) *cluster.Local {
 	w.t.Helper()
+	return w.orderStop(to).wait("stopped", func(l *cluster.Local) bool { return l.Stopped })
+}
+
+// orderStop takes a switchover to where the primary is to stop, and returns its host.
+func (w *world) orderStop(to string) *host {
+	w.t.Helper()
 	old := w.log.State().Primary
 	w.do(cluster.Command{Kind: cluster.KindBegin, Operation: cluster.Switchover, Backend: old, Target: to})
 	w.hosts[old].wait("checkpoint written", func(l *cluster.Local) bool { return l.Flushed })
 	for _, phase := range []cluster.Phase{cluster.PhaseDrain, cluster.PhaseBarrier, cluster.PhaseStop} {
 		w.do(cluster.Command{Kind: cluster.KindAdvance, Phase: phase})
 	}
-	return w.hosts[old].wait("stopped", func(l *cluster.Local) bool { return l.Stopped })
+	return w.hosts[old]
 }
 
 // adopt waits for the promotion and ends the operation.

@@ -42,12 +42,12 @@ func postmaster(dir string) (int, error) {
 	return pid, nil
 }
 
-// stopping reports whether the postmaster of dir has been told to shut down: the eighth line of its
-// file is its status (PostgreSQL source, LOCK_FILE_LINE_PM_STATUS).
+// stopping reports whether the postmaster that was found in dir has been told to shut down: the eighth line of its
+// file is its status (PostgreSQL source, LOCK_FILE_LINE_PM_STATUS), and it removes the file last.
 func stopping(dir string) bool {
 	content, err := os.ReadFile(filepath.Join(dir, "postmaster.pid"))
 	lines := strings.Split(string(content), "\n")
-	return err == nil && len(lines) > 7 && strings.TrimSpace(lines[7]) == "stopping"
+	return errors.Is(err, fs.ErrNotExist) || len(lines) > 7 && strings.TrimSpace(lines[7]) == "stopping"
 }
 
 // killed reports whether the postmaster that a look has found is there no more and has left its file,

@@ -48,6 +48,22 @@ func TestServerThatBegins(t *testing.T) {
 	}
 }
 
+// TestServerThatEnds: a postmaster that was found, and whose file is gone a moment later, has shut down.
+func TestServerThatEnds(t *testing.T) {
+	dir := t.TempDir()
+	if !stopping(dir) {
+		t.Error("a postmaster that has removed its file counts as running")
+	}
+	for status, want := range map[string]bool{"ready   ": false, "stopping": true} {
+		if err := writeFile(filepath.Join(dir, "postmaster.pid"), []byte("7\n\n\n\n\n\n\n"+status+"\n")); err != nil {
+			t.Fatal(err)
+		}
+		if stopping(dir) != want {
+			t.Errorf("%q: stopping is not %v", status, want)
+		}
+	}
+}
+
 // TestNoDescriptorLeft: a pgproxy whose clients have taken all file descriptors does not take its server for gone, nor for killed
 // when it is to kill it.
 func TestNoDescriptorLeft(t *testing.T) {

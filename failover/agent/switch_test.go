@@ -7,9 +7,12 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
+	"syscall"
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgproc"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -47,6 +50,37 @@ func TestSwitchover(t *testing.T) {
 	}
 }
 
+// TestSwitchoverSeenEnding: the old primary is looked at while its last process ends, which is the logger where there is one. It was
+// the agent that stopped it, and so it comes back.
+func TestSwitchoverSeenEnding(t *testing.T) {
+	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"logging_collector": "on"}})
+	h1, h2 := w.hosts["h1"], w.hosts["h2"]
+	h2.waitStreaming("h1")
+	pids, err := pgproc.In(h1.agent.dataDir())
+	logger := slices.IndexFunc(pids, func(pid int) bool {
+		title, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+		return strings.Contains(string(title), "logger")
+	})
+	if logger < 0 {
+		t.Fatalf("no logger among %v: %v", pids, err)
+	}
+	if err := signal(pids[logger], syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	resume := sync.OnceFunc(func() { _ = signal(pids[logger], syscall.SIGCONT) })
+	defer resume()
+	w.orderStop("h2")
+	h1.wait("only the logger is left", func(l *cluster.Local) bool {
+		return l.Task == "" && l.Postmaster == cluster.PostmasterGone && l.Server == cluster.ServerHung
+	})
+	resume()
+	old := h1.wait("stopped", func(l *cluster.Local) bool { return l.Stopped })
+	h2.wait("all received", func(l *cluster.Local) bool { return l.Server == cluster.ServerStandby && l.End >= old.End })
+	w.do(cluster.Command{Kind: cluster.KindAdvance, Phase: cluster.PhasePromote, Backend: "h2"})
+	w.adopt("h2")
+	h1.waitStreaming("h2")
+}
+
 // TestShutdownThatHangs: the old primary of a switchover waits for its archive when it is stopped. It is not waited for.
 func TestShutdownThatHangs(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"archive_mode": "on", "archive_command": "touch archiving; sleep 1000"}})
@@ -54,11 +88,7 @@ func TestShutdownThatHangs(t *testing.T) {
 	h2.waitStreaming("h1")
 	w.exec("h1", "SELECT pg_switch_wal()")
 	h1.until("SELECT count(modification) = 1 FROM pg_stat_file('archiving', true)")
-	w.do(cluster.Command{Kind: cluster.KindBegin, Operation: cluster.Switchover, Backend: "h1", Target: "h2"})
-	h1.wait("checkpoint written", func(l *cluster.Local) bool { return l.Flushed })
-	for _, phase := range []cluster.Phase{cluster.PhaseDrain, cluster.PhaseBarrier, cluster.PhaseStop} {
-		w.do(cluster.Command{Kind: cluster.KindAdvance, Phase: phase})
-	}
+	w.orderStop("h2")
 	h1.wait("stopping", func(l *cluster.Local) bool { return l.Postmaster == cluster.PostmasterStopping })
 	w.do(cluster.Command{Kind: cluster.KindAdvance, Phase: cluster.PhaseRestart})
 	l := h1.wait("restarted", func(l *cluster.Local) bool { return l.Restarted })

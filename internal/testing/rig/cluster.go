@@ -344,5 +344,10 @@ func (c *Cluster) Report(ctx context.Context, lines int) string {
 		fmt.Fprintf(&b, "==== %s\n", h.Name)
 		h.report(ctx, &b, lines)
 	}
+	for _, h := range c.Hosts { // last, since only the end of a long output may be kept
+		fmt.Fprintf(&b, "==== %s, in short\n", h.Name)
+		h.ask(ctx, &b, "nodes")
+		fmt.Fprintln(&b, tail(h.MemberLog, 2))
+	}
 	return b.String()
 }

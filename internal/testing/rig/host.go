@@ -80,19 +80,25 @@ func (h *Host) report(ctx context.Context, b *strings.Builder, lines int) {
 		fmt.Fprintf(b, "%v\n", err)
 	}
 	fmt.Fprintf(b, "processes of the server: %v; of pgproxy: %v\n", h.ServerProcesses(), h.MemberProcesses())
-	if h.c.o.PCP != "" {
-		for _, verb := range []string{"nodes", "watchdog", "events"} {
-			ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
-			out, err := h.PCP(ctx, verb)
-			cancel()
-			fmt.Fprintf(b, "-- pgproxy-pcp %s\n%s", verb, out)
-			if err != nil {
-				fmt.Fprintf(b, "%v\n", err)
-			}
-		}
-	}
+	h.ask(ctx, b, "nodes", "watchdog", "events")
 	for _, log := range h.logs() {
 		fmt.Fprintf(b, "-- %s\n%s\n", log, tail(log, lines))
+	}
+}
+
+// ask writes what the member answers to commands of pgproxy-pcp.
+func (h *Host) ask(ctx context.Context, b *strings.Builder, verbs ...string) {
+	if h.c.o.PCP == "" {
+		return
+	}
+	for _, verb := range verbs {
+		ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+		out, err := h.PCP(ctx, verb)
+		cancel()
+		fmt.Fprintf(b, "-- pgproxy-pcp %s\n%s", verb, out)
+		if err != nil {
+			fmt.Fprintf(b, "%v\n", err)
+		}
 	}
 }
 
