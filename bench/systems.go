@@ -29,6 +29,7 @@ const (
 	pgproxyS   = "pgproxy-session"
 	pgproxyP   = "pgproxy-primary"
 	pgproxy1   = "pgproxy-1loop" // for a target only
+	pgproxyE   = "pgproxy-epoll"
 	other      = "pgproxy-other"
 )
 
@@ -47,6 +48,7 @@ type system struct {
 	Size    int    // of the pool, for each server
 	Balance string // balance.mode
 	Loops   int    // event loops; 0: as delivered
+	Driver  string // listen.driver; empty: as delivered
 	Clients int    // at most
 
 	// From its start on:
@@ -69,6 +71,7 @@ func systems(size, clients int) []*system {
 		{name: pgproxyS, Mode: "session", Size: 50, Balance: "statement"},
 		{name: pgproxyP, Mode: "transaction", Size: size, Balance: "off"}, // all goes to the primary, as with PgBouncer
 		{name: pgproxy1, Mode: "transaction", Size: size, Balance: "statement", Loops: 1},
+		{name: pgproxyE, Mode: "transaction", Size: size, Balance: "statement", Driver: "epoll"},
 		{name: other, Mode: "transaction", Size: size, Balance: "statement"},
 	}
 	for _, s := range all {

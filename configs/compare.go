@@ -14,7 +14,7 @@ import (
 // restarts are the keys, and the sections as a whole, that count only after a restart. A reload puts all
 // others in force.
 var restarts = []string{
-	"name", "data_dir", "listen.address", "listen.read_only", "listen.unix_socket_dir", "listen.loops", "pool.mode", "failover.mode",
+	"name", "data_dir", "listen.address", "listen.read_only", "listen.unix_socket_dir", "listen.driver", "listen.loops", "pool.mode", "failover.mode",
 	"agent", "watchdog", "vip", "pcp", "metrics", "log.format",
 }
 

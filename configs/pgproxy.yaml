@@ -66,7 +66,9 @@ listen:
   # A session that LISTENs when its server is lost: close: it ends, so that the client
   # knows that notifications may be lost | keep: it listens again on the new primary.
   on_failover: close
-  # auto | epoll | goroutine: all mean event loops.
+  # How event loops receive from many connections, and send to them. io_uring: by one system call
+  # for all (Linux 5.19) | epoll: by one for each | auto: io_uring unless the kernel lacks or
+  # forbids it, as in most containers. The log says which. goroutine means auto.
   driver: auto
   # Event loops. 0 to 64; 0: one for each two processors. Each keeps one processor busy at
   # most; more of them than the load needs wait more often, and a transaction costs more.

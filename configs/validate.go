@@ -113,7 +113,7 @@ func (v validator) listen() {
 	v.between("listen.keepalive.count", l.Keepalive.Count, 1, 127)
 	v.duration("listen.drain", l.Drain, 0, day)
 	oneOf(v, "listen.on_failover", l.OnFailover, proxy.ListenClose, proxy.ListenKeep)
-	oneOf(v, "listen.driver", l.Driver, proxy.DriverAuto, proxy.DriverEpoll, proxy.DriverGoroutine)
+	oneOf(v, "listen.driver", l.Driver, proxy.DriverAuto, proxy.DriverIOUring, proxy.DriverEpoll, proxy.DriverGoroutine)
 }
 
 func (v validator) auth() {

@@ -40,14 +40,15 @@ const (
 	ListenKeep  OnFailover = "keep"  // it listens again on the new primary
 )
 
-// Driver is what listen.driver says. It has no effect: event loops move the bytes of all sessions.
+// Driver is how event loops receive from several connections, and send to them.
 type Driver string
 
 // The values of listen.driver.
 const (
-	DriverAuto      Driver = "auto"
-	DriverEpoll     Driver = "epoll"
-	DriverGoroutine Driver = "goroutine"
+	DriverAuto      Driver = "auto"      // io_uring where the kernel allows it, otherwise epoll
+	DriverIOUring   Driver = "io_uring"  // by one system call for all
+	DriverEpoll     Driver = "epoll"     // by one for each
+	DriverGoroutine Driver = "goroutine" // as auto
 )
 
 // ListenConfig is the section `listen`.

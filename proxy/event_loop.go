@@ -1,6 +1,9 @@
 package proxy
 
 import (
+	"cmp"
+	"fmt"
+	"log/slog"
 	"runtime"
 
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
@@ -13,6 +16,7 @@ type eventLoop struct {
 	o     outputs          // of the session that is served
 	late  []*clientSession // those whose output waits for the end of the turn
 	kept  []byte           // that output
+	batch lateBatch
 }
 
 func newEventLoop(index int) (*eventLoop, error) {
@@ -25,26 +29,41 @@ func newEventLoop(index int) (*eventLoop, error) {
 // ownerOf returns the eventLoop that a loop is of.
 func ownerOf(l *netpoll.Loop) *eventLoop { return l.Owner().(*eventLoop) }
 
-// newLoops makes the event loops that the configuration asks for.
-func newLoops(cfg *ListenConfig) ([]*eventLoop, error) {
+// newLoops makes the event loops that the configuration asks for, and says in the log what they run on.
+func newLoops(cfg *ListenConfig, log *slog.Logger) ([]*eventLoop, error) {
 	n := cfg.Loops
 	if n == 0 {
 		n = (runtime.GOMAXPROCS(0) + 1) / 2
 	}
 	loops := make([]*eventLoop, n)
+	var refused error
 	for i := range loops {
 		l, err := newEventLoop(i)
 		if err != nil {
 			return nil, err
 		}
+		if cfg.Driver != DriverEpoll {
+			refused = cmp.Or(refused, l.UseRing())
+		}
 		loops[i] = l
+	}
+	switch {
+	case cfg.Driver == DriverEpoll:
+		log.Info("event loops use epoll", "loops", n)
+	case refused == nil:
+		log.Info("event loops use io_uring", "loops", n)
+	case cfg.Driver == DriverIOUring:
+		return nil, fmt.Errorf("listen.driver is io_uring, which the kernel lacks or forbids (%w): set it to auto", refused)
+	default:
+		log.Info("event loops use epoll, since the kernel lacks or forbids io_uring", "loops", n, "err", refused)
 	}
 	return loops, nil
 }
 
-// What waits for the end of a turn is short: maxLate bounds one write, and maxKept all of them,
-// in bytes.
-const (
-	maxLate = 4 << 10
-	maxKept = 64 << 10
-)
+// AutoDriver returns what DriverAuto stands for in this process.
+func AutoDriver() Driver {
+	if netpoll.RingWorks() != nil {
+		return DriverEpoll
+	}
+	return DriverIOUring
+}

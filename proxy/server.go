@@ -139,7 +139,7 @@ func (s *Server) Run(ctx context.Context) error {
 		return err
 	}
 	s.addr = s.admitter.Addr()
-	if s.sessions.loops, err = newLoops(&s.cfg.Load().Listen); err != nil {
+	if s.sessions.loops, err = newLoops(&s.cfg.Load().Listen, s.log); err != nil {
 		s.admitter.Stop(err)
 		return fmt.Errorf("make event loops: %w", err)
 	}

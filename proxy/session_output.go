@@ -3,7 +3,6 @@ package proxy
 import (
 	"bytes"
 
-	"github.com/pgproxy/pgproxy/proxy/netpoll"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
@@ -122,11 +121,14 @@ func (s *clientSession) writeLate() {
 
 // writeNow writes what waits for the end of the turn, if anything does.
 func (s *clientSession) writeNow(p *outbound) {
-	if p.state != writeDeferred {
-		return
-	}
-	if s.send(p, [][]byte{p.queue}); p.state == writeBlocked {
-		p.queue = bytes.Clone(p.queue) // that was the loop's
+	switch {
+	case p.state != writeDeferred:
+	case len(p.queue) == 0: // sendLate has written it
+		s.written(p)
+	default:
+		if s.send(p, [][]byte{p.queue}); p.state == writeBlocked {
+			p.queue = bytes.Clone(p.queue) // that was the loop's
+		}
 	}
 }
 
@@ -142,14 +144,24 @@ func (s *clientSession) send(p *outbound, pieces [][]byte) {
 		}
 		return
 	}
-	if p == &s.mu.client {
-		s.env.database.add(statSent, uint64(n))
-	}
+	s.countSent(p, n)
 	p.queue = after(p.queue, pieces, n)
 	if len(p.queue) > 0 || p.sock.hasPendingWrite() {
 		p.state = writeBlocked
 		return
 	}
+	s.written(p)
+}
+
+// countSent counts n bytes that a socket has taken.
+func (s *clientSession) countSent(p *outbound, n int) {
+	if p == &s.mu.client {
+		s.env.database.add(statSent, uint64(n))
+	}
+}
+
+// written notes that a socket has taken all that there was for it.
+func (s *clientSession) written(p *outbound) {
 	p.state, p.queue = writeReady, nil
 	if p == &s.mu.client {
 		s.clock.writes.Add(1)
@@ -181,43 +193,4 @@ func (s *clientSession) unstall() {
 		}
 	}
 	s.wakeAll()
-}
-
-// deferWrite copies short output that can wait for the end of the turn; nil: it is to be written now.
-// Where several connections are served, all that the kernel does to write is then done at once,
-// with its code and data in the processor's caches, and no server that has got its statement
-// takes the processor from those who are still to be served.
-func (l *eventLoop) deferWrite(s *clientSession, pieces [][]byte) []byte {
-	size := 0
-	for _, p := range pieces {
-		size += len(p)
-	}
-	from := len(l.kept)
-	// Another loop has a buffer of its own, and ends its turn at another time.
-	if l != s.client.loop || !l.Crowded() || size > maxLate || from+size > maxKept {
-		return nil
-	}
-	if !s.io.late {
-		s.io.late = true
-		if l.late = append(l.late, s); len(l.late) == 1 {
-			l.AtEnd(l)
-		}
-	}
-	for _, p := range pieces {
-		l.kept = append(l.kept, p...)
-	}
-	return l.kept[from:len(l.kept):len(l.kept)]
-}
-
-// Turn is the end of a turn.
-func (l *eventLoop) Turn(*netpoll.Loop) {
-	for i := 0; i < len(l.late); i++ { // one that goes on may have more
-		s := l.late[i]
-		l.late[i] = nil
-		s.serve(l, func() {
-			s.io.late = false
-			s.writeLate()
-		})
-	}
-	l.late, l.kept = l.late[:0], l.kept[:0]
 }

@@ -108,6 +108,9 @@ func (s *socket) ServedBy(worker any) bool {
 	return ok && s.conn.On(l.Loop)
 }
 
+// leased reports that bytes may pass now: the peer is no primary, or the lease is held.
+func (s *socket) leased() bool { return s.term == nil || s.term.Valid() }
+
 // tryRead reads what is there without blocking, or returns netpoll.ErrWouldBlock. What a primary has
 // sent is dropped while the lease is not held, also what TLS had received before.
 func (s *socket) tryRead(b []byte) (n int, err error) {
@@ -119,7 +122,7 @@ func (s *socket) tryRead(b []byte) (n int, err error) {
 	default:
 		n, err = s.conn.Read(b)
 	}
-	if n > 0 && s.term != nil && !s.term.Valid() {
+	if n > 0 && !s.leased() {
 		return 0, pool.ErrNoLease
 	}
 	return n, err
@@ -136,7 +139,7 @@ func (s *socket) tryWrite(pieces [][]byte) (int, error) {
 // tryWriteRaw writes to the socket, to a primary only while the lease is held. Else it is closed:
 // the lease may be there again before anybody looks, and no answer would ever come.
 func (s *socket) tryWriteRaw(pieces [][]byte) (int, error) {
-	if s.term != nil && !s.term.Valid() {
+	if !s.leased() {
 		_ = pool.Abandon(s)
 		return 0, pool.ErrNoLease
 	}

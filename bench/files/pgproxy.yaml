@@ -6,6 +6,7 @@ listen:
   max_clients: {{.Clients}}
   tls: {cert_file: server.crt, key_file: server.key, mode: allow}
   loops: {{.Loops}}
+  driver: {{or .Driver "auto"}}
 auth: {hba_file: hba, password_file: pgproxy.passwords}
 monitor: {user: pgproxy, password_file: monitor.password, database: postgres}
 balance: {mode: "{{.Balance}}"}

@@ -148,7 +148,8 @@ func TestKeygen(t *testing.T) {
 
 func TestVersion(t *testing.T) {
 	status, stdout, stderr := pgproxy(t, "version")
-	if status != exitOK || stderr != "" || !strings.HasPrefix(stdout, "pgproxy ") || !strings.Contains(stdout, runtime.Version()) {
+	if status != exitOK || stderr != "" || !strings.HasPrefix(stdout, "pgproxy ") || !strings.Contains(stdout, runtime.Version()) ||
+		!strings.HasSuffix(stdout, ", io_uring\n") && !strings.HasSuffix(stdout, ", epoll\n") {
 		t.Errorf("status %d, stdout %q, stderr %q", status, stdout, stderr)
 	}
 }

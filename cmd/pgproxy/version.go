@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	buildversion "github.com/pgproxy/pgproxy/internal/version"
+	"github.com/pgproxy/pgproxy/proxy"
 )
 
 // version is set by the linker (Makefile); empty in other builds.
@@ -20,7 +21,7 @@ type versionCommand struct {
 func newVersionCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "version",
-		Short: "Print the version, the commit and the Go version",
+		Short: "Print the version, the commit, the Go version, and whether io_uring or epoll is used",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c := versionCommand{Stdout: cmd.OutOrStdout()}
 			return c.Run()
@@ -28,9 +29,9 @@ func newVersionCommand() *cobra.Command {
 	}
 }
 
-// Run prints one line.
+// Run prints one line, which ends with what `listen.driver: auto` means here.
 func (c *versionCommand) Run() error {
-	if _, err := fmt.Fprintln(c.Stdout, versionText()); err != nil {
+	if _, err := fmt.Fprintf(c.Stdout, "%s, %s\n", versionText(), proxy.AutoDriver()); err != nil {
 		return fmt.Errorf("print version: %w", err)
 	}
 	return nil

@@ -85,6 +85,7 @@ func tcpPair(t *testing.T) (fd int, peer *net.TCPConn) {
 func TestEachGetsItsBytes(t *testing.T) {
 	a, _ := start(t)
 	b, _ := start(t)
+	do(b, dropRing)
 	seed := rand.Uint64()
 	t.Log("seed", seed)
 	until := time.Now().Add(time.Second)

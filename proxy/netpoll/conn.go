@@ -226,39 +226,28 @@ func (c *Conn) Read(b []byte) (int, error) {
 func (c *Conn) receive(b []byte) int {
 	for c.mu.readable && c.mu.failed == nil {
 		n, _, e := syscall.RawSyscall6(unix.SYS_RECVFROM, uintptr(c.mu.fd), uintptr(unsafe.Pointer(&b[0])), uintptr(len(b)), 0, 0, 0)
-		switch {
-		case e == unix.EINTR:
-		case e == unix.EAGAIN:
-			c.mu.readable = false
-		case e != 0:
-			c.mu.failed = e
-		case n == 0:
-			c.mu.failed = io.EOF
-		default:
-			// Less than asked for: that was all (epoll(7), "Questions and answers").
-			c.mu.readable = int(n) == len(b) || c.mu.ended
-			return int(n)
+		if e != unix.EINTR {
+			return c.received(int(n), len(b), e)
 		}
 	}
 	return 0
 }
 
-// readAhead reads for whoever will ask, and returns how much.
-func (c *Conn) readAhead(l *Loop, b []byte) int {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.mu.fd < 0 || c.mu.loop != l || !c.mu.reads || len(c.mu.ahead) > 0 {
-		return 0
+// received notes how a receive of room bytes has ended, and returns how many it has got. The lock is held.
+func (c *Conn) received(n, room int, e syscall.Errno) int {
+	switch {
+	case e == unix.EAGAIN:
+		c.mu.readable = false
+	case e != 0:
+		c.mu.failed = e
+	case n == 0:
+		c.mu.failed = io.EOF
+	default:
+		// Less than asked for: that was all (epoll(7), "Questions and answers").
+		c.mu.readable = n == room || c.mu.ended
+		return n
 	}
-	c.mu.ahead = b[:c.receive(b)]
-	return len(c.mu.ahead)
-}
-
-// keepAhead takes what nobody has asked for out of the loop's buffer.
-func (c *Conn) keepAhead() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.mu.ahead = append([]byte(nil), c.mu.ahead...) // nil, if it is empty
+	return 0
 }
 
 // Quiet reports that the connection is open and there is nothing to read. It asks the kernel

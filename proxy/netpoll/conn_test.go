@@ -43,8 +43,9 @@ func TestReadsAll(t *testing.T) {
 
 // TestReadAhead: what was read for somebody who does not ask for it stays what it was, and is
 // neither quiet nor lost when the connection goes elsewhere.
-func TestReadAhead(t *testing.T) {
-	l, _ := start(t)
+func TestReadAhead(t *testing.T) { eachDriver(t, testReadAhead) }
+
+func testReadAhead(t *testing.T, l *Loop) {
 	var slow, released, other *Conn
 	var slowPeer, releasedPeer, otherPeer *os.File
 	reads := true
@@ -432,7 +433,7 @@ func TestAgainOutlastsAnEvent(t *testing.T) {
 	do(l, func(l *Loop) {
 		c.Again()
 		c.note(unix.EPOLLIN)
-		c.readAhead(l, l.Buffer())
+		l.readAhead([]*Conn{c}, []unix.EpollEvent{{Events: unix.EPOLLIN}})
 	})
 	c.Resume()
 	turns(l)

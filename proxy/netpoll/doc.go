@@ -5,8 +5,9 @@
 // A connection is registered once, edge-triggered; while it has more than one read takes,
 // it is served again after all others, so that nobody who sends much delays those who
 // send little. Where several have something, the loop reads the first 4 KB of all of them
-// before it tells anybody. EPOLLOUT is asked for only after a write that
-// did not take everything.
+// before it tells anybody, and SendAll writes to several. With io_uring each of the two is
+// one system call; it never waits, and leaves nothing in flight. EPOLLOUT is asked for only
+// after a write that did not take everything.
 //
 // It does not know what the bytes mean. It works on Linux only, as all of pgproxy.
 //

@@ -36,6 +36,8 @@ type Loop struct {
 	waited int    // how many have been served since those were done
 	ahead  []byte // what was read before anybody asked; of early
 	early  []*Conn
+	calls  []call // that are about to be made
+	ring   *ring  // nil: each is a system call
 	crowd  bool
 	now    int64
 	yields int64 // when it last let other goroutines run
@@ -67,7 +69,7 @@ func New(owner any, clock func() int64) (*Loop, error) {
 		_ = unix.Close(epoll)
 		return nil, fmt.Errorf("create an eventfd: %w", err)
 	}
-	l := &Loop{epoll: epoll, wake: wake, owner: owner, clock: clock, buffer: make([]byte, BufferLen), ahead: make([]byte, aheadLen)}
+	l := &Loop{epoll: epoll, wake: wake, owner: owner, clock: clock, buffer: make([]byte, BufferLen), ahead: make([]byte, maxCalls*aheadStride)}
 	ev := event(watched, wakePlace, 0) // each write is an edge: nobody has to read it
 	if err := unix.EpollCtl(epoll, unix.EPOLL_CTL_ADD, wake, &ev); err != nil {
 		_ = unix.Close(epoll)
@@ -208,16 +210,20 @@ func (l *Loop) serve(n int) {
 	if n < maxEvents { // else there may be more
 		l.looked.Store(l.now)
 	}
-	if n > 1 {
-		l.readAhead(n)
-	}
-	for i, c := range l.served[:n] {
-		if c == nil {
-			continue
+	for from := 0; from < n; from += maxCalls {
+		served, events := l.served[from:min(n, from+maxCalls)], l.events[from:]
+		if n > 1 {
+			l.readAhead(served, events)
 		}
-		l.served[i] = nil
-		c.announce(l, l.events[i].Events)
-		l.count()
+		for i, c := range served {
+			if c == nil {
+				continue
+			}
+			served[i] = nil
+			c.announce(l, events[i].Events)
+			l.count()
+		}
+		l.keepAhead()
 	}
 	for i, t := range l.tasks {
 		l.tasks[i] = nil
@@ -231,11 +237,6 @@ func (l *Loop) serve(n int) {
 	}
 	l.spare = again
 	l.end()
-	for i, c := range l.early {
-		c.keepAhead()
-		l.early[i] = nil
-	}
-	l.early = l.early[:0]
 }
 
 // maxWait is after how many connections, at the latest, is done what waits for the end of the turn.
@@ -258,31 +259,6 @@ func (l *Loop) end() {
 	l.ending = l.ending[:0]
 }
 
-// aheadLen is how much is read ahead in one turn at most, and aheadMessage of one connection,
-// in bytes.
-const (
-	aheadLen     = 64 << 10
-	aheadMessage = 4 << 10
-)
-
-// readAhead reads from the connections of n events what is short, before anybody is told. One
-// read after the other finds the kernel's part of it in the processor's caches, and so do the
-// handlers with theirs afterwards.
-func (l *Loop) readAhead(n int) {
-	free := l.ahead
-	for i, c := range l.served[:n] {
-		if len(free) < aheadMessage {
-			return
-		}
-		if c != nil && l.events[i].Events == unix.EPOLLIN {
-			if k := c.readAhead(l, free[:aheadMessage:aheadMessage]); k > 0 {
-				free = free[k:]
-				l.early = append(l.early, c)
-			}
-		}
-	}
-}
-
 // shut ends the loop.
 func (l *Loop) shut() {
 	l.mu.Lock()
@@ -300,6 +276,9 @@ func (l *Loop) shut() {
 	l.wakers.Wait() // else they might write to what has the descriptor next
 	_ = unix.Close(l.epoll)
 	_ = unix.Close(l.wake)
+	if l.ring != nil {
+		l.ring.close()
+	}
 }
 
 // enter gives a connection, whose lock is held, a place.

@@ -33,12 +33,13 @@ type task func(l *Loop)
 
 func (f task) Turn(l *Loop) { f(l) }
 
-// start runs a loop until stop, or the end of the test.
+// start runs a loop until stop, or the end of the test. It has a ring where the kernel allows that.
 func start(t *testing.T) (l *Loop, stop func()) {
 	t.Helper()
 	began := time.Now()
 	l, err := New(t, func() int64 { return int64(time.Since(began)) })
 	must(t, err)
+	_ = l.UseRing() // eachDriver says why not
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- l.Run(ctx) }()

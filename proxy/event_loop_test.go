@@ -1,0 +1,107 @@
+package proxy
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pgproxy/pgproxy/proxy/pool"
+	"github.com/pgproxy/pgproxy/proxy/session"
+)
+
+// forbidRing does to this thread what container runtimes do to all. The thread ends with its goroutine.
+func forbidRing() error {
+	runtime.LockOSThread()
+	filter := []unix.SockFilter{
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}, // the number of the system call
+		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: unix.SYS_IO_URING_SETUP, Jf: 1},
+		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ERRNO | uint32(unix.EPERM)},
+		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ALLOW},
+	}
+	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
+	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
+		return err
+	}
+	if _, _, e := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, uintptr(unsafe.Pointer(&program))); e != 0 {
+		return e
+	}
+	return nil
+}
+
+// TestRingForbidden: pgproxy does without io_uring and says why, unless it was told to use it.
+func TestRingForbidden(t *testing.T) {
+	if err := forbidRing(); err != nil {
+		t.Fatal(err)
+	}
+	if got := AutoDriver(); got != DriverEpoll {
+		t.Errorf("auto is %s", got)
+	}
+	over, end := context.WithCancel(t.Context())
+	end()
+	for driver, want := range map[Driver]string{
+		DriverAuto:      `since the kernel lacks or forbids io_uring" loops=1 err="io_uring_setup: operation not permitted"`,
+		DriverGoroutine: "since the kernel lacks or forbids io_uring",
+		DriverEpoll:     `"event loops use epoll"`,
+		DriverIOUring:   "listen.driver is io_uring, which the kernel lacks or forbids (io_uring_setup: operation not permitted): set it to auto",
+	} {
+		var said bytes.Buffer
+		loops, err := newLoops(&ListenConfig{Driver: driver, Loops: 1}, slog.New(slog.NewTextHandler(&said, nil)))
+		if err != nil {
+			said.WriteString(err.Error())
+		}
+		if (err != nil) != (driver == DriverIOUring) || !strings.Contains(said.String(), want) {
+			t.Errorf("%s: %v; it says %s", driver, err, &said)
+		}
+		for _, l := range loops {
+			_ = l.Run(over) // closes it
+		}
+	}
+}
+
+// TestLateWriteWithoutLease: what was queued for the end of a turn while the lease was held does not reach the primary when the lease
+// has ended by then (S1). Other servers get theirs.
+func TestLateWriteWithoutLease(t *testing.T) {
+	st := newStage(testState("h:1"))
+	l := &eventLoop{Loop: runLoop(t)}
+	s := &clientSession{}
+	var servers [session.Standby + 1]io.Reader
+	for slot, term := range map[session.Slot]*pool.PrimaryTerm{session.Primary: pool.NewPrimaryTerm("h1", 1, st, st), session.Standby: nil} {
+		server, client := tcpPair(t)
+		k, err := newSocket(l.Loop, client, term, nil)
+		if err := errors.Join(err, server.SetDeadline(time.Now().Add(testPatience))); err != nil {
+			t.Fatal(err)
+		}
+		s.mu.servers[slot], servers[slot] = &attachedConn{outbound: outbound{sock: k, state: writeDeferred}}, server
+	}
+	turn := func(text string) {
+		done := make(chan struct{})
+		l.Post(taskFunc(func() {
+			defer close(done)
+			for _, sv := range s.mu.servers[session.Primary:] {
+				sv.queue = []byte(text)
+			}
+			l.late = []*clientSession{s}
+			l.sendLate()
+			l.late = nil
+		}))
+		<-done
+	}
+	turn("BEGIN;")
+	st.lapse()
+	turn("COMMIT;")
+	for slot, want := range map[session.Slot]string{session.Primary: "BEGIN;", session.Standby: "BEGIN;COMMIT;"} {
+		_ = s.mu.servers[slot].sock.Close()
+		if got, err := io.ReadAll(servers[slot]); string(got) != want || err != nil {
+			t.Errorf("server %d has %q, %v; want %q", slot, got, err, want)
+		}
+	}
+}
