@@ -3,6 +3,7 @@ package failover
 import (
 	"context"
 	"errors"
+	"flag"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -74,11 +75,13 @@ func TestReadAddress(t *testing.T) {
 // oldest is how old data may be that a report gets: balance.max_lag, and what it takes to see that a standby is later.
 const oldest = 10*time.Second + 5*time.Second
 
+var reportsFor = flag.Duration("reports", 0, "TestReports repeats its faults for this long; 0: each once")
+
 // TestReports: a reporting tool on the read address meets nothing but closed connections, and no data older than that, whatever
 // happens to the servers and to the address.
 func TestReports(t *testing.T) {
 	pgtest.Long(t)
-	ctx, cancel := context.WithTimeout(t.Context(), 3*startTimeout)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*startTimeout+*reportsFor)
 	defer cancel()
 	const address = "10.77.0.101"
 	in := start(ctx, t, rig.Options{VIPs: "  - {address: " + address + "/24, interface: eth0, role: standby}\n"})
@@ -102,19 +105,23 @@ func TestReports(t *testing.T) {
 	defer working.Wait()
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	var acked, reports, closed atomic.Int64
+	var acked, reports, closed, stalest atomic.Int64
 	// repeat does something on a connection, and on a new one when that was closed.
 	repeat := func(ip string, each func(*pgx.Conn) error) {
 		working.Go(func() {
-			for ctx.Err() == nil {
+			pace := time.NewTicker(50 * time.Millisecond)
+			defer pace.Stop()
+			for ; ctx.Err() == nil; <-pace.C {
 				conn, err := pgx.ConnectConfig(ctx, in.ClientConfig(ip, rig.ProxyPort, 2*time.Second))
-				if err != nil {
-					continue
+				if _, said := errors.AsType[*pgconn.PgError](err); said && ip == address {
+					t.Errorf("a login for reports: %v", err)
 				}
-				for err == nil && ctx.Err() == nil {
+				for ; err == nil && ctx.Err() == nil; <-pace.C {
 					err = each(conn)
 				}
-				_ = conn.Close(context.WithoutCancel(ctx))
+				if conn != nil {
+					_ = conn.Close(context.WithoutCancel(ctx))
+				}
 			}
 		})
 	}
@@ -124,7 +131,6 @@ func TestReports(t *testing.T) {
 		if err == nil {
 			acked.Store(now)
 		}
-		<-time.After(50 * time.Millisecond) // as often as an application writes
 		return err
 	})
 	repeat(address, func(conn *pgx.Conn) error {
@@ -139,8 +145,10 @@ func TestReports(t *testing.T) {
 			t.Errorf("a report: %v", err)
 		case err != nil:
 			closed.Add(1)
-		case reports.Add(1) > 0 && before-last > oldest.Milliseconds():
-			t.Errorf("a report misses the last %d ms", before-last)
+			t.Logf("a connection is closed: %v", err)
+		default:
+			reports.Add(1)
+			stalest.Store(max(stalest.Load(), before-last))
 		}
 		return err
 	})
@@ -159,7 +167,7 @@ func TestReports(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, fault := range []struct {
+	faults := []struct {
 		name string
 		do   func()
 	}{
@@ -177,6 +185,23 @@ func TestReports(t *testing.T) {
 			<-h.MemberEnded()
 			must(h.StartMember())
 		}},
+		{"its host is cut off", func() {
+			h := reader()
+			must(h.Net.Cut())
+			until(t, "another host has the address", func() bool {
+				has, err := h.Net.Has(address)
+				return err == nil && !has && reader() != h
+			})
+			must(h.Net.Heal())
+		}},
+		{"its server is promoted", func() {
+			h := reader()
+			until(t, "it is promoted", func() bool { // not before all members are back
+				_, err := h.PCP(ctx, "promote", h.Name)
+				is, _ := h.Query(ctx, "SELECT NOT pg_is_in_recovery()")
+				return err == nil || is == "t"
+			})
+		}},
 		{"the primary is killed", func() {
 			for _, h := range in.Servers() {
 				if is, err := h.Query(ctx, "SELECT NOT pg_is_in_recovery()"); err == nil && is == "t" {
@@ -184,12 +209,17 @@ func TestReports(t *testing.T) {
 				}
 			}
 		}},
-	} {
-		served := reports.Load()
+	}
+	for i, began := 0, time.Now(); i < len(faults) || time.Since(began) < *reportsFor; i++ {
+		fault, served := faults[i%len(faults)], reports.Load()
 		fault.do()
 		must(in.AwaitReady(ctx))
 		until(t, "reports go on", func() bool { return reports.Load() > served+10 })
-		t.Logf("%s: %d reports, %d connections closed so far", fault.name, reports.Load(), closed.Load())
+		t.Logf("fault %d, %s: %s has the address; %d reports, %d connections closed, %d ms old at most",
+			i+1, fault.name, reader().Name, reports.Load(), closed.Load(), stalest.Load())
+		if missed := stalest.Load(); missed > oldest.Milliseconds() {
+			t.Fatalf("a report misses the last %d ms", missed)
+		}
 	}
 	stop()
 }
