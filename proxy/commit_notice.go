@@ -49,7 +49,7 @@ func (sh *sessions) explainWait(why string, told map[*clientSession]int64) map[*
 // whyCommitsWait says for which standbys the primary's commits wait that are not there; "" they do not.
 func whyCommitsWait(state *cluster.State, observed map[string]cluster.Observation) string {
 	g, o := state.Guarantee, observed[state.Primary]
-	if g == nil || !g.Rule.Strict || !o.Ready || len(o.Sync.Standbys) >= g.Num {
+	if g == nil || !g.Rule.Strict || !o.Ready || state.NotDown(o.Sync.Standbys) >= g.Num {
 		return ""
 	}
 	return "the commit waits for a synchronous standby, and too few of them are there: " + strings.Join(g.Names(), ", ")

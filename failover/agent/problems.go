@@ -18,7 +18,7 @@ const problemQuery = `SELECT
 	(SELECT setting::boolean FROM pg_file_settings WHERE name = 'default_transaction_read_only' AND applied),
 	current_setting('synchronous_standby_names'),
 	(SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query_start < clock_timestamp() - interval '10 s'),
-	(SELECT count(*) FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')),
+	(SELECT string_agg(application_name, chr(10)) FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')),
 	(SELECT last_failed_wal FROM pg_stat_archiver WHERE last_failed_time > coalesce(last_archived_time, '-infinity') AND current_setting('archive_mode') <> 'off'),
 	current_setting('archive_mode') <> 'off' AND pg_postmaster_start_time() < clock_timestamp() - interval '30 s'`
 
@@ -59,7 +59,9 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 		if r.text() == "t" && full == "" {
 			add(cluster.ProblemWritesFail, "default_transaction_read_only is on")
 		}
-		if names, waiting, there := r.text(), r.number(), r.number(); waiting > 0 && tooFew(names, there) {
+		names, waiting := r.text(), r.number()
+		standbys := strings.FieldsFunc(r.text(), func(c rune) bool { return c == '\n' })
+		if waiting > 0 && tooFew(names, a.deps.State().NotDown(standbys)) {
 			add(cluster.ProblemCommitsWait, names)
 		}
 		if lost := a.lostReceivers(); len(lost) > 0 {
@@ -94,9 +96,9 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 }
 
 // tooFew reports whether commits wait for more synchronous standbys than there are.
-func tooFew(syncNames string, there uint64) bool {
+func tooFew(syncNames string, there int) bool {
 	names, _ := cluster.ParseSyncNames(syncNames)
-	return there < uint64(max(1, names.Num))
+	return there < max(1, names.Num)
 }
 
 // longestReady returns for how long the oldest log has waited for the archive.

@@ -56,7 +56,7 @@ func TestArchiveLate(t *testing.T) {
 func TestTooFew(t *testing.T) {
 	for _, c := range []struct {
 		names string
-		there uint64
+		there int
 		want  bool
 	}{
 		{`FIRST 2 ("h2", "h3")`, 1, true},

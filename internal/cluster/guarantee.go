@@ -80,6 +80,17 @@ func (g *Guarantee) By(backend string) *GuaranteedBy {
 	return nil
 }
 
+// NotDown counts the synchronous standbys of those names that may confirm a commit. A primary goes on showing one whose host is
+// lost, for a minute (wal_sender_timeout).
+func (s *State) NotDown(standbys []string) (n int) {
+	for _, name := range standbys {
+		if b := s.Backend(name); b == nil || b.Status != StatusDown {
+			n++
+		}
+	}
+	return n
+}
+
 // Chosen is what a leader wants commits to wait for.
 type Chosen struct {
 	Rule  SyncRule `json:"rule"`

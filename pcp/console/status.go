@@ -276,6 +276,9 @@ func headline(s clusterStatus, v view) string {
 			parts = append(parts, address+" on "+m.Name)
 		}
 	}
+	if slices.ContainsFunc(s.Trouble, func(t trouble) bool { return t.Kind == "commits_wait" }) {
+		parts = append(parts, "COMMITS WAIT for a synchronous standby")
+	}
 	if !s.Watchdog.Failover {
 		parts = append(parts, "failover OFF")
 	}

@@ -105,15 +105,10 @@ func TestStrict(t *testing.T) {
 	if _, err := conn.Exec(ctx, "CREATE TABLE strict (n int)"); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(h2.FreezeMember(), h2.KillServer()); err != nil { // which would start it again
+	// The standby falls silent, as a lost host does, and its primary goes on calling it synchronous.
+	if err := errors.Join(h1.Exec(ctx, "ALTER SYSTEM SET wal_sender_timeout = 0"), h1.Exec(ctx, "SELECT pg_reload_conf()"), h2.FreezeServer()); err != nil {
 		t.Fatal(err)
 	}
-	await("h2 receives nothing any more", func(context.Context) error { // its receiver outlives the postmaster for a moment
-		if left := h2.ServerProcesses(); len(left) > 0 {
-			return fmt.Errorf("processes %v are left", left)
-		}
-		return nil
-	})
 	done := make(chan error, 1)
 	go func() {
 		_, err := conn.Exec(ctx, "INSERT INTO strict VALUES (1)")
@@ -129,14 +124,14 @@ func TestStrict(t *testing.T) {
 	case <-ctx.Done():
 		late.Fatal(t, errors.New("the client is not told why its write waits"))
 	}
-	await("status says so", says("status", "commits wait for a synchronous standby"))
+	await("status says so", says("status", "; COMMITS WAIT for a synchronous standby;"))
 	if _, err := h1.Query(ctx, "SELECT count(pg_cancel_backend(pid)) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND usename = 'app'"); err != nil {
 		t.Fatal(err)
 	}
 	if pg, ok := errors.AsType[*pgconn.PgError](<-done); !ok || pg.Code != "08007" {
 		t.Errorf("a commit whose wait was cancelled: %v, want 08007", pg)
 	}
-	if err := h2.ThawMember(); err != nil {
+	if err := h2.ThawServer(); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := conn.Exec(ctx, "INSERT INTO strict VALUES (2)"); err != nil {
