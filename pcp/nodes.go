@@ -20,7 +20,7 @@ type Node struct {
 	LagSeconds       *float64   `json:"lag_seconds"`          // as LagBytes; an upper bound of the age of what is read there
 	ReplicationState string     `json:"replication_state"`    // pg_stat_replication.state, or how its copy of the primary's disk stands; "" none
 	SyncState        string     `json:"sync_state"`           // pg_stat_replication.sync_state; "" none
-	SyncSince        *time.Time `json:"sync_since,omitempty"` // that commits wait for it and it has all of them, with failover.synchronous
+	SyncSince        *time.Time `json:"sync_since,omitempty"` // of SyncState, with failover.synchronous
 	Since            time.Time  `json:"since"`                // when status or role last changed in the State
 	Why              string     `json:"why,omitempty"`        // why it is not up, or answers late
 	Reason           string     `json:"reason,omitempty"`     // Why, without what Status says already
@@ -101,19 +101,25 @@ func (n *Node) observe(s *cluster.State, b *cluster.Backend, o cluster.Observati
 	if b.Role != cluster.RolePrimary {
 		n.ReplicationState, n.SyncState = o.ReplicaState, o.SyncState
 		if s.Guarantee != nil {
-			n.guarantee(s.Guarantee, s.Guarantee.By(b.Name))
+			n.guarantee(s, b)
 		}
 	}
 }
 
 // guarantee says how a standby takes part where synchronous_standby_names is pgproxy's. PostgreSQL calls one synchronous as soon as it
 // is in the list, while it may lack what was acknowledged before.
-func (n *Node) guarantee(g *cluster.Guarantee, by *cluster.GuaranteedBy) {
-	switch {
-	case by == nil || n.SyncState == "" || n.SyncState == "async":
-	case by.Since.IsZero() && g.Num == len(g.Standbys):
-		n.SyncState = "potential"
-	case !by.Since.IsZero():
-		n.SyncSince = &by.Since
+func (n *Node) guarantee(s *cluster.State, b *cluster.Backend) {
+	primary := s.Backend(s.LastPrimary()) // a new one begins with a new list
+	if n.SyncState == "" || primary == nil {
+		return
 	}
+	since := slices.MaxFunc([]time.Time{b.Since, b.Listed, primary.Since}, time.Time.Compare)
+	switch g, by := s.Guarantee, s.Guarantee.By(b.Name); {
+	case by == nil || n.SyncState == "async":
+	case !by.Since.IsZero():
+		since = by.Since
+	case g.Num == len(g.Standbys):
+		n.SyncState = "potential"
+	}
+	n.SyncSince = &since
 }

@@ -184,6 +184,13 @@ func (e *edit) guarantee(c Command) error {
 	if next.ID == 0 {
 		next.ID = e.Epoch
 	}
+	for i := range e.Backends {
+		b := &e.Backends[i]
+		was, is := e.Guarantee.By(b.Name) != nil, next.By(b.Name) != nil
+		if was != is || is && e.Guarantee.Rule.Method != next.Rule.Method {
+			b.Listed = e.at
+		}
+	}
 	e.Guarantee = next
 	return nil
 }

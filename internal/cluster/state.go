@@ -23,6 +23,7 @@ type Backend struct {
 	Recovery       *Recovery `json:"recovery,omitempty"` // of StatusRecovering only; never changed in place
 	Since          time.Time `json:"since"`              // when Status or Role last changed
 	Until          time.Time `json:"until,omitzero"`     // StatusDetached: for how long its operator expects that; zero: he has not said
+	Listed         time.Time `json:"listed,omitzero"`    // when it last came into the Guarantee or left it, or that changed its method
 }
 
 // The levels of the encoding of State and Command that releases have. A State is written at its own level, which KindFormat raises

@@ -166,7 +166,7 @@ func nodesTable(nodes []pcp.Node, v view) string {
 	return v.table(columns, rows)
 }
 
-// syncState tells whether commits wait for a standby, and since when it has all of them where pgproxy knows.
+// syncState tells whether commits wait for a standby, and since when where pgproxy knows.
 func syncState(n pcp.Node, v view) string {
 	if n.SyncSince == nil {
 		return n.SyncState
