@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"path/filepath"
 	"strings"
 	"sync"
 	"syscall"
@@ -43,6 +44,7 @@ type demo struct {
 	demoCommand
 	dir     string // holds everything; removed at the end
 	state   string // the file by which the other commands find it
+	bin     string // the directory of pgproxy, which may not be in PATH
 	cluster *rig.Cluster
 }
 
@@ -122,6 +124,9 @@ func (d *demo) make(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if d.bin, err = filepath.Abs(filepath.Dir(binary)); err != nil {
+		return fmt.Errorf("find the directory of pgproxy: %w", err)
+	}
 	for i := range 256 {
 		subnet := fmt.Sprintf("10.77.%d", i)
 		if netlab.NetworkFree(subnet+".1/24") != nil {
@@ -180,7 +185,7 @@ func (d *demo) supervise(ctx context.Context, h *rig.Host) {
 func (d *demo) execute(ctx context.Context) error {
 	cmd := exec.CommandContext(ctx, "sh", "-c", d.Exec)
 	cmd.Env = append(os.Environ(), d.cluster.Environment()...)
-	cmd.Env = append(cmd.Env, demoStateVariable+"="+d.state, "PGPROXY_SOCKET="+d.cluster.Hosts[0].PCPSocket())
+	cmd.Env = append(cmd.Env, demoStateVariable+"="+d.state, "PGPROXY_SOCKET="+d.cluster.Hosts[0].PCPSocket(), "PATH="+d.bin+":"+os.Getenv("PATH"))
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = d.Stdin, d.Stdout, d.Stderr
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.WaitDelay = demoCommandGrace

@@ -105,7 +105,7 @@ func newDemoTest(t *testing.T, args ...string) *demoTest {
 	}
 	d := &demoTest{out: &demoOutput{}, tmp: tmp}
 	d.cmd = exec.Command(demoBinary(t), append([]string{"demo"}, args...)...)
-	d.cmd.Env = append(os.Environ(), "TMPDIR="+tmp, "PGPROXY="+demoBinary(t))
+	d.cmd.Env = append(os.Environ(), "TMPDIR="+tmp)
 	d.cmd.Stdout, d.cmd.Stderr = d.out, d.out
 	t.Cleanup(func() {
 		d.checkNothingLeft(t)
@@ -171,12 +171,12 @@ case $PGHOST in 10.77.*.100) ;; *) exit 4 ;; esac
 test "$PGPORT" = 9999 || exit 5
 psql -X -A -t -F' ' -c 'show pool_nodes' || exit 6
 psql -X -q -c 'create table t (n int)' -c 'insert into t values (42)' || exit 7
-until case $s in *leads*) ;; *) false ;; esac; do s=$("$PGPROXY" demo status) || exit 8; done
+until case $s in *leads*) ;; *) false ;; esac; do s=$(pgproxy demo status) || exit 8; done
 echo "$s"
 until psql -X -A -t -c 'select sum(n) from t' -c 'show pgproxy_route' | grep '^standby'; do :; done
-until "$PGPROXY" demo kill-primary; do :; done
+until pgproxy demo kill-primary; do :; done
 psql -X -A -t -c 'insert into t values (43)' -c 'select sum(n) from t' || exit 9
-"$PGPROXY" demo cut h9 && exit 10
+pgproxy demo cut h9 && exit 10
 exit 3`
 	d := newDemoTest(t, "--exec", command)
 	if status := d.run(t); status != 3 {

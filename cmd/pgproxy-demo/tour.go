@@ -32,7 +32,7 @@ func (d *demo) welcome(ctx context.Context) error {
 	_, err := fmt.Fprintf(d.Stdout, `
 connect    PGPASSWORD=%[1]s psql -h %[2]s -p %[3]d -U %[4]s %[5]s
            (from a host of its own: ip netns exec %[6]s env PGPASSWORD=... psql ...)
-ask        export PGPROXY_SOCKET=%[7]s
+ask        export PATH=%[9]s:$PATH PGPROXY_SOCKET=%[7]s
            pgproxy status | sessions | history
 look       http://%[2]s:9719/ in a browser: the status page, which follows the cluster
            pgproxy demo status, and the log of each pgproxy: tail -f %[8]s/h*/pgproxy.log
@@ -43,7 +43,7 @@ watch      here: a row is written through the address each 50 ms, from now on
 Ctrl-C takes everything down.
 
 `, c.Password(pgserver.AppUser), c.VIP, rig.ProxyPort, pgserver.AppUser, pgserver.AppDatabase, c.Client.Namespace(),
-		c.Hosts[0].PCPSocket(), c.Dir())
+		c.Hosts[0].PCPSocket(), c.Dir(), d.bin)
 	if err != nil {
 		return fmt.Errorf("print: %w", err)
 	}
