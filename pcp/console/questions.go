@@ -25,7 +25,9 @@ operator can judge it, or the asked member alone does not reach it), recovering.
 The primary, the address and what needs a person stand around the table, as status shows them; in a
 pipe they go to standard error. WT is the weight for reads, TL the timeline.
 LAG and AGE are the log that a standby has not replayed and an upper bound of the age
-of what is read there; - stands for what is not known.`,
+of what is read there; - stands for what is not known.
+SYNC says whether commits wait for a standby, and with failover.synchronous since when.
+Sessions with synchronous_commit at off or local wait for none.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if isPgpools(cmd.CalledAs()) && len(args) == 1 {
 				return nil
