@@ -41,7 +41,8 @@ for arch in amd64 arm64; do
 	done
 	"${emulator[@]}" "$programs/pgproxy" check -c configs/pgproxy.yaml
 	for program in pgproxy pgproxy-pcp pgproxy-demo; do
-		"$tools/cyclonedx-gomod" bin -json -version "$version" -output "$programs/$program.cdx.json" "$programs/$program"
+		# It takes the architecture from its environment, not from the program.
+		GOOS=linux GOARCH=$arch "$tools/cyclonedx-gomod" bin -std -json -version "$version" -output "$programs/$program.cdx.json" "$programs/$program"
 	done
 
 	scripts/package.sh "$version" "$arch" "$programs" "$new"
