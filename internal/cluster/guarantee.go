@@ -80,6 +80,17 @@ func (g *Guarantee) By(backend string) *GuaranteedBy {
 	return nil
 }
 
+// NotDown counts the synchronous standbys of those names that may confirm a commit. A primary goes on showing one whose host is
+// lost, for a minute (wal_sender_timeout).
+func (s *State) NotDown(standbys []string) (n int) {
+	for _, name := range standbys {
+		if b := s.Backend(name); b == nil || b.Status != StatusDown {
+			n++
+		}
+	}
+	return n
+}
+
 // Chosen is what a leader wants commits to wait for.
 type Chosen struct {
 	Rule  SyncRule `json:"rule"`
@@ -172,6 +183,13 @@ func (e *edit) guarantee(c Command) error {
 	e.addEvent(Event{Kind: kind, Backend: e.Primary, Detail: "commits are to wait for " + c.Chosen.String(), Reason: c.Reason})
 	if next.ID == 0 {
 		next.ID = e.Epoch
+	}
+	for i := range e.Backends {
+		b := &e.Backends[i]
+		was, is := e.Guarantee.By(b.Name) != nil, next.By(b.Name) != nil
+		if was != is || is && e.Guarantee.Rule.Method != next.Rule.Method {
+			b.Listed = e.at
+		}
 	}
 	e.Guarantee = next
 	return nil
