@@ -21,6 +21,7 @@ var atOnce = strings.Fields(`
 	listen.keepalive.count listen.drain listen.on_failover listen.driver
 	auth.hba_file auth.ident_file auth.query auth.cache auth.password_file auth.stats_users
 	backends[].name backends[].address backends[].weight backends[].agent backends[].max_connections backends[].storage
+	backends[].hosts[].agent backends[].hosts[].address
 	backend_tls.mode backend_tls.ca_file backend_tls.cert_file backend_tls.key_file
 	monitor.user monitor.password_file monitor.database monitor.require_auth
 	health.interval health.timeout health.retries
@@ -86,8 +87,11 @@ func TestCompare(t *testing.T) {
 		{[]string{`address: "10.77.0.13:5432", weight: 1`, `address: "10.77.0.13:5432", weight: 3`}, "backends[1].weight", ""},
 		{[]string{`  - {name: h1, address: "127.0.0.1:5432", weight: 1}` + "\n", ""}, "backends", ""},
 		{
-			[]string{", agent: h2, storage: drbd", "", "weight: 1}\n", "weight: 1, agent: h2, storage: drbd}\n"},
-			"agent backends[0].agent backends[0].storage backends[3].agent backends[3].storage", "agent",
+			[]string{ // this member is the agent of another backend
+				"{agent: h2,", "{name: d2, agent: h2, storage: drbd,", "{agent: h4,", "{name: h4, agent: h4, storage: drbd,",
+				"  - name: db\n    storage: drbd\n    hosts:\n      -", "  -", "      - {name: h4", "  - {name: h4",
+			},
+			"agent backends[2].name", "agent",
 		},
 		{[]string{"  level: info", "  level: debug", "  format: text", "  format: json"}, "log.format log.level", "log.format"},
 		{[]string{"  read_functions: []", "  read_functions: [a, b]"}, "balance.read_functions", ""},

@@ -52,12 +52,14 @@ func Parse(name string, data []byte) *File {
 
 	v := validator{Config: f.Config, fault: func(path, format string, args ...any) {
 		// What could not be read was reported already, and its value is only the default.
-		if !d.unread(path) {
+		// The hosts of one entry have the same faults in the keys that they share.
+		if !d.unread(path) && !slices.Contains(f.Faults, f.faultAt(path, format, args...)) {
 			f.AddFault(path, format, args...)
 		}
 	}}
+	v.origins = v.expandHosts()
 	v.validate()
-	f.warn()
+	f.warn(v.origins)
 	f.Faults.sort()
 	return f
 }
@@ -107,7 +109,7 @@ func (f *File) resolvePaths() {
 }
 
 // warn tells what the file asks for and this version does not do.
-func (f *File) warn() {
+func (f *File) warn(from origins) {
 	c := f.Config
 	if c.Witness() && len(c.VIP) > 0 {
 		f.AddWarning("vip", "this member is a witness and never holds an address; the section is ignored")
@@ -132,11 +134,11 @@ func (f *File) warn() {
 	}
 	own := slices.IndexFunc(c.Backends, func(b proxy.BackendConfig) bool { return b.Agent != "" && b.Agent == c.Name })
 	if own >= 0 && c.Agent == nil && c.Failover.Mode == failover.ModeManaged {
-		f.AddWarning(fmt.Sprintf("backends[%d].agent", own), "this member, %q, has no section agent: nobody looks after that server", c.Name)
+		f.AddWarning(from.path(own, "agent"), "this member, %q, has no section agent: nobody looks after that server", c.Name)
 	}
 	for i, b := range c.Backends { // a new host's server comes into the file before the host is a member
 		if b.Agent != "" && c.Watchdog != nil && len(c.Watchdog.Members) > 0 && !isMember(c.Watchdog.Members, b.Agent) {
-			f.AddWarning(fmt.Sprintf("backends[%d].agent", i), "%q is not in watchdog.members: until it is a member, nobody looks after that server", b.Agent)
+			f.AddWarning(from.path(i, "agent"), "%q is not in watchdog.members: until it is a member, nobody looks after that server", b.Agent)
 		}
 	}
 	if c.Watchdog != nil && len(c.Watchdog.Members) == 2 {

@@ -30,7 +30,22 @@ func TestBadFiles(t *testing.T) {
 		"storage": {
 			`3:55: backends[0].storage: want drbd, or nothing for a server that has its data directory to itself, got "ceph"`,
 			"4:44: backends[1].storage: needs agent: somebody has to mount the disk",
-			"5:55: backends[2].storage: want two backends with the same disk, one for each host, got 3",
+			"5:55: backends[2].storage: want two hosts with the same disk, got 3",
+		},
+		"hosts": {
+			"4:5: backends[0].storage: want two hosts with the same disk, got 3",
+			"5:5: backends[0].address: goes into each of the hosts",
+			"6:5: backends[0].weight: want 0 to 1000000, got -1",
+			`8:21: backends[0].hosts[0].address: want host:port, got "10.77.0.11": missing port in address`,
+			"9:9: backends[0].hosts[1].agent: missing",
+			"10:9: backends[0].hosts[2].address: missing",
+			"10:21: backends[0].hosts[2].adress: unknown key; did you mean address?",
+			`11:6: backends[1].name: "h1" is that of backends[0].hosts[0] already`,
+			`11:16: backends[1].address: "10.77.0.12:5432" is that of backends[0].hosts[1] already`,
+			"12:5: backends[2].name: missing",
+			"12:6: backends[2].agent: goes into each of the hosts",
+			"12:17: backends[2].hosts: needs storage: drbd; a server with a disk of its own is an entry of its own",
+			`12:67: backends[2].hosts[1].agent: "h6" is that of backends[2].hosts[0] already`,
 		},
 		"root": {"3:9: agent.data_directory: want a directory of the server's own, not /"},
 		"anchor": {
@@ -560,4 +575,26 @@ func FuzzParse(f *testing.F) {
 			t.Error("accepted without backends")
 		}
 	})
+}
+
+// One entry with two hosts is the two backends that are named after them: members may have either form.
+func TestHostsAreBackends(t *testing.T) {
+	const rest = `  - {name: h3, address: "10.77.0.13:5432", agent: h3}
+name: h1
+agent: {data_directory: /data/pg, storage: {kind: drbd, resource: r0, mount: /data, filesystem: ext4}}
+watchdog:
+  listen: "10.77.0.11:9000"
+  secret_file: /etc/pgproxy/secret
+  members: [{name: h1, address: "10.77.0.11:9000"}, {name: h2, address: "10.77.0.12:9000"}, {name: h3, address: "10.77.0.13:9000"}]
+`
+	one := Parse("f.yaml", []byte(`backends:
+  - {name: db, storage: drbd, weight: 2, hosts: [{agent: h1, address: "10.77.0.11:5432"}, {agent: h2, address: "10.77.0.12:5432"}]}
+`+rest))
+	two := Parse("f.yaml", []byte(`backends:
+  - {name: h1, address: "10.77.0.11:5432", weight: 2, agent: h1, storage: drbd}
+  - {name: h2, address: "10.77.0.12:5432", weight: 2, agent: h2, storage: drbd}
+`+rest))
+	if len(one.Faults)+len(two.Faults) > 0 || !reflect.DeepEqual(one.Config, two.Config) {
+		t.Errorf("got %+v, faults %v\nwant %+v, faults %v", one.Config.Backends, one.Faults, two.Config.Backends, two.Faults)
+	}
 }

@@ -108,14 +108,19 @@ auth:
 #   max_connections  of this pgproxy on that server, all pools together: 0 to 262143,
 #                    default 0: no bound
 #   agent            the member on that server's host; default: none
-#   storage          drbd: this backend and one other are the same server on two hosts, whose disk
-#                    DRBD replicates (docs/storage.md); default: it has its disk to itself
+#   storage          drbd: the server has two hosts, and DRBD replicates its disk
+#                    (docs/storage.md); default: it has its disk to itself
+#   hosts            with storage, in place of address and agent: those two keys for each host.
+#                    Commands and metrics name a host by its agent
 backends:
   - {name: h1, address: "127.0.0.1:5432", weight: 1}
   #- {name: h3, address: "10.77.0.13:5432", weight: 1, max_connections: 200, agent: h3}
   # One server on two hosts:
-  #- {name: d1, address: "10.77.0.11:5432", agent: h1, storage: drbd}
-  #- {name: d2, address: "10.77.0.12:5432", agent: h2, storage: drbd}
+  #- name: db
+    #storage: drbd
+    #hosts:
+      #- {agent: h2, address: "10.77.0.12:5432"}
+      #- {agent: h4, address: "10.77.0.14:5432"}
 
 # TLS to the servers.
 backend_tls:

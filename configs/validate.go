@@ -31,7 +31,8 @@ var inlinePassword = regexp.MustCompile(`\bpassword\s*=|://[^@/]*:[^@/]*@`)
 // validator checks a Config and reports what is wrong, each by its path.
 type validator struct {
 	*Config
-	fault func(path, format string, args ...any)
+	origins origins
+	fault   func(path, format string, args ...any)
 }
 
 func (v validator) validate() {
@@ -129,22 +130,22 @@ func (v validator) backends() {
 	}
 	names, addresses, agents := make(map[string]string), make(map[string]string), make(map[string]string)
 	for i, b := range v.Backends {
-		path := fmt.Sprintf("backends[%d]", i)
-		v.uniqueName(path+".name", b.Name, names)
+		path := func(key string) string { return v.origins.path(i, key) }
+		v.uniqueName(path("name"), b.Name, names)
 		// A redirect rule could not tell them apart.
 		if b.Name == "primary" || b.Name == "standby" {
-			v.fault(path+".name", "%q is a role and cannot be a name", b.Name)
+			v.fault(path("name"), "%q is a role and cannot be a name", b.Name)
 		}
-		v.unique(path+".address", b.Address, addresses)
+		v.unique(path("address"), b.Address, addresses)
 		if b.Address == "" {
-			v.fault(path+".address", "missing")
+			v.fault(path("address"), "missing")
 		} else if err := checkServer(b.Address); err != nil {
-			v.fault(path+".address", "%v", err)
+			v.fault(path("address"), "%v", err)
 		}
-		v.between(path+".weight", b.Weight, 0, 1_000_000)
-		v.between(path+".max_connections", b.MaxConnections, 0, 262_143) // the largest that PostgreSQL takes
+		v.between(path("weight"), b.Weight, 0, 1_000_000)
+		v.between(path("max_connections"), b.MaxConnections, 0, 262_143) // the largest that PostgreSQL takes
 		if b.Agent != "" {
-			v.unique(path+".agent", b.Agent, agents)
+			v.unique(path("agent"), b.Agent, agents)
 		}
 	}
 }
@@ -153,22 +154,22 @@ func (v validator) backends() {
 func (v validator) storage() {
 	hosts, last := 0, ""
 	for i, b := range v.Backends {
-		path := fmt.Sprintf("backends[%d]", i)
+		path := func(key string) string { return v.origins.path(i, key) }
 		if b.Storage == "" {
 			continue
 		}
-		hosts, last = hosts+1, path+".storage"
+		hosts, last = hosts+1, path("storage")
 		if b.Storage != "drbd" {
-			v.fault(path+".storage", "want drbd, or nothing for a server that has its data directory to itself, got %q", b.Storage)
+			v.fault(path("storage"), "want drbd, or nothing for a server that has its data directory to itself, got %q", b.Storage)
 		}
-		if b.Agent == "" {
-			v.fault(path+".storage", "needs agent: somebody has to mount the disk")
+		if b.Agent == "" && v.origins[i].host == "" { // of a host it is reported as missing
+			v.fault(path("storage"), "needs agent: somebody has to mount the disk")
 		}
 	}
 	switch {
 	case hosts == 0:
 	case hosts != 2:
-		v.fault(last, "want two backends with the same disk, one for each host, got %d", hosts)
+		v.fault(last, "want two hosts with the same disk, got %d", hosts)
 	case v.Failover.Mode != failover.ModeManaged:
 		v.fault(last, "needs failover.mode: managed")
 	case v.Watchdog == nil || len(v.Watchdog.Members) < 3:
@@ -319,7 +320,7 @@ func (v validator) agent() {
 	}
 	own := slices.IndexFunc(v.Backends, func(b proxy.BackendConfig) bool { return b.Agent == v.Name })
 	if own >= 0 && (v.Backends[own].Storage != "") != (a.Storage != nil) {
-		v.fault("agent.storage", "goes together with storage: drbd of backends[%d]: one of them is missing", own)
+		v.fault("agent.storage", "goes together with storage: drbd of %s: one of them is missing", v.origins[own].entry)
 	}
 }
 

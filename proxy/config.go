@@ -87,6 +87,14 @@ type BackendConfig struct {
 	MaxConnections int    `yaml:"max_connections"` // of ours on that server, all pools together; 0: no bound
 	// Storage is drbd where two backends are one server: its data directory is on a disk that both hosts have. "": it has its own.
 	Storage string `yaml:"storage"`
+	// Hosts are those two backends, written as one entry. A configuration that is loaded has the backends in its place.
+	Hosts []HostConfig `yaml:"hosts"`
+}
+
+// HostConfig is one of the hosts of a server whose disk is replicated.
+type HostConfig struct {
+	Agent   string `yaml:"agent"`
+	Address string `yaml:"address"`
 }
 
 // LimitConfig is one entry of `limits`. The first entry that matches holds.

@@ -40,8 +40,7 @@ health: {interval: 10s, timeout: 10s}
 hold: {timeout: 5m}
 failover: {restart_wait: 1m, stop_wait: 2m, promote_wait: 5m}
 backends:
-  - {name: h1, address: "10.88.0.1:5432", agent: h1, storage: drbd}
-  - {name: h2, address: "10.88.0.2:5432", agent: h2, storage: drbd}
+  - {name: db, storage: drbd, hosts: [{agent: h1, address: "10.88.0.1:5432"}, {agent: h2, address: "10.88.0.2:5432"}]}
 watchdog:
   listen: "%[3]s:9000"
   heartbeat: 2s
