@@ -23,7 +23,10 @@ func lacksOf(t *testing.T, xml, version string) []string {
 	run := func(_ context.Context, _ string, args ...string) (string, error) {
 		switch args[0] {
 		case "dump-xml":
-			return xml, nil
+			if args[1] != "all" { // as drbdadm does, it leaves common out
+				return xml[strings.Index(xml, "<resource"):], nil
+			}
+			return "<config>" + xml + "</config>", nil
 		case "--version":
 			return "DRBD_KERNEL_VERSION_CODE=" + version, nil
 		}
@@ -48,11 +51,25 @@ func TestResourceIsSafe(t *testing.T) {
 		{`<option name="protocol"`, `<option name="after-sb-1pri" value="discard-secondary"/><option name="protocol"`, "net { after-sb-1pri disconnect; }"},
 		{"</resource>", `<host name="h3"><volume vnr="0"/></host></resource>`, "the resource has 3 hosts, want 2"},
 		{"</volume></host>", `</volume><volume vnr="1"/></host>`, "2 volumes on h1, want 1"},
+		{`<volume vnr="0">`, `<volume vnr="0"><section name="disk"><option name="fencing" value="dont-care"/></section>`, "disk { fencing resource-and-stonith; }"},
+		{"</resource>", `<connection><section name="net"><option name="protocol" value="A"/></section></connection></resource>`, "net { protocol C; }"},
+		{`name="r0"`, `name="r1"`, "has no resource r0"},
 	} {
 		xml := strings.Replace(goodResource, c.old, c.new, 1)
 		if all := lacksOf(t, xml, "0x08040b"); len(all) != 1 || !strings.Contains(all[0], c.want) {
 			t.Errorf("%s: got %q, want one line with %q", c.new, all, c.want)
 		}
+	}
+}
+
+// Debian's global_common.conf is where most options stand.
+func TestCommonIsInherited(t *testing.T) {
+	const fencing = `<section name="disk"><option name="fencing" value="resource-and-stonith"/></section>`
+	const common = `<common>` + fencing + `
+	<section name="net"><option name="protocol" value="A"/><option name="after-sb-0pri" value="discard-zero-changes"/></section></common>`
+	all := lacksOf(t, common+strings.Replace(goodResource, fencing, "", 1), "0x08040b")
+	if len(all) != 1 || !strings.HasPrefix(all[0], "net { after-sb-0pri disconnect; }") {
+		t.Errorf("got %q, want only after-sb-0pri: fencing is inherited, and the resource has its own protocol", all)
 	}
 }
 
@@ -85,5 +102,13 @@ func TestWhatStartsByItself(t *testing.T) {
 	write("etc/postgresql/15/main/start.conf", "auto\n")
 	if all := testConfig.startsByItself(root); len(all) != 4 {
 		t.Errorf("got %q, want 4 lines", all)
+	}
+	root = t.TempDir()
+	write("etc/fstab", "/dev/drbd0 /data/ ext4\n/dev/drbd0 /data ext4 noauto,x-systemd.automount 0 0\n")
+	for _, unit := range []string{"data.mount", "data.automount", "drbd-promote@r0.service", "other.mount", "postgresql-dump.timer"} {
+		write("etc/systemd/system/local-fs.target.wants/"+unit, "")
+	}
+	if all := testConfig.startsByItself(root); len(all) != 5 {
+		t.Errorf("got %q, want 2 lines of fstab and 3 units", all)
 	}
 }
