@@ -54,7 +54,28 @@ func (p *pass) whyNotMoved(old, other *cluster.Backend) string {
 	case p.views[old.Name].seen < p.majority() && p.allStartedLately() && lost < p.in.StartWait:
 		return fmt.Sprintf("it has not been seen since the start and has %v to come up", p.in.StartWait)
 	}
+	if p.secondLine() != nil {
+		return ""
+	}
 	return p.whyNotReplacedBy(other)
+}
+
+// secondLine returns the standby that an operator has ordered to take the place of the server on two hosts, if it could; else nil.
+func (p *pass) secondLine() *cluster.Backend {
+	if b := p.state.Backend(p.state.Disk.Standby); b != nil && p.mayBecomePrimary(b) {
+		return b
+	}
+	return nil
+}
+
+// nextHolder returns a host that can take over a disk that was set aside, or nil.
+func (p *pass) nextHolder() *cluster.Backend {
+	for _, host := range p.state.Disk.Hosts {
+		if b := p.state.Backend(host); p.whyNotHold(b) == "" {
+			return b
+		}
+	}
+	return nil
 }
 
 // whyNotReplacedBy is whyNotHold of the host that is to take the place of a lost one, with the way out.
@@ -63,11 +84,33 @@ func (p *pass) whyNotReplacedBy(b *cluster.Backend) string {
 	if why != "" && why == p.state.Disk.MayHold(b.Name) {
 		why += ": bring the other host back, or give them up by pgproxy promote " + b.Name + " --accept-loss"
 	}
+	for _, s := range p.backends() {
+		if why != "" && !p.state.OnDisk(s.Name) && p.mayBecomePrimary(s) {
+			return why + "; standby " + s.Name + " takes over by pgproxy promote " + s.Name + " --accept-loss"
+		}
+	}
 	return why
 }
 
-// diskGiven: nobody uses the old server any more, and the disk goes to the host that did not have it last.
+// diskGiven: nobody uses the old server any more, and the disk goes to the host that did not have it last. An operator's order for a
+// standby comes first: the hosts may answer, and have nothing on their disks that starts.
 func (p *pass) diskGiven(o *cluster.Operation) {
+	if b := p.secondLine(); b != nil {
+		if l := p.local(b); l.Operation == o.ID && l.Detached {
+			p.advance(cluster.PhasePromote, b.Name, fmt.Sprintf("by order of an operator; it has the log up to %v on timeline %d", l.End, l.Timeline))
+		} else {
+			p.wait("%s: %s has not said how far it got", o.Kind, b.Name)
+		}
+		return
+	}
+	if p.state.Disk.Aside() { // for a standby that was given up
+		if next := p.nextHolder(); next != nil {
+			p.advance(cluster.PhasePromote, next.Name, "it has the disk")
+		} else {
+			p.wait("%s: neither host can take the disk over", o.Kind)
+		}
+		return
+	}
 	last := p.state.Backend(p.state.Disk.Holder)
 	if last == nil {
 		p.wait("%s: nobody holds the disk yet", o.Kind)
@@ -123,11 +166,21 @@ func (p *pass) diskNotTaken(o *cluster.Operation) {
 	if p.inPhase() < p.in.PromoteWait || l != nil && l.Server == cluster.ServerStarting || l != nil && l.Promoted {
 		return
 	}
-	if why := p.whyNotHold(p.otherHost(b)); why != "" {
+	if why := p.whyNotHold(p.otherHost(b)); why != "" && p.secondLine() == nil {
 		p.wait("%s: %s does not take over, and %s", o.Kind, b.Name, why)
 		return
 	}
 	p.propose(cluster.Command{Kind: cluster.KindAbandon, Backend: b.Name, Reason: fmt.Sprintf("it has not taken over within %v", p.in.PromoteWait)})
+}
+
+// secondLineLost: the standby that was to take the place of the server on two hosts cannot be promoted. To give it up costs its data,
+// so that is done only when a host is back, or an operator has chosen another standby.
+func (p *pass) secondLineLost(b *cluster.Backend, why string) {
+	if next := p.secondLine(); p.nextHolder() == nil && (next == nil || next.Name == b.Name) {
+		p.wait("%s: %s cannot be promoted (%s), and neither host can take the disk over", p.state.Operation.Kind, b.Name, why)
+		return
+	}
+	p.propose(cluster.Command{Kind: cluster.KindAbandon, Backend: b.Name, Reason: why})
 }
 
 // hasNoServer: the other host has it, or this one is about to start it.
@@ -135,7 +188,7 @@ func (p *pass) hasNoServer(b *cluster.Backend) bool {
 	return p.state.OnDisk(b.Name) && b.Name != p.state.LastPrimary()
 }
 
-// passive: a host whose disk the other one holds has no server to look at.
+// passive: a host that does not hold the disk has no server to look at.
 func passive(p *pass) {
 	if p.state.Operation != nil || p.state.Disk == nil {
 		return
@@ -143,7 +196,7 @@ func passive(p *pass) {
 	for _, b := range p.backends() {
 		if p.state.Passive(b.Name) {
 			p.setRole(b, cluster.RoleUnknown)
-			p.setStatus(b, cluster.StatusWaiting, "%s holds the disk", p.state.Disk.Holder)
+			p.setStatus(b, cluster.StatusWaiting, "%s", p.state.WhyPassive())
 		}
 	}
 }

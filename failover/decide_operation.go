@@ -545,6 +545,10 @@ func candidateLost(p *pass) {
 	default:
 		return
 	}
+	if p.state.OnDisk(o.Old) {
+		p.secondLineLost(b, why)
+		return
+	}
 	for i := range p.state.Backends {
 		if other := &p.state.Backends[i]; other.Name != b.Name && other.Name != o.Old && p.mayBecomePrimary(other) && p.replaceable(o, other, slow) {
 			p.propose(cluster.Command{Kind: cluster.KindAbandon, Backend: b.Name, Reason: why})

@@ -54,6 +54,7 @@ tests:
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="recovery_waits", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="split_brain", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="disk_behind", backend="h2"}', values: 1x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="disk_aside", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="unprotected", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="synchronous_changed", backend="h2"}', values: 0x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="file_faulty", backend="", member="h2"}', values: 1x90}
@@ -84,6 +85,7 @@ tests:
           - {labels: '{alertname="PgproxyCertificateExpires", member="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyCommitsWait", backend="h2", severity="critical"}', value: 1}
           - {labels: '{alertname="PgproxyDetached", backend="h2", severity="warning"}', value: 1}
+          - {labels: '{alertname="PgproxyDiskAside", backend="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyDiskBehind", backend="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyDiskFilling", backend="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyFailoverOff", severity="warning"}', value: 1}

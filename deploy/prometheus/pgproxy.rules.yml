@@ -38,6 +38,13 @@ groups:
         annotations:
           summary: "the disk of {{ $labels.backend }} lacks what was written, and the server cannot do without the other host"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+      - alert: PgproxyDiskAside
+        expr: max by (job, backend) (pgproxy_problem{kind="disk_aside"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "a standby has taken the place of the server on two hosts, and the disk of {{ $labels.backend }} is not used"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/storage.md#back-to-the-two-hosts
       - alert: PgproxyUnprotected
         expr: max by (job, backend) (pgproxy_problem{kind="unprotected"}) == 1
         for: 1m

@@ -13,7 +13,7 @@ func withoutDisk(v View) Step {
 	switch v.Server.State {
 	case cluster.ServerPrimary, cluster.ServerStandby, cluster.ServerStarting, cluster.ServerHung:
 		if v.State.Passive(v.Backend) {
-			return Step{Action: ActionKill, Why: v.State.Disk.Holder + " holds the disk"}
+			return Step{Action: ActionKill, Why: v.State.WhyPassive()}
 		}
 	case cluster.ServerUnknown, cluster.ServerMissing, cluster.ServerStopped, cluster.ServerBusy:
 	}

@@ -157,21 +157,26 @@ func (r *keeping) advance(ctx context.Context) {
 
 func (r *keeping) view(record holding.Disk, look Look) View {
 	v := View{
-		Look: look, Order: GiveUp,
+		Look: look, Order: orderOf(record, r.deps.Self),
 		Own: slices.Contains(record.Current, r.deps.Self), Peer: slices.Contains(record.Current, r.deps.Peer),
 		Accepted: record.Accepted == r.deps.Self, Split: r.deps.Split(),
-	}
-	switch record.Holder {
-	case "":
-		v.Order = Leave
-	case r.deps.Self:
-		v.Order = Hold
 	}
 	if r.term != record.Term {
 		r.term, r.since = record.Term, time.Now()
 	}
 	v.Waited = time.Since(r.since) >= giveUpWait
 	return v
+}
+
+// orderOf returns what the record wants of a host.
+func orderOf(record holding.Disk, host string) Order {
+	switch {
+	case record.Holder == host:
+		return Hold
+	case record.Holder == "" && !record.Aside():
+		return Leave
+	}
+	return GiveUp
 }
 
 func (r *keeping) tell(now Report) {

@@ -48,6 +48,10 @@ const (
 	promoteByForce
 	unmountFrozen
 	stepOnce
+	asideIsLeft
+	rejoinUnseen
+	cutWithoutForce
+	demoteMounted
 )
 
 // model is a pair, the log of a cluster, and the pgproxy of each host, which may be cut off from the log. Who holds the disk changes
@@ -103,14 +107,11 @@ func (w *model) agent(n int) {
 	}
 	self, other := hosts[n], hosts[1-n]
 	v := View{
-		Look: look, Order: GiveUp, Own: slices.Contains(record.Current, self), Peer: slices.Contains(record.Current, other),
+		Look: look, Order: orderOf(record, self), Own: slices.Contains(record.Current, self), Peer: slices.Contains(record.Current, other),
 		Waited: w.rand.IntN(2) == 0,
 	}
-	switch record.Holder {
-	case "":
+	if w.mistake == asideIsLeft && record.Aside() {
 		v.Order = Leave
-	case self:
-		v.Order = Hold
 	}
 	step := Next(v)
 	if line := fmt.Sprintf("  %s, term %d: %s (%s)", self, term, step.Action, step.Why); !slices.Contains(w.trace[max(0, len(w.trace)-2):], line) {
@@ -121,6 +122,12 @@ func (w *model) agent(n int) {
 	}
 	if w.mistake == promoteByForce && step.Trouble != "" && look.Role == Secondary {
 		step.Action = GoAlone
+	}
+	if w.mistake == rejoinUnseen && v.Order == Hold && look.Mounted && !look.Frozen && !v.Peer {
+		step.Action = Rejoin
+	}
+	if w.mistake == demoteMounted && step.Action == Unmount {
+		step.Action = Demote
 	}
 	killed := w.rand.IntN(10) == 0
 	if w.killed[n] = None; killed {
@@ -137,6 +144,9 @@ func (w *model) agent(n int) {
 			}
 			if w.mistake == unmountFrozen && action == Abandon {
 				return errors.New("umount has not ended")
+			}
+			if w.mistake == cutWithoutForce && action == Cut {
+				w.pair.Host(n).Run("drbdadm", "disconnect", drbdpair.Resource)
 			}
 			if w.mistake == promoteByForce && action == Promote {
 				w.pair.Host(n).Run("drbdadm", "primary", "--force", drbdpair.Resource)
@@ -203,6 +213,9 @@ func (w *model) event() {
 		next := w.late[0]
 		w.late = w.late[1:]
 		next()
+	case x == 97 && w.accepts:
+		did("a standby is to take the server's place") // it may be given up, and the disk given again
+		_ = w.change(w.record.SetAside(), nil)
 	case x >= 97:
 		if w.mistake == giveToAnyDisk {
 			w.record.Current = append(slices.Clone(w.record.Current), hosts[n])
@@ -239,6 +252,9 @@ func (w *model) operator() {
 			return
 		}
 		generations[n] = look.Generations
+	}
+	if w.record.Aside() {
+		return
 	}
 	if loser := slices.Index(hosts[:], w.record.Holder) ^ 1; holding.Split(generations[0], generations[1]) && !w.pair.Host(loser).Mounted() {
 		w.pair.Host(loser).Run("drbdadm", "disconnect", drbdpair.Resource)
@@ -287,6 +303,15 @@ func (w *model) settle() error {
 			return err
 		}
 	}
+	if w.record.Aside() {
+		if w.pair.Host(0).Mounted() || w.pair.Host(1).Mounted() {
+			return errors.New("the disk is set aside, and mounted")
+		}
+		if err := w.change(w.record.Give(w.record.Current[0])); err != nil { // nothing of it is lost
+			return err
+		}
+		return w.settle()
+	}
 	holder := w.pair.Host(slices.Index(hosts[:], w.record.Holder))
 	switch {
 	case !holder.Write():
@@ -329,6 +354,10 @@ func TestPlantedMistakesAreFound(t *testing.T) {
 		promoteByForce:        "a disk that DRBD refuses is promoted by force",
 		unmountFrozen:         "a frozen disk is unmounted before its writes fail",
 		stepOnce:              "a step that was ended in the middle is not repeated",
+		asideIsLeft:           "a disk that is set aside stays mounted",
+		rejoinUnseen:          "a disk counts again before it has everything",
+		cutWithoutForce:       "the link is cut in a way that does not freeze the former holder",
+		demoteMounted:         "a disk is given up before it is unmounted",
 	} {
 		t.Run(name, func(t *testing.T) {
 			for seed := range uint64(schedules) {

@@ -28,9 +28,9 @@ type Order uint8
 
 // The orders.
 const (
-	Leave  Order = iota // it is not known, or nobody holds the disk: everything stays as it is
+	Leave  Order = iota // it is not known, or nobody has held the disk yet: everything stays as it is
 	Hold                // the disk is to be mounted here
-	GiveUp              // another host holds it
+	GiveUp              // another host holds it, or it is set aside
 )
 
 // Look is what one look at this host has seen.
@@ -77,9 +77,9 @@ func Next(v View) Step {
 	case v.Order == Hold:
 		return candidate(v)
 	case v.Role == Primary && v.Frozen:
-		return Step{Action: Abandon, Why: "another host holds the disk: what was not acknowledged fails"}
+		return Step{Action: Abandon, Why: "it holds the disk no more: what was not acknowledged fails"}
 	case v.Role == Primary:
-		return leave(v, "another host holds the disk")
+		return leave(v, "it holds the disk no more")
 	}
 	return follower(v)
 }

@@ -340,7 +340,7 @@ func (e *edit) adoptPrimary(b *Backend, c Command) error {
 	}
 	recorded := e.LastPrimary()
 	if e.Passive(b.Name) {
-		return fmt.Errorf("%s holds the disk of %s", e.Disk.Holder, b.Name)
+		return fmt.Errorf("%s has no server: %s", b.Name, e.WhyPassive())
 	}
 	if c.Timeline == e.Timeline && recorded != "" && recorded != b.Name && !e.Shares(recorded, b.Name) {
 		return fmt.Errorf("%s is on timeline %d, whose primary was %s", b.Name, c.Timeline, recorded)
@@ -355,6 +355,7 @@ func (e *edit) adoptPrimary(b *Backend, c Command) error {
 		}
 		return nil
 	}
+	e.markStandbysAhead(b)
 	if old := e.Backend(e.Primary); old != nil && old != b {
 		e.setStatusAndRole(old, old.Status, RoleUnknown)
 	}
@@ -467,12 +468,16 @@ func (e *edit) markRebuild(b *Backend, c Command) error {
 	if e.Operation != nil && e.Operation.Candidate == b.Name {
 		return fmt.Errorf("%s is being promoted", b.Name)
 	}
+	e.toRebuild(b, c.Reason)
+	return nil
+}
+
+func (e *edit) toRebuild(b *Backend, reason string) {
 	b.Rebuild = true
 	if b.Status == StatusUp {
 		e.setStatusAndRole(b, StatusQuarantined, b.Role)
 	}
-	e.addEvent(Event{Kind: EventNodeToRebuild, Backend: b.Name, Reason: c.Reason})
-	return nil
+	e.addEvent(Event{Kind: EventNodeToRebuild, Backend: b.Name, Reason: reason})
 }
 
 func (e *edit) detach(b *Backend, c Command) error {
@@ -493,7 +498,7 @@ func (e *edit) detach(b *Backend, c Command) error {
 	b.Recovery = nil // a mark stays: it is rebuilt when it is attached again
 	e.setStatusAndRole(b, StatusDetached, b.Role)
 	b.Until = c.Until
-	if e.Guarantee != nil && e.Guarantee.Accepted == b.Name || e.Disk != nil && e.Disk.Accepted == b.Name {
+	if e.Guarantee != nil && e.Guarantee.Accepted == b.Name || e.Disk != nil && (e.Disk.Accepted == b.Name || e.Disk.Standby == b.Name) {
 		e.withdrawLoss()
 	}
 	e.addEvent(Event{Kind: EventNodeDetached, Backend: b.Name, Reason: c.Reason})

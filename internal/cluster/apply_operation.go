@@ -74,7 +74,9 @@ func (e *edit) mayTarget(old *Backend, target string) error {
 			return errors.New(why)
 		}
 	case e.OnDisk(old.Name): // it could not come back as a standby: DRBD would bring its disk to the other host, too
-		return fmt.Errorf("%s has no copy of the disk of %s: it is for reads", t.Name, old.Name)
+		return onlyByOrder(t.Name, old.Name)
+	case e.OnDisk(t.Name):
+		return notOnDisk(t.Name, old.Name)
 	case t.Status != StatusUp || t.Role != RoleStandby || t.Rebuild:
 		return fmt.Errorf("%s is %s and %s, not a standby that is up", t.Name, t.Status, t.Role)
 	}
@@ -102,13 +104,9 @@ func (e *edit) advance(c Command) error {
 			return fmt.Errorf("%s cannot be promoted: %s, rebuild %t", b.Name, b.Status, b.Rebuild)
 		case o.Kind == Switchover && b.Name != o.Target:
 			return fmt.Errorf("%s is not the target %s", b.Name, o.Target)
-		case e.OnDisk(o.Old) && !e.OnDisk(b.Name):
-			return fmt.Errorf("%s has no copy of the disk of %s: it is for reads", b.Name, o.Old)
 		}
-		if e.OnDisk(b.Name) {
-			if err := e.giveDisk(b); err != nil {
-				return err
-			}
+		if err := e.passDisk(o.Old, b); err != nil {
+			return err
 		}
 		if c.Chosen != nil {
 			if err := e.checkChosen(c.Chosen, b.Name); err != nil {

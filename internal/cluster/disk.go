@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/holding"
 )
@@ -49,9 +50,17 @@ func (s *State) OnDisk(backend string) bool {
 	return s.Disk != nil && slices.Contains(s.Disk.Hosts, backend)
 }
 
-// Passive reports whether a backend has no server, because the other host holds the disk.
+// Passive reports whether a backend has no server, because the other host holds the disk, or that is set aside.
 func (s *State) Passive(backend string) bool {
-	return s.OnDisk(backend) && s.Disk.Holder != "" && s.Disk.Holder != backend
+	return s.OnDisk(backend) && (s.Disk.Aside() || s.Disk.Holder != "" && s.Disk.Holder != backend)
+}
+
+// WhyPassive says why a backend is Passive.
+func (s *State) WhyPassive() string {
+	if s.Disk.Aside() {
+		return "a standby has taken its place"
+	}
+	return s.Disk.Holder + " holds the disk"
 }
 
 // Shares reports whether two backends are one server on two hosts.
@@ -74,6 +83,23 @@ func (s *State) disksBehind() (all []Problem) {
 			}
 		}
 		all = append(all, p)
+	}
+	return all
+}
+
+// disksAside returns a problem for each host that has what the server had when a standby took its place.
+func (s *State) disksAside() (all []Problem) {
+	if s.Disk == nil || !s.Disk.Aside() || s.Operation != nil && s.OnDisk(s.Operation.Old) {
+		return nil
+	}
+	var since time.Time
+	for _, c := range s.Changes {
+		if s.OnDisk(c.From) {
+			since = c.At
+		}
+	}
+	for _, host := range s.Disk.Current {
+		all = append(all, Problem{Kind: ProblemDiskAside, Backend: host, Since: since})
 	}
 	return all
 }
@@ -101,8 +127,21 @@ func (e *edit) keepDisk() {
 	}
 }
 
-// giveDisk makes a backend the holder.
-func (e *edit) giveDisk(b *Backend) error {
+// passDisk does what the promotion of b in the place of old means for the disk: a host becomes its holder, and a standby has it set
+// aside.
+func (e *edit) passDisk(old string, b *Backend) error {
+	switch {
+	case !e.OnDisk(old) && e.OnDisk(b.Name):
+		return notOnDisk(b.Name, old)
+	case !e.OnDisk(old):
+		return nil
+	case !e.OnDisk(b.Name) && e.Disk.Standby != b.Name:
+		return onlyByOrder(b.Name, old)
+	case !e.OnDisk(b.Name):
+		next := e.Disk.SetAside()
+		e.Disk = &next
+		return nil
+	}
 	next, err := e.Disk.Give(b.Name)
 	if err == nil {
 		e.Disk = &next
@@ -110,14 +149,30 @@ func (e *edit) giveDisk(b *Backend) error {
 	return err
 }
 
-// acceptDisk has a backend take over although its disk lacks commits.
-func (e *edit) acceptDisk(b *Backend, c Command) error {
-	if e.Disk.Accepted == b.Name {
+func onlyByOrder(standby, host string) error {
+	return fmt.Errorf("%s has no copy of the disk of %s: it takes over only when that server is lost, by promote --accept-loss", standby, host)
+}
+
+func notOnDisk(host, primary string) error {
+	return fmt.Errorf("the disk of %s lacks all that %s has written: docs/storage.md has the way back to it", host, primary)
+}
+
+// acceptDisk has a backend take the place of a server on two hosts although it may lack commits: the other host, or a standby.
+func (e *edit) acceptDisk(b *Backend, c Command) (err error) {
+	next := *e.Disk
+	switch {
+	case !e.OnDisk(e.LastPrimary()):
+		return notOnDisk(b.Name, e.LastPrimary())
+	case next.Standby == b.Name, next.Standby == "" && next.Accepted == b.Name:
 		return nil
-	}
-	next, err := e.Disk.Accept(b.Name)
-	if err != nil {
-		return err
+	case e.OnDisk(b.Name):
+		if next, err = next.Accept(b.Name); err != nil {
+			return err
+		}
+	case b.Agent == "":
+		return fmt.Errorf("%s has no agent", b.Name)
+	default:
+		next.Standby = b.Name
 	}
 	e.Disk = &next
 	e.addEvent(Event{Kind: EventLossAccepted, Backend: b.Name, Reason: c.Reason})
@@ -128,11 +183,24 @@ func (e *edit) acceptDisk(b *Backend, c Command) error {
 func (s *State) didWithout(next string) bool {
 	for _, e := range slices.Backward(s.Events) {
 		// An order before a primary, or before both disks had everything, says nothing.
-		if e.Kind == EventPrimary || e.Kind == EventDiskCurrent || e.Kind == EventLossAccepted {
-			return e.Kind == EventLossAccepted && e.Backend == next
+		if e.Kind == EventPrimary || e.Kind == EventDiskCurrent || e.Kind == EventLossAccepted && e.Backend == next {
+			return e.Kind == EventLossAccepted
 		}
 	}
 	return false
+}
+
+// markStandbysAhead has the standbys copied again when the server goes on with a disk that lacks commits. They may have those, and on
+// the same timeline: neither PostgreSQL nor pg_rewind would notice that the logs differ.
+func (e *edit) markStandbysAhead(next *Backend) {
+	if !e.Shares(e.LastPrimary(), next.Name) || !e.didWithout(next.Name) {
+		return
+	}
+	for i := range e.Backends {
+		if b := &e.Backends[i]; !e.OnDisk(b.Name) {
+			e.toRebuild(b, "it may have log that the disk of "+next.Name+" lacks")
+		}
+	}
 }
 
 // disk records which copies have every acknowledged commit.

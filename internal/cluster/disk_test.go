@@ -62,7 +62,7 @@ func TestOneServerOnTwoHosts(t *testing.T) {
 	if s.Disk.Holder != "h2" || s.Disk.Term != 2 {
 		t.Errorf("the disk is %+v, want that of h2", s.Disk)
 	}
-	refused(t, s, Command{Kind: KindAdoptPrimary, Backend: "h1", Timeline: 4, SystemID: 7}, "h2 holds the disk of h1")
+	refused(t, s, Command{Kind: KindAdoptPrimary, Backend: "h1", Timeline: 4, SystemID: 7}, "h1 has no server: h2 holds the disk")
 	refused(t, s, Command{Kind: KindDisk, Backend: "h1", Disk: &DiskChange{Term: 1, On: "h1"}}, "does not hold the disk")
 
 	refused(t, s, Command{Kind: KindRecover, Backend: "h1"}, "has its disk from DRBD")
@@ -94,20 +94,60 @@ func TestDiskIsGivenBack(t *testing.T) {
 	}
 }
 
-// A streaming standby beside the two hosts is for reads: the server could not come back as its standby.
-func TestStandbyBesideTheDisk(t *testing.T) {
+// withStandby is oneServer with a streaming standby, h3.
+func withStandby(t *testing.T) State {
 	s := oneServer(t)
-	s = change(t, s,
+	return change(t, s,
 		Command{Kind: KindConfigure, Backends: []Spec{
 			s.Backends[0].Spec(), s.Backends[1].Spec(), {Name: "h3", Address: "h3:5432", Agent: "h3"},
 		}},
 		Command{Kind: KindSetStatus, Backend: "h3", Status: StatusUp},
 		Command{Kind: KindSetRole, Backend: "h3", Role: RoleStandby},
 	)
+}
+
+// A streaming standby takes the place of the two hosts by an operator's order only, and then neither of them is the primary again.
+func TestStandbyBesideTheDisk(t *testing.T) {
+	s := withStandby(t)
+	order, promote := Command{Kind: KindAcceptLoss, Backend: "h3"}, Command{Kind: KindAdvance, Phase: PhasePromote, Backend: "h3"}
 	refused(t, s, Command{Kind: KindBegin, Operation: Switchover, Backend: "h1", Target: "h3"}, "h3 has no copy of the disk of h1")
+	refused(t, s, order, "h1 is the primary, and works")
+	s = change(t, s, Command{Kind: KindSetStatus, Backend: "h1", Status: StatusDown}, order, Command{Kind: KindSetStatus, Backend: "h1", Status: StatusUp})
 	s = change(t, s, Command{Kind: KindBegin, Operation: Failover, Backend: "h1"}, Command{Kind: KindAdvance, Phase: PhaseDetach})
-	refused(t, s, Command{Kind: KindAdvance, Phase: PhasePromote, Backend: "h3"}, "h3 has no copy of the disk of h1")
-	refused(t, s, Command{Kind: KindAcceptLoss, Backend: "h3"}, "h3 has no copy of the disk of h1")
+	refused(t, s, promote, "h3 has no copy of the disk of h1") // the order has ended when h1 was back
+
+	s = change(t, s, order, promote)
+	refused(t, s, Command{Kind: KindDisk, Backend: "h1", Disk: &DiskChange{Term: 1, On: "h1"}}, "h1 does not hold the disk")
+	s = change(t, s, Command{Kind: KindAdoptPrimary, Backend: "h3", Timeline: 5, SystemID: 7})
+	if all := s.Standing(); len(all) != 1 || !all[0].Same(Problem{Kind: ProblemDiskAside, Backend: "h1"}) || !s.Passive("h1") || !s.Passive("h2") {
+		t.Errorf("the disk is %+v, and the problems are %+v", *s.Disk, all)
+	}
+	if last := s.Changes[len(s.Changes)-1]; last.Lost != nil || last.Unknown == "" {
+		t.Errorf("the change is %+v, and nobody knows what h1 had", last)
+	}
+	refused(t, s, Command{Kind: KindAdoptPrimary, Backend: "h1", Timeline: 6, SystemID: 7}, "h1 has no server: a standby has taken its place")
+	refused(t, s, Command{Kind: KindBegin, Operation: Switchover, Backend: "h3", Target: "h1"}, "the disk of h1 lacks all that h3 has written")
+	s = change(t, s, Command{Kind: KindBegin, Operation: Failover, Backend: "h3"}, Command{Kind: KindAdvance, Phase: PhaseDetach})
+	refused(t, s, Command{Kind: KindAcceptLoss, Backend: "h2"}, "the disk of h2 lacks all that h3 has written")
+	refused(t, s, Command{Kind: KindAdvance, Phase: PhasePromote, Backend: "h1"}, "the disk of h1 lacks all that h3 has written")
+}
+
+// A standby may have the commits that an operator gives up, and the server stays on its timeline.
+func TestStandbyMayBeAheadOfTheDisk(t *testing.T) {
+	s := withStandby(t)
+	for first, want := range map[*Command]bool{
+		{Kind: KindDisk, Backend: "h1", Disk: &DiskChange{Term: 1, Seen: s.Epoch}}: false,
+		{Kind: KindAcceptLoss, Backend: "h2"}:                                      true,
+	} {
+		s := change(t, s, Command{Kind: KindSetStatus, Backend: "h1", Status: StatusDown}, *first,
+			Command{Kind: KindBegin, Operation: Failover, Backend: "h1"},
+			Command{Kind: KindAdvance, Phase: PhaseDetach}, Command{Kind: KindAdvance, Phase: PhasePromote, Backend: "h2"},
+			Command{Kind: KindAcceptLoss, Backend: "h3"}, // too late
+			Command{Kind: KindAdoptPrimary, Backend: "h2", Timeline: 4, SystemID: 7})
+		if b := s.Backend("h3"); b.Rebuild != want || (b.Status == StatusUp) == want {
+			t.Errorf("after %s: h3 is %+v, want rebuild %t", first, *b, want)
+		}
+	}
 }
 
 func TestReorderedBackendsKeepTheDisk(t *testing.T) {

@@ -227,10 +227,9 @@ func (e *edit) copied(b *Backend) {
 
 // acceptLoss has a standby take over that may lack what was acknowledged.
 func (e *edit) acceptLoss(b *Backend, c Command) error {
+	disk := e.OnDisk(e.LastPrimary()) || e.OnDisk(b.Name)
 	switch {
-	case e.OnDisk(e.LastPrimary()) && !e.OnDisk(b.Name):
-		return fmt.Errorf("%s has no copy of the disk of %s: it is for reads", b.Name, e.LastPrimary())
-	case e.Guarantee == nil && !e.OnDisk(b.Name):
+	case e.Guarantee == nil && !disk:
 		return errors.New("failover.synchronous is off: detach gives up a lost server")
 	case e.FailoverOff:
 		return errors.New("failover is off, and nobody takes the primary's place: pgproxy failover on")
@@ -240,7 +239,7 @@ func (e *edit) acceptLoss(b *Backend, c Command) error {
 		return fmt.Errorf("%s cannot be promoted: %s, rebuild %t", b.Name, b.Status, b.Rebuild)
 	case e.Primary != "" && e.Backend(e.Primary).Status != StatusDown && !slices.ContainsFunc(e.Problems, Problem{Kind: ProblemNotReplaced, Backend: e.Primary}.Same):
 		return fmt.Errorf("%s is the primary, and works", e.Primary)
-	case e.OnDisk(b.Name):
+	case disk:
 		return e.acceptDisk(b, c)
 	case e.Guarantee.Accepted == b.Name:
 		return nil
@@ -254,7 +253,7 @@ func (e *edit) acceptLoss(b *Backend, c Command) error {
 
 // withdrawLoss ends the order to do without what only a lost primary has.
 func (e *edit) withdrawLoss() {
-	if e.Disk != nil && e.Disk.Accepted != "" {
+	if e.Disk != nil {
 		next := e.Disk.Withdraw()
 		e.Disk = &next
 	}

@@ -66,8 +66,8 @@ func (e *edit) recordChange(before *State, c Command) {
 	}
 	if o := before.Operation; change.From == change.To || o != nil && o.Kind == Switchover {
 		change.Lost = &Loss{} // the new one had all when the old one was stopped
-	} else if before.Shares(change.From, change.To) {
-		if change.Lost = new(Loss); before.didWithout(change.To) { // its log is not compared: DRBD overwrites it
+	} else if before.OnDisk(change.From) {
+		if change.Lost = new(Loss); !before.OnDisk(change.To) || before.didWithout(change.To) { // its log is not compared: it is not mounted
 			change.Lost, change.Unknown = nil, "an operator did without what only the disk of "+change.From+" had"
 		}
 	}

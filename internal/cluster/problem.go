@@ -28,6 +28,7 @@ const (
 	ProblemCommitsWait                // for the synchronous standbys Detail, none of which is there
 	ProblemSplitBrain                 // two hosts have written on their copies of one disk; Detail says how to end it
 	ProblemDiskBehind                 // the disk of a backend that is one server with the primary lacks commits
+	ProblemDiskAside                  // a standby has taken the place of the server on two hosts, and this one has what that had
 	ProblemUnprotected                // commits of a primary wait for nobody although failover.synchronous is on
 	ProblemRecoveryWaits              // an order to copy a backend anew cannot be carried out; Detail says what it waits for
 	ProblemFileFaulty                 // a member's configuration file has the fault Detail
@@ -64,6 +65,7 @@ var problemForms = []struct {
 	ProblemCommitsWait:    {"commits_wait", "commits wait for a synchronous standby of %s, and too few are there", false},
 	ProblemSplitBrain:     {"split_brain", "split brain: %s", false},
 	ProblemDiskBehind:     {"disk_behind", "its disk lacks what was written, and the server cannot do without the other host", false},
+	ProblemDiskAside:      {"disk_aside", "a standby has taken its place, and its disk is kept as it was: docs/storage.md has the way back", false},
 	ProblemUnprotected:    {"unprotected", "writes are on no synchronous standby, and a failover waits for this server", false},
 	ProblemRecoveryWaits:  {"recovery_waits", "its recovery does not get on: %s", false},
 	ProblemFileFaulty:     {"file_faulty", "its configuration file has a fault, the old configuration is in force: %s", false},
@@ -125,7 +127,7 @@ func (s *State) Standing() []Problem {
 	if g := s.Guarantee; g != nil && !g.Suspended.IsZero() && s.LastPrimary() != "" {
 		all = append(all, Problem{Kind: ProblemUnprotected, Backend: s.LastPrimary(), Since: g.Suspended})
 	}
-	all = append(all, s.disksBehind()...)
+	all = slices.Concat(all, s.disksBehind(), s.disksAside())
 	if s.Paused != nil {
 		all = append(all, Problem{Kind: ProblemPaused, Since: s.Paused.Since, Until: s.Paused.Until})
 	}
@@ -207,7 +209,8 @@ func (k ProblemKind) over() string {
 		return "synchronous_standby_names is as pgproxy has it again"
 	case ProblemUnprepared:
 		return "nothing is missing for a failover any more"
-	case ProblemFileFaulty, ProblemNotReplaced, ProblemSlow, ProblemPaused, ProblemFailoverOff, ProblemDetached, ProblemUnprotected, ProblemDiskBehind, ProblemUnknown:
+	case ProblemFileFaulty, ProblemNotReplaced, ProblemSlow, ProblemPaused, ProblemFailoverOff, ProblemDetached, ProblemUnprotected, ProblemDiskBehind,
+		ProblemDiskAside, ProblemUnknown:
 	}
 	return "answers in time again"
 }

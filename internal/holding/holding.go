@@ -17,7 +17,7 @@ import (
 // the members that run there.
 type Disk struct {
 	Hosts  []string `json:"hosts"`
-	Holder string   `json:"holder,omitempty"` // the one that may write; "" none has yet
+	Holder string   `json:"holder,omitempty"` // the one that may write; "" none has yet, or the disk is set aside
 	// Term grows with each holder. System identifier and timeline are the same on all hosts, so that nothing else
 	// tells an order to the old holder from one to the new.
 	Term uint64 `json:"term,omitempty"`
@@ -28,6 +28,19 @@ type Disk struct {
 	Since uint64 `json:"since,omitempty"`
 	// Accepted is a host that an operator has take over although its disk lacks commits. It holds until that disk counts.
 	Accepted string `json:"accepted,omitempty"`
+	// Standby is a streaming standby that an operator has ordered to take the place of the server on both hosts.
+	Standby string `json:"standby,omitempty"`
+}
+
+// Aside reports that the disk was taken from its holder and given to nobody.
+func (d Disk) Aside() bool { return d.Holder == "" && d.Term != 0 }
+
+// SetAside takes the disk from its holder, because a standby takes the server's place. From this entry on neither host is allowed
+// to go on alone. Current still says which disk has what the server had.
+func (d Disk) SetAside() Disk {
+	d.Holder, d.Accepted = "", ""
+	d.Term++
+	return d
 }
 
 // MayHold returns why a host must not become the holder; "" it may.
@@ -63,12 +76,13 @@ func (d Disk) Accept(host string) (Disk, error) {
 	case slices.Contains(d.Current, host):
 		return d, fmt.Errorf("the disk of %s has every acknowledged commit: it takes over without an order", host)
 	}
-	d.Accepted = host
+	d.Accepted, d.Standby = host, ""
 	return d, nil
 }
 
-// Withdraw takes Accept back, unless the host holds the disk by now.
+// Withdraw takes an operator's order back, unless its host holds the disk by now.
 func (d Disk) Withdraw() Disk {
+	d.Standby = ""
 	if d.Accepted != d.Holder {
 		d.Accepted = ""
 	}

@@ -224,7 +224,8 @@ longer already. Sessions on NODE that its replay waits for are named, too, and a
 
 With failover.synchronous, or with one disk on two hosts, a lost primary may be the only one
 that has what was committed last. Then nobody takes its place until it is back. --accept-loss
-has NODE do so, and gives those commits up.`,
+has NODE do so, and gives those commits up. Only this order has a standby take the place of a
+server on two hosts.`,
 		Example: "  pgproxy promote h2 --wait 5m",
 		Args:    arguments("NODE"),
 		RunE: c.order(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {

@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -34,11 +35,13 @@ type standin struct {
 	t  *testing.T
 	mu sync.Mutex // of pair
 	// pair is the model; host n of it is h1 or h2.
-	pair *drbdpair.Pair
-	disk string // what both mount
+	pair  *drbdpair.Pair
+	disk  string            // what both mount
+	files map[string]string // pgproxy.yaml as the rig has written it, by host
 }
 
-func startStandin(t *testing.T) *standin {
+// startStandin starts the two hosts, and a third one with a witness or a streaming standby.
+func startStandin(t *testing.T, standby bool) *standin {
 	t.Helper()
 	ctx := t.Context()
 	built, err := installation.Build(ctx, t.TempDir())
@@ -49,14 +52,18 @@ func startStandin(t *testing.T) *standin {
 	if err != nil {
 		t.Fatal(err)
 	}
+	servers := 2
+	if standby {
+		servers = 3
+	}
 	c, err := rig.New(ctx, rig.Options{
-		Servers: 2, Witness: true, Dir: dir, Binary: built.Proxy, PCP: built.PCP,
+		Servers: servers, Witness: !standby, Dir: dir, Binary: built.Proxy, PCP: built.PCP,
 		Watchdog: "heartbeat: 1s\nleader_lease: 1s\nlease: 3s\n", Sections: "failover: {start_wait: 5m}\n",
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &standin{Cluster: c, t: t, pair: drbdpair.New(), disk: filepath.Join(dir, "disk")}
+	s := &standin{Cluster: c, t: t, pair: drbdpair.New(), disk: filepath.Join(dir, "disk"), files: make(map[string]string)}
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("%v\n%v\n%s", s.pair.Host(0), s.pair.Host(1), c.Report(context.WithoutCancel(ctx), 60))
@@ -64,24 +71,31 @@ func startStandin(t *testing.T) *standin {
 		if err := c.Close(); err != nil {
 			t.Error(err)
 		}
-		for _, h := range c.Servers() {
-			_ = syscall.Unmount(h.DataDir, syscall.MNT_DETACH)
+		for _, h := range s.hosts() {
+			_ = syscall.Unmount(mountOf(h), syscall.MNT_DETACH)
 		}
 		_ = os.RemoveAll(dir)
 	})
-	h1, h2 := c.Servers()[0], c.Servers()[1]
-	s.must(os.Rename(h1.DataDir, s.disk), os.RemoveAll(h2.DataDir))
-	for n, h := range c.Servers() {
+	h1, h2 := c.Hosts[0], c.Hosts[1]
+	data := filepath.Join(s.disk, "pg")
+	s.must(os.Mkdir(s.disk, 0o755), os.Rename(h1.DataDir, data), os.RemoveAll(h2.DataDir))
+	owner, err := os.Stat(data)
+	s.must(err)
+	s.must(os.Chown(s.disk, int(owner.Sys().(*syscall.Stat_t).Uid), -1))
+	settings, err := os.ReadFile(filepath.Join(data, "postgresql.conf"))
+	s.must(err, os.WriteFile(filepath.Join(data, "postgresql.conf"), []byte(strings.ReplaceAll(string(settings), h1.DataDir, h1.DataDir+"/pg")), 0o600))
+	for n, h := range s.hosts() {
 		s.must(os.Mkdir(h.DataDir, 0o755))
+		h.DataDir = filepath.Join(h.DataDir, "pg")
 		s.serve(n, h)
-		s.configure(h)
 	}
-	s.configure(c.Hosts[2])
-	for _, command := range []string{"drbdadm primary r0", "mount -t ext4 /dev/drbd0 " + h1.DataDir} {
-		words := strings.Fields(command)
-		_, err := s.run(0, h1, words[0], words[1:]...)
+	for _, h := range c.Hosts {
+		text, err := os.ReadFile(h.Config)
 		s.must(err)
+		s.files[h.Name] = string(text)
+		s.configure(h, true)
 	}
+	s.mount(0)
 	s.must(h1.StartServer(ctx))
 	setup, err := exec.Command(built.Proxy, "setup-sql", "--user", pgserver.MonitorUser, "--replication", pgserver.ReplUser).Output()
 	s.must(err)
@@ -90,6 +104,11 @@ func startStandin(t *testing.T) *standin {
 		fmt.Fprintf(&sql, "ALTER ROLE %s PASSWORD '%s';\n", role, c.Password(role))
 	}
 	s.must(h1.Exec(ctx, sql.String()+string(setup)))
+	_, err = h1.QueryApp(ctx, "CREATE TABLE t (i int PRIMARY KEY); GRANT ALL ON t TO PUBLIC")
+	s.must(err)
+	if standby {
+		s.must(c.Hosts[2].MakeStandby(h1), c.Hosts[2].StartServer(ctx))
+	}
 	for _, h := range c.Hosts {
 		s.must(h.StartMember())
 	}
@@ -103,36 +122,49 @@ func (s *standin) must(errs ...error) {
 	}
 }
 
-// configure writes into the file of a member what docs/storage.md asks for.
-func (s *standin) configure(h *rig.Host) {
-	text, err := os.ReadFile(h.Config)
-	s.must(err)
-	file := string(text)
-	for _, other := range s.Servers() {
-		file = strings.Replace(file, "agent: "+other.Name+"}", "agent: "+other.Name+", storage: drbd}", 1)
+// hosts returns the two that have the disk.
+func (s *standin) hosts() []*rig.Host { return s.Hosts[:2] }
+
+// configure writes the file of a member: with what docs/storage.md asks for, or with h1 and h2 as ordinary backends.
+func (s *standin) configure(h *rig.Host, storage bool) {
+	file := s.files[h.Name]
+	if storage {
+		file = regexp.MustCompile(`\{name: h1, (address: \S+), .*\n.*\{name: h2, (address: \S+), .*`).ReplaceAllString(file,
+			"{name: db, storage: drbd, hosts: [{agent: h1, $1}, {agent: h2, $2}]}")
 	}
-	programs := regexp.MustCompile(`bin_directory: (.*)`).FindStringSubmatch(file)
-	if programs == nil {
-		programs = []string{"", ""} // a witness
-	}
-	file = strings.Replace(file, "\nagent:\n", fmt.Sprintf(`
-agent:
-  storage: {kind: drbd, resource: r0, mount: %[1]s, filesystem: ext4}
+	if slices.Contains(s.hosts(), h) {
+		keys := fmt.Sprintf(`data_directory: %[1]s
   start_command: "%[4]s/pg_ctl -D %[1]s -l %[2]s -w -o '-k %[3]s -c hba_file=%[1]s/pg_hba.conf' start"
-  stop_command: "%[4]s/pg_ctl -D %[1]s -m fast -w stop"
-`, h.DataDir, filepath.Join(filepath.Dir(h.DataDir), "postgresql.log"), h.SocketDir, programs[1]), 1)
-	h.Env = []string{"PGPROXY_TEST_DISK_SOCKET=" + socketOf(h)}
+  stop_command: "%[4]s/pg_ctl -D %[1]s -m fast -w stop"`,
+			h.DataDir, filepath.Join(filepath.Dir(mountOf(h)), "postgresql.log"), h.SocketDir, regexp.MustCompile(`bin_directory: (.*)`).FindStringSubmatch(file)[1])
+		if storage {
+			keys += fmt.Sprintf("\n  storage: {kind: drbd, resource: r0, mount: %s, filesystem: ext4}", mountOf(h))
+		}
+		file = strings.Replace(file, "data_directory: "+mountOf(h), keys, 1)
+		h.Env = []string{"PGPROXY_TEST_DISK_SOCKET=" + socketOf(h)}
+	}
 	s.must(os.WriteFile(h.Config, []byte(file), 0o644))
 }
 
-func socketOf(h *rig.Host) string { return filepath.Join(filepath.Dir(h.DataDir), "disk.sock") }
+func mountOf(h *rig.Host) string  { return filepath.Dir(h.DataDir) }
+func socketOf(h *rig.Host) string { return filepath.Join(filepath.Dir(mountOf(h)), "disk.sock") }
+
+// mount promotes and mounts the disk as an operator does.
+func (s *standin) mount(n int) {
+	s.t.Helper()
+	for _, command := range []string{"drbdadm primary r0", "mount -t ext4 /dev/drbd0 " + mountOf(s.Hosts[n])} {
+		words := strings.Fields(command)
+		_, err := s.run(n, s.Hosts[n], words[0], words[1:]...)
+		s.must(err)
+	}
+}
 
 // serve is pgproxy disk of a host, and DRBD.
 func (s *standin) serve(n int, h *rig.Host) {
 	run := func(_ context.Context, program string, args ...string) (string, error) {
 		return s.run(n, h, program, args...)
 	}
-	service := drbd.NewService(drbd.Config{Kind: "drbd", Resource: drbdpair.Resource, Mount: h.DataDir, Filesystem: "ext4"}, run, slog.New(slog.DiscardHandler))
+	service := drbd.NewService(drbd.Config{Kind: "drbd", Resource: drbdpair.Resource, Mount: mountOf(h), Filesystem: "ext4"}, run, slog.New(slog.DiscardHandler))
 	s.pair.Host(n).Handler = func() int {
 		alone, err := drbd.Client{Socket: socketOf(h)}.MayGoAlone(context.Background(), drbdpair.Resource)
 		return drbd.FenceCode(alone && err == nil)
@@ -162,9 +194,9 @@ func (s *standin) run(n int, h *rig.Host, program string, args ...string) (strin
 		if lacks := host.Lacks(); len(lacks) > 0 {
 			s.t.Errorf("%s mounts a disk that lacks acknowledged writes", h.Name)
 		}
-		return "", syscall.Mount(s.disk, h.DataDir, "", syscall.MS_BIND, "")
+		return "", syscall.Mount(s.disk, mountOf(h), "", syscall.MS_BIND, "")
 	case "umount":
-		return "", syscall.Unmount(h.DataDir, 0)
+		return "", syscall.Unmount(mountOf(h), 0)
 	}
 	s.follow()
 	return output, nil
@@ -172,7 +204,7 @@ func (s *standin) run(n int, h *rig.Host, program string, args ...string) (strin
 
 // follow stops and kills what the disks would. Each host that can write does so on its disk of the model.
 func (s *standin) follow() {
-	for n, h := range s.Servers() {
+	for n, h := range s.hosts() {
 		switch host := s.pair.Host(n); {
 		case !host.Mounted():
 		case host.Write():
@@ -214,6 +246,14 @@ func (s *standin) await(host string) {
 	}))
 }
 
+// order gives an order on the third host.
+func (s *standin) order(args ...string) {
+	s.t.Helper()
+	if out, err := s.Hosts[2].PCP(s.t.Context(), args...); err != nil {
+		s.t.Fatalf("%s: %v\n%s", args, err, out)
+	}
+}
+
 // connect connects through the virtual address.
 func (s *standin) connect(ctx context.Context) (*pgconn.PgConn, error) {
 	conn, err := pgx.ConnectConfig(ctx, s.ClientConfig(s.VIP, rig.ProxyPort, 10*time.Second))
@@ -231,7 +271,7 @@ func (s *standin) lose(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.pair.Host(n).PowerOff()
-	s.must(syscall.Unmount(h.DataDir, syscall.MNT_DETACH))
+	s.must(syscall.Unmount(mountOf(h), syscall.MNT_DETACH))
 	s.pair.Notice()
 	s.follow()
 }
@@ -271,19 +311,13 @@ func (s *standin) tells(kind, host, text string) {
 
 // The life of a server on two hosts. Each step begins with what the one before has left.
 func TestOneServerOnTwoHosts(t *testing.T) {
-	s := startStandin(t)
+	s := startStandin(t, false)
 	s.await("h1")
-	s.must(s.Servers()[0].Exec(t.Context(), "SELECT 1"))
-	if _, err := s.Servers()[0].QueryApp(t.Context(), "CREATE TABLE t (i int PRIMARY KEY); GRANT ALL ON t TO PUBLIC"); err != nil {
-		t.Fatal(err)
-	}
 	w := write(t, s.connect)
 	s.both()
 
 	t.Log("moved by order")
-	if out, err := s.Hosts[2].PCP(t.Context(), "promote", "h2"); err != nil {
-		t.Fatalf("%v\n%s", err, out)
-	}
+	s.order("promote", "h2")
 	s.await("h2")
 	w.goesOn(t)
 

@@ -239,7 +239,7 @@ func (c *Cluster) StartServers(ctx context.Context) error {
 					return err
 				}
 			}
-			if err := h.makeStandby(primary); err != nil {
+			if err := h.MakeStandby(primary); err != nil {
 				return err
 			}
 			return h.StartServer(gctx)

@@ -101,8 +101,8 @@ host replication %[2]s %[1]s.0/24 scram-sha-256
 	)
 }
 
-// makeStandby writes what pg_basebackup -R writes.
-func (h *Host) makeStandby(primary *Host) error {
+// MakeStandby writes what pg_basebackup -R writes.
+func (h *Host) MakeStandby(primary *Host) error {
 	conninfo := fmt.Sprintf("host=%s port=%d user=%s password=%s application_name=%s",
 		primary.IP, ServerPort, pgserver.ReplUser, h.c.passwords[pgserver.ReplUser], h.Name)
 	return errors.Join(

@@ -1,0 +1,140 @@
+package storage
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+	"github.com/pgproxy/pgproxy/internal/testing/rig"
+)
+
+// until waits for a condition, at most a minute.
+func (s *standin) until(what string, ask func(context.Context) error) {
+	s.t.Helper()
+	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
+	defer cancel()
+	s.must(rig.Poll(ctx, what, ask))
+}
+
+// follows makes a table on the primary, and waits until the standby h3 has it and is used.
+func (s *standin) follows(primary, table string) {
+	s.t.Helper()
+	s.await(primary)
+	_, err := s.Host(primary).QueryApp(s.t.Context(), "CREATE TABLE "+table+" AS SELECT 1")
+	s.must(err)
+	s.until("h3 follows "+primary, func(ctx context.Context) error {
+		if _, err := s.Host("h3").QueryApp(ctx, "TABLE "+table); err != nil {
+			return err
+		}
+		nodes, err := s.Nodes(ctx)
+		if err == nil && nodes[2].Status != "up" {
+			err = fmt.Errorf("it is %+v", nodes[2])
+		}
+		return err
+	})
+}
+
+// reconfigure changes the files of all members, restarts those of the two hosts, and reloads the third.
+func (s *standin) reconfigure(storage bool) {
+	s.t.Helper()
+	for _, h := range s.Hosts {
+		s.configure(h, storage)
+	}
+	s.order("reload")
+	for _, h := range s.hosts() {
+		s.must(h.StopMember(s.t.Context()))
+		s.must(h.StartMember())
+		s.until(h.Name+" is a member again", func(ctx context.Context) error {
+			_, err := h.Get(ctx, "/readyz")
+			return err
+		})
+	}
+	s.until("the cluster has the files", func(ctx context.Context) error {
+		events, err := s.Hosts[2].PCP(ctx, "events")
+		if err == nil && strings.LastIndex(events, "storage none -> drbd") > strings.LastIndex(events, "storage drbd -> none") != storage {
+			err = errors.New("it has not")
+		}
+		return err
+	})
+}
+
+// A streaming standby follows the server from host to host, and takes its place by order. The way back is that of docs/storage.md.
+func TestStandbyTakesOverByOrder(t *testing.T) {
+	pgtest.Long(t)
+	s := startStandin(t, true)
+	s.follows("h1", "first")
+	s.both()
+
+	t.Log("the server moves, and the standby follows")
+	s.order("promote", "h2")
+	s.follows("h2", "moved")
+	if out, err := s.Hosts[2].PCP(t.Context(), "promote", "h3"); err == nil || !strings.Contains(out, "--accept-loss") {
+		t.Errorf("promote h3 ends with %v and says %q, want a refusal", err, out)
+	}
+
+	t.Log("the host is lost while the other disk is behind: only an order has the standby take over")
+	s.with(func(p *drbdpair.Pair) { p.Cut(); p.Notice() })
+	s.tells("disk_behind", "h1", "h1: its disk lacks what was written")
+	s.until("h2 writes again", func(context.Context) error {
+		if s.Host("h2").ServerFrozen() {
+			return errors.New("it is frozen")
+		}
+		return nil
+	})
+	s.follows("h2", "alone")
+	s.lose(1)
+	s.tells("not_replaced", "h2", "pgproxy promote h3 --accept-loss")
+	control := filepath.Join(s.disk, "pg/global/pg_control")
+	before, err := os.ReadFile(control)
+	s.must(err)
+	s.order("promote", "h3", "--accept-loss")
+	s.await("h3")
+	w := write(t, s.connect)
+	w.goesOn(t)
+
+	t.Log("the host is back: the disks become the same, and nobody mounts them")
+	s.with((*drbdpair.Pair).Join)
+	s.must(s.Host("h2").StartMember())
+	s.tells("disk_aside", "h2", "h2: a standby has taken its place")
+	s.until("both disks are up to date", func(ctx context.Context) error {
+		s.with((*drbdpair.Pair).Sync)
+		nodes, err := s.Hosts[2].PCP(ctx, "nodes")
+		if err == nil && strings.Count(nodes, "up to date") != 2 {
+			err = errors.New(nodes)
+		}
+		return err
+	})
+	s.with(func(p *drbdpair.Pair) {
+		if p.Host(0).Mounted() || p.Host(1).Mounted() {
+			t.Errorf("the disk is mounted:\n%v\n%v", p.Host(0), p.Host(1))
+		}
+	})
+
+	t.Log("the way back")
+	s.order("detach", "h1")
+	s.order("detach", "h2")
+	s.reconfigure(false)
+	s.mount(0)
+	w.goesOn(t)
+	if after, err := os.ReadFile(control); err != nil || !bytes.Equal(before, after) {
+		t.Errorf("the server on the disk was started or changed before an operator has given it up: %v", err)
+	}
+	s.order("recover", "h1")
+	s.order("promote", "h1")
+	s.reconfigure(true)
+	s.order("attach", "h2")
+	s.follows("h1", "back")
+	s.both()
+	s.order("promote", "h2")
+	s.follows("h2", "again")
+	w.goesOn(t)
+	w.check(t)
+}
