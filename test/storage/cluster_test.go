@@ -67,6 +67,16 @@ agent:
 // are slow.
 func startCluster(t *testing.T, state string) *cluster {
 	t.Helper()
+	c := startServer(t, state)
+	c.startMembers()
+	return c
+}
+
+const startPostgres = `su postgres -c "pg_ctl -D /data/pg -l /run/postgresql/log -w -t 120 start"`
+
+// startServer is the first half of startCluster: the server runs on h1, and no pgproxy does.
+func startServer(t *testing.T, state string) *cluster {
+	t.Helper()
 	built, err := installation.Build(t.Context(), t.TempDir())
 	if err != nil {
 		t.Fatal(err)
@@ -88,8 +98,7 @@ func startCluster(t *testing.T, state string) *cluster {
 		}
 	}
 	c.must("h1", `drbdadm primary r0 && mkfs.ext4 -q /dev/drbd0 && mount -t ext4 /dev/drbd0 /data && mkdir -m 700 /data/pg &&
-		chown postgres:postgres /data/pg && tar -C /data/pg -xf /root/pgdata.tar &&
-		su postgres -c "pg_ctl -D /data/pg -l /run/postgresql/log -w -t 120 start"`)
+		chown postgres:postgres /data/pg && tar -C /data/pg -xf /root/pgdata.tar && `+startPostgres)
 	setup, err := exec.Command(built.Proxy, "setup-sql").Output()
 	if err != nil {
 		t.Fatal(err)
@@ -100,6 +109,12 @@ func startCluster(t *testing.T, state string) *cluster {
 		t.Fatal(err)
 	}
 	c.secret = string(secret)
+	return c
+}
+
+// startMembers starts pgproxy on both machines and on the witness.
+func (c *cluster) startMembers() {
+	t, built := c.t, c.built
 	for _, h := range []string{"h1", "h2"} {
 		c.startMember(h)
 	}
@@ -131,15 +146,19 @@ func startCluster(t *testing.T, state string) *cluster {
 		_ = witness.Wait()
 		log.Close()
 	})
-	return c
 }
 
-// startMember writes the files of pgproxy, which are in the machine's memory, and starts it with its root's part.
-func (c *cluster) startMember(host string) {
+// install writes the files of pgproxy, which are in the machine's memory.
+func (c *cluster) install(host string) {
 	const hba = "local all all trust\\nhost all all all trust\\n"
 	file := fmt.Sprintf(memberFile, host, "/etc/pgproxy", "10.88.0."+host[1:], "/run/postgresql") + hostSections
 	c.must(host, fmt.Sprintf("mkdir -p /etc/pgproxy %[1]s; cd /etc/pgproxy; ln -sfn %[1]s state; cat >pgproxy.yaml <<'X'\n%[2]s\nX\nprintf '%[3]s' >secret; printf '%[4]s' >hba; chown postgres %[1]s secret hba; chmod 600 secret",
 		c.state, file, c.secret, hba))
+}
+
+// startMember starts pgproxy with its root's part.
+func (c *cluster) startMember(host string) {
+	c.install(host)
 	c.must(host, `(pgproxy disk -c /etc/pgproxy/pgproxy.yaml >>/run/disk.log 2>&1 &)
 		(while :; do GODEBUG=cpu.all=off vmexec -service 'pgproxy run -c /etc/pgproxy/pgproxy.yaml'; sleep 0.5; done >>/run/pgproxy.log 2>&1 & echo $! >/run/systemd)
 		sleep 0.1`)

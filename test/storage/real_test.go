@@ -4,6 +4,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -21,40 +22,103 @@ func TestRealTakeover(t *testing.T) {
 	w.check(t)
 }
 
-// What TestOneServerOnTwoHosts has with a model, and what only a real disk shows: whether the rows are on it.
+// fromPacemaker carries out the steps of docs/storage.md up to the ninth. The machines have no Pacemaker and no systemd: what is left of
+// those is a server that runs, and DRBD's configuration.
+func fromPacemaker(t *testing.T) *cluster {
+	c := startServer(t, "/run/state")
+	const check = `su postgres -c "GODEBUG=cpu.all=off pgproxy check -c /etc/pgproxy/pgproxy.yaml" 2>&1`
+	hosts := []string{"h1", "h2"}
+	for _, h := range hosts {
+		c.must(h, `cp /etc/drbd.conf /run/drbd.conf &&
+			sed -i -e 's/resource-and-stonith/resource-only/' -e 's,/bin/pgproxy fence-peer,/usr/lib/drbd/crm-fence-peer.sh,' \
+				-e '/^global/a common { net { after-sb-0pri discard-zero-changes; } }' /etc/drbd.conf && drbdadm adjust r0`)
+		c.install(h) // 1
+	}
+	out, code := c.run("h1", check)
+	for _, line := range []string{"fencing resource-and-stonith;", `fence-peer "/usr/bin/pgproxy fence-peer";`, "after-sb-0pri disconnect;"} {
+		if code == 0 || !strings.Contains(out, line) {
+			t.Errorf("check ends with %d, and is to ask for %s\n%s", code, line, out)
+		}
+	}
+	c.until("h1", `[ "$(drbdadm status r0 | grep -c disk:UpToDate)" = 2 ]`) // 2
+	c.must("h1", `su postgres -c "pg_ctl -D /data/pg stop -m fast"`)        // 4
+	c.until("h1", "umount /data")
+	c.must("h1", "drbdadm secondary r0")
+	for _, h := range hosts {
+		c.must(h, "cp /run/drbd.conf /etc/drbd.conf && drbdadm adjust r0") // 5
+	}
+	c.must("h1", "drbdadm primary r0 && mount /dev/drbd0 /data && "+startPostgres) // 6
+	for _, h := range hosts {
+		if out, code := c.run(h, check); code != 0 { // 7
+			t.Errorf("check ends with %d on %s:\n%s", code, h, out)
+		}
+	}
+	c.startMembers()    // 8
+	c.holds("h1", true) // 9
+	return c
+}
+
+// What TestOneServerOnTwoHosts has with a model, and what only a real disk shows: whether the rows are on it. With -v it prints what
+// docs/reliability.md has: each time without writes, and the events and the steps of the disk that it consists of.
 func TestRealDisk(t *testing.T) {
 	pgtest.Long(t)
-	c := startCluster(t, "/run/state")
-	c.holds("h1", true)
+	c := fromPacemaker(t)
 	w := write(t, connect)
 	w.goesOn(t)
+	// strike has a fault happen, and waits until writes go on, on that host.
+	strike := func(what, host string, fault func()) {
+		t.Helper()
+		steps := func() string { return c.must(host, "cat /run/disk.log") }
+		before := steps()
+		w.paused()
+		t.Logf("%s: %s", time.Now().UTC().Format("15:04:05.000"), what)
+		fault()
+		c.holds(host, false)
+		w.goesOn(t)
+		t.Logf("no writes for %v\n%s", w.paused(), strings.TrimPrefix(steps(), before))
+	}
 
-	t.Log("moved by order")
-	t.Log(c.ask("promote", "h2"))
+	strike("moved by order", "h2", func() { t.Log(c.ask("promote", "h2")) })
 	c.holds("h2", true)
-	w.goesOn(t)
 
-	t.Log("PostgreSQL is killed")
-	c.must("h2", "kill -9 $(head -1 /data/pg/postmaster.pid)")
-	w.goesOn(t)
+	strike("PostgreSQL is killed", "h2", func() { c.must("h2", "kill -9 $(head -1 /data/pg/postmaster.pid)") })
 
-	t.Log("the holder is cut off from everybody, and comes back")
-	c.lab("cut", "h2")
-	c.holds("h1", false)
-	w.goesOn(t)
+	c.must("h2", "psql -U postgres -Xqc 'INSERT INTO t VALUES (-1)'")
+	strike("the holder is cut off from everybody", "h1", func() {
+		c.lab("cut", "h2")
+		c.must("h2", "(psql -U postgres -Xqc 'INSERT INTO t VALUES (-2)'; echo $? >/run/direct) >/dev/null 2>&1 &")
+	})
 	c.lab("join", "h2")
 	c.holds("h1", true)
+	c.until("h2", "[ -s /run/direct ]")
+	if c.must("h2", "cat /run/direct") == "0\n" {
+		t.Error("both disks have completed writes: a client on the host that was cut off has committed")
+	}
 
-	t.Log("pgproxy is killed on the holder, and then PostgreSQL: the disks are still connected")
-	c.must("h1", "kill $(cat /run/systemd); killall -9 pgproxy; kill -9 $(head -1 /data/pg/postmaster.pid)")
-	c.holds("h2", false)
+	t.Log(c.ask("vip", "move", "10.88.0.100/24", "h1"))
+	c.awaits("h1 has the address", func() bool { return strings.Contains(c.ask("nodes"), "10.88.0.100/24 on h1") })
 	w.goesOn(t)
+	changes := c.ask("history")
+	strike("pgproxy is killed on the holder: only the address moves", "h1", func() {
+		c.must("h1", "kill $(cat /run/systemd); killall -9 pgproxy")
+	})
+	if now := c.ask("history"); strings.Count(now, "failover") != strings.Count(changes, "failover") {
+		t.Errorf("the server was moved:\n%s", now)
+	}
+	strike("then PostgreSQL is killed, and the disks are still connected", "h2", func() {
+		c.must("h1", "kill -9 $(head -1 /data/pg/postmaster.pid)")
+	})
 	c.startMember("h1")
 	c.holds("h2", true)
 
-	t.Log("only the link between the disks is cut, and the holder is lost a moment later")
-	c.lab("between", "h1", "h2")
-	w.goesOn(t)
+	strike("the holder loses its power", "h1", func() { c.lab("kill", "h2") })
+	c.powerOn("h2")
+	c.holds("h1", true)
+	strike("moved by order", "h2", func() { t.Log(c.ask("promote", "h2")) })
+	c.holds("h2", true)
+
+	strike("only the link between the disks is cut", "h2", func() { c.lab("between", "h1", "h2") })
+	t.Log("and the holder is lost later")
 	c.lab("kill", "h2")
 	c.lacks("h1")
 	c.lab("whole")

@@ -89,8 +89,16 @@ func (w *writer) goesOn(t *testing.T) {
 	}
 }
 
-// check ends the writer and compares what was acknowledged with what is there. It returns the longest pause.
-func (w *writer) check(t *testing.T) time.Duration {
+// paused returns the longest pause since the last call.
+func (w *writer) paused() (pause time.Duration) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	pause, w.mu.pause = w.mu.pause, 0
+	return pause.Round(100 * time.Millisecond)
+}
+
+// check ends the writer and compares what was acknowledged with what is there.
+func (w *writer) check(t *testing.T) {
 	t.Helper()
 	w.stop()
 	<-w.done
@@ -111,6 +119,5 @@ func (w *writer) check(t *testing.T) time.Duration {
 	if len(lost) > 0 {
 		t.Errorf("%d of %d acknowledged rows are lost: %v", len(lost), len(w.mu.acknowledged), lost)
 	}
-	t.Logf("%d rows acknowledged, longest pause %v, errors %q", len(w.mu.acknowledged), w.mu.pause.Round(100*time.Millisecond), slices.Compact(w.mu.errs))
-	return w.mu.pause
+	t.Logf("%d rows acknowledged, longest pause %v, errors %q", len(w.mu.acknowledged), w.paused(), slices.Compact(w.mu.errs))
 }
