@@ -28,7 +28,8 @@ func (a *Agent) command(ctx context.Context, program string, args ...string) *ex
 	cmd.Dir = a.files.dir
 	// A group of its own: an interrupt from the terminal is for pgproxy.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.WaitDelay = time.Second
+	// For its output to be read when it has ended. A program that has succeeded counts as failed after that, and a busy host takes seconds.
+	cmd.WaitDelay = 10 * time.Second
 	return cmd
 }
 
