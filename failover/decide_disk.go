@@ -174,10 +174,20 @@ func (p *pass) diskNotTaken(o *cluster.Operation) {
 }
 
 // secondLineLost: the standby that was to take the place of the server on two hosts cannot be promoted. To give it up costs its data,
-// so that is done only when a host is back, or an operator has chosen another standby.
-func (p *pass) secondLineLost(b *cluster.Backend, why string) {
-	if next := p.secondLine(); p.nextHolder() == nil && (next == nil || next.Name == b.Name) {
-		p.wait("%s: %s cannot be promoted (%s), and neither host can take the disk over", p.state.Operation.Kind, b.Name, why)
+// which may be the only good copy: a host that answers may have nothing that starts. So that is done when an operator has chosen another
+// standby, or for a host when the standby neither replays its log nor has come back in its time to start.
+func (p *pass) secondLineLost(b *cluster.Backend, why string, slow bool) {
+	kind := p.state.Operation.Kind
+	switch next := p.secondLine(); {
+	case next != nil && next.Name != b.Name:
+	case slow:
+		p.wait("%s: %s replays its log", kind, b.Name)
+		return
+	case p.nextHolder() == nil:
+		p.wait("%s: %s cannot be promoted (%s), and neither host can take the disk over", kind, b.Name, why)
+		return
+	case p.views[b.Name].down && p.inStatus(b) < p.in.StartWait:
+		p.wait("%s: %s is lost, and has %v to come back", kind, b.Name, p.in.StartWait)
 		return
 	}
 	p.propose(cluster.Command{Kind: cluster.KindAbandon, Backend: b.Name, Reason: why})

@@ -546,7 +546,7 @@ func candidateLost(p *pass) {
 		return
 	}
 	if p.state.OnDisk(o.Old) {
-		p.secondLineLost(b, why)
+		p.secondLineLost(b, why, slow)
 		return
 	}
 	for i := range p.state.Backends {

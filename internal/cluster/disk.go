@@ -172,6 +172,7 @@ func (e *edit) acceptDisk(b *Backend, c Command) (err error) {
 	case b.Agent == "":
 		return fmt.Errorf("%s has no agent", b.Name)
 	default:
+		next = next.Withdraw() // the last order counts
 		next.Standby = b.Name
 	}
 	e.Disk = &next
@@ -199,6 +200,9 @@ func (e *edit) markStandbysAhead(next *Backend) {
 	for i := range e.Backends {
 		if b := &e.Backends[i]; !e.OnDisk(b.Name) {
 			e.toRebuild(b, "it may have log that the disk of "+next.Name+" lacks")
+			if b.Recovery != nil { // its copy is of the other disk
+				b.Recovery = &Recovery{ID: e.Epoch, InPlace: b.Recovery.InPlace}
+			}
 		}
 	}
 }

@@ -150,6 +150,27 @@ func TestStandbyMayBeAheadOfTheDisk(t *testing.T) {
 	}
 }
 
+// So may the copy that a standby has just got.
+func TestCopyMayBeAheadOfTheDisk(t *testing.T) {
+	s := change(t, withStandby(t), Command{Kind: KindRecover, Backend: "h3"})
+	first := s.Backend("h3").Recovery.ID
+	s = change(t, s, Command{Kind: KindSetStatus, Backend: "h1", Status: StatusDown}, Command{Kind: KindAcceptLoss, Backend: "h2"},
+		Command{Kind: KindBegin, Operation: Failover, Backend: "h1"},
+		Command{Kind: KindAdvance, Phase: PhaseDetach}, Command{Kind: KindAdvance, Phase: PhasePromote, Backend: "h2"},
+		Command{Kind: KindAdoptPrimary, Backend: "h2", Timeline: 4, SystemID: 7})
+	if r := s.Backend("h3").Recovery; r == nil || r.ID == first {
+		t.Errorf("the recovery is %+v, and that of the lost disk was %d", r, first)
+	}
+}
+
+// An order for a standby takes the place of one for the host whose disk is behind.
+func TestLastOrderCounts(t *testing.T) {
+	s := change(t, withStandby(t), Command{Kind: KindSetStatus, Backend: "h1", Status: StatusDown},
+		Command{Kind: KindAcceptLoss, Backend: "h2"}, Command{Kind: KindAcceptLoss, Backend: "h3"},
+		Command{Kind: KindBegin, Operation: Failover, Backend: "h1"}, Command{Kind: KindAdvance, Phase: PhaseDetach})
+	refused(t, s, Command{Kind: KindAdvance, Phase: PhasePromote, Backend: "h2"}, "the disk of h2 lacks commits")
+}
+
 func TestReorderedBackendsKeepTheDisk(t *testing.T) {
 	s := oneServer(t)
 	s = change(t, s, Command{Kind: KindDisk, Backend: "h1", Disk: &DiskChange{Term: 1, Seen: s.Epoch}})

@@ -10,7 +10,7 @@ import (
 )
 
 // ring makes many receives or sends by one system call (io_uring(7)). Each carries MSG_DONTWAIT, and all are complete when run
-// returns. So nothing is ever in flight: a closed connection is closed (S2), no send leaves later than it was made (S1), and the
+// returns. So nothing is ever in flight: a closed connection is closed (S2), no send waits while its lease ends (S1), and the
 // kernel keeps no pointer to memory of the garbage collector.
 //
 // It is used by one goroutine at a time, on any thread.
