@@ -43,6 +43,7 @@ func targets(o options) []target {
 		all = append(all,
 			target{load + "c=16", perUnit, pgproxy, pgbouncer, 1.15},
 			target{load + "c=64", perUnit, pgproxy, pgbouncer, 1.10},
+			target{load + "c=16", perUnit, pgproxy, pgproxyE, 0.95},
 			target{load + "c=16", perUnit, pgproxy, pgpool, 0.35},
 			target{load + "c=64", perUnit, pgproxy, pgpool, 0.35})
 	}
