@@ -225,8 +225,9 @@ func TestUpgradeAndRemove(t *testing.T) {
 		t.Errorf("the configuration was\n%s\nis\n%s", config, now)
 	}
 	m.run("sudo systemctl restart pgproxy")
-	if out := m.wait("a client gets in", "", "psql -h localhost -p 9999 -U app -At -c 'SHOW pool_version' app"); !strings.Contains(out, strings.TrimSpace(version)) {
-		t.Errorf("after the restart %q runs, want %q", out, version)
+	build := version[:strings.LastIndex(version, ", ")] // without io_uring or epoll
+	if out := m.wait("a client gets in", "", "psql -h localhost -p 9999 -U app -At -c 'SHOW pool_version' app"); !strings.Contains(out, build) {
+		t.Errorf("after the restart %q runs, want %q", out, build)
 	}
 
 	// Somebody's idea of a good place.
