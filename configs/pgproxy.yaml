@@ -352,7 +352,8 @@ hold:
     #- {name: h1, address: "10.77.0.11:9000"}
     #- {name: h2, address: "10.77.0.12:9000"}
     #- {name: h3, address: "10.77.0.13:9000", witness: false}
-  # Without a leader's word a member waits one to two of these. 50ms to 10s.
+  # Without a leader's word a member waits one to three of these. 50ms to 10s. With
+  # a lease of less than five of them, clients may get errors when the leader is lost.
   #heartbeat: 200ms
   # A leader that hears no majority for this long stands back. 20ms to heartbeat; 0: heartbeat.
   #leader_lease: 0s

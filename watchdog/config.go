@@ -14,7 +14,7 @@ type Config struct {
 	SecretFile string   `yaml:"secret_file"` // the same on every member; read by the caller
 	Members    []Member `yaml:"members"`     // this one included
 
-	Heartbeat   time.Duration `yaml:"heartbeat"`    // without a leader's word a member waits one to two of these; 50ms to 10s
+	Heartbeat   time.Duration `yaml:"heartbeat"`    // without a leader's word a member waits one to three of these; 50ms to 10s
 	LeaderLease time.Duration `yaml:"leader_lease"` // a leader that hears no majority for this long stands back; 20ms to Heartbeat; 0: Heartbeat
 	Lease       time.Duration `yaml:"lease"`        // L: how long a routing lease lasts; 200ms to 60s
 }

@@ -20,7 +20,7 @@
 // What it does not: leases are not a substitute for a fence where a process does not
 // compare Until with the clock before each step.
 //
-// The wait for a new leader is one to two heartbeats and an election (pre-vote is on);
+// The wait for a new leader is one to three heartbeats and an election (pre-vote is on);
 // see Default. Leaders hand over quicker with Transfer.
 //
 // Goroutines:

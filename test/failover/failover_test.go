@@ -40,9 +40,10 @@ func TestMain(m *testing.M) {
 }
 
 // All hosts are on one machine, and where that stops for a second all of them do: it is to change no leader, to
-// end no lease, and to leave an operator the time to start his server again.
+// end no lease, and to leave an operator the time to start his server again. As in the defaults a lease is five heartbeats: an
+// election may begin after three, and a quarter of the lease may have passed before.
 const (
-	steadyWatchdog = "heartbeat: 1s\nleader_lease: 1s\nlease: 3s\n"
+	steadyWatchdog = "heartbeat: 1s\nleader_lease: 1s\nlease: 5s\n"
 	steadyFailover = "failover: {restart_wait: 1m, start_wait: 5m}\n"
 	// memory holds what the members keep: a leader whose disk hangs for two seconds ends, and the disk of a
 	// machine that tests may do that.
