@@ -95,7 +95,7 @@ func crowdCases(o options) []benchCase {
 	for _, mode := range []string{"simple", "extended", "prepared"} {
 		name := fmt.Sprintf("select %s, %d clients on %d servers", mode, o.crowd, o.crowdServers)
 		load := pgbench{args: fmt.Sprintf("-c %d -S -M %s", o.crowd, mode), transactions: 20}
-		all = append(all, benchCase{name, "tx", nil, load.run})
+		all = append(all, benchCase{name, "tx", shares, load.run})
 	}
 	return all
 }
