@@ -17,7 +17,7 @@ func eachDriver(t *testing.T, test func(t *testing.T, l *Loop)) {
 		t.Run(name, func(t *testing.T) {
 			l, _ := start(t)
 			if l.ring == nil && name != "epoll" {
-				t.Skipf("this kernel lacks or forbids io_uring: %v", RingWorks())
+				t.Fatalf("the tests need io_uring (Linux 5.19, kernel.io_uring_disabled = 0): %v", RingWorks())
 			}
 			do(l, func(l *Loop) {
 				switch name {
@@ -126,7 +126,7 @@ func TestSendAll(t *testing.T) {
 func TestRingMakesCalls(t *testing.T) {
 	r, err := newRing()
 	if err != nil {
-		t.Skipf("this kernel lacks or forbids io_uring: %v", err)
+		t.Fatalf("the tests need io_uring (Linux 5.19, kernel.io_uring_disabled = 0): %v", err)
 	}
 	defer r.close()
 	var one, other Conn
