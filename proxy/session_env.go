@@ -163,6 +163,9 @@ func (e *sessionEnv) KeepsListening() bool {
 	return e.shared.cfg.Load().Listen.OnFailover == ListenKeep
 }
 
+// Synchronous: the cluster has a guarantee.
+func (e *sessionEnv) Synchronous() bool { return e.shared.cluster.State().Guarantee != nil }
+
 // DenyOnStandby sends statements with that fingerprint to the primary for a while.
 func (e *sessionEnv) DenyOnStandby(sql []byte) {
 	now := e.time()

@@ -160,11 +160,7 @@ func (a *Agent) localLacks(ctx context.Context, backends []cluster.Backend) ([]s
 		(SELECT string_agg(name, ', ') FROM pg_settings WHERE name LIKE 'recovery_target%' AND name NOT IN ('recovery_target_timeline',
 			'recovery_target_action', 'recovery_target_inclusive') AND setting <> '' AND NOT pg_is_in_recovery()),
 		(SELECT source = 'command line' FROM pg_settings WHERE name = 'synchronous_standby_names'),
-		current_setting('server_version_num'),
-		concat_ws(', ', CASE current_setting('client_min_messages') WHEN 'error' THEN 'the server' END,
-			(SELECT string_agg(DISTINCT coalesce('role ' || rolname, 'database ' || datname, 'all roles'), ', ')
-				FROM pg_db_role_setting LEFT JOIN pg_roles r ON r.oid = setrole LEFT JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) c
-				WHERE c ~* '^client_min_messages=(error|fatal|panic)$'))`)
+		current_setting('server_version_num')`)
 	if err != nil {
 		return nil, limits{}, err
 	}
@@ -223,9 +219,6 @@ func (a *Agent) localLacks(ctx context.Context, backends []cluster.Backend) ([]s
 	}
 	if update := waitsFromStart(r.number()); update != "" && a.deps.Bounds().Synchronous {
 		lack("for a moment after each start commits wait for no standby (failover.synchronous): update it to PostgreSQL %s", update)
-	}
-	if quiet := r.text(); quiet != "" && a.deps.Bounds().Synchronous {
-		lack("client_min_messages is error for %s: a commit whose wait for a standby is cancelled looks confirmed (failover.synchronous): set it to warning", quiet)
 	}
 	if namesErr == nil && !a.files.ownsSyncNames() { // else a promotion sets it
 		if beside := slices.DeleteFunc(names.Names, a.isOwnName); len(beside) < names.Num && !slices.Contains(beside, "*") {

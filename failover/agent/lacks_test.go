@@ -123,20 +123,6 @@ func TestReceiverAcknowledges(t *testing.T) {
 	}
 }
 
-// TestLacksWarnings: only PostgreSQL's warning shows that the wait of a commit was cancelled.
-func TestLacksWarnings(t *testing.T) {
-	w := newWorld(t, pgtest.Options{Settings: map[string]string{"client_min_messages": "error"}}, "none")
-	w.exec("h1", `CREATE ROLE quiet; ALTER ROLE quiet SET client_min_messages = 'ERROR'; ALTER DATABASE template1 SET client_min_messages = error;
-		CREATE ROLE warned; ALTER ROLE warned SET client_min_messages = warning`)
-	const want = "client_min_messages is error for the server, database template1, role quiet: "
-	for _, synchronous := range []bool{false, true} {
-		lacks, err := Missing(t.Context(), w.hosts["h1"].cfg, "h1", "", nil, Bounds{Synchronous: synchronous})
-		if err != nil || strings.Contains(strings.Join(lacks, "\n"), want) != synchronous {
-			t.Errorf("synchronous %t: %q, %v", synchronous, lacks, err)
-		}
-	}
-}
-
 // TestLacksSuperuser: an agent that may look, and not act, says so before it has to.
 func TestLacksSuperuser(t *testing.T) {
 	w := newWorld(t, pgtest.Options{}, "none")

@@ -179,6 +179,9 @@ func (x *exchange) ownRow(slot Slot, why purpose, body []byte) {
 		if columns, ok := pgwire.ReadDataRow(body); ok && len(columns) == 1 && columns[0] != nil {
 			x.sequences.answered(x.server[slot], columns[0])
 		}
+	case purposeWarnings:
+		x.server[slot].muted = true
+		x.server[slot].leaves(connResettable)
 	default:
 	}
 }
@@ -187,7 +190,7 @@ func (x *exchange) ownRow(slot Slot, why purpose, body []byte) {
 func (x *exchange) ownAnswered(slot Slot, e *expect) {
 	s := x.server[slot]
 	switch e.purpose {
-	case purposeNone, purposeState, purposeLastValue:
+	case purposeNone, purposeState, purposeLastValue, purposeWarnings, purposeCommitWarnings:
 	case purposeSetting, purposeReset:
 		if slot != Primary {
 			break

@@ -77,6 +77,7 @@ func (s *server) applySetting(text string) {
 		sql = failClosed + sql
 	}
 	s.sendSetup(sql, purposeSetting)
+	s.setsMessages([]byte(text), text == resetSettings)
 	s.ring[len(s.ring)-1].name = text
 }
 

@@ -118,6 +118,9 @@ func (c *Core) prepareServer(base []byte) sendStep {
 		c.exchange.failBatch(c.input.batch.failure)
 		return sendNothing
 	}
+	if slot == Primary && begins {
+		c.exchange.keepWarnings(c.input.queued)
+	}
 	c.exchange.beginReadOnly()
 	return sendNow
 }

@@ -15,7 +15,7 @@
 //     (lost_state.go), or cannot be given that state (reset.go).
 //   - A standby cannot finish what it has begun (readonly.go, standby_error.go).
 //   - The primary lacks a commit that a standby has shown (monotonic_read.go), or has not waited for a
-//     standby (cancel.go).
+//     standby (cancelled_wait.go).
 //   - The result of a prepared statement has changed (reprepare.go).
 //
 // A batch that the client sends before the one in front of it is answered waits where that may leave something behind

@@ -38,6 +38,8 @@ type Env interface {
 	// KeepsListening reports that a session which listens survives the loss of its primary and listens
 	// again on the next one. Else it ends.
 	KeepsListening() bool
+	// Synchronous reports that pgproxy has commits wait for a standby (failover.synchronous).
+	Synchronous() bool
 	// ParameterStatus is called for each ParameterStatus. own: the client is told of it.
 	ParameterStatus(slot Slot, name, value []byte, own bool)
 	// DenyOnStandby is called with a statement that was taken for a read and failed on a standby. It changes

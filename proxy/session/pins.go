@@ -151,6 +151,9 @@ func (own *settings) predictTextPins(s *server, v *lb.Verdict, sql []byte) {
 		own.recheckPins = true
 	}
 	s.movedPath = s.movedPath || own.setsPath(v, sql)
+	if resets := v.Effects&(lb.EffectResetAll|lb.EffectDiscardAll) != 0; resets || v.Effects&(lb.EffectSet|lb.EffectSetLocal|lb.EffectSetConfig) != 0 {
+		s.setsMessages(sql, resets)
+	}
 	if v.Effects&lb.EffectSetConfig == 0 {
 		return
 	}

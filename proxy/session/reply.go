@@ -131,7 +131,7 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 		return c.handleError(slot, e, body)
 	case pgwire.NoticeResponse:
 		s.commitUnconfirmed = s.commitUnconfirmed || slot == Primary && !mine && cancelledWait(body)
-		forward := !mine && (slot == Primary && !stopping(body) || slot == Standby && e != nil)
+		forward := !mine && !s.mutes(body) && (slot == Primary && !stopping(body) || slot == Standby && e != nil)
 		return forward && (e == nil || c.exchange.givesNotice(slot))
 	case pgwire.ParameterStatus:
 		return c.exchange.handleParameterStatus(slot, e, body)
@@ -229,6 +229,10 @@ func (c *Core) handleError(slot Slot, e *expect, body []byte) bool {
 			s.status = serverRefused
 		}
 		c.closeConn(slot, "")
+		return false
+	}
+	if e.purpose == purposeCommitWarnings { // the COMMIT behind it would roll back without an error
+		c.closeConn(slot, "a query in front of the COMMIT has failed")
 		return false
 	}
 	if e.purpose == purposeLastValue {

@@ -472,6 +472,8 @@ func prove(v *lb.Verdict, sql string) *lb.Verdict {
 	return &w
 }
 
+func (*fakeEnv) Synchronous() bool { return false }
+
 func (e *fakeEnv) Sharing() Sharing {
 	return Sharing{Proof: e.proof, Schema: e.schema, Traits: e.traits}
 }

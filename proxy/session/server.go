@@ -46,6 +46,8 @@ type server struct {
 	drewNumber *lb.Verdict // last statement that seems to have used a sequence; nil: lastval is known
 	settings   string      // key of the settings that it has, see settings
 	custom     []string    // custom settings that some session has named there
+	// warns: it is known to send warnings. muted: only because its client_min_messages was lowered, see cancelled_wait.go.
+	warns, muted bool
 
 	setupPending int    // answers of the primary that are due to messages which set it up
 	describing   int    // answers that are due to Describes for which the client's messages wait
@@ -141,6 +143,8 @@ const (
 	purposeFailTx                          // fails the transaction
 	purposeIsolation                       // fails if all queries of the transaction see one snapshot
 	purposeRollback                        // ends a transaction that goes on elsewhere
+	purposeWarnings                        // lowers client_min_messages
+	purposeCommitWarnings                  // does so in front of a COMMIT
 )
 
 // setsUp reports a message without which those behind it would run under other settings, or on what
@@ -162,7 +166,7 @@ func (s *server) lease(slot Slot, a Attachment, out *Output) {
 	*s = server{
 		slot: slot, out: out, status: serverReady, backend: a.Backend, run: a.Server, pid: a.PID, writable: a.Writable, opener: a.Name,
 		use: connUse{a.ID, a.Uses}, tx: pgwire.TxIdle,
-		names: s.names, uses: s.uses, settings: s.settings, custom: s.custom,
+		names: s.names, uses: s.uses, settings: s.settings, custom: s.custom, warns: s.warns, muted: s.muted,
 		residue: s.residue, inherited: s.inherited, proof: s.proof, proven: s.proven, path: s.path, inheritsTypes: s.path != "",
 		plans: plans{made: s.plans.made, inherited: s.plans.made, meaning: s.plans.meaning},
 		ring:  s.ring[:0], writes: s.writes[:0],

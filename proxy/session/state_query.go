@@ -153,6 +153,9 @@ func (own *settings) remember(s *server, names []string, values [][]byte, change
 		if values[i] == nil || value == "" && strings.Contains(name, ".") && !own.has(name) {
 			continue // it was never set
 		}
+		if name == minMessages {
+			value = s.clientMessages(value)
+		}
 		was, known := own.unchanged[name]
 		switch {
 		case !own.mayBeUnchanged(name), compared && slices.Contains(changed, name):

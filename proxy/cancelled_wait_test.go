@@ -1,0 +1,110 @@
+package proxy
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+	"github.com/pgproxy/pgproxy/proxy/pool"
+)
+
+// noticing is a client that keeps its notices.
+type noticing struct {
+	*pgx.Conn
+	t       *testing.T
+	notices []string
+}
+
+func (l *leased) noticing(t *testing.T, params map[string]string) *noticing {
+	t.Helper()
+	cfg, err := pgx.ParseConfig(appDSN(l.Server, ""))
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := &noticing{t: t}
+	cfg.RuntimeParams = params
+	cfg.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) { c.notices = append(c.notices, n.Message) }
+	if c.Conn, err = pgx.ConnectConfig(t.Context(), cfg); err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+func (c *noticing) do(texts ...string) {
+	c.t.Helper()
+	for _, sql := range texts {
+		if _, err := c.Exec(c.t.Context(), sql); err != nil {
+			c.t.Fatalf("%s: %v", sql, err)
+		}
+	}
+}
+
+// hears checks which notices the client gets of one of each level.
+func (c *noticing) hears(want ...string) {
+	c.t.Helper()
+	c.notices = nil
+	c.do("DO $$BEGIN RAISE INFO 'info'; RAISE NOTICE 'notice'; RAISE WARNING 'warning'; END$$")
+	if !slices.Equal(c.notices, want) {
+		c.t.Errorf("the client has got %q, want %q", c.notices, want)
+	}
+}
+
+// TestCancelledWaitOfAQuietClient: wherever its client_min_messages comes from, the client is told that the commit is not confirmed,
+// and gets no warning that it did not want. The next client of that connection gets all.
+func TestCancelledWaitOfAQuietClient(t *testing.T) {
+	const (
+		quiet  = "SET client_min_messages = error"
+		insert = "INSERT INTO t SELECT coalesce(max(n), 0) + 1 FROM t"
+		local  = "SET synchronous_commit = local; "
+	)
+	login := map[string]string{"client_min_messages": "error"}
+	for _, mode := range []pool.Mode{pool.Session, pool.Transaction} {
+		l := newWaiting(t, true, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = mode, 1 })
+		l.change(func(s *cluster.State) { s.Guarantee = &cluster.Guarantee{} })
+		for _, c := range []struct {
+			name   string
+			params map[string]string
+			before []string
+			commit string
+			hears  []string
+		}{
+			{"login", login, nil, insert, []string{"info"}},
+			{"reset to the login's", login, []string{"SET client_min_messages = notice", "RESET ALL"}, insert, []string{"info"}},
+			{"set", nil, []string{"SELECT 1", quiet}, insert, []string{"info"}},
+			{"set_config", nil, []string{"SELECT set_config('client_min_messages', 'error', false)"}, insert, []string{"info"}},
+			{"set in the transaction", nil, []string{"BEGIN", quiet, "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ", insert}, "COMMIT", []string{"info"}},
+			{"set local", nil, []string{"BEGIN", "SET LOCAL client_min_messages = error", insert}, "COMMIT", []string{"info", "notice", "warning"}},
+			{"set and reset", nil, []string{quiet, "SELECT 1", "RESET client_min_messages"}, insert, []string{"info", "notice", "warning"}},
+			{"role", nil, nil, insert, []string{"info"}},
+		} {
+			t.Run(fmt.Sprint(mode, "/", c.name), func(t *testing.T) {
+				if c.name == "role" {
+					l.exec("h1", "postgres", local+"ALTER ROLE "+pgtest.AppUser+" "+quiet)
+					c.params = map[string]string{"work_mem": "5MB"} // a connection of its own
+				}
+				client := l.noticing(t, c.params)
+				client.do(c.before...)
+				for range 2 { // and again, when the connection has been reset
+					done := l.run(client.Conn, c.commit)
+					l.await("h1", ofClients(waitsForStandby), "1")
+					l.exec("h1", "postgres", "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE "+waitsForStandby)
+					wantCode(t, l.end(done), "08007")
+					client.hears(c.hears...)
+					client.hears(c.hears...)
+					c.commit = insert
+				}
+				if err := client.Close(t.Context()); err != nil || c.name == "role" {
+					return
+				}
+				next := l.noticing(t, nil)
+				defer next.Close(t.Context())
+				next.hears("info", "notice", "warning")
+			})
+		}
+	}
+}
