@@ -92,6 +92,9 @@ func derive(probes []lastProbe, ref reference) map[string]cluster.Observation {
 				o.ReplicaState, o.SyncState = rep.state, rep.syncState
 			}
 		}
+		if o.Ready && s.facts != nil {
+			o.Unslotted = unslotted(s.facts.replicas, probes)
+		}
 		out[o.Backend] = o
 	}
 	if o, ok := out[ref.name]; ok && primaryReady {
@@ -99,6 +102,22 @@ func derive(probes []lastProbe, ref reference) map[string]cluster.Observation {
 		out[ref.name] = o
 	}
 	return out
+}
+
+// unslotted names the receivers that follow a server without a slot and are none of the backends. A backup ends by itself.
+func unslotted(replicas []replica, probes []lastProbe) []string {
+	var all []string
+	for j := range replicas {
+		r := &replicas[j]
+		outside := r.slot == "" && r.state != "backup" && r.appName != "pg_basebackup" && r.addr.IsValid()
+		for i := range probes {
+			outside = outside && replicaOf(probes, i, replicas) != r
+		}
+		if outside {
+			all = append(all, r.appName+" at "+r.addr.String())
+		}
+	}
+	return all
 }
 
 // syncStandbys returns the standbys that a commit on the primary may wait for. One of the backends counts as such

@@ -72,7 +72,10 @@ type Agent struct {
 	unused   map[string]slotUse // by slot of a primary that nobody uses
 	// received are the slots of others that were in use when the last primary was seen, without those that have been since on this server.
 	received []string
-	replay   replay // of a standby
+	// unslotted are the same of receivers that have no slot. standbyAt is when this server was last seen as a standby.
+	unslotted []string
+	standbyAt time.Time
+	replay    replay // of a standby
 	// archiveLate is what was last said of a primary's log that waits for its archive; 0 nothing.
 	archiveLate time.Duration
 	// missed is the log that a rewound server needs next and its source has removed; which postmaster does, and since when.

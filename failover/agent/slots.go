@@ -54,14 +54,14 @@ func (a *Agent) updateSlots(ctx context.Context, last inspection) error {
 	}
 	if v.standby {
 		r := reader{row: textRows(results[1])[0]}
-		v.needed = r.lsn()
+		v.needed, a.standbyAt = r.lsn(), time.Now()
 		for _, o := range a.deps.Observations() {
 			if o.Role == cluster.RoleStandby && o.Timeline == v.timeline && time.Since(o.At) < observedLately {
 				v.replays[o.Backend] = o.ReplayLSN
 			}
 			if o.Backend == v.state.Primary && o.Backend != v.backend && o.Ready && o.Role == cluster.RolePrimary && o.Timeline == v.state.Timeline && time.Since(o.At) < observedLately {
 				v.primary = a.slotsOfOthers(o.KeepsLog)
-				v.received = a.received
+				v.received, a.unslotted = a.received, slices.Clone(o.Unslotted)
 			}
 		}
 	}
@@ -95,17 +95,34 @@ func (a *Agent) slotsOfOthers(all []cluster.Slot) map[string]cluster.LSN {
 	return found
 }
 
-// lostReceivers returns the slots by which somebody received from the last primary, and nobody does from this one, nor from a standby.
+// unslottedWait is for how long after a promotion a receiver without a slot is missed: nothing tells that it is gone for good.
+const unslottedWait = 15 * time.Minute
+
+// lostReceivers names who received from the last primary, and does not from this one, nor from a standby.
 func (a *Agent) lostReceivers() []string {
 	elsewhere := make(map[string]bool)
 	for _, o := range a.deps.Observations() {
+		if time.Since(o.At) >= observedLately {
+			continue
+		}
 		for _, s := range o.KeepsLog {
-			elsewhere[s.Name] = elsewhere[s.Name] || s.Active && time.Since(o.At) < observedLately
+			elsewhere[s.Name] = elsewhere[s.Name] || s.Active
+		}
+		if o.Backend == a.deps.Backend { // it may be about to leave another one
+			a.unslotted = slices.DeleteFunc(a.unslotted, func(name string) bool { return slices.Contains(o.Unslotted, name) })
+		}
+		for _, name := range o.Unslotted {
+			elsewhere[name] = true
 		}
 	}
 	var lost []string
 	for _, name := range a.received {
 		if u, ok := a.unused[name]; ok && time.Since(u.since) >= slotWait && !elsewhere[name] {
+			lost = append(lost, "slot "+name)
+		}
+	}
+	for _, name := range a.unslotted {
+		if since := time.Since(a.standbyAt); since >= slotWait && since < unslottedWait && !elsewhere[name] {
 			lost = append(lost, name)
 		}
 	}

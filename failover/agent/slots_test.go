@@ -105,12 +105,16 @@ func TestSlotsWhileCopying(t *testing.T) {
 func TestLostReceivers(t *testing.T) {
 	old := cluster.Observation{Backend: "h1", At: time.Now(), KeepsLog: []cluster.Slot{{Name: "archive", Active: true}, {Name: "report"}}}
 	a := &Agent{
-		deps:     Deps{Observations: func() map[string]cluster.Observation { return map[string]cluster.Observation{"h1": old} }},
+		deps:     Deps{Backend: "h2", Observations: func() map[string]cluster.Observation { return map[string]cluster.Observation{"h1": old} }},
 		received: []string{"archive", "report"},
 		unused:   map[string]slotUse{"archive": {since: time.Now().Add(-time.Hour)}, "report": {since: time.Now().Add(-time.Hour)}},
 	}
-	if lost := a.lostReceivers(); !slices.Equal(lost, []string{"report"}) {
-		t.Errorf("lost: %q", lost)
+	old.Unslotted, a.unslotted = []string{"stayed"}, []string{"stayed", "gone"}
+	for promoted, want := range map[time.Duration][]string{time.Second: {"slot report"}, 2 * time.Minute: {"slot report", "gone"}, time.Hour: {"slot report"}} {
+		a.standbyAt = time.Now().Add(-promoted)
+		if lost := a.lostReceivers(); !slices.Equal(lost, want) {
+			t.Errorf("%v after the promotion %q are lost, want %q", promoted, lost, want)
+		}
 	}
 }
 

@@ -103,6 +103,7 @@ type Observation struct {
 	SyncState     string    // pg_stat_replication.sync_state
 	SyncNames     string    // of a primary: its synchronous_standby_names
 	KeepsLog      []Slot    // the physical replication slots that keep log
+	Unslotted     []string  // receivers of its log that are no backend and have no slot, each by name and address
 	Sync          SyncView  // of the State's primary
 	CommitWaits   bool      // of a primary: a commit has waited for a synchronous standby since the probe before
 	Streaming     bool      // of a standby: its walreceiver streams

@@ -36,7 +36,7 @@ const (
 	ProblemAgentLockedOut             // a backend runs, and its agent cannot ask it; Detail says why
 	ProblemNotStreaming               // a standby gets no log from the primary Detail
 	ProblemNotReplaying               // a standby gets log and does not replay it; Detail says why
-	ProblemReceiverLost               // who received from the last primary by the slots Detail does not from this one
+	ProblemReceiverLost               // the receivers Detail got the log of the last primary, and do not get that of this one
 	ProblemDiskFilling                // Detail: the directory
 	ProblemArchiveFails               // Detail: the first file that waits
 	ProblemArchiveLate                // nothing fails, and log waits for the archive for longer than Detail
@@ -73,7 +73,7 @@ var problemForms = []struct {
 	ProblemAgentLockedOut: {"agent_locked_out", "the pgproxy of its host cannot control it: %s", false},
 	ProblemNotStreaming:   {"not_streaming", "it does not stream from %s; its log says why", false},
 	ProblemNotReplaying:   {"not_replaying", "it does not replay its log: %s", false},
-	ProblemReceiverLost:   {"receiver_lost", "nobody receives by slot %s since the primary has changed: that receiver may have to be copied again", false},
+	ProblemReceiverLost:   {"receiver_lost", "since the primary has changed, these receivers do not get its log and may have to be copied again: %s", false},
 	ProblemDiskFilling:    {"disk_filling", "the disk of %s is nearly full", false},
 	ProblemArchiveFails:   {"archive_fails", "its log is not archived: %s waits, and the server's log says why", false},
 	ProblemArchiveLate:    {"archive_late", "its archive is too slow: log has waited for more than %s", false},

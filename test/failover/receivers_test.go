@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -154,6 +155,15 @@ func TestReceiversOutside(t *testing.T) {
 	must(in.AwaitReady(ctx))
 	copied("h1", "h2", "h3")
 
+	// One more has no slot.
+	bare := filepath.Join(o.dir, "bare")
+	must(o.bin.Mkdir(bare))
+	o.start(o.command("pg_receivewal", append(connect, "-d", "application_name=bare", "-D", bare)...))
+	until(t, "it receives", func() bool {
+		n, err := h.Query(ctx, "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'bare' AND backend_start < now() - interval '8 s'")
+		return err == nil && n == "1" // and each agent has had its look at the slots
+	})
+
 	// Only those outside still reach the primary, and get what nobody else has.
 	for _, other := range in.Servers() {
 		if other != h {
@@ -164,15 +174,18 @@ func TestReceiversOutside(t *testing.T) {
 	after := next(h.Name)
 	must(h.Net.Heal())
 	awaitProblems(ctx, t, after, true, "receiver_lost "+after.Name)
-	if all, _ := standing(ctx, t, after); !strings.Contains(all[0].Text, "report") || !strings.Contains(all[0].Text, "archive") {
-		t.Errorf("the problem does not name both: %s", all[0].Text)
-	}
+	until(t, "the problem names all three", func() bool {
+		all, _ := standing(ctx, t, after)
+		return !slices.ContainsFunc([]string{"slot report", "slot archive", "bare at 10.77.0.60"}, func(name string) bool { return !strings.Contains(all[0].Text, name) })
+	})
 
 	// What docs/operations.md says helps.
-	files, err := filepath.Glob(filepath.Join(archive, "0*"))
-	must(err)
-	for _, last := range files[len(files)-2:] { // the one that was switched from, and the one after it
-		must(os.Remove(last))
+	for _, dir := range []string{archive, bare} {
+		files, err := filepath.Glob(filepath.Join(dir, "0*"))
+		must(err)
+		for _, last := range files[len(files)-2:] { // the one that was switched from, and the one after it
+			must(os.Remove(last))
+		}
 	}
 	o.run("pg_ctl", "stop", "-D", data)
 	must(os.RemoveAll(data))
