@@ -61,6 +61,7 @@ type keeper struct {
 	announced int       // of announcements
 	announce  time.Time // when the next one is due
 	retry     time.Time // the address is not taken before that
+	lapsed    time.Time // the end of the lease under which the kernel has removed it; it is taken only under a newer one
 	foreign   time.Time // when a foreign host claimed the address last; zero: none does
 	unremoved *iface    // where the address could not be removed
 }
@@ -130,6 +131,7 @@ func (k *keeper) step(ctx context.Context, p iface) time.Time {
 	}
 	if k.held && k.cfg.Mode != ModeHooks && now.Sub(k.renewed) >= stale {
 		k.release("it was not renewed in time: this process was paused, or the kernel did not answer")
+		k.lapsed = until // another member may have been given it meanwhile
 	}
 	if !k.foreign.IsZero() && now.Sub(k.foreign) >= foreignStays {
 		k.clearConflict()
@@ -140,6 +142,8 @@ func (k *keeper) step(ctx context.Context, p iface) time.Time {
 	case !p.carrier && k.held:
 		k.release("the interface has no carrier")
 	case !wanted || !p.carrier:
+	case !k.held && !until.After(k.lapsed):
+		next = now.Add(retryEvery)
 	case !k.held && now.Before(k.retry):
 		next = k.retry
 	case !k.held:

@@ -55,7 +55,7 @@ type said struct {
 
 // memberMain is a member that obeys its standard input, a line at a time:
 // "want ADDRESS DURATION" (a lease that ends then; 0: none), "keep ADDRESS" (a lease
-// that does not end), "hardware ADDR..." (of members), "given yes" (to a member before this process began) or "given no",
+// that is always renewed), "hardware ADDR..." (of members), "given yes" (to a member before this process began) or "given no",
 // "files N" (that it can open).
 func memberMain(text string) error {
 	var cfgs []Config
@@ -64,11 +64,15 @@ func memberMain(text string) error {
 	}
 	var mu sync.Mutex
 	until, hardware, given, changed := map[string]time.Time{}, []string(nil), false, make(chan struct{})
+	kept := map[string]bool{}
 	reg := prometheus.NewRegistry()
 	h, err := New(cfgs, Deps{
 		Wanted: func(a string) time.Time {
 			mu.Lock()
 			defer mu.Unlock()
+			if kept[a] {
+				return time.Now().Add(time.Hour)
+			}
 			return until[a]
 		},
 		Changed: func() <-chan struct{} {
@@ -104,10 +108,10 @@ func memberMain(text string) error {
 			mu.Lock()
 			switch words[0] {
 			case "keep":
-				until[words[1]] = time.Now().Add(time.Hour)
+				kept[words[1]] = true
 			case "want":
 				d, _ := time.ParseDuration(words[2])
-				until[words[1]] = time.Now().Add(d)
+				until[words[1]], kept[words[1]] = time.Now().Add(d), false
 			case "hardware":
 				hardware = words[1:]
 			case "given":

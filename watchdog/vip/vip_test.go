@@ -151,6 +151,26 @@ func TestKernelTakesAddressAway(t *testing.T) {
 	}
 }
 
+// A process that was paused until the kernel removed its address does not take it again by the lease of before, however long that runs:
+// another member may have been given it, whose clients would lose their connections.
+func TestPauseWithinALease(t *testing.T) {
+	t.Parallel()
+	h1 := newLAN(t).host("h1", 11)
+	m := h1.run(Config{Address: text4, Interface: "eth0"})
+	m.tell("keep", text4)
+	until(t, "taken", func() bool { return h1.has(vip4) })
+	m.tell("want", text4, "1h")
+	m.tell("given", "yes")
+	until(t, "it knows its lease", func() bool { return m.logged("learns that it was given") > 0 })
+	m.signal(syscall.SIGSTOP)
+	until(t, "the kernel has removed the address", func() bool { return !h1.has(vip4) })
+	m.signal(syscall.SIGCONT)
+	until(t, "the pause is noticed", func() bool { return m.pauses() > 0 })
+	never(t, time.Second, "taken by the lease of before", func() bool { return h1.has(vip4) })
+	m.tell("want", text4, "1h")
+	until(t, "taken with a new lease", func() bool { return h1.has(vip4) })
+}
+
 // A host that is not a member and has the address keeps it; when it is gone the
 // address is taken. A member's answer is no objection.
 func TestConflict(t *testing.T) {
