@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/prometheus/procfs"
@@ -15,9 +16,26 @@ type usage struct {
 	proxy, servers time.Duration
 }
 
-func (s *system) usage() usage {
+// usage reads the clocks. A server process that ends meanwhile is counted twice or not at all, itself and with its parent, so they are
+// read again then. Where processes end all the time, each has used little.
+func (s *system) usage() (u usage) {
 	proxy, servers := s.processes()
-	return usage{at: time.Now(), proxy: cpuTime(proxy), servers: cpuTime(servers)}
+	for range 4 {
+		u = usage{at: time.Now(), proxy: cpuTime(proxy), servers: cpuTime(servers)}
+		counted := pids(servers)
+		if proxy, servers = s.processes(); slices.Equal(counted, pids(servers)) {
+			break
+		}
+	}
+	return u
+}
+
+func pids(processes []procfs.ProcStat) (sorted []int) {
+	for _, p := range processes {
+		sorted = append(sorted, p.PID)
+	}
+	slices.Sort(sorted)
+	return sorted
 }
 
 // spent enters what was used between two readings, for so many units.
