@@ -128,14 +128,6 @@ func awaitProblems(ctx context.Context, t *testing.T, h *rig.Host, only bool, wa
 		bad := slices.ContainsFunc(all, func(p pcp.Problem) bool { return !p.Note })
 		return len(missing) == 0 && (code == 1) == bad
 	})
-	out, err := h.PCP(ctx, "events", "-o", "json")
-	if err != nil {
-		t.Fatal(err)
-	}
-	var events []pcp.Event
-	if err := json.Unmarshal([]byte(out), &events); err != nil {
-		t.Fatal(err)
-	}
 	until(t, "the page says all of it", func() bool { // it may be a second old
 		all, _ = standing(ctx, t, h)
 		page := digits.ReplaceAllString(get(ctx, t, h, "/"), "0")
@@ -145,6 +137,14 @@ func awaitProblems(ctx context.Context, t *testing.T, h *rig.Host, only bool, wa
 		})
 	})
 	ready, metrics := get(ctx, t, h, "/readyz"), get(ctx, t, h, "/metrics")
+	out, err := h.PCP(ctx, "events", "-o", "json")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var events []pcp.Event
+	if err := json.Unmarshal([]byte(out), &events); err != nil {
+		t.Fatal(err)
+	}
 	for _, p := range all {
 		value := 1
 		if p.Note {
