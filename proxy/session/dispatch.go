@@ -37,16 +37,14 @@ func (c *Core) routeQueued(base []byte) sendStep {
 	case c.exchange.queuedCopy():
 		c.input.batch.slot = c.exchange.busy()
 	default:
-		slot := Primary
-		switch c.route() {
-		case routeStandby:
-			slot = Standby
-		case routeLater:
-			return sendLater
-		case routeFail:
+		where := place(c.placing.situation())
+		if where == placeNowhere {
 			c.exchange.failReadOnly()
 			return sendNothing
-		case routePrimary:
+		}
+		slot := c.route(where)
+		if slot == None {
+			return sendLater
 		}
 		c.input.batch.slot = slot
 		c.placing.noteRoute(slot)

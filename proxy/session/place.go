@@ -117,24 +117,24 @@ func (pl *placing) situation() situation {
 	return f
 }
 
-// route returns where the queued messages go now.
-func (c *Core) route() routing {
-	switch place(c.placing.situation()) {
+// route returns the slot to which the queued messages go now. It returns None if an answer or a sample must come first.
+func (c *Core) route(where placement) Slot {
+	switch where {
 	case placeRead:
 		to := c.placing.chooseRead()
-		if s := c.exchange.conn(Standby); to == routeStandby && s.attached() && s.backend != c.placing.standby() {
+		if s := c.exchange.conn(Standby); to == Standby && s.attached() && s.backend != c.placing.standby() {
 			c.releaseConn(Standby)
 		}
 		return to
 	case placeOnPrimary:
 		return c.placing.toPrimary()
 	case placeBehind:
-		return routePrimary
+		return Primary
 	case placeOnStandby:
 		if c.exchange.inStandbyTx() {
 			c.placing.waitForSample(false)
 		}
-		return routeStandby
+		return Standby
 	case placeLater:
 		if c.exchange.inStandbyTx() && c.exchange.busy() == None { // until the standby has what it lacks, or StopWaiting
 			if c.input.batch.writesRound == InFlight {
@@ -142,29 +142,17 @@ func (c *Core) route() routing {
 			}
 			c.placing.waitForSample(true)
 		}
-		return routeLater
 	case placeMoved:
-		if c.replayOnPrimary(); c.exchange.replays() {
-			return routeLater
+		if c.replayOnPrimary(); !c.exchange.replays() {
+			return Primary
 		}
-		return routePrimary
 	case placeNowhere:
 	}
-	return routeFail
+	return None
 }
 
-// routing is what becomes of the queued messages.
-type routing uint8
-
-const (
-	routePrimary routing = iota
-	routeStandby
-	routeLater // an answer or a sample must come first
-	routeFail  // no server can run them in their transaction
-)
-
-// toPrimary sends the messages to the primary, unless that is known to lack what a standby has shown.
-func (pl *placing) toPrimary() routing {
+// toPrimary sends the messages to the primary, unless that is known to lack what a standby has shown: then it returns None.
+func (pl *placing) toPrimary() Slot {
 	if first, retimed := pl.exchange.hasRetimed(); retimed && asksTime(pl.input.queued) {
 		pl.env.NotePrimaryOnly(first)
 		pl.exchange.endRetimed()
@@ -172,7 +160,7 @@ func (pl *placing) toPrimary() routing {
 		pl.exchange.failTransaction(Primary)
 	}
 	if pl.lacksShown() {
-		return routeLater
+		return None
 	}
-	return routePrimary
+	return Primary
 }

@@ -118,7 +118,8 @@ func (pl *placing) tooLarge() bool {
 }
 
 // chooseRead sends a read to a standby that has what it must see, else to the primary. To stay with the standby that has answered last costs no wait for a sample.
-func (pl *placing) chooseRead() routing {
+// It returns None if the read waits for one.
+func (pl *placing) chooseRead() Slot {
 	s := pl.exchange.conn(Standby)
 	attached := ""
 	switch {
@@ -147,11 +148,11 @@ func (pl *placing) chooseRead() routing {
 	if written := !pl.writesSeen(name); written || !pl.caughtUp(name, run) {
 		pl.input.batch.candidate = name
 		if pl.input.batch.lacking == 0 && pl.readPosition.mustWait(written, pl.draining || pl.env.LongPoolWait(pl.readPosition.standby)) {
-			return routeLater
+			return None
 		}
 		return pl.toPrimary()
 	}
 	pl.readPosition.standbyCaughtUp()
 	pl.wantedStandby = name
-	return routeStandby
+	return Standby
 }
