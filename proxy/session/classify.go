@@ -53,7 +53,7 @@ func (n *statements) classify(typ byte, b []byte, idle bool) message {
 			m.st = n.ofPortal(portal)
 			n.reclassify(m.st)
 			if m.st != nil {
-				m.verdict = n.withExecuted(m.st.executed(), m.seq)
+				m.verdict = n.withExecuted(m.st.executed())
 			}
 		}
 	}
@@ -73,7 +73,7 @@ var unsafeText = &lb.Verdict{Statements: 2, Effects: lb.EffectMayChangeState | l
 func (n *statements) classifyQuery(m *message, body []byte) {
 	m.verdict = unsafeText
 	if sql, _, whole := pgwire.CString(body); whole {
-		m.verdict = n.withExecuted(n.env.Classify(sql), m.seq)
+		m.verdict = n.withExecuted(n.env.Classify(sql))
 		m.lastValue = n.store != nil && asksLastValue(m.verdict, sql)
 	}
 	m.op = n.dropUnnamed()
@@ -162,11 +162,10 @@ func (n *statements) reclassify(st *statement) {
 	}
 }
 
-// withExecuted adds to the verdict on a text what the prepared statements do that it runs by EXECUTE. seq is the last
-// change of the session's names before it.
-func (n *statements) withExecuted(v *lb.Verdict, seq uint64) *lb.Verdict {
+// withExecuted adds to the verdict on a text what the prepared statements do that it runs by EXECUTE.
+func (n *statements) withExecuted(v *lb.Verdict) *lb.Verdict {
 	for _, name := range v.Executes {
-		if st := n.lookupAt([]byte(name), seq); st != nil {
+		if st := n.lookup([]byte(name)); st != nil {
 			n.reclassify(st)
 			v = v.Executing(st.executed())
 		}

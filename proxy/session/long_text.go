@@ -59,7 +59,7 @@ func (x *exchange) passLong(b []byte, ends bool) {
 	x.cold.long = nil
 	v, sql := l.classify(x.env)
 	if l.typ == pgwire.Query {
-		x.longSent(x.input.body.to, l, x.statements.withExecuted(v, x.statements.lastChange()), sql)
+		x.longSent(x.input.body.to, l, x.statements.withExecuted(v), sql)
 		return
 	}
 	l.st.verdict, l.st.schema = v, x.sharing.Schema

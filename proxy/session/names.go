@@ -174,11 +174,6 @@ func (n *statements) confirmNone(seq uint64) {
 	}
 }
 
-// bySQL is called when a PREPARE has bound a name or a DEALLOCATE has freed it (st nil).
-func (n *statements) bySQL(name string, st *statement) {
-	n.set(name, st)
-}
-
 // cancel is called when the change has failed or was skipped. It returns false if the change is not in flight.
 func (n *statements) cancel(seq uint64) (o op, ok bool) {
 	for i := range n.ops { // most often it is the first, since answers come in order
@@ -224,6 +219,7 @@ func (n *statements) countOut(st *statement) {
 	st.kept, st.unkept = 0, false
 }
 
+// set is called when a name is bound, or freed (st nil).
 func (n *statements) set(name string, st *statement) {
 	if name == "" {
 		n.countOut(n.unnamed)

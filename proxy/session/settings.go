@@ -258,13 +258,13 @@ func (x *exchange) applyEffects(slot Slot, v *lb.Verdict, sql []byte) {
 		if x.statements.room(len(sql)) {
 			st.sql = bytes.Clone(sql)
 		}
-		x.statements.bySQL(v.Name, st)
+		x.statements.set(v.Name, st)
 		s.undoVersions()
 		s.setVersion(v.Name, st.version)
 		s.redoVersions()
 		x.preparer(slot).learnPrepared(st)
 	case v.Effects&lb.EffectDeallocate != 0 && v.Name != "":
-		x.statements.bySQL(v.Name, nil)
+		x.statements.set(v.Name, nil)
 		s.deallocated(v.Name)
 	case v.Effects&lb.EffectDeallocate != 0:
 		x.statements.clear()
