@@ -195,19 +195,13 @@ func (p preparer) settingsDiffer(name string, st *statement) bool {
 	return st.shared != nil && name == st.shared.name && st.shared.settings != p.now
 }
 
-// chooseName gives a shared statement that is about to be parsed the name for the settings that hold now. b is
-// its Parse message.
+// chooseName gives a shared statement that is about to be parsed a name of its own if other settings may hold now. One that
+// is sent again has such a name already. b is its Parse message.
 func (p preparer) chooseName(st *statement, b []byte) {
-	now := st.shared
-	switch {
-	case now.settings == unknownSettings: // it is sent again
-		return
-	case p.now == unsettled:
-		now = p.store.unshare(b)
-	default:
-		return
+	if p.now == unsettled && st.shared.settings != unknownSettings {
+		own := p.store.unshare(b)
+		st.shared, st.parse, st.version = own, own.parse, own.version
 	}
-	st.shared, st.parse, st.version = now, now.parse, now.version
 }
 
 // hasStatement reports that the server has that statement, and notes a use of it.

@@ -32,31 +32,29 @@ func (s *server) version(name string) uint64 {
 	return 0
 }
 
+// setVersion notes which statement the server has under a name; 0: none.
 func (s *server) setVersion(name string, v uint64) {
-	switch {
-	case name == "":
+	if name == "" {
 		s.unnamed = v
-	default:
-		st := s.names[name]
-		switch {
-		case st != nil && st.version == v:
-			return
-		case v == 0 && st != nil:
-			delete(s.names, name)
-			s.countUnshared(name, st, -1)
-		case v != 0:
-			if s.names == nil {
-				s.names = make(map[string]*serverStatement)
-			}
-			s.uses++
-			if st != nil {
-				s.countUnshared(name, st, -1)
-			}
-			st = &serverStatement{version: v, used: s.uses}
-			s.names[name] = st
-			s.countUnshared(name, st, 1)
-		}
+		return
 	}
+	if old := s.names[name]; old != nil {
+		if old.version == v {
+			return
+		}
+		delete(s.names, name)
+		s.countUnshared(name, old, -1)
+	}
+	if v == 0 {
+		return
+	}
+	if s.names == nil {
+		s.names = make(map[string]*serverStatement)
+	}
+	s.uses++
+	st := &serverStatement{version: v, used: s.uses}
+	s.names[name] = st
+	s.countUnshared(name, st, 1)
 }
 
 // outdate notes that the server's statement of that name is not what its version says. What is in flight may put another one

@@ -180,23 +180,15 @@ func newShared(parse []byte, s *shared) *shared {
 	return s
 }
 
-// renamed returns the start of a message of n bytes whose name is replaced. The old name takes the
-// first old bytes of the body, with its final zero.
-func renamed(b []byte, n, old int, name string) []byte {
-	out := make([]byte, 0, pgwire.HeaderLen+len(name)+1+n-pgwire.HeaderLen-old)
-	out = append(out, b[0])
-	out = binary.BigEndian.AppendUint32(out, uint32(n-1-old+len(name)+1))
-	out = append(out, name...)
-	return append(out, 0)
-}
-
 // parseAs returns the Parse message with another name for the statement.
 func parseAs(parse []byte, name string) []byte {
 	old, rest, ok := pgwire.CString(parse[pgwire.HeaderLen:])
 	if !ok {
 		panic("BUG: a Parse message was kept that has no name")
 	}
-	return append(renamed(parse, len(parse), len(old)+1, name), rest...)
+	size := len(parse) - len(old) + len(name)
+	out := binary.BigEndian.AppendUint32(append(make([]byte, 0, size), pgwire.Parse), uint32(size-1))
+	return append(append(append(out, name...), 0), rest...)
 }
 
 // bindTo appends to dst what replaces the first cut bytes of a Bind message, so that it names another
