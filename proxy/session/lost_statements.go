@@ -120,7 +120,7 @@ func (x *exchange) recoverBatches(slot Slot, gone *server, open bool, l lossErro
 	repeatable := !log.incomplete && !log.told
 	switch {
 	case slot == Primary:
-		unfinished = unfinished || gone.tx != pgwire.TxIdle || log.moved()
+		unfinished = unfinished || gone.tx != pgwire.TxIdle || x.moves()
 		repeatable = repeatable && gone.tx == pgwire.TxIdle
 	case x.readOnly.open:
 		unfinished = true

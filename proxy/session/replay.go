@@ -68,10 +68,6 @@ func (l *replayLog) batchAnswered() {
 	l.told, l.forwarded = false, answerCount{}
 }
 
-// moved reports a transaction that was opened on the standby and is being moved to the primary, whose
-// first answer has not come.
-func (l *replayLog) moved() bool { return l.slot == Primary && l.from < l.done }
-
 // trim forgets the batches that were answered.
 func (l *replayLog) trim() {
 	l.from = l.done // they do not run again, also if others behind them do
@@ -214,7 +210,6 @@ func (x *exchange) sendLog() {
 			x.applySettings(Primary)
 		}
 		fresh = m.endsBatch()
-		m.prepared = false // that was said of the standby
 		x.send(Primary, &m, m.bytes(log.buf), -1, i < log.done)
 	}
 	if !fresh && x.input.batch.open { // the rest of the last batch is still to come
@@ -330,25 +325,16 @@ func (x *exchange) failReplay(raw []byte) {
 		x.skipQueued()
 	case begun && len(x.input.queued) > 0:
 		x.failBatch(raw)
-		return
 	}
 }
 
 // readOnlyInFlight reports that a BEGIN READ ONLY has not been answered yet.
 func (l *replayLog) readOnlyInFlight() bool {
-	for i := l.done; i < len(l.messages); i++ {
-		if l.messages[i].begins() {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(l.messages[l.done:], func(m message) bool { return m.begins() })
 }
 
 // moves reports a transaction that was opened on the standby and is being moved to the primary, whose first answer has not come.
-func (x *exchange) moves() bool { return x.log.moved() }
-
-// setupDone is called when the primary has answered all of its setup, or may have run what is behind it.
-func (x *exchange) setupDone() { x.log.setupDone(x.statements) }
+func (x *exchange) moves() bool { return x.log.slot == Primary && x.log.from < x.log.done }
 
 // keepsAll reports that the log has all of what is in flight.
 func (x *exchange) keepsAll() bool { return !x.log.incomplete }
@@ -356,14 +342,15 @@ func (x *exchange) keepsAll() bool { return !x.log.incomplete }
 // tooLarge reports that messages of that size could not run again on the primary if a standby failed.
 func (x *exchange) tooLarge(size int) bool { return len(x.log.buf)+size > maxQueued }
 
-// setupDone is called when the primary has answered all of its setup. From now on logged messages may
-// have run, so that writes must not run again.
-func (l *replayLog) setupDone(n *statements) {
+// setupDone is called when the primary has answered all of its setup, or may have run what is behind it. From now on logged
+// messages may have run, so that writes must not run again.
+func (x *exchange) setupDone() {
+	l := &x.log
 	if l.slot != Primary || l.incomplete || l.pending {
 		return
 	}
 	for i := l.done; i < len(l.messages); i++ {
-		if !n.repeatable(&l.messages[i]) {
+		if !x.statements.repeatable(&l.messages[i]) {
 			l.reset(replayLog{incomplete: true, skipAnswers: l.skipAnswers, slot: Primary})
 			return
 		}
