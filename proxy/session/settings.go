@@ -180,28 +180,14 @@ func setName(name string) string {
 
 // rekey renews key and meaning. It must be called after add.
 func (own *settings) rekey() {
-	own.meaning = ""
-	for i := range own.entries {
-		if e := &own.entries[i]; !slices.ContainsFunc(e.names, lb.DecidesMeaning) {
-			continue
-		} else if own.meaning == "" {
-			own.meaning = e.sql
-		} else {
-			own.meaning += keySeparator + e.sql
+	var all, deciding []string
+	for _, e := range own.entries {
+		all = append(all, e.sql)
+		if slices.ContainsFunc(e.names, lb.DecidesMeaning) {
+			deciding = append(deciding, e.sql)
 		}
 	}
-	if len(own.entries) == 1 {
-		own.key = own.entries[0].sql
-		return
-	}
-	var b strings.Builder
-	for i := range own.entries {
-		if i > 0 {
-			b.WriteString(keySeparator)
-		}
-		b.WriteString(own.entries[i].sql)
-	}
-	own.key = b.String()
+	own.key, own.meaning = strings.Join(all, keySeparator), strings.Join(deciding, keySeparator)
 }
 
 // findSavepoint returns the index of the savepoint that a statement names, -1 if that cannot be told.
@@ -357,7 +343,6 @@ func (own *settings) commit(s *server) (tell []byte) {
 		case same:
 			s.settings = own.key
 		}
-		own.resetsName = false
 	}
 	own.rollback()
 	return tell
