@@ -118,48 +118,27 @@ func (s *clientSession) attach(ctx context.Context, slot session.Slot, backend s
 		loan, err = s.acquire(ctx, slot, backend, w)
 	}
 	if loan != nil {
-		use := loanPlaced
+		var placed, unwanted bool
 		s.locked(func() {
-			if use = s.useOf(ctx, slot); use == loanPlaced {
+			why := context.Cause(ctx)
+			unwanted = errors.Is(why, errCanceled) || errors.Is(why, errRerouted) || s.primaryBlocked(slot) // a block may have begun meanwhile
+			if placed = !unwanted && !s.over() && !s.mu.core.Closed(); placed {
 				s.mu.attaching = session.None
 				s.fillSlot(slot, loan)
 				s.progressed()
 				s.flush()
 			}
 		})
-		switch use {
-		case loanPlaced:
+		switch {
+		case placed:
 			return
-		case loanReleased:
+		case unwanted:
 			s.shared.pools.Release(loan, true)
-		case loanClosed:
+		default: // the session is over
 			loan.Close()
 		}
 	}
 	s.locked(func() { s.attachEnded(ctx, slot, backend, err) })
-}
-
-// loanUse is what becomes of a connection that was acquired for a session.
-type loanUse uint8
-
-const (
-	loanPlaced   loanUse = iota // the session has it
-	loanReleased                // the session does not want it any more, or may not use it now
-	loanClosed                  // the session is over
-)
-
-// useOf tells what is to become of a connection that was acquired for a slot. The lock is held.
-func (s *clientSession) useOf(ctx context.Context, slot session.Slot) loanUse {
-	why := context.Cause(ctx)
-	switch {
-	case errors.Is(why, errCanceled), errors.Is(why, errRerouted):
-		return loanReleased
-	case s.primaryBlocked(slot): // it has begun meanwhile
-		return loanReleased
-	case s.over(), s.mu.core.Closed():
-		return loanClosed
-	}
-	return loanPlaced
 }
 
 // attachEnded is called when attach has got no connection that the session can use. err is why; nil: it had one.
@@ -267,7 +246,7 @@ func (s *clientSession) acquire(ctx context.Context, slot session.Slot, backend 
 	case w != nil:
 		loan, err = w.Wait(ctx)
 	case slot == session.Primary:
-		loan, err = s.acquirePrimary(ctx)
+		loan, err = s.shared.pools.AcquirePrimary(ctx, s.client.request())
 	default:
 		loan, err = s.acquireStandby(ctx, backend)
 	}
@@ -281,11 +260,6 @@ func (s *clientSession) acquire(ctx context.Context, slot session.Slot, backend 
 		loan, err = s.shared.pools.Exchange(ctx, loan, s.client.request())
 	}
 	return loan, err
-}
-
-// acquirePrimary waits for a connection to the primary, for hold.timeout at most.
-func (s *clientSession) acquirePrimary(ctx context.Context) (*pool.LeasedConn, error) {
-	return s.shared.pools.AcquirePrimary(ctx, s.client.request())
 }
 
 func (s *clientSession) acquireStandby(ctx context.Context, backend string) (*pool.LeasedConn, error) {
