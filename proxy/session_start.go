@@ -128,7 +128,7 @@ func (s *clientSession) firstServer(ctx context.Context) (startState, error) {
 	}
 	state := sh.cluster.State()
 	b := upPrimary(state)
-	if b != nil && state.PrimaryBlock() == cluster.BlockStatements && !sh.knowsParams(*b, s.client) {
+	if b != nil && state.PrimaryBlock() == cluster.BlockStatements && sh.knownParams(*b, s.client) == nil {
 		if first, ok := s.startOnStandby(ctx); ok {
 			first.duringPause = true
 			return first, nil
@@ -163,19 +163,15 @@ func (s *clientSession) startOnStandby(ctx context.Context) (first startState, o
 // startOn gets what the session starts with from one server.
 func (s *clientSession) startOn(ctx context.Context, slot session.Slot, b *cluster.Backend) (startState, error) {
 	sh := s.shared
-	if sh.statements == nil {
-		loan, err := sh.pools.AcquireFirst(ctx, *b, s.client.request())
-		if err != nil {
-			return startState{}, err
-		}
-		return s.startWith(slot, loan), nil
-	}
-	if known, ok := sh.pools.KnownParams(*b, s.client.request()); ok {
+	if known := sh.knownParams(*b, s.client); known != nil {
 		return s.startWithParams(slot, known), nil
 	}
 	loan, err := sh.pools.AcquireFirst(ctx, *b, s.client.request())
 	if err != nil {
 		return startState{}, err
+	}
+	if sh.statements == nil {
+		return s.startWith(slot, loan), nil
 	}
 	s.client.adopt(loan.BackendConn, sh.pools)
 	params := sh.pools.ParamsOf(loan)
@@ -209,17 +205,17 @@ func (sh *sessions) paramsNow(c *client) *pool.InitialParams {
 		sh.catalogs.of(c.Database).known.Load().catalog == nil {
 		return nil
 	}
-	params, _ := sh.pools.KnownParams(*b, c.request())
-	return params
+	return sh.knownParams(*b, c)
 }
 
-// knowsParams reports that a session with that server can start without a login there.
-func (sh *sessions) knowsParams(b cluster.Backend, c *client) bool {
+// knownParams returns the initial parameters with which a session can start on that server without a login there; nil: it
+// cannot.
+func (sh *sessions) knownParams(b cluster.Backend, c *client) *pool.InitialParams {
 	if sh.statements == nil {
-		return false
+		return nil
 	}
-	_, ok := sh.pools.KnownParams(b, c.request())
-	return ok
+	known, _ := sh.pools.KnownParams(b, c.request())
+	return known
 }
 
 // fatalResponse is what a client is told when its session cannot begin.
