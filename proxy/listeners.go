@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -298,11 +299,7 @@ func (l *listener) ask(seen uint64) (answers uint64, err error) {
 func (l *listener) resume() {
 	l.all.mu.Lock()
 	defer l.all.mu.Unlock()
-	channels := make([]string, 0, len(l.heard))
-	for name := range l.heard {
-		channels = append(channels, name)
-	}
-	if len(channels) > 0 {
+	if channels := slices.Collect(maps.Keys(l.heard)); len(channels) > 0 {
 		l.requests = append([]listenRequest{{resumes: true, sql: session.ForChannels("LISTEN", channels)}}, l.requests...)
 	}
 }
@@ -393,22 +390,13 @@ func (l *listener) refuse() {
 	}
 }
 
-// hearers returns the sessions that get notifications. The lock is held.
-func (l *listener) hearers() (all []hearer) {
-	for by, set := range l.wanted {
-		if set.heard {
-			all = append(all, by)
-		}
-	}
-	return all
-}
-
 // lost is called when the connection has ended: notifications may be lost.
 func (l *listener) lost(keeps bool) {
 	l.all.mu.Lock()
-	to := l.hearers()
-	if !keeps {
-		for _, by := range to {
+	var ended []hearer
+	for by, set := range l.wanted {
+		if set.heard && !keeps {
+			ended = append(ended, by)
 			l.drop(by)
 		}
 	}
@@ -416,10 +404,8 @@ func (l *listener) lost(keeps bool) {
 	l.sent = nil
 	l.requests = slices.DeleteFunc(waiting, func(r listenRequest) bool { return r.by == nil || l.wanted[r.by] != r.wants })
 	l.all.mu.Unlock()
-	for _, by := range to {
-		if !keeps {
-			by.deafen()
-		}
+	for _, by := range ended {
+		by.deafen()
 	}
 }
 
