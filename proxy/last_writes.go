@@ -42,14 +42,8 @@ func (w *lastWrites) note(at *userLastWrite, user userOf, mark uint64) *userLast
 
 // raise takes a write; false: the user was forgotten.
 func (u *userLastWrite) raise(mark uint64) bool {
-	for {
-		switch old := u.mark.Load(); {
-		case old == forgotten:
-			return false
-		case old > mark || u.mark.CompareAndSwap(old, mark+1): // marks of two sessions may come out of order
-			return true
-		}
-	}
+	raise(&u.mark, mark+1) // no mark is above forgotten
+	return u.mark.Load() != forgotten
 }
 
 // of returns the mark of a user's last write; false: none is known.

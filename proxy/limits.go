@@ -51,18 +51,16 @@ func (l *limits) of(user, database string) *LimitConfig {
 type clientCounts struct {
 	mu struct {
 		sync.Mutex
-		byKey map[clientKey]int
+		byKey map[userOf]int
 		// byEntry counts those of each entry of limits, by its index.
 		byEntry []int
 		limits  *limits
 	}
 }
 
-type clientKey struct{ user, database string }
-
 func newClientCounts() *clientCounts {
 	c := &clientCounts{}
-	c.mu.byKey = make(map[clientKey]int)
+	c.mu.byKey = make(map[userOf]int)
 	return c
 }
 
@@ -83,7 +81,7 @@ func (c *clientCounts) enter(l *limits, user, database string) error {
 		}
 		c.mu.byEntry[i]++
 	}
-	c.mu.byKey[clientKey{user, database}]++
+	c.mu.byKey[userOf{user, database}]++
 	return nil
 }
 
@@ -91,7 +89,7 @@ func (c *clientCounts) enter(l *limits, user, database string) error {
 func (c *clientCounts) leave(user, database string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	key := clientKey{user, database}
+	key := userOf{user, database}
 	if c.mu.byKey[key]--; c.mu.byKey[key] == 0 {
 		delete(c.mu.byKey, key)
 	}
