@@ -76,7 +76,7 @@ func TestLateWriteWithoutLease(t *testing.T) {
 	var servers [session.Standby + 1]io.Reader
 	for slot, term := range map[session.Slot]*pool.PrimaryTerm{session.Primary: pool.NewPrimaryTerm("h1", 1, st, st), session.Standby: nil} {
 		server, client := tcpPair(t)
-		k, err := newSocket(l.Loop, client, term, nil)
+		k, err := newSocket(l.Loop, client, term)
 		if err := errors.Join(err, server.SetDeadline(time.Now().Add(testPatience))); err != nil {
 			t.Fatal(err)
 		}

@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"crypto/rand"
 	"fmt"
 	"io"
 	"os"
@@ -90,10 +89,6 @@ func newAuthenticator(cfg *Config, store *auth.Store, to *backend.Connector, sec
 	hba, maps, err := loadHBA(cfg)
 	if err != nil {
 		return nil, err
-	}
-	if len(secret) == 0 {
-		secret = make([]byte, 32)
-		rand.Read(secret) // never fails (crypto/rand)
 	}
 	return auth.NewAuthenticator(auth.AuthenticatorConfig{
 		HBA: hba, IdentMap: maps, Store: store, MockSecret: auth.MockSecret(secret), Directory: auth.Directory{Groups: to.Groups},

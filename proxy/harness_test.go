@@ -132,7 +132,7 @@ func testClient(user string) *client {
 // watch hands the client's connection to a loop, as its startup does.
 func (c *client) watch(t testing.TB, l *eventLoop, conn net.Conn) {
 	t.Helper()
-	k, err := newSocket(l.Loop, conn, nil, nil)
+	k, err := newSocket(l.Loop, conn, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

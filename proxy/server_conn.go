@@ -58,7 +58,7 @@ func newBackendConn(l *backend.Conn, b cluster.Backend, t *pool.PrimaryTerm, by 
 		PID: l.PID, Secret: l.Secret, Params: l.Params, Notices: l.Notices, Started: l.Started, Account: l.Account,
 	}
 	if by.loop != nil {
-		k, err := newSocket(by.loop.Loop, l.Conn, t, nil)
+		k, err := newSocket(by.loop.Loop, l.Conn, t)
 		if err != nil {
 			return nil, fmt.Errorf("hand a connection to an event loop: %w", err)
 		}

@@ -164,7 +164,7 @@ func TestSocketWithoutLease(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		k, err := newSocket(runLoop(t), guarded, tn, nil)
+		k, err := newSocket(runLoop(t), guarded, tn)
 		if err != nil {
 			t.Fatal(err)
 		}

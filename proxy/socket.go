@@ -48,9 +48,8 @@ type socket struct {
 var _ net.Conn = (*socket)(nil)
 
 // newSocket has a loop watch what is a socket of the runtime's poller, which is closed.
-// The owner, if there is one, is told of what comes. TLS above it stays; its handshake is
-// done.
-func newSocket(l *netpoll.Loop, conn net.Conn, t *pool.PrimaryTerm, owner *socketOwner) (*socket, error) {
+// It has no owner yet. TLS above it stays; its handshake is done.
+func newSocket(l *netpoll.Loop, conn net.Conn, t *pool.PrimaryTerm) (*socket, error) {
 	secured, under := conn, transportOf(conn)
 	if under != nil {
 		conn = under.Conn
@@ -63,11 +62,7 @@ func newSocket(l *netpoll.Loop, conn net.Conn, t *pool.PrimaryTerm, owner *socke
 	if err != nil {
 		return nil, err
 	}
-	k := &socket{term: t}
-	if owner == nil {
-		k.read = notify.NewSignal()
-	}
-	k.owner.Store(owner)
+	k := &socket{term: t, read: notify.NewSignal()}
 	if under != nil {
 		k.secure(secured.(*tls.Conn), under)
 	}

@@ -67,7 +67,7 @@ func secureSocket(t *testing.T) (*socket, *tls.Conn) {
 	})
 	peer := tlsOver(t, client, a)
 	shaken.Wait()
-	k, err := newSocket(l, server, nil, nil)
+	k, err := newSocket(l, server, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -24,8 +24,7 @@ type AuthenticatorConfig struct {
 	// Empty: random; then an unknown user's salt changes with a restart.
 	MockSecret []byte
 
-	MaxHashing int       // password checks at once; 0: half of GOMAXPROCS, at least one
-	Rand       io.Reader // nil: crypto/rand
+	Rand io.Reader // nil: crypto/rand
 }
 
 // Authenticator authenticates clients. It is safe for concurrent use.
@@ -50,7 +49,7 @@ func NewAuthenticator(cfg AuthenticatorConfig) (*Authenticator, error) {
 	if cfg.Store == nil {
 		return nil, errors.New("new authenticator: no store of roles")
 	}
-	a := &Authenticator{directory: cfg.Directory, store: cfg.Store, mockSecret: cfg.MockSecret, hasher: newHasher(cfg.MaxHashing), rand: cfg.Rand}
+	a := &Authenticator{directory: cfg.Directory, store: cfg.Store, mockSecret: cfg.MockSecret, hasher: newHasher(0), rand: cfg.Rand}
 	if a.rand == nil {
 		a.rand = rand.Reader
 	}
