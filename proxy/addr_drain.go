@@ -82,11 +82,9 @@ func (s *Server) Leave(addr netip.Addr) {
 		defer close(all)
 		told.Wait()
 	}()
-	late := time.NewTimer(leaveWait)
-	defer late.Stop()
 	select {
 	case <-all:
-	case <-late.C:
+	case <-time.After(leaveWait):
 	}
 }
 

@@ -178,13 +178,11 @@ func (w *ddlWatch) follow(ctx context.Context, d *catalogOf) {
 		if madeWay(err) {
 			wait = max(wait, watchAway)
 		}
-		again := time.NewTimer(wait)
 		select {
-		case <-again.C:
+		case <-time.After(wait):
 		case <-changed:
 		case <-ctx.Done():
 		}
-		again.Stop()
 	}
 }
 

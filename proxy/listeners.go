@@ -212,15 +212,13 @@ func (l *listener) run(ctx context.Context) {
 			l.all.log.Warn("clients miss notifications: the connection that listens for them has ended", "database", l.of.name, "error", err)
 			told = why
 		}
-		again := time.NewTimer(retry)
 		select {
-		case <-again.C:
+		case <-time.After(retry):
 		case <-changed:
 		case <-leased:
 		case <-l.wake: // a client waits for an answer
 		case <-ctx.Done():
 		}
-		again.Stop()
 	}
 }
 

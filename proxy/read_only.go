@@ -112,11 +112,9 @@ func (s *clientSession) onReader(ctx context.Context, try func(ctx context.Conte
 			}
 			s.avoidReader(b.Name)
 		}
-		again := time.NewTimer(readerRetry)
 		select {
-		case <-again.C:
+		case <-time.After(readerRetry):
 		case <-ctx.Done():
-			again.Stop()
 			return context.Cause(ctx)
 		}
 	}

@@ -156,11 +156,9 @@ func (s *socket) Read(b []byte) (int, error) {
 			<-s.read
 			continue
 		}
-		timer := time.NewTimer(time.Until(s.deadline))
 		select {
 		case <-s.read:
-			timer.Stop()
-		case <-timer.C:
+		case <-time.After(time.Until(s.deadline)):
 			return 0, os.ErrDeadlineExceeded
 		}
 	}
