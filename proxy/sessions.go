@@ -1,8 +1,10 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -259,10 +261,7 @@ func (sh *sessions) remove(s *clientSession) {
 // all returns the sessions in the order of their start.
 func (sh *sessions) all() []*clientSession {
 	sh.mu.Lock()
-	all := make([]*clientSession, 0, len(sh.mu.byID))
-	for _, s := range sh.mu.byID {
-		all = append(all, s)
-	}
+	all := slices.AppendSeq(make([]*clientSession, 0, len(sh.mu.byID)), maps.Values(sh.mu.byID))
 	sh.mu.Unlock()
 	slices.SortFunc(all, func(a, b *clientSession) int { return int(int64(a.id) - int64(b.id)) })
 	return all
@@ -336,11 +335,5 @@ func (sh *sessions) runLoops(ctx context.Context) error {
 
 // leastLoop returns the event loop that serves fewest connections.
 func (sh *sessions) leastLoop() *eventLoop {
-	least := sh.loops[0]
-	for _, l := range sh.loops[1:] {
-		if l.Conns() < least.Conns() {
-			least = l
-		}
-	}
-	return least
+	return slices.MinFunc(sh.loops, func(a, b *eventLoop) int { return cmp.Compare(a.Conns(), b.Conns()) })
 }

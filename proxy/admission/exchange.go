@@ -214,12 +214,7 @@ func (x *exchange) parse(body []byte) error {
 
 // truncateName cuts a name as PostgreSQL does in the startup packet: by bytes,
 // whatever the encoding.
-func truncateName(s string) string {
-	if len(s) > pgwire.MaxName {
-		return s[:pgwire.MaxName]
-	}
-	return s
-}
+func truncateName(s string) string { return s[:min(len(s), pgwire.MaxName)] }
 
 // identify notes what the HBA rules look at.
 func (x *exchange) identify() {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -226,11 +227,7 @@ func isHostName(s string) bool {
 
 // maskOf returns the mask of a prefix as an address.
 func maskOf(p netip.Prefix) netip.Addr {
-	b := make([]byte, p.Addr().BitLen()/8)
-	for i := range p.Bits() {
-		b[i/8] |= 0x80 >> (i % 8)
-	}
-	mask, _ := netip.AddrFromSlice(b)
+	mask, _ := netip.AddrFromSlice(net.CIDRMask(p.Bits(), p.Addr().BitLen()))
 	return mask
 }
 

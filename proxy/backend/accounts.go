@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
+	"unicode/utf8"
 
 	"github.com/jackc/pgx/v5"
 
@@ -137,12 +139,7 @@ func (a *accountQueries) enqueue(name auth.AccountName) (q *accountQuery, i int)
 }
 
 func isASCII(s string) bool {
-	for i := range len(s) {
-		if s[i] == 0 || s[i] >= 0x80 {
-			return false
-		}
-	}
-	return true
+	return !strings.ContainsFunc(s, func(r rune) bool { return r == 0 || r >= utf8.RuneSelf })
 }
 
 // run runs the queries for which somebody waits, one after the other.

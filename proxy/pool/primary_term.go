@@ -5,7 +5,9 @@ import (
 	"errors"
 	"io"
 	"log/slog"
+	"maps"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -121,10 +123,7 @@ func (t *PrimaryTerm) end() {
 	t.mu.Lock()
 	t.ended.Store(true)
 	t.finish()
-	conns := make([]io.Closer, 0, len(t.mu.conns))
-	for c := range t.mu.conns {
-		conns = append(conns, c)
-	}
+	conns := slices.Collect(maps.Keys(t.mu.conns))
 	t.mu.Unlock()
 	for _, c := range conns {
 		_ = Abandon(c) // it is of no use, with or without an error
