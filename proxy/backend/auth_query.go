@@ -12,9 +12,9 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// role asks the primary, or without one a standby, about a role.
-func (m *monitor) role(ctx context.Context, user string) (role auth.Role, err error) {
-	err = m.onAny(ctx, func(ctx context.Context, conn *MonitorConn) error {
+// Role runs the auth query for a role on the primary, or without one on a standby.
+func (c *Connector) Role(ctx context.Context, user string) (role auth.Role, err error) {
+	err = c.monitor.onAny(ctx, func(ctx context.Context, conn *MonitorConn) error {
 		role, err = queryRole(ctx, conn.Conn, conn.rules.authQuery, user)
 		return err
 	})

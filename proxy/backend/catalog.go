@@ -15,10 +15,9 @@ import (
 // CatalogTimeout bounds the reading of one catalog.
 const CatalogTimeout = 30 * time.Second
 
-// catalogReader reads what databases say about their functions and relations. It keeps what it
-// has read, so that a further reading costs the server little.
-type catalogReader struct {
-	monitor  *monitor
+// keptCatalogs has what databases have said about their functions and relations, so that a further reading costs the
+// server little.
+type keptCatalogs struct {
 	builtins lb.Builtins
 	kept     sync.Map // database -> *keptCatalog
 }
@@ -29,34 +28,35 @@ type keptCatalog struct {
 	snapshot lb.Snapshot
 }
 
-// forget drops what was kept of a database.
-func (r *catalogReader) forget(database string) { r.kept.Delete(database) }
+// ForgetCatalog drops what Catalog has kept of a database.
+func (c *Connector) ForgetCatalog(database string) { c.catalogs.kept.Delete(database) }
 
-// read reads the catalog of a database from the primary, or without one from a standby: behind.
-func (r *catalogReader) read(ctx context.Context, database string) (cat *lb.Catalog, behind bool, err error) {
-	found, _ := r.kept.LoadOrStore(database, new(keptCatalog))
+// Catalog reads the catalog of a database from the primary, or without one from a standby: behind. It
+// is the one of before when nothing has changed. It is called once at a time for a database.
+func (c *Connector) Catalog(ctx context.Context, database string) (cat *lb.Catalog, behind bool, err error) {
+	found, _ := c.catalogs.kept.LoadOrStore(database, new(keptCatalog))
 	k, _ := found.(*keptCatalog)
-	state := r.monitor.to.deps.State()
+	state := c.deps.State()
 	err = noServer(state)
 	for _, b := range usable(state) {
-		if cat, err = r.readFrom(ctx, b, database, k); err == nil {
+		if cat, err = c.catalogOn(ctx, b, database, k); err == nil {
 			return cat, b.Name != state.Primary, nil
 		}
 	}
 	return nil, false, fmt.Errorf("read catalog: %w", err)
 }
 
-func (r *catalogReader) readFrom(ctx context.Context, b cluster.Backend, database string, k *keptCatalog) (*lb.Catalog, error) {
-	t, err := r.monitor.to.deps.Term(b)
+func (c *Connector) catalogOn(ctx context.Context, b cluster.Backend, database string, k *keptCatalog) (*lb.Catalog, error) {
+	t, err := c.deps.Term(b)
 	if err != nil {
 		return nil, err
 	}
-	conn, err := r.monitor.connectToRead(ctx, b, t, database)
+	conn, err := c.monitor.connectToRead(ctx, b, t, database)
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
-	cat, err := r.readBy(ctx, conn.Conn, k)
+	cat, err := c.catalogs.readBy(ctx, conn.Conn, k)
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +72,7 @@ func (r *catalogReader) readFrom(ctx context.Context, b cluster.Backend, databas
 const sendSoon = `SELECT CASE WHEN pg_is_in_recovery() THEN NULL WHEN pg_current_wal_insert_lsn() > pg_current_wal_flush_lsn() THEN txid_current() END`
 
 // readBy brings the snapshot up to date. All is read in one transaction, so that it belongs together.
-func (r *catalogReader) readBy(ctx context.Context, conn *pgx.Conn, k *keptCatalog) (*lb.Catalog, error) {
+func (r *keptCatalogs) readBy(ctx context.Context, conn *pgx.Conn, k *keptCatalog) (*lb.Catalog, error) {
 	tx, err := conn.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly})
 	if err != nil {
 		return nil, fmt.Errorf("begin: %w", err)

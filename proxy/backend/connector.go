@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
@@ -53,7 +52,7 @@ type Connector struct {
 	monitor  *monitor
 	accounts *accountQueries
 	defaults *defaultsQueries
-	catalogs *catalogReader
+	catalogs keptCatalogs
 	groups   groupQueries
 }
 
@@ -64,7 +63,6 @@ func New(r *Rules, deps Deps) *Connector {
 	c.monitor = newMonitor(c)
 	c.accounts = newAccountQueries(c.monitor)
 	c.defaults = &defaultsQueries{monitor: c.monitor}
-	c.catalogs = &catalogReader{monitor: c.monitor}
 	return c
 }
 
@@ -74,11 +72,6 @@ func (c *Connector) Use(r *Rules) (sameAnswers bool) {
 	before := c.rules.Swap(r)
 	c.monitor.closeKept()
 	return before.sameAnswers(r)
-}
-
-// Role runs the auth query for a role on the primary, or without one on a standby.
-func (c *Connector) Role(ctx context.Context, user string) (auth.Role, error) {
-	return c.monitor.role(ctx, user)
 }
 
 // Access tells what a role and a database are now, or were when the primary could be asked last;
@@ -96,21 +89,6 @@ func (c *Connector) RecentAccess(name auth.AccountName, age time.Duration) *auth
 // AccountsChanged notes that a client may have changed a role or a database: RecentAccess returns nothing of before. A
 // test suite that drops its database, makes it again and connects gets the new one.
 func (c *Connector) AccountsChanged() { c.accounts.noteChange() }
-
-// Catalog reads the catalog of a database from the primary, or without one from a standby: behind. It
-// is the one of before when nothing has changed. It is called once at a time for a database.
-func (c *Connector) Catalog(ctx context.Context, database string) (cat *lb.Catalog, behind bool, err error) {
-	return c.catalogs.read(ctx, database)
-}
-
-// ForgetCatalog drops what Catalog has kept of a database.
-func (c *Connector) ForgetCatalog(database string) { c.catalogs.forget(database) }
-
-// OfferGuest notes a client of a database as one by whom its catalog can be read where the monitor may
-// not connect.
-func (c *Connector) OfferGuest(user, database string, cred *auth.Credential) {
-	c.monitor.guests.offer(user, database, cred)
-}
 
 // Close waits for the questions under way and closes the connections that are kept. Nobody may ask
 // any more.

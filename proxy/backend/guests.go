@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgerrcode"
@@ -14,37 +14,29 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// guests are clients as which the catalogs of databases are read where the monitor role may not
-// connect (REVOKE CONNECT ... FROM PUBLIC): any role can read them. It is safe for concurrent use.
-type guests struct {
-	all sync.Map // database -> *guest
-}
-
-// guest is immutable but for refused.
+// guest is a client as which the catalog of a database is read where the monitor role may not
+// connect (REVOKE CONNECT ... FROM PUBLIC): any role can read it. It is immutable but for refused.
 type guest struct {
-	who *Identity
-
-	mu struct {
-		sync.Mutex
-		refused time.Time // when the monitor was last refused
-	}
+	who     *Identity
+	refused atomic.Pointer[time.Time] // when the monitor was last refused; nil: never
 }
 
 // monitorRetry is how long a monitor that was refused does not try again to read that catalog:
 // each try is a line in the server's log.
 const monitorRetry = time.Minute
 
-// offer notes a client of its database, unless there is one.
-func (g *guests) offer(user, database string, cred *auth.Credential) {
-	if _, ok := g.all.Load(database); !ok {
-		g.all.Store(database, &guest{who: &Identity{User: user, Database: database, Credential: cred}})
+// OfferGuest notes a client of a database as one by whom its catalog can be read where the monitor may
+// not connect, unless there is one.
+func (c *Connector) OfferGuest(user, database string, cred *auth.Credential) {
+	if _, ok := c.monitor.guests.Load(database); !ok {
+		c.monitor.guests.Store(database, &guest{who: &Identity{User: user, Database: database, Credential: cred}})
 	}
 }
 
 // connectToRead opens a connection to read a database's catalog: the monitor's, or where the
 // server refuses that, one of a client of the database.
 func (m *monitor) connectToRead(ctx context.Context, b cluster.Backend, t Term, database string) (*MonitorConn, error) {
-	found, _ := m.guests.all.Load(database)
+	found, _ := m.guests.Load(database)
 	g, _ := found.(*guest)
 	var refusal error
 	if g == nil || g.asksMonitor() {
@@ -52,23 +44,20 @@ func (m *monitor) connectToRead(ctx context.Context, b cluster.Backend, t Term, 
 		if err == nil || g == nil || !RefusesRole(err) {
 			return conn, err
 		}
-		g.mu.Lock()
-		g.mu.refused = time.Now()
-		g.mu.Unlock()
+		g.refused.Store(new(time.Now()))
 		refusal = err
 	}
 	conn, err := m.connectAs(ctx, g.who, b, t, database, CatalogTimeout)
 	if err != nil {
-		m.guests.all.CompareAndDelete(database, g) // its password may have changed: the next client is asked
+		m.guests.CompareAndDelete(database, g) // its password may have changed: the next client is asked
 		return nil, errors.Join(refusal, fmt.Errorf("connect as a client: %w", err))
 	}
 	return conn, nil
 }
 
 func (g *guest) asksMonitor() bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return time.Since(g.mu.refused) > monitorRetry
+	refused := g.refused.Load()
+	return refused == nil || time.Since(*refused) > monitorRetry
 }
 
 // RefusesRole reports that a server does not let a role connect to a database: it lacks the right,

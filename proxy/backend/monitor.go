@@ -34,7 +34,7 @@ type monitor struct {
 	to       *Connector
 	slots    chan struct{}
 	defaults func() (*pgx.ConnConfig, error) // read once: the files that libpq knows are looked for
-	guests   guests
+	guests   sync.Map                        // database -> *guest
 
 	mu struct {
 		sync.Mutex
