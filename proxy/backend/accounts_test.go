@@ -2,11 +2,12 @@ package backend
 
 import (
 	"context"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgproto3"
+	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
@@ -107,14 +108,20 @@ func TestRecentAnswers(t *testing.T) {
 	})
 }
 
-func TestTextColumns(t *testing.T) {
-	row := []byte{0, 3, 0, 0, 0, 1, 'a', 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0}
-	if got := strings.Join(textColumns(row), "|"); got != "a||" {
-		t.Errorf("columns %q", got)
+// TestNoteLogin: NULL counts as an empty value, and a row that is cut off tells nothing.
+func TestNoteLogin(t *testing.T) {
+	message, err := (&pgproto3.DataRow{Values: [][]byte{[]byte("7"), []byte("10"), {}, []byte("t"), nil}}).Encode(nil)
+	if err != nil {
+		t.Fatal(err)
 	}
+	row := message[pgwire.HeaderLen:]
+	var c Conn
 	for n := range len(row) {
-		if got := textColumns(row[:n]); got != nil {
-			t.Errorf("%d bytes: columns %q", n, got)
+		if c.noteLogin(row[:n]); c.Started != 0 || c.Account != (auth.Account{}) {
+			t.Fatalf("%d bytes of the row: started %d, %+v", n, c.Started, c.Account)
 		}
+	}
+	if c.noteLogin(row); c.Started != 7 || c.Account != (auth.Account{Role: 10, Super: true}) {
+		t.Errorf("started %d, %+v", c.Started, c.Account)
 	}
 }

@@ -1,9 +1,9 @@
 package backend
 
 import (
-	"encoding/binary"
 	"strconv"
 
+	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
@@ -38,38 +38,15 @@ var loginSQL = startedSQL + ", r.oid, d.oid, r.rolsuper, " + settingsSQL("r.oid"
 
 // noteLogin takes the row that answers whoSQL or loginSQL.
 func (c *Conn) noteLogin(row []byte) {
-	columns := textColumns(row)
+	columns, _ := pgwire.ReadDataRow(row)
 	if len(columns) != 5 {
 		return
 	}
-	c.Started, _ = strconv.ParseUint(columns[0], 10, 64) // of microseconds since 1970
-	c.Account = auth.Account{Role: parseOID(columns[1]), Database: parseOID(columns[2]), Super: columns[3] == "t", Settings: columns[4]}
+	c.Started, _ = strconv.ParseUint(string(columns[0]), 10, 64) // of microseconds since 1970
+	c.Account = auth.Account{Role: parseOID(columns[1]), Database: parseOID(columns[2]), Super: string(columns[3]) == "t", Settings: string(columns[4])}
 }
 
-func parseOID(s string) uint32 {
-	oid, _ := strconv.ParseUint(s, 10, 32)
+func parseOID(text []byte) uint32 {
+	oid, _ := strconv.ParseUint(string(text), 10, 32)
 	return uint32(oid)
-}
-
-// textColumns returns the values of a DataRow in text format, "" for NULL; nil: it is
-// malformed (manual, "Message Formats").
-func textColumns(row []byte) []string {
-	if len(row) < 2 {
-		return nil
-	}
-	columns := make([]string, binary.BigEndian.Uint16(row))
-	row = row[2:]
-	for i := range columns {
-		if len(row) < 4 {
-			return nil
-		}
-		n := int(int32(binary.BigEndian.Uint32(row)))
-		if row = row[4:]; n > len(row) {
-			return nil
-		}
-		if n > 0 {
-			columns[i], row = string(row[:n]), row[n:]
-		}
-	}
-	return columns
 }
