@@ -217,16 +217,7 @@ func (p *Pool) MakeRoom(backend string, of User, code, routine string) bool {
 // spare returns the connection that has been idle for longest among those that count against the same
 // limit as that user's, or nil.
 func (bp *backendPool) spare(of User, scope limitScope) *BackendConn {
-	var oldest *BackendConn
-	for _, o := range bp.users {
-		if len(o.idle) == 0 || !scope.covers(of, o.key) {
-			continue
-		}
-		if c := o.idle[0]; oldest == nil || c.idleSince.Before(oldest.idleSince) {
-			oldest = c
-		}
-	}
-	return oldest
+	return bp.longestIdle(func(o *userPool) bool { return scope.covers(of, o.key) })
 }
 
 // covers reports that the connections of both count against the same limit.

@@ -242,9 +242,13 @@ func (bp *backendPool) oldest(up *userPool, b ceiling) *BackendConn {
 		}
 		return up.idle[0]
 	}
-	var oldest *BackendConn
+	return bp.longestIdle(func(o *userPool) bool { return b != boundLimit || o.limit == up.limit })
+}
+
+// longestIdle returns the connection that has been idle for longest in the user pools that count, or nil.
+func (bp *backendPool) longestIdle(counts func(*userPool) bool) (oldest *BackendConn) {
 	for _, o := range bp.users {
-		if len(o.idle) == 0 || b == boundLimit && o.limit != up.limit {
+		if len(o.idle) == 0 || !counts(o) {
 			continue
 		}
 		if c := o.idle[0]; oldest == nil || c.idleSince.Before(oldest.idleSince) {
