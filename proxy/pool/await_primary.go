@@ -32,18 +32,6 @@ func (p *Pool) AcquirePrimaryFirst(ctx context.Context, r *Request) (*LeasedConn
 	return w.Wait(ctx)
 }
 
-// waitAndConnectPrimary is AcquirePrimary for who may wait in the queue already.
-func (p *Pool) waitAndConnectPrimary(ctx context.Context, w *Waiter) (*LeasedConn, error) {
-	for {
-		lc, err := p.waitAndConnect(ctx, w)
-		if err == nil || !MayRetry(err) || ctx.Err() != nil {
-			return lc, err
-		}
-		p.deps.Log.Debug("no connection to the primary", "error", err)
-		w.noteNoPrimary(time.Now()) // nobody else has it now
-	}
-}
-
 // blockedBy reports that a waiter may get no connection to the primary while that much is kept from it. A
 // login only finds out who somebody is.
 func (w *Waiter) blockedBy(h cluster.PrimaryBlock) bool {

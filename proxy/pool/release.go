@@ -30,7 +30,7 @@ func (p *Pool) Release(lc *LeasedConn, leftClean bool) {
 	}
 	dirty := !leftClean || lc.Tx != pgwire.TxIdle || len(c.changed) > 0 && c.State == nil
 	left := c.State.NeedsReset()
-	if !dirty && cancelsDone == nil && (!left && p.store(bp, c, false) || left && p.store(bp, c, true)) {
+	if !dirty && cancelsDone == nil && p.store(bp, c, left) {
 		return
 	}
 	dirty = dirty || left

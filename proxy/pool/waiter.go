@@ -66,10 +66,14 @@ func (p *Pool) waiterFor(b cluster.Backend, r *Request) *Waiter {
 // Wait returns what the waiter waits for, or has been served with. The errors are those of
 // Acquire, or of AcquirePrimary.
 func (w *Waiter) Wait(ctx context.Context) (*LeasedConn, error) {
-	if w.primary {
-		return w.parent.waitAndConnectPrimary(ctx, w)
+	for {
+		lc, err := w.parent.waitAndConnect(ctx, w)
+		if err == nil || !w.primary || !MayRetry(err) || ctx.Err() != nil {
+			return lc, err
+		}
+		w.parent.deps.Log.Debug("no connection to the primary", "error", err)
+		w.noteNoPrimary(time.Now()) // nobody else has it now
 	}
-	return w.parent.waitAndConnect(ctx, w)
 }
 
 // awaitGrant waits for an idle connection or the right to open one. What it was granted before
