@@ -91,8 +91,12 @@ func (x *exchange) stateLost(gone *server, open bool, l lossError) []byte {
 		if !b.failed { // rule 4
 			x.toClient(None, l.error(pgerrcode.TransactionResolutionUnknown))
 		}
+		status := byte(pgwire.TxIdle)
+		if b.failed && b.errorState != txOutside { // its error has left a failed transaction
+			status = pgwire.TxFailed
+		}
 		if !b.open {
-			x.toClient(None, pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
+			x.toClient(None, pgwire.AppendReadyForQuery(nil, status))
 		}
 		if !b.failed {
 			break
