@@ -90,10 +90,8 @@ func (c *Core) Attach(slot Slot, a Attachment) {
 	if c.placing.wants() == slot {
 		c.placing.met()
 	}
-	if slot == Primary {
-		c.listenAlone()
-	}
 	if c.exchange.replays() && slot == Primary {
+		c.listenAlone() // in front of what runs again
 		c.sendReplay()
 	}
 	c.listenAlone()
