@@ -148,7 +148,6 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 			v.Show, v.Name, v.Inner = p.show, p.name, p.inner
 			v.InnerQuiet = certain && p.innerQuiet
 			v.Savepoint, v.Rollback, v.TwoPhase = p.savepoint, p.rollback, p.twoPhase
-			v.Changes = changes[st[0].text] || p.effects&EffectCopyIn != 0
 		}
 	}
 	switch {

@@ -63,9 +63,6 @@ type Verdict struct {
 	ReadWrite bool
 	// TwoPhase: the single statement is PREPARE TRANSACTION.
 	TwoPhase bool
-	// Changes: the single statement changes data or the schema by itself, so that a read-only transaction refuses
-	// it before anything is called.
-	Changes bool
 
 	// What follows is proven from the catalog; the zero values claim nothing.
 

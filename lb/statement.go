@@ -5,9 +5,6 @@ import (
 	"strings"
 )
 
-// changes are the first words of statements that a read-only transaction refuses.
-var changes = set(`insert update delete merge truncate create alter drop`)
-
 // covered are the first words of statements that run only what is scanned. Others may run
 // anything: what creates something fires event triggers.
 var covered = set(`select values table with insert update delete merge copy begin start commit end rollback abort
