@@ -1,6 +1,9 @@
 package lb
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
 
 // placeholder stands in a text that a source puts together for a part that is not known. It is a
 // byte of a name that no encoding of a server has.
@@ -26,7 +29,7 @@ func (b *body) executes(i int) {
 // runs reads what is run by an expression that gives a text. seen are the variables that are
 // being followed.
 func (b *body) runs(e statement, seen []string) {
-	for len(e) > 1 && e[0].self('(') && e[0].match >= 0 && e[len(e)-1].self(')') && b.ts[e[0].match].self(')') && b.spans(e) {
+	for len(e) > 1 && e[0].self('(') && e[0].match >= 0 && e[len(e)-1].self(')') && b.ts[e[0].match].self(')') && len(e.first()) == len(e)-1 {
 		e = e[1 : len(e)-1]
 	}
 	if len(e) == 1 && e[0].ident() {
@@ -49,29 +52,11 @@ func (b *body) runs(e statement, seen []string) {
 	b.inner(text, "sql")
 }
 
-// spans tells whether the parenthesis that starts e is closed by its last token.
-func (b *body) spans(e statement) bool {
-	depth := 0
-	for i, t := range e {
-		if t.self('(') {
-			depth++
-		} else if t.self(')') {
-			depth--
-		}
-		if depth == 0 {
-			return i == len(e)-1
-		}
-	}
-	return false
-}
-
 // variable reads what is run when a variable has the text: all that is assigned to it. A parameter
 // has no assignment, so that nothing is known.
 func (b *body) variable(name string, seen []string) {
-	for _, s := range seen {
-		if s == name {
-			return
-		}
+	if slices.Contains(seen, name) {
+		return
 	}
 	seen = append(seen, name)
 	found := false
@@ -95,12 +80,8 @@ func (b *body) variable(name string, seen []string) {
 		default:
 			continue
 		}
-		end := from
-		for end < len(b.ts) && !b.ts[end].self(';') {
-			end++
-		}
 		found = true
-		b.runs(b.ts[from:end], seen)
+		b.runs(b.ts[from:b.end(from)], seen)
 	}
 	if !found {
 		b.u.facts |= factsAnything

@@ -28,21 +28,9 @@ func (p *classification) statement(st statement) {
 		p.scan(st, true)
 		return
 	}
-	first := 0
-	for st.at(first).self('(') {
-		first++
-	}
-	if first > 0 {
-		switch st.at(first).text {
-		case "select", "values", "table", "with":
-			if st[first].kind == kindWord {
-				p.covers = true
-				p.query(st)
-				return
-			}
-		}
-		p.no("not a query")
-		p.scan(st, true)
+	if st[0].self('(') && isQuery(st) {
+		p.covers = true
+		p.query(st)
 		return
 	}
 	if st[0].kind != kindWord {
