@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
+	"maps"
 	"slices"
 	"strconv"
 	"sync"
@@ -38,11 +39,7 @@ func (b *Builtins) parse(kind byte, row *Row, digest [16]byte) []*object {
 	if known, ok := b.byDigest.Load(digest); ok {
 		return known.([]*object)
 	}
-	objects := parse(kind, row)
-	if slices.ContainsFunc(objects, func(o *object) bool { return len(o.declared) > 0 }) {
-		return objects
-	}
-	known, _ := b.byDigest.LoadOrStore(digest, objects)
+	known, _ := b.byDigest.LoadOrStore(digest, parse(kind, row))
 	return known.([]*object)
 }
 
@@ -150,11 +147,7 @@ func digest(k rowKey, of uint32, name string, refs []uint32, texts []string) (d 
 
 // Catalog returns the catalog of the rows. It is the last one when they say the same.
 func (s *Snapshot) Catalog() *Catalog {
-	keys := make([]rowKey, 0, len(s.rows))
-	for k := range s.rows {
-		keys = append(keys, k)
-	}
-	slices.SortFunc(keys, func(a, b rowKey) int {
+	keys := slices.SortedFunc(maps.Keys(s.rows), func(a, b rowKey) int {
 		return cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(a.oid, b.oid), cmp.Compare(a.sub, b.sub))
 	})
 	h := sha256.New()
