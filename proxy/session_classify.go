@@ -53,10 +53,7 @@ func (e *sessionEnv) CatalogReads() uint64 { return e.catalog.attempts.Load() }
 func (e *sessionEnv) Sharing() session.Sharing {
 	denials := e.shared.denials.Load() // prepared statements are classified again after each
 	known := e.catalog.known.Load()
-	s := session.Sharing{Schema: known.version + denials, Traits: lb.Traits{FoldsSettings: true, TypesByPath: true}}
-	if known.catalog != nil {
-		s.Traits = known.catalog.Traits()
-	}
+	s := session.Sharing{Schema: known.version + denials, Traits: known.catalog.Traits()}
 	if known.trust == trustProven {
 		s.Proof = known.version
 	}
