@@ -5,9 +5,6 @@ import (
 	"strings"
 )
 
-// changes are the first words of statements that a read-only transaction refuses.
-var changes = set(`insert update delete merge truncate create alter drop`)
-
 // covered are the first words of statements that run only what is scanned. Others may run
 // anything: what creates something fires event triggers.
 var covered = set(`select values table with insert update delete merge copy begin start commit end rollback abort
@@ -31,21 +28,9 @@ func (p *classification) statement(st statement) {
 		p.scan(st, true)
 		return
 	}
-	first := 0
-	for st.at(first).self('(') {
-		first++
-	}
-	if first > 0 {
-		switch st.at(first).text {
-		case "select", "values", "table", "with":
-			if st[first].kind == kindWord {
-				p.covers = true
-				p.query(st)
-				return
-			}
-		}
-		p.no("not a query")
-		p.scan(st, true)
+	if st[0].self('(') && isQuery(st) {
+		p.covers = true
+		p.query(st)
 		return
 	}
 	if st[0].kind != kindWord {
