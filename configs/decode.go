@@ -179,6 +179,12 @@ func (d *decoder) sequence(n ast.Node, path string, v reflect.Value) {
 }
 
 func (d *decoder) string(n ast.Node, path string, v reflect.Value) {
+	if _, scalar := n.(ast.ScalarNode); scalar {
+		if word, ok := onOrOff(path, n.GetToken().Value); ok {
+			v.SetString(word)
+			return
+		}
+	}
 	switch n := n.(type) {
 	case *ast.StringNode:
 		v.SetString(n.Value)
@@ -219,12 +225,12 @@ func (d *decoder) int(n ast.Node, path string, v reflect.Value) {
 }
 
 func (d *decoder) bool(n ast.Node, path string, v reflect.Value) {
-	b, ok := n.(*ast.BoolNode)
-	if !ok {
+	value, ok := parseBool(n.GetToken().Value)
+	if _, scalar := n.(ast.ScalarNode); !scalar || !ok {
 		d.fault(path, "want true or false, got %s", kindOf(n))
 		return
 	}
-	v.SetBool(b.Value)
+	v.SetBool(value)
 }
 
 // texts reads a mapping whose keys are the file's own.

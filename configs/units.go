@@ -4,6 +4,7 @@ import (
 	"math"
 	"regexp"
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -36,4 +37,27 @@ func parseSize(text string) (int64, bool) {
 	n, err := strconv.ParseInt(m[1], 10, 64)
 	shift := map[string]int{"B": 0, "kB": 10, "MB": 20, "GB": 30, "TB": 40}[m[2]]
 	return n << shift, err == nil && n <= math.MaxInt64>>shift
+}
+
+// parseBool reads a Boolean as in postgresql.conf, without its abbreviations.
+func parseBool(text string) (value, ok bool) {
+	switch strings.ToLower(text) {
+	case "true", "on", "yes", "1":
+		return true, true
+	case "false", "off", "no", "0":
+		return false, true
+	}
+	return false, false
+}
+
+// onOrOff reads a Boolean as on or off, for a key that has that word among others. Programs that write YAML 1.1, as Ansible
+// does, make true and false of these two words.
+func onOrOff(path, text string) (word string, ok bool) {
+	switch value, ok := parseBool(text); {
+	case ok && value && path == "failover.synchronous":
+		return "on", true
+	case ok && !value && (path == "failover.synchronous" || path == "failover.mode" || path == "balance.mode"):
+		return "off", true
+	}
+	return "", false
 }
