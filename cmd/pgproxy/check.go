@@ -261,6 +261,7 @@ func checkFiles(f *configs.File) {
 	if hba == nil {
 		return
 	}
+	checkOtherHosts(f)
 	backends := make([]string, len(c.Backends))
 	for i, b := range c.Backends {
 		backends[i] = b.Address

@@ -77,6 +77,8 @@ func utf16LE(text string) string {
 
 func TestCheck(t *testing.T) {
 	const backends = "backends:\n- {name: h1, address: \"10.0.0.1:5432\"}\n- {name: h2, address: \"10.0.0.2:5432\"}\n"
+	const stockHBA = "# TYPE DATABASE USER ADDRESS METHOD\n\nlocal all all scram-sha-256\n" +
+		"host all all 127.0.0.1/32 scram-sha-256\nhost replication all ::1/128 scram-sha-256\n"
 	cert, key := selfSigned(t)
 	_, otherKey := selfSigned(t)
 	tests := []struct {
@@ -261,6 +263,30 @@ func TestCheck(t *testing.T) {
 			stderr: "warning: DIR/pgproxy.yaml:2:3: auth.hba_file: DIR/hba.conf:2: listen.tls.client_ca_file is not set: nobody gets in by this line\n" +
 				"warning: DIR/pgproxy.yaml:2:3: auth.hba_file: DIR/hba.conf:2: method cert gives no key for the servers, and the password file has no entry for user \"batch\" on 10.0.0.2:5432\n" +
 				"warning: DIR/pgproxy.yaml:2:3: auth.hba_file: DIR/hba.conf:3: method peer gives no key for the servers, and the password file has no entry for any user on 10.0.0.2:5432\n",
+		},
+		{
+			name:   "the pg_hba.conf that PostgreSQL comes with",
+			files:  map[string]string{"pgproxy.yaml": "auth: {hba_file: hba.conf}\n" + backends, "hba.conf": stockHBA},
+			stdout: "DIR/pgproxy.yaml: ok\n",
+			stderr: "warning: DIR/pgproxy.yaml:1:8: auth.hba_file: DIR/hba.conf has no line for other hosts, so no client gets in from there: " +
+				"add one such as \"host all all 10.0.0.0/24 scram-sha-256\"\n",
+		},
+		{
+			name: "the same where pgproxy listens for this host only",
+			files: map[string]string{
+				"pgproxy.yaml": "auth: {hba_file: hba.conf}\nlisten: {address: \"localhost:9999\"}\n" + backends,
+				"hba.conf":     stockHBA,
+			},
+			stdout: "DIR/pgproxy.yaml: ok\n",
+		},
+		{
+			name: "the same with an included line for other hosts",
+			files: map[string]string{
+				"pgproxy.yaml": "auth: {hba_file: hba.conf}\n" + backends,
+				"hba.conf":     stockHBA + "include more.conf\n",
+				"more.conf":    "host all all 10.0.0.0/24 scram-sha-256\n",
+			},
+			stdout: "DIR/pgproxy.yaml: ok\n",
 		},
 		{
 			name: "editors that put a byte order mark in front",
