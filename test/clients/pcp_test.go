@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -62,8 +63,8 @@ func TestPgpoolPrograms(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	run := func(program string, args ...string) string {
-		cmd := in.Hosts[0].Net.Command(t.Context(), program, append([]string{"-w", "-h", "127.0.0.1", "-p", "9897", "-U", user}, args...)...)
+	runAt := func(port, program string, args ...string) string {
+		cmd := in.Hosts[0].Net.Command(t.Context(), program, append([]string{"-w", "-h", "127.0.0.1", "-p", port, "-U", user}, args...)...)
 		cmd.Env = append(os.Environ(), "PCPPASSFILE="+pass, "LC_ALL=C")
 		out, err := cmd.CombinedOutput()
 		if err != nil {
@@ -71,6 +72,7 @@ func TestPgpoolPrograms(t *testing.T) {
 		}
 		return strings.TrimSpace(string(out))
 	}
+	run := func(program string, args ...string) string { return runAt("9897", program, args...) }
 	// expect compares the output with a pattern. STAMP stands for a time.
 	expect := func(pattern, program string, args ...string) {
 		t.Helper()
@@ -97,6 +99,24 @@ func TestPgpoolPrograms(t *testing.T) {
 	expect(`3 3 (YES|NO) \w\w 10\.77\.0\.1\d\n\nh1 10\.77\.0\.11 9999 9000 [47] (LEADER|STANDBY) 0 MEMBER\nh2 .*\nw1 .*`, "pcp_watchdog_info")
 	expect(`ERROR:  pgproxy: no node "2"; there are 0 to 1`, "pcp_node_info", "-n", "2")
 
+	// A real pgpool-II in front of the same servers answers the same, but for times and the delay of the standby.
+	stop := startReference(t, in, users)
+	varies := regexp.MustCompile(`\d{4}-\d\d-\d\d \d\d:\d\d:\d\d|(?m:^(Replication Delay +: )\d+$)`)
+	for _, command := range [][]string{{"pcp_node_count", "-v"}, {"pcp_node_info", "-v", "-a"}, {"pcp_node_info", "-v", "-n", "1"}} {
+		if err := late.Within(t.Context(), time.Minute, func(ctx context.Context) error {
+			return rig.Poll(ctx, command[0], func(context.Context) error {
+				theirs, ours := runAt(referencePort, command[0], command[1:]...), run(command[0], command[1:]...)
+				if !strings.Contains(ours, "\n") || varies.ReplaceAllString(ours, "$1*") != varies.ReplaceAllString(theirs, "$1*") {
+					return fmt.Errorf("pgproxy answers\n%s\npgpool-II\n%s", ours, theirs)
+				}
+				return nil
+			})
+		}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	stop()
+
 	config := in.ClientConfig(in.Hosts[0].IP, rig.ProxyPort, time.Minute)
 	client, err := pgx.ConnectConfig(t.Context(), config)
 	if err != nil {
@@ -121,4 +141,62 @@ func TestPgpoolPrograms(t *testing.T) {
 	if events, err := in.Hosts[0].PCP(t.Context(), "events"); err != nil || !strings.Contains(events, user) {
 		t.Errorf("the events do not name %s: %v\n%s", user, err, events)
 	}
+}
+
+// referencePort is where the real pgpool-II answers its programs.
+const referencePort = "9896"
+
+// startReference runs one on the first host. It only looks at the servers.
+func startReference(t *testing.T, in *installation.Installation, users string) (stop func()) {
+	t.Helper()
+	dir := t.TempDir()
+	config := fmt.Sprintf(`backend_clustering_mode = 'streaming_replication'
+listen_addresses = ''
+port = 9895
+pcp_listen_addresses = '127.0.0.1'
+pcp_port = %[1]s
+socket_dir = '%[2]s'
+unix_socket_directories = '%[2]s'
+pcp_socket_dir = '%[2]s'
+logdir = '%[2]s'
+work_dir = '%[2]s'
+pid_file_name = '%[2]s/pid'
+pool_passwd = ''
+num_init_children = 1
+enable_shared_relcache = off
+health_check_period = 1
+health_check_timeout = 0
+sr_check_period = 1
+sr_check_user = '%[3]s'
+sr_check_password = '%[4]s'
+health_check_user = '%[3]s'
+health_check_password = '%[4]s'
+`, referencePort, dir, pgserver.MonitorUser, in.Password(pgserver.MonitorUser))
+	for i, h := range in.Servers() {
+		config += fmt.Sprintf("backend_hostname%[1]d = '%[2]s'\nbackend_port%[1]d = 5432\nbackend_weight%[1]d = 1\nbackend_application_name%[1]d = '%[3]s'\n", i, h.IP, h.Name)
+	}
+	file := filepath.Join(dir, "pgpool.conf")
+	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	// Otherwise it calls the servers "waiting" until a client has used them.
+	if err := os.WriteFile(filepath.Join(dir, "pgpool_status"), []byte(strings.Repeat("up\n", len(in.Servers()))), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	// Its processes and its shared memory end with the namespaces.
+	cmd := in.Hosts[0].Net.Command(t.Context(), "unshare", "--pid", "--ipc", "--fork", "--kill-child", "pgpool", "-n", "-f", file, "-F", users)
+	var log strings.Builder
+	cmd.Stderr = &log
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	stop = sync.OnceFunc(func() {
+		_ = cmd.Process.Kill() // it may have ended
+		_ = cmd.Wait()
+		if t.Failed() {
+			t.Logf("pgpool-II has logged\n%s", log.String())
+		}
+	})
+	t.Cleanup(stop)
+	return stop
 }
