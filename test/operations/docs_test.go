@@ -133,7 +133,8 @@ func TestDocumentedMetricsExist(t *testing.T) {
 	}
 }
 
-// TestDocumentedMessagesExist: docs/messages.md has no message that pgproxy does not have, and all of those to clients.
+// TestDocumentedMessagesExist: docs/messages.md has no message that pgproxy does not have, and all of those to clients
+// and of the errors in the log.
 func TestDocumentedMessagesExist(t *testing.T) {
 	page, made := readFile(t, root+"/docs/messages.md"), sources(t)
 	found := 0
@@ -157,6 +158,17 @@ func TestDocumentedMessagesExist(t *testing.T) {
 	own := regexp.MustCompile(`"(pgproxy: [^"%\\]+)|\b(?:ownError|closeConn)\([^"\n]*"([^"]+)"`).FindAllStringSubmatch(made, -1)
 	if len(own) < 20 {
 		t.Errorf("%d messages found in the source: the pattern misses them", len(own))
+	}
+	logged := regexp.MustCompile(`\b[lL]og\.Error\("([^"]+)"`).FindAllStringSubmatch(made, -1)
+	if len(logged) < 10 {
+		t.Errorf("%d errors of the log found in the source: the pattern misses them", len(logged))
+	}
+	for _, m := range logged {
+		// A row with an ellipsis stands for all that begin so.
+		text := regexp.MustCompile(`^(BUG:|virtual address: cannot) .*`).ReplaceAllString(m[1], "$1 ...")
+		if !strings.Contains(page, "`"+text+"`") {
+			t.Errorf("docs/messages.md lacks %q", text)
+		}
 	}
 	for _, m := range own {
 		if text := strings.TrimSpace(m[1] + m[2]); !strings.Contains(page, text) {
