@@ -24,6 +24,8 @@ const (
 	withPacemaker = source + "/bin/debian-pacemaker"
 	// password is that of all roles, and what is typed where one is asked for.
 	password = "secret"
+	// postmaster prints the process of a machine's server.
+	postmaster = "head -n 1 /var/lib/postgresql/15/main/postmaster.pid"
 )
 
 // patience bounds a command, on a machine that has other things to do.

@@ -1,19 +1,11 @@
 package packages
 
 import (
-	"context"
-	"errors"
 	"os"
 	"strings"
-	"sync/atomic"
 	"testing"
-	"time"
 
-	"github.com/jackc/pgx/v5"
-
-	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
-	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
 // TestFromPacemaker: a real cluster of Pacemaker's agent pgsql comes to pgproxy by what docs/pacemaker.md says, word for word,
@@ -98,98 +90,4 @@ func (c cluster) pacemaker() {
 func (m *machine) shows(line string) {
 	m.t.Helper()
 	m.wait("Pacemaker shows "+line, "", "s=$(crm_mon -1A) && echo \"$s\" | grep '"+line+"' || { echo \"$s\"; false; }")
-}
-
-// writer is a client that writes a row after the other through the address, whatever happens.
-type writer struct {
-	t      *testing.T
-	client *netlab.Host
-	cancel context.CancelFunc
-	done   chan struct{}
-
-	rows  atomic.Int64  // acknowledged
-	worst time.Duration // between two of them; until done
-}
-
-// startWriter returns one that has written its first row.
-func startWriter(t *testing.T, client *netlab.Host) *writer {
-	t.Helper()
-	w := &writer{t: t, client: client, done: make(chan struct{})}
-	conn, err := w.connect(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := conn.Exec(t.Context(), "DROP TABLE IF EXISTS written; CREATE TABLE written (n int PRIMARY KEY); INSERT INTO written VALUES (0)"); err != nil {
-		t.Fatal(err)
-	}
-	w.rows.Add(1)
-	ctx, cancel := context.WithCancel(t.Context())
-	w.cancel = cancel
-	go func() {
-		defer close(w.done)
-		w.write(ctx, conn)
-	}()
-	return w
-}
-
-func (w *writer) connect(ctx context.Context) (conn *pgx.Conn, err error) {
-	cfg, err := pgx.ParseConfig("host=10.77.0.100 port=9999 user=app password=" + password + " dbname=app connect_timeout=1")
-	if err != nil {
-		return nil, err
-	}
-	cfg.DialFunc = w.client.DialContext
-	err = rig.Poll(ctx, "a client gets in", func(ctx context.Context) (err error) {
-		conn, err = pgx.ConnectConfig(ctx, cfg)
-		return err
-	})
-	return conn, err
-}
-
-func (w *writer) write(ctx context.Context, conn *pgx.Conn) {
-	last := time.Now()
-	for n := 1; ; n++ {
-		if _, err := conn.Exec(ctx, "INSERT INTO written VALUES ($1)", n); err == nil {
-			w.rows.Add(1)
-			w.worst = max(w.worst, time.Since(last))
-			last = time.Now()
-			continue
-		}
-		_ = conn.Close(ctx) // it may be lost
-		var err error
-		if conn, err = w.connect(ctx); err != nil {
-			return // stopped
-		}
-	}
-}
-
-// stop ends it, checks that each acknowledged row is there, and returns for how long nobody could write.
-func (w *writer) stop() time.Duration {
-	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.t.Context(), patience)
-	defer cancel()
-	before := w.rows.Load()
-	if err := rig.Poll(ctx, "the client goes on", func(context.Context) error {
-		if w.rows.Load() == before {
-			return errors.New("no row was acknowledged any more")
-		}
-		return nil
-	}); err != nil {
-		w.t.Error(err)
-	}
-	w.cancel()
-	<-w.done
-	conn, err := w.connect(w.t.Context())
-	if err != nil {
-		w.t.Fatal(err)
-	}
-	defer conn.Close(w.t.Context())
-	var there int64
-	if err := conn.QueryRow(w.t.Context(), "SELECT count(*) FROM written").Scan(&there); err != nil {
-		w.t.Fatal(err)
-	}
-	// One whose answer was lost may be there, too.
-	if there < w.rows.Load() {
-		w.t.Errorf("%d rows were acknowledged, %d are there", w.rows.Load(), there)
-	}
-	return w.worst
 }

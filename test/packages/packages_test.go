@@ -1,11 +1,8 @@
 package packages
 
 import (
-	"bufio"
-	"context"
 	"crypto/sha256"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,9 +15,6 @@ import (
 
 // programs is where make builds them.
 const programs = source + "/bin"
-
-// before is a commit whose programs are upgraded here. It had no packages: this recipe makes one of them.
-const before = "3a60d9f2"
 
 // The name of the package in the README, and where a user has put it.
 const downloaded = "/root/pgproxy_1.0.0_amd64.deb"
@@ -66,22 +60,6 @@ func newDeb(t *testing.T) (deb []byte, version string) {
 	}
 	built.deb, built.version = makeDeb(t, "1.0.0", programs), string(out)
 	return built.deb, built.version
-}
-
-// oldDeb is a package of the programs of an earlier commit.
-func oldDeb(t *testing.T) []byte {
-	t.Helper()
-	dir := t.TempDir()
-	build := exec.Command("sh", "-ec", `
-git archive "$1" | tar -x -C "$2"
-cd "$2"
-go build -trimpath -ldflags "-s -w -X main.version=0.9.0" -o programs/ ./cmd/...`, "sh", before, dir)
-	build.Dir = source
-	build.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("build %s: %v\n%s", before, err, out)
-	}
-	return makeDeb(t, "0.9.0", dir+"/programs")
 }
 
 // put writes a package to where the README's user has it.
@@ -141,8 +119,8 @@ func (m *machine) files(dir string) string {
 	return m.run("find " + dir + ` -printf '%p %u:%g %m %l\n' | sort; find ` + dir + " -type f -exec sha256sum {} + | sort -k 2")
 }
 
-// TestInstall: the README leads from a clean host to an answer through pgproxy.
-func TestInstall(t *testing.T) {
+// TestInstallAndRemove: the README leads from a clean host to an answer through pgproxy. Removed, pgproxy leaves PostgreSQL alone.
+func TestInstallAndRemove(t *testing.T) {
 	t.Parallel()
 	deb, _ := newDeb(t)
 	m := boot(t, network(t), "h1", debian)
@@ -187,49 +165,13 @@ func TestInstall(t *testing.T) {
 	if now := m.run("cat /etc/passwd /etc/group"); now != users {
 		t.Errorf("the package has changed the users:\n%s", now)
 	}
+	m.remove()
 }
 
-// TestUpgradeAndRemove: an upgrade changes and ends nothing until the operator restarts the service, which goes on with
-// what it has stored. Removed, pgproxy leaves PostgreSQL alone.
-func TestUpgradeAndRemove(t *testing.T) {
-	t.Parallel()
-	deb, version := newDeb(t)
-	earlier := oldDeb(t)
-	m := boot(t, network(t), "h1", debian)
-	m.put(earlier)
-	m.server()
-	m.readme("Install")
-	m.run("echo '# ours' >>/etc/pgproxy/pgproxy.yaml")
-	if got := m.run("pgproxy version"); !strings.HasPrefix(got, "pgproxy 0.9.0, ") {
-		t.Fatalf("%s is installed", got)
-	}
-	const state = "systemctl show -P MainPID pgproxy; head -n 1 /var/lib/postgresql/15/main/postmaster.pid; getent passwd postgres"
-	runs, config := m.run(state), m.files("/etc/pgproxy")
-	client := m.connect()
-	session := client("SELECT pg_backend_pid()")
-
-	m.put(deb)
-	if out := m.run("apt-get install -y " + downloaded); !strings.Contains(out, "sudo systemctl restart pgproxy") {
-		t.Errorf("the upgrade does not say what is left to do:\n%s", out)
-	}
-	if got := m.run("pgproxy version"); got != version {
-		t.Errorf("%s is installed, want %s", got, version)
-	}
-	if got := client("SELECT pg_backend_pid()"); got != session {
-		t.Errorf("the client's session was %s, is %s", session, got)
-	}
-	if now := m.run(state); now != runs {
-		t.Errorf("before the upgrade\n%s\nnow\n%s", runs, now)
-	}
-	if now := m.files("/etc/pgproxy"); now != config {
-		t.Errorf("the configuration was\n%s\nis\n%s", config, now)
-	}
-	m.run("sudo systemctl restart pgproxy")
-	build := version[:strings.LastIndex(version, ", ")] // without io_uring or epoll
-	if out := m.wait("a client gets in", "", "psql -h localhost -p 9999 -U app -At -c 'SHOW pool_version' app"); !strings.Contains(out, build) {
-		t.Errorf("after the restart %q runs, want %q", out, build)
-	}
-
+// remove removes and purges the package, which leaves PostgreSQL alone.
+func (m *machine) remove() {
+	t := m.t
+	t.Helper()
 	// Somebody's idea of a good place.
 	m.run("install -d -o postgres /var/lib/pgproxy/server; echo 15 >/var/lib/pgproxy/server/PG_VERSION")
 	data := func() string {
@@ -249,39 +191,6 @@ func TestUpgradeAndRemove(t *testing.T) {
 	}
 	if now := data(); now != server {
 		t.Errorf("PostgreSQL was\n%s\nis\n%s", server, now)
-	}
-}
-
-// connect opens a session of a client, which asks and returns the answer of one line.
-func (m *machine) connect() func(query string) string {
-	m.t.Helper()
-	ctx, cancel := context.WithCancel(m.t.Context())
-	cmd := m.command(ctx, "exec psql -h localhost -p 9999 -U app -At app 2>&1")
-	in, err := cmd.StdinPipe()
-	if err != nil {
-		m.t.Fatal(err)
-	}
-	out, err := cmd.StdoutPipe()
-	if err != nil {
-		m.t.Fatal(err)
-	}
-	if err := cmd.Start(); err != nil {
-		m.t.Fatal(err)
-	}
-	m.t.Cleanup(func() {
-		cancel()
-		_ = cmd.Wait() // killed
-	})
-	lines := bufio.NewScanner(out)
-	return func(query string) string {
-		m.t.Helper()
-		if _, err := io.WriteString(in, query+";\n"); err != nil {
-			m.t.Fatal(err)
-		}
-		if !lines.Scan() {
-			m.t.Fatalf("%s: the session has ended: %v", query, lines.Err())
-		}
-		return lines.Text()
 	}
 }
 

@@ -116,22 +116,32 @@ func (m *machine) configure(s step, name string) {
 	m.answer(config, "cat >/etc/pgproxy/pgproxy.yaml")
 }
 
-// TestTenSteps: three hosts with an earlier package become a cluster by what docs/operations.md says, word for word. It
-// is upgraded, loses its primary, and keeps its servers when the package is removed.
+// TestTenSteps: three hosts become a cluster by what docs/operations.md says, word for word, and it loses its primary.
 func TestTenSteps(t *testing.T) {
 	pgtest.Long(t)
-	deb, version := newDeb(t)
-	earlier := oldDeb(t)
-	steps := readSteps(t, "operations.md", "Three hosts in ten steps")
+	deb, _ := newDeb(t)
 	c := bootThree(t, network(t), debian)
-	h1 := c.hosts["h1"]
+	c.tenSteps(deb)
+	c.losePrimary()
+}
 
+// threeHosts returns the steps of docs/operations.md.
+func threeHosts(t *testing.T) []step {
+	t.Helper()
+	return readSteps(t, "operations.md", "Three hosts in ten steps")
+}
+
+// tenSteps follows them with a package, until h1 is the primary of two standbys.
+func (c cluster) tenSteps(deb []byte) {
+	c.t.Helper()
+	steps, h1 := threeHosts(c.t), c.hosts["h1"]
 	c.all(func(_ string, m *machine) {
-		m.put(earlier)
+		m.put(deb)
 		m.follow("", steps[1].block("sudo apt-get install"))
 		m.follow("", steps[2].block("sudo tee"))
 		m.answer(steps[3].block("host  replication"), "cat >>/etc/postgresql/15/main/pg_hba.conf")
 		m.follow("", steps[3].block("sudo systemctl restart"))
+		m.run("echo '*:*:*:*:" + password + "' >.pgpass; chmod 600 .pgpass")
 	})
 	h1.roles(steps[4])
 	c.secrets(steps[5])
@@ -143,45 +153,21 @@ func TestTenSteps(t *testing.T) {
 		}
 		m.follow("", steps[8].block("sudo -u postgres pgproxy check"))
 	})
-	h1.follow("", strings.ReplaceAll(steps[9].block("sudo pgproxy nodes"), "user=app", "user=app password="+password))
+	h1.follow("", steps[9].block("sudo pgproxy nodes"))
 	h1.well("h1")
+}
 
-	// Each write is through the address, on a connection of its own.
-	written := 0
-	write := func() {
-		t.Helper()
-		h1.wait("a row is written", "", "psql -At 'host=10.77.0.100 port=9999 user=app dbname=app connect_timeout=3' -c 'INSERT INTO t VALUES (1)'")
-		written++
-	}
-	h1.run("psql 'host=10.77.0.100 port=9999 user=app password=" + password + " dbname=app' -c 'CREATE TABLE t (n int)'; echo '*:*:*:*:" + password + "' >.pgpass; chmod 600 .pgpass")
-	const postmaster = "head -n 1 /var/lib/postgresql/15/main/postmaster.pid"
-	for _, name := range []string{"h3", "h2", "h1"} { // the leader last, which is mostly h1
-		m := c.hosts[name]
-		server := m.run(postmaster)
-		m.put(deb)
-		m.follow("", steps[1].block("sudo apt-get install"))
-		m.run("sudo systemctl restart pgproxy")
-		write()
-		m.well("h1")
-		if now := m.run(postmaster); now != server {
-			t.Errorf("%s: the server's process was %s, is %s", name, server, now)
-		}
-		if got := m.run("pgproxy version"); got != version {
-			t.Errorf("%s has %s, want %s", name, got, version)
-		}
-	}
-
-	h1.follow("", steps[9].block("sudo sh -c 'kill"))
-	write()
+// losePrimary breaks what the last step says. A row from before that is there afterwards, and another one can be written.
+func (c cluster) losePrimary() {
+	c.t.Helper()
+	const psql = "psql -qAt 'host=10.77.0.100 port=9999 user=app dbname=app connect_timeout=3' -c "
+	h1 := c.hosts["h1"]
+	h1.run(psql + "'CREATE TABLE t AS SELECT 1 AS n'")
+	h1.follow("", threeHosts(c.t)[9].block("sudo sh -c 'kill"))
+	h1.wait("a row is written", "", psql+"'INSERT INTO t VALUES (2)'")
 	h1.well("h[23]")
-	if got := h1.run("psql -At 'host=10.77.0.100 port=9999 user=app dbname=app' -c 'SELECT count(*) FROM t'"); got != fmt.Sprintln(written) {
-		t.Errorf("%d rows were acknowledged, there are %s", written, got)
-	}
-
-	server := h1.run(postmaster)
-	h1.run("sudo apt-get remove -y pgproxy")
-	if now := h1.run(postmaster + "; cd /; sudo -u postgres psql -At -c 'SELECT 1'"); now != server+"1\n" {
-		t.Errorf("without pgproxy the server of h1 was %s, is %s", server, now)
+	if got := h1.run(psql + "'SELECT n FROM t ORDER BY n'"); got != "1\n2\n" {
+		c.t.Errorf("rows 1 and 2 were acknowledged, there are %q", got)
 	}
 }
 

@@ -1,0 +1,170 @@
+package packages
+
+import (
+	"bufio"
+	"context"
+	"io"
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+)
+
+// before is a commit whose programs are upgraded here. It had no packages: this recipe makes one of them.
+const before = "3a60d9f2"
+
+// oldDeb is a package of the programs of an earlier commit.
+func oldDeb(t *testing.T) []byte {
+	t.Helper()
+	dir := t.TempDir()
+	build := exec.Command("sh", "-ec", `
+git archive "$1" | tar -x -C "$2"
+cd "$2"
+go build -trimpath -ldflags "-s -w -X main.version=0.9.0" -o programs/ ./cmd/...`, "sh", before, dir)
+	build.Dir = source
+	build.Env = append(os.Environ(), "CGO_ENABLED=0")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("build %s: %v\n%s", before, err, out)
+	}
+	return makeDeb(t, "0.9.0", dir+"/programs")
+}
+
+// TestUpgradeCluster: three hosts with an earlier package get the new one as docs/upgrades.md says, one after the other,
+// while a client writes through the address. No row is lost, and no server is restarted, also not when the package is removed.
+func TestUpgradeCluster(t *testing.T) {
+	t.Parallel()
+	lab := network(t)
+	client, err := lab.Add("client", "10.77.0.50/24")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var earlier []byte
+	var packing sync.WaitGroup // takes as long as the hosts wait while they boot
+	packing.Go(func() { earlier = oldDeb(t) })
+	defer packing.Wait()
+	c := bootThree(t, lab, debian)
+	if packing.Wait(); t.Failed() {
+		return
+	}
+	c.tenSteps(earlier)
+	h1 := c.hosts["h1"]
+
+	w := startWriter(t, client)
+	for _, name := range c.leaderLast() {
+		c.hosts[name].upgrade()
+		c.hosts[name].well("h1")
+		w.goesOn()
+	}
+	t.Logf("nobody could write for %v", w.stop())
+
+	if !testing.Short() {
+		c.losePrimary()
+	}
+	server := h1.run(postmaster)
+	h1.run("sudo apt-get remove -y pgproxy")
+	if now := h1.run(postmaster + "; cd /; sudo -u postgres psql -At -c 'SELECT 1'"); now != server+"1\n" {
+		t.Errorf("without pgproxy the server of h1 was %s, is %s", server, now)
+	}
+}
+
+// TestUpgradeAlone: the same for the single pgproxy of the README.
+func TestUpgradeAlone(t *testing.T) {
+	pgtest.Long(t)
+	t.Parallel()
+	m := boot(t, network(t), "h1", debian)
+	m.put(oldDeb(t))
+	m.server()
+	m.readme("Install")
+	m.upgrade()
+}
+
+// leaderLast returns the names of the hosts in the order of an upgrade.
+func (c cluster) leaderLast() []string {
+	c.t.Helper()
+	members := c.hosts["h1"].run("sudo pgproxy watchdog")
+	for _, order := range [][]string{{"h3", "h2", "h1"}, {"h3", "h1", "h2"}, {"h2", "h1", "h3"}} {
+		if regexp.MustCompile(`(?m)^` + order[2] + `\b.* leader `).MatchString(members) {
+			return order
+		}
+	}
+	c.t.Fatalf("nobody leads:\n%s", members)
+	return nil
+}
+
+// upgrade replaces the earlier package. That changes and ends nothing until the operator restarts the service, which goes on
+// with what it has stored. PostgreSQL runs on.
+func (m *machine) upgrade() {
+	t := m.t
+	t.Helper()
+	deb, version := newDeb(t)
+	m.run("echo '# ours' >>/etc/pgproxy/pgproxy.yaml")
+	if got := m.run("pgproxy version"); !strings.HasPrefix(got, "pgproxy 0.9.0, ") {
+		t.Fatalf("%s is installed", got)
+	}
+	const service, server = "systemctl show -P MainPID pgproxy", postmaster + "; getent passwd postgres"
+	serviceBefore, serverBefore, config := m.run(service), m.run(server), m.files("/etc/pgproxy")
+	client := m.connect()
+	session := client("SELECT pg_backend_pid()")
+
+	m.put(deb)
+	if out := m.run("apt-get install -y " + downloaded); !strings.Contains(out, "sudo systemctl restart pgproxy") {
+		t.Errorf("the upgrade does not say what is left to do:\n%s", out)
+	}
+	if got := m.run("pgproxy version"); got != version {
+		t.Errorf("%s is installed, want %s", got, version)
+	}
+	if got := client("SELECT pg_backend_pid()"); got != session {
+		t.Errorf("the client's session was %s, is %s", session, got)
+	}
+	if now := m.run(service); now != serviceBefore {
+		t.Errorf("the service's process was %s, is %s", serviceBefore, now)
+	}
+	if now := m.files("/etc/pgproxy"); now != config {
+		t.Errorf("the configuration was\n%s\nis\n%s", config, now)
+	}
+	m.run("sudo systemctl restart pgproxy")
+	build := version[:strings.LastIndex(version, ", ")] // without io_uring or epoll
+	if out := m.wait("a client gets in", "", "psql -h localhost -p 9999 -U app -At -c 'SHOW pool_version' app"); !strings.Contains(out, build) {
+		t.Errorf("after the restart %q runs, want %q", out, build)
+	}
+	if now := m.run(server); now != serverBefore {
+		t.Errorf("PostgreSQL was\n%s\nis\n%s", serverBefore, now)
+	}
+}
+
+// connect opens a session of a client, which asks and returns the answer of one line.
+func (m *machine) connect() func(query string) string {
+	m.t.Helper()
+	ctx, cancel := context.WithCancel(m.t.Context())
+	cmd := m.command(ctx, "exec psql -h localhost -p 9999 -U app -At app 2>&1")
+	in, err := cmd.StdinPipe()
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	out, err := cmd.StdoutPipe()
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	if err := cmd.Start(); err != nil {
+		m.t.Fatal(err)
+	}
+	m.t.Cleanup(func() {
+		cancel()
+		_ = cmd.Wait() // killed
+	})
+	lines := bufio.NewScanner(out)
+	return func(query string) string {
+		m.t.Helper()
+		if _, err := io.WriteString(in, query+";\n"); err != nil {
+			m.t.Fatal(err)
+		}
+		if !lines.Scan() {
+			m.t.Fatalf("%s: the session has ended: %v", query, lines.Err())
+		}
+		return lines.Text()
+	}
+}

@@ -1,0 +1,122 @@
+package packages
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/pgproxy/pgproxy/internal/testing/netlab"
+	"github.com/pgproxy/pgproxy/internal/testing/rig"
+)
+
+// writer is a client that writes a row after the other through the address, whatever happens.
+type writer struct {
+	t      *testing.T
+	client *netlab.Host
+	cancel context.CancelFunc
+	done   chan struct{}
+
+	rows atomic.Int64 // how many were acknowledged
+
+	// Its goroutine has these until done is closed.
+	acknowledged []int
+	worst        time.Duration // between two of them
+}
+
+// startWriter returns one that has written its first row.
+func startWriter(t *testing.T, client *netlab.Host) *writer {
+	t.Helper()
+	w := &writer{t: t, client: client, done: make(chan struct{})}
+	conn, err := w.connect(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := conn.Exec(t.Context(), "DROP TABLE IF EXISTS written; CREATE TABLE written (n int PRIMARY KEY); INSERT INTO written VALUES (0)"); err != nil {
+		t.Fatal(err)
+	}
+	w.acknowledged = []int{0}
+	ctx, cancel := context.WithCancel(t.Context())
+	w.cancel = cancel
+	go func() {
+		defer close(w.done)
+		w.write(ctx, conn)
+	}()
+	return w
+}
+
+func (w *writer) connect(ctx context.Context) (conn *pgx.Conn, err error) {
+	cfg, err := pgx.ParseConfig("host=10.77.0.100 port=9999 user=app password=" + password + " dbname=app connect_timeout=1")
+	if err != nil {
+		return nil, err
+	}
+	cfg.DialFunc = w.client.DialContext
+	err = rig.Poll(ctx, "a client gets in", func(ctx context.Context) (err error) {
+		conn, err = pgx.ConnectConfig(ctx, cfg)
+		return err
+	})
+	return conn, err
+}
+
+func (w *writer) write(ctx context.Context, conn *pgx.Conn) {
+	last := time.Now()
+	pace := time.NewTicker(20 * time.Millisecond) // at full speed it would take the processors from the hosts
+	defer pace.Stop()
+	for n := 1; ; n++ {
+		<-pace.C
+		if _, err := conn.Exec(ctx, "INSERT INTO written VALUES ($1)", n); err == nil {
+			w.acknowledged = append(w.acknowledged, n)
+			w.rows.Add(1)
+			w.worst = max(w.worst, time.Since(last))
+			last = time.Now()
+			continue
+		}
+		_ = conn.Close(ctx) // it may be lost
+		var err error
+		if conn, err = w.connect(ctx); err != nil {
+			return // stopped
+		}
+	}
+}
+
+// goesOn waits until another row is acknowledged.
+func (w *writer) goesOn() {
+	w.t.Helper()
+	ctx, cancel := context.WithTimeout(w.t.Context(), patience)
+	defer cancel()
+	before := w.rows.Load()
+	if err := rig.Poll(ctx, "the client goes on", func(context.Context) error {
+		if w.rows.Load() == before {
+			return errors.New("no row was acknowledged any more")
+		}
+		return nil
+	}); err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+// stop ends it, checks that each acknowledged row is there, and returns for how long nobody could write.
+func (w *writer) stop() time.Duration {
+	w.t.Helper()
+	w.goesOn()
+	w.cancel()
+	<-w.done
+	conn, err := w.connect(w.t.Context())
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	defer conn.Close(w.t.Context())
+	// One whose answer was lost may be there, too: counting them would let it stand for a lost one.
+	var lost []int
+	const query = "/* pgproxy: primary */ SELECT ARRAY(SELECT unnest($1::int[]) EXCEPT SELECT n FROM written ORDER BY 1)"
+	if err := conn.QueryRow(w.t.Context(), query, w.acknowledged).Scan(&lost); err != nil {
+		w.t.Fatal(err)
+	}
+	if len(lost) > 0 {
+		w.t.Errorf("of %d acknowledged rows these are lost: %v", len(w.acknowledged), lost)
+	}
+	return w.worst
+}
