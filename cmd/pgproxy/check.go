@@ -27,6 +27,9 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/backend"
 )
 
+// serviceConfigFile is the one that the unit and the image run with.
+const serviceConfigFile = "/etc/pgproxy/pgproxy.yaml"
+
 // checkCommand tells everything that is wrong with a configuration file and with the
 // files that it names, and on request what the servers lack for a failover.
 type checkCommand struct {
@@ -47,7 +50,7 @@ what it has in force, which of them need a restart, and what the servers and the
 lack, too. With --servers the servers are also asked before pgproxy runs: what they lack for a
 failover, where pgproxy manages them.`,
 		Args: func(cmd *cobra.Command, args []string) error {
-			if c.ConfigFile == "" && len(args) > 0 {
+			if !cmd.Flags().Changed("config") && len(args) > 0 {
 				c.ConfigFile, args = args[0], args[1:]
 			}
 			return noArgs(cmd, args)
@@ -57,7 +60,7 @@ failover, where pgproxy manages them.`,
 			return c.Run(cmd.Context())
 		},
 	}
-	cmd.Flags().StringVarP(&c.ConfigFile, "config", "c", "", "the configuration file")
+	cmd.Flags().StringVarP(&c.ConfigFile, "config", "c", serviceConfigFile, "the configuration file")
 	cmd.Flags().BoolVar(&c.Servers, "servers", false, "ask the servers what they lack for a failover; takes 5 seconds at most")
 	return cmd
 }

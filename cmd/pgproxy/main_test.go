@@ -32,7 +32,7 @@ func TestUsage(t *testing.T) {
 		{[]string{"frobnicate"}, "pgproxy: unknown command \"frobnicate\"; pgproxy --help lists them\n"},
 		{[]string{"chekc"}, "pgproxy: unknown command \"chekc\"; did you mean check?\n"},
 		{[]string{"--frobnicate"}, "pgproxy: unknown flag: --frobnicate; see pgproxy --help\n"},
-		{[]string{"check"}, "pgproxy: which file? use -c FILE\n"},
+		{[]string{"run"}, "pgproxy: which file? use -c FILE\n"},
 		{[]string{"check", "-c"}, "pgproxy: flag needs an argument: 'c' in -c; see pgproxy check --help\n"},
 		{[]string{"check", "--konfig", "x"}, "pgproxy: unknown flag: --konfig; see pgproxy check --help\n"},
 		{[]string{"check", "a.yaml", "b.yaml"}, "pgproxy: unexpected argument \"b.yaml\"; see pgproxy check --help\n"},

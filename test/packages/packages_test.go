@@ -150,6 +150,9 @@ func TestInstallAndRemove(t *testing.T) {
 		t.Errorf("the operator's commands answer %q", out)
 	}
 	m.wait("systemctl status says how the cluster is", "", `systemctl status pgproxy | grep 'Status: "primary h1'`)
+	if out := m.run("sudo pgproxy check"); !strings.Contains(out, "/etc/pgproxy/pgproxy.yaml: ok\nh1 runs with it\n") {
+		t.Errorf("check without a file answers %q", out)
+	}
 	m.run("echo 'nonsense: 1' >>/etc/pgproxy/pgproxy.yaml")
 	if out, err := m.try("", "systemctl reload pgproxy"); err == nil {
 		t.Errorf("a file with a fault is taken: %s", out)
