@@ -193,7 +193,11 @@ func (s *Server) Run(ctx context.Context) error {
 	switch {
 	case s.cfg.Listen == "":
 	case s.tls.Load() == nil:
-		s.log.Warn("pcp.listen is not opened: it needs watchdog.secret_file or pcp.token_file", "address", s.cfg.Listen)
+		level := slog.LevelWarn
+		if s.cfg.Listen == Default().Listen { // nobody has asked for it
+			level = slog.LevelDebug
+		}
+		s.log.Log(ctx, level, "pcp.listen is not opened: it needs watchdog.secret_file or pcp.token_file", "address", s.cfg.Listen)
 	default:
 		listeners.Go(func() { s.listen(ctx, "tcp", s.openTCP) })
 	}

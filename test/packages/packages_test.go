@@ -150,6 +150,9 @@ func TestInstallAndRemove(t *testing.T) {
 		t.Errorf("the operator's commands answer %q", out)
 	}
 	m.wait("systemctl status says how the cluster is", "", `systemctl status pgproxy | grep 'Status: "primary h1'`)
+	if log := m.run("journalctl --no-pager -u pgproxy"); !strings.Contains(log, "accepting clients") || strings.Contains(log, "pcp.listen") {
+		t.Errorf("want a log that does not complain of a port which the README's file does not ask for:\n%s", log)
+	}
 	if out := m.run("sudo pgproxy check"); !strings.Contains(out, "/etc/pgproxy/pgproxy.yaml: ok\nh1 runs with it\n") {
 		t.Errorf("check without a file answers %q", out)
 	}
