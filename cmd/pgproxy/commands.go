@@ -17,6 +17,7 @@ func commands() []*cobra.Command {
 		newKeygenCommand(),
 		newDiskCommand(),
 		newFencePeerCommand(),
+		newUnfencePeerCommand(),
 		manpage.Command(),
 		newVersionCommand(),
 	}

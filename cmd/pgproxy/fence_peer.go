@@ -1,7 +1,7 @@
 package main
 
 import (
-	"fmt"
+	"errors"
 	"os"
 
 	"github.com/spf13/cobra"
@@ -19,9 +19,9 @@ configuration names it: handlers { fence-peer "/usr/bin/pgproxy fence-peer"; }. 
 majority has recorded that the other disk is out of date, and otherwise with 1, which leaves writes
 frozen until pgproxy lets them go on.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			resource := os.Getenv("DRBD_RESOURCE") // drbd.conf(5), handlers
-			if resource == "" {
-				return usageError{fmt.Errorf("DRBD_RESOURCE is not set: this command is for DRBD to call")}
+			resource, err := handlerResource()
+			if err != nil {
+				return err
 			}
 			alone, err := drbd.Client{Socket: drbd.Socket}.MayGoAlone(cmd.Context(), resource)
 			if err != nil {
@@ -30,4 +30,31 @@ frozen until pgproxy lets them go on.`,
 			return exitStatus(drbd.FenceCode(alone))
 		},
 	}
+}
+
+// newUnfencePeerCommand is what DRBD calls, as root, when it has brought the other disk up to date.
+func newUnfencePeerCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "unfence-peer",
+		Short: "Tell pgproxy that DRBD has brought the other disk up to date",
+		Long: `Tell pgproxy that DRBD has brought the other disk up to date. DRBD calls it by itself, when its
+configuration names it: handlers { unfence-peer "/usr/bin/pgproxy unfence-peer"; }. The pgproxy of
+this host then looks at the disks at once. If both are up to date it has that recorded, and the
+other host may take over again.`,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			resource, err := handlerResource()
+			if err != nil {
+				return err
+			}
+			return drbd.Client{Socket: drbd.Socket}.Unfence(cmd.Context(), resource)
+		},
+	}
+}
+
+// handlerResource returns the resource for which DRBD calls a handler (drbd.conf(5), handlers).
+func handlerResource() (string, error) {
+	if resource := os.Getenv("DRBD_RESOURCE"); resource != "" {
+		return resource, nil
+	}
+	return "", usageError{errors.New("DRBD_RESOURCE is not set: this command is for DRBD to call")}
 }

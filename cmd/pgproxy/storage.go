@@ -35,7 +35,7 @@ func (m *member) newKeeper() *drbd.Keeper {
 			}
 			return *s.Disk, s.Epoch
 		},
-		Changed: m.watchdog.Changed, Look: service.Look, Do: service.Do,
+		Changed: m.watchdog.Changed, Look: service.Look, AwaitUnfence: service.AwaitUnfence, Do: service.Do,
 		Split: func() bool {
 			return slices.ContainsFunc(m.caughtUp().Problems, func(p cluster.Problem) bool { return p.Kind == cluster.ProblemSplitBrain })
 		},

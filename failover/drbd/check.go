@@ -10,9 +10,6 @@ import (
 	"strings"
 )
 
-// Handler is what DRBD has to call for fence-peer.
-const Handler = "/usr/bin/pgproxy fence-peer"
-
 // config is what `drbdadm dump-xml all` prints. The dump of one resource leaves out what that inherits from `common`.
 type config struct {
 	Common    sections `xml:"common>section"`
@@ -99,8 +96,10 @@ func (d dump) lacks(nine bool) (all []string) {
 		fencing = "net"
 	}
 	want(fencing, "fencing", "a host that has lost the other one must write nothing until pgproxy says so", "resource-and-stonith")
-	if is := d.values("handlers", "fence-peer")[0]; !strings.HasSuffix(is, "pgproxy fence-peer") {
-		all = append(all, fmt.Sprintf("handlers { fence-peer %q; }   # instead of %q", Handler, is))
+	for _, handler := range []string{"fence-peer", "unfence-peer"} {
+		if is := d.values("handlers", handler)[0]; !strings.HasSuffix(is, "pgproxy "+handler) {
+			all = append(all, fmt.Sprintf(`handlers { %[1]s "/usr/bin/pgproxy %[1]s"; }   # instead of %[2]q`, handler, is))
+		}
 	}
 	want("net", "protocol", "a commit must be on both disks before it is acknowledged", "C", "")
 	want("net", "allow-two-primaries", "two hosts would write on one file system", "no", "")

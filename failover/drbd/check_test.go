@@ -15,7 +15,8 @@ const goodResource = `<resource name="r0" conf-file-line="/etc/drbd.conf:2">
     <host name="h2"><volume vnr="0"><device minor="0">/dev/drbd0</device></volume></host>
     <section name="net"><option name="protocol" value="C"/></section>
     <section name="disk"><option name="fencing" value="resource-and-stonith"/></section>
-    <section name="handlers"><option name="fence-peer" value="/usr/bin/pgproxy fence-peer"/></section>
+    <section name="handlers"><option name="fence-peer" value="/usr/bin/pgproxy fence-peer"/>
+        <option name="unfence-peer" value="/usr/bin/pgproxy unfence-peer"/></section>
 </resource>`
 
 func lacksOf(t *testing.T, xml, version string) []string {
@@ -46,6 +47,8 @@ func TestResourceIsSafe(t *testing.T) {
 		{`value="resource-and-stonith"`, `value="resource-only"`, "disk { fencing resource-and-stonith; }"},
 		{`<option name="fencing" value="resource-and-stonith"/>`, "", "disk { fencing resource-and-stonith; }"},
 		{"/usr/bin/pgproxy fence-peer", "/usr/lib/drbd/crm-fence-peer.sh", `handlers { fence-peer "/usr/bin/pgproxy fence-peer"; }   # instead of "/usr/lib/drbd/crm-fence-peer.sh"`},
+		{`<option name="unfence-peer" value="/usr/bin/pgproxy unfence-peer"/>`, "", `handlers { unfence-peer "/usr/bin/pgproxy unfence-peer"; }`},
+		{"/usr/bin/pgproxy unfence-peer", "/usr/lib/drbd/crm-unfence-peer.sh", `instead of "/usr/lib/drbd/crm-unfence-peer.sh"`},
 		{`value="C"`, `value="A"`, "net { protocol C; }"},
 		{`<option name="protocol"`, `<option name="allow-two-primaries" value="yes"/><option name="protocol"`, "net { allow-two-primaries no; }"},
 		{`<option name="protocol"`, `<option name="after-sb-1pri" value="discard-secondary"/><option name="protocol"`, "net { after-sb-1pri disconnect; }"},

@@ -45,6 +45,22 @@ func (c Client) MayGoAlone(ctx context.Context, resource string) (bool, error) {
 	return a.Alone, err
 }
 
+// Unfence reports for DRBD's handler that both disks are up to date again.
+func (c Client) Unfence(ctx context.Context, resource string) error {
+	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
+	defer cancel()
+	_, err := c.ask(ctx, request{Unfence: resource})
+	return err
+}
+
+// AwaitUnfence returns at the next Unfence, or after a minute without one.
+func (c Client) AwaitUnfence(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, awaitTimeout+busyWait)
+	defer cancel()
+	_, err := c.ask(ctx, request{Await: true})
+	return err
+}
+
 func (c Client) ask(ctx context.Context, q request) (answer, error) {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", c.Socket)
 	if err != nil {

@@ -1,11 +1,12 @@
 // Package drbd keeps the disk of a PostgreSQL server that two hosts have by DRBD: it is promoted and mounted on the
 // host that holds it, and given up on the other one.
 //
-// Three programs share the work:
+// Four programs share the work:
 //
 //	pgproxy run          decides by Next what is missing, and asks for one step at a time (Keeper, Client)
 //	pgproxy disk         carries the steps out, as root (Service). It decides nothing
-//	pgproxy fence-peer   is what DRBD calls when a host is about to go on without the other (Service.Fence)
+//	pgproxy fence-peer   is what DRBD calls when a host is about to go on without the other (Client.MayGoAlone)
+//	pgproxy unfence-peer is what DRBD calls when both disks are up to date again: the Keeper looks at once (Client.Unfence)
 //
 // What counts is the cluster's record (internal/holding) and not what a disk says of itself. With the policy
 // `fencing resource-and-stonith` a host that has lost the other one writes nothing until it is told to go on, and pgproxy
@@ -31,6 +32,7 @@
 //
 //	name      owner of                fed by                  ends when
 //	Keeper    what was seen last      ticks, changes, steps   ctx ends
+//	listen    nothing                 DRBD's unfence-peer     ctx ends
 //	step      nothing                 Keeper, one at a time   it is done; one that hangs on a frozen disk is joined by Abandon
 //	Service   steps under way         its clients             ctx ends
 //	program   nothing                 a step                  it ends: what touches a frozen disk when the disk does, be it after Service

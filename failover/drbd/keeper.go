@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -31,6 +32,8 @@ type Deps struct {
 	Split   func() bool            // both disks have what the other one lacks, as the leader has found
 
 	Look func(ctx context.Context) (Look, error)
+	// AwaitUnfence returns when DRBD has called its unfence-peer handler. That is only a reason to look, and it may return without one.
+	AwaitUnfence func(ctx context.Context) error
 	// Do has the Service carry out a step. alone: a majority has recorded that the other disk gets nothing.
 	Do func(ctx context.Context, action Action, alone bool) error
 	// Rely returns when a majority has recorded that writes go to one disk only. It must be a new entry each time.
@@ -104,6 +107,10 @@ func (k *Keeper) Run(ctx context.Context) error {
 			r.ended(<-r.done)
 		}
 	}()
+	unfenced := make(chan struct{}, 1)
+	var listener sync.WaitGroup
+	defer listener.Wait()
+	listener.Go(func() { k.listen(ctx, unfenced) })
 	for {
 		changed := k.deps.Changed() // taken before Record is read
 		r.advance(ctx)
@@ -113,11 +120,29 @@ func (k *Keeper) Run(ctx context.Context) error {
 			tick.Stop()
 			return nil
 		case <-changed:
+		case <-unfenced:
 		case <-tick.C:
 		case o := <-r.done:
 			r.ended(o)
 		}
 		tick.Stop()
+	}
+}
+
+// listen passes on the calls of DRBD's unfence-peer handler. One that is missed costs lookEvery at most.
+func (k *Keeper) listen(ctx context.Context, unfenced chan<- struct{}) {
+	for ctx.Err() == nil {
+		if k.deps.AwaitUnfence(ctx) != nil { // the next look reports what is wrong with the Service
+			select {
+			case <-ctx.Done():
+			case <-time.After(lookEvery):
+			}
+			continue
+		}
+		select {
+		case unfenced <- struct{}{}:
+		default:
+		}
 	}
 }
 

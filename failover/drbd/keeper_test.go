@@ -26,10 +26,11 @@ type rig struct {
 		steps      [2]int // that each host has taken
 		blind      bool   // nobody can look at a disk
 	}
-	pair    *drbdpair.Pair
-	changed notify.Notifier
-	keepers [2]*Keeper
-	stop    [2]context.CancelFunc
+	pair     *drbdpair.Pair
+	changed  notify.Notifier
+	keepers  [2]*Keeper
+	services [2]*Service
+	stop     [2]context.CancelFunc
 }
 
 func newCluster(t *testing.T) *rig {
@@ -37,6 +38,7 @@ func newCluster(t *testing.T) *rig {
 	c.mu.record.Hosts = hosts[:]
 	for n := range hosts {
 		s := serviceOn(c.pair.Host(n))
+		c.services[n] = s
 		c.keepers[n] = NewKeeper(Deps{
 			Self: hosts[n], Peer: hosts[1-n], Logger: slog.New(slog.DiscardHandler), Changed: c.changed.Next,
 			Split:  func() bool { c.mu.Lock(); defer c.mu.Unlock(); return c.mu.split },
@@ -49,6 +51,7 @@ func newCluster(t *testing.T) *rig {
 				}
 				return s.device.Look(ctx)
 			},
+			AwaitUnfence: func(ctx context.Context) error { s.answer(ctx, request{Await: true}); return nil },
 			Do: func(ctx context.Context, action Action, alone bool) error {
 				c.mu.Lock()
 				defer c.mu.Unlock()
@@ -201,6 +204,28 @@ func TestLinkIsCut(t *testing.T) {
 		}
 		c.with(func(p *drbdpair.Pair) { p.Join(); p.Sync() })
 		time.Sleep(3 * time.Second)
+		c.holds(t, 0, "h1", "h2")
+	})
+}
+
+// DRBD's unfence-peer handler has the holder look at once. The record changes by what that look sees, not by the call.
+func TestUnfenceIsAReasonToLook(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		unfence := func() {
+			synctest.Wait()
+			c.services[0].answer(t.Context(), request{Unfence: drbdpair.Resource})
+			synctest.Wait() // no time passes
+		}
+		c.give(t, "h1")
+		time.Sleep(3 * time.Second)
+		c.with(func(p *drbdpair.Pair) { p.Cut(); p.Notice() })
+		time.Sleep(2500 * time.Millisecond)
+		c.with(func(p *drbdpair.Pair) { p.Join() })
+		unfence()
+		c.holds(t, 0, "h1")
+		c.with(func(p *drbdpair.Pair) { p.Sync() })
+		unfence()
 		c.holds(t, 0, "h1", "h2")
 	})
 }

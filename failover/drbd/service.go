@@ -9,6 +9,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/notify"
 )
 
 // Socket is where the Service of a host listens.
@@ -20,6 +22,8 @@ const (
 	stepTimeout = time.Minute
 	// fenceTimeout is for a question that this process answers from memory.
 	fenceTimeout = 2 * time.Second
+	// awaitTimeout ends the wait of a client that may have gone.
+	awaitTimeout = time.Minute
 )
 
 // request is one line that a client sends, and answer the line that it gets.
@@ -30,6 +34,9 @@ type request struct {
 	Alone bool `json:"alone,omitempty"`
 	// Fence is the resource about whose other host DRBD's handler asks.
 	Fence string `json:"fence,omitempty"`
+	// Unfence is the resource whose disks are both up to date again, as DRBD's handler reports.
+	Unfence string `json:"unfence,omitempty"`
+	Await   bool   `json:"await,omitempty"` // the answer comes at the next Unfence
 }
 
 type answer struct {
@@ -44,6 +51,8 @@ type Service struct {
 	device *Device
 	cfg    Config
 	log    *slog.Logger
+
+	unfenced notify.Notifier
 
 	mu struct {
 		sync.Mutex
@@ -98,6 +107,17 @@ func (s *Service) answer(ctx context.Context, q request) (a answer) {
 	case q.Fence != "":
 		a.Alone = s.mayGoAlone(q.Fence)
 		s.log.Info("DRBD asks whether this host may go on without the other", "resource", q.Fence, "may", a.Alone)
+	case q.Unfence == s.cfg.Resource:
+		s.log.Info("DRBD reports that both disks are up to date", "resource", q.Unfence)
+		s.unfenced.Notify()
+	case q.Unfence != "":
+		err = fmt.Errorf("pgproxy keeps the resource %s, not %s", s.cfg.Resource, q.Unfence)
+	case q.Await:
+		select {
+		case <-s.unfenced.Next():
+		case <-time.After(awaitTimeout):
+		case <-ctx.Done():
+		}
 	case q.Look:
 		ctx, cancel := context.WithTimeout(ctx, lookTimeout)
 		defer cancel()

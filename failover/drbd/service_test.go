@@ -84,6 +84,9 @@ func TestStrangeRequests(t *testing.T) {
 	if alone, err := c.MayGoAlone(t.Context(), "r1"); alone || err != nil {
 		t.Errorf("another resource: got %t, %v; want no", alone, err)
 	}
+	if err := c.Unfence(t.Context(), "r1"); err == nil || !strings.Contains(err.Error(), "not r1") {
+		t.Errorf("unfence-peer of another resource: got %v, want a refusal", err)
+	}
 	if _, err := (Client{Socket: "/nowhere"}).Look(t.Context()); err == nil || !strings.Contains(err.Error(), "pgproxy disk, which root has to run") {
 		t.Errorf("got %v, want an error that says what does not run", err)
 	}

@@ -59,8 +59,9 @@ func (k *kept) keep(host string) {
 		})
 	keeper := drbd.NewKeeper(drbd.Deps{
 		Self: host, Peer: peer, Logger: slog.New(slog.NewTextHandler(k.t.Output(), nil)).With("host", host), Changed: k.changed.Next, Look: device.Look,
-		Split:  func() bool { return false },
-		Record: func() (holding.Disk, uint64) { k.mu.Lock(); defer k.mu.Unlock(); return k.mu.record, k.mu.epoch },
+		Split:        func() bool { return false },
+		Record:       func() (holding.Disk, uint64) { k.mu.Lock(); defer k.mu.Unlock(); return k.mu.record, k.mu.epoch },
+		AwaitUnfence: func(context.Context) error { return errors.New("these machines have no pgproxy disk") },
 		Do: func(ctx context.Context, action drbd.Action, alone bool) error {
 			if alone {
 				k.must(host, "echo 4 >/run/fence")

@@ -30,12 +30,14 @@ func fromPacemaker(t *testing.T) *cluster {
 	hosts := []string{"h1", "h2"}
 	for _, h := range hosts {
 		c.must(h, `cp /etc/drbd.conf /run/drbd.conf &&
-			sed -i -e 's/resource-and-stonith/resource-only/' -e 's,/bin/pgproxy fence-peer,/usr/lib/drbd/crm-fence-peer.sh,' \
+			sed -i -e 's/resource-and-stonith/resource-only/' -e 's,/bin/pgproxy \(.*-peer\),/usr/lib/drbd/crm-\1.sh,' \
 				-e '/^global/a common { net { after-sb-0pri discard-zero-changes; } }' /etc/drbd.conf && drbdadm adjust r0`)
 		c.install(h) // 1
 	}
 	out, code := c.run("h1", check)
-	for _, line := range []string{"fencing resource-and-stonith;", `fence-peer "/usr/bin/pgproxy fence-peer";`, "after-sb-0pri disconnect;"} {
+	for _, line := range []string{
+		"fencing resource-and-stonith;", `fence-peer "/usr/bin/pgproxy fence-peer";`, `unfence-peer "/usr/bin/pgproxy unfence-peer";`, "after-sb-0pri disconnect;",
+	} {
 		if code == 0 || !strings.Contains(out, line) {
 			t.Errorf("check ends with %d, and is to ask for %s\n%s", code, line, out)
 		}
@@ -90,6 +92,8 @@ func TestRealDisk(t *testing.T) {
 	})
 	c.lab("join", "h2")
 	c.holds("h1", true)
+	c.until("h1", "grep -q 'DRBD reports that both disks are up to date' /run/disk.log") // by unfence-peer
+	t.Log(c.must("h1", "grep 'DRBD reports' /run/disk.log; grep 'disk: rejoin' /run/pgproxy.log"))
 	c.until("h2", "[ -s /run/direct ]")
 	if c.must("h2", "cat /run/direct") == "0\n" {
 		t.Error("both disks have completed writes: a client on the host that was cut off has committed")
