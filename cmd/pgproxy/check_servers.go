@@ -73,7 +73,7 @@ func askLacks(ctx context.Context, cfg *configs.Config) []string {
 	}
 	backends := make([]cluster.Backend, len(cfg.Backends))
 	for i, b := range cfg.Backends {
-		backends[i] = cluster.Backend{Name: b.Name, Address: b.Address, Agent: b.Agent}
+		backends[i] = cluster.Backend{Name: b.Name, Address: b.Address, Agent: b.Agent, Storage: b.Storage}
 	}
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()

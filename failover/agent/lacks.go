@@ -88,6 +88,9 @@ func Missing(ctx context.Context, cfg Config, backend, password string, backends
 
 // missing asks all servers at the same time, so that it takes no longer than the slowest one.
 func (a *Agent) missing(ctx context.Context, backends []cluster.Backend) ([]string, error) {
+	if a.cfg.Storage != nil { // the other host has this same server: nothing is replicated between them
+		backends = slices.DeleteFunc(slices.Clone(backends), func(b cluster.Backend) bool { return b.Storage != "" && b.Name != a.deps.Backend })
+	}
 	var asked sync.WaitGroup
 	var all []string
 	var own limits
@@ -172,41 +175,46 @@ func (a *Agent) localLacks(ctx context.Context, backends []cluster.Backend) ([]s
 	lack := func(format string, args ...any) {
 		all = append(all, a.deps.Backend+": "+fmt.Sprintf(format, args...))
 	}
+	// A server on two hosts is never rewound or copied, and may have no standby.
+	shared, forStandbys := a.cfg.Storage != nil, lack
+	if shared && others == 0 {
+		forStandbys = func(string, ...any) {}
+	}
 	r := reader{row: row}
 	if user, super := r.text(), r.text(); super != "on" {
 		lack("%s is no superuser (agent.connect): in a failover it can neither be promoted nor follow another server", user)
 	}
-	if err := a.checkReplaceable(); err != nil {
+	if err := a.checkReplaceable(); err != nil && !shared {
 		lack("%v", err)
 	}
 	data := a.dataDir()
-	if err := a.checkForeign(data); err != nil {
+	if err := a.checkForeign(data); err != nil && !shared {
 		lack("%v", err)
 	}
 	_ = walkConfiguration(data, func(rel string, _ fs.FileInfo) error {
 		if errors.Is(unix.Access(filepath.Join(data, rel), unix.R_OK), fs.ErrPermission) {
-			lack("%s may not be read by the server: while it is there, no other one can be copied from this or rewound to it", filepath.Join(data, rel))
+			forStandbys("%s may not be read by the server: while it is there, no other one can be copied from this or rewound to it", filepath.Join(data, rel))
 		}
 		return nil
 	})
 	if level := r.text(); level == "minimal" {
-		lack("wal_level is minimal: no standby can follow it")
+		forStandbys("wal_level is minimal: no standby can follow it")
 	}
-	if r.text() == "off" {
+	if r.text() == "off" && !shared {
 		lack("hot_standby is off: as a standby it cannot be asked, and is never promoted")
 	}
 	if r.text() == "off" {
-		lack("full_page_writes is off: no other server can be rewound to it")
+		forStandbys("full_page_writes is off: no other server can be rewound to it")
 	}
-	if r.text() == "f" && a.deps.Disk == nil { // else it is never rewound
+	if r.text() == "f" && !shared {
 		lack("it has neither data checksums nor wal_log_hints: after a crash as the primary it is copied anew instead of rewound")
 	}
 	senders, slots, foreign := r.number(), r.number(), r.number()
 	if want := uint64(others) + 2; senders < want {
-		lack("max_wal_senders is %d: as the primary it needs %d, one for each standby and two for a copy", senders, want)
+		forStandbys("max_wal_senders is %d: as the primary it needs %d, one for each standby and two for a copy", senders, want)
 	}
 	if want := uint64(others) + foreign; slots < want {
-		lack("max_replication_slots is %d: it needs %d, one for each other server beside the %d of others", slots, want, foreign)
+		forStandbys("max_replication_slots is %d: it needs %d, one for each other server beside the %d of others", slots, want, foreign)
 	}
 	if receivers := r.text(); receivers != "" { // pg_receivewal and subscribers
 		lack("synchronous_standby_names lets %s acknowledge, which is no standby: rows that only it has are lost in a failover", receivers)
@@ -252,11 +260,11 @@ func (a *Agent) localLacks(ctx context.Context, backends []cluster.Backend) ([]s
 	case err != nil:
 		return nil, limits{}, err
 	case len(rights) == 0:
-		lack("there is no role %q (agent.replication.user)", role)
+		forStandbys("there is no role %q (agent.replication.user)", role)
 	case rights[0][0] != "t":
-		lack("the role %q needs LOGIN and REPLICATION", role)
+		forStandbys("the role %q needs LOGIN and REPLICATION", role)
 	case rights[0][1] != "t":
-		lack("the role %q may not read what pg_rewind needs: as a superuser run what `pgproxy setup-sql --replication %s` prints", role, role)
+		forStandbys("the role %q may not read what pg_rewind needs: as a superuser run what `pgproxy setup-sql --replication %s` prints", role, role)
 	}
 	return all, own, r.err
 }
@@ -274,7 +282,7 @@ func waitsFromStart(version uint64) (newer string) {
 
 // refusal logs in to another server, for replication or to read its limits, and returns why that fails; "": it does
 // not. One that cannot be reached is the matter of the probes, where there are any, and options that cannot be read are
-// that of Config.Lacks.
+// that of Config.Lacks. Of two hosts that have one disk, one has no server.
 func (a *Agent) refusal(ctx context.Context, b *cluster.Backend, need string, theirs *limits) string {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
 	defer cancel()
@@ -288,7 +296,7 @@ func (a *Agent) refusal(ctx context.Context, b *cluster.Backend, need string, th
 	pg, refused := errors.AsType[*pgconn.PgError](err)
 	_, unreadable := errors.AsType[*pgconn.ParseConfigError](err)
 	switch {
-	case err == nil, unreadable, refused && transient(pg.Code), a.deps.Observations != nil && unanswered(err):
+	case err == nil, unreadable, refused && transient(pg.Code), (a.deps.Observations != nil || b.Storage != "") && unanswered(err):
 		return ""
 	case refused:
 		return fmt.Sprintf("%s does not let %s in from %s (%s): %s", b.Name, a.cfg.Replication.User, a.deps.Backend, need, pg.Message)

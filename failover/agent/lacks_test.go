@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/drbd"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
@@ -70,6 +71,33 @@ func TestUnreachableServers(t *testing.T) {
 	a.password.Store(new(string))
 	if probed, _ := a.missing(t.Context(), backends); !slices.Equal(probed, got[:1]) {
 		t.Errorf("with probes: %q", probed)
+	}
+}
+
+// TestLacksOfOneServerOnTwoHosts: nothing is replicated to the other host of the disk, and one of the two has no server.
+func TestLacksOfOneServerOnTwoHosts(t *testing.T) {
+	w := newWorld(t, pgtest.Options{}, "none")
+	h1 := w.hosts["h1"]
+	closed, err := pgtest.ReservePort()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer closed.Release()
+	own := h1.agent.deps.State().Backend("h1").Address
+	cfg := h1.cfg
+	cfg.Storage, cfg.Replication.User = &drbd.Config{Kind: "drbd"}, "nobody"
+	backends := []cluster.Backend{{Name: "h1", Address: own, Storage: "drbd"}, {Name: "h2", Address: own, Storage: "drbd"}}
+	if got, err := Missing(t.Context(), cfg, "h1", "", backends, Bounds{}); err != nil || len(got) != 0 {
+		t.Errorf("without a standby: %q, %v", got, err)
+	}
+	backends = append(backends, cluster.Backend{Name: "h3", Address: own})
+	got, err := Missing(t.Context(), cfg, "h1", "", backends, Bounds{})
+	if text := strings.Join(got, "\n"); err != nil || !strings.Contains(text, `there is no role "nobody"`) || strings.Contains(text, "h2") {
+		t.Errorf("with a standby: %q, %v", got, err)
+	}
+	backends[1].Address = closed.Address()
+	if got, err := Missing(t.Context(), h1.cfg, "h3", h1.agent.deps.Password, backends, Bounds{}); err != nil || len(got) != 0 {
+		t.Errorf("on the standby: %q, %v", got, err)
 	}
 }
 

@@ -71,7 +71,7 @@ func nextSlots(v slotView) []slotChange {
 	var all []slotChange
 	wanted := make(map[string]string) // slot to backend
 	for i := range v.state.Backends {
-		if b := v.state.Backends[i].Name; b != v.backend && !v.state.Passive(b) {
+		if b := v.state.Backends[i].Name; b != v.backend && !v.state.Passive(b) && !v.state.Shares(v.backend, b) {
 			wanted[slotName(b)] = b
 		}
 	}

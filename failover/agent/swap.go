@@ -267,9 +267,6 @@ func checkRefillable(dir string) error {
 
 // checkReplaceable tells why a copy could not take the place of this server's directories; nil when it can.
 func (a *Agent) checkReplaceable() error {
-	if a.deps.Disk != nil { // it is never copied: the other host has it, too
-		return nil
-	}
 	data := a.dataDir()
 	dirs := []string{data}
 	links, err := filepath.Glob(filepath.Join(data, "pg_tblspc", "*"))
