@@ -210,6 +210,13 @@ func (c *cluster) awaits(what string, is func() bool) {
 	}
 }
 
+// cutDisks cuts DRBD's link, and waits until the cluster knows that the disk of a host is behind.
+func (c *cluster) cutDisks(behind string) {
+	c.t.Helper()
+	c.lab("disks")
+	c.awaits("the disk of "+behind+" is behind", func() bool { return strings.Contains(c.ask("status"), behind+": its disk lacks") })
+}
+
 // lacks waits until the cluster says that a host lacks commits, and sees that it has no server.
 func (c *cluster) lacks(host string) {
 	c.t.Helper()

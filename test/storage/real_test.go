@@ -121,8 +121,12 @@ func TestRealDisk(t *testing.T) {
 	strike("moved by order", "h2", func() { t.Log(c.ask("promote", "h2")) })
 	c.holds("h2", true)
 
-	strike("only the link between the disks is cut", "h2", func() { c.lab("between", "h1", "h2") })
-	t.Log("and the holder is lost later")
+	strike("only the link between the disks is cut", "h2", func() { c.cutDisks("h1") })
+	rows := w.rows()
+	for began := time.Now(); time.Since(began) < time.Minute; {
+		w.goesOn(t)
+	}
+	t.Logf("the holder is lost a minute later: only it has %d acknowledged rows", w.rows()-rows)
 	c.lab("kill", "h2")
 	c.lacks("h1")
 	c.lab("whole")
@@ -150,7 +154,7 @@ func TestRealPowerCut(t *testing.T) {
 	c.holds("h2", true)
 
 	t.Log("the link is cut, and then the power: the host that is back first lacks commits, and waits for the other one")
-	c.lab("between", "h1", "h2")
+	c.cutDisks("h1")
 	w.goesOn(t)
 	c.lab("kill", "h2")
 	c.lab("kill", "h1")
@@ -163,8 +167,7 @@ func TestRealPowerCut(t *testing.T) {
 	w.check(t)
 
 	t.Log("the holder is lost for good when only it has the last commits, and an operator gives them up")
-	c.lab("between", "h1", "h2")
-	c.awaits("the other disk is behind", func() bool { return strings.Contains(c.ask("status"), other+": its disk lacks") })
+	c.cutDisks(other)
 	c.must(holder, "psql -U postgres -Xqc 'CREATE TABLE lost (i int)'")
 	c.lab("kill", holder)
 	c.lab("whole")

@@ -89,6 +89,13 @@ func (w *writer) goesOn(t *testing.T) {
 	}
 }
 
+// rows returns how many were acknowledged.
+func (w *writer) rows() int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return len(w.mu.acknowledged)
+}
+
 // paused returns the longest pause since the last call.
 func (w *writer) paused() (pause time.Duration) {
 	w.mu.Lock()

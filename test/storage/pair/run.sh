@@ -6,7 +6,7 @@
 #   ./run.sh in client CMD    runs a program of this host in the namespace of the witness or the client
 #   ./run.sh cut h1           the machine's cable: the switch forwards nothing (control goes on); join h1 ends it
 #   ./run.sh carrier h1       pulls the cable instead, so that the machine notices; join h1 ends it
-#   ./run.sh between h1 h2    cuts only these two from each other; whole ends it
+#   ./run.sh disks            cuts only DRBD's link; whole ends it
 #   ./run.sh freeze h1        the whole machine stands still; thaw h1 ends it
 #   ./run.sh kill h1          power cut; start h1 switches it on again with the same disk
 #   ./run.sh down             ends and removes everything
@@ -116,8 +116,8 @@ in) host=$2; shift 2; ip netns exec "dk-$host" "$@" ;;
 cut) sw bridge link set dev "$2-cluster" state 0 ;;
 carrier) sw ip link set "$2-cluster" down ;;
 join) sw ip link set "$2-cluster" up; sw bridge link set dev "$2-cluster" state 3 ;;
-between) sw nft "add table bridge dk; add chain bridge dk f { type filter hook forward priority 0; }; \
-	add rule bridge dk f iifname $2-cluster oifname $3-cluster drop; add rule bridge dk f iifname $3-cluster oifname $2-cluster drop" ;;
+disks) sw nft "add table bridge dk; add chain bridge dk f { type filter hook forward priority 0; }; \
+	add rule bridge dk f tcp dport 7789 drop; add rule bridge dk f tcp sport 7789 drop" ;;
 whole) sw nft delete table bridge dk ;;
 freeze) touch "$run/$2.frozen"; echo 1 >"$groups/dk-$2/cgroup.freeze" ;;
 thaw) rm -f "$run/$2.frozen"; echo 0 >"$groups/dk-$2/cgroup.freeze" ;;
