@@ -14,8 +14,7 @@ func (p *pass) otherHost(b *cluster.Backend) *cluster.Backend {
 	if b == nil || !p.state.OnDisk(b.Name) {
 		return nil
 	}
-	i := slices.IndexFunc(p.state.Disk.Hosts, func(h string) bool { return h != b.Name })
-	return p.state.Backend(p.state.Disk.Hosts[i])
+	return p.state.Backend(p.state.Disk.Other(b.Name))
 }
 
 // specs returns the backends of the leader's file, as far as all members can read them.

@@ -9,7 +9,6 @@ import (
 	"github.com/pgproxy/pgproxy/failover/drbd"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/holding"
-	"github.com/pgproxy/pgproxy/proxy"
 )
 
 // diskSocket names another socket than that of this host's pgproxy disk. It is for tests, whose hosts share their files.
@@ -20,17 +19,16 @@ func (m *member) newKeeper() *drbd.Keeper {
 	if m.cfg.Agent == nil || m.cfg.Agent.Storage == nil {
 		return nil
 	}
-	self := m.ownBackend()
-	other := slices.IndexFunc(m.cfg.Backends, func(b proxy.BackendConfig) bool { return b.Storage != "" && b.Name != self })
+	self, name := m.ownBackend(), m.cfg.Name
 	service := drbd.Client{Socket: cmp.Or(os.Getenv(diskSocket), drbd.Socket)}
 	change := func(ctx context.Context, reason string, c cluster.DiskChange) error {
 		return m.propose(ctx, cluster.Command{Kind: cluster.KindDisk, Backend: self, Disk: &c, Reason: reason})
 	}
 	return drbd.NewKeeper(drbd.Deps{
-		Self: self, Peer: m.cfg.Backends[other].Name, // validation has seen that there is one
+		Self: self,
 		Record: func() (holding.Disk, uint64) {
 			s := m.caughtUp()
-			if s.Disk == nil {
+			if !s.OnDisk(self) || s.Backend(self).Agent != name { // the leader's file has other names than this one
 				return holding.Disk{}, s.Epoch
 			}
 			return *s.Disk, s.Epoch

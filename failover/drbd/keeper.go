@@ -25,7 +25,7 @@ const (
 
 // Deps is what a Keeper needs of the other parts.
 type Deps struct {
-	Self, Peer string // the two hosts, as the record names them
+	Self string // this host, as the record names it
 	// Record returns the record as this member has applied it, and the epoch of the state that it is from.
 	Record  func() (holding.Disk, uint64)
 	Changed func() <-chan struct{} // closed at the next change of the record
@@ -176,14 +176,14 @@ func (r *keeping) advance(ctx context.Context) {
 	}
 	r.under = append(r.under, step.Action)
 	go func() {
-		r.done <- outcome{step.Action, record.Term, r.take(ctx, look, step.Action, record.Term, epoch)}
+		r.done <- outcome{step.Action, record.Term, r.take(ctx, look, step.Action, record, epoch)}
 	}()
 }
 
 func (r *keeping) view(record holding.Disk, look Look) View {
 	v := View{
 		Look: look, Order: orderOf(record, r.deps.Self),
-		Own: slices.Contains(record.Current, r.deps.Self), Peer: slices.Contains(record.Current, r.deps.Peer),
+		Own: slices.Contains(record.Current, r.deps.Self), Peer: slices.Contains(record.Current, record.Other(r.deps.Self)),
 		Accepted: record.Accepted == r.deps.Self, Split: r.deps.Split(),
 	}
 	if r.term != record.Term {
@@ -198,7 +198,7 @@ func orderOf(record holding.Disk, host string) Order {
 	switch {
 	case record.Holder == host:
 		return Hold
-	case record.Holder == "" && !record.Aside():
+	case record.Holder == "" && !record.Aside(), !slices.Contains(record.Hosts, host): // it may be the holder, by another name
 		return Leave
 	}
 	return GiveUp
@@ -229,7 +229,8 @@ func (r *keeping) ended(o outcome) {
 }
 
 // take carries out a step that follows from a look.
-func (k *Keeper) take(ctx context.Context, l Look, action Action, term, seen uint64) error {
+func (k *Keeper) take(ctx context.Context, l Look, action Action, record holding.Disk, seen uint64) error {
+	term := record.Term
 	switch action {
 	case GoAlone:
 		if err := k.deps.Rely(ctx, term, k.deps.Self); err != nil {
@@ -240,7 +241,7 @@ func (k *Keeper) take(ctx context.Context, l Look, action Action, term, seen uin
 		}
 		return k.deps.Do(ctx, Promote, true)
 	case Rely:
-		return k.deps.Rely(ctx, term, k.deps.Peer)
+		return k.deps.Rely(ctx, term, record.Other(k.deps.Self))
 	case Rejoin:
 		return k.deps.Rejoin(ctx, term, seen)
 	case None, Adjust, Promote, Mount, Unmount, Demote, Cut, Abandon, Renew, Resume:

@@ -40,7 +40,7 @@ func newCluster(t *testing.T) *rig {
 		s := serviceOn(c.pair.Host(n))
 		c.services[n] = s
 		c.keepers[n] = NewKeeper(Deps{
-			Self: hosts[n], Peer: hosts[1-n], Logger: slog.New(slog.DiscardHandler), Changed: c.changed.Next,
+			Self: hosts[n], Logger: slog.New(slog.DiscardHandler), Changed: c.changed.Next,
 			Split:  func() bool { c.mu.Lock(); defer c.mu.Unlock(); return c.mu.split },
 			Record: func() (holding.Disk, uint64) { c.mu.Lock(); defer c.mu.Unlock(); return c.mu.record, c.mu.epoch },
 			Look: func(ctx context.Context) (Look, error) {
@@ -63,7 +63,7 @@ func newCluster(t *testing.T) *rig {
 			},
 			Rejoin: func(_ context.Context, term, seen uint64) error {
 				return c.change(func(d holding.Disk, _ uint64) (holding.Disk, error) {
-					return d.Rejoin(hosts[n], term, hosts[1-n], seen)
+					return d.Rejoin(hosts[n], term, d.Other(hosts[n]), seen)
 				})
 			},
 		})
@@ -227,6 +227,31 @@ func TestUnfenceIsAReasonToLook(t *testing.T) {
 		c.with(func(p *drbdpair.Pair) { p.Sync() })
 		unfence()
 		c.holds(t, 0, "h1", "h2")
+	})
+}
+
+// The leader's file has new names for the hosts before their pgproxy is restarted with it.
+func TestHostsAreRenamed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		rename := func(one, two string) {
+			_ = c.change(func(d holding.Disk, _ uint64) (holding.Disk, error) {
+				return d.Rename([]string{one, two}, map[string]string{d.Hosts[0]: one, d.Hosts[1]: two}), nil
+			})
+			time.Sleep(3 * time.Second)
+		}
+		c.give(t, "h1")
+		time.Sleep(3 * time.Second)
+		rename("a", "b")
+		if r := c.keepers[0].Report(); !r.Mounted || r.Role != Primary {
+			t.Fatalf("the holder has given up the disk: %+v", r)
+		}
+
+		// Only the other host has a new name. Its disk stops counting when it gets no writes, although nothing freezes.
+		rename("h1", "b")
+		c.with(func(p *drbdpair.Pair) { p.Host(1).FailDisk() })
+		time.Sleep(3 * time.Second)
+		c.holds(t, 0, "h1")
 	})
 }
 

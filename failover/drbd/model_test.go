@@ -134,7 +134,7 @@ func (w *model) agent(n int) {
 		w.killed[n] = step.Action
 	}
 	k := NewKeeper(Deps{
-		Self: self, Peer: other,
+		Self: self,
 		Do: func(_ context.Context, action Action, alone bool) error {
 			if killed {
 				return errors.New("killed")
@@ -176,7 +176,7 @@ func (w *model) agent(n int) {
 			return nil
 		},
 	})
-	_ = k.take(context.Background(), look, step.Action, term, seen)
+	_ = k.take(context.Background(), look, step.Action, record, seen)
 }
 
 // event lets something happen.

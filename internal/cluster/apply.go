@@ -181,7 +181,7 @@ func (e *edit) configure(c Command) error {
 		e.addEvent(Event{Kind: EventNodesReordered, Reason: c.Reason})
 	}
 	e.Backends = next
-	e.keepDisk()
+	e.configureDisk(old)
 	return nil
 }
 

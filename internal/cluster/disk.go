@@ -104,8 +104,8 @@ func (s *State) disksAside() (all []Problem) {
 	return all
 }
 
-// keepDisk brings the record in line with the backends. The first holder is the host where the server runs.
-func (e *edit) keepDisk() {
+// configureDisk brings the record in line with the backends, which were old before.
+func (e *edit) configureDisk(old []Backend) {
 	var hosts []string
 	for i := range e.Backends {
 		if e.Backends[i].Storage != "" {
@@ -116,11 +116,38 @@ func (e *edit) keepDisk() {
 	switch {
 	case len(hosts) == 0:
 		e.Disk = nil
-		return
-	case e.Disk == nil || !slices.Equal(e.Disk.Hosts, hosts):
+	case e.Disk == nil:
 		e.Disk = &holding.Disk{Hosts: hosts}
+	default:
+		next := e.Disk.Rename(hosts, e.hostNames(old, hosts))
+		e.Disk = &next
 	}
-	if first := e.LastPrimary(); e.Disk.Holder == "" && e.OnDisk(first) {
+	e.keepDisk()
+}
+
+// hostNames returns the new name of each host of the disk that stays. A host is known by its agent, and otherwise by its name.
+func (e *edit) hostNames(old []Backend, hosts []string) map[string]string {
+	names := make(map[string]string)
+	var unknown []string
+	for _, host := range hosts {
+		agent := e.Backend(host).Agent
+		if i := slices.IndexFunc(old, func(b Backend) bool { return b.Agent == agent && e.OnDisk(b.Name) }); i >= 0 {
+			names[old[i].Name] = host
+		} else {
+			unknown = append(unknown, host)
+		}
+	}
+	for _, host := range unknown {
+		if e.OnDisk(host) && names[host] == "" {
+			names[host] = host
+		}
+	}
+	return names
+}
+
+// keepDisk makes the host where the server runs the first holder.
+func (e *edit) keepDisk() {
+	if first := e.LastPrimary(); e.OnDisk(first) && e.Disk.Holder == "" {
 		if next, err := e.Disk.Give(first); err == nil {
 			e.Disk = &next
 		}
@@ -212,11 +239,10 @@ func (e *edit) disk(b *Backend, c Command) error {
 	if !e.OnDisk(b.Name) || c.Disk == nil {
 		return fmt.Errorf("%s has no disk together with another backend", b.Name)
 	}
-	i := slices.IndexFunc(e.Disk.Hosts, func(h string) bool { return h != b.Name })
-	if i < 0 {
+	peer := e.Disk.Other(b.Name)
+	if peer == "" {
 		return errors.New("the disk has one host")
 	}
-	peer := e.Disk.Hosts[i]
 	var next holding.Disk
 	var err error
 	event := Event{Kind: EventDiskCurrent, Backend: peer, Reason: c.Reason}

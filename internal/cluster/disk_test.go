@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -253,5 +254,33 @@ func TestWithdrawnLossOfADisk(t *testing.T) {
 		Command{Kind: KindAdoptPrimary, Backend: "h2", Timeline: 4, SystemID: 7})
 	if last := s.Changes[len(s.Changes)-1]; last.Lost == nil || last.Unknown != "" {
 		t.Errorf("the change is %+v, and h2 had everything", last)
+	}
+}
+
+// What is known of the disks stays with their hosts, whatever the file calls them.
+func TestDiskHostsAreRenamed(t *testing.T) {
+	for _, c := range []struct {
+		names, agents [2]string
+		both          bool // both disks have everything
+		want          string
+	}{
+		{[2]string{"a", "b"}, [2]string{"h1", "h2"}, true, "a 1 [a b]"},
+		{[2]string{"h1", "b"}, [2]string{"h1", "h2"}, true, "h1 1 [h1 b]"},
+		{[2]string{"h2", "h1"}, [2]string{"h1", "h2"}, false, "h2 1 [h2]"},
+		{[2]string{"h1", "h2"}, [2]string{"m1", "m2"}, true, "h1 1 [h1 h2]"},
+		{[2]string{"h1", "h3"}, [2]string{"h1", "h3"}, true, "h1 1 [h1]"},
+		{[2]string{"h3", "h2"}, [2]string{"h3", "h2"}, false, " 0 []"},
+	} {
+		s := oneServer(t)
+		if c.both {
+			s = change(t, s, Command{Kind: KindDisk, Backend: "h1", Disk: &DiskChange{Term: 1, Seen: s.Epoch}})
+		}
+		s = change(t, s, Command{Kind: KindConfigure, Backends: []Spec{
+			{Name: c.names[0], Address: "h1:5432", Agent: c.agents[0], Storage: "drbd"},
+			{Name: c.names[1], Address: "h2:5432", Agent: c.agents[1], Storage: "drbd"},
+		}})
+		if got := fmt.Sprint(s.Disk.Holder, " ", s.Disk.Term, " ", s.Disk.Current); got != c.want {
+			t.Errorf("names %v, agents %v: holder, term and current are %q, want %q", c.names, c.agents, got, c.want)
+		}
 	}
 }

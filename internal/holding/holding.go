@@ -35,6 +35,32 @@ type Disk struct {
 // Aside reports that the disk was taken from its holder and given to nobody.
 func (d Disk) Aside() bool { return d.Holder == "" && d.Term != 0 }
 
+// Other returns the host that has the disk together with this one; "" there is none.
+func (d Disk) Other(host string) string {
+	for _, h := range d.Hosts {
+		if h != host {
+			return h
+		}
+	}
+	return ""
+}
+
+// Rename returns the record for other hosts. names has the new name of each host that stays; the disk of a new host has nothing
+// that counts. If the holder does not stay, or no host with every commit of a disk that is set aside, the record begins again.
+func (d Disk) Rename(hosts []string, names map[string]string) Disk {
+	next := d
+	next.Hosts, next.Holder, next.Accepted, next.Current = hosts, names[d.Holder], names[d.Accepted], nil
+	for _, host := range d.Current {
+		if name, stays := names[host]; stays {
+			next.Current = append(next.Current, name)
+		}
+	}
+	if next.Holder == "" && (d.Holder != "" || next.Current == nil) {
+		return Disk{Hosts: hosts}
+	}
+	return next
+}
+
 // SetAside takes the disk from its holder, because a standby takes the server's place. From this entry on neither host is allowed
 // to go on alone. Current still says which disk has what the server had.
 func (d Disk) SetAside() Disk {

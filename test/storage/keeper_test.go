@@ -58,7 +58,7 @@ func (k *kept) keep(host string) {
 			return output, nil
 		})
 	keeper := drbd.NewKeeper(drbd.Deps{
-		Self: host, Peer: peer, Logger: slog.New(slog.NewTextHandler(k.t.Output(), nil)).With("host", host), Changed: k.changed.Next, Look: device.Look,
+		Self: host, Logger: slog.New(slog.NewTextHandler(k.t.Output(), nil)).With("host", host), Changed: k.changed.Next, Look: device.Look,
 		Split:        func() bool { return false },
 		Record:       func() (holding.Disk, uint64) { k.mu.Lock(); defer k.mu.Unlock(); return k.mu.record, k.mu.epoch },
 		AwaitUnfence: func(context.Context) error { return errors.New("these machines have no pgproxy disk") },
