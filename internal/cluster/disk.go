@@ -50,6 +50,14 @@ func (s *State) OnDisk(backend string) bool {
 	return s.Disk != nil && slices.Contains(s.Disk.Hosts, backend)
 }
 
+// Holding returns the term in which the primary holds a disk that two hosts have; 0: it has its disk to itself.
+func (s *State) Holding() uint64 {
+	if !s.OnDisk(s.Primary) {
+		return 0
+	}
+	return s.Disk.Term
+}
+
 // Passive reports whether a backend has no server, because the other host holds the disk, or that is set aside.
 func (s *State) Passive(backend string) bool {
 	return s.OnDisk(backend) && (s.Disk.Aside() || s.Disk.Holder != "" && s.Disk.Holder != backend)

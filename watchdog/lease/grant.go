@@ -9,6 +9,7 @@ type Grant struct {
 	Epoch    uint64        `json:"epoch"` // of the State that names Primary
 	Primary  string        `json:"primary,omitempty"`
 	Timeline uint32        `json:"timeline,omitempty"` // of Primary
+	Holding  uint64        `json:"holding,omitempty"`  // the term of Primary as the holder of a disk that two hosts have
 	Length   time.Duration `json:"length"`             // from the instant at which the member sent its request
 }
 

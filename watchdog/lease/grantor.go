@@ -63,7 +63,7 @@ func (g *Grantor) Grant(member string, s *cluster.State, sent, now time.Time) (G
 			return grant, nil
 		}
 	}
-	grant.Primary, grant.Timeline = s.Primary, s.Timeline
+	grant.Primary, grant.Timeline, grant.Holding = s.Primary, s.Timeline, s.Holding()
 	// The member counts from before now, so its lease ends before this. An earlier
 	// one, still running, may end later: its round was younger.
 	old := g.table[member]

@@ -14,6 +14,7 @@ type Holder struct {
 	end      time.Time // end of the lease, whether or not there is a primary
 	primary  string
 	timeline uint32
+	holding  uint64
 	until    time.Time // end of the right to hand bytes to primary
 }
 
@@ -33,18 +34,18 @@ func (h Holder) Accept(g Grant, asked time.Time, applied *cluster.State) Holder 
 	}
 	end := asked.Add(shrunk(g.Length))
 	h.end = later(h.end, end)
-	if g.Primary == "" || !names(applied, g.Primary, g.Timeline) {
+	if g.Primary == "" || !names(applied, g.Primary, g.Timeline, g.Holding) {
 		return h
 	}
-	h.primary, h.timeline, h.until = g.Primary, g.Timeline, later(h.until, end)
+	h.primary, h.timeline, h.holding, h.until = g.Primary, g.Timeline, g.Holding, later(h.until, end)
 	return h
 }
 
 // Apply takes the primary away when the State that the member applied next does not
 // have it, or not on that timeline, or a barrier has begun.
 func (h Holder) Apply(applied *cluster.State) Holder {
-	if h.primary != "" && !names(applied, h.primary, h.timeline) {
-		h.primary, h.timeline, h.until = "", 0, time.Time{}
+	if h.primary != "" && !names(applied, h.primary, h.timeline, h.holding) {
+		h.primary, h.timeline, h.holding, h.until = "", 0, 0, time.Time{}
 	}
 	return h
 }
@@ -70,8 +71,9 @@ func (h Holder) End() time.Time { return h.end }
 // Primary returns the backend that the lease names and its timeline; "" none.
 func (h Holder) Primary() (backend string, timeline uint32) { return h.primary, h.timeline }
 
-func names(s *cluster.State, primary string, timeline uint32) bool {
-	return s.Primary == primary && s.Timeline == timeline && !s.Operation.BarrierBegun()
+// names reports whether a State has that primary. The timeline of a server on two hosts is the same after it has moved away and back.
+func names(s *cluster.State, primary string, timeline uint32, holding uint64) bool {
+	return s.Primary == primary && s.Timeline == timeline && s.Holding() == holding && !s.Operation.BarrierBegun()
 }
 
 func later(a, b time.Time) time.Time {

@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/holding"
 )
 
 const length = time.Second
@@ -260,6 +261,26 @@ func TestApplyTakesThePrimaryAway(t *testing.T) {
 	}
 	if back := h.Apply(state(8, "")).Apply(state(9, "a")); !back.Until("a", 1).IsZero() {
 		t.Error("what was taken away came back by itself")
+	}
+}
+
+// A server on two hosts has moved away and back: its host and its timeline are the same.
+func TestLeaseIsOfOneHolding(t *testing.T) {
+	held := func(epoch, term uint64) *cluster.State {
+		s := state(epoch, "a")
+		s.Disk = &holding.Disk{Hosts: []string{"a", "b"}, Holder: "a", Term: term}
+		return s
+	}
+	g, err := NewGrantor(length, 3, at(-time.Hour)).Grant("m", held(5, 1), start, start)
+	h := Holder{}.Accept(g, start, held(5, 1))
+	if err != nil || h.Until("a", 1).IsZero() {
+		t.Fatalf("got %+v, %v; want a lease on a", g, err)
+	}
+	if !h.Apply(held(20, 3)).Until("a", 1).IsZero() {
+		t.Error("a lease of the first term is kept in the third")
+	}
+	if !(Holder{}).Accept(g, start, held(20, 3)).Until("a", 1).IsZero() {
+		t.Error("a grant of the first term is taken in the third")
 	}
 }
 
