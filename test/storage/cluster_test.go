@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"runtime"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -129,8 +130,10 @@ func (c *cluster) startMembers() {
 	if err != nil {
 		t.Fatal(err)
 	}
-	witness := exec.Command("ip", "netns", "exec", "dk-witness", built.Proxy, "run", "-c", filepath.Join(c.dir, "pgproxy.yaml"))
-	witness.Stdout, witness.Stderr = log, log
+	// It is started again as systemd would: on a busy machine a leader ends that cannot write its log in time.
+	witness := exec.Command("ip", "netns", "exec", "dk-witness", "sh", "-c", `while :; do "$0" run -c "$1"; sleep 0.5; done`,
+		built.Proxy, filepath.Join(c.dir, "pgproxy.yaml"))
+	witness.Stdout, witness.Stderr, witness.SysProcAttr = log, log, &syscall.SysProcAttr{Setpgid: true}
 	if err := witness.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -142,7 +145,7 @@ func (c *cluster) startMembers() {
 			}
 		}
 		t.Logf("%s", c.ask("events"))
-		_ = witness.Process.Kill()
+		_ = syscall.Kill(-witness.Process.Pid, syscall.SIGKILL)
 		_ = witness.Wait()
 		log.Close()
 	})
