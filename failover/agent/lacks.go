@@ -35,7 +35,11 @@ type Lack struct {
 func (c Config) Lacks() []Lack {
 	var all []Lack
 	var missing []string
-	for _, program := range []string{"postgres", "pg_ctl", "pg_controldata", "pg_rewind", "pg_basebackup"} {
+	programs := []string{"postgres", "pg_ctl", "pg_controldata"}
+	if c.Storage == nil { // a server on two hosts is never rewound or copied
+		programs = append(programs, "pg_rewind", "pg_basebackup")
+	}
+	for _, program := range programs {
 		path := program
 		if c.BinDirectory != "" {
 			path = filepath.Join(c.BinDirectory, program)

@@ -86,6 +86,9 @@ func TestLacksOfOneServerOnTwoHosts(t *testing.T) {
 	own := h1.agent.deps.State().Backend("h1").Address
 	cfg := h1.cfg
 	cfg.Storage, cfg.Replication.User = &drbd.Config{Kind: "drbd"}, "nobody"
+	if got := (Config{Storage: cfg.Storage, BinDirectory: t.TempDir()}).Lacks(); len(got) != 1 || got[0].Text != "cannot run postgres, pg_ctl, pg_controldata" {
+		t.Errorf("without programs: %q", got)
+	}
 	backends := []cluster.Backend{{Name: "h1", Address: own, Storage: "drbd"}, {Name: "h2", Address: own, Storage: "drbd"}}
 	if got, err := Missing(t.Context(), cfg, "h1", "", backends, Bounds{}); err != nil || len(got) != 0 {
 		t.Errorf("without a standby: %q, %v", got, err)
