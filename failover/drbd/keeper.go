@@ -14,9 +14,9 @@ import (
 
 const (
 	lookEvery = time.Second
-	// giveUpWait is for how long a former holder that is still connected may take to stop its server and give the disk up. Then
+	// GiveUpWait is for how long a former holder that is still connected may take to stop its server and give the disk up. Then
 	// nobody answers there, and the link is cut.
-	giveUpWait = 10 * time.Second
+	GiveUpWait = 10 * time.Second
 	// repeatWait is the least time between two steps of the same kind that have done their work and are needed again, such as to
 	// connect with a host that refuses.
 	repeatWait = 5 * time.Second
@@ -51,6 +51,12 @@ type Report struct {
 	Trouble string `json:"trouble,omitempty"` // what needs somebody's attention; "" nothing
 }
 
+// Usable reports whether the host that has seen this holds the disk, and has it mounted.
+func (r Report) Usable(record holding.Disk, host string) bool {
+	// With a failed disk it works on that of the other host, until the server is moved there.
+	return record.Holder == host && record.Term == r.Term && r.Role == Primary && r.Mounted && (r.Disk != Diskless || r.PeerDisk == UpToDate)
+}
+
 // Keeper brings the disk of its host in line with the record.
 type Keeper struct {
 	deps   Deps
@@ -70,9 +76,7 @@ func (k *Keeper) Report() Report { return *k.report.Load() }
 // Usable reports whether a server may run on the disk of this host: it holds the disk, and has it mounted.
 func (k *Keeper) Usable() bool {
 	record, _ := k.deps.Record()
-	r := k.report.Load()
-	// With a failed disk it works on that of the other host, until the server is moved there.
-	return record.Holder == k.deps.Self && record.Term == r.Term && r.Role == Primary && r.Mounted && (r.Disk != Diskless || r.PeerDisk == UpToDate)
+	return k.Report().Usable(record, k.deps.Self)
 }
 
 // attempt is what became of the last step of a kind.
@@ -176,21 +180,26 @@ func (r *keeping) advance(ctx context.Context) {
 	}
 	r.under = append(r.under, step.Action)
 	go func() {
-		r.done <- outcome{step.Action, record.Term, r.take(ctx, look, step.Action, record, epoch)}
+		r.done <- outcome{step.Action, record.Term, r.deps.Take(ctx, look, step.Action, record, epoch)}
 	}()
 }
 
 func (r *keeping) view(record holding.Disk, look Look) View {
-	v := View{
-		Look: look, Order: orderOf(record, r.deps.Self),
-		Own: slices.Contains(record.Current, r.deps.Self), Peer: slices.Contains(record.Current, record.Other(r.deps.Self)),
-		Accepted: record.Accepted == r.deps.Self, Split: r.deps.Split(),
-	}
+	v := ViewOf(record, r.deps.Self, look)
+	v.Split = r.deps.Split()
 	if r.term != record.Term {
 		r.term, r.since = record.Term, time.Now()
 	}
-	v.Waited = time.Since(r.since) >= giveUpWait
+	v.Waited = time.Since(r.since) >= GiveUpWait
 	return v
+}
+
+// ViewOf returns what follows for a host from the record and a look.
+func ViewOf(record holding.Disk, host string, look Look) View {
+	return View{
+		Look: look, Order: orderOf(record, host), Accepted: record.Accepted == host,
+		Own: slices.Contains(record.Current, host), Peer: slices.Contains(record.Current, record.Other(host)),
+	}
 }
 
 // orderOf returns what the record wants of a host.
@@ -228,23 +237,23 @@ func (r *keeping) ended(o outcome) {
 	r.tried[o.action] = t
 }
 
-// take carries out a step that follows from a look.
-func (k *Keeper) take(ctx context.Context, l Look, action Action, record holding.Disk, seen uint64) error {
+// Take carries out a step that follows from a look, and from the record as it was in epoch seen.
+func (d Deps) Take(ctx context.Context, l Look, action Action, record holding.Disk, seen uint64) error {
 	term := record.Term
 	switch action {
 	case GoAlone:
-		if err := k.deps.Rely(ctx, term, k.deps.Self); err != nil {
+		if err := d.Rely(ctx, term, d.Self); err != nil {
 			return fmt.Errorf("record that the other disk gets nothing: %w", err)
 		}
 		if l.Role == Primary {
-			return k.deps.Do(ctx, Resume, false)
+			return d.Do(ctx, Resume, false)
 		}
-		return k.deps.Do(ctx, Promote, true)
+		return d.Do(ctx, Promote, true)
 	case Rely:
-		return k.deps.Rely(ctx, term, record.Other(k.deps.Self))
+		return d.Rely(ctx, term, record.Other(d.Self))
 	case Rejoin:
-		return k.deps.Rejoin(ctx, term, seen)
+		return d.Rejoin(ctx, term, seen)
 	case None, Adjust, Promote, Mount, Unmount, Demote, Cut, Abandon, Renew, Resume:
 	}
-	return k.deps.Do(ctx, action, false)
+	return d.Do(ctx, action, false)
 }

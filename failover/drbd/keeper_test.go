@@ -16,6 +16,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
 )
 
+var hosts = [2]string{"h1", "h2"}
+
 // rig is the record, and a pair whose hosts have a Keeper each.
 type rig struct {
 	mu struct {
@@ -56,7 +58,7 @@ func newCluster(t *testing.T) *rig {
 				c.mu.Lock()
 				defer c.mu.Unlock()
 				c.mu.steps[n]++
-				return s.do(ctx, request{Action: action, Alone: alone})
+				return s.Do(ctx, action, alone)
 			},
 			Rely: func(_ context.Context, term uint64, on string) error {
 				return c.change(func(d holding.Disk, epoch uint64) (holding.Disk, error) { return d.Rely(hosts[n], term, on, epoch) })
@@ -168,7 +170,7 @@ func TestNobodyAnswersOnTheHolder(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		c.stop[0]()
 		c.give(t, "h2")
-		time.Sleep(giveUpWait - time.Second)
+		time.Sleep(GiveUpWait - time.Second)
 		if c.keepers[1].Usable() {
 			t.Error("the link was cut before the holder had its time to give up the disk")
 		}
@@ -180,6 +182,28 @@ func TestNobodyAnswersOnTheHolder(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		c.with(func(p *drbdpair.Pair) { p.Sync() })
 		time.Sleep(5 * time.Second)
+		c.holds(t, 1, "h2", "h1")
+	})
+}
+
+// With what DRBD 9 prints: a move, a takeover from a holder that is connected, and its return.
+func TestNine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		c.with(func(p *drbdpair.Pair) { p.Nine = true })
+		c.give(t, "h2")
+		time.Sleep(3 * time.Second)
+		c.give(t, "h1")
+		time.Sleep(5 * time.Second)
+		c.holds(t, 0, "h2", "h1")
+		c.stop[0]()
+		c.give(t, "h2")
+		time.Sleep(GiveUpWait + 3*time.Second)
+		c.holds(t, 1, "h2")
+		c.start(t, 0)
+		time.Sleep(20 * time.Second)
+		c.with(func(p *drbdpair.Pair) { p.Sync() })
+		time.Sleep(3 * time.Second)
 		c.holds(t, 1, "h2", "h1")
 	})
 }
@@ -252,6 +276,28 @@ func TestHostsAreRenamed(t *testing.T) {
 		c.with(func(p *drbdpair.Pair) { p.Host(1).FailDisk() })
 		time.Sleep(3 * time.Second)
 		c.holds(t, 0, "h1")
+	})
+}
+
+// A standby takes the server's place. If it is given up, a host takes the disk again.
+func TestDiskIsSetAside(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		c.give(t, "h1")
+		time.Sleep(3 * time.Second)
+		c.with(func(p *drbdpair.Pair) { p.Host(0).Write() })
+		_ = c.change(func(d holding.Disk, _ uint64) (holding.Disk, error) { return d.SetAside(), nil })
+		c.with(func(p *drbdpair.Pair) { p.Cut(); p.Notice() })
+		time.Sleep(10 * time.Second)
+		if r := c.keepers[0].Report(); r.Mounted || r.Role == Primary {
+			t.Errorf("the disk is set aside, and h1 has it: %+v", r)
+		}
+		c.give(t, "h2")
+		time.Sleep(5 * time.Second)
+		c.holds(t, 1, "h2")
+		if lacks := c.pair.Host(1).Lacks(); len(lacks) > 0 {
+			t.Errorf("h2 lacks the writes %v", lacks)
+		}
 	})
 }
 

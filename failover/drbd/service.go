@@ -105,7 +105,7 @@ func (s *Service) answer(ctx context.Context, q request) (a answer) {
 	var err error
 	switch {
 	case q.Fence != "":
-		a.Alone = s.mayGoAlone(q.Fence)
+		a.Alone = s.MayGoAlone(q.Fence)
 		s.log.Info("DRBD asks whether this host may go on without the other", "resource", q.Fence, "may", a.Alone)
 	case q.Unfence == s.cfg.Resource:
 		s.log.Info("DRBD reports that both disks are up to date", "resource", q.Unfence)
@@ -126,7 +126,7 @@ func (s *Service) answer(ctx context.Context, q request) (a answer) {
 			a.Look = &l
 		}
 	default:
-		err = s.do(ctx, q)
+		err = s.Do(ctx, q.Action, q.Alone)
 	}
 	if err != nil {
 		a.Error, a.Later = err.Error(), exitedWith(err, codeRefused)
@@ -134,39 +134,39 @@ func (s *Service) answer(ctx context.Context, q request) (a answer) {
 	return a
 }
 
-// do carries out a step, unless the same one has not ended yet: that may be for as long as the disk is frozen, and the way
+// Do carries out a step, unless the same one has not ended yet: that may be for as long as the disk is frozen, and the way
 // out of that is another step.
-func (s *Service) do(ctx context.Context, q request) error {
+func (s *Service) Do(ctx context.Context, action Action, alone bool) error {
 	s.mu.Lock()
-	if since, busy := s.mu.under[q.Action]; busy {
+	if since, busy := s.mu.under[action]; busy {
 		s.mu.Unlock()
-		return fmt.Errorf("%s is under way since %v", q.Action, time.Since(since).Round(time.Second))
+		return fmt.Errorf("%s is under way since %v", action, time.Since(since).Round(time.Second))
 	}
-	s.mu.under[q.Action] = time.Now()
-	if q.Action == Promote {
-		s.mu.alone = q.Alone
+	s.mu.under[action] = time.Now()
+	if action == Promote {
+		s.mu.alone = alone
 	}
 	s.mu.Unlock()
 	defer func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		delete(s.mu.under, q.Action)
-		if q.Action == Promote {
+		delete(s.mu.under, action)
+		if action == Promote {
 			s.mu.alone = false
 		}
 	}()
 	ctx, cancel := context.WithTimeoutCause(ctx, stepTimeout, errors.New("no end after a minute"))
 	defer cancel()
 	began := time.Now()
-	err := s.device.Do(ctx, q.Action)
-	s.log.Info("step", "action", q.Action, "alone", q.Alone, "took", time.Since(began).Round(time.Millisecond), "err", err)
+	err := s.device.Do(ctx, action)
+	s.log.Info("step", "action", action, "alone", alone, "took", time.Since(began).Round(time.Millisecond), "err", err)
 	return err
 }
 
-// mayGoAlone answers DRBD's handler. It is called for a secondary that is to become primary without the other host, and for a primary
+// MayGoAlone answers DRBD's handler. It is called for a secondary that is to become primary without the other host, and for a primary
 // that has lost it. Only the first gets a yes, and only while the order for it is carried out. The other one stays frozen
 // until a Resume: so the handler never has to wait for the leader, and DRBD, which asks once, is not left without an answer.
-func (s *Service) mayGoAlone(resource string) bool {
+func (s *Service) MayGoAlone(resource string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return resource == s.cfg.Resource && s.mu.alone

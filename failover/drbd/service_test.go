@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"path/filepath"
 	"strings"
@@ -11,6 +12,25 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
 )
+
+var testConfig = Config{Kind: "drbd", Resource: drbdpair.Resource, Mount: "/data", Filesystem: "ext4"}
+
+// serviceOn returns a Service on a host of a model, which asks it as DRBD does.
+func serviceOn(h *drbdpair.Host) *Service {
+	run := func(_ context.Context, program string, args ...string) (string, error) {
+		output, code := h.Run(program, args...)
+		switch {
+		case code < 0:
+			return "", errors.New(program + " has not ended")
+		case code > 0:
+			return output, &ExitError{Command: strings.Join(append([]string{program}, args...), " "), Code: code, Output: output}
+		}
+		return output, nil
+	}
+	s := NewService(testConfig, run, slog.New(slog.DiscardHandler))
+	h.Handler = func() int { return FenceCode(s.answer(context.Background(), request{Fence: drbdpair.Resource}).Alone) }
+	return s
+}
 
 // serve runs a Service on a host of a pair and returns its client.
 func serve(t *testing.T, s *Service) Client {

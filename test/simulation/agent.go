@@ -117,7 +117,8 @@ func (a *agent) view() real.View {
 	files := a.files
 	files.Marker = files.Marker && a.m.sim.mutant != markerOverlooked
 	return real.View{
-		Now: a.m.clock(), Backend: a.v.name, State: a.m.sim.mutant.seen(a.m.state, a.v.name, a.seen.Timeline), Server: a.seen, Files: files, Tried: a.tried,
+		Disk: real.DiskView{Shared: a.m.keeper != nil, Usable: a.m.keeper != nil && a.m.keeper.usable()},
+		Now:  a.m.clock(), Backend: a.v.name, State: a.m.sim.mutant.seen(a.m.state, a.v.name, a.seen.Timeline), Server: a.seen, Files: files, Tried: a.tried,
 		Stopped: stopped, DownSince: a.down, NotStreamingSince: a.idle, QuorumUntil: later(a.m.holder.End(), a.m.since),
 		Managed: a.m.sim.mutant != neverFenced, FenceAfter: fenceAfter, RestartWait: restartWait,
 	}
@@ -134,6 +135,8 @@ func (a *agent) see() real.Server {
 	v := a.v
 	s := real.Server{SystemID: systemID, Timeline: v.timeline, End: v.end(), History: v.history, StandbySignal: v.signal, Rewindable: true}
 	switch {
+	case v.unmounted():
+		return real.Server{State: cluster.ServerMissing}
 	case v.frozen:
 		s.State = cluster.ServerHung
 	case v.starting:
@@ -153,6 +156,9 @@ func (a *agent) see() real.Server {
 func (a *agent) report() *cluster.Local {
 	l := real.Report(a.view())
 	l.Postmaster, l.Processes = a.processes()
+	if a.m.keeper != nil {
+		l.Disk = a.m.keeper.local()
+	}
 	if a.task != nil {
 		l.Task = a.task.step.Action.String()
 	}

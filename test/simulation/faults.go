@@ -33,6 +33,9 @@ func (s *sim) planFaults() {
 	if s.shape.rule != nil {
 		s.planGuarantee()
 	}
+	if s.disks != nil {
+		s.disks.planFaults()
+	}
 	s.after(s.healed, s.heal)
 }
 
@@ -55,6 +58,9 @@ func (s *sim) planLists() {
 
 // fault breaks something. Often it is what is in use just now.
 func (s *sim) fault() {
+	if s.disks != nil && !s.disks.held() {
+		return
+	}
 	host := s.rng.IntN(len(s.members))
 	switch p, l := s.server(s.latest().Primary), s.leader(); s.rng.IntN(4) {
 	case 0, 1:
@@ -123,6 +129,9 @@ func (s *sim) powerOff(host int) {
 		v.crash()
 		v.powered = false
 	}
+	if m.keeper != nil {
+		m.keeper.host.PowerOff()
+	}
 	s.after(s.between(time.Second, 8*time.Second), func() { s.powerOn(host) })
 }
 
@@ -164,7 +173,7 @@ func (s *sim) switchover() {
 		return
 	}
 	for _, b := range m.state.Backends {
-		if b.Role == cluster.RoleStandby && b.Status == cluster.StatusUp {
+		if b.Role == cluster.RoleStandby && b.Status == cluster.StatusUp || m.state.Passive(b.Name) {
 			m.proposeAll([]cluster.Command{{
 				Kind: cluster.KindBegin, At: m.clock(), Expect: m.state.Epoch, Operation: cluster.Switchover,
 				Backend: m.state.Primary, Target: b.Name, Reason: "an operator wants it",

@@ -13,7 +13,7 @@ const guaranteedSeeds = 1 << 40
 
 // drawRule decides how commits are to wait.
 func (s *sim) drawRule() *cluster.SyncRule {
-	if s.seed < guaranteedSeeds {
+	if s.seed < guaranteedSeeds || s.seed >= diskSeeds {
 		return nil
 	}
 	s.shape.sync, s.shape.meddling = "", false

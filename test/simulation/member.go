@@ -29,8 +29,9 @@ type member struct {
 	sync     syncWatch
 
 	client              client
-	barrierAcknowledged uint64 // operation for which the connections are closed
-	agent               *agent // nil: a witness
+	barrierAcknowledged uint64  // operation for which the connections are closed
+	agent               *agent  // nil: a witness
+	keeper              *keeper // nil: it has no disk together with another host
 	address             address
 	wipes               int
 }
@@ -95,6 +96,9 @@ func newMember(s *sim, host int) *member {
 	m.raft.id = newID(m.name, 0)
 	if s.servers[host] != nil {
 		m.agent = newAgent(m, s.servers[host])
+		if s.disks != nil {
+			m.keeper = newKeeper(m)
+		}
 	}
 	return m
 }
@@ -119,6 +123,9 @@ func (m *member) start() {
 			m.every(healthInterval, func() { m.probe(v, nil) })
 		})
 	})
+	if m.keeper != nil {
+		m.keeper.start()
+	}
 	if m.agent != nil {
 		m.agent.start()
 		m.startClient()
@@ -168,7 +175,7 @@ func (m *member) applied(state *cluster.State) {
 	}
 	m.known = m.known.Learn(m.state, state, m.clock())
 	m.state = state
-	if m.sim.mutant != acknowledgeEarly {
+	if m.sim.mutant != acknowledgeEarly && m.sim.mutant != leaseNamesTimeline {
 		m.holder = m.holder.Apply(state)
 	}
 	if p := m.grant; p.grant.Epoch != 0 && state.Epoch >= p.grant.Epoch {
@@ -234,6 +241,9 @@ func (m *member) granted(g lease.Grant, asked time.Time) {
 		s.Epoch, s.Primary, s.Timeline, s.Operation = max(s.Epoch, g.Epoch), g.Primary, g.Timeline, nil
 		m.holder = lease.Holder{}.Accept(g, asked, &s)
 		return
+	}
+	if m.sim.mutant == leaseNamesTimeline && g.Primary == "" {
+		return // the timeline is the same, and so the lease goes on
 	}
 	before := m.holder
 	m.holder = m.holder.Accept(g, asked, m.state)

@@ -148,6 +148,8 @@ func (m mutant) input(in failover.Input) failover.Input {
 		in.State = changed(in.State, func(s *cluster.State) { s.Sync = cluster.Sync{} })
 	case markForgotten:
 		in.State = unmarked(in.State)
+	case giveToAnyDisk:
+		in.State = m.spoiltState(in.State)
 	default:
 	}
 	return in

@@ -392,7 +392,7 @@ func (s *sim) outcome(prev *cluster.State, e *entry) (*cluster.State, error) {
 	if e.cmd == nil {
 		return prev, nil
 	}
-	next, err := cluster.Apply(*prev, *e.cmd)
+	next, err := s.mutant.apply(prev, *e.cmd)
 	if err != nil || next.Epoch == prev.Epoch {
 		return prev, err
 	}

@@ -84,7 +84,9 @@ func (s *sim) acknowledged(m *member, id uint64, backend string, timeline uint32
 	if o := s.latest().Operation; timeline <= s.truth.left || o != nil && o.ID == s.truth.promoted.operation {
 		s.fail("S2: %s forwards an answer of %s on timeline %d after another was promoted", m.name, backend, timeline)
 	}
-	s.truth.acks[id] = ack{m.name, backend, timeline, s.now}
+	if s.disks == nil { // those know what was acknowledged
+		s.truth.acks[id] = ack{m.name, backend, timeline, s.now}
+	}
 	s.truth.count["acknowledged"]++
 }
 
@@ -131,7 +133,7 @@ func (s *sim) assertStep(a *agent, step real.Step) {
 // assertFenced: a primary without a majority takes no writes, nor from those who know nothing of pgproxy
 // (S7).
 func (s *sim) assertFenced(a *agent) {
-	if a.v.writable() && a.v.name == a.m.state.Primary && s.alone(a.m.host, fenceBound) && a.m.clock().Sub(a.m.since) > fenceBound && s.now-a.v.since > fenceTakes {
+	if s.disks == nil && a.v.writable() && a.v.name == a.m.state.Primary && s.alone(a.m.host, fenceBound) && a.m.clock().Sub(a.m.since) > fenceBound && s.now-a.v.since > fenceTakes {
 		s.fail("S7: %s has heard nobody for %v, and its server takes writes", a.m.name, fenceBound)
 	}
 }
@@ -162,6 +164,9 @@ func (s *sim) wasSo(is func(*cluster.State) bool) bool {
 // assertChange looks at what was just committed.
 func (s *sim) assertChange(prev, next *cluster.State, c *cluster.Command) {
 	s.truth.count[c.Kind.String()]++
+	if s.disks != nil {
+		s.disks.assertChange(prev, next, c)
+	}
 	switch c.Kind {
 	case cluster.KindBegin:
 		if c.Operation == cluster.Failover && prev.Primary == c.Backend {
@@ -363,7 +368,7 @@ func (s *sim) unwell() string {
 	for _, b := range state.Backends {
 		v := s.server(b.Name)
 		a := s.members[v.host].agent
-		if v == p || excused(real.Report(a.view()).Trouble) {
+		if v == p || state.Passive(b.Name) || excused(real.Report(a.view()).Trouble) {
 			continue
 		}
 		if b.Status != cluster.StatusUp || b.Role != cluster.RoleStandby || !v.standby || v.receiver == nil || v.receiver.from != p {
@@ -378,6 +383,9 @@ func (s *sim) unwell() string {
 		if has, a := m.address.until > s.now, state.Address(virtualAddress); a == nil || has != (a.Holder == m.name) {
 			return m.name + " has the address, or lacks it"
 		}
+	}
+	if s.disks != nil {
+		return s.disks.unwell()
 	}
 	return ""
 }

@@ -70,7 +70,9 @@ func newServer(s *sim, host int) *server {
 		sim: s, host: host, name: fmt.Sprintf("h%d", host+1), powered: true, up: true,
 		timeline: 1, newest: 1, log: []record{{s.record(), 1}}, standby: host > 0, signal: host > 0,
 	}
-	if host > 0 {
+	if s.disks != nil {
+		v.up, v.standby, v.signal, v.wasPrimary = host == 0, false, false, true
+	} else if host > 0 {
 		v.source = "h1"
 		v.log = slices.Clone(s.servers[0].log)
 	}
@@ -111,6 +113,9 @@ func (s *sim) specs() []cluster.Spec {
 	for _, v := range s.servers {
 		if v != nil {
 			all = append(all, cluster.Spec{Name: v.name, Address: v.name, Weight: 1, Agent: v.name})
+			if s.disks != nil {
+				all[len(all)-1].Storage = diskConfig.Kind
+			}
 		}
 	}
 	return all
@@ -142,6 +147,11 @@ func (v *server) guard(f func()) func() {
 func (v *server) in(d time.Duration, f func()) { v.sim.after(d, v.guard(f)) }
 
 func (v *server) writable() bool { return v.up && !v.starting && !v.standby && !v.frozen }
+
+// unmounted reports that its host does not see the data directory.
+func (v *server) unmounted() bool {
+	return v.sim.disks != nil && !v.sim.disks.pair.Host(v.host).Mounted()
+}
 
 // look answers a probe: not at all when nobody is there to answer.
 func (v *server) look(answer func(cluster.ProbeResult, []cluster.SyncStandby)) {
@@ -180,6 +190,12 @@ func (v *server) write(id uint64, reply, cancelled func()) {
 		if !v.writable() || v.stopping {
 			return
 		}
+		if d := v.sim.disks; d != nil {
+			if d.pair.Host(v.host).Write() {
+				v.in(time.Millisecond, reply)
+			}
+			return
+		}
 		v.append(id)
 		if v.sim.shape.rule != nil && !v.waiting {
 			v.in(v.sim.between(50*time.Microsecond, time.Millisecond), reply)
@@ -198,7 +214,7 @@ func (v *server) append(id uint64) {
 // start begins its processes; ready is called when it accepts connections, as a
 // standby or not, or when it cannot.
 func (v *server) start(ready func(ok bool)) {
-	if v.up || !v.powered {
+	if v.up || !v.powered || v.unmounted() {
 		ready(false)
 		return
 	}

@@ -24,6 +24,7 @@ type sim struct {
 
 	members []*member // by host
 	servers []*server // by host; nil on the host of a witness
+	disks   *disks    // nil: each server has its disk to itself
 
 	committed []*entry         // of the raft log, what a leader ever committed
 	states    []*cluster.State // states[i] is that after i entries
@@ -62,6 +63,7 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 	s.shape = s.drawShape()
 	s.shape.rule = s.drawRule()
 	s.healed = 16*time.Second + s.between(0, 10*time.Second)
+	s.disks = newDisks(s)
 	s.net = newNetwork(3)
 	s.states = []*cluster.State{{Format: cluster.Format}}
 	s.changedAt = []time.Duration{0}
@@ -167,6 +169,9 @@ func (s *sim) run() error {
 	}
 	if s.violation == nil {
 		s.assertEnd()
+	}
+	if s.violation == nil && s.disks != nil && s.chance(0.3) {
+		s.disks.assertTakeover()
 	}
 	return s.violation
 }

@@ -68,6 +68,9 @@ func TestSchedules(t *testing.T) {
 	for n := range count / 4 {
 		more = append(more, guaranteedSeeds+uint64(n)+*first)
 	}
+	for n := range count / 8 {
+		more = append(more, diskSeeds+uint64(n)+*first)
+	}
 	for range runtime.GOMAXPROCS(0) {
 		wg.Go(func() {
 			for failed.Load() < int64(*most) {
@@ -104,6 +107,7 @@ func TestSchedules(t *testing.T) {
 		"acknowledged", "lost", "promotions", "abandon", "begin", "end", "mark rebuild", "recover", "recovered", "sync",
 		"agent: rewind", "agent: rebuild", "agent: fence", "agent: kill", "agent: stop cleanly", "agent: restart as primary",
 		"members wiped", "leaders", "burdened", "trouble",
+		"disk: given", "disk: go alone", "disk: rejoin", "disk: cut", "disk: abandon", "disk: unfence-peer", "split brains",
 	} {
 		if happened[what] == 0 {
 			t.Errorf("%q never happened", what)
@@ -113,7 +117,7 @@ func TestSchedules(t *testing.T) {
 
 // TestSeedDecides plays schedules twice.
 func TestSeedDecides(t *testing.T) {
-	for seed := uint64(1); seed <= 10; seed++ {
+	for _, seed := range []uint64{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, diskSeeds + 1} {
 		one, two := trace(seed), trace(seed)
 		for i := range min(len(one), len(two)) {
 			if one[i] != two[i] {

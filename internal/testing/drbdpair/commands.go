@@ -41,6 +41,9 @@ func (h *Host) Run(program string, args ...string) (output string, code int) {
 			return h.promote()
 		}
 		if !h.primary { // whatever it lacks, and nobody is asked
+			if h.disk == "Inconsistent" {
+				clear(h.writes) // half a copy is no file system
+			}
 			h.primary, h.disk, h.meta, h.peerDisk = true, "UpToDate", "UpToDate", "Outdated"
 			h.alone()
 		}
@@ -56,6 +59,9 @@ func (h *Host) Run(program string, args ...string) (output string, code int) {
 	case "drbdadm get-gi " + Resource:
 		return h.generations(), done
 	case "cat /proc/drbd":
+		if h.pair.Nine {
+			return "version: 9.2.8 (api:2/proto:86-122)\n", done
+		}
 		return fmt.Sprintf(" 0: cs:StandAlone\n    ns:0 oos:%d\n", 4*len(h.ahead())), done
 	case "drbdadm secondary " + Resource:
 		if h.mounted {
@@ -103,7 +109,24 @@ func (h *Host) status() string {
 	case h.connecting:
 		fmt.Fprintf(&b, "  peer connection:Connecting role:Unknown congested:no\n    volume:0 replication:Off peer-disk:%s resync-suspended:no\n", h.peerDisk)
 	}
+	if h.pair.Nine {
+		return h.statusOfNine(b.String())
+	}
 	return b.String() + "\n"
+}
+
+// statusOfNine rewrites the status of 8.4. DRBD 9 has more words, and also lists a connection that it does not try.
+func (h *Host) statusOfNine(status string) string {
+	if !h.connected && !h.connecting {
+		status += "  peer connection:StandAlone role:Unknown congested:no\n    volume:0 replication:Off peer-disk:" + h.peerDisk + " resync-suspended:no\n"
+	}
+	return strings.NewReplacer(
+		Resource+" ", fmt.Sprintf("%s node-id:%d ", Resource, h.n),
+		"\n  volume:", " force-io-failures:no\n  volume:",
+		" blocked:", " backing_dev:/dev/vg/r0 quorum:yes\n      blocked:",
+		"  peer ", fmt.Sprintf("  h%d node-id:%d ", 2-h.n, 1-h.n),
+		" congested:no", " tls:no\n      congested:no ap-in-flight:0 rs-in-flight:0",
+	).Replace(status) + "\n"
 }
 
 // generations are those of get-gi: the present one, and the three before it. The lowest bits have another meaning.

@@ -36,6 +36,10 @@ type Pair struct {
 	// Acknowledged are the writes of which somebody was told that they are done.
 	Acknowledged []int
 	uuid         int
+	// Asynchronous is protocol A: a write ends although the link is cut.
+	Asynchronous bool
+	// Nine has the hosts print what DRBD 9 does. Their rules stay those of 8.4.
+	Nine bool
 }
 
 // Host is one of them.
@@ -44,6 +48,8 @@ type Host struct {
 	n    int
 	// Handler is DRBD's fence-peer handler; its result is the exit code.
 	Handler func() int
+	// Unfence is DRBD's unfence-peer handler, which is called when this host has brought the other disk up to date.
+	Unfence func()
 	// MountedAt is the directory where the disk was mounted last.
 	MountedAt string
 
@@ -69,7 +75,7 @@ type Host struct {
 func New() *Pair {
 	p := &Pair{uuid: 1}
 	for n := range p.hosts {
-		p.hosts[n] = &Host{pair: p, n: n, writes: make(map[int]bool), uuid: 1, meta: "UpToDate", Handler: func() int { return 1 }}
+		p.hosts[n] = &Host{pair: p, n: n, writes: make(map[int]bool), uuid: 1, meta: "UpToDate", Handler: func() int { return 1 }, Unfence: func() {}}
 	}
 	for _, h := range p.hosts {
 		h.adjust()
@@ -248,6 +254,7 @@ func (p *Pair) Sync() {
 	for _, h := range p.hosts {
 		if h.syncing && h.connected && !p.cut {
 			h.peer().same(h)
+			h.peer().Unfence()
 		}
 	}
 }
@@ -256,7 +263,7 @@ func (p *Pair) Sync() {
 func (h *Host) PowerOff() {
 	h.crashed = h.crashed || h.primary && h.disk != "Diskless"
 	*h = Host{
-		pair: h.pair, n: h.n, Handler: h.Handler, writes: h.writes, uuid: h.uuid, came: h.came, meta: h.meta, crashed: h.crashed,
+		pair: h.pair, n: h.n, Handler: h.Handler, Unfence: h.Unfence, writes: h.writes, uuid: h.uuid, came: h.came, meta: h.meta, crashed: h.crashed,
 		behind: h.knowsBehind(),
 	}
 }
@@ -275,6 +282,8 @@ func (h *Host) Write() bool {
 	w := h.pair.last
 	local, other := h.disk != "Diskless", h.connected && h.peer().disk != "Diskless"
 	switch {
+	case h.pair.Asynchronous && h.pair.cut && !h.frozen && local:
+		other = false
 	case h.frozen, h.connected && (h.pair.cut || !h.peer().connected):
 		h.pending = append(h.pending, w)
 		return false

@@ -1,0 +1,211 @@
+package simulation
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/holding"
+	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
+)
+
+// diskSeeds are the seeds of schedules in which h1 and h2 are one server, whose disk DRBD replicates, and h3 is a witness.
+const diskSeeds = 1 << 41
+
+const (
+	diskTick = 100 * time.Millisecond
+	// takeoverBound is for how long there may be no primary when nobody answers on the holder, and nothing else is broken (D4).
+	takeoverBound = 30 * time.Second
+)
+
+// disks are those of h1 and h2. Their rules are those of docs/storage.md:
+//
+//	D1  never do two disks both complete writes, and one that completes any has all that were acknowledged
+//	D2  a disk that the record calls current has every acknowledged write
+//	D3  leases and orders are of one holding: none counts after the disk was given again
+//	D4  a takeover does not wait for the former holder without an end
+type disks struct {
+	sim     *sim
+	pair    *drbdpair.Pair
+	keepers [2]*keeper
+	cut     bool    // only DRBD's link
+	copies  float64 // that a synchronization ends in one tick
+	// givenAt is the epoch in which the disk was last given to a host. orders has the epoch of the state that each order followed from.
+	givenAt uint64
+	orders  map[*cluster.Command]uint64
+}
+
+// newDisks returns nil for a schedule without them. The server runs on h1.
+func newDisks(s *sim) *disks {
+	if s.seed < diskSeeds {
+		return nil
+	}
+	s.shape.servers, s.shape.sync, s.shape.meddling = 2, "", false
+	s.healed += 20 * time.Second
+	d := &disks{sim: s, pair: drbdpair.New(), orders: map[*cluster.Command]uint64{}}
+	if d.copies = 0.1; s.chance(0.3) {
+		d.copies = 0.01
+	}
+	d.pair.Asynchronous = s.mutant == protocolA
+	d.pair.Host(0).Run("drbdadm", "primary", drbdpair.Resource)
+	d.pair.Host(0).Run("mount", diskConfig.Mount)
+	s.after(diskTick, d.tick)
+	return d
+}
+
+// diskOf returns what a state says of the disk.
+func diskOf(state *cluster.State) holding.Disk {
+	if state.Disk == nil {
+		return holding.Disk{}
+	}
+	return *state.Disk
+}
+
+// tick is DRBD, which takes its time to notice a cut and to copy, and programs on both hosts that write past pgproxy.
+func (d *disks) tick() {
+	s := d.sim
+	s.after(diskTick, d.tick)
+	if d.cut || !s.connected(0, 1, 0) {
+		d.pair.Cut()
+	} else {
+		d.pair.Join()
+	}
+	if s.chance(0.1) {
+		d.pair.Notice()
+	}
+	if s.chance(d.copies) || s.now >= s.healed {
+		d.pair.Sync()
+	}
+	if n := s.rng.IntN(4); n < 2 {
+		d.pair.Host(n).Write()
+	}
+	d.assert()
+}
+
+// planFaults adds what only two disks have.
+func (d *disks) planFaults() {
+	s := d.sim
+	at := func(f func()) {
+		s.after(s.between(3*time.Second, s.healed), func() {
+			if d.held() {
+				f()
+			}
+		})
+	}
+	for range s.rng.IntN(6) {
+		at(func() {
+			s.trace("the link between the disks is cut")
+			d.cut = true
+			s.after(s.between(500*time.Millisecond, 8*time.Second), func() { d.cut = false })
+		})
+	}
+	for range s.rng.IntN(8) {
+		at(s.switchover)
+	}
+	accepts := s.chance(0.3)
+	for range s.rng.IntN(3) {
+		at(func() {
+			s.powerOff(s.server(diskOf(s.latest()).Holder).host)
+			if accepts {
+				s.after(s.between(2*time.Second, 4*time.Second), d.acceptLoss)
+			}
+		})
+	}
+}
+
+// held reports whether the disk has had a holder. Before that nobody would start a server that is lost.
+func (d *disks) held() bool { return diskOf(d.sim.latest()).Holder != "" }
+
+// acceptLoss is an operator who does without what only a host has that is switched off.
+func (d *disks) acceptLoss() {
+	s := d.sim
+	record, m := diskOf(s.latest()), s.leader()
+	other := s.server(record.Other(record.Holder))
+	if m == nil || m.paused || m.lease.proposing || s.server(record.Holder).powered || record.MayHold(other.name) == "" {
+		return
+	}
+	d.pair.GiveUp(d.pair.Host(other.host).Lacks())
+	m.proposeAll([]cluster.Command{{Kind: cluster.KindAcceptLoss, At: m.clock(), Expect: m.state.Epoch, Backend: other.name, Reason: "an operator wants it"}})
+}
+
+// endSplitBrain is an operator who types the command that status names.
+func (d *disks) endSplitBrain() {
+	state := d.sim.latest()
+	loser := d.pair.Host(d.sim.server(state.Disk.Other(state.Disk.Holder)).host)
+	if splitBrain(state) && !loser.Mounted() {
+		d.sim.truth.count["split brains"]++
+		loser.Run("drbdadm", "disconnect", drbdpair.Resource)
+		loser.Run("drbdadm", "connect", "--discard-my-data", drbdpair.Resource)
+	}
+}
+
+func splitBrain(state *cluster.State) bool {
+	return slices.ContainsFunc(state.Problems, func(p cluster.Problem) bool { return p.Kind == cluster.ProblemSplitBrain })
+}
+
+// assert looks at D1 and D2.
+func (d *disks) assert() {
+	s := d.sim
+	if d.pair.Host(0).Writes() && d.pair.Host(1).Writes() {
+		s.fail("D1: both disks complete writes")
+	}
+	for n, v := range s.servers[:2] {
+		h := d.pair.Host(n)
+		switch current := slices.Contains(diskOf(s.latest()).Current, v.name); {
+		case !h.Writes() && !current, len(h.Lacks()) == 0:
+		case h.Writes():
+			s.fail("D1: %s completes writes, and lacks %d that were acknowledged", v.name, len(h.Lacks()))
+		default:
+			s.fail("D2: the record calls the disk of %s current, and it lacks %d acknowledged writes", v.name, len(h.Lacks()))
+		}
+	}
+}
+
+// assertChange looks at D3 for what was just committed. It counts the holdings itself.
+func (d *disks) assertChange(prev, next *cluster.State, c *cluster.Command) {
+	s, former := d.sim, diskOf(prev).Holder
+	if from, ok := d.orders[c]; ok && from < d.givenAt {
+		s.fail("D3: an order of %s from epoch %d counts, and the disk was given again in epoch %d", c.Backend, from, d.givenAt)
+	}
+	if diskOf(next).Holder != former {
+		d.givenAt = next.Epoch
+		s.truth.count["disk: given"]++
+		for _, m := range s.members {
+			if m.up && m.mayWrite(former, prev.Timeline) {
+				s.fail("D3: the disk is given to %s while %s holds a lease on %s", next.Disk.Holder, m.name, former)
+			}
+		}
+	}
+	d.assert()
+}
+
+// unwell is sim.unwell for the disks.
+func (d *disks) unwell() string {
+	d.endSplitBrain()
+	record := d.sim.latest().Disk
+	holder := d.sim.server(record.Holder).host
+	if look, _ := d.keepers[holder].device.Look(context.Background()); !d.pair.Host(holder).Writes() || len(record.Current) != 2 || look.PeerDisk != "UpToDate" {
+		return "the disks are not the same: " + d.pair.Host(0).String() + " " + d.pair.Host(1).String()
+	}
+	if d.pair.Host(1 - holder).Mounted() {
+		return "both hosts have the disk mounted"
+	}
+	return ""
+}
+
+// assertTakeover ends the holder's pgproxy and server for good, in a cluster that is whole. The disks stay connected (D4).
+func (d *disks) assertTakeover() {
+	s := d.sim
+	old := s.server(s.latest().Primary)
+	s.members[old.host].crash()
+	old.crash()
+	for late := s.now + takeoverBound; s.violation == nil; s.step() {
+		if p := s.latest().Primary; p != "" && p != old.name {
+			return
+		}
+		if s.now > late {
+			s.fail("D4: nobody answers on %s, and the other host has not taken over within %v", old.name, takeoverBound)
+		}
+	}
+}
