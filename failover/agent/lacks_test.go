@@ -83,6 +83,7 @@ func TestLacksOfOneServerOnTwoHosts(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer closed.Release()
+	h1.run()
 	own := h1.agent.deps.State().Backend("h1").Address
 	cfg := h1.cfg
 	cfg.Storage, cfg.Replication.User = &drbd.Config{Kind: "drbd"}, "nobody"
