@@ -190,7 +190,8 @@ func (p *Pair) connect() {
 		source = map[bool]*Host{false: a, true: b}[a.discards]
 	}
 	a.discards, b.discards = false, false
-	if a.primary && b.primary || source == nil || source.peer().primary {
+	// A primary becomes the target of a synchronization only if its disk is half a copy already (drbd_receiver.c, drbd_sync_handshake).
+	if a.primary && b.primary || source == nil || source.peer().primary && source.peer().disk != "Inconsistent" {
 		return // both are StandAlone
 	}
 	target := source.peer()
@@ -208,6 +209,7 @@ func (p *Pair) connect() {
 	source.disk, source.meta = "UpToDate", "UpToDate"
 	source.peerDisk, target.peerDisk = "Inconsistent", "UpToDate"
 	source.resumeConnected()
+	target.resumeConnected()
 }
 
 // source returns the host whose disk the other one gets; nil where both have what the other has not.
