@@ -16,6 +16,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
 )
 
+var hosts = [2]string{"h1", "h2"}
+
 // rig is the record, and a pair whose hosts have a Keeper each.
 type rig struct {
 	mu struct {
@@ -26,10 +28,11 @@ type rig struct {
 		steps      [2]int // that each host has taken
 		blind      bool   // nobody can look at a disk
 	}
-	pair    *drbdpair.Pair
-	changed notify.Notifier
-	keepers [2]*Keeper
-	stop    [2]context.CancelFunc
+	pair     *drbdpair.Pair
+	changed  notify.Notifier
+	keepers  [2]*Keeper
+	services [2]*Service
+	stop     [2]context.CancelFunc
 }
 
 func newCluster(t *testing.T) *rig {
@@ -37,8 +40,9 @@ func newCluster(t *testing.T) *rig {
 	c.mu.record.Hosts = hosts[:]
 	for n := range hosts {
 		s := serviceOn(c.pair.Host(n))
+		c.services[n] = s
 		c.keepers[n] = NewKeeper(Deps{
-			Self: hosts[n], Peer: hosts[1-n], Logger: slog.New(slog.DiscardHandler), Changed: c.changed.Next,
+			Self: hosts[n], Logger: slog.New(slog.DiscardHandler), Changed: c.changed.Next,
 			Split:  func() bool { c.mu.Lock(); defer c.mu.Unlock(); return c.mu.split },
 			Record: func() (holding.Disk, uint64) { c.mu.Lock(); defer c.mu.Unlock(); return c.mu.record, c.mu.epoch },
 			Look: func(ctx context.Context) (Look, error) {
@@ -49,18 +53,19 @@ func newCluster(t *testing.T) *rig {
 				}
 				return s.device.Look(ctx)
 			},
+			AwaitUnfence: func(ctx context.Context) error { s.answer(ctx, request{Await: true}); return nil },
 			Do: func(ctx context.Context, action Action, alone bool) error {
 				c.mu.Lock()
 				defer c.mu.Unlock()
 				c.mu.steps[n]++
-				return s.do(ctx, request{Action: action, Alone: alone})
+				return s.Do(ctx, action, alone)
 			},
 			Rely: func(_ context.Context, term uint64, on string) error {
 				return c.change(func(d holding.Disk, epoch uint64) (holding.Disk, error) { return d.Rely(hosts[n], term, on, epoch) })
 			},
 			Rejoin: func(_ context.Context, term, seen uint64) error {
 				return c.change(func(d holding.Disk, _ uint64) (holding.Disk, error) {
-					return d.Rejoin(hosts[n], term, hosts[1-n], seen)
+					return d.Rejoin(hosts[n], term, d.Other(hosts[n]), seen)
 				})
 			},
 		})
@@ -165,7 +170,7 @@ func TestNobodyAnswersOnTheHolder(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		c.stop[0]()
 		c.give(t, "h2")
-		time.Sleep(giveUpWait - time.Second)
+		time.Sleep(GiveUpWait - time.Second)
 		if c.keepers[1].Usable() {
 			t.Error("the link was cut before the holder had its time to give up the disk")
 		}
@@ -177,6 +182,28 @@ func TestNobodyAnswersOnTheHolder(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		c.with(func(p *drbdpair.Pair) { p.Sync() })
 		time.Sleep(5 * time.Second)
+		c.holds(t, 1, "h2", "h1")
+	})
+}
+
+// With what DRBD 9 prints: a move, a takeover from a holder that is connected, and its return.
+func TestNine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		c.with(func(p *drbdpair.Pair) { p.Nine = true })
+		c.give(t, "h2")
+		time.Sleep(3 * time.Second)
+		c.give(t, "h1")
+		time.Sleep(5 * time.Second)
+		c.holds(t, 0, "h2", "h1")
+		c.stop[0]()
+		c.give(t, "h2")
+		time.Sleep(GiveUpWait + 3*time.Second)
+		c.holds(t, 1, "h2")
+		c.start(t, 0)
+		time.Sleep(20 * time.Second)
+		c.with(func(p *drbdpair.Pair) { p.Sync() })
+		time.Sleep(3 * time.Second)
 		c.holds(t, 1, "h2", "h1")
 	})
 }
@@ -202,6 +229,75 @@ func TestLinkIsCut(t *testing.T) {
 		c.with(func(p *drbdpair.Pair) { p.Join(); p.Sync() })
 		time.Sleep(3 * time.Second)
 		c.holds(t, 0, "h1", "h2")
+	})
+}
+
+// DRBD's unfence-peer handler has the holder look at once. The record changes by what that look sees, not by the call.
+func TestUnfenceIsAReasonToLook(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		unfence := func() {
+			synctest.Wait()
+			c.services[0].answer(t.Context(), request{Unfence: drbdpair.Resource})
+			synctest.Wait() // no time passes
+		}
+		c.give(t, "h1")
+		time.Sleep(3 * time.Second)
+		c.with(func(p *drbdpair.Pair) { p.Cut(); p.Notice() })
+		time.Sleep(2500 * time.Millisecond)
+		c.with(func(p *drbdpair.Pair) { p.Join() })
+		unfence()
+		c.holds(t, 0, "h1")
+		c.with(func(p *drbdpair.Pair) { p.Sync() })
+		unfence()
+		c.holds(t, 0, "h1", "h2")
+	})
+}
+
+// The leader's file has new names for the hosts before their pgproxy is restarted with it.
+func TestHostsAreRenamed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		rename := func(one, two string) {
+			_ = c.change(func(d holding.Disk, _ uint64) (holding.Disk, error) {
+				return d.Rename([]string{one, two}, map[string]string{d.Hosts[0]: one, d.Hosts[1]: two}), nil
+			})
+			time.Sleep(3 * time.Second)
+		}
+		c.give(t, "h1")
+		time.Sleep(3 * time.Second)
+		rename("a", "b")
+		if r := c.keepers[0].Report(); !r.Mounted || r.Role != Primary {
+			t.Fatalf("the holder has given up the disk: %+v", r)
+		}
+
+		// Only the other host has a new name. Its disk stops counting when it gets no writes, although nothing freezes.
+		rename("h1", "b")
+		c.with(func(p *drbdpair.Pair) { p.Host(1).FailDisk() })
+		time.Sleep(3 * time.Second)
+		c.holds(t, 0, "h1")
+	})
+}
+
+// A standby takes the server's place. If it is given up, a host takes the disk again.
+func TestDiskIsSetAside(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		c.give(t, "h1")
+		time.Sleep(3 * time.Second)
+		c.with(func(p *drbdpair.Pair) { p.Host(0).Write() })
+		_ = c.change(func(d holding.Disk, _ uint64) (holding.Disk, error) { return d.SetAside(), nil })
+		c.with(func(p *drbdpair.Pair) { p.Cut(); p.Notice() })
+		time.Sleep(10 * time.Second)
+		if r := c.keepers[0].Report(); r.Mounted || r.Role == Primary {
+			t.Errorf("the disk is set aside, and h1 has it: %+v", r)
+		}
+		c.give(t, "h2")
+		time.Sleep(5 * time.Second)
+		c.holds(t, 1, "h2")
+		if lacks := c.pair.Host(1).Lacks(); len(lacks) > 0 {
+			t.Errorf("h2 lacks the writes %v", lacks)
+		}
 	})
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"path/filepath"
 	"strings"
@@ -11,6 +12,25 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
 )
+
+var testConfig = Config{Kind: "drbd", Resource: drbdpair.Resource, Mount: "/data", Filesystem: "ext4"}
+
+// serviceOn returns a Service on a host of a model, which asks it as DRBD does.
+func serviceOn(h *drbdpair.Host) *Service {
+	run := func(_ context.Context, program string, args ...string) (string, error) {
+		output, code := h.Run(program, args...)
+		switch {
+		case code < 0:
+			return "", errors.New(program + " has not ended")
+		case code > 0:
+			return output, &ExitError{Command: strings.Join(append([]string{program}, args...), " "), Code: code, Output: output}
+		}
+		return output, nil
+	}
+	s := NewService(testConfig, run, slog.New(slog.DiscardHandler))
+	h.Handler = func() int { return FenceCode(s.answer(context.Background(), request{Fence: drbdpair.Resource}).Alone) }
+	return s
+}
 
 // serve runs a Service on a host of a pair and returns its client.
 func serve(t *testing.T, s *Service) Client {
@@ -83,6 +103,9 @@ func TestStrangeRequests(t *testing.T) {
 	}
 	if alone, err := c.MayGoAlone(t.Context(), "r1"); alone || err != nil {
 		t.Errorf("another resource: got %t, %v; want no", alone, err)
+	}
+	if err := c.Unfence(t.Context(), "r1"); err == nil || !strings.Contains(err.Error(), "not r1") {
+		t.Errorf("unfence-peer of another resource: got %v, want a refusal", err)
 	}
 	if _, err := (Client{Socket: "/nowhere"}).Look(t.Context()); err == nil || !strings.Contains(err.Error(), "pgproxy disk, which root has to run") {
 		t.Errorf("got %v, want an error that says what does not run", err)

@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"runtime"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -129,8 +130,10 @@ func (c *cluster) startMembers() {
 	if err != nil {
 		t.Fatal(err)
 	}
-	witness := exec.Command("ip", "netns", "exec", "dk-witness", built.Proxy, "run", "-c", filepath.Join(c.dir, "pgproxy.yaml"))
-	witness.Stdout, witness.Stderr = log, log
+	// It is started again as systemd would: on a busy machine a leader ends that cannot write its log in time.
+	witness := exec.Command("ip", "netns", "exec", "dk-witness", "sh", "-c", `while :; do "$0" run -c "$1"; sleep 0.5; done`,
+		built.Proxy, filepath.Join(c.dir, "pgproxy.yaml"))
+	witness.Stdout, witness.Stderr, witness.SysProcAttr = log, log, &syscall.SysProcAttr{Setpgid: true}
 	if err := witness.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -142,7 +145,7 @@ func (c *cluster) startMembers() {
 			}
 		}
 		t.Logf("%s", c.ask("events"))
-		_ = witness.Process.Kill()
+		_ = syscall.Kill(-witness.Process.Pid, syscall.SIGKILL)
 		_ = witness.Wait()
 		log.Close()
 	})
@@ -208,6 +211,13 @@ func (c *cluster) awaits(what string, is func() bool) {
 			c.t.Fatalf("not seen that %s:\n%s", what, c.ask("status"))
 		}
 	}
+}
+
+// cutDisks cuts DRBD's link, and waits until the cluster knows that the disk of a host is behind.
+func (c *cluster) cutDisks(behind string) {
+	c.t.Helper()
+	c.lab("disks")
+	c.awaits("the disk of "+behind+" is behind", func() bool { return strings.Contains(c.ask("status"), behind+": its disk lacks") })
 }
 
 // lacks waits until the cluster says that a host lacks commits, and sees that it has no server.

@@ -30,12 +30,14 @@ func fromPacemaker(t *testing.T) *cluster {
 	hosts := []string{"h1", "h2"}
 	for _, h := range hosts {
 		c.must(h, `cp /etc/drbd.conf /run/drbd.conf &&
-			sed -i -e 's/resource-and-stonith/resource-only/' -e 's,/bin/pgproxy fence-peer,/usr/lib/drbd/crm-fence-peer.sh,' \
+			sed -i -e 's/resource-and-stonith/resource-only/' -e 's,/bin/pgproxy \(.*-peer\),/usr/lib/drbd/crm-\1.sh,' \
 				-e '/^global/a common { net { after-sb-0pri discard-zero-changes; } }' /etc/drbd.conf && drbdadm adjust r0`)
 		c.install(h) // 1
 	}
 	out, code := c.run("h1", check)
-	for _, line := range []string{"fencing resource-and-stonith;", `fence-peer "/usr/bin/pgproxy fence-peer";`, "after-sb-0pri disconnect;"} {
+	for _, line := range []string{
+		"fencing resource-and-stonith;", `fence-peer "/usr/bin/pgproxy fence-peer";`, `unfence-peer "/usr/bin/pgproxy unfence-peer";`, "after-sb-0pri disconnect;",
+	} {
 		if code == 0 || !strings.Contains(out, line) {
 			t.Errorf("check ends with %d, and is to ask for %s\n%s", code, line, out)
 		}
@@ -90,6 +92,8 @@ func TestRealDisk(t *testing.T) {
 	})
 	c.lab("join", "h2")
 	c.holds("h1", true)
+	c.until("h1", "grep -q 'DRBD reports that both disks are up to date' /run/disk.log") // by unfence-peer
+	t.Log(c.must("h1", "grep 'DRBD reports' /run/disk.log; grep 'disk: rejoin' /run/pgproxy.log"))
 	c.until("h2", "[ -s /run/direct ]")
 	if c.must("h2", "cat /run/direct") == "0\n" {
 		t.Error("both disks have completed writes: a client on the host that was cut off has committed")
@@ -117,8 +121,12 @@ func TestRealDisk(t *testing.T) {
 	strike("moved by order", "h2", func() { t.Log(c.ask("promote", "h2")) })
 	c.holds("h2", true)
 
-	strike("only the link between the disks is cut", "h2", func() { c.lab("between", "h1", "h2") })
-	t.Log("and the holder is lost later")
+	strike("only the link between the disks is cut", "h2", func() { c.cutDisks("h1") })
+	rows := w.rows()
+	for began := time.Now(); time.Since(began) < time.Minute; {
+		w.goesOn(t)
+	}
+	t.Logf("the holder is lost a minute later: only it has %d acknowledged rows", w.rows()-rows)
 	c.lab("kill", "h2")
 	c.lacks("h1")
 	c.lab("whole")
@@ -146,7 +154,7 @@ func TestRealPowerCut(t *testing.T) {
 	c.holds("h2", true)
 
 	t.Log("the link is cut, and then the power: the host that is back first lacks commits, and waits for the other one")
-	c.lab("between", "h1", "h2")
+	c.cutDisks("h1")
 	w.goesOn(t)
 	c.lab("kill", "h2")
 	c.lab("kill", "h1")
@@ -159,8 +167,7 @@ func TestRealPowerCut(t *testing.T) {
 	w.check(t)
 
 	t.Log("the holder is lost for good when only it has the last commits, and an operator gives them up")
-	c.lab("between", "h1", "h2")
-	c.awaits("the other disk is behind", func() bool { return strings.Contains(c.ask("status"), other+": its disk lacks") })
+	c.cutDisks(other)
 	c.must(holder, "psql -U postgres -Xqc 'CREATE TABLE lost (i int)'")
 	c.lab("kill", holder)
 	c.lab("whole")
