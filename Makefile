@@ -93,7 +93,8 @@ lint-aside:
 
 test-all: test test-races test-parser packages-deps pacemaker-deps ## what a release has to pass: also the long tests, an hour more
 	$(RACE) ./failover/agent
-	$(RACE) $(SERVERS)
+	$(RACE) -skip '^TestReal' $(SERVERS)
+	$(GOTEST) -timeout 40m -run '^TestReal' ./test/storage # its virtual machines need the processors for themselves
 	$(RACE) -p 1 $(ALONE)
 	$(GOTEST) ./test/differential -run TestRandom -random 5m -seed 0 -restarts
 	$(MAKE) chaos CHAOS='-for 3m -seed 1 -clocks=false -upgrade'
