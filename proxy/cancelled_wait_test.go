@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"testing"
@@ -80,6 +81,9 @@ func TestCancelledWaitOfAQuietClient(t *testing.T) {
 			{"set in the transaction", nil, []string{"BEGIN", quiet, "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ", insert}, "COMMIT", []string{"info"}},
 			{"set local", nil, []string{"BEGIN", "SET LOCAL client_min_messages = error", insert}, "COMMIT", []string{"info", "notice", "warning"}},
 			{"set and reset", nil, []string{quiet, "SELECT 1", "RESET client_min_messages"}, insert, []string{"info", "notice", "warning"}},
+			{"set and set again", nil, []string{quiet, "SET client_min_messages = notice"}, insert, []string{"info", "notice", "warning"}},
+			{"set among other statements", nil, []string{"SELECT 1", "BEGIN; " + quiet + "; COMMIT"}, insert, []string{"info"}},
+			{"set before a snapshot", nil, []string{"BEGIN", quiet}, "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; " + insert + "; COMMIT", []string{"info"}},
 			{"role", nil, nil, insert, []string{"info"}},
 		} {
 			t.Run(fmt.Sprint(mode, "/", c.name), func(t *testing.T) {
@@ -106,5 +110,36 @@ func TestCancelledWaitOfAQuietClient(t *testing.T) {
 				next.hears("info", "notice", "warning")
 			})
 		}
+	}
+}
+
+// TestCancelledWaitInTheExtendedProtocol: the COMMIT of a quiet transaction stands behind a write in its batch, or is the unnamed
+// statement, which the query that lowers the setting drops.
+func TestCancelledWaitInTheExtendedProtocol(t *testing.T) {
+	l := newWaiting(t, true, nil)
+	l.change(func(s *cluster.State) { s.Guarantee = &cluster.Guarantee{} })
+	const quiet = "SET LOCAL client_min_messages TO 'ERROR'"
+	conn, ctx := l.client().PgConn(), t.Context()
+	for name, commit := range map[string]func() error{
+		"behind a write": func() error {
+			var b pgconn.Batch
+			b.ExecParams("INSERT INTO t VALUES (1)", nil, nil, nil, nil)
+			b.ExecParams("COMMIT", nil, nil, nil, nil)
+			return errors.Join(conn.Exec(ctx, "BEGIN; "+quiet).Close(), conn.ExecBatch(ctx, &b).Close())
+		},
+		"unnamed": func() error {
+			err := errors.Join(conn.Exec(ctx, "BEGIN; INSERT INTO t VALUES (2)").Close(), conn.Exec(ctx, quiet).Close())
+			if _, prepared := conn.Prepare(ctx, "", "COMMIT", nil); err != nil || prepared != nil {
+				return errors.Join(err, prepared)
+			}
+			return conn.ExecPrepared(ctx, "", nil, nil, nil).Read().Err
+		},
+	} {
+		t.Log(name)
+		done := make(chan error, 1)
+		go func() { done <- commit() }()
+		l.await("h1", ofClients(waitsForStandby), "1")
+		l.exec("h1", "postgres", "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE "+waitsForStandby)
+		wantCode(t, l.end(done), "08007")
 	}
 }

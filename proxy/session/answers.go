@@ -180,7 +180,7 @@ func (x *exchange) ownRow(slot Slot, why purpose, body []byte) {
 			x.sequences.answered(x.server[slot], columns[0])
 		}
 	case purposeWarnings:
-		x.server[slot].muted = true
+		x.server[slot].muted = x.server[slot].warns // else the batch behind it sets another value
 		x.server[slot].leaves(connResettable)
 	default:
 	}
@@ -190,7 +190,7 @@ func (x *exchange) ownRow(slot Slot, why purpose, body []byte) {
 func (x *exchange) ownAnswered(slot Slot, e *expect) {
 	s := x.server[slot]
 	switch e.purpose {
-	case purposeNone, purposeState, purposeLastValue, purposeWarnings, purposeCommitWarnings:
+	case purposeNone, purposeState, purposeLastValue, purposeWarnings, purposeLocalWarnings:
 	case purposeSetting, purposeReset:
 		if slot != Primary {
 			break

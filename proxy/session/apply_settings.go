@@ -42,6 +42,7 @@ func (own *settings) apply(s *server) {
 		more = own.entries
 	default:
 		s.applySetting(resetSettings)
+		s.setsMessages(nil)
 		more = own.entries
 	}
 	for _, name := range own.custom {
@@ -77,7 +78,7 @@ func (s *server) applySetting(text string) {
 		sql = failClosed + sql
 	}
 	s.sendSetup(sql, purposeSetting)
-	s.setsMessages([]byte(text), text == resetSettings)
+	s.setsMessages([]byte(text))
 	s.ring[len(s.ring)-1].name = text
 }
 

@@ -2,13 +2,11 @@ package session
 
 import (
 	"bytes"
-	"slices"
-	"strconv"
+	"regexp"
 
 	"github.com/jackc/pgerrcode"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
-	"github.com/pgproxy/pgproxy/lb"
 )
 
 // The wait of a commit for its synchronous standby can be cancelled. PostgreSQL then sends a WARNING
@@ -21,34 +19,47 @@ import (
 
 const minMessages = "client_min_messages"
 
-// lowerMessages returns the query that does so, which has a row if it has. local: for the open transaction only.
-func lowerMessages(local bool) string {
-	return "SELECT pg_catalog.set_config('" + minMessages + "', 'warning', " + strconv.FormatBool(local) + ")" +
-		" WHERE pg_catalog.current_setting('" + minMessages + "') OPERATOR(pg_catalog.=) 'error'"
-}
+// lowerMessages does so between transactions, and has a row if it has.
+const lowerMessages = "SELECT pg_catalog.set_config('" + minMessages + "', 'warning', false)" +
+	" WHERE pg_catalog.current_setting('" + minMessages + "') OPERATOR(pg_catalog.=) 'error'"
 
-// keepWarnings is called in front of a batch for the primary, while nothing of the client is in flight. Inside of a transaction
-// it waits for the batch that ends it: a query takes a snapshot.
-func (x *exchange) keepWarnings(batch []message) {
+// lowerLocal does so inside of one, where a query would take the snapshot too early. It cannot ask, so raisesMessages has to
+// find the value in the client's text.
+const lowerLocal = "SET LOCAL " + minMessages + " = warning"
+
+var raisesMessages = regexp.MustCompile(minMessages + `\W+(to\W+)?(error|fatal|panic)\b`)
+
+// keepWarnings is called in front of a batch for the primary.
+func (x *exchange) keepWarnings() {
 	s := x.server[Primary]
 	if s.warns || !s.writable || s.live > 0 || s.unsynced || !x.env.Synchronous() {
 		return
 	}
-	ends := func(m message) bool { return m.verdict != nil && m.verdict.Effects&lb.EffectEnd != 0 }
 	switch {
 	case s.tx == pgwire.TxIdle || s.rollingBack:
-		s.injectQuery(lowerMessages(false), purposeWarnings)
+		s.injectQuery(lowerMessages, purposeWarnings)
 		s.warns = true
-	case s.tx != pgwire.TxFailed && slices.ContainsFunc(batch, ends):
-		s.injectQuery(lowerMessages(true), purposeCommitWarnings)
+	case s.tx != pgwire.TxFailed && s.raised:
+		s.injectQuery(lowerLocal, purposeLocalWarnings)
+	}
+	s.raised = false
+}
+
+// setsMessages is called when a text is sent that changes settings. nil: any may change.
+func (s *server) setsMessages(sql []byte) {
+	if sql == nil || namesMessages(sql) {
+		s.warns, s.muted, s.raised = false, false, raisesMessages.Match(bytes.ToLower(sql))
 	}
 }
 
-// setsMessages is called when a text is sent that changes settings. all: it resets them.
-func (s *server) setsMessages(sql []byte, all bool) {
-	if (s.warns || s.muted) && (all || bytes.Contains(bytes.ToLower(sql), []byte(minMessages))) {
-		s.warns, s.muted = false, false
+// namesMessages reports a text that has the setting's name, in any case. It allocates nothing.
+func namesMessages(sql []byte) bool {
+	for ; len(sql) >= len(minMessages); sql = sql[1:] {
+		if sql[0]|0x20 == minMessages[0] && bytes.EqualFold(sql[:len(minMessages)], []byte(minMessages)) {
+			return true
+		}
 	}
+	return false
 }
 
 // clientMessages is called with the value that the server has told. It returns the one that the client has set.

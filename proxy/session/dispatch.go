@@ -117,7 +117,7 @@ func (c *Core) prepareServer(base []byte) sendStep {
 		return sendNothing
 	}
 	if slot == Primary && begins {
-		c.exchange.keepWarnings(c.input.queued)
+		c.exchange.keepWarnings()
 	}
 	c.exchange.beginReadOnly()
 	return sendNow

@@ -151,8 +151,10 @@ func (own *settings) predictTextPins(s *server, v *lb.Verdict, sql []byte) {
 		own.recheckPins = true
 	}
 	s.movedPath = s.movedPath || own.setsPath(v, sql)
-	if resets := v.Effects&(lb.EffectResetAll|lb.EffectDiscardAll) != 0; resets || v.Effects&(lb.EffectSet|lb.EffectSetLocal|lb.EffectSetConfig) != 0 {
-		s.setsMessages(sql, resets)
+	if v.Effects&(lb.EffectResetAll|lb.EffectDiscardAll|lb.EffectUnknownInSession) != 0 {
+		s.setsMessages(nil)
+	} else if v.Effects&(lb.EffectSet|lb.EffectSetLocal|lb.EffectSetConfig) != 0 {
+		s.setsMessages(sql)
 	}
 	if v.Effects&lb.EffectSetConfig == 0 {
 		return
@@ -161,6 +163,7 @@ func (own *settings) predictTextPins(s *server, v *lb.Verdict, sql []byte) {
 	if !ok {
 		own.pins |= pinUnknown
 		s.parseSettingsDiffer = true
+		s.setsMessages(nil)
 		s.leaves(connSpoilt)
 		return
 	}

@@ -185,7 +185,7 @@ func (x *exchange) replayFails() bool {
 func (x *exchange) sendLog() {
 	log, p := &x.log, x.server[Primary]
 	x.applySettings(Primary)
-	x.keepWarnings(nil)
+	x.keepWarnings()
 	if log.from < len(log.messages) {
 		x.sequences.own(p, log.messages[log.from:])
 		p.ownPlans(x.env, log.messages[log.from:], x.settings.now(p)) // a Query drops the unnamed statement, which readyToReplay prepares

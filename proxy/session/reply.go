@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"encoding/binary"
 
+	"github.com/jackc/pgerrcode"
+
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/lb"
 )
@@ -231,9 +233,12 @@ func (c *Core) handleError(slot Slot, e *expect, body []byte) bool {
 		c.closeConn(slot, "")
 		return false
 	}
-	if e.purpose == purposeCommitWarnings { // the COMMIT behind it would roll back without an error
-		c.closeConn(slot, "a query in front of the COMMIT has failed")
+	if e.purpose == purposeLocalWarnings { // a COMMIT behind it would roll back without an error
+		c.closeConn(slot, "client_min_messages could not be set")
 		return false
+	}
+	if e.purpose == purposeWarnings && code == pgerrcode.QueryCanceled {
+		s.warns = false
 	}
 	if e.purpose == purposeLastValue {
 		c.sequences.refused(c.env, s, code)

@@ -155,7 +155,7 @@ func (s *server) reset(login string, folds bool) {
 		s.plans = plans{}
 	}
 	s.sendSetup(sql, purposeReset)
-	s.setsMessages(nil, true)
+	s.setsMessages(nil)
 	s.residue, s.inherited, s.proven = s.residue&residueSequences, s.inherited&residueSequences, false
 	s.settings = login
 	s.parseSettingsDiffer = false

@@ -46,8 +46,9 @@ type server struct {
 	drewNumber *lb.Verdict // last statement that seems to have used a sequence; nil: lastval is known
 	settings   string      // key of the settings that it has, see settings
 	custom     []string    // custom settings that some session has named there
-	// warns: it is known to send warnings. muted: only because its client_min_messages was lowered, see cancelled_wait.go.
-	warns, muted bool
+	// warns: it is known to send warnings. muted: only because its client_min_messages was lowered. raised: the last batch has
+	// set that to error. See cancelled_wait.go.
+	warns, muted, raised bool
 
 	setupPending int    // answers of the primary that are due to messages which set it up
 	describing   int    // answers that are due to Describes for which the client's messages wait
@@ -144,7 +145,7 @@ const (
 	purposeIsolation                       // fails if all queries of the transaction see one snapshot
 	purposeRollback                        // ends a transaction that goes on elsewhere
 	purposeWarnings                        // lowers client_min_messages
-	purposeCommitWarnings                  // does so in front of a COMMIT
+	purposeLocalWarnings                   // does so for the open transaction
 )
 
 // setsUp reports a message without which those behind it would run under other settings, or on what
