@@ -100,7 +100,7 @@ func TestRealDisk(t *testing.T) {
 	}
 
 	t.Log(c.ask("vip", "move", "10.88.0.100/24", "h1"))
-	c.awaits("h1 has the address", func() bool { return strings.Contains(c.ask("nodes"), "10.88.0.100/24 on h1") })
+	c.awaits("h1 has the address", func() bool { return strings.Contains(c.ask("status"), "10.88.0.100/24 on h1") })
 	w.goesOn(t)
 	changes := c.ask("history")
 	strike("pgproxy is killed on the holder: only the address moves", "h1", func() {
