@@ -234,7 +234,7 @@ func (c *Core) handleError(slot Slot, e *expect, body []byte) bool {
 		return false
 	}
 	if e.purpose == purposeLocalWarnings { // a COMMIT behind it would roll back without an error
-		c.closeConn(slot, "client_min_messages could not be set")
+		c.closeConn(slot, "")
 		return false
 	}
 	if e.purpose == purposeWarnings && code == pgerrcode.QueryCanceled {
