@@ -109,7 +109,9 @@ func killAll(ctx context.Context, dir string) error {
 				return false, err
 			}
 		}
-		return len(pids) == 0, nil
+		// A process that ends loses its program, by which In knows it, before its sockets, and its directory after them.
+		dying, err := postmaster(dir)
+		return len(pids) == 0 && dying == 0, err
 	})
 }
 
