@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -82,9 +83,6 @@ func (a *Agent) lookAfterGuarantee(ctx context.Context, tested *TestWrite) error
 	if v.Primary {
 		now.followers = v.Followers()
 	}
-	if before := a.guaranteed.Load(); before != nil {
-		now.changed, now.changedAt = before.changed, before.changedAt
-	}
 	if step.Changed {
 		a.log.Warn("synchronous_standby_names was changed, and is put back", "to", v.Setting, "back", *step.Set)
 		now.changed, now.changedAt, *tested = v.Setting, time.Now(), TestWrite{}
@@ -110,12 +108,13 @@ func (a *Agent) lookAfterGuarantee(ctx context.Context, tested *TestWrite) error
 	return nil
 }
 
-// reportGuarantee has the leader told.
+// reportGuarantee has the leader told. A change by somebody else is seen once, so it stays in the report whatever fails next.
 func (a *Agent) reportGuarantee(now guaranteed) {
-	before := a.guaranteed.Swap(&now)
-	if before == nil {
-		before = &guaranteed{}
+	before := cmp.Or(a.guaranteed.Load(), &guaranteed{})
+	if now.changedAt.IsZero() {
+		now.changed, now.changedAt = before.changed, before.changedAt
 	}
+	a.guaranteed.Store(&now)
 	if before.id != now.id || !slices.Equal(before.followers, now.followers) {
 		a.deps.Nudge()
 	}

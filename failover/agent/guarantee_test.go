@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
@@ -48,4 +49,15 @@ func TestHandBackRefused(t *testing.T) {
 	}
 	w.do(cluster.Command{Kind: cluster.KindGuarantee})
 	h1.until("SELECT current_setting('synchronous_standby_names') = ''")
+}
+
+// TestChangeIsReportedAfterAFailedLook: the leader hears of somebody else's setting also when it cannot be put back at the first try.
+func TestChangeIsReportedAfterAFailedLook(t *testing.T) {
+	a := &Agent{deps: Deps{Nudge: func() {}}}
+	a.reportGuarantee(guaranteed{changed: "mine", changedAt: time.Now()})
+	a.reportGuarantee(guaranteed{})
+	l := cluster.Local{Server: cluster.ServerPrimary}
+	if a.addGuarantee(&l); len(l.Problems) != 1 || l.Problems[0].Detail != "'mine'" {
+		t.Errorf("the report has %+v", l.Problems)
+	}
 }

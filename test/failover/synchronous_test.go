@@ -46,7 +46,10 @@ func testSynchronousProblems(ctx context.Context, t *testing.T, h1 *rig.Host) {
 		all, code := standing(ctx, t, h1)
 		return len(all) == 0 && code == 0
 	}
-	until(t, "a standby confirms commits", healthy)
+	until(t, "a standby confirms commits", func() bool { // nothing is wrong either before pgproxy has chosen one
+		nodes, _ := h1.PCP(ctx, "nodes")
+		return strings.Contains(nodes, " sync ") && healthy()
+	})
 	for _, sql := range []string{"ALTER SYSTEM SET synchronous_standby_names = 'mine'", "SELECT pg_reload_conf()"} {
 		if err := h1.Exec(ctx, sql); err != nil {
 			t.Fatal(err)
