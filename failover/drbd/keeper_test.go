@@ -104,6 +104,8 @@ func (c *rig) give(t *testing.T, host string) {
 // with has the pair changed while nobody looks at it.
 func (c *rig) with(f func(*drbdpair.Pair)) { c.mu.Lock(); defer c.mu.Unlock(); f(c.pair) }
 
+func (c *rig) writes(n int) bool { c.mu.Lock(); defer c.mu.Unlock(); return c.pair.Host(n).Writes() }
+
 func (c *rig) current() []string { c.mu.Lock(); defer c.mu.Unlock(); return c.mu.record.Current }
 
 func (c *rig) holds(t *testing.T, n int, current ...string) {
@@ -175,7 +177,7 @@ func TestNobodyAnswersOnTheHolder(t *testing.T) {
 			t.Error("the link was cut before the holder had its time to give up the disk")
 		}
 		time.Sleep(4 * time.Second)
-		if !c.keepers[1].Usable() || c.pair.Host(0).Writes() {
+		if !c.keepers[1].Usable() || c.writes(0) {
 			t.Errorf("want h2 to hold the disk, and h1 frozen:\n%v\n%v", c.pair.Host(0), c.pair.Host(1))
 		}
 		c.start(t, 0) // it gives up by force, and follows
@@ -213,13 +215,15 @@ func TestLinkIsCut(t *testing.T) {
 		c := newCluster(t)
 		c.give(t, "h1")
 		time.Sleep(3 * time.Second)
-		c.with(func(p *drbdpair.Pair) { p.Cut(); p.Notice() })
-		if c.pair.Host(0).Writes() {
-			t.Error("writes go on before the record says that they are on one disk")
-		}
+		c.with(func(p *drbdpair.Pair) {
+			p.Cut()
+			if p.Notice(); p.Host(0).Writes() {
+				t.Error("writes go on before the record says that they are on one disk")
+			}
+		})
 		time.Sleep(2 * time.Second)
 		c.holds(t, 0, "h1")
-		if !c.pair.Host(0).Writes() {
+		if !c.writes(0) {
 			t.Error("writes do not go on")
 		}
 		err := c.change(func(d holding.Disk, _ uint64) (holding.Disk, error) { return d.Give("h2") })
@@ -295,9 +299,11 @@ func TestDiskIsSetAside(t *testing.T) {
 		c.give(t, "h2")
 		time.Sleep(5 * time.Second)
 		c.holds(t, 1, "h2")
-		if lacks := c.pair.Host(1).Lacks(); len(lacks) > 0 {
-			t.Errorf("h2 lacks the writes %v", lacks)
-		}
+		c.with(func(p *drbdpair.Pair) {
+			if lacks := p.Host(1).Lacks(); len(lacks) > 0 {
+				t.Errorf("h2 lacks the writes %v", lacks)
+			}
+		})
 	})
 }
 

@@ -187,6 +187,9 @@ func respell(t *testing.T, rnd *rand.Rand, s string) string {
 		if strings.HasPrefix(strings.ToLower(previous), "u&") {
 			choices = spaces[:blank]
 		}
+		if strings.EqualFold(previous, "n") && text[0] == '\'' { // N'a' is two tokens, and N 'a' a value of the type n
+			choices = []string{""}
+		}
 		b.WriteString(choices[rnd.IntN(len(choices))])
 		b.WriteString(text)
 		previous = text

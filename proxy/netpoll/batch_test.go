@@ -64,9 +64,11 @@ func TestManyInOneTurn(t *testing.T) {
 				}
 			})
 			turns(l)
+			var read [conns]string
+			do(l, func(*Loop) { read = got })
 			for i := range conns {
-				if want := fmt.Sprint(round, i); got[i] != want {
-					t.Fatalf("read %q, want %q", got[i], want)
+				if want := fmt.Sprint(round, i); read[i] != want {
+					t.Fatalf("read %q, want %q", read[i], want)
 				}
 			}
 		}
