@@ -86,6 +86,9 @@ func (st *stage) change(f func(s *cluster.State)) {
 	defer st.mu.Unlock()
 	next := *st.mu.state
 	next.Backends = slices.Clone(next.Backends)
+	if next.Operation != nil { // sessions read the one of before
+		next.Operation = new(*next.Operation)
+	}
 	next.Epoch++
 	f(&next)
 	st.mu.state = &next
