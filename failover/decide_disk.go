@@ -227,7 +227,7 @@ func (p *pass) splitBrain(b *cluster.Backend) string {
 		return ""
 	}
 	return fmt.Sprintf("%[1]s and %[2]s have written without each other, up to %[3]s on %[1]s and %[4]s on %[2]s. Look at both. "+
-		"To throw away what %[2]s wrote, run there: drbdadm secondary %[5]s; drbdadm connect --discard-my-data %[5]s",
+		"To throw away what %[2]s wrote, run there: drbdadm disconnect %[5]s; drbdadm connect --discard-my-data %[5]s",
 		b.Name, other.Name, megabytes(own.Ahead), megabytes(its.Ahead), its.Resource)
 }
 
