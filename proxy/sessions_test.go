@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -25,8 +26,9 @@ func TestRoutingFollows(t *testing.T) {
 		sh := s.sessions
 		seen := make(chan struct{})
 		standby := cluster.Observation{Ready: true, Role: cluster.RoleStandby, Timeline: 1, LagSeconds: 5}
-		observations := map[string]cluster.Observation{}
-		sh.observed = func() map[string]cluster.Observation { return observations }
+		var observations atomic.Value
+		observations.Store(map[string]cluster.Observation{})
+		sh.observed = func() map[string]cluster.Observation { return observations.Load().(map[string]cluster.Observation) }
 		sh.seen = func() <-chan struct{} { return seen }
 		ctx, stop := context.WithCancel(t.Context())
 		ended := make(chan struct{})
@@ -39,7 +41,7 @@ func TestRoutingFollows(t *testing.T) {
 			}
 		}
 		check("at the start", 0, true)
-		observations = map[string]cluster.Observation{"h2": standby}
+		observations.Store(map[string]cluster.Observation{"h2": standby})
 		old := seen
 		seen = make(chan struct{})
 		close(old)
