@@ -45,13 +45,14 @@ func TestRandom(t *testing.T) {
 	} {
 		t.Run(m.name, func(t *testing.T) {
 			s := newStage(t, m.pool)
-			steps := 0
+			steps, n := 0, first
+			defer func() { t.Logf("%d steps from seed %d to %d", steps, first, n) }()
 			kinds := make(map[string]bool) // of failures
 			more := func(n uint64) bool { return n < first+few }
 			if end := time.Now().Add(*duration); *duration > 0 {
 				more = func(uint64) bool { return time.Now().Before(end) }
 			}
-			for n := first; more(n) && len(kinds) < *enough; n++ {
+			for ; more(n) && len(kinds) < *enough; n++ {
 				g := generator{Rand: rand.New(rand.NewPCG(n, 0)), clients: actors, restart: *restarting}
 				script := g.script(*length)
 				steps += len(script)
@@ -66,7 +67,6 @@ func TestRandom(t *testing.T) {
 					t.Errorf("seed %d: %s", n, why)
 				}
 			}
-			t.Logf("%d steps from seed %d on", steps, first)
 		})
 	}
 }

@@ -178,7 +178,10 @@ func (g *generator) set(c int) string {
 func (g *generator) several(c int) string {
 	all := []string{g.pick("SELECT pg_advisory_unlock_all(); CLOSE ALL; UNLISTEN *", "SET SESSION AUTHORIZATION DEFAULT", g.look())}
 	for range 1 + g.IntN(3) {
-		all = append(all, g.pick(g.set(c), g.set(c), "RESET ALL", "DISCARD TEMP", g.look(), g.statement(c).sql))
+		next := g.pick(g.set(c), g.set(c), "RESET ALL", "DISCARD TEMP", g.look(), g.statement(c).sql)
+		if !g.restart || !strings.Contains(next, "set_config") { // beside a SET it leaves unknown state for good, and a restart waits for none
+			all = append(all, next)
+		}
 	}
 	return strings.Join(all, "; ")
 }
