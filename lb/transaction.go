@@ -102,7 +102,7 @@ func (p *classification) savepoints(st statement) {
 	if kind != SavepointSet && st.at(i).is("savepoint") && i+1 < len(st) {
 		i++
 	}
-	if name := st.at(i); name.ident() && i+1 == len(st) && ascii(name.text) {
+	if name := st.at(i); name.ident() && name.text != "" && i+1 == len(st) && ascii(name.text) {
 		p.savepoint, p.name = kind, name.name()
 	}
 }
