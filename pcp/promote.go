@@ -266,7 +266,7 @@ func (s *Server) mayPromote(ctx context.Context, node string) error {
 	case old == target:
 		return conflict("%s is the primary already", node)
 	}
-	if err := s.agents(ctx, old, target); err != nil || state.Shares(old.Name, node) {
+	if err := s.agents(ctx, old, target); err != nil || state.OnDisk(old.Name) { // the other host has no server, and a standby is refused
 		return err
 	}
 	return s.streams(ctx, node)
