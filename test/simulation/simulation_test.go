@@ -22,8 +22,9 @@ var (
 	only  = flag.Uint64("seed", 0, "the one schedule to play, with its trace")
 )
 
-// found are schedules behind those that are always played. Each has broken a rule once.
-var found = []uint64{5906, 6104, 10696, 11483, 14563, 14888, 402986}
+// found are schedules behind those that are always played. Each has broken a rule once, but for the first: it is one of the
+// few in which a fenced server is the primary again.
+var found = []uint64{2514, 5906, 6104, 10696, 11483, 14563, 14888, 402986}
 
 // play runs one schedule, and returns what happened in it. A violation of the rules
 // by what is not a mutant comes with the end of its trace.
