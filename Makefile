@@ -91,7 +91,7 @@ test-parser: ## the classifier, compared with PostgreSQL's own parser
 lint-aside:
 	nice -n 19 $(MAKE) lint
 
-test-all: test test-races test-parser packages-deps pacemaker-deps ## what a release has to pass: also the long tests, an hour more
+test-all: test test-races test-parser packages-deps pacemaker-deps ## what a release has to pass: also the long tests, two hours more
 	$(RACE) ./failover/agent
 	$(RACE) -skip '^TestReal' $(SERVERS)
 	$(GOTEST) -timeout 40m -run '^TestReal' ./test/storage # its virtual machines need the processors for themselves
