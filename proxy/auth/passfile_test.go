@@ -134,11 +134,12 @@ host all mallory all reject
 func FuzzPassfile(f *testing.F) {
 	f.Add(passfileText, "10.0.0.1", "alice")
 	f.Add("\\:\\\\:*:a:b", "h", "u")
+	f.Add("\x000", "h", "u")
 	f.Fuzz(func(t *testing.T, text, host, user string) {
 		p, err := ParsePassfile(strings.NewReader(text), "f")
 		if err != nil {
 			for line := range strings.Lines(err.Error()) {
-				if !strings.HasPrefix(line, "f:") {
+				if !strings.HasPrefix(line, "f:") && !strings.HasPrefix(line, "read password file f: the file is in UTF-16") { // which no line is to blame for
 					t.Fatalf("a fault without its line: %q", line)
 				}
 			}
