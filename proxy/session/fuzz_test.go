@@ -161,7 +161,9 @@ func (f *feed) inside(t *testing.T) string {
 	if c.input.malformed {
 		return "" // what is no message is taken as it comes
 	}
-	return fmt.Sprintf("%d queued, log %x %d told %t incomplete %t %d %d, read only %v",
+	readOnly, first := c.exchange.readOnly, c.exchange.readOnly.first
+	readOnly.first = nil // each session has it at another address
+	return fmt.Sprintf("%d queued, log %x %d told %t incomplete %t %d %d, read only %v, first %v",
 		c.input.queuedLen, crc32.ChecksumIEEE(c.exchange.log.buf), len(c.exchange.log.messages), c.exchange.log.told, c.exchange.log.incomplete, c.exchange.log.forwarded.answers, c.exchange.log.skipAnswers.answers,
-		c.exchange.readOnly)
+		readOnly, first)
 }
