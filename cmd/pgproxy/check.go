@@ -264,7 +264,7 @@ func checkFiles(f *configs.File) {
 	if hba == nil {
 		return
 	}
-	checkOtherHosts(f)
+	checkOtherHosts(f, hba)
 	backends := make([]string, len(c.Backends))
 	for i, b := range c.Backends {
 		backends[i] = b.Address

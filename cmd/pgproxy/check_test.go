@@ -289,6 +289,17 @@ func TestCheck(t *testing.T) {
 			stdout: "DIR/pgproxy.yaml: ok\n",
 		},
 		{
+			name: "the same with an included line for this host",
+			files: map[string]string{
+				"pgproxy.yaml": "auth: {hba_file: hba.conf}\n" + backends,
+				"hba.conf":     stockHBA + "include more.conf\n",
+				"more.conf":    "host all all samehost scram-sha-256\n",
+			},
+			stdout: "DIR/pgproxy.yaml: ok\n",
+			stderr: "warning: DIR/pgproxy.yaml:1:8: auth.hba_file: DIR/hba.conf has no line for other hosts, so no client gets in from there: " +
+				"add one such as \"host all all 10.0.0.0/24 scram-sha-256\"\n",
+		},
+		{
 			name: "editors that put a byte order mark in front",
 			files: map[string]string{
 				"pgproxy.yaml":     "\ufeff" + backends + "monitor: {password_file: monitor.password}\nauth: {hba_file: hba.conf, password_file: passwords}\n",

@@ -175,6 +175,19 @@ type addressMatch struct {
 	name       string
 }
 
+// NamesOtherHosts reports that a line is for a client of another host.
+func (h *HBA) NamesOtherHosts() bool {
+	for _, e := range h.entries {
+		switch a := e.address; {
+		case a.kind == addressNone, a.kind == addressSameHost, a.kind == addressName && a.name == "localhost":
+		case a.kind == addressRange && a.base.IsLoopback() && a.mask.AsSlice()[0] == 0xff:
+		default:
+			return true
+		}
+	}
+	return false
+}
+
 // reject returns the error of a connection that the rules do not let in, with
 // the texts of ClientAuthentication in PostgreSQL 15.
 func (r Rule) reject(c ConnInfo) *Error {
