@@ -108,7 +108,7 @@ func (a *Agent) lostReceivers() []string {
 		for _, s := range o.KeepsLog {
 			elsewhere[s.Name] = elsewhere[s.Name] || s.Active
 		}
-		if o.Backend == a.deps.Backend { // it may be about to leave another one
+		if o.Backend == a.deps.Backend { // it has come, and is not missed if it leaves later
 			a.unslotted = slices.DeleteFunc(a.unslotted, func(name string) bool { return slices.Contains(o.Unslotted, name) })
 		}
 		for _, name := range o.Unslotted {
