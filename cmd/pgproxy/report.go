@@ -9,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	buildversion "github.com/pgproxy/pgproxy/internal/version"
 	"github.com/pgproxy/pgproxy/lb"
@@ -100,8 +99,9 @@ func (m *member) faults() map[cluster.ProblemKind]string {
 	if fault := m.fileFault.Load(); fault != nil {
 		all[cluster.ProblemFileFaulty] = *fault
 	}
-	for _, path := range []string{m.cfg.BackendTLS.CertFile, m.cfg.Listen.TLS.CertFile} {
-		if end, soon := certfile.Expires(path, time.Now()); soon {
+	cfg := m.running.Load()
+	for i, path := range []string{cfg.BackendTLS.CertFile, cfg.Listen.TLS.CertFile} {
+		if end, soon := m.certificates[i].Soon(path, time.Now()); soon {
 			all[cluster.ProblemCertificate] = path + " until " + end.UTC().Format(time.DateTime) + " UTC"
 		}
 	}

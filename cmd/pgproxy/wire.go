@@ -19,6 +19,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/failover/drbd"
 	"github.com/pgproxy/pgproxy/health"
+	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/identity"
 	"github.com/pgproxy/pgproxy/internal/notify"
@@ -70,6 +71,7 @@ type member struct {
 	fileFault     atomic.Pointer[string] // why the configuration file was not taken; nil: it was
 	restartKeys   atomic.Pointer[string] // what of the file counts after a restart only
 	faultChanged  notify.Notifier        // of fileFault or restartKeys
+	certificates  [2]certfile.Expiry     // of backend_tls and listen.tls; of the goroutine that tells faults
 	stop          context.CancelFunc
 }
 

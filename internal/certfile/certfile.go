@@ -32,18 +32,26 @@ func StampsOf(paths ...string) (s Stamps, err error) {
 	return s, nil
 }
 
-// Expires returns when the first certificate of a file ends, if that is soon: in less than a week, and a fifth of its life.
-func Expires(path string, now time.Time) (end time.Time, soon bool) {
-	text, err := os.ReadFile(path)
-	if err != nil {
-		return end, false // whoever uses it says that
+// Expiry tells when the certificate of a file ends. As with Current, the last one counts while the file is missing or holds none.
+// It is for one goroutine at a time.
+type Expiry struct {
+	path string
+	last *x509.Certificate // nil: the file has never held one
+}
+
+// Soon returns when the first certificate of a file ends, if that is soon: in less than a week, and a fifth of its life.
+func (e *Expiry) Soon(path string, now time.Time) (end time.Time, soon bool) {
+	if path != e.path {
+		*e = Expiry{path: path}
 	}
-	block, _ := pem.Decode(text)
-	if block == nil {
-		return end, false
+	text, _ := os.ReadFile(path) // whoever uses the file reports its faults
+	if block, _ := pem.Decode(text); block != nil {
+		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
+			e.last = c
+		}
 	}
-	c, err := x509.ParseCertificate(block.Bytes)
-	if err != nil {
+	c := e.last
+	if c == nil {
 		return end, false
 	}
 	return c.NotAfter, c.NotAfter.Sub(now) < min(7*24*time.Hour, c.NotAfter.Sub(c.NotBefore)/5)

@@ -32,13 +32,13 @@ func TestExpires(t *testing.T) {
 			t.Fatal(err)
 		}
 		for at, want := range map[time.Time]bool{begin: false, end.Add(-tt.left): false, end.Add(time.Second - tt.left): true, end.Add(time.Hour): true} {
-			if got, soon := Expires(path, at); soon != want || !got.Equal(end) {
+			if got, soon := new(Expiry).Soon(path, at); soon != want || !got.Equal(end) {
 				t.Errorf("%v of %v left: %v, %t", end.Sub(at), tt.life, got, soon)
 			}
 		}
 	}
 	for _, path := range []string{"", "certfile.go"} {
-		if _, soon := Expires(path, begin); soon {
+		if _, soon := new(Expiry).Soon(path, begin); soon {
 			t.Errorf("%q expires", path)
 		}
 	}
