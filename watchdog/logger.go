@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -46,9 +47,20 @@ func (s *raftSink) Accept(_ string, level hclog.Level, msg string, args ...any) 
 		return
 	}
 	args = plain(args)
-	if n := s.throttle(msg + fmt.Sprint(args...)).Count(""); n > 0 {
+	if n := s.throttle(msg + fmt.Sprint(withoutCounts(args)...)).Count(""); n > 0 {
 		s.log.Warn("raft: "+msg, append(args, "times", n)...)
 	}
+}
+
+// withoutCounts leaves out terms, indexes and times, which differ each time that the same thing happens.
+func withoutCounts(args []any) []any {
+	return slices.DeleteFunc(slices.Clone(args), func(a any) bool {
+		switch a.(type) {
+		case uint64, time.Duration:
+			return true
+		}
+		return false
+	})
 }
 
 // throttle returns the throttle of a line.
