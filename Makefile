@@ -32,7 +32,7 @@ UNITS   = $$(go list ./... | grep -v -e /proxy$$ -e /proxy/session$$ -e /test/)
 # a watchdog that get no processor look dead.
 ALONE   = ./test/routing ./test/failover ./test/clients ./test/packages
 
-.PHONY: all help build release demo test test-units test-servers lint-aside test-races test-parser test-all test-ci test-versions test-packages packages-deps pacemaker-deps test-frameworks test-regress soak lint bench bench-clients5000 bench-failover bench-clients chaos day overload fuzz clean
+.PHONY: all help build release demo test test-units test-servers lint-aside test-races test-parser test-epoll test-all test-ci test-versions test-packages packages-deps pacemaker-deps test-frameworks test-regress soak lint bench bench-clients5000 bench-failover bench-clients chaos day overload fuzz clean
 
 all: build
 
@@ -87,11 +87,17 @@ test-races: ## the race detector where tests need few servers; test-all has it e
 test-parser: ## the classifier, compared with PostgreSQL's own parser
 	cd lb/pgquerytest && CGO_ENABLED=1 go vet ./... && CGO_ENABLED=1 go test -vet=off -count=1 ./...
 
+# What clients get where io_uring is forbidden, as in a container.
+test-epoll: build
+	$(GOBUILD) -o $(TOOLS)/ ./test/epoll
+	$(SHORT) -exec $(TOOLS)/epoll $(addprefix ./,proxy test/robustness test/transparency test/differential test/drivers)
+	$(SHORT) -exec $(TOOLS)/epoll -p 1 ./test/routing ./test/clients
+
 # In the time in which the tests beside it wait for something: they get the processor first.
 lint-aside:
 	nice -n 19 $(MAKE) lint
 
-test-all: test test-races test-parser packages-deps pacemaker-deps ## what a release has to pass: also the long tests, two hours more
+test-all: test test-races test-parser test-epoll packages-deps pacemaker-deps ## what a release has to pass: also the long tests, two hours more
 	$(RACE) ./failover/agent
 	$(RACE) -skip '^TestReal' $(SERVERS)
 	$(GOTEST) -timeout 40m -run '^TestReal' ./test/storage # its virtual machines need the processors for themselves

@@ -6,40 +6,18 @@ import (
 	"errors"
 	"io"
 	"log/slog"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
-	"unsafe"
 
-	"golang.org/x/sys/unix"
-
+	"github.com/pgproxy/pgproxy/internal/testing/noring"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// forbidRing does to this thread what container runtimes do to all. The thread ends with its goroutine.
-func forbidRing() error {
-	runtime.LockOSThread()
-	filter := []unix.SockFilter{
-		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}, // the number of the system call
-		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: unix.SYS_IO_URING_SETUP, Jf: 1},
-		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ERRNO | uint32(unix.EPERM)},
-		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ALLOW},
-	}
-	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
-	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
-		return err
-	}
-	if _, _, e := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, uintptr(unsafe.Pointer(&program))); e != 0 {
-		return e
-	}
-	return nil
-}
-
 // TestRingForbidden: pgproxy does without io_uring and says why, unless it was told to use it.
 func TestRingForbidden(t *testing.T) {
-	if err := forbidRing(); err != nil {
+	if err := noring.Forbid(); err != nil {
 		t.Fatal(err)
 	}
 	if got := AutoDriver(); got != DriverEpoll {

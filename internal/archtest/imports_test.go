@@ -46,6 +46,7 @@ var imports = map[string]struct {
 	"proxy/session":                {[]string{"internal/cluster", "internal/pgwire", "lb"}, "the session core is driven by proxy, never the other way round"},
 	"internal/identity":            {nil, "certificates are made of the secret and nothing else"},
 	"internal/testing/late":        {nil, "it is a mark on errors"},
+	"internal/testing/noring":      {nil, "it is a filter of system calls"},
 	"internal/testing/netlab":      {nil, "hosts know nothing of what runs on them"},
 	"internal/testing/pgserver":    {nil, "servers know nothing of what they are for"},
 	"internal/testing/pgtest":      {[]string{"internal/testing/pgserver", "internal/pgwire", "internal/testing/pgtest/..."}, "servers for tests must not depend on what they test"},
