@@ -253,7 +253,7 @@ func (r *Run) settle(ctx context.Context) error {
 }
 
 // settled tells what is missing: one primary from which all others stream, one
-// holder of the address, a leader, and nodes that the holder calls up.
+// holder of the address, a leader whom all members follow, and nodes that the holder calls up.
 func (r *Run) settled(ctx context.Context) error {
 	for _, h := range r.Hosts {
 		if len(h.MemberProcesses()) != 1 {
@@ -289,6 +289,11 @@ func (r *Run) settled(ctx context.Context) error {
 	}
 	if r.Cluster.Leader(ctx) == nil {
 		return errors.New("no member leads")
+	}
+	for _, h := range r.Hosts { // one that has lost its data_dir has no vote for some seconds
+		if in, err := h.Metric(ctx, "pgproxy_watchdog_quorum"); err != nil || in != 1 {
+			return errors.Join(fmt.Errorf("%s is not part of the majority", h.Name), err)
+		}
 	}
 	nodes, err := r.Nodes(ctx)
 	if err != nil {
