@@ -99,14 +99,15 @@ func TestPgpoolPrograms(t *testing.T) {
 	expect(`3 3 (YES|NO) \w\w 10\.77\.0\.1\d\n\nh1 10\.77\.0\.11 9999 9000 [47] (LEADER|STANDBY) 0 MEMBER\nh2 .*\nw1 .*`, "pcp_watchdog_info")
 	expect(`ERROR:  pgproxy: no node "2"; there are 0 to 1`, "pcp_node_info", "-n", "2")
 
-	// A real pgpool-II in front of the same servers answers the same, but for times and the delay of the standby.
+	// A real pgpool-II in front of the same servers answers the same.
 	stop := startReference(t, in, users)
-	varies := regexp.MustCompile(`\d{4}-\d\d-\d\d \d\d:\d\d:\d\d|(?m:^(Replication Delay +: )\d+$)`)
-	for _, command := range [][]string{{"pcp_node_count", "-v"}, {"pcp_node_info", "-v", "-a"}, {"pcp_node_info", "-v", "-n", "1"}} {
+	same := func(program string, args ...string) {
+		t.Helper()
+		args = append(args, "-v")
 		if err := late.Within(t.Context(), time.Minute, func(ctx context.Context) error {
-			return rig.Poll(ctx, command[0], func(context.Context) error {
-				theirs, ours := runAt(referencePort, command[0], command[1:]...), run(command[0], command[1:]...)
-				if !strings.Contains(ours, "\n") || varies.ReplaceAllString(ours, "$1*") != varies.ReplaceAllString(theirs, "$1*") {
+			return rig.Poll(ctx, program, func(context.Context) error {
+				theirs, ours := runAt(referencePort, program, args...), run(program, args...)
+				if !strings.Contains(ours, "\n") || shared(ours) != shared(theirs) {
 					return fmt.Errorf("pgproxy answers\n%s\npgpool-II\n%s", ours, theirs)
 				}
 				return nil
@@ -115,23 +116,42 @@ func TestPgpoolPrograms(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	stop()
+	same("pcp_node_count")
+	same("pcp_node_info", "-a")
+	same("pcp_node_info", "-n", "1")
+	same("pcp_health_check_stats", "-n", "1")
+	same("pcp_watchdog_info", "-n", "0")
 
 	config := in.ClientConfig(in.Hosts[0].IP, rig.ProxyPort, time.Minute)
-	client, err := pgx.ConnectConfig(t.Context(), config)
-	if err != nil {
-		t.Fatal(err)
+	var clients []*pgx.Conn
+	for _, c := range []*pgx.ConnConfig{config, in.ClientConfig(in.Hosts[0].IP, referenceClientPort, time.Minute)} {
+		client, err := pgx.ConnectConfig(t.Context(), c)
+		if err != nil {
+			t.Fatal(err)
+		}
+		clients = append(clients, client)
 	}
 	expect(`\d+`, "pcp_proc_count")
 	expect(config.Database+" "+config.User+` STAMP 1 3 0 STAMP STAMP \d+  1 \d+ 1 \d+ [01] Idle`, "pcp_proc_info")
-	if err := client.Close(t.Context()); err != nil {
-		t.Error(err)
+	same("pcp_proc_count")
+	same("pcp_proc_info")
+	for _, client := range clients {
+		if err := client.Close(t.Context()); err != nil {
+			t.Error(err)
+		}
 	}
 
-	expect(`pcp_detach_node -- Command Successful`, "pcp_detach_node", "-n", "1")
+	order := func(program string) {
+		t.Helper()
+		expect(regexp.QuoteMeta(runAt(referencePort, program, "-n", "1")), program, "-n", "1")
+	}
+	order("pcp_detach_node")
 	expect(h2+`3 0\.500000 down up standby standby .*`, "pcp_node_info", "-n", "1")
-	expect(`pcp_attach_node -- Command Successful`, "pcp_attach_node", "-n", "1")
+	same("pcp_node_info", "-n", "1")
+	order("pcp_attach_node")
 	expect(h2+standby, "pcp_node_info", "-n", "1")
+	stop()
+
 	expect(`pcp_promote_node -- Command Successful`, "pcp_promote_node", "-s", "-n", "1")
 	expect(h1+standby+"\n"+h2+primary, "pcp_node_info", "-a")
 	expect(`ERROR:  pgproxy: h2 is the primary.*`, "pcp_recovery_node", "-n", "1")
@@ -143,16 +163,49 @@ func TestPgpoolPrograms(t *testing.T) {
 	}
 }
 
-// referencePort is where the real pgpool-II answers its programs.
-const referencePort = "9896"
+// Of these fields each of the two has a value of its own. Numbers and times must have the same form. The reference has a process
+// where pgproxy has a session, and leads a watchdog of two whose other member never comes.
+var (
+	ownNumbers = regexp.MustCompile(`(?m)^(Last .*|.* time|.* [dD]uration|Replication Delay|Total Count|Success Count|.* Nodes|` +
+		`Nodes required for quorum|.* port|Client connection count|Backend PID|PID|Backend ID|0 \t) *[:|].*$`)
+	ownOfWatchdog = regexp.MustCompile(`(?m)^(Quorum state|Local node escalation|Leader Node Name|Leader Host Name|Node Name|Delegate IP|` +
+		`Status|Status Name) *: \S.*$`)
+	digits = regexp.MustCompile(`\d+`)
+)
+
+// shared returns what the two have to agree on. Of pcp_proc_info that is the first server connection.
+func shared(out string) string {
+	out, _, _ = strings.Cut(out, "\n\nDatabase ")
+	if strings.HasPrefix(out, "Watchdog") {
+		out = ownOfWatchdog.ReplaceAllString(out, "$1")
+	}
+	return ownNumbers.ReplaceAllStringFunc(out, func(line string) string { return digits.ReplaceAllString(line, "0") })
+}
+
+// Where the real pgpool-II answers its programs, and its clients.
+const (
+	referencePort       = "9896"
+	referenceClientPort = 9895
+)
 
 // startReference runs one on the first host. It only looks at the servers.
 func startReference(t *testing.T, in *installation.Installation, users string) (stop func()) {
 	t.Helper()
 	dir := t.TempDir()
 	config := fmt.Sprintf(`backend_clustering_mode = 'streaming_replication'
-listen_addresses = ''
-port = 9895
+listen_addresses = '%[5]s'
+port = %[6]d
+allow_clear_text_frontend_auth = on
+use_watchdog = on
+wd_lifecheck_method = 'external'
+wd_ipc_socket_dir = '%[2]s'
+hostname0 = '%[5]s'
+wd_port0 = 9894
+pgpool_port0 = %[6]d
+hostname1 = '127.0.0.1'
+wd_port1 = 9893
+pgpool_port1 = 9892
+enable_consensus_with_half_votes = on
 pcp_listen_addresses = '127.0.0.1'
 pcp_port = %[1]s
 socket_dir = '%[2]s'
@@ -171,18 +224,19 @@ sr_check_user = '%[3]s'
 sr_check_password = '%[4]s'
 health_check_user = '%[3]s'
 health_check_password = '%[4]s'
-`, referencePort, dir, pgserver.MonitorUser, in.Password(pgserver.MonitorUser))
+`, referencePort, dir, pgserver.MonitorUser, in.Password(pgserver.MonitorUser), in.Hosts[0].IP, referenceClientPort)
 	for i, h := range in.Servers() {
 		config += fmt.Sprintf("backend_hostname%[1]d = '%[2]s'\nbackend_port%[1]d = 5432\nbackend_weight%[1]d = 1\nbackend_application_name%[1]d = '%[3]s'\n", i, h.IP, h.Name)
 	}
+	for name, content := range map[string]string{
+		"pgpool.conf": config, "pgpool_node_id": "0\n",
+		"pgpool_status": strings.Repeat("up\n", len(in.Servers())), // otherwise it calls the servers "waiting" until a client has used them
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
 	file := filepath.Join(dir, "pgpool.conf")
-	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	// Otherwise it calls the servers "waiting" until a client has used them.
-	if err := os.WriteFile(filepath.Join(dir, "pgpool_status"), []byte(strings.Repeat("up\n", len(in.Servers()))), 0o600); err != nil {
-		t.Fatal(err)
-	}
 	// Its processes and its shared memory end with the namespaces.
 	cmd := in.Hosts[0].Net.Command(t.Context(), "unshare", "--pid", "--ipc", "--fork", "--kill-child", "pgpool", "-n", "-f", file, "-F", users)
 	var log strings.Builder
