@@ -47,10 +47,12 @@ var selectRow = []string{"T column", "D value", "C SELECT 1", "Z I"}
 // benchTransactions are transactions as pgbench makes them.
 func benchTransactions(t testing.TB) map[string][]roundTrip {
 	const sql = "SELECT abalance FROM pgbench_accounts WHERE aid = 12345"
+	prepared := roundTripOf(t, []string{"B - s", "D P -", "E -", "S"}, append([]string{"2"}, selectRow...))
 	return map[string][]roundTrip{
 		"simple":   {roundTripOf(t, []string{"Q " + sql}, selectRow)},
 		"extended": {roundTripOf(t, []string{"P - " + sql, "B - -", "D P -", "E -", "S"}, append([]string{"1", "2"}, selectRow...))},
-		"prepared": {roundTripOf(t, []string{"B - s", "D P -", "E -", "S"}, append([]string{"2"}, selectRow...))},
+		"prepared": {prepared},
+		"pipeline": {{client: slices.Repeat(prepared.client, 100), server: slices.Repeat(prepared.server, 100)}},
 		"tpcb": {
 			simpleBatch(t, "BEGIN;", "BEGIN", "T"),
 			simpleBatch(t, "UPDATE pgbench_accounts SET abalance = abalance + 4 WHERE aid = 12345;", "UPDATE 1", "T"),

@@ -28,8 +28,8 @@ func (l *messageLog) clear() {
 	l.buf, l.messages = l.buf[:0], l.messages[:0]
 }
 
-// maxSpareMessages bounds the capacity of unused buffers.
-const maxSpareMessages = 64
+// maxSpareMessages bounds the capacity of unused buffers. A pipeline of a hundred statements fits, with five messages for each.
+const maxSpareMessages = 1024
 
 var sparePool = sync.Pool{New: func() any { return &buffers{} }}
 

@@ -45,7 +45,7 @@ func (c *Core) releaseConn(slot Slot) {
 	c.sequences.released(s)
 	bound := slot == Primary && c.settings.pinned(pinBound)
 	if c.exchange.pooled() && !bound && s.unshared == 0 && s.tx == pgwire.TxIdle && s.cleanliness != connSpoilt {
-		if cap(s.ring) > maxIdleRing {
+		if cap(s.ring) > maxSpareMessages {
 			s.ring = nil
 		}
 		d.State = (*ConnState)(s)

@@ -158,9 +158,6 @@ const unknownRun = 1 << 63
 // noServer stands in an empty slot. It is never written to.
 var noServer = &server{}
 
-// maxIdleRing bounds the capacity of ring that a connection keeps in the pool.
-const maxIdleRing = 64
-
 // lease begins a session's use of the connection. It keeps what is known of what earlier sessions have
 // left.
 func (s *server) lease(slot Slot, a Attachment, out *Output) {
