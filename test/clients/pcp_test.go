@@ -143,7 +143,11 @@ func TestPgpoolPrograms(t *testing.T) {
 
 	order := func(program string) {
 		t.Helper()
-		expect(regexp.QuoteMeta(runAt(referencePort, program, "-n", "1")), program, "-n", "1")
+		done := program + " -- Command Successful"
+		if theirs := runAt(referencePort, program, "-n", "1"); theirs != done {
+			t.Fatalf("pgpool-II answers %q, want %q", theirs, done)
+		}
+		expect(done, program, "-n", "1")
 	}
 	order("pcp_detach_node")
 	expect(h2+`3 0\.500000 down up standby standby .*`, "pcp_node_info", "-n", "1")
