@@ -302,19 +302,28 @@ func (c *Conn) Accept() (fd int, from netip.AddrPort, err error) {
 	if c.mu.fd < 0 {
 		return -1, from, ErrClosed
 	}
-	for {
+	for c.mu.readable {
 		// That of package unix asks for the protocol, too.
 		fd, sa, err := syscall.Accept4(c.mu.fd, syscall.SOCK_NONBLOCK|syscall.SOCK_CLOEXEC)
 		switch {
 		case err == nil:
+			c.mu.readable = c.mayAccept()
 			return fd, addrPort(sa), nil
 		case errors.Is(err, unix.EAGAIN):
 			c.mu.readable = false
-			return -1, from, ErrWouldBlock
 		case !errors.Is(err, unix.EINTR) && !errors.Is(err, unix.ECONNABORTED):
 			return -1, from, err
 		}
 	}
+	return -1, from, ErrWouldBlock
+}
+
+// mayAccept reports that a further connection may be waiting. accept(2) would make a socket and destroy it again to tell that
+// none is. The lock is held.
+func (c *Conn) mayAccept() bool {
+	listener, now := unix.PollFd{Fd: int32(c.mu.fd), Events: unix.POLLIN}, unix.Timespec{}
+	n, _, e := syscall.RawSyscall6(unix.SYS_PPOLL, uintptr(unsafe.Pointer(&listener)), 1, uintptr(unsafe.Pointer(&now)), 0, 0, 0)
+	return n > 0 || e != 0
 }
 
 // addrPort returns the address of a TCP socket. An IPv4 address on a socket for both versions is one, so that logs have it as people write it.
