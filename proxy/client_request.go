@@ -1,8 +1,6 @@
 package proxy
 
 import (
-	"strings"
-
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/proxy/backend"
@@ -61,41 +59,35 @@ func (l *clientLogin) keys(a *auth.Account) (key, basis pool.Key) {
 	if l.Replication != pgwire.ReplicationNone {
 		return "", ""
 	}
-	var b strings.Builder
-	b.WriteString(l.Database)
-	b.WriteByte(0)
-	b.WriteString(l.User)
-	a.AppendIdentity(&b)
+	b := make([]byte, 0, 256) // on the stack
+	b = append(append(append(b, l.Database...), 0), l.User...)
+	b = a.AppendIdentity(b)
 	if l.renames {
-		b.WriteString("\x00\x01") // apart from those who have no name to give
+		b = append(b, 0, 1) // apart from those who have no name to give
 	}
 	if l.loop != nil {
-		b.WriteString("\x00\x02") // apart from those whose connections block
+		b = append(b, 0, 2) // apart from those whose connections block
 	}
 	switch l.Credential.Kind { // apart from those who have proved a password of the servers: their connections are not for others
 	case auth.CredentialNone:
-		b.WriteString("\x00\x05")
+		b = append(b, 0, 5)
 	case auth.CredentialLDAP:
-		b.WriteString("\x00\x06")
+		b = append(b, 0, 6)
 	case auth.CredentialMD5, auth.CredentialSCRAM, auth.CredentialPassword, auth.CredentialUnknown:
 	}
 	for _, p := range l.Params {
-		if l.renames && p.Name == "application_name" {
-			continue
+		if !l.renames || !isApplicationName(p) {
+			b = append(append(b, 0), p.Name...)
+			b = append(append(b, 0), p.Value...)
 		}
-		b.WriteByte(0)
-		b.WriteString(p.Name)
-		b.WriteByte(0)
-		b.WriteString(p.Value)
 	}
-	n := b.Len()
+	n := len(b)
 	if a.Super {
-		b.WriteString("\x00\x04")
+		b = append(b, 0, 4)
 	}
 	if a.Settings != "" {
-		b.WriteString("\x00\x03")
-		b.WriteString(a.Settings)
+		b = append(append(b, 0, 3), a.Settings...)
 	}
-	key = pool.Key(b.String())
+	key = pool.Key(b)
 	return key, key[:n]
 }

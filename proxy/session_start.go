@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"github.com/jackc/pgerrcode"
 
@@ -48,7 +49,9 @@ func (s *clientSession) answerStartup(first startState) error {
 	sh, c := s.shared, s.client
 	s.cancels = sh.cancels.register(first.pid, c.protocol32(), s)
 	sh.logins.loggedIn(c, first.loan)
-	if err := c.tell(s.startupResponse(&first, s.cancels.secret())); err != nil {
+	buf := responseBuffers.Get().(*responseBuffer)
+	defer responseBuffers.Put(buf)
+	if err := c.tell(s.startupResponse(buf[:0], &first)); err != nil {
 		sh.cancels.unregister(s.cancels)
 		if first.loan != nil {
 			first.loan.Close()
@@ -72,38 +75,40 @@ func (s *clientSession) open(first startState) {
 		start.PID, start.Renames, start.AppName = first.pid, c.renames, c.AppName
 		start.SharesListens = !c.readOnly // else its server says what it thinks of LISTEN
 	}
-	s.mu.Lock()
-	s.mu.core.Begin(start)
-	s.watchClient()
-	s.shared.add(s)
-	if first.loan != nil {
-		s.fillSlot(first.slot, first.loan)
-	}
-	s.mu.Unlock()
-	s.recheck() // it may have been left out
+	s.locked(func() {
+		s.mu.core.Begin(start)
+		s.watchClient()
+		s.shared.add(s)
+		if first.loan != nil {
+			s.fillSlot(first.slot, first.loan)
+		}
+		s.flush() // a recheck of all sessions may have left it out
+	})
 	if s.within.Err() != nil {
 		s.abort()
 	}
 }
 
-// startupResponse is what a client is told when its session begins (manual, "Start-up"). It notes the parameters in first.
-func (s *clientSession) startupResponse(first *startState, secret []byte) []byte {
-	b := append(make([]byte, 0, 768), s.client.TakeUnsent(nil)...) // enough for most
-	params := first.params
-	if name, i := s.client.AppName, slices.IndexFunc(params, isApplicationName); s.client.renames && i >= 0 && params[i].Value != name {
-		params = slices.Clone(params)
-		params[i].Value = name
+// responseBuffer has room for most responses to a startup packet.
+type responseBuffer [1024]byte
+
+var responseBuffers = sync.Pool{New: func() any { return new(responseBuffer) }}
+
+// startupResponse appends what a client is told when its session begins (manual, "Start-up"). It notes the parameters in first.
+func (s *clientSession) startupResponse(b []byte, first *startState) []byte {
+	b = append(b, s.client.TakeUnsent(nil)...)
+	if i := slices.IndexFunc(first.params, isHotStandby); first.slot == session.Standby && i >= 0 { // its writes are queued, not refused
+		first.params = slices.Clone(first.params)
+		first.params[i].Value = "off"
 	}
-	if i := slices.IndexFunc(params, isHotStandby); first.slot == session.Standby && i >= 0 { // its writes are queued, not refused
-		params = slices.Clone(params)
-		params[i].Value = "off"
-	}
-	first.params = params
-	for _, p := range params {
+	for _, p := range first.params {
+		if s.client.renames && isApplicationName(p) {
+			p.Value = s.client.AppName
+		}
 		b = pgwire.AppendParameterStatus(b, p.Name, p.Value)
 		s.env.ParameterStatus(session.Primary, []byte(p.Name), []byte(p.Value), true)
 	}
-	b = pgwire.AppendBackendKeyData(b, first.pid, secret)
+	b = pgwire.AppendBackendKeyData(b, first.pid, s.cancels.secret())
 	b = append(b, first.notices...)
 	return pgwire.AppendReadyForQuery(b, pgwire.TxIdle)
 }

@@ -78,17 +78,17 @@ func ParseStartup(body []byte) (Startup, error) {
 			"unsupported frontend protocol %d.%d: server supports %d.0 to %d.%d",
 			s.Version>>16, s.Version&0xffff, Version30>>16, VersionLatest>>16, VersionLatest&0xffff)}
 	}
-	rest := body[4:]
+	rest := string(body[4:]) // names and values are parts of this one copy
 	for len(rest) > 0 && rest[0] != 0 {
-		name, after, ok := CString(rest)
+		name, after, ok := strings.Cut(rest, "\x00")
 		if !ok {
 			return s, errLayout
 		}
-		value, after, ok := CString(after)
+		value, after, ok := strings.Cut(after, "\x00")
 		if !ok {
 			return s, errLayout
 		}
-		if err := s.set(string(name), string(value)); err != nil {
+		if err := s.set(name, value); err != nil {
 			return s, err
 		}
 		rest = after

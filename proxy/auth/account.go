@@ -1,9 +1,8 @@
 package auth
 
 import (
+	"encoding/binary"
 	"fmt"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgerrcode"
@@ -32,11 +31,9 @@ func (a *Account) Same(b *Account) bool {
 }
 
 // AppendIdentity appends what no SET can make good.
-func (a *Account) AppendIdentity(b *strings.Builder) {
-	b.WriteByte(0)
-	b.WriteString(strconv.FormatUint(uint64(a.Role), 36))
-	b.WriteByte('.')
-	b.WriteString(strconv.FormatUint(uint64(a.Database), 36))
+func (a *Account) AppendIdentity(b []byte) []byte {
+	b = binary.BigEndian.AppendUint32(append(b, 0), a.Role)
+	return binary.BigEndian.AppendUint32(b, a.Database)
 }
 
 // Entry is what PostgreSQL says to a role that has authenticated and wants to enter a database.

@@ -107,7 +107,7 @@ func (x *Exchange) startsPromptly() bool {
 		x.role = x.auth.store.renew(x.conn.User, x.now) // when Start looks it may be too old
 	case MethodPassword, MethodLDAP, MethodReject:
 	}
-	x.visit, x.Rule = v, rule
+	x.Rule = rule
 	return true
 }
 

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strings"
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgproto3"
@@ -23,7 +22,7 @@ const (
 // Step is what the driver does next. Send goes out first; then exactly one of
 // Wait, Done and Fail is set.
 type Step struct {
-	Send    []byte      // complete backend messages; may be empty
+	Send    []byte      // complete backend messages, not to be changed; may be empty
 	Wait    bool        // read one client message and give it to Next
 	MaxBody int         // longest body of that message; for a longer one call Oversized
 	Done    *Credential // authenticated; AuthenticationOk is not in Send
@@ -36,7 +35,7 @@ type Exchange struct {
 
 	auth    *Authenticator
 	rules   *clientRules
-	visit   *visit // through the rules, which has found Rule
+	visit   *visit // through the rules, which has found Rule; nil: Prompt has, and no name is to be mapped
 	conn    ConnInfo
 	now     Present    // of the client's name
 	role    cachedRole // user is "" until it was looked up
@@ -60,7 +59,7 @@ const (
 
 // Start applies the rule (PostgreSQL, ClientAuthentication).
 func (x *Exchange) Start(ctx context.Context) Step {
-	if x.visit == nil { // Prompt has not found it
+	if x.Rule.Method == MethodUnknown { // Prompt has not found it
 		x.visit = x.rules.hba.visit(ctx, x.conn, x.now, x.auth.directory)
 		var err error
 		if x.Rule, err = x.visit.rule(); err != nil {
@@ -120,13 +119,19 @@ func (x *Exchange) startChallenge(ctx context.Context) Step {
 		x.expect = expectMD5
 		return Step{Send: mustEncode(&pgproto3.AuthenticationMD5Password{Salt: x.md5Salt}), Wait: true, MaxBody: maxPasswordBody}
 	}
-	offer := &pgproto3.AuthenticationSASL{AuthMechanisms: []string{mechSCRAM}}
+	offer := offerSCRAM
 	if x.conn.Binding != nil {
-		offer.AuthMechanisms = []string{mechSCRAMPlus, mechSCRAM}
+		offer = offerSCRAMPlus
 	}
 	x.expect = expectSASLInitial
-	return Step{Send: mustEncode(offer), Wait: true, MaxBody: maxSASLBody}
+	return Step{Send: offer, Wait: true, MaxBody: maxSASLBody}
 }
+
+// The mechanisms that a client may choose from, without channel binding and with it.
+var (
+	offerSCRAM     = mustEncode(&pgproto3.AuthenticationSASL{AuthMechanisms: []string{mechSCRAM}})
+	offerSCRAMPlus = mustEncode(&pgproto3.AuthenticationSASL{AuthMechanisms: []string{mechSCRAMPlus, mechSCRAM}})
+)
 
 // Next takes the client's answer, whatever its type. It must not be called
 // unless the last Step had Wait.
@@ -263,7 +268,7 @@ func (x *Exchange) refresh(ctx context.Context) (changed bool, fail *Error) {
 // saslInitial reads SASLInitialResponse: the mechanism, and the
 // client-first-message or the length -1 (PostgreSQL, CheckSASLAuth).
 func (x *Exchange) saslInitial(body []byte) Step {
-	mechanism, rest, ok := strings.Cut(string(body), "\x00")
+	mechanism, rest, ok := bytes.Cut(body, []byte{0})
 	if !ok {
 		return Step{Fail: violation("pq_getmsgrawstring", "invalid string in message")}
 	}
@@ -273,16 +278,16 @@ func (x *Exchange) saslInitial(body []byte) Step {
 		v.SCRAM = mockVerifier(x.auth.mockSecret, x.conn.User)
 	}
 	var err error
-	if x.scram, err = NewSCRAMServer(v.SCRAM, doomed, mechanism, x.conn.Binding, x.auth.rand); err != nil {
+	if x.scram, err = NewSCRAMServer(v.SCRAM, doomed, string(mechanism), x.conn.Binding, x.auth.rand); err != nil {
 		return Step{Fail: asError(err)}
 	}
 	x.doomed = why
 	if len(rest) < 4 {
 		return Step{Fail: violation("pq_copymsgbytes", "insufficient data left in message")}
 	}
-	n, rest := int64(int32(binary.BigEndian.Uint32([]byte(rest)))), rest[4:]
+	n, rest := int64(int32(binary.BigEndian.Uint32(rest))), rest[4:]
 	switch {
-	case n == -1 && rest == "":
+	case n == -1 && len(rest) == 0:
 		x.expect = expectSASLFirst
 		return Step{Send: mustEncode(&pgproto3.AuthenticationSASLContinue{}), Wait: true, MaxBody: maxSASLBody}
 	case n < -1 || n > int64(len(rest)):
@@ -290,7 +295,7 @@ func (x *Exchange) saslInitial(body []byte) Step {
 	case n < int64(len(rest)):
 		return Step{Fail: violation("pq_getmsgend", "invalid message format")}
 	}
-	return x.saslFirst([]byte(rest))
+	return x.saslFirst(rest)
 }
 
 func (x *Exchange) saslFirst(message []byte) Step {
@@ -405,7 +410,7 @@ func (x *Exchange) failed(why string) Step {
 
 // mustEncode returns a complete message of bounded size.
 func mustEncode(m pgproto3.BackendMessage) []byte {
-	b, err := m.Encode(nil)
+	b, err := m.Encode(make([]byte, 0, 96)) // enough for those of SCRAM
 	if err != nil {
 		panic(fmt.Sprintf("BUG: an authentication message of bounded length does not encode: %v", err))
 	}

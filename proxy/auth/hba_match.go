@@ -63,12 +63,13 @@ var errRoleUnknown = fmt.Errorf("look up what the role may do: %w", ErrNoServer)
 
 // visit begins to match a connection. now is what is known of its role.
 func (h *HBA) visit(ctx context.Context, c ConnInfo, now Present, dir Directory) *visit {
-	return &visit{hba: h, ctx: ctx, from: c, addr: c.Remote.Unmap().WithZone(""), now: now, dir: dir}
+	return &visit{hba: h, ctx: ctx, from: c, now: now, dir: dir}
 }
 
 // rule returns the first rule for the connection. The error tells that a rule depends on something that
 // nobody can be asked about.
 func (v *visit) rule() (Rule, error) {
+	v.addr = v.from.Remote.Unmap().WithZone("")
 	for i := range v.hba.entries {
 		e := &v.hba.entries[i]
 		matches := e.transport.matches(v.from) && v.matchAddress(e.address) &&

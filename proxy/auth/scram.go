@@ -71,9 +71,9 @@ func deriveKeys(password string, salt []byte, iterations int) (SCRAMKeys, error)
 	}, nil
 }
 
-func hmacSHA256(key []byte, message string) [keyLen]byte {
+func hmacSHA256[T string | []byte](key []byte, message T) [keyLen]byte {
 	m := hmac.New(sha256.New, key)
-	io.WriteString(m, message)
+	m.Write([]byte(message))
 	return [keyLen]byte(m.Sum(nil))
 }
 
@@ -92,8 +92,8 @@ func newNonce(rand io.Reader) (string, error) {
 }
 
 // authMessage is what both signatures are over (RFC 5802, section 3).
-func authMessage(clientFirstBare, serverFirst, clientFinalWithoutProof string) string {
-	return clientFirstBare + "," + serverFirst + "," + clientFinalWithoutProof
+func authMessage(clientFirstBare, serverFirst, clientFinalWithoutProof string) []byte {
+	return []byte(clientFirstBare + "," + serverFirst + "," + clientFinalWithoutProof)
 }
 
 // MockSecret derives the secret of mock exchanges from the cluster's secret, so

@@ -86,12 +86,14 @@ func (s *SCRAMServer) First(message []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.nonce = clientNonce + own
-	s.serverFirst = "r=" + s.nonce +
-		",s=" + base64.StdEncoding.EncodeToString(s.verifier.Salt) +
-		",i=" + strconv.Itoa(s.verifier.Iterations)
-	s.state = scramFinal
-	return []byte(s.serverFirst), nil
+	answer := append(make([]byte, 0, 96), "r="...) // enough for libpq's nonce
+	answer = append(append(answer, clientNonce...), own...)
+	nonceEnd := len(answer)
+	answer = base64.StdEncoding.AppendEncode(append(answer, ",s="...), s.verifier.Salt)
+	answer = strconv.AppendInt(append(answer, ",i="...), int64(s.verifier.Iterations), 10)
+	s.serverFirst = string(answer)
+	s.nonce, s.state = s.serverFirst[len("r="):nonceEnd], scramFinal
+	return answer, nil
 }
 
 // Final takes the client-final-message. On success it returns the
@@ -128,7 +130,7 @@ func (s *SCRAMServer) Final(message []byte) ([]byte, SCRAMKeys, error) {
 		Salt:       s.verifier.Salt,
 		Iterations: s.verifier.Iterations,
 	}
-	return []byte("v=" + base64.StdEncoding.EncodeToString(signature[:])), keys, nil
+	return base64.StdEncoding.AppendEncode([]byte("v="), signature[:]), keys, nil
 }
 
 // scramText refuses messages that are not text.

@@ -167,7 +167,7 @@ func (s *Store) get(ctx context.Context, user string, now Present) (cachedRole, 
 
 // renew takes a role that a server has just told of.
 func (s *Store) renew(user string, now Present) cachedRole {
-	c := cachedRole{user: user, role: *now.Fresh, at: now.Asked, proved: new(atomic.Pointer[Credential])}
+	c := cachedRole{user: user, role: *now.Fresh, at: now.Asked}
 	s.mu.Lock()
 	if e := s.mu.entries[user]; e != nil {
 		old := e.Value.(cachedRole)
@@ -180,6 +180,9 @@ func (s *Store) renew(user string, now Present) cachedRole {
 		}
 	}
 	s.mu.Unlock()
+	if c.proved == nil {
+		c.proved = new(atomic.Pointer[Credential])
+	}
 	s.insert(c)
 	return c
 }

@@ -12,21 +12,32 @@ import (
 // decide how the client's texts are read (Env.ParameterStatus).
 type reportedParams struct {
 	params []pgwire.Parameter
-	shared bool // params are the slice of SetInitialParams, which other sessions use, too
+	// name stands for application_name in params, which is that of whoever has opened a connection. nil: nothing does.
+	name *pgwire.Parameter
 	// defaults are the Attachment.Defaults that the client was told of last, by the slot.
 	defaults [slots]*pgwire.Parameter
 }
 
-// settingWords are words that a text has that sets one of the settings by which a client reads rows and writes texts, by
-// their reported names.
-var settingWords = map[string]string{
-	"DateStyle": "datestyle", "IntervalStyle": "intervalstyle", "TimeZone": "zone", "standard_conforming_strings": "standard_conforming_strings",
+// settingWord returns a word that each text has that sets a setting by which a client reads rows and writes texts. It returns ""
+// for the reported name of any other setting.
+func settingWord(name string) string {
+	switch name {
+	case "DateStyle":
+		return "datestyle"
+	case "IntervalStyle":
+		return "intervalstyle"
+	case "TimeZone":
+		return "zone"
+	case "standard_conforming_strings":
+		return name
+	}
+	return ""
 }
 
 // HasDefault reports that the connection has the value of that setting that each login gets, because no session has set
-// it. It does so only for those of settingWords.
+// it. It does so only for those with a settingWord.
 func (state *ConnState) HasDefault(name string) bool {
-	word := settingWords[name]
+	word := settingWord(name)
 	return word != "" && state != nil && !state.NeedsReset() && state.settings != unknownSettings &&
 		!strings.Contains(strings.ToLower(state.settings), word)
 }
@@ -35,7 +46,7 @@ func (state *ConnState) HasDefault(name string) bool {
 // has set none itself: it is the server's, whose configuration was changed.
 func (own *settings) hasNewDefault(name string, value []byte) bool {
 	known := own.reported.get(name)
-	return settingWords[name] != "" && known != nil && known.Value != string(value) && own.pooled && !own.has(strings.ToLower(name))
+	return settingWord(name) != "" && known != nil && known.Value != string(value) && own.pooled && !own.has(strings.ToLower(name))
 }
 
 // tellDefaults is called when a connection is attached in transaction mode, and returns what the client must be told. Since the client was told of a setting the
@@ -46,9 +57,8 @@ func (own *settings) tellDefaults(slot Slot, defaults []pgwire.Parameter) (tell 
 	if len(defaults) == 0 || r.defaults[slot] == &defaults[0] || !own.pooled || len(own.reportedBefore) > 0 || len(own.uncommitted) > 0 {
 		return nil
 	}
-	for _, p := range defaults {
-		word := settingWords[p.Name]
-		if word == "" || own.has(strings.ToLower(p.Name)) || !own.noteReported([]byte(p.Name), p.Value) {
+	for i, p := range defaults {
+		if settingWord(p.Name) == "" || i < len(r.params) && r.params[i] == p || own.has(strings.ToLower(p.Name)) || !own.noteReported([]byte(p.Name), p.Value) {
 			continue
 		}
 		r.defaults = [slots]*pgwire.Parameter{} // another server may have others
@@ -68,8 +78,8 @@ func (own *settings) noteReported(name []byte, value string) bool {
 	if p == nil || p.Value == value {
 		return false
 	}
-	if r.shared {
-		r.params, r.shared = slices.Clone(r.params), false
+	if own.sharesParams && p != r.name {
+		r.params, own.sharesParams = slices.Clone(r.params), false
 		p = r.get(string(name))
 	}
 	own.writeRare()
@@ -112,6 +122,9 @@ func (own *settings) isOpeners(s *server, name, value []byte) bool {
 
 // get returns the parameter of that name, nil if the client was not told of it at its startup.
 func (r *reportedParams) get(name string) *pgwire.Parameter {
+	if name == applicationName && r.name != nil {
+		return r.name
+	}
 	for i := range r.params {
 		if r.params[i].Name == name {
 			return &r.params[i]

@@ -31,6 +31,7 @@ type settings struct {
 	savepoints        []savepointMark // of the open transaction, oldest first
 	pooled            bool            // connections go from one session to the next
 	sharesListens     bool            // a connection of the driver listens for the session, see listen.go
+	sharesParams      bool            // reported has the slice of Start, which other sessions use, too
 	unknownSavepoints bool            // a savepoint was set whose name is not known
 	resetsName        bool            // application_name was reset to that of the connection's login
 	resetsLogin       bool            // a setting of login was reset to that of the connection's login
@@ -470,11 +471,13 @@ func (own *settings) setAtCommit(s *server, e setting) {
 // begin notes how the session begins.
 func (own *settings) begin(s *Start) {
 	own.pooled, own.sharesListens = s.Statements != nil, s.SharesListens
-	own.reported = reportedParams{params: s.Params, shared: true}
+	own.reported, own.sharesParams = reportedParams{params: s.Params}, true
 	if s.Renames {
 		own.appName, own.name = s.AppName, setName(s.AppName)
-		own.entries = []setting{own.nameEntry()}
-		own.rekey()
+		own.entries, own.key = []setting{own.nameEntry()}, own.name
+		if own.reported.get(applicationName) != nil {
+			own.reported.name = &pgwire.Parameter{Name: applicationName, Value: s.AppName}
+		}
 	}
 }
 

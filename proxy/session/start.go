@@ -6,7 +6,7 @@ import (
 
 // Start is what is known of a session when its startup is over.
 type Start struct {
-	// Params are the parameters that the client was told. The core does not change the slice.
+	// Params are the parameters that the client was told, but that one who Renames was told AppName. The core does not change the slice.
 	Params []pgwire.Parameter
 	// PID is the process id that the client was told, if that is pgproxy's own. 0: it is that of its server.
 	PID uint32
