@@ -236,8 +236,11 @@ func columnsIn(typ byte, body []byte) uint32 {
 	if typ != pgwire.RowDescription {
 		return 0
 	}
-	return crc32.ChecksumIEEE(body)
+	return crc32.Checksum(body, castagnoli)
 }
+
+// castagnoli is the checksum that processors have an instruction for. The tables of others would be out of the caches.
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // skipAnswer keeps an answer of the primary from the client, which has had it from the standby. A migration may have come
 // in between: it is what makes a standby cancel a read. Rows of the new columns would stand under the names of the old
