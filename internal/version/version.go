@@ -6,17 +6,20 @@ import (
 	"runtime"
 	"runtime/debug"
 	"strings"
+	"sync"
 )
 
 // Text says which program this is in one line. linked is the version that the linker has set; empty
 // in other builds.
-func Text(linked string) string {
-	info, ok := debug.ReadBuildInfo()
-	if !ok {
-		info = &debug.BuildInfo{}
+func Text(linked string) string { return line(linked, buildInfo()) }
+
+// buildInfo is parsed once: a member tells its version with each request for a lease.
+var buildInfo = sync.OnceValue(func() *debug.BuildInfo {
+	if info, ok := debug.ReadBuildInfo(); ok {
+		return info
 	}
-	return line(linked, info)
-}
+	return &debug.BuildInfo{}
+})
 
 // Short returns the version alone.
 func Short(linked string) string {
