@@ -16,9 +16,9 @@ type kept[T any] struct {
 // asked again after the next change. The error is not nil when the files were never read.
 func (c *Current[T]) Get(load func() (T, error), paths ...string) (T, error) {
 	old := c.kept.Load()
-	now, err := StampsOf(paths...)
-	if old != nil && (err != nil || now == old.read) {
-		return old.value, nil // while it is being replaced, a file may be missing
+	now, _ := StampsOf(paths...) // that a file is missing is a change, too, and for load to report
+	if old != nil && now == old.read {
+		return old.value, nil
 	}
 	value, err := load()
 	if err != nil {

@@ -46,6 +46,7 @@ func TestCurrent(t *testing.T) {
 	if err := os.Remove(path); err != nil {
 		t.Fatal(err)
 	}
-	expect(path, "second", 4)
-	expect(write("two", "other"), "other", 5)
+	expect(path, "second", 5) // so load can say that it is missing, once
+	expect(path, "second", 5)
+	expect(write("two", "other"), "other", 6)
 }
