@@ -145,6 +145,14 @@ func statusFor(ctx context.Context, client *pcp.Client, nodes []pcp.Node) (s clu
 // startingFor is how long a server that runs again may take until it is used.
 const startingFor = 30 * time.Second
 
+// taskAndProgress names what an agent does, and how far it is. Most tasks never tell that.
+func taskAndProgress(a *pcp.Agent) string {
+	if a.Progress == nil || *a.Progress == 0 {
+		return a.Task
+	}
+	return a.Task + " " + percent(*a.Progress)
+}
+
 // taskOf says what happens to a server that is not up, by itself; "" nothing does.
 func taskOf(h pcp.Health, since time.Time) string {
 	a := h.Agent
@@ -152,7 +160,7 @@ func taskOf(h pcp.Health, since time.Time) string {
 	case a == nil:
 		return ""
 	case a.Task != "":
-		return strings.TrimSuffix(a.Task+" "+optional(a.Progress, percent), " -")
+		return taskAndProgress(a)
 	case h.Status != "down":
 		return ""
 	case a.Server == "starting", (a.Server == "standby" || a.Server == "primary") && time.Since(since) < startingFor:

@@ -252,7 +252,7 @@ func remarks(h pcp.Health) []string {
 	all := []string{pcp.Brief(h.Error), h.Warning}
 	if a := h.Agent; a != nil {
 		if a.Task != "" {
-			all = append(all, strings.TrimSpace(a.Task+" "+optional(a.Progress, percent)+" "+a.Detail))
+			all = append(all, strings.TrimSpace(taskAndProgress(a)+" "+a.Detail))
 		}
 		if a.DiskSlow {
 			all = append(all, "the disk does not answer in time")
