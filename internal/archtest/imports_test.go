@@ -72,7 +72,7 @@ var imports = map[string]struct {
 // shared are small packages for one purpose each that know no other one. Everybody may
 // import them.
 var shared = []string{
-	"internal/certfile", "internal/exhaustion", "internal/halfopen", "internal/holding", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
+	"internal/certfile", "internal/collector", "internal/exhaustion", "internal/halfopen", "internal/holding", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
 	"internal/version",
 }
 

@@ -11,11 +11,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// yieldAfter is for how long a loop keeps its processor at most: after 10 ms the runtime
-// would take it away by a signal, and look for work for the next milliseconds. Each time
-// costs some wake-ups, since another thread has to run the others.
-const yieldAfter = 9 * time.Millisecond
-
 // maxEvents is how many connections are served in one turn at most.
 const maxEvents = 256
 
@@ -147,7 +142,7 @@ func (l *Loop) Run(ctx context.Context) error {
 		l.fetch(n)
 		l.now = l.clock()
 		l.policy.note(l.now, n)
-		if l.now-l.yields > int64(yieldAfter) {
+		if l.now-l.yields > l.policy.yieldAfter() {
 			l.policy.yield()
 			l.yields = l.now
 		}

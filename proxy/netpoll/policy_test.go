@@ -100,3 +100,27 @@ func TestPolicyIsTheLoopsAlone(t *testing.T) {
 	}
 	others.Wait()
 }
+
+// TestYieldWithoutASpareProcessor: where loops have all processors, a goroutine that was not started by one gets its turn
+// within a few yields.
+func TestYieldWithoutASpareProcessor(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	var p policy
+	p.takeThread()
+	defer p.releaseThread()
+	const rounds = 100
+	var turns atomic.Int64
+	var other sync.WaitGroup
+	other.Go(func() {
+		for turns.Add(1) < rounds {
+			runtime.Gosched() // into the queue of all processors
+		}
+	})
+	for range 3 * rounds {
+		p.yield()
+	}
+	if n := turns.Load(); n < rounds {
+		t.Errorf("another goroutine had %d turns in %d yields", n, 3*rounds)
+	}
+	other.Wait()
+}
