@@ -139,7 +139,7 @@ func readsBesideWrites(ctx context.Context, b *testbed, s *system) (m measuremen
 	if after.reads == before.reads {
 		return m, errors.New("no server has counted a read")
 	}
-	m.CPU, m.ServerCPU = 0, 0 // they are the writes', too
+	m.CPU, m.ServerCPU, m.MachineCPU = 0, 0, 0 // they are the writes', too
 	m.StandbyShare = 100 * (1 - float64(after.byPrimary-before.byPrimary)/float64(after.reads-before.reads))
 	return m, nil
 }

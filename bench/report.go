@@ -26,6 +26,7 @@ type measurement struct {
 	Connect       float64 `json:"connect_ms,omitempty"`        // mean time to connect, where each transaction does
 	CPU           float64 `json:"cpu_us,omitempty"`            // processor time of the proxy per unit, in microseconds
 	ServerCPU     float64 `json:"server_cpu_us,omitempty"`     // likewise of all PostgreSQL servers
+	MachineCPU    float64 `json:"machine_cpu_us,omitempty"`    // likewise of everything, the clients included
 	SessionMemory float64 `json:"bytes_per_session,omitempty"` // what an idle session adds to the proxy
 	IdleCPU       float64 `json:"idle_core_percent,omitempty"` // of one core, with all of them idle
 	StandbyShare  float64 `json:"standby_percent,omitempty"`   // of the reads, answered by standbys

@@ -23,6 +23,7 @@ var (
 	memoryKiB  = metric{"KiB for each", func(m measurement) float64 { return m.SessionMemory / 1024 }, false}
 	idleCore   = metric{"% of a core", func(m measurement) float64 { return m.IdleCPU }, false}
 	servers    = metric{"servers' CPU", func(m measurement) float64 { return m.ServerCPU }, false}
+	machine    = metric{"machine's CPU", func(m measurement) float64 { return m.MachineCPU }, false}
 	standbys   = metric{"% by standbys", func(m measurement) float64 { return m.StandbyShare }, true}
 )
 
@@ -40,9 +41,15 @@ type target struct {
 func targets(o options) []target {
 	var all []target
 	for _, load := range []string{"select simple, ", "select extended, ", "select prepared, ", "tpc-b, "} {
+		bound := 0.90
+		if load == "tpc-b, " {
+			bound = 1
+		}
 		all = append(all,
-			target{load + "c=16", perUnit, pgproxy, pgbouncer, 1.15},
-			target{load + "c=64", perUnit, pgproxy, pgbouncer, 1.10},
+			target{load + "c=16", perUnit, pgproxy, pgbouncer, bound},
+			target{load + "c=64", perUnit, pgproxy, pgbouncer, bound},
+			target{load + "c=16", machine, pgproxy, pgbouncer, 1},
+			target{load + "c=64", machine, pgproxy, pgbouncer, 1},
 			target{load + "c=16", perUnit, pgproxy, pgproxyE, 0.95},
 			target{load + "c=16", perUnit, pgproxy, pgpool, 0.35},
 			target{load + "c=64", perUnit, pgproxy, pgpool, 0.35})
@@ -56,8 +63,10 @@ func targets(o options) []target {
 		// With balancing three servers share the processors with the proxy. What it does itself shows where it has
 		// one, as PgBouncer does.
 		{"select simple, c=64", perUnit, pgproxyP, pgbouncer, 1.10},
+		{"select simple, c=64", machine, pgproxyP, pgbouncer, 1},
 		{"select simple, c=64", p99, pgproxyP, pgbouncer, 1},
 		{"select extended, c=64", perUnit, pgproxyP, pgbouncer, 1.10},
+		{"select extended, c=64", machine, pgproxyP, pgbouncer, 1},
 		{"select extended, c=64", p99, pgproxyP, pgbouncer, 1},
 
 		{"result of 200 MB", perUnit, pgproxy, pgbouncer, 0.60},

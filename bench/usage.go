@@ -14,6 +14,7 @@ import (
 type usage struct {
 	at             time.Time
 	proxy, servers time.Duration
+	machine        time.Duration
 }
 
 // usage reads the clocks. A server process that ends meanwhile is counted twice or not at all, itself and with its parent, so they are
@@ -21,13 +22,21 @@ type usage struct {
 func (s *system) usage() (u usage) {
 	proxy, servers := s.processes()
 	for range 4 {
-		u = usage{at: time.Now(), proxy: cpuTime(proxy), servers: cpuTime(servers)}
+		u = usage{at: time.Now(), proxy: cpuTime(proxy), servers: cpuTime(servers), machine: busyTime()}
 		counted := pids(servers)
 		if proxy, servers = s.processes(); slices.Equal(counted, pids(servers)) {
 			break
 		}
 	}
 	return u
+}
+
+// busyTime is for how long the processors of the machine have worked, to a hundredth of a second.
+func busyTime() time.Duration {
+	fs, _ := procfs.NewDefaultFS() // pgtest needs /proc, too
+	stat, _ := fs.Stat()
+	all := stat.CPUTotal
+	return time.Duration((all.User + all.Nice + all.System + all.IRQ + all.SoftIRQ) * float64(time.Second))
 }
 
 func pids(processes []procfs.ProcStat) (sorted []int) {
@@ -42,6 +51,7 @@ func pids(processes []procfs.ProcStat) (sorted []int) {
 func (m *measurement) spent(before, after usage, units float64) {
 	m.CPU = float64((after.proxy - before.proxy).Nanoseconds()) / 1000 / units
 	m.ServerCPU = float64((after.servers - before.servers).Nanoseconds()) / 1000 / units
+	m.MachineCPU = float64((after.machine - before.machine).Nanoseconds()) / 1000 / units
 }
 
 // processes returns the group that the proxy leads, and the servers' processes: our children and theirs.
