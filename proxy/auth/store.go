@@ -226,6 +226,7 @@ func (s *Store) fresh(at time.Time) bool { return time.Since(at) < time.Duration
 
 // insert remembers c and forgets what is too old or too many.
 func (s *Store) insert(c cachedRole) {
+	c.user, c.role.Name = strings.Clone(c.user), strings.Clone(c.role.Name) // they are parts of a startup packet, which may have 10,000 bytes
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if e := s.mu.entries[c.user]; e != nil {

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+	"unsafe"
 )
 
 // authQueries is an auth query that counts.
@@ -189,6 +191,19 @@ func TestStoreBoundsMemory(t *testing.T) {
 			t.Errorf("%d entries, want 1", len(s.mu.entries))
 		}
 	})
+}
+
+// TestStoreKeepsNoPacket: of a name that anybody has sent it keeps the name alone.
+func TestStoreKeepsNoPacket(t *testing.T) {
+	s := NewStore(StoreConfig{AuthQuery: newAuthQueries(found).run, TTL: time.Hour})
+	packet := "nobody" + strings.Repeat(" ", 10_000)
+	mustRole(t, s, packet[:len("nobody")])
+	kept := s.mu.order.Front().Value.(cachedRole)
+	for _, name := range []string{kept.user, kept.role.Name} {
+		if name != "nobody" || unsafe.StringData(name) == unsafe.StringData(packet) {
+			t.Errorf("it keeps %q, and must keep a copy of the name", name)
+		}
+	}
 }
 
 func TestStoreInvalidate(t *testing.T) {
