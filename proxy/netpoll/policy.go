@@ -56,7 +56,7 @@ func (p *policy) releaseThread() {
 // yieldAfter returns after how many nanoseconds the loop is to yield, with its next turn. After 10 ms, waits for events included,
 // the runtime would take its processor away, and look for work for the next milliseconds.
 func (p *policy) yieldAfter() int64 {
-	if p.busy { // its next turn comes soon, and to yield costs it two system calls
+	if p.busy { // its next turn comes soon, and SCHED_BATCH costs two system calls for each yield
 		return 9_000_000
 	}
 	return 4_000_000
