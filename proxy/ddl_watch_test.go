@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -275,16 +276,24 @@ func TestRefusedWatch(t *testing.T) {
 func TestDroppedDatabase(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWatchTest(t)
-		load, loads := w.catalogs.load, make(map[string]int)
+		load := w.catalogs.load
+		var loads atomic.Int32 // of the first database
 		forgotten := make(map[string]bool)
+		var forgetting sync.Mutex // each database has a goroutine
 		w.catalogs.load = func(ctx context.Context, database string) (*lb.Catalog, bool, error) {
-			loads[database]++
+			if database == "dropped0" {
+				loads.Add(1)
+			}
 			if err := w.refusal.Load(); err != nil {
 				return nil, false, err
 			}
 			return load(ctx, database)
 		}
-		w.catalogs.forgotten = func(database string) { forgotten[database] = true }
+		w.catalogs.forgotten = func(database string) {
+			forgetting.Lock()
+			defer forgetting.Unlock()
+			forgotten[database] = true
+		}
 		const dropped = maxCatalogLoads + 1
 		for i := range dropped {
 			w.use(fmt.Sprint("dropped", i))
@@ -296,8 +305,8 @@ func TestDroppedDatabase(t *testing.T) {
 		advance(time.Second)
 		opened := w.opened.Load()
 		advance(watchIdle / 2)
-		if w.opened.Load() != opened || loads["dropped0"] > 3 || len(forgotten) != dropped {
-			t.Errorf("%d logins more, %d readings, forgotten: %v", w.opened.Load()-opened, loads["dropped0"], forgotten)
+		if w.opened.Load() != opened || loads.Load() > 3 || len(forgotten) != dropped {
+			t.Errorf("%d logins more, %d readings, forgotten: %v", w.opened.Load()-opened, loads.Load(), forgotten)
 		}
 
 		for range 8 { // somebody still tries to use them
