@@ -69,7 +69,7 @@ func (h *HBA) visit(ctx context.Context, c ConnInfo, now Present, dir Directory)
 // rule returns the first rule for the connection. The error tells that a rule depends on something that
 // nobody can be asked about.
 func (v *visit) rule() (Rule, error) {
-	v.addr = v.from.Remote.Unmap().WithZone("")
+	v.addr = v.from.Remote.Unmap().WithZone("") // not in HBA.visit, which is inlined so that a prompt visit stays on the stack
 	for i := range v.hba.entries {
 		e := &v.hba.entries[i]
 		matches := e.transport.matches(v.from) && v.matchAddress(e.address) &&
