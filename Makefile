@@ -112,15 +112,10 @@ test-all: test test-races test-parser test-epoll packages-deps pacemaker-deps ##
 # scripts/postgres-version.sh 18 bin/postgresql-18 puts another one next to them, and installs nothing.
 VERSIONS ?= $(patsubst %/initdb,%,$(wildcard /usr/lib/postgresql/*/bin/initdb /usr/pgsql-*/bin/initdb $(CURDIR)/bin/postgresql-*/bin/initdb))
 test-versions: build ## failovers on each PostgreSQL of this machine, 13 to 18
-	$(MAKE) -j2 -O $(VERSIONS:%=%.agent)
 	@for dir in $(VERSIONS); do \
-		$$dir/postgres --version && PGPROXY_POSTGRES=$$dir $(GOTEST) $(QUICK) -run TestThreeHosts ./test/failover || exit 1; \
+		$$dir/postgres --version && PGPROXY_POSTGRES=$$dir $(GOTEST) $(QUICK) ./failover/agent && \
+			PGPROXY_POSTGRES=$$dir $(GOTEST) $(QUICK) -run TestThreeHosts ./test/failover || exit 1; \
 	done
-
-# The agent's tests wait most of their time, so two versions run at once. No such file is made.
-%.agent:
-	@$*/postgres --version
-	PGPROXY_POSTGRES=$* $(GOTEST) $(QUICK) ./failover/agent
 
 # The oldest and the newest PostgreSQL: make test has this machine's.
 OTHERS = 13 18
