@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
 // TestSystemd: `systemctl status` names the members that a new cluster waits for.
@@ -19,15 +21,6 @@ func TestSystemd(t *testing.T) {
 	}
 	defer systemd.Close()
 	t.Setenv("NOTIFY_SOCKET", path)
-	var ports []any
-	for range 2 {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		ports = append(ports, l.Addr().String())
-		l.Close()
-	}
 	m, _, _ := newTestMember(t, map[string]string{"secret": clusterSecret, "pgproxy.yaml": fmt.Sprintf(`name: h1
 data_dir: data
 listen: {address: "%[1]s", drain: 0s}
@@ -38,7 +31,7 @@ watchdog:
   listen: "%[2]s"
   secret_file: secret
   members: [{name: h1, address: "%[2]s"}, {name: h2, address: "127.0.0.1:1"}, {name: h3, address: "127.0.0.1:2"}]
-`, ports...)})
+`, pgtest.FreePort(t).Address(), pgtest.FreePort(t).Address())})
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- m.run(ctx) }()

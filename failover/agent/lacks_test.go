@@ -54,11 +54,7 @@ func TestUnreachableServers(t *testing.T) {
 		fake.ReadStartup(conn)
 		_, _ = conn.Write([]byte{'N'}) // no TLS
 	})
-	closed, err := pgtest.ReservePort()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer closed.Release()
+	closed := pgtest.FreePort(t)
 	backends := []cluster.Backend{{Name: "h1", Address: "127.0.0.1:1"}, {Name: "h2", Address: plain.Address}, {Name: "h3", Address: closed.Address()}}
 	cfg := Default()
 	cfg.Connect, cfg.Timeout, cfg.Replication.Options = "host="+t.TempDir(), time.Minute, "sslmode=require"
@@ -78,11 +74,7 @@ func TestUnreachableServers(t *testing.T) {
 func TestLacksOfOneServerOnTwoHosts(t *testing.T) {
 	w := newWorld(t, pgtest.Options{}, "none")
 	h1 := w.hosts["h1"]
-	closed, err := pgtest.ReservePort()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer closed.Release()
+	closed := pgtest.FreePort(t)
 	h1.run()
 	own := h1.agent.deps.State().Backend("h1").Address
 	cfg := h1.cfg

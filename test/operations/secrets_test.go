@@ -29,15 +29,7 @@ func TestTokenIsReplaced(t *testing.T) {
 		}
 		return path
 	}
-	var ports [3]*pgtest.Port
-	for i := range ports {
-		port, err := pgtest.ReservePort()
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(port.Release)
-		ports[i] = port
-	}
+	ports := []*pgtest.Port{pgtest.FreePort(t), pgtest.FreePort(t), pgtest.FreePort(t)}
 	const old, next = "b2xkIHRva2VuIG9mIHRoaXJ0eS10d28gYnl0ZXMhISE=", "bmV3IHRva2VuIG9mIHRoaXJ0eS10d28gYnl0ZXMhISE="
 	config := write("pgproxy.yaml", fmt.Sprintf(`name: test
 data_dir: %[1]s/data

@@ -122,11 +122,11 @@ const Patient = "timeout: 20s, retries: 3"
 // it is told to, with status 0.
 func StartWith(t *testing.T, binary string, c *pgtest.Cluster, o Options) *Proxy {
 	t.Helper()
-	port := reservePort(t)
+	port := pgtest.FreePort(t)
 	p := &Proxy{Port: port.Number, binary: binary, ended: make(chan error, 1), log: &logBuffer{}}
 	metrics := ""
 	if o.Metrics {
-		metrics = reservePort(t).Address()
+		metrics = pgtest.FreePort(t).Address()
 		p.Metrics = "http://" + metrics + "/metrics"
 	}
 	databases := []string{"postgres"}
@@ -155,16 +155,6 @@ func StartWith(t *testing.T, binary string, c *pgtest.Cluster, o Options) *Proxy
 	t.Cleanup(func() { p.stop(t) })
 	p.awaitReady(t, c)
 	return p
-}
-
-func reservePort(t *testing.T) *pgtest.Port {
-	t.Helper()
-	port, err := pgtest.ReservePort()
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(port.Release)
-	return port
 }
 
 // PID returns the process id of pgproxy.

@@ -31,19 +31,14 @@ func SharedDir() (string, error) {
 }
 
 // LockFile opens path and locks it for this process. Closing the file, or the end of
-// the process, unlocks it. Where another has the lock, LockFile waits, or without wait
-// returns EWOULDBLOCK.
-func LockFile(path string, wait bool) (*os.File, error) {
-	how := syscall.LOCK_EX
-	if !wait {
-		how |= syscall.LOCK_NB
-	}
+// the process, unlocks it. Where another has the lock, LockFile waits.
+func LockFile(path string) (*os.File, error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open lock file: %w", err)
 	}
 	for {
-		err := syscall.Flock(int(f.Fd()), how)
+		err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX)
 		if errors.Is(err, syscall.EINTR) {
 			continue
 		}

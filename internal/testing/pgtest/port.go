@@ -1,73 +1,50 @@
 package pgtest
 
 import (
-	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"os"
-	"path/filepath"
 	"strconv"
-	"syscall"
 
-	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
+	"golang.org/x/sys/unix"
 )
 
-// Ports are taken from below Linux's range for outgoing connections (32768 and
-// up), so that no client's socket takes one while its server restarts.
-const (
-	firstPort = 20000
-	lastPort  = 31999
-)
-
-// Port is a TCP port on 127.0.0.1 that no other user of this package on this
-// machine gets until it is released.
+// Port is a TCP port on 127.0.0.1 that the kernel gives to no other socket until it is released. A server can listen
+// on it, also again after a restart, if it sets SO_REUSEADDR as all servers do. While none does, clients are refused.
 type Port struct {
 	Number int
-	lock   *os.File
+	socket *os.File
 }
 
-// ReservePort finds a port that is free, and reserves it by a locked file.
+// ReservePort binds a socket to a free port and keeps it. The socket never listens: a child process has a copy of it
+// until it executes its program, and a listening copy would keep the server out.
 func ReservePort() (*Port, error) {
-	root, err := pgserver.SharedDir()
+	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return nil, err
-	}
-	dir := filepath.Join(root, "ports")
-	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, fmt.Errorf("reserve port: %w", err)
 	}
-	n := lastPort - firstPort + 1
-	start := rand.IntN(n)
-	for i := range n {
-		number := firstPort + (start+i)%n
-		lock, err := pgserver.LockFile(filepath.Join(dir, strconv.Itoa(number)), false)
-		if errors.Is(err, syscall.EWOULDBLOCK) {
-			continue
-		}
-		if err != nil {
-			return nil, fmt.Errorf("reserve port: %w", err)
-		}
-		if free(number) {
-			return &Port{Number: number, lock: lock}, nil
-		}
-		lock.Close()
+	p := &Port{socket: os.NewFile(uintptr(fd), "port")}
+	if p.Number, err = bindAndShare(fd); err != nil {
+		p.Release()
+		return nil, fmt.Errorf("reserve port: %w", err)
 	}
-	return nil, fmt.Errorf("reserve port: all of %d to %d are taken", firstPort, lastPort)
+	return p, nil
+}
+
+// bindAndShare allows sharing only after the bind, which therefore takes a port that no other socket has.
+func bindAndShare(fd int) (port int, err error) {
+	if err := unix.Bind(fd, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}); err != nil {
+		return 0, err
+	}
+	bound, err := unix.Getsockname(fd)
+	if err != nil {
+		return 0, err
+	}
+	return bound.(*unix.SockaddrInet4).Port, unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1)
 }
 
 // Address returns 127.0.0.1:number.
 func (p *Port) Address() string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(p.Number)) }
 
-// Release gives the port back. The lock file stays: removing it would let two
-// others lock different files of the same name.
-func (p *Port) Release() { p.lock.Close() }
-
-func free(port int) bool {
-	l, err := net.Listen("tcp4", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
-	if err != nil {
-		return false
-	}
-	l.Close()
-	return true
-}
+// Release gives the port back.
+func (p *Port) Release() { p.socket.Close() }

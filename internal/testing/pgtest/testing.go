@@ -29,6 +29,17 @@ func StartCluster(t testing.TB, o Options) *Cluster {
 	return c
 }
 
+// FreePort reserves a port until the end of the test.
+func FreePort(t testing.TB) *Port {
+	t.Helper()
+	p, err := ReservePort()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(p.Release)
+	return p
+}
+
 // Long leaves a test that takes minutes to make test-all: -short skips it, and the run names it at its end.
 func Long(t testing.TB) {
 	t.Helper()
