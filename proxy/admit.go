@@ -112,7 +112,7 @@ func (c *startingConn) Secure(ctx context.Context, config *tls.Config, read []by
 
 // takeOver makes an authenticated client one of the proxy, if there is room for it. ctx bounds its
 // session, which serve begins.
-func (s *Server) takeOver(ctx context.Context, a *admission.Client) (serve func(), err error) {
+func (s *Server) takeOver(ctx context.Context, a *admission.Client) (serve func(inTurn bool), err error) {
 	conn := a.Conn.(*startingConn)
 	k := conn.socket
 	c := &client{ClientInfo: a.ClientInfo, conn: k, raw: k, sock: k, loop: conn.loop, application: a.AppName}
@@ -127,7 +127,7 @@ func (s *Server) takeOver(ctx context.Context, a *admission.Client) (serve func(
 	}
 	k.keepUnread(a.Unread)
 	s.conns.Add(1)
-	return func() { s.beginSession(ctx, c) }, nil
+	return func(inTurn bool) { s.beginSession(ctx, c, inTurn) }, nil
 }
 
 // admit counts an authenticated client, which is told that it is in when its session
@@ -137,7 +137,7 @@ func (s *Server) admit(c *client) error {
 		s.clients.Add(-1)
 		return &pgError{Code: pgerrcode.TooManyConnections, Message: "pgproxy: sorry, too many clients already"}
 	}
-	if s.sockets() > allDescriptors().forClients() {
+	if s.sockets() > int(s.clientSockets.Load()) {
 		s.clients.Add(-1)
 		return errFewDescriptors
 	}
@@ -150,15 +150,14 @@ func (s *Server) admit(c *client) error {
 	return nil
 }
 
-// beginSession begins the session of a client that was admitted, at once where that does not wait.
-func (s *Server) beginSession(ctx context.Context, c *client) {
+// beginSession begins the session of a client that was admitted, at once where that does not wait. inTurn: the caller is the
+// client's event loop.
+func (s *Server) beginSession(ctx context.Context, c *client, inTurn bool) {
 	k := c.sock
 	alone := c.Replication != pgwire.ReplicationNone || c.Console // a goroutine serves it until its end
 	if !alone {
 		if params := s.sessions.paramsNow(c); params != nil {
-			if err := s.sessions.startSessionNow(ctx, c, params); err != nil {
-				s.closeClient(c, err)
-			}
+			s.sessions.startSessionNow(ctx, c, params, inTurn)
 			return
 		}
 		k.read = notify.NewSignal()

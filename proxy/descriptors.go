@@ -43,9 +43,12 @@ func (d descriptors) forServers() int { return d.limit - d.reserve }
 // sockets counts those of authenticated clients and of their connections to servers.
 func (s *Server) sockets() int { return int(s.clients.Load()) + s.pools.Open() }
 
-// crowded reports that a further client may only come in the place of one that has not authenticated yet.
+// crowded reports that a further client may only come in the place of one that has not authenticated yet. It is
+// called for each client that is accepted.
 func (s *Server) crowded() bool {
-	return s.sockets()+s.admitter.Starting() >= allDescriptors().forClients()
+	most := allDescriptors().forClients()
+	s.clientSockets.Store(int64(most))
+	return s.sockets()+s.admitter.Starting() >= most
 }
 
 // errFewDescriptors is for a client that has authenticated, and would take of the reserve.

@@ -14,8 +14,8 @@ type eventLoop struct {
 	*netpoll.Loop
 	index int              // among the loops
 	o     outputs          // of the session that is served
-	late  []*clientSession // those whose output waits for the end of the turn
-	kept  []byte           // that output
+	late  []*clientSession // those that wait for the end of the turn
+	kept  []byte           // their output
 	batch lateBatch
 }
 

@@ -2,7 +2,7 @@ package proxy
 
 import "github.com/pgproxy/pgproxy/proxy/netpoll"
 
-// Short output that waits for the end of an event loop's turn.
+// Short output, and the end of a session, that wait for the end of an event loop's turn.
 
 // maxLate bounds one such write, and maxKept all of them, in bytes.
 const (
@@ -20,20 +20,28 @@ func (l *eventLoop) deferWrite(s *clientSession, pieces [][]byte) []byte {
 		size += len(p)
 	}
 	from := len(l.kept)
-	// Another loop has a buffer of its own, and ends its turn at another time.
-	if l != s.client.loop || !l.Crowded() || size > maxLate || from+size > maxKept {
+	if !l.defers(s) || size > maxLate || from+size > maxKept {
 		return nil
 	}
+	l.serveLate(s)
+	for _, p := range pieces {
+		l.kept = append(l.kept, p...)
+	}
+	return l.kept[from:len(l.kept):len(l.kept)]
+}
+
+// defers reports that the session may leave work to the end of this turn. Another loop than its client's has a buffer of its own,
+// and ends its turn at another time.
+func (l *eventLoop) defers(s *clientSession) bool { return l == s.client.loop && l.Crowded() }
+
+// serveLate has the session served again at the end of the turn. Until then it does not end, unless it is aborted.
+func (l *eventLoop) serveLate(s *clientSession) {
 	if !s.io.late {
 		s.io.late = true
 		if l.late = append(l.late, s); len(l.late) == 1 {
 			l.AtEnd(l)
 		}
 	}
-	for _, p := range pieces {
-		l.kept = append(l.kept, p...)
-	}
-	return l.kept[from:len(l.kept):len(l.kept)]
 }
 
 // Turn is the end of a turn.

@@ -51,6 +51,8 @@ type Server struct {
 	addr    net.Addr       // of the first listener; set before ready is closed
 	clients atomic.Int64   // authenticated ones
 	conns   sync.WaitGroup // clients, from their admission to the end of their session
+
+	clientSockets atomic.Int64 // descriptors.forClients, when the last client was accepted
 }
 
 // New makes a Server. It reads the files that the configuration names, and opens
@@ -67,6 +69,7 @@ func New(cfg Config, deps Deps) (*Server, error) {
 		ready: make(chan struct{}),
 	}
 	s.cfg.Store(&cfg)
+	s.clientSockets.Store(int64(allDescriptors().forClients()))
 	admitting, err := admission.NewRules(cfg.Listen.admission(), s.log)
 	if err != nil {
 		return nil, err

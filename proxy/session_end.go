@@ -77,7 +77,7 @@ func (s *clientSession) markOver() {
 	s.wakeAll()
 }
 
-// unregister undoes answerStartup and open: nobody finds the session any more.
+// unregister undoes open: nobody finds the session any more.
 func (s *clientSession) unregister() {
 	s.env.commit.end()
 	s.shared.cancels.unregister(s.cancels)
@@ -88,7 +88,7 @@ func (s *clientSession) unregister() {
 // advance ends the session when that is over and the client has what there is for it. It returns true once: when
 // all that worked for the session has ended, too. The lock is held.
 func (s *clientSession) advance() (done bool) {
-	if s.mu.stage < stageReleased && (s.over() || s.mu.core.Closed() && s.mu.client.state == writeReady) {
+	if s.mu.stage < stageReleased && (s.over() || s.mu.core.Closed() && s.mu.client.state == writeReady && !s.io.late) {
 		s.writeLate()
 		aborted := s.over()
 		s.markOver()

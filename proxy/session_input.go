@@ -20,6 +20,7 @@ type ioState struct {
 	late         bool       // in late of a loop
 	posted       bool       // its loop is to see to it
 	inputBlocked bool       // what the client has sent waits for progress
+	uncounted    int32      // bytes of the response to the startup packet that are still to be sent
 	poolWait     poolWait
 	waitsSince   atomic.Int64 // it waits for a server connection; 0: it does not
 }
@@ -59,6 +60,9 @@ func (s *clientSession) readable(l *eventLoop, k *socket) (again bool) {
 			again = s.readServer(l, sv)
 		case k == s.client.sock:
 			again = s.readClient(l)
+			if s.mu.core.Closed() && l.defers(s) { // closing sends a packet, too
+				l.serveLate(s)
+			}
 		}
 	})
 	return again

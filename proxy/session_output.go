@@ -109,6 +109,13 @@ func (s *clientSession) write(w *writing) {
 	clear(w.pieces)
 }
 
+// writeResponse writes the response to the startup packet, which is the first output of a session.
+func (s *clientSession) writeResponse(w *writing, response []byte) {
+	s.io.uncounted = int32(len(response))
+	w.to, w.pieces = &s.mu.client, append(w.pieces[:0], response)
+	s.write(w)
+}
+
 // writeLate writes what waits for the end of the turn; the servers first, as emit does.
 func (s *clientSession) writeLate() {
 	for _, sv := range s.mu.servers {
@@ -156,7 +163,9 @@ func (s *clientSession) send(p *outbound, pieces [][]byte) {
 // countSent counts n bytes that a socket has taken.
 func (s *clientSession) countSent(p *outbound, n int) {
 	if p == &s.mu.client {
-		s.env.database.add(statSent, uint64(n))
+		login := min(n, int(s.io.uncounted))
+		s.io.uncounted -= int32(login)
+		s.env.database.add(statSent, uint64(n-login))
 	}
 }
 

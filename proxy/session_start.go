@@ -3,7 +3,6 @@ package proxy
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 
@@ -35,36 +34,53 @@ func (sh *sessions) startSession(ctx context.Context, c *client) error {
 	}
 	// Before it is read, a function that the session calls may be anything.
 	s.env.catalog.await(ctx)
-	return s.answerStartup(first)
+	s.open(nil, first)
+	return nil
 }
 
-// startSessionNow is startSession for a client whose initial parameters are known (paramsNow). It does not block.
-func (sh *sessions) startSessionNow(ctx context.Context, c *client, params *pool.InitialParams) error {
+// startSessionNow is startSession for a client whose initial parameters are known (paramsNow). It does not block. inTurn: the
+// caller is the client's event loop.
+func (sh *sessions) startSessionNow(ctx context.Context, c *client, params *pool.InitialParams, inTurn bool) {
+	var l *eventLoop
+	if inTurn {
+		l = c.loop
+	}
 	s := sh.newSession(ctx, c)
-	return s.answerStartup(s.startWithParams(session.Primary, params))
+	s.open(l, s.startWithParams(session.Primary, params))
 }
 
-// answerStartup begins the session with what it starts with.
-func (s *clientSession) answerStartup(first startState) error {
+// open begins the session with what it starts with: it answers the startup packet, makes the session known to those who end
+// sessions and look at them, and has its bytes moved. It does not block. l is the loop in whose turn that is; nil: in none.
+func (s *clientSession) open(l *eventLoop, first startState) {
 	sh, c := s.shared, s.client
 	s.cancels = sh.cancels.register(first.pid, c.protocol32(), s)
 	sh.logins.loggedIn(c, first.loan)
 	buf := responseBuffers.Get().(*responseBuffer)
 	defer responseBuffers.Put(buf)
-	if err := c.tell(s.startupResponse(buf[:0], &first)); err != nil {
-		sh.cancels.unregister(s.cancels)
+	response := s.startupResponse(buf[:0], &first)
+	start := s.coreStart(first)
+	begin := func(o *outputs) {
+		s.mu.core.Begin(start)
+		s.watchClient()
+		sh.add(s)
 		if first.loan != nil {
-			first.loan.Close()
+			s.fillSlot(first.slot, first.loan)
 		}
-		return fmt.Errorf("answer startup packet: %w", err)
+		s.writeResponse(&o[0], response)
+		s.emit(o, nil) // a recheck of all sessions may have left it out
 	}
-	s.open(first)
-	return nil
+	if l != nil {
+		s.serve(l, func() { begin(&l.o) })
+	} else {
+		s.locked(func() { begin(new(outputs)) })
+	}
+	if s.within.Err() != nil {
+		s.abort()
+	}
 }
 
-// open makes the session known to those who end sessions and look at them, and has its
-// bytes moved.
-func (s *clientSession) open(first startState) {
+// coreStart returns what the core of the session begins with.
+func (s *clientSession) coreStart(first startState) session.Start {
 	sh, c := s.shared, s.client
 	start := session.Start{Params: first.params, ReadOnly: c.readOnly}
 	if first.slot == session.Primary || first.duringPause { // without one nobody can say where a write was; reads go on
@@ -75,18 +91,7 @@ func (s *clientSession) open(first startState) {
 		start.PID, start.Renames, start.AppName = first.pid, c.renames, c.AppName
 		start.SharesListens = !c.readOnly // else its server says what it thinks of LISTEN
 	}
-	s.locked(func() {
-		s.mu.core.Begin(start)
-		s.watchClient()
-		s.shared.add(s)
-		if first.loan != nil {
-			s.fillSlot(first.slot, first.loan)
-		}
-		s.flush() // a recheck of all sessions may have left it out
-	})
-	if s.within.Err() != nil {
-		s.abort()
-	}
+	return start
 }
 
 // responseBuffer has room for most responses to a startup packet.

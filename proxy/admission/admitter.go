@@ -31,8 +31,9 @@ type Deps struct {
 	// Crowded reports that there is no room for a further client, but in the place of one that has not authenticated yet.
 	Crowded func() bool
 	// Admit takes an authenticated client, or says why there is no room for it. serve begins its
-	// session, which ctx bounds and which owns the connection from then on; it does not wait.
-	Admit func(ctx context.Context, c *Client) (serve func(), err error)
+	// session, which ctx bounds and which owns the connection from then on; it does not wait. inTurn: it is called
+	// by Startup.Readable.
+	Admit func(ctx context.Context, c *Client) (serve func(inTurn bool), err error)
 
 	// Open makes the connection of a client that was accepted.
 	Open func() Conn

@@ -23,10 +23,11 @@ type Startup struct {
 
 	mu struct {
 		sync.Mutex
-		rest  []byte                  // read, and not used yet
-		work  context.CancelCauseFunc // ends what a goroutine does for it; nil: none does
-		cause error                   // why it is to end, once that goroutine has ended
-		over  bool                    // closed, or handed to the session
+		rest   []byte                  // read, and not used yet
+		work   context.CancelCauseFunc // ends what a goroutine does for it; nil: none does
+		cause  error                   // why it is to end, once that goroutine has ended
+		over   bool                    // closed, or handed to the session
+		inTurn bool                    // Readable has the lock
 	}
 }
 
@@ -56,7 +57,9 @@ func (s *Startup) Readable(buf []byte) (again bool) {
 		s.closeWith(fmt.Errorf("read: %w: %w", err, errSilent))
 		return false
 	}
+	s.mu.inTurn = true
 	s.feed(buf[:n+r])
+	s.mu.inTurn = false
 	return !s.mu.over && s.mu.work == nil
 }
 
@@ -219,6 +222,6 @@ func (s *Startup) admit() {
 	}
 	s.mu.over, s.mu.rest = true, nil
 	s.slot.Leave()
-	serve()
+	serve(s.mu.inTurn)
 	s.admitter.starting.Done()
 }

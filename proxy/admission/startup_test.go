@@ -119,9 +119,9 @@ func TestHandOver(t *testing.T) {
 		var got *Client
 		served := 0
 		conn := testStart(t, func(d *Deps) {
-			d.Admit = func(_ context.Context, c *Client) (func(), error) {
+			d.Admit = func(_ context.Context, c *Client) (func(bool), error) {
 				got = c
-				return func() { served++ }, nil
+				return func(bool) { served++ }, nil
 			}
 		})
 		query := pgwire.AppendQuery(nil, "SELECT 1")
@@ -163,9 +163,9 @@ func TestRecentLogin(t *testing.T) {
 				}
 				return known
 			}
-			d.Admit = func(_ context.Context, c *Client) (func(), error) {
+			d.Admit = func(_ context.Context, c *Client) (func(bool), error) {
 				got = c
-				return func() {}, nil
+				return func(bool) {}, nil
 			}
 		})
 		conn.in = pgwire.AppendStartup(nil, pgwire.Version30, []pgwire.Parameter{{Name: "user", Value: "ann"}})
@@ -180,7 +180,7 @@ func TestRecentLogin(t *testing.T) {
 func TestNoRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		conn := testStart(t, func(d *Deps) {
-			d.Admit = func(context.Context, *Client) (func(), error) {
+			d.Admit = func(context.Context, *Client) (func(bool), error) {
 				return nil, &pgwire.Error{Code: "53300", Message: "full"}
 			}
 		})
