@@ -83,8 +83,8 @@ func (a *Acceptor) stop() {
 	}
 }
 
-// Readable accepts connections. again: there may be more.
-func (a *Acceptor) Readable() (again bool) {
+// Readable accepts connections, and calls watched with those that have got their slot at once. again: there may be more.
+func (a *Acceptor) Readable(watched func(Conn)) (again bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for range maxAccepts {
@@ -101,7 +101,7 @@ func (a *Acceptor) Readable() (again bool) {
 		if none {
 			return false
 		}
-		if crowded := a.enter(fd, from); crowded {
+		if crowded := a.enter(fd, from, watched); crowded {
 			return true // whose place it has taken is closed first
 		}
 	}
@@ -133,7 +133,7 @@ func (a *Acceptor) resume() {
 
 // enter starts a connection when it has its slot; until then nobody else is accepted. crowded: there was only room for it in the
 // place of another one. The lock is held.
-func (a *Acceptor) enter(fd int, from netip.AddrPort) (crowded bool) {
+func (a *Acceptor) enter(fd int, from netip.AddrPort, watched func(Conn)) (crowded bool) {
 	admitter := a.admitter
 	s := admitter.newStartup(from, a.serving)
 	s.ReadOnly = a.readOnly
@@ -146,7 +146,9 @@ func (a *Acceptor) enter(fd int, from netip.AddrPort) (crowded bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if admitter.halfOpen.Try(s.slot) <= 0 {
-		s.start(fd)
+		if s.start(fd); !s.mu.over {
+			watched(s.Conn)
+		}
 		return s.slot.Replaces
 	}
 	a.mu.state = acceptorPaused
