@@ -41,7 +41,7 @@ func (s *Server) watchListener(from net.Listener, a *admission.Acceptor) (admiss
 	return &w.conn, nil
 }
 
-// Readable accepts connections. Those of this loop are read in this turn: the kernel hands one out with its first packet.
+// Readable accepts connections. Those of this loop are read in this turn: the kernel hands a TCP connection out with its first packet.
 func (w *watchedListener) Readable(l *netpoll.Loop) (again bool) {
 	return w.acceptor.Readable(func(watched admission.Conn) {
 		if c := watched.(*startingConn); c.loop.Loop == l {

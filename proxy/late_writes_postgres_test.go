@@ -10,8 +10,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// TestClientsComeAndGoInOneTurn: clients that have left make room for those that come behind them, although both wait for the end
-// of the turn. A statement behind a startup packet is answered behind the response to it, which is not counted as sent.
+// TestClientsComeAndGoInOneTurn: clients that have left before a loop is told of new ones make room for them, although both wait
+// for the end of the turn. A statement behind a startup packet is answered behind the response to it, which is not counted as sent.
 func TestClientsComeAndGoInOneTurn(t *testing.T) {
 	const clients = 4
 	trust := "local all all trust\nhost all all all trust\n"
@@ -23,6 +23,7 @@ func TestClientsComeAndGoInOneTurn(t *testing.T) {
 	var inside []net.Conn
 	var answered uint64
 	for range 10 {
+		eventually(t, "wait for the goroutines that got connections", func() error { return noneSpawned(s.sessions) })
 		leaving := inside
 		inside = nil
 		betweenTurns(s.sessions.loops[0], func() {
@@ -56,6 +57,19 @@ func TestClientsComeAndGoInOneTurn(t *testing.T) {
 			t.Errorf("%d bytes are counted as sent, want %d", totals["app"][statSent], answered)
 		}
 	})
+}
+
+// noneSpawned returns an error while a goroutine works for a session, which cannot end before it.
+func noneSpawned(sh *sessions) error {
+	for _, s := range sh.all() {
+		s.mu.Lock()
+		n := s.mu.spawned
+		s.mu.Unlock()
+		if n > 0 {
+			return fmt.Errorf("session %d has %d", s.id, n)
+		}
+	}
+	return nil
 }
 
 // betweenTurns calls f while the loop stands still: all that f sends comes in one turn.

@@ -85,8 +85,8 @@ func (s *clientSession) unregister() {
 	s.shared.remove(s)
 }
 
-// advance ends the session when that is over and the client has what there is for it. It returns true once: when
-// all that worked for the session has ended, too. The lock is held.
+// advance ends the session when that is over, the client has what there is for it, and it does not wait for the end of its
+// loop's turn. It returns true once: when all that worked for the session has ended, too. The lock is held.
 func (s *clientSession) advance() (done bool) {
 	if s.mu.stage < stageReleased && (s.over() || s.mu.core.Closed() && s.mu.client.state == writeReady && !s.io.late) {
 		s.writeLate()

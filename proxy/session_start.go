@@ -67,15 +67,15 @@ func (s *clientSession) open(l *eventLoop, first startState) {
 			s.fillSlot(first.slot, first.loan)
 		}
 		s.writeResponse(&o[0], response)
-		s.emit(o, nil) // a recheck of all sessions may have left it out
+		s.emit(o, nil)             // a recheck of all sessions may have left it out
+		if s.within.Err() != nil { // and so may their abort
+			s.markOver()
+		}
 	}
 	if l != nil {
 		s.serve(l, func() { begin(&l.o) })
 	} else {
 		s.locked(func() { begin(new(outputs)) })
-	}
-	if s.within.Err() != nil {
-		s.abort()
 	}
 }
 

@@ -213,7 +213,7 @@ func lockDemos() (unlock func(), err error) {
 	if err := os.MkdirAll(demoStateDir, 0o700); err != nil {
 		return nil, fmt.Errorf("make directory: %w", err)
 	}
-	f, err := pgserver.LockFile(demoStateDir+"/lock")
+	f, err := pgserver.LockFile(demoStateDir + "/lock")
 	if err != nil {
 		return nil, fmt.Errorf("lock the demos: %w", err)
 	}

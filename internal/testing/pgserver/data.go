@@ -97,7 +97,7 @@ func (b Binaries) template(ctx context.Context, args []string) (string, error) {
 	}
 	key := sha256.Sum256([]byte(b.Dir + "\n" + strings.Join(args, "\n") + "\n" + roles))
 	base := filepath.Join(root, fmt.Sprintf("template-%d-%s", b.Major, hex.EncodeToString(key[:6])))
-	lock, err := LockFile(base+".lock")
+	lock, err := LockFile(base + ".lock")
 	if err != nil {
 		return "", err
 	}
