@@ -137,6 +137,18 @@ func TestTargetIsJudged(t *testing.T) {
 	}
 }
 
+// TestSystemsAreComparedRoundByRound: the machine becomes half as fast in the middle of the second round.
+func TestSystemsAreComparedRoundByRound(t *testing.T) {
+	var p report
+	for _, round := range [][2]float64{{10, 15}, {10, 30}, {20, 30}} {
+		p.add(benchCase{name: "load"}, pgbouncer, measurement{CPU: round[0]})
+		p.add(benchCase{name: "load"}, pgproxy, measurement{CPU: round[1]})
+	}
+	if got, _ := (target{"load", perUnit, pgproxy, pgbouncer, 2}).judge(&p); got.Measured != 1.5 {
+		t.Errorf("%v of PgBouncer's time, want 1.5", got.Measured)
+	}
+}
+
 func TestTables(t *testing.T) {
 	var p report
 	load := benchCase{name: "load", unit: "tx"}

@@ -41,19 +41,24 @@ func medians(runs []measurement) (m measurement) {
 			return measurement{Err: run.Err}
 		}
 	}
-	median := reflect.ValueOf(&m).Elem()
-	for i := range median.NumField() {
-		if !median.Field(i).CanFloat() {
+	fields := reflect.ValueOf(&m).Elem()
+	for i := range fields.NumField() {
+		if !fields.Field(i).CanFloat() {
 			continue
 		}
 		var all []float64
 		for _, run := range runs {
 			all = append(all, reflect.ValueOf(run).Field(i).Float())
 		}
-		slices.Sort(all)
-		median.Field(i).SetFloat((all[(len(all)-1)/2] + all[len(all)/2]) / 2)
+		fields.Field(i).SetFloat(median(all))
 	}
 	return m
+}
+
+// median sorts the numbers, of which there is one at least.
+func median(all []float64) float64 {
+	slices.Sort(all)
+	return (all[(len(all)-1)/2] + all[len(all)/2]) / 2
 }
 
 // result is one case on one system: the medians of its rounds.

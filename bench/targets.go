@@ -27,6 +27,16 @@ var (
 	standbys   = metric{"% by standbys", func(m measurement) float64 { return m.StandbyShare }, true}
 )
 
+// ratio compares two systems round by round, and returns the median. A machine has fast and slow minutes: the median of one system
+// may be from a fast one, and that of the other from a slow one.
+func (m metric) ratio(runs, base []measurement) float64 {
+	ratios := make([]float64, len(runs))
+	for round := range runs {
+		ratios[round] = m.of(runs[round]) / m.of(base[round])
+	}
+	return median(ratios)
+}
+
 // target bounds a metric of a system.
 type target struct {
 	benchCase string
@@ -126,7 +136,7 @@ func (t target) judge(p *report) (row targetRow, ok bool) {
 	switch {
 	case base.System != t.of:
 		row.Target += " / " + t.than
-		row.Measured /= t.metric.of(base.measurement)
+		row.Measured = t.metric.ratio(of.Runs, base.Runs)
 	case base.Case != t.benchCase:
 		row.Target += " - " + t.than
 		row.Measured -= t.metric.of(base.measurement)
