@@ -19,7 +19,7 @@ func (p *pass) otherHost(b *cluster.Backend) *cluster.Backend {
 
 // specs returns the backends of the leader's file, as far as all members can read them.
 func (p *pass) specs() []cluster.Spec {
-	if p.state.Format >= cluster.Format {
+	if p.state.Format >= cluster.ThirdRelease {
 		return p.in.Backends
 	}
 	all := slices.Clone(p.in.Backends)

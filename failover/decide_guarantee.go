@@ -20,7 +20,7 @@ const (
 // guaranteed has the primary's commits wait for standbys as failover.synchronous says. It is one entry to choose them and
 // another when they are in force; until then the record of the old ones holds as well (S5).
 func guaranteed(p *pass) {
-	if p.state.Format < cluster.Format || p.state.Operation.BarrierBegun() {
+	if p.state.Format < cluster.ThirdRelease || p.state.Operation.BarrierBegun() {
 		return
 	}
 	rule, g, primary := p.rule(), p.state.Guarantee, p.state.Backend(p.state.Primary)

@@ -25,7 +25,7 @@ func troubled(p *pass) {
 	}
 	for _, b := range p.backends() {
 		found := p.problems(b)
-		if p.state.Format < cluster.Format { // earlier releases know one at a time
+		if p.state.Format < cluster.ThirdRelease { // earlier releases know one at a time
 			found = found[:min(1, len(found))]
 		}
 		if b.Name == p.state.Former {
@@ -54,7 +54,7 @@ func troubled(p *pass) {
 func (p *pass) restated(now, before cluster.Problem) bool {
 	l := p.local(p.state.Backend(now.Backend))
 	lasts := now.Kind == cluster.ProblemNoReaders || l != nil && slices.Contains(l.Known(), now)
-	return p.state.Format == cluster.Format && lasts && now.Detail != before.Detail
+	return p.state.Format >= cluster.ThirdRelease && lasts && now.Detail != before.Detail
 }
 
 // calm returns for how long a problem has not been there, as far as this leader knows.
@@ -65,7 +65,7 @@ func (p *pass) calm(known cluster.Problem) time.Duration {
 // report proposes to note a problem, or that it is over.
 func (p *pass) report(problem cluster.Problem, over bool) {
 	c := cluster.Command{Kind: cluster.KindTrouble, Backend: problem.Backend, Problem: problem.Kind, Reason: problem.Detail, Off: over}
-	if p.state.Format < cluster.Format {
+	if p.state.Format < cluster.ThirdRelease {
 		c.Problem, c.Reason, c.Off = cluster.ProblemUnknown, problem.Text(), false
 		if over {
 			c.Reason = ""
@@ -93,7 +93,7 @@ func (p *pass) problems(b *cluster.Backend) (all []cluster.Problem) {
 	if p.notStreaming(b) {
 		add(cluster.ProblemNotStreaming, p.state.Primary)
 	}
-	if p.state.Format == cluster.Format { // earlier releases have no such kinds
+	if p.state.Format >= cluster.ThirdRelease { // earlier releases have no such kinds
 		if l := p.local(b); l != nil {
 			all = append(all, l.Known()...)
 			if l.Server == cluster.ServerUnknown && l.Postmaster == cluster.PostmasterRunning && l.Trouble != "" {
@@ -130,7 +130,7 @@ func (p *pass) noReaders() (why string) {
 
 // recoveryWaits: an order to copy a server anew stays in force until it is done.
 func recoveryWaits(p *pass) {
-	if p.state.Format < cluster.Format || p.state.Operation != nil {
+	if p.state.Format < cluster.ThirdRelease || p.state.Operation != nil {
 		return
 	}
 	for i := range p.state.Backends {

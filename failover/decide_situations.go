@@ -25,7 +25,7 @@ func backendDown(p *pass) {
 // seen when the switchover is over. Until b is back as a standby it has no role.
 func (p *pass) stoppedForSwitchover(b *cluster.Backend) bool {
 	agent := p.local(b)
-	if p.state.Format < cluster.Format || agent == nil || agent.Postmaster == cluster.PostmasterKilled || p.views[b.Name].finding.verdict != verdictDead || b.Role != cluster.RoleUnknown {
+	if p.state.Format < cluster.ThirdRelease || agent == nil || agent.Postmaster == cluster.PostmasterKilled || p.views[b.Name].finding.verdict != verdictDead || b.Role != cluster.RoleUnknown {
 		return false
 	}
 	if o := p.state.Operation; o != nil {

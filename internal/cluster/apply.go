@@ -266,7 +266,7 @@ func (e *edit) fault(c Command) error {
 	switch {
 	case c.Member == "":
 		return errors.New("whose file it is, is missing")
-	case e.Format < Format: // as the second release does: an event each time, and nothing else
+	case e.Format < ThirdRelease: // as the second release does: an event each time, and nothing else
 		e.addEvent(p.event(c.Reason == ""))
 	case c.Reason == "" || c.Off:
 		e.endProblem(p)
@@ -482,7 +482,7 @@ func (e *edit) toRebuild(b *Backend, reason string) {
 
 func (e *edit) detach(b *Backend, c Command) error {
 	switch {
-	case b.Name == e.Primary && b.Status == StatusDown && e.Operation == nil && e.Format >= Format: // lost, and given up
+	case b.Name == e.Primary && b.Status == StatusDown && e.Operation == nil && e.Format >= ThirdRelease: // lost, and given up
 		e.clearPrimary(c.Reason)
 	case b.Name == e.Primary:
 		return fmt.Errorf("%s is the primary", b.Name)

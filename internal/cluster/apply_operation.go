@@ -256,7 +256,7 @@ func (e *edit) raiseFormat(c Command) error {
 	if c.Format <= e.Format {
 		return nil
 	}
-	if e.Format < Format && c.Format == Format {
+	if e.Format < ThirdRelease && c.Format >= ThirdRelease {
 		e.leaveLegacy()
 	}
 	e.Format = c.Format

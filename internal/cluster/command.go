@@ -130,7 +130,7 @@ type Command struct {
 	Silent time.Duration `json:"silent,omitempty"` // KindBegin: since the old primary last answered
 	Lost   *Loss         `json:"lost,omitempty"`
 	Logs   []KnownLog    `json:"logs,omitempty"`
-	// Of Format on:
+	// Of ThirdRelease on:
 	Problem    ProblemKind `json:"problem,omitempty"`    // 0 up to SecondRelease, where Reason is a text, and "" the end
 	Switchover bool        `json:"switchover,omitempty"` // KindSetStatus: it was stopped for a switchover
 	Until      time.Time   `json:"until,omitzero"`       // KindPause, KindDetach: for how long the order is expected to stay
@@ -148,7 +148,7 @@ func (c Command) level() int {
 	case c.Kind >= KindSessionsEnded, c.Kind == KindLoss && c.Lost == nil && c.Reason != "",
 		c.Problem != ProblemUnknown, c.Switchover, c.Renew, !c.Until.IsZero(), c.Chosen != nil,
 		slices.ContainsFunc(c.Backends, func(s Spec) bool { return s.Storage != "" }):
-		return Format
+		return ThirdRelease
 	case c.Kind == KindTrouble || c.Kind == KindLoss || c.Kind == KindFault:
 		return SecondRelease
 	}

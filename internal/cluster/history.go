@@ -61,7 +61,7 @@ func (e *edit) recordChange(before *State, c Command) {
 	change := Change{At: e.at, From: before.LastPrimary(), To: e.Primary, Timeline: e.Timeline}
 	if i := e.Interruption; i != nil {
 		change.Kind, change.Reason, change.NoWrites = i.Kind, i.Reason, max(e.at.Sub(i.Since), 0)
-	} else if old := before.Backend(before.Primary); old != nil && old.Status == StatusDown && e.Format >= Format {
+	} else if old := before.Backend(before.Primary); old != nil && old.Status == StatusDown && e.Format >= ThirdRelease {
 		change.NoWrites = e.at.Sub(old.Since) // somebody else has promoted the new one
 	}
 	if o := before.Operation; change.From == change.To || o != nil && o.Kind == Switchover {

@@ -238,7 +238,7 @@ func (s *State) Problem(backend string) *Problem {
 // Fault returns what is wrong with a member's files; "" nothing of that kind.
 func (s *State) Fault(member string, kind ProblemKind) string {
 	all := s.Problems
-	if s.Format < Format {
+	if s.Format < ThirdRelease {
 		all = fileFaults(s.Events)
 	}
 	for _, p := range all {

@@ -31,8 +31,11 @@ type Backend struct {
 const (
 	FirstRelease  = 2
 	SecondRelease = 6 // Changes, Interruption, Logs, and one trouble for each backend
-	// Format is the highest level that this program reads: events and problems are data.
-	Format = 7
+	ThirdRelease  = 7 // events and problems are data; Guarantee, Disk
+	FourthRelease = 8 // outages in Changes, and the problems that come with them
+	// Format is the highest level that this program reads. Use it only to reject newer data and to report what a member reads.
+	// A condition on a feature names the release that introduced the feature, because Format changes.
+	Format = FourthRelease
 )
 
 // State is the agreed truth about the cluster. It is immutable: Apply makes a new one.
