@@ -54,6 +54,8 @@ type Decision struct {
 	// Gone are the standbys that commits wait for and that do not stream, as the primary's agent has it; Unreached those that a majority
 	// fails to reach.
 	Gone, Unreached []string
+	// Stalled are the standbys that are connected to the primary and confirm no WAL.
+	Stalled []string
 	// Waiting says why there is no primary that works and none is adopted, or what the
 	// operation under way waits for; "" when there is a primary and no operation.
 	Waiting string
@@ -84,6 +86,9 @@ func Decide(in Input) Decision {
 		if end, idle := p.idle(b); idle {
 			d.Idle[b.Name] = end
 		}
+		if p.stalled(b) {
+			d.Stalled = append(d.Stalled, b.Name)
+		}
 		if p.state.Guarantee.By(b.Name) == nil {
 			continue
 		}
@@ -98,6 +103,7 @@ func Decide(in Input) Decision {
 }
 
 var situations = []func(*pass){
+	outageBegins,
 	backendDown,
 	flushed,
 	drained,
@@ -130,6 +136,7 @@ var situations = []func(*pass){
 	recoveryWaits,
 	notReplaced,
 	holders,
+	outageGoesOn,
 	formatRaised,
 }
 

@@ -41,8 +41,23 @@ func (p *pass) available(member string) bool {
 	return p.in.present(member) && slices.Contains(p.in.Voters, member)
 }
 
-// unfit returns why that member should not hold the address; "" it is fit.
+// unfit returns why a member should not hold the address, or "" if it is fit.
 func (p *pass) unfit(member, address string) string {
+	if why := p.cannotHold(member, address); why != "" {
+		return why
+	}
+	if p.cutFromPrimary(member) {
+		return member + " does not reach the primary"
+	}
+	if why := cluster.Reports(p.in.Reports).CannotServe(member, p.in.Now); why != "" {
+		return member + " cannot serve: " + why
+	}
+	return ""
+}
+
+// cannotHold returns why clients could not connect to the address on that member, whatever it sees of the primary. It returns
+// "" if they could.
+func (p *pass) cannotHold(member, address string) string {
 	if member == "" {
 		return "nobody holds it"
 	}
@@ -53,22 +68,35 @@ func (p *pass) unfit(member, address string) string {
 	if !ok {
 		return "" // a new leader waits for its first report
 	}
-	i := slices.IndexFunc(r.Links, func(l cluster.Link) bool { return l.Address == address })
-	switch {
+	switch l := r.Link(address); {
 	case r.Witness:
 		return member + " is a witness"
 	case r.Leaving:
 		return member + " is stopping"
-	case i < 0:
+	case l == nil:
 		return member + " has no such address in its configuration"
-	case !r.Links[i].Carrier:
+	case !l.Carrier:
 		return member + " has no carrier"
-	case !r.Links[i].Gateway && p.someGateway(address):
+	case !l.Gateway && p.someGateway(address):
 		return member + " does not reach its gateway"
-	case p.cutFromPrimary(member):
-		return member + " does not reach the primary"
+	case r.Fault != "":
+		return member + " cannot serve: " + r.Fault
+	case l.Failed:
+		return member + " cannot put it on its interface"
+	}
+	if a := p.state.Address(address); a != nil && a.Holder == member {
+		if since, why := cluster.Reports(p.in.Reports).Unreached(*a, p.in.Now); why != "" && p.in.Now.Sub(since) >= cluster.OutageAfter {
+			return why
+		}
 	}
 	return ""
+}
+
+// missesPrimary reports whether a member's last health check of the primary has failed although others reach it. That is too
+// little to take an address away, and enough not to give the member one.
+func (p *pass) missesPrimary(member string) bool {
+	b := p.state.Backend(p.state.Primary)
+	return b != nil && b.Status == cluster.StatusUp && p.views[b.Name].reached > 0 && slices.Contains(p.views[b.Name].failed, member)
 }
 
 // someGateway: a member that is there reaches a gateway. If none does, it is the
@@ -116,13 +144,16 @@ func (p *pass) cutFromPrimary(member string) bool {
 	return enough && answered >= p.majority()
 }
 
-// fittest returns the member that gets an address: the leader when it is fit,
-// since it is known to be there; else the first by name; "" nobody is fit.
+// fittest returns the member that gets an address, or "" if none is fit. Members that reach the primary come first. Among
+// them it is the leader, which is known to be there, or else the first by name.
 func (p *pass) fittest(address string) string {
 	fit := slices.DeleteFunc(slices.Clone(p.in.Voters), func(m string) bool {
 		_, reported := p.in.Reports[m]
 		return !reported || p.unfit(m, address) != ""
 	})
+	if reach := slices.DeleteFunc(slices.Clone(fit), p.missesPrimary); len(reach) > 0 {
+		fit = reach
+	}
 	if slices.Contains(fit, p.in.Self) {
 		return p.in.Self
 	}

@@ -19,6 +19,8 @@ type candidate struct {
 	replays  uint64 // what it has yet to replay, in units of maxLag; much with recovery_min_apply_delay
 	order    int    // in the list of backends: the configured priority
 	copied   bool   // it is to be copied anew, and has its old data
+	unfit    bool   // its disk takes no writes, or a majority does not reach it
+	wanted   bool   // an operator has named it
 }
 
 // choose returns the standby to promote, or why there is none (S5):
@@ -27,7 +29,8 @@ type candidate struct {
 //     acknowledged commit is on the newest of them (unreported), and no lost standby had
 //     more (hadMore): PostgreSQL may have changed its synchronous standby before that was
 //     recorded
-//  3. the newest log wins, then who has less of it to replay, then the order of the backends
+//  3. the standby with the most WAL wins; among equals the one that an operator has named, then one that can write and is
+//     reached, then the one with less WAL to replay, then the order of the backends
 //
 // The old primary itself, when it runs as a standby, has all that it acknowledged. Only if there is no other, it is one that an
 // operator wants to be copied anew.
@@ -65,12 +68,24 @@ func (p *pass) newest(reported []candidate, old string) (*candidate, string) {
 		return nil, fmt.Sprintf("what was acknowledged may be on %s alone", strings.Join(missing, ", "))
 	}
 	best := slices.MaxFunc(reported, func(a, b candidate) int {
-		return cmp.Or(cmp.Compare(a.timeline, b.timeline), cmp.Compare(a.end, b.end), cmp.Compare(b.replays, a.replays), cmp.Compare(b.order, a.order))
+		return cmp.Or(cmp.Compare(a.timeline, b.timeline), cmp.Compare(a.end, b.end), prefer(a.wanted, b.wanted), prefer(!a.unfit, !b.unfit),
+			cmp.Compare(b.replays, a.replays), cmp.Compare(b.order, a.order))
 	})
 	if lost := p.hadMore(best, reported); lost != "" {
 		return nil, fmt.Sprintf("%s had more of the log than %s, and may hold what was acknowledged", lost, best.name)
 	}
 	return &best, ""
+}
+
+// prefer orders true above false.
+func prefer(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case a:
+		return 1
+	}
+	return -1
 }
 
 // hadMore returns a standby that has not reported, is not recorded as synchronous, and had more of the log than best.

@@ -35,6 +35,7 @@ func guaranteed(p *pass) {
 	}
 	chosen := p.chosen(*rule, l)
 	switch {
+	case !chosen.Is(g) && g != nil && g.InForce && p.aboutToBeReplaced(primary):
 	case !chosen.Is(g):
 		reason := ""
 		if len(chosen.Names) == 0 {
@@ -66,7 +67,7 @@ func (p *pass) chosen(rule cluster.SyncRule, primary *cluster.Local) *cluster.Ch
 		b := &p.state.Backends[i]
 		streams := slices.Contains(primary.Followers, b.Name)
 		switch {
-		case !p.mayConfirm(b):
+		case !p.mayConfirm(b), p.stalled(b), primary.RemoteApply && p.delayed(b):
 		case p.state.Guarantee.By(b.Name) != nil && p.confirms(b, streams):
 			now = append(now, b.Name)
 		case streams && p.reached(b):
@@ -76,13 +77,28 @@ func (p *pass) chosen(rule cluster.SyncRule, primary *cluster.Local) *cluster.Ch
 	return p.choice(rule, p.state.Primary, append(now, spare...))
 }
 
-// choice returns what commits of a server are to wait for where those standbys are there, the best first.
+// stalled reports whether the primary's agent has seen a standby confirm nothing while WAL was waiting for it.
+func (p *pass) stalled(b *cluster.Backend) bool {
+	l := p.local(p.state.Backend(p.state.Primary))
+	return l != nil && slices.Contains(l.Stalled, b.Name)
+}
+
+// delayed reports whether a standby has recovery_min_apply_delay. What its agent said last still holds if that is silent now.
+func (p *pass) delayed(b *cluster.Backend) bool {
+	l := p.in.Reports[b.Agent].Local
+	return l != nil && l.Backend == b.Name && l.Delayed
+}
+
+// choice returns what commits of a server are to wait for where those standbys are there, the best first. Delayed
+// standbys come last.
 func (p *pass) choice(rule cluster.SyncRule, primary string, there []string) *cluster.Chosen {
+	delayedLast := func(a, b *cluster.Backend) int { return prefer(p.delayed(a), p.delayed(b)) }
+	slices.SortStableFunc(there, func(a, b string) int { return delayedLast(p.state.Backend(a), p.state.Backend(b)) })
 	if rule.Method == cluster.SyncFirst && len(there) > rule.Standbys {
 		there = there[:rule.Standbys]
 	}
 	if rule.Strict && len(there) < rule.Standbys { // commits wait until enough of them come
-		for _, b := range p.byGuarantee() {
+		for _, b := range slices.SortedStableFunc(slices.Values(p.byGuarantee()), delayedLast) {
 			if len(there) < rule.Standbys && b.Name != primary && b.Agent != "" && !slices.Contains(there, b.Name) {
 				there = append(there, b.Name)
 			}
@@ -144,7 +160,8 @@ func (p *pass) chosenFor(candidate string) *cluster.Chosen {
 	var there []string
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
-		if l := p.local(b); b.Name != candidate && l != nil && l.Server == cluster.ServerStandby && p.mayConfirm(b) && p.reached(b) {
+		if l := p.local(b); b.Name != candidate && l != nil && l.Server == cluster.ServerStandby && p.mayConfirm(b) && p.reached(b) &&
+			!(l.Delayed && l.RemoteApply) {
 			there = append(there, b.Name)
 		}
 	}

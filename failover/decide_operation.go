@@ -16,6 +16,9 @@ const detachWait = 3 * time.Second
 // answers, to stop what is left of it.
 const stopOldWait = 300 * time.Millisecond
 
+// rejoinWait is how long a member may take to find a leader that was elected without it.
+const rejoinWait = 3 * time.Second
+
 // agentStartWait is how long an agent may take, on top of restart_wait, until it begins to start a server that has ended.
 const agentStartWait = 5 * time.Second
 
@@ -34,7 +37,7 @@ func primaryLost(p *pass) {
 		o, ok := p.ready(old)
 		demoted = ok && o.Role == cluster.RoleStandby
 	}
-	if !p.views[old.Name].down && !demoted && !p.diskHangs(old) {
+	if !p.views[old.Name].down && !demoted && !p.diskHangs(old) && p.unusable(old) == "" {
 		return
 	}
 	if why := p.whyNoFailover(old); why != "" {
@@ -89,6 +92,28 @@ func (p *pass) startsAgain(old *cluster.Backend) bool {
 	return p.mayStart(old) && since < 2*p.in.RestartWait+agentStartWait
 }
 
+// resumes reports whether the recorded primary was fenced (S7) and its agent is about to undo that. A new leader waits a moment
+// for the agent's first report, because the members that elected it may have met before the others.
+func (p *pass) resumes(old *cluster.Backend) bool {
+	if old.Name != p.state.Primary || !p.managed() || !p.voter(old.Agent) {
+		return false
+	}
+	r, reported := p.in.Reports[old.Agent]
+	if !reported {
+		o, ok := p.ready(old)
+		return ok && o.Role == cluster.RoleStandby && p.in.Now.Sub(p.in.Since) < rejoinWait
+	}
+	l := p.local(old)
+	if l == nil || !l.Fenced || l.Server == cluster.ServerPrimary || r.Fault != "" {
+		return false
+	}
+	wait := p.in.RestartWait + agentStartWait
+	if l.Server == cluster.ServerStarting { // it replays WAL that no other server may have
+		wait = max(wait, p.in.StartWait)
+	}
+	return p.in.Now.Sub(p.in.Known.Fenced) < wait
+}
+
 // mayStart reports whether the agent of the lost primary could start it again.
 func (p *pass) mayStart(old *cluster.Backend) bool {
 	l := p.local(old)
@@ -125,6 +150,9 @@ func (p *pass) whyLost(old *cluster.Backend, demoted bool) string {
 	if l := p.views[old.Name]; l.down {
 		return l.whyDown()
 	}
+	if !p.diskHangs(old) {
+		return p.unusable(old)
+	}
 	return fmt.Sprintf("disk hangs: it has not taken a write for %v, nor the rest of the server's log", p.in.DiskWait)
 }
 
@@ -150,6 +178,9 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 			return "no standby has the rest of its log yet, which it still sends"
 		}
 	}
+	if p.resumes(old) {
+		return "it was fenced, and is being started as the primary again"
+	}
 	if p.startsAgain(old) {
 		return "it is being started again"
 	}
@@ -163,12 +194,15 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 	for i := range p.state.Backends {
 		if b := &p.state.Backends[i]; b.Name != old.Name && (p.mayBecomePrimary(b) || p.keepsData(b)) {
 			l := p.local(b)
-			there = append(there, candidate{name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, copied: b.Recovery != nil})
+			there = append(there, candidate{name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, copied: b.Recovery != nil, unfit: l.Storage != ""})
 		}
 	}
 	best, why := p.choose(there, old.Name)
 	if best == nil {
 		return "no standby can be promoted: " + why
+	}
+	if why := p.whyNotReplaced(old, *best, there); why != "" {
+		return why
 	}
 	// It may come back, and could not during a failover, in which its agent keeps it stopped. One that runs and cannot be
 	// reached gets a failover at once, which stops it and has it started again, but only once. One that is not down, or that
@@ -231,7 +265,8 @@ func (p *pass) couldFollow(b *cluster.Backend, l *cluster.Local) bool {
 }
 
 // flushed: the primary of a switchover has little left to write when it is stopped. Its clients have
-// noticed nothing so far.
+// noticed nothing so far. The checkpoint only shortens the stop, so a switchover goes on if it fails, and does not wait for
+// it while writes fail anyway.
 func flushed(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseCheckpoint {
@@ -243,13 +278,11 @@ func flushed(p *pass) {
 	switch why := p.cannotSwitch(o, p.in.StopWait); {
 	case why != "":
 		p.end("%s", why)
-	case l != nil && l.Operation == o.ID && l.Failed != "":
-		p.end("%s", l.Failed)
 	case far && p.inPhase() >= max(p.in.StopWait, p.in.PromoteWait):
 		p.end("%s lags by more than %d MB", o.Target, maxLag>>20)
 	case far:
 		p.wait("%s: %s lags by more than %d MB", o.Kind, o.Target, maxLag>>20)
-	case p.bothAnswer(o) && l.Operation == o.ID && l.Flushed:
+	case p.bothAnswer(o) && (l.Operation == o.ID && (l.Flushed || l.Failed != "") || p.state.Outage != nil || p.storageFails(o)):
 		p.advance(cluster.PhaseDrain, "", "")
 	default:
 		p.wait("%s: %s writes a checkpoint", o.Kind, o.Old)
@@ -291,7 +324,7 @@ func (p *pass) cannotSwitch(o *cluster.Operation, agents time.Duration) string {
 		return o.Old + " runs as a standby"
 	case target != nil && target.Server != cluster.ServerStandby || p.views[o.Target].down:
 		return o.Target + " is not a standby that can be reached"
-	case ready && !seen.Streaming:
+	case ready && !seen.Streaming && !p.storageFails(o):
 		return o.Target + " does not stream, and would not get the last of the log"
 	case late && target == nil:
 		return "the agent of " + o.Target + " does not answer"
@@ -339,7 +372,10 @@ func oldStopped(p *pass) {
 	}
 	l, target := p.local(p.state.Backend(o.Old)), p.local(p.state.Backend(o.Target))
 	mine := l != nil && l.Operation == o.ID
+	unclean := mine && l.Failed != "" || p.inPhase() >= p.in.StopWait && !(mine && l.Stopped)
 	switch {
+	case p.state.Format >= cluster.FourthRelease && l != nil && (o.Forced || unclean && l.Storage != ""):
+		p.advance(cluster.PhaseDetach, "", o.Old+" cannot write its files, and so cannot shut down cleanly")
 	case mine && l.Failed != "":
 		p.advance(cluster.PhaseRestart, "", l.Failed)
 	case mine && l.Stopped && p.views[o.Target].down:
@@ -456,6 +492,7 @@ func (p *pass) reported(o *cluster.Operation) (all []candidate) {
 			seen, _ := p.ready(b)
 			all = append(all, candidate{
 				name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, replays: seen.LagBytes / maxLag, order: i, copied: b.Recovery != nil,
+				unfit: l.Storage != "" || p.views[b.Name].reached < p.majority(), wanted: b.Name == o.Target,
 			})
 		}
 	}
@@ -595,6 +632,7 @@ func (p *pass) advance(to cluster.Phase, candidate, reason string) {
 	if candidate != "" {
 		c.Chosen = p.chosenFor(candidate)
 	}
+	c.Forced = to == cluster.PhaseBarrier && p.storageFails(p.state.Operation)
 	if to != cluster.PhaseDrain { // until then there is a primary
 		c.Logs = p.logs()
 	}

@@ -15,6 +15,8 @@ const (
 	// streamWait is for how long a standby may get no log. Its agent waits as long for one that it has rewound, and has changed by
 	// then what it can.
 	streamWait = 2 * time.Minute
+	// stalledWait is how long a standby's stream may stall before that is a problem. Commits cease to wait for it much earlier.
+	stalledWait = 10 * time.Second
 )
 
 // troubled: something is wrong with a server that goes on being used, or is not any more. What keeps a former primary from
@@ -38,7 +40,7 @@ func troubled(p *pass) {
 				p.report(f, false)
 			}
 		}
-		if v := p.views[b.Name]; !v.ok || v.finding.verdict != verdictAlive && v.finding.verdict != verdictSlow || b.Status == cluster.StatusDown || p.diskHangs(b) {
+		if v := p.views[b.Name]; !v.ok || v.finding.verdict != verdictAlive && v.finding.verdict != verdictSlow || b.Status == cluster.StatusDown || p.diskHangs(b) || p.unusable(b) != "" {
 			continue
 		}
 		for _, known := range p.state.Problems {
@@ -90,7 +92,7 @@ func (p *pass) problems(b *cluster.Backend) (all []cluster.Problem) {
 	if why != "" {
 		add(cluster.ProblemLoginRefused, strings.Join(refused, ", ")+": "+why)
 	}
-	if p.notStreaming(b) {
+	if p.notStreaming(b) || p.stalledFor(b) >= stalledWait {
 		add(cluster.ProblemNotStreaming, p.state.Primary)
 	}
 	if p.state.Format >= cluster.ThirdRelease { // earlier releases have no such kinds
@@ -149,6 +151,14 @@ func recoveryWaits(p *pass) {
 	}
 }
 
+// stalledFor returns how long the primary's agent has been reporting that a standby confirms no WAL.
+func (p *pass) stalledFor(b *cluster.Backend) time.Duration {
+	if since := p.in.Known.Stalled[b.Name]; !since.IsZero() && p.stalled(b) {
+		return p.in.Now.Sub(since)
+	}
+	return 0
+}
+
 // notStreaming reports whether a standby has got no log for streamWait, or gets none yet.
 func (p *pass) notStreaming(b *cluster.Backend) bool {
 	known := p.in.Known.Idle[b.Name]
@@ -179,7 +189,7 @@ func (p *pass) idle(b *cluster.Backend) (end cluster.LSN, idle bool) {
 // notReplaced: the primary is lost, and stays the primary. Operators find the reason in the events.
 func notReplaced(p *pass) {
 	old := p.state.Backend(p.state.Primary)
-	if old == nil || p.state.Operation != nil || !p.managed() || old.Status != cluster.StatusDown && !p.diskHangs(old) || p.inStatus(old) < detachWait {
+	if old == nil || p.state.Operation != nil || !p.managed() || old.Status != cluster.StatusDown && !p.diskHangs(old) && p.unusable(old) == "" || p.inStatus(old) < detachWait {
 		return
 	}
 	if why := p.whyNoFailover(old); why != "" {

@@ -14,9 +14,10 @@ const lateWait = 30 * time.Second
 
 // reader is a member that could hold an address for read-only sessions.
 type reader struct {
-	member string
-	server *cluster.Backend
-	reads  *cluster.Reads
+	member  string
+	server  *cluster.Backend
+	reads   *cluster.Reads
+	stalled bool // its standby gets no WAL or is not reached, so the address does not move there
 }
 
 // standby reports that the member's server is a standby in use.
@@ -33,12 +34,13 @@ func (p *pass) readers(address string) []reader {
 	for _, m := range p.members() {
 		links := p.in.Reports[m].Links
 		i := slices.IndexFunc(links, func(l cluster.Link) bool { return l.Address == address && l.Reads != nil })
-		if i < 0 || p.unfit(m, address) != "" {
+		if i < 0 || p.unfit(m, address) != "" || p.missesPrimary(m) && p.state.Address(address).Holder != m {
 			continue
 		}
 		r := reader{member: m, reads: links[i].Reads}
 		if j := slices.IndexFunc(p.state.Backends, func(b cluster.Backend) bool { return b.Agent == m }); j >= 0 {
 			r.server = &p.state.Backends[j]
+			r.stalled = p.state.Address(address).Holder != m && (p.stalled(r.server) || !p.reached(r.server))
 		}
 		all = append(all, r)
 	}
@@ -49,6 +51,8 @@ func (p *pass) readers(address string) []reader {
 // readRank is less for those who should hold the address, and unfitReader for those who must not.
 func (p *pass) readRank(r *reader) int {
 	switch {
+	case r.standby() && r.stalled:
+		return unfitReader
 	case r.standby() && r.reads.Late == 0 && slices.Contains(p.state.Sync.Standbys, r.server.Name):
 		return 0
 	case r.standby() && r.reads.Late == 0:
@@ -90,7 +94,8 @@ func (p *pass) holdReadAddress(a cluster.Address) {
 	case all[i].standby() && all[i].reads.Late == 0:
 		return
 	case all[i].standby():
-		if all[i].reads.Late < lateWait || best == nil || !best.reads.Near || !best.standby() {
+		// Where the others do not reach its standby any more, the host of the primary is better, too.
+		if all[i].reads.Late < lateWait || best == nil || best.standby() && !best.reads.Near || !best.standby() && p.reached(all[i].server) {
 			return
 		}
 		why = fmt.Sprintf("%s has been late for %v", all[i].server.Name, all[i].reads.Late.Truncate(time.Second))

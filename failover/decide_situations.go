@@ -31,8 +31,8 @@ func (p *pass) stoppedForSwitchover(b *cluster.Backend) bool {
 	if o := p.state.Operation; o != nil {
 		return o.Kind == cluster.Switchover && o.Old == b.Name && o.Phase != cluster.PhaseBarrier
 	}
-	n := len(p.state.Changes)
-	return n > 0 && p.state.Changes[n-1].Kind == cluster.Switchover && p.state.Changes[n-1].From == b.Name
+	c := p.state.LastChange()
+	return c != nil && c.Kind == cluster.Switchover && c.From == b.Name
 }
 
 // whyDown returns the row of the table that says so, with its evidence.
@@ -55,9 +55,14 @@ func primaryDemoted(p *pass) {
 	if p.state.Operation != nil {
 		return
 	}
-	if _, o, ok := p.recorded(); ok && o.Role == cluster.RoleStandby {
-		p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: "it says that it is a standby"})
+	b, o, ok := p.recorded()
+	if !ok || o.Role != cluster.RoleStandby || p.resumes(b) {
+		return
 	}
+	if l := p.local(b); l != nil && l.Server == cluster.ServerPrimary && !p.in.Known.Resumed.IsZero() && o.At.Add(-o.ProbeDuration).Before(p.in.Known.Resumed) {
+		return // the probe saw it while it was fenced
+	}
+	p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: "it says that it is a standby"})
 }
 
 // primaryWentBack: what answers in the recorded primary's place is a primary, but

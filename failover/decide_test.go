@@ -27,7 +27,7 @@ var testStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 // With agents, backend hN has the agent mN unless it is alone, and there are three voting members. The
 // lines of decide are then reports, MEMBER: ITEM, ITEM...; a member without a line
 // is gone, one with "=" reports as before, of one with "late" there is the last report only. ITEM is NAME WHAT for what it sees of a
-// backend, "local WHAT" for its agent's server, "link WHAT", or a word. Without
+// backend, "local WHAT" for its agent's server, "link WHAT", "writes WHAT" (see parseOutcome), or a word. Without
 // agents the lines are NAME WHAT, as the one member sees it.
 //
 // WHAT of a backend is primary or standby with tl=N (default 1) and sys=N (default
@@ -241,6 +241,8 @@ func (s *script) parseItem(t *testing.T, d *datadriven.TestData, r *cluster.Repo
 				l.Carrier = false
 			case "no-gateway":
 				l.Gateway = false
+			case "missing":
+				l.Missing, l.Failed = 4*time.Second, true
 			case "foreign":
 				l.Foreign = "02:00:00:00:00:99"
 			case "replication":
@@ -249,14 +251,21 @@ func (s *script) parseItem(t *testing.T, d *datadriven.TestData, r *cluster.Repo
 				l.Reads = &cluster.Reads{Near: word != "far", StandbysOnly: word == "reads-standbys"}
 			default:
 				late, ok := strings.CutPrefix(word, "late=")
-				seconds, err := strconv.Atoi(late)
+				n, err := strconv.Atoi(late)
 				if !ok || err != nil {
 					d.Fatalf(t, "unknown word %q", word)
 				}
-				l.Reads = &cluster.Reads{Late: time.Duration(seconds) * time.Second}
+				l.Reads = &cluster.Reads{Late: time.Duration(n) * time.Second}
 			}
 		}
 		r.Links = append(r.Links, l)
+	case "writes":
+		r.Outcome = s.parseOutcome(t, d, w[1:])
+	case "fault":
+		r.Fault = "its data_dir takes no writes"
+	case "unreached":
+		a := s.state.Address(w[1])
+		r.Unreached = append(r.Unreached, cluster.Unreached{Address: a.Address, Holder: a.Holder, For: seconds(t, w[2])})
 	case "witness":
 		r.Witness = true
 	case "leaving":
@@ -273,6 +282,45 @@ func (s *script) parseItem(t *testing.T, d *datadriven.TestData, r *cluster.Repo
 	default:
 		r.Probes = append(r.Probes, parseProbe(t, d, w))
 	}
+}
+
+func seconds(t *testing.T, text string) time.Duration {
+	return time.Duration(atoi(t, text)) * time.Second
+}
+
+// parseOutcome reads what follows "writes": ok=SECONDS since a probe succeeded, served, or STEP=SECONDS for which that step has
+// failed, with code=SQLSTATE, hangs, storage, lsn=N and ended=SECONDS.
+func (s *script) parseOutcome(t *testing.T, d *datadriven.TestData, w []string) *cluster.Outcome {
+	o := new(cluster.Outcome)
+	for _, word := range w {
+		switch key, value, _ := strings.Cut(word, "="); key {
+		case "ok":
+			o.Committed = seconds(t, value) + 1
+		case "assumed":
+			o.Assumed = true
+		case "served":
+			o.Served = 1
+		case "no_lease", "no_primary", "paused", "login", "write", "commit":
+			age := seconds(t, value)
+			o.Failure = &cluster.Failure{Step: cluster.WriteStep(key), Worked: age + time.Second, Began: age}
+			if o.Failure.Step.Probed() {
+				o.Failure.Backend, o.Failure.Timeline, o.Failure.Probed = s.state.Primary, s.state.Timeline, age
+			}
+		case "code":
+			o.Failure.SQLState = value
+		case "hangs":
+			o.Failure.Hangs = true
+		case "storage":
+			o.Failure.Storage = true
+		case "lsn":
+			o.Failure.LSN = cluster.LSN(atoi(t, value))
+		case "ended":
+			o.Failure.Ended = seconds(t, value) + 1
+		default:
+			d.Fatalf(t, "unknown word %q", word)
+		}
+	}
+	return o
 }
 
 // addSync has a member tell whom the primary waits for, from what it says of the standbys. They have all that was
@@ -434,6 +482,18 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 			l.Followers = strings.Split(value, "+")
 		case "in-force":
 			l.Guaranteed = s.state.Guarantee.ID
+		case "stalled":
+			l.Stalled = strings.Split(value, "+")
+		case "full":
+			l.Storage = "its disk is full"
+		case "wal-stalled":
+			l.WALStalled = seconds(t, value)
+		case "delayed":
+			l.Delayed = true
+		case "remote-apply":
+			l.RemoteApply = true
+		case "fenced":
+			l.Fenced = true
 		case "marker":
 			l.Marker = true
 		case "disk":

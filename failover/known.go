@@ -26,11 +26,13 @@ type Known struct {
 	Since time.Time
 	Runs  map[string]time.Time // since when the agent of each backend has told that its postmaster runs
 	Heard time.Time            // when a standby last got something from the primary; zero: none has told
+	// Fenced is since when the primary's agent has been reporting a fence, and Resumed when it ceased to. Either may be zero.
+	Fenced, Resumed time.Time
 
 	Troubled map[cluster.Problem]time.Time // when each problem last was in Decision.Troubled
 	Idle     map[string]Idle               // of those in Decision.Idle
 
-	Gone, Unreached map[string]time.Time // since when each standby has been in those of Decision
+	Gone, Unreached, Stalled map[string]time.Time // since when each standby has been in those of Decision
 }
 
 // Idle is since when a standby has got no log.
@@ -110,6 +112,7 @@ func (k Known) Decided(d Decision, at time.Time) Known {
 		}
 	}
 	k.Idle, k.Gone, k.Unreached = idle, since(k.Gone, d.Gone, at), since(k.Unreached, d.Unreached, at)
+	k.Stalled = since(k.Stalled, d.Stalled, at)
 	if len(d.Troubled) == 0 {
 		return k
 	}
@@ -165,7 +168,9 @@ func heardBy(s *cluster.State, reports map[string]cluster.Reported) (last time.T
 func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since, at time.Time) Known {
 	if !since.Equal(k.Since) {
 		k.Since, k.Runs, k.Heard, k.Troubled, k.Idle, k.Gone, k.Unreached = since, nil, time.Time{}, nil, nil, nil, nil
+		k.Fenced, k.Stalled = time.Time{}, nil
 	}
+	k = k.hearFence(s, reports, at)
 	logs, runs := make(map[string]Log, len(s.Backends)), make(map[string]time.Time, len(s.Backends))
 	for i := range s.Backends {
 		b := &s.Backends[i]
@@ -201,5 +206,20 @@ func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since
 		k.Heard = heard
 	}
 	k.Logs, k.Runs = logs, runs
+	return k
+}
+
+// hearFence returns k after the report of the primary's agent about a fence.
+func (k Known) hearFence(s *cluster.State, reports map[string]cluster.Reported, at time.Time) Known {
+	var l *cluster.Local
+	if b := s.Backend(s.Primary); b != nil {
+		l = reports[b.Agent].Local
+	}
+	switch fenced := l != nil && l.Fenced && l.Server != cluster.ServerPrimary; {
+	case fenced && k.Fenced.IsZero():
+		k.Fenced = at
+	case !fenced && !k.Fenced.IsZero():
+		k.Fenced, k.Resumed = time.Time{}, at
+	}
 	return k
 }

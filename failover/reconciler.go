@@ -178,8 +178,13 @@ func (r *Reconciler) reconcile(ctx context.Context, since time.Time) time.Durati
 // recheckAfter returns for how long d stands if nothing changes. Where all is well, only a member
 // that falls silent makes a difference.
 func (in *Input) recheckAfter(d Decision) time.Duration {
-	if len(d.Commands) > 0 || len(d.Probe) > 0 || d.Waiting != "" || in.State.Operation != nil {
+	if len(d.Commands) > 0 || len(d.Probe) > 0 || d.Waiting != "" || in.State.Operation != nil || in.State.Outage != nil || len(d.Stalled) > 0 {
 		return tick
+	}
+	for _, r := range in.Reports {
+		if r.Outcome.Failing() != nil || len(r.Unreached) > 0 {
+			return tick
+		}
 	}
 	for i := range in.State.Backends {
 		if b := &in.State.Backends[i]; b.Status != cluster.StatusUp || in.State.Problem(b.Name) != nil {
@@ -269,6 +274,10 @@ func level(c cluster.Command) slog.Level {
 		cluster.KindDetach, cluster.KindAttach, cluster.KindAdvance, cluster.KindHold, cluster.KindSync,
 		cluster.KindRecover, cluster.KindRecovered, cluster.KindSetFailover, cluster.KindFormat, cluster.KindPause, cluster.KindLoss, cluster.KindFault,
 		cluster.KindSessionsEnded, cluster.KindInForce, cluster.KindDisk:
+	case cluster.KindOutage:
+		if !c.Off {
+			return slog.LevelError
+		}
 	case cluster.KindAcceptLoss:
 		return slog.LevelWarn
 	case cluster.KindGuarantee:

@@ -22,12 +22,16 @@ const cutOffHeader = "Pgproxy-Cut-Off"
 type CutOff struct {
 	Member  string    `json:"member"`
 	Since   time.Time `json:"since"`
-	Primary string    `json:"primary"`       // that it has last heard of; "" none
-	Others  []string  `json:"others"`        // members that may know more; where New is set, those that are missing
-	New     bool      `json:"new,omitempty"` // it has never been connected with them, as before a new cluster begins
+	Primary string    `json:"primary"`         // that it has last heard of; "" none
+	Others  []string  `json:"others"`          // members that may know more; where New is set, those that are missing
+	New     bool      `json:"new,omitempty"`   // it has never been connected with them, as before a new cluster begins
+	Fault   string    `json:"fault,omitempty"` // a fault of its own that costs it its lease, such as a full data_dir
 }
 
 func (c *CutOff) Error() string {
+	if c.Fault != "" {
+		return fmt.Sprintf("%s CANNOT SERVE since %s UTC: %s.", c.Member, c.Since.UTC().Format(time.DateTime), c.Fault)
+	}
 	if c.New && len(c.Others) == 0 {
 		return c.Member + " knows no cluster yet, and waits for the other members to take it in."
 	} else if c.New {
@@ -51,7 +55,7 @@ func (d *Deps) cutOff() *CutOff {
 	if time.Since(since) < CutOffAfter {
 		return nil
 	}
-	c := &CutOff{Member: d.Member, Since: since, Primary: d.Cluster.State().Primary, New: d.Cluster.State().Epoch == 0}
+	c := &CutOff{Member: d.Member, Since: since, Primary: d.Cluster.State().Primary, New: d.Cluster.State().Epoch == 0, Fault: d.fault()}
 	for _, m := range d.Watchdog().Members {
 		if m.Name != d.Member && m.State != stateNone {
 			c.Others = append(c.Others, m.Name)

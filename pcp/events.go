@@ -92,13 +92,13 @@ func (s *Server) events(ctx context.Context, r *request) error {
 // Loss is what a former primary had and the new one has not.
 type Loss = cluster.Loss
 
-// Change is one change of the primary. One to itself was an interruption.
+// Change is a change of the primary, or an outage without one. From and To are the same if the primary stayed or came back.
 type Change struct {
 	At       time.Time `json:"at"`   // since then To takes writes
 	From     string    `json:"from"` // "" there was none
 	To       string    `json:"to"`
 	Timeline uint32    `json:"timeline"`
-	Kind     string    `json:"kind"` // failover, switchover, or unknown: no operation led to it
+	Kind     string    `json:"kind"` // failover, switchover, outage, or unknown: no operation led to it
 	Reason   string    `json:"reason"`
 	By       string    `json:"by"`                // who ordered it; "" nobody did
 	NoWrites float64   `json:"no_writes_seconds"` // for how long nobody took writes
@@ -106,9 +106,16 @@ type Change struct {
 	Unknown  string    `json:"unknown,omitempty"`
 }
 
+// KindOutage is the Kind of a Change that is an outage without a failover or switchover.
+const KindOutage = "outage"
+
 func newChange(s *cluster.State, c cluster.Change) Change {
+	kind := c.Kind.String()
+	if c.OnlyOutage() {
+		kind = KindOutage
+	}
 	return Change{
-		At: c.At, From: c.From, To: c.To, Timeline: c.Timeline, Kind: c.Kind.String(), Reason: c.Reason,
+		At: c.At, From: c.From, To: c.To, Timeline: c.Timeline, Kind: kind, Reason: c.Reason,
 		By: orderedBy(c.Reason), NoWrites: c.NoWrites.Seconds(), Lost: c.Lost, Unknown: unknownLoss(s, c),
 	}
 }

@@ -18,9 +18,9 @@ type Problem struct {
 	Note   bool      `json:"note,omitempty"` // it needs nobody, or not yet
 }
 
-func problems(s *cluster.State, now time.Time) []Problem {
+func problems(found []cluster.Problem, now time.Time) []Problem {
 	all := []Problem{}
-	for _, p := range s.Standing() {
+	for _, p := range found {
 		all = append(all, Problem{Kind: p.Kind.String(), Node: p.Backend, Member: p.Member, Since: p.Since, Text: Brief(p.Text()), Note: p.Note(now)})
 	}
 	return all

@@ -229,8 +229,8 @@ func (s *Server) awaitFollowers(ctx context.Context, r *request, primary string,
 			return false, nil
 		}
 		sentence := fmt.Sprintf("%s is the primary on timeline %d", primary, state.Timeline)
-		if n := len(state.Changes); n > 0 && state.Changes[n-1].To == primary {
-			sentence += fmt.Sprintf("; writes waited %.1fs", state.Changes[n-1].NoWrites.Seconds())
+		if c := state.LastChange(); c != nil && c.To == primary {
+			sentence += fmt.Sprintf("; writes waited %.1fs", c.NoWrites.Seconds())
 		}
 		if len(servers) == 0 { // the other host has the disk, and no server
 			return true, r.out.end("%s", sentence)
@@ -263,6 +263,8 @@ func (s *Server) mayPromote(ctx context.Context, node string) error {
 		return conflict("a %s is under way", state.Operation.Kind)
 	case old == nil:
 		return conflict("there is no primary to take over from")
+	case old != target && old.Status == cluster.StatusDown && state.Guarantee.AtStake(old.Name) != "":
+		return conflict("%s is down, and %s; pgproxy promote %s --accept-loss gives that up", old.Name, state.Guarantee.AtStake(old.Name), node)
 	case old == target:
 		return conflict("%s is the primary already", node)
 	}
@@ -280,6 +282,9 @@ func (s *Server) streams(ctx context.Context, node string) error {
 		return err
 	}
 	for _, r := range reports {
+		if f := r.Outcome.Failing(); f != nil && f.Storage { // no standby may be able to stream, and S5 decides in the end
+			return nil
+		}
 		if slices.ContainsFunc(r.Probes, func(p cluster.ProbeResult) bool { return p.Backend == node && p.Streaming }) {
 			return nil
 		}

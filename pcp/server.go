@@ -80,6 +80,12 @@ type Deps struct {
 	AddMember    func(ctx context.Context, name, address string, witness bool) error
 	RemoveMember func(ctx context.Context, name string) error
 
+	// Outcome, Fault and Synchronous may be nil. They return this member's observation of writes, what keeps the member
+	// itself from working, and whether its configuration has failover.synchronous.
+	Outcome     func() *cluster.Outcome
+	Fault       func() string
+	Synchronous func() bool
+
 	// Of this member.
 	Observations func() map[string]cluster.Observation
 	Checks       func(backend string) Checks

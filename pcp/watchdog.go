@@ -20,7 +20,8 @@ type Watchdog struct {
 
 	// Operation is the failover or switchover under way; null: none, or the member is of the first release.
 	Operation *Operation `json:"operation,omitempty"`
-	Problems  []Problem  `json:"problems"` // null: the member is of an earlier release
+	Problems  []Problem  `json:"problems"`         // null: the member is of an earlier release
+	Outage    *Outage    `json:"outage,omitempty"` // nil while clients can write
 }
 
 // FailoverText says whether pgproxy replaces a lost primary.
@@ -99,11 +100,15 @@ type MemberStatus struct {
 
 // newWatchdog joins what is known about the members.
 func (d *Deps) newWatchdog(s *cluster.State, reports map[string]cluster.Reported) Watchdog {
-	status := d.Watchdog()
+	status, now := d.Watchdog(), time.Now()
+	s = d.withOutage(s, now)
 	w := Watchdog{
 		Leader: status.Leader, Term: status.Term, Quorum: status.Quorum,
 		Failover: !s.FailoverOff, External: !d.Managed, Members: make([]Member, len(status.Members)), Operation: newOperation(s.Operation),
-		Problems: problems(s, time.Now()),
+		Problems: problems(append(s.Standing(), d.observed(s, reports, now)...), now),
+	}
+	if o := s.Outage; o != nil {
+		w.Outage = &Outage{Since: o.Since, Cause: o.Cause, SQLState: o.SQLState, Text: o.Why()}
 	}
 	if s.Paused != nil {
 		w.Paused = &Pause{Since: s.Paused.Since, Reason: s.Paused.Reason, By: orderedBy(s.Paused.Reason)}

@@ -286,6 +286,13 @@ func (e *sessionEnv) Failed(slot session.Slot, fatal bool) {
 	}
 }
 
+// SuspectPrimary asks for a write probe.
+func (e *sessionEnv) SuspectPrimary() {
+	if !e.own.client.readOnly {
+		e.shared.suspicions.Add(1)
+	}
+}
+
 // Routed notes when a batch was sent.
 func (e *sessionEnv) Routed(session.Slot) { e.asked = e.time() }
 

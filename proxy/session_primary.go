@@ -6,7 +6,6 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
-	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
@@ -77,7 +76,7 @@ func (s *clientSession) limitQueuedWait() {
 					return
 				}
 				s.mu.pauseTimer = nil
-				s.mu.core.FailQueued(pool.NoPrimary(s.shared.cluster.State(), s.shared.cfg.Load().Hold.Timeout).Encode(pgwire.SeverityError))
+				s.mu.core.FailQueued(s.shared.pools.Refuse(s.shared.cfg.Load().Hold.Timeout).Encode(pgwire.SeverityError))
 				s.progressed()
 				s.flush()
 			})

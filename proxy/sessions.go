@@ -56,15 +56,17 @@ type sessions struct {
 	log             *slog.Logger
 	logins          *loginLog
 
-	lastID    atomic.Uint64
-	routing   atomic.Pointer[routing]
-	addrDrain atomic.Pointer[addrDrain]
-	paused    atomic.Bool            // every session has been told of the pause
-	limits    atomic.Pointer[limits] // see setLimits
-	relimit   notify.Signal          // limits has changed
-	reroute   notify.Signal          // cfg has changed
-	counts    *clientCounts
-	shutdown  atomic.Pointer[[]byte] // what idle sessions are told when all are to end
+	firstID    uint64 // lastID before the first session
+	lastID     atomic.Uint64
+	suspicions atomic.Uint64 // calls of sessionEnv.SuspectPrimary
+	routing    atomic.Pointer[routing]
+	addrDrain  atomic.Pointer[addrDrain]
+	paused     atomic.Bool            // every session has been told of the pause
+	limits     atomic.Pointer[limits] // see setLimits
+	relimit    notify.Signal          // limits has changed
+	reroute    notify.Signal          // cfg has changed
+	counts     *clientCounts
+	shutdown   atomic.Pointer[[]byte] // what idle sessions are told when all are to end
 
 	roundRobin        lb.WeightedRoundRobin // over all servers, for the first choice of a session
 	standbyRoundRobin lb.WeightedRoundRobin // over the standbys
@@ -90,7 +92,8 @@ func newSessions(cfg Config, deps Deps, p *pool.Pool, c *cancelRegistry, to *bac
 	}
 	sh.mu.byID = make(map[uint64]*clientSession)
 	sh.shown = newShownRounds(deps.Cluster, to, sh.committing)
-	sh.lastID.Store(idRange * (1 + rand.Uint64N(1e9)))
+	sh.firstID = idRange * (1 + rand.Uint64N(1e9))
+	sh.lastID.Store(sh.firstID)
 	sh.counts, sh.relimit, sh.reroute = newClientCounts(), notify.NewSignal(), notify.NewSignal()
 	sh.setLimits(cfg.Limits)
 	sh.cfg.Store(&cfg)

@@ -33,8 +33,10 @@ func (w *Watchdog) seekLeader(ctx context.Context) {
 	n := w.node.Load()
 	for {
 		changed := w.leaderChanged.Next()
-		var again <-chan time.Time
-		if w.leaderAddress() == "" && len(n.servers()) > 0 {
+		again := time.After(w.cfg.Lease)
+		// A member may get the leader's heartbeats and still be unable to connect to the leader for a lease.
+		unleased := !w.LeaseEnd().IsZero() && time.Since(w.LeaseEnd()) >= w.cfg.Lease && w.DiskFault() == ""
+		if (w.leaderAddress() == "" || unleased) && len(n.servers()) > 0 {
 			w.askState(ctx, n)
 			again = time.After(discoverInterval)
 		}

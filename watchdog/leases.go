@@ -1,6 +1,7 @@
 package watchdog
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,6 +31,8 @@ type leaseRequest struct {
 type leaseAnswer struct {
 	Grant    lease.Grant `json:"grant"`
 	Hardware []string    `json:"hardware,omitempty"` // addresses of all members' links
+	// WritesFail says that a member reports failing writes, so that every member should try for itself.
+	WritesFail bool `json:"writes_fail,omitempty"`
 }
 
 // requestLeases asks the leader for a lease four times in L, at once when something
@@ -84,6 +87,7 @@ func (w *Watchdog) requestLease(ctx context.Context, nudge bool, asked instant) 
 		return err
 	}
 	w.hardware.Store(&answer.Hardware)
+	w.writesFail.Store(answer.WritesFail)
 	w.acceptGrant(answer.Grant, asked)
 	return nil
 }
@@ -123,6 +127,7 @@ func (w *Watchdog) report() cluster.Report {
 		r = w.deps.Report()
 	}
 	r.Member, r.Witness, r.Format, r.Epoch = w.deps.Name, w.deps.Witness, cluster.Format, epoch
+	r.Fault = cmp.Or(w.DiskFault(), r.Fault)
 	return r
 }
 
@@ -147,6 +152,10 @@ func (w *Watchdog) acceptGrant(g lease.Grant, asked instant) {
 		w.mu.pending = nil
 	} else {
 		w.mu.pending = &pendingGrant{g, asked.Time}
+		// A member that cannot store the Raft log gets no lease, but need not fence a primary that the leader still names (S7).
+		if g.Primary != "" && g.Primary == s.Primary && g.Timeline == s.Timeline {
+			w.vouched.Store(&asked.Time)
+		}
 	}
 	w.mu.Unlock()
 	if known {
@@ -222,8 +231,21 @@ func (l *leadership) lease(ctx context.Context, member string, q leaseRequest) (
 	if err != nil {
 		return leaseAnswer{}, err
 	}
-	return leaseAnswer{Grant: g, Hardware: l.mu.hardware}, nil
+	return leaseAnswer{Grant: g, Hardware: l.mu.hardware, WritesFail: l.writesFail()}, nil
 }
+
+// writesFail reports whether the write probes of a connected member fail. The caller holds l.mu.
+func (l *leadership) writesFail() bool {
+	for _, h := range l.mu.members {
+		if f := h.report.Outcome.Failing(); f != nil && f.Step.Probed() && time.Since(h.connected) < l.w.cfg.Lease {
+			return true
+		}
+	}
+	return false
+}
+
+// WritesFail reports whether the leader last said that the write probes of some member fail.
+func (w *Watchdog) WritesFail() bool { return w.writesFail.Load() }
 
 // admit takes the report of a request, unless it is no member's or a later one came
 // before it.

@@ -118,12 +118,12 @@ func (w *Watchdog) start(n *node, in *listener) error {
 			// With more in flight raft may stop to replicate to a member, and never end (hashicorp/raft#612).
 			MaxPool: 3, MaxRPCsInFlight: 1, Timeout: raftTimeout, Logger: logger,
 		})
-		transport, n.network = network, network
+		transport, n.network = candidateTransport{network, w.disk}, network
 	}
 	f := &fsm{publish: w.publish, state: w.State, fail: w.fail}
 	cfg := w.raftConfig(n)
 	cfg.Logger = logger
-	if n.raft, err = raft.NewRaft(cfg, f, w.logStore(n.store), n.store, snapshots, transport); err != nil || f.stuck.Load() {
+	if n.raft, err = raft.NewRaft(cfg, f, watchedLog{w.logStore(n.store), w.disk}, termStore{n.store, w.fail, w.deps.DataDir, n.started}, snapshots, transport); err != nil || f.stuck.Load() {
 		if n.raft != nil {
 			err = errors.Join(err, n.raft.Shutdown().Error())
 		}

@@ -217,7 +217,12 @@ func hasNews(a, b cluster.Report) bool {
 
 // withoutCounters returns r without what changes all the time.
 func withoutCounters(r cluster.Report) cluster.Report {
-	r.Up = 0
+	r.Up, r.Unreached = 0, nil
+	if f := r.Outcome.Failing(); f != nil {
+		r.Outcome = &cluster.Outcome{Failure: &cluster.Failure{Step: f.Step, SQLState: f.SQLState}}
+	} else {
+		r.Outcome = nil
+	}
 	r.Probes = slices.Clone(r.Probes)
 	for i := range r.Probes {
 		s := &r.Probes[i]
@@ -227,6 +232,7 @@ func withoutCounters(r cluster.Report) cluster.Report {
 	if r.Local != nil {
 		local := *r.Local
 		local.Age, local.End, local.Progress, local.Detail, local.Processes = 0, 0, 0, "", nil
+		local.WALStalled = 0
 		r.Local = &local
 	}
 	return r

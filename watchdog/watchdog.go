@@ -75,7 +75,9 @@ type Watchdog struct {
 	holder     atomic.Pointer[lease.Holder]
 	asked      atomic.Pointer[instant] // when the last accepted grant was asked for
 	hardware   atomic.Pointer[[]string]
-	absent     atomic.Pointer[[]string]  // members that a new cluster waits for; nil: not looked yet
+	absent     atomic.Pointer[[]string] // members that a new cluster waits for; nil: not looked yet
+	writesFail atomic.Bool              // see WritesFail
+	disk       *diskWatch
 	removed    atomic.Bool               // the leader says that this is no member
 	vouched    atomic.Pointer[time.Time] // when another member last had the same primary, and a leader; nil: never
 	strandedAt sync.Map                  // member -> time.Time: when it last looked for a leader here
@@ -118,6 +120,7 @@ func New(cfg Config, deps Deps) (*Watchdog, error) {
 		ready: make(chan struct{}), failed: make(chan error, 1), nudged: make(chan struct{}, 1),
 		logStore: func(s raft.LogStore) raft.LogStore { return s },
 	}
+	w.disk = newDiskWatch(deps.DataDir, deps.Logger, w.Nudge)
 	w.raftDial = w.dial
 	w.dialer = (&net.Dialer{KeepAlive: 5 * time.Second}).DialContext
 	w.listenPort = new(net.ListenConfig).Listen

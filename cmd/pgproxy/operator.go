@@ -46,6 +46,7 @@ func (m *member) operatorDeps(members *tls.Config, token string, registry promet
 		Member: m.cfg.Name, Managed: m.cfg.Failover.Mode == failover.ModeManaged,
 		Cluster: m.watchdog, Ready: m.watchdog.Ready(), Reports: m.watchdog.AllReports,
 		Watchdog: m.watchdogStatus, LeaseEnd: m.leaseEnd, AddMember: m.watchdog.Add, RemoveMember: m.watchdog.Remove,
+		Outcome: m.outcome, Fault: m.watchdog.DiskFault, Synchronous: func() bool { return m.running.Load().Failover.Rule() != nil },
 		Observations: m.monitor.Observations, Checks: m.checks,
 		Pools: m.pools, Sessions: m.sessions, Kill: m.kill, Paused: m.paused, Operate: m.watchdog.Operate, Activity: m.activity, Blockers: m.blockers,
 		Stop: func() { m.stop() }, Reload: m.reload, Running: m.runs,

@@ -240,7 +240,7 @@ type reloader struct {
 	member  *member
 	path    string
 	hangup  <-chan os.Signal
-	orders  chan chan<- outcome
+	orders  chan chan<- reloadResult
 	success prometheus.Gauge
 	log     *slog.Logger
 
@@ -250,8 +250,8 @@ type reloader struct {
 	tried [sha256.Size]byte // of the content that was read last, whatever came of it
 }
 
-// outcome is how a reload ended.
-type outcome struct {
+// reloadResult is how a reload ended.
+type reloadResult struct {
 	done pcp.Reloaded
 	err  error
 }
@@ -265,7 +265,7 @@ type fileStamp struct {
 // newReloader returns the reloader of a member that was made of f.
 func newReloader(m *member, f *loaded, hangup <-chan os.Signal) *reloader {
 	return &reloader{
-		member: m, path: f.Name, hangup: hangup, orders: make(chan chan<- outcome), success: m.reloadSuccess, log: m.log,
+		member: m, path: f.Name, hangup: hangup, orders: make(chan chan<- reloadResult), success: m.reloadSuccess, log: m.log,
 		tried: sha256.Sum256(f.data),
 	}
 }
@@ -288,7 +288,7 @@ func (r *reloader) Run(ctx context.Context) error {
 			if len(done.Changed) > 0 {
 				r.taken = pcp.Reloaded{}
 			}
-			reply <- outcome{done, err}
+			reply <- reloadResult{done, err}
 		case <-look.C:
 			if r.changed() {
 				if done, err := r.reload(); err == nil {
@@ -301,7 +301,7 @@ func (r *reloader) Run(ctx context.Context) error {
 
 // order has the file read now.
 func (r *reloader) order(ctx context.Context) (pcp.Reloaded, error) {
-	reply := make(chan outcome, 1)
+	reply := make(chan reloadResult, 1)
 	select {
 	case r.orders <- reply:
 	case <-ctx.Done():

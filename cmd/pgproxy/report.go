@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	buildversion "github.com/pgproxy/pgproxy/internal/version"
 	"github.com/pgproxy/pgproxy/lb"
@@ -21,7 +23,7 @@ func (m *member) report() cluster.Report {
 		Up: time.Since(m.began), Leaving: m.leaving.Load(), Differs: m.differs(), Config: m.running.Load().file,
 		Version: buildversion.Short(version),
 	}
-	r.Probes = m.probeResults()
+	r.Probes, r.Outcome, r.Unreached = m.probeResults(), m.outcome(), m.reach.Unreached()
 	if m.agent != nil {
 		r.Local = m.agent.Local()
 		r.Local.Disk = m.localDisk()
@@ -35,6 +37,7 @@ func (m *member) report() cluster.Report {
 	if m.addresses != nil {
 		r.Links = m.addresses.Links()
 		m.addLateness(r.Links)
+		m.missing.complete(r.Links, m.wanted)
 	}
 	if active, running := m.paused(); active {
 		r.Pause = &cluster.PauseReport{Running: running}
@@ -90,9 +93,16 @@ func (m *member) differs() string {
 	return m.backendsDiffer()
 }
 
+// dataDirRoom is the free space below which the disk of data_dir is nearly full. The Raft log grows in steps of up to 2 MB.
+const dataDirRoom = 4 << 20
+
 // faults returns what is wrong with the files of this member, by kind of problem; "" nothing.
 func (m *member) faults() map[cluster.ProblemKind]string {
-	all := map[cluster.ProblemKind]string{cluster.ProblemFileFaulty: "", cluster.ProblemCertificate: "", cluster.ProblemRestart: ""}
+	all := map[cluster.ProblemKind]string{cluster.ProblemFileFaulty: "", cluster.ProblemCertificate: "", cluster.ProblemRestart: "", cluster.ProblemDiskFilling: ""}
+	var disk unix.Statfs_t
+	if unix.Statfs(m.cfg.DataDir, &disk) == nil && disk.Blocks > 0 && disk.Bavail*uint64(disk.Bsize) < dataDirRoom {
+		all[cluster.ProblemDiskFilling] = m.cfg.DataDir
+	}
 	if keys := m.restartKeys.Load(); keys != nil {
 		all[cluster.ProblemRestart] = *keys
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/identity"
 	"github.com/pgproxy/pgproxy/internal/notify"
+	"github.com/pgproxy/pgproxy/internal/outcome"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/pcp/page"
 	"github.com/pgproxy/pgproxy/pcp/pgpool"
@@ -42,10 +43,12 @@ type member struct {
 	watchdog   *watchdog.Watchdog
 	monitor    *health.Monitor
 	reconciler *failover.Reconciler
-	data       *proxy.Server      // a witness has one, too, which lends the monitor its login
-	server     *proxy.Server      // data; nil: a witness, which serves nobody
-	agent      *agent.Agent       // nil: no server on this host
-	keeper     *drbd.Keeper       // nil: its disk is on this host alone
+	data       *proxy.Server    // a witness has one, too, which lends the monitor its login
+	server     *proxy.Server    // data; nil: a witness, which serves nobody
+	agent      *agent.Agent     // nil: no server on this host
+	keeper     *drbd.Keeper     // nil: its disk is on this host alone
+	writes     *outcome.Watcher // nil: a witness
+	reach      *outcome.Reach
 	addresses  *vip.Holder        // nil: none to hold
 	operator   *pcp.Server        // nil: no interface
 	pgpool     *pgpool.Server     // nil: no interface for pgpool-II's programs
@@ -65,6 +68,7 @@ type member struct {
 	readers       readers
 	leaving       atomic.Bool
 	late          lateness
+	missing       missingAddresses
 	changes       notify.Notifier // of the State and the lease
 	configured    notify.Notifier // of running
 	reloadSuccess prometheus.Gauge
@@ -111,6 +115,7 @@ func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar) (*me
 	if err := m.newAddresses(registry); err != nil {
 		return nil, err
 	}
+	m.newOutcome()
 	if m.operator, err = m.newOperator(registry); err != nil {
 		return nil, err
 	}
@@ -119,7 +124,9 @@ func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar) (*me
 		if m.page, err = page.New(page.Deps{Operator: m.operatorDeps(nil, m.secrets.token, nil), Metrics: registry}); err != nil {
 			return nil, err
 		}
-		m.status = newStatusServer(cfg.Metrics.Listen, registry, m.usable, m.problems, m.page.Handle, m.pageCertificate())
+		ofStatus := prometheus.NewRegistry()
+		ofStatus.MustRegister(m.page.Collector())
+		m.status = newStatusServer(cfg.Metrics.Listen, prometheus.Gatherers{registry, ofStatus}, m.usable, m.problems, m.page.Handle, m.pageCertificate())
 	}
 	return m, nil
 }
@@ -287,6 +294,12 @@ func (m *member) healthStats(backend string) proxy.HealthStats {
 
 // usable reports whether clients can be served; the error says why not.
 func (m *member) usable() error {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	deps := m.operatorDeps(nil, "", nil)
+	if err := deps.OwnFault(ctx); err != nil {
+		return err
+	}
 	if since := m.leaseEnd(); time.Since(since) >= pcp.CutOffAfter {
 		return fmt.Errorf("no majority since %s UTC", since.UTC().Format(time.DateTime))
 	}
@@ -333,6 +346,10 @@ func (m *member) run(ctx context.Context) error {
 	start("report", m.tellChanges)
 	start("changes", m.joinChanges)
 	start("systemd", m.tellSystemd)
+	start("reach", m.reach.Run)
+	if m.writes != nil {
+		start("writes", m.writes.Run)
+	}
 	if m.reloader != nil {
 		start("reload", m.reloader.Run)
 		start("faults", m.tellFaults)

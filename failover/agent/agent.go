@@ -47,19 +47,20 @@ type Agent struct {
 	// that it streams with because a primary's list of synchronous standbys has it. "": none; ownName is never nil.
 	ownName, keptName atomic.Pointer[string]
 
-	known        atomic.Pointer[layout] // what the running server has told; never nil
-	local        atomic.Pointer[reported]
-	problems     atomic.Pointer[[]cluster.LocalProblem] // nil: none was looked for
-	guaranteed   atomic.Pointer[guaranteed]             // nil: nobody has looked
-	localLog     atomic.Pointer[localLog]               // nil: none was looked for
-	wanted       chan chan struct{}                     // an inspection wanted, closed when Local has it
-	extras       sync.WaitGroup                         // goroutines that outlive a step: checkpoints
-	base         context.Context                        // of Run, for them
-	stopped      atomic.Uint32                          // StopCause, as noteStopped writes it down
-	noting       sync.Mutex
-	archiving    atomic.Bool  // archiveKept runs
-	archivedAt   atomic.Int64 // when it last ended, in Unix nanoseconds
-	readingFiles atomic.Bool  // an inspection reads the data directory, which may hang
+	known                 atomic.Pointer[layout] // what the running server has told; never nil
+	local                 atomic.Pointer[reported]
+	problems              atomic.Pointer[[]cluster.LocalProblem] // nil: none was looked for
+	guaranteed            atomic.Pointer[guaranteed]             // nil: nobody has looked
+	localLog              atomic.Pointer[localLog]               // nil: none was looked for
+	wanted                chan chan struct{}                     // an inspection wanted, closed when Local has it
+	extras                sync.WaitGroup                         // goroutines that outlive a step: checkpoints
+	base                  context.Context                        // of Run, for them
+	stopped               atomic.Uint32                          // StopCause, as noteStopped writes it down
+	noting                sync.Mutex
+	readOnly, remoteApply atomic.Bool  // as in cluster.Local; upkeep sets them
+	archiving             atomic.Bool  // archiveKept runs
+	archivedAt            atomic.Int64 // when it last ended, in Unix nanoseconds
+	readingFiles          atomic.Bool  // an inspection reads the data directory, which may hang
 	// inspected is the data directory that the last inspection read.
 	inspected atomic.Pointer[string]
 	// postmaster is the process that the last look found; 0: none.
@@ -146,7 +147,10 @@ func (a *Agent) Local() *cluster.Local {
 	r := a.local.Load()
 	l := r.Local
 	l.Age = time.Since(r.at)
-	l.DiskHangs = a.disk.hangs()
+	l.DiskHangs, l.Storage, l.RemoteApply = a.disk.hangs(), a.disk.fault(), a.remoteApply.Load()
+	if l.Server == cluster.ServerPrimary {
+		l.WALStalled, l.ReadOnly = a.disk.walStalled(), a.readOnly.Load()
+	}
 	dir, pid := *a.inspected.Load(), int(a.postmaster.Load()) // the file system may hang
 	if l.Processes = a.session.evidence(dir, pid); l.Postmaster == cluster.PostmasterRunning && killed(dir, pid) {
 		l.Postmaster = cluster.PostmasterKilled // the next look will say more
@@ -163,6 +167,11 @@ func (a *Agent) Local() *cluster.Local {
 	}
 	a.addGuarantee(&l)
 	return &l
+}
+
+// SuspectsWrites reports whether the agent has seen something that may keep its server from writing.
+func (a *Agent) SuspectsWrites() bool {
+	return a.disk.fault() != "" || a.local.Load().DiskSlow || a.readOnly.Load()
 }
 
 // Inspect inspects the server now and returns the result.

@@ -1,12 +1,15 @@
 package agent
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/exhaustion"
 )
 
 // disk tries again and again whether a small write to the data directory reaches
@@ -19,9 +22,11 @@ type disk struct {
 		sync.Mutex
 		began time.Time // of the write under way; zero: none
 		took  time.Duration
+		fault string // see Storage in cluster.Local
 
 		log      cluster.LSN // up to which the server has flushed its own; 0: it is no primary
 		progress time.Time   // when it was last seen to get on with that, or to have nothing to flush
+		looked   time.Time   // when it was last asked
 	}
 }
 
@@ -47,8 +52,8 @@ func (d *disk) slow(bound time.Duration) bool {
 func (d *disk) flushed(to, end cluster.LSN) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if to != d.mu.log || end <= to {
-		d.mu.log, d.mu.progress = to, time.Now()
+	if d.mu.looked = time.Now(); to != d.mu.log || end <= to {
+		d.mu.log, d.mu.progress = to, d.mu.looked
 	}
 }
 
@@ -68,17 +73,45 @@ func (d *disk) hangs() time.Duration {
 	return time.Since(since)
 }
 
+// walStalled returns how long a primary has had WAL to flush without flushing any.
+func (d *disk) walStalled() time.Duration {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.mu.log == 0 {
+		return 0
+	}
+	return d.mu.looked.Sub(d.mu.progress)
+}
+
+// fault returns why the server's writes are expected to fail, or "".
+func (d *disk) fault() string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.mu.fault
+}
+
 func (d *disk) write(dir string) {
+	fault := ""
 	if exists(filepath.Join(dir, "PG_VERSION")) {
-		// An error shows elsewhere: a disk that is full or gone fails the server.
-		if f, err := os.OpenFile(filepath.Join(dir, probeFile), os.O_WRONLY|os.O_CREATE, 0o600); err == nil {
-			if _, err := f.WriteString(time.Now().UTC().Format(time.RFC3339Nano)); err == nil {
-				_ = f.Sync()
-			}
-			f.Close()
+		err := writeProbeFile(filepath.Join(dir, probeFile))
+		fault, _ = fullDisks(dir)
+		if errno, ok := errors.AsType[syscall.Errno](err); ok && fault == "" && errno != syscall.ENOENT && !exhaustion.Caused(err) {
+			fault = "a write to " + dir + " fails: " + errno.Error()
 		}
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.mu.took, d.mu.began = time.Since(d.mu.began), time.Time{}
+	d.mu.took, d.mu.began, d.mu.fault = time.Since(d.mu.began), time.Time{}, fault
+}
+
+func writeProbeFile(path string) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if _, err := f.WriteString(time.Now().UTC().Format(time.RFC3339Nano)); err != nil {
+		return err
+	}
+	return f.Sync()
 }

@@ -23,15 +23,16 @@ const (
 
 // guaranteed is what the leader is told of a primary's synchronous replication.
 type guaranteed struct {
-	id        uint64 // as cluster.Local has it
-	followers []string
-	changed   string    // the value that somebody else has set
-	changedAt time.Time // when that was last seen
+	id                 uint64 // as cluster.Local has it
+	followers, stalled []string
+	changed            string    // the value that somebody else has set
+	changedAt          time.Time // when that was last seen
 }
 
 // keepGuarantee keeps synchronous_standby_names as the State has it, until ctx ends.
 func (a *Agent) keepGuarantee(ctx context.Context) {
 	var tested TestWrite
+	var watch senderWatch
 	var before, said string
 	for {
 		changed := a.deps.Changed() // taken before State is read
@@ -39,7 +40,7 @@ func (a *Agent) keepGuarantee(ctx context.Context) {
 		if a.deps.State().Guarantee != nil || a.deps.Bounds().Synchronous || a.files.ownsSyncNames() {
 			wait = guaranteeEvery
 			bounded, cancel := context.WithTimeout(ctx, 2*testWait)
-			err := a.lookAfterGuarantee(bounded, &tested)
+			err := a.lookAfterGuarantee(bounded, &tested, &watch)
 			cancel()
 			text := ""
 			if err != nil && ctx.Err() == nil {
@@ -66,7 +67,7 @@ func (a *Agent) keepGuarantee(ctx context.Context) {
 }
 
 // lookAfterGuarantee looks at the server once, and does the next step.
-func (a *Agent) lookAfterGuarantee(ctx context.Context, tested *TestWrite) error {
+func (a *Agent) lookAfterGuarantee(ctx context.Context, tested *TestWrite, watch *senderWatch) error {
 	v := GuaranteeView{Backend: a.deps.Backend, State: a.deps.State(), Own: a.files.ownsSyncNames(), Tested: *tested}
 	l := a.local.Load()
 	v.Standby = l.Server == cluster.ServerStandby
@@ -75,13 +76,17 @@ func (a *Agent) lookAfterGuarantee(ctx context.Context, tested *TestWrite) error
 		a.reportGuarantee(guaranteed{})
 		return nil
 	}
-	if err := a.readSenders(ctx, &v); err != nil {
+	flushed, err := a.readSenders(ctx, &v)
+	if err != nil {
+		return err
+	}
+	if err := a.watchSenders(ctx, watch, &v, flushed); err != nil {
 		return err
 	}
 	step := NextGuarantee(v)
 	now := guaranteed{id: step.InForce}
 	if v.Primary {
-		now.followers = v.Followers()
+		now.followers, now.stalled = v.Followers(), v.stalled()
 	}
 	if step.Changed {
 		a.log.Warn("synchronous_standby_names was changed, and is put back", "to", v.Setting, "back", *step.Set)
@@ -115,7 +120,7 @@ func (a *Agent) reportGuarantee(now guaranteed) {
 		now.changed, now.changedAt = before.changed, before.changedAt
 	}
 	a.guaranteed.Store(&now)
-	if before.id != now.id || !slices.Equal(before.followers, now.followers) {
+	if before.id != now.id || !slices.Equal(before.followers, now.followers) || !slices.Equal(before.stalled, now.stalled) {
 		a.deps.Nudge()
 	}
 }
@@ -126,7 +131,7 @@ func (a *Agent) addGuarantee(l *cluster.Local) {
 	if g == nil || l.Server != cluster.ServerPrimary {
 		return
 	}
-	l.Guaranteed, l.Followers = g.id, g.followers
+	l.Guaranteed, l.Followers, l.Stalled = g.id, g.followers, g.stalled
 	if !g.changedAt.IsZero() && time.Since(g.changedAt) < changedShown {
 		p := cluster.LocalProblem{Kind: cluster.ProblemSyncChanged.String(), Detail: sqlquote.Literal(g.changed)}
 		l.Problems = append(slices.Clip(l.Problems), p)
@@ -149,23 +154,25 @@ func (a *Agent) confirmGuarantee(ctx context.Context, seen *cluster.State) error
 	return nil
 }
 
-// readSenders reads the setting, and to whom the server sends its log.
-func (a *Agent) readSenders(ctx context.Context, v *GuaranteeView) error {
-	results, err := a.session.exec(ctx, `SELECT current_setting('synchronous_standby_names');
-		SELECT application_name, slot_name, state = 'streaming', sync_priority, flush_lsn
+// readSenders reads the setting and the WAL senders. It returns the end of a primary's flushed WAL.
+func (a *Agent) readSenders(ctx context.Context, v *GuaranteeView) (flushed cluster.LSN, err error) {
+	results, err := a.session.exec(ctx, `SELECT current_setting('synchronous_standby_names'), CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END;
+		SELECT application_name, slot_name, state = 'streaming', sync_priority, flush_lsn, replay_lsn, pid
 		FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid`)
 	if err != nil {
-		return fmt.Errorf("look at the synchronous standbys: %w", err)
+		return 0, fmt.Errorf("look at the synchronous standbys: %w", err)
 	}
-	v.Setting = textRows(results[0])[0][0]
-	for _, row := range textRows(results[1]) {
-		r := reader{row: row}
-		v.Senders = append(v.Senders, Sender{Name: r.text(), Slot: r.text(), Streams: r.text() == "t", Priority: int(r.number()), Flush: r.lsn()})
-		if r.err != nil {
-			return fmt.Errorf("look at the synchronous standbys: %w", r.err)
-		}
+	r := reader{row: textRows(results[0])[0]}
+	v.Setting, flushed = r.text(), r.lsn()
+	for _, r.row = range textRows(results[1]) {
+		v.Senders = append(v.Senders, Sender{
+			Name: r.text(), Slot: r.text(), Streams: r.text() == "t", Priority: int(r.number()), Flush: r.lsn(), Replay: r.lsn(), PID: int(r.number()),
+		})
 	}
-	return nil
+	if r.err != nil {
+		return 0, fmt.Errorf("look at the synchronous standbys: %w", r.err)
+	}
+	return flushed, nil
 }
 
 // errCommandLine: nobody can change synchronous_standby_names while the server runs.

@@ -176,7 +176,8 @@ const inspectQuery = `SELECT
 	EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'walreceiver'),
 	(SELECT status FROM pg_stat_wal_receiver JOIN pg_stat_activity USING (pid) WHERE backend_start < clock_timestamp() - interval '200 ms'),
 	(SELECT received_tli FROM pg_stat_wal_receiver),
-	(SELECT coalesce(wait_event, '') FROM pg_stat_activity WHERE backend_type = 'startup');
+	(SELECT coalesce(wait_event, '') FROM pg_stat_activity WHERE backend_type = 'startup'),
+	current_setting('recovery_min_apply_delay') <> '0';
 SELECT
 	CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END,
 	CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_insert_lsn() END,
@@ -207,6 +208,7 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 	s.Receiver = r.text() == "t"
 	status, received := r.text(), uint32(r.number())
 	waits := r.text()
+	s.Delayed = r.text() == "t"
 
 	if resolved, err := filepath.EvalSymlinks(s.layout.DataDirectory); err != nil || resolved != a.dataDir() {
 		s.State, s.err = cluster.ServerUnknown, fmt.Errorf("agent.connect reaches a server whose data directory is %s", s.layout.DataDirectory)

@@ -43,6 +43,7 @@ type Server struct {
 	Insufficient string
 
 	DiskSlow bool
+	Delayed  bool // recovery_min_apply_delay is set
 }
 
 // Elsewhere is the Follows of a standby whose primary_conninfo is not from here.
@@ -307,6 +308,8 @@ func stoppedPrimary(v View, b *cluster.Backend) Step {
 		return refuse("it is the recorded primary and can only be rebuilt")
 	case v.unread():
 		return refuse("it is the recorded primary and its control file cannot be read")
+	case v.Files.Fenced && v.Now.Before(v.QuorumUntil):
+		start.Why = "it was fenced, the quorum is back and it is still the recorded primary"
 	case v.Stopped == StoppedBeforeAgent:
 		start.Why = "it is the recorded primary"
 	case v.respected():

@@ -21,11 +21,13 @@ type GuaranteeView struct {
 
 // Sender is a row of pg_stat_replication.
 type Sender struct {
-	Name     string // application_name
-	Slot     string
-	Streams  bool // it has sent all that it had when the standby connected
-	Priority int  // in the list that the process sending to it goes by; 0: commits do not wait for it
-	Flush    cluster.LSN
+	Name          string // application_name
+	Slot          string
+	Streams       bool // it has sent all that it had when the standby connected
+	Priority      int  // in the list that the process sending to it goes by; 0: commits do not wait for it
+	Flush, Replay cluster.LSN
+	PID           int  // of the WAL sender
+	Stalled       bool // its receiver has stopped confirming WAL
 }
 
 // TestWrite is a commit of the agent's own that was seen to wait for a standby.
@@ -112,9 +114,36 @@ func (v GuaranteeView) Followers() []string {
 	var all []string
 	for i := range v.State.Backends {
 		name := v.State.Backends[i].Name
-		if slices.ContainsFunc(v.Senders, func(s Sender) bool { return s.Streams && s.is(name) }) {
+		if slices.ContainsFunc(v.Senders, func(s Sender) bool { return s.Streams && !s.Stalled && s.is(name) }) {
 			all = append(all, name)
 		}
 	}
 	return all
+}
+
+// stalled returns the backends that are connected and confirm no WAL.
+func (v GuaranteeView) stalled() []string {
+	var all []string
+	for i := range v.State.Backends {
+		name := v.State.Backends[i].Name
+		if slices.ContainsFunc(v.Senders, func(s Sender) bool { return s.Stalled && s.is(name) }) {
+			all = append(all, name)
+		}
+	}
+	return all
+}
+
+// stuckSenders returns the WAL senders of stalled standbys that have not taken the present setting over. PostgreSQL goes by the
+// priority that each sender has given itself, so commits would still wait for one that is stopped.
+func (v GuaranteeView) stuckSenders() (pids []int) {
+	g := v.State.Guarantee
+	if g == nil || !v.Primary || v.Setting != g.Setting() {
+		return nil
+	}
+	for _, s := range v.Senders {
+		if s.Stalled && s.Priority > 0 && !slices.ContainsFunc(g.Standbys, func(by cluster.GuaranteedBy) bool { return s.is(by.Backend) }) {
+			pids = append(pids, s.PID)
+		}
+	}
+	return pids
 }

@@ -38,7 +38,8 @@ func draining(v View, b *cluster.Backend, o *cluster.Operation) Step {
 	if o.Old != v.Backend {
 		return asStandby(v, b)
 	}
-	if v.Server.State == cluster.ServerPrimary && !v.done(ActionCheckpoint, o.ID) {
+	// On a full disk a checkpoint would crash the server, and during an outage no client gains by it.
+	if v.Server.State == cluster.ServerPrimary && !v.done(ActionCheckpoint, o.ID) && v.State.Outage == nil {
 		return Step{Action: ActionCheckpoint, Why: "it is about to be stopped"}
 	}
 	return wait("its sessions come to their end")
@@ -171,6 +172,7 @@ func Report(v View) cluster.Local {
 	l := cluster.Local{
 		Backend: v.Backend, Server: s.State, Clean: s.Clean, WasPrimary: s.State == cluster.ServerStopped && s.WasPrimary && !s.Backup,
 		SystemID: s.SystemID, Timeline: s.Timeline, End: s.End, History: s.History, Marker: v.Files.Marker, DiskSlow: s.DiskSlow,
+		Delayed: s.Delayed, Fenced: v.Files.Fenced,
 	}
 	if v.State == nil {
 		return l

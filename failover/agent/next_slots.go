@@ -38,11 +38,14 @@ type slotView struct {
 	// needed is from where on a standby keeps log for all: its last checkpoint began there. Who is rewound to this server when it
 	// has been promoted replays from a checkpoint that both have.
 	needed cluster.LSN
-	slots  []slot
+	// checkpoint is where a primary's last checkpoint record is, and redo where that checkpoint began.
+	checkpoint, redo cluster.LSN
+	slots            []slot
 	// replays are the positions that the standbys on timeline have replayed, as this
 	// member sees them.
-	replays map[string]cluster.LSN
-	keep    uint64 // failover.slot_keep; 0: no bound
+	replays  map[string]cluster.LSN
+	maxSlots int    // max_replication_slots
+	keep     uint64 // failover.slot_keep; 0: no bound
 
 	// Of slots that are not pgproxy's: on a standby those of the primary, with the oldest log that they keep; nil: not known. Those by
 	// which somebody receives from it. And the local ones that are, or were, a primary's.
@@ -62,6 +65,7 @@ type copies map[string]uint32
 //     finds out by itself whether the log that it needs is still there, and is copied anew if not
 //  3. a slot of a backend that is none any more is dropped; while the State does not
 //     have this server either, it is not known yet and says nothing
+//  4. a primary keeps a slot of its own, so that it can be rewound (advanceOwn)
 //
 // Then it does what nextOfOthers returns.
 func nextSlots(v slotView) []slotChange {
@@ -75,11 +79,16 @@ func nextSlots(v slotView) []slotChange {
 			wanted[slotName(b)] = b
 		}
 	}
+	if v.keepsOwn(len(wanted)) {
+		wanted[slotName(v.backend)] = v.backend
+	}
 	for _, s := range v.slots {
 		backend, ok := wanted[s.name]
 		delete(wanted, s.name)
 		switch {
 		case s.active, ofOthers(s.name):
+		case backend == v.backend && !s.lost:
+			all = append(all, v.advanceOwn(s)...)
 		case !ok:
 			all = append(all, slotChange{drop: s.name})
 		case s.lost, v.tooLarge(s):
@@ -98,6 +107,32 @@ func nextSlots(v slotView) []slotChange {
 	}
 	return append(all, nextOfOthers(v)...)
 }
+
+// keepsOwn reports whether the server keeps a slot under its own name. A primary with standbys does, unless that would take the
+// place of one of their slots.
+func (v slotView) keepsOwn(standbys int) bool {
+	foreign := 0
+	for _, s := range v.slots {
+		if ofOthers(s.name) {
+			foreign++
+		}
+	}
+	return !v.standby && standbys > 0 && v.state.Disk == nil && v.maxSlots > standbys+foreign+spareSlots
+}
+
+// advanceOwn moves a primary's own slot to the last checkpoint that a standby has received. pg_rewind reads the old primary's
+// WAL from the last checkpoint before the fork, and any checkpoint after the fork would remove that: a timed one, that of a
+// fence, or that at the end of crash recovery.
+func (v slotView) advanceOwn(own slot) []slotChange {
+	received := slices.ContainsFunc(v.slots, func(s slot) bool { return s.active && !ofOthers(s.name) && s.restart > v.checkpoint })
+	if v.redo > own.restart && (received || v.keep > 0 && own.held > v.keep) {
+		return []slotChange{{advance: own.name, to: v.redo}}
+	}
+	return nil
+}
+
+// spareSlots is how many slots are left free for a base backup or a subscription before a primary takes one for itself.
+const spareSlots = 1
 
 // nextOfOthers has a standby keep copies of the primary's slots for receivers outside of the cluster, which go on when it is promoted:
 //  1. a copy is advanced to where the primary's slot is, with the bounds of other slots, and never further

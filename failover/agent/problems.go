@@ -22,8 +22,11 @@ const problemQuery = `SELECT
 	(SELECT last_failed_wal FROM pg_stat_archiver WHERE last_failed_time > coalesce(last_archived_time, '-infinity') AND current_setting('archive_mode') <> 'off'),
 	current_setting('archive_mode') <> 'off' AND pg_postmaster_start_time() < clock_timestamp() - interval '30 s'`
 
-// restartQuery finds changed settings that count after a restart only. What stands on the command line is not changed by one.
-const restartQuery = `SELECT string_agg(name, ', ' ORDER BY name) FROM pg_settings WHERE pending_restart AND source <> 'command line'`
+// settingsQuery finds changed settings that need a restart, which does not change those on the command line. It also finds
+// whether commits wait for replay by default: the agent's own session overrides synchronous_commit.
+const settingsQuery = `SELECT (SELECT string_agg(name, ', ' ORDER BY name) FROM pg_settings WHERE pending_restart AND source <> 'command line'),
+	EXISTS (SELECT FROM pg_file_settings WHERE name = 'synchronous_commit' AND applied AND lower(setting) = 'remote_apply')
+	OR EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) s WHERE lower(s) = 'synchronous_commit=remote_apply')`
 
 const (
 	// fullBytes is so little room that PostgreSQL finds none for the next file of its log.
@@ -43,11 +46,7 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 	add := func(kind cluster.ProblemKind, detail string) {
 		all = append(all, cluster.LocalProblem{Kind: kind.String(), Detail: detail})
 	}
-	full, filling := a.fullDisks()
-	if full != "" && primary {
-		add(cluster.ProblemWritesFail, full)
-	}
-	if filling != "" {
+	if _, filling := fullDisks(a.dataDir()); filling != "" {
 		add(cluster.ProblemDiskFilling, filling)
 	}
 	if primary {
@@ -56,9 +55,7 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 			return fmt.Errorf("look for problems: %w", err)
 		}
 		r := reader{row: row}
-		if r.text() == "t" && full == "" {
-			add(cluster.ProblemWritesFail, "default_transaction_read_only is on")
-		}
+		a.readOnly.Store(r.text() == "t")
 		names, waiting := r.text(), r.number()
 		standbys := strings.FieldsFunc(r.text(), func(c rune) bool { return c == '\n' })
 		if waiting > 0 && tooFew(names, a.deps.State().NotDown(standbys)) {
@@ -83,9 +80,12 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 	} else if why != "" {
 		add(cluster.ProblemNotReplaying, why)
 	}
-	if row, err := query(ctx, &a.session, restartQuery); err != nil {
+	row, err := query(ctx, &a.session, settingsQuery)
+	if err != nil {
 		return fmt.Errorf("look for problems: %w", err)
-	} else if row[0] != "" {
+	}
+	a.remoteApply.Store(row[1] == "t")
+	if row[0] != "" {
 		add(cluster.ProblemServerRestart, row[0])
 	}
 	if len(a.lacked) > 0 {
@@ -154,8 +154,7 @@ func (a *Agent) whyNoReplay(ctx context.Context, s *inspection) (string, error) 
 }
 
 // fullDisks says what directory of the server nobody can write to, and which is on a disk that is nearly full; "" none.
-func (a *Agent) fullDisks() (full, filling string) {
-	dir := a.dataDir()
+func fullDisks(dir string) (full, filling string) {
 	spaces, _ := filepath.Glob(filepath.Join(dir, "pg_tblspc", "*"))
 	for _, d := range append([]string{dir, filepath.Join(dir, "pg_wal")}, spaces...) {
 		var st unix.Statfs_t

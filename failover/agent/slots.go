@@ -39,7 +39,8 @@ func readSlots(rows [][]string) []slot {
 // updateSlots makes the slots of the local server what nextSlots wants. It asks in the session of the looks: only to
 // make or drop a slot, which waits for the disk, it logs in.
 func (a *Agent) updateSlots(ctx context.Context, last inspection) error {
-	results, err := a.session.exec(ctx, slotQuery+"; SELECT least(pg_last_wal_replay_lsn(), (SELECT redo_lsn FROM pg_control_checkpoint()))")
+	results, err := a.session.exec(ctx, slotQuery+`; SELECT checkpoint_lsn, redo_lsn, current_setting('max_replication_slots'),
+		least(pg_last_wal_replay_lsn(), redo_lsn) FROM pg_control_checkpoint()`)
 	if err != nil {
 		return fmt.Errorf("look at the slots: %w", err)
 	}
@@ -52,8 +53,9 @@ func (a *Agent) updateSlots(ctx context.Context, last inspection) error {
 	if v.copies, err = a.files.copiedSlots(); err != nil {
 		return err
 	}
+	r := reader{row: textRows(results[1])[0]}
+	v.checkpoint, v.redo, v.maxSlots = r.lsn(), r.lsn(), int(r.number())
 	if v.standby {
-		r := reader{row: textRows(results[1])[0]}
 		v.needed, a.standbyAt = r.lsn(), time.Now()
 		for _, o := range a.deps.Observations() {
 			if o.Role == cluster.RoleStandby && o.Timeline == v.timeline && time.Since(o.At) < observedLately {

@@ -59,6 +59,7 @@ var clusterChanges = map[Kind]func(*edit, Command) error{
 	KindFault:        (*edit).fault,
 	KindGuarantee:    (*edit).guarantee,
 	KindInForce:      (*edit).inForce,
+	KindOutage:       (*edit).outage,
 }
 
 // backendChanges are those that are.

@@ -92,8 +92,12 @@ func (e *edit) advance(c Command) error {
 		return errors.New("no operation is under way")
 	}
 	o := *e.Operation
-	if !o.follows(c.Phase) || o.Phase == PhasePromote {
+	forced := o.Phase == PhaseStop && c.Phase == PhaseDetach
+	if !o.follows(c.Phase) || o.Phase == PhasePromote || forced && e.Format < FourthRelease {
 		return fmt.Errorf("a %s in phase %s does not go to %s", o.Kind, o.Phase, c.Phase)
+	}
+	if forced { // S5 chooses the candidate, and prefers Target among equals
+		o.Kind = Failover
 	}
 	if c.Phase == PhasePromote {
 		b := e.Backend(c.Backend)
@@ -123,7 +127,7 @@ func (e *edit) advance(c Command) error {
 	if o.Phase == PhaseDrain {
 		e.clearPrimary(o.Kind.String())
 	}
-	o.Phase, o.Since = c.Phase, e.at
+	o.Phase, o.Since, o.Forced = c.Phase, e.at, o.Forced || c.Forced
 	e.Operation = &o
 	e.rememberLogs(c)
 	e.addEvent(Event{Kind: operationEvents[o.Kind].step, Backend: c.Backend, Detail: c.Phase.String(), Reason: c.Reason})

@@ -54,6 +54,7 @@ const (
 	KindInForce            // they do, since the last KindGuarantee; Expect is required
 	KindAcceptLoss         // Backend: it is to take over although it may lack what was acknowledged
 	KindDisk               // Backend, which holds the disk: which copies of it have everything, as Disk says
+	KindOutage             // Silent, SQLState: writes fail, and Reason is the cause if it is known; or Off: they succeed again
 )
 
 var kindWords = []string{
@@ -86,6 +87,7 @@ var kindWords = []string{
 	KindInForce:       "in force",
 	KindAcceptLoss:    "accept loss",
 	KindDisk:          "disk",
+	KindOutage:        "outage",
 }
 
 // String returns the word that stands in the log.
@@ -127,7 +129,7 @@ type Command struct {
 	Off       bool          `json:"off,omitempty"`
 	Format    int           `json:"format,omitempty"`
 	// Of SecondRelease on:
-	Silent time.Duration `json:"silent,omitempty"` // KindBegin: since the old primary last answered
+	Silent time.Duration `json:"silent,omitempty"` // KindBegin: since the old primary last answered; KindOutage: since writes last worked
 	Lost   *Loss         `json:"lost,omitempty"`
 	Logs   []KnownLog    `json:"logs,omitempty"`
 	// Of ThirdRelease on:
@@ -137,6 +139,9 @@ type Command struct {
 	Renew      bool        `json:"renew,omitempty"`      // KindAdoptPrimary: an operator wants its data for the whole cluster
 	Chosen     *Chosen     `json:"chosen,omitempty"`     // KindGuarantee; KindAdvance to PhasePromote: for the candidate
 	Disk       *DiskChange `json:"disk,omitempty"`       // KindDisk
+	// Of FourthRelease on:
+	SQLState string `json:"sqlstate,omitempty"` // KindOutage
+	Forced   bool   `json:"forced,omitempty"`   // KindAdvance to PhaseBarrier: see Operation.Forced
 }
 
 // Known reports whether all members know the command.
@@ -145,6 +150,8 @@ func (c Command) Known(s *State) bool { return c.level() <= s.Format }
 // level returns the lowest one at which all members know the command.
 func (c Command) level() int {
 	switch {
+	case c.Kind >= KindOutage, c.Forced, c.Problem == ProblemAddressUnavailable, c.Problem == ProblemCannotServe, c.Problem == ProblemSyncNotInEffect:
+		return FourthRelease
 	case c.Kind >= KindSessionsEnded, c.Kind == KindLoss && c.Lost == nil && c.Reason != "",
 		c.Problem != ProblemUnknown, c.Switchover, c.Renew, !c.Until.IsZero(), c.Chosen != nil,
 		slices.ContainsFunc(c.Backends, func(s Spec) bool { return s.Storage != "" }):
@@ -251,6 +258,12 @@ func (c Command) String() string {
 			return b.String() + ": " + c.Problem.over()
 		}
 		return b.String() + ": " + c.Problem.text(c.Reason)
+	case KindOutage:
+		if c.Off {
+			return b.String() + " ends"
+		}
+		o := Outage{Cause: c.Reason, SQLState: c.SQLState}
+		return fmt.Sprintf("%s for %v: %s", b.String(), c.Silent.Round(100*time.Millisecond), o.Why())
 	case KindFault:
 		fmt.Fprintf(&b, " of %s", c.Member)
 	case KindLoss:

@@ -21,6 +21,7 @@ type Change struct {
 	NoWrites time.Duration `json:"no_writes,omitempty"`
 	Lost     *Loss         `json:"lost,omitempty"`    // nil: not known, or not yet: From has not come back. Never changed in place
 	Unknown  string        `json:"unknown,omitempty"` // why Lost is nil although From has come back
+	Outage   bool          `json:"outage,omitempty"`  // an Outage ended with this entry, and At is the first commit after it
 }
 
 // Loss is what a former primary had and the new one has not: it was acknowledged or not, and is discarded.
@@ -72,6 +73,11 @@ func (e *edit) recordChange(before *State, c Command) {
 		}
 	}
 	e.Interruption = nil
+	e.addChange(change)
+}
+
+// addChange adds an entry to the history, and drops the oldest one if the history is full.
+func (e *edit) addChange(change Change) {
 	e.Changes = append(slices.Clip(e.Changes[max(0, len(e.Changes)-MaxChanges+1):]), change)
 }
 

@@ -31,7 +31,8 @@ type Phase uint8
 // The phases. A failover goes barrier, detach, promote; a switchover checkpoint, drain,
 // barrier, stop, promote, or from stop to restart when the candidate did not
 // receive all. From promote a candidate that cannot be promoted is abandoned, and
-// the operation goes back to detach.
+// the operation goes back to detach. A switchover whose old primary cannot write its files goes from stop to detach, and is a
+// failover from there on.
 const (
 	PhaseUnknown    Phase = iota
 	PhaseCheckpoint       // switchover: the primary writes a checkpoint, so that its stop is quick; nothing is queued yet
@@ -61,12 +62,13 @@ type Operation struct {
 	Kind      OperationKind `json:"kind"`
 	Phase     Phase         `json:"phase"`
 	Old       string        `json:"old"`                 // the primary that is replaced
-	Target    string        `json:"target,omitempty"`    // switchover: the standby that the operator named
+	Target    string        `json:"target,omitempty"`    // the standby that the operator named for a switchover
 	Candidate string        `json:"candidate,omitempty"` // the standby that is being promoted, in PhasePromote
 	Began     time.Time     `json:"began"`
 	Since     time.Time     `json:"since"` // when Phase began
 	Reason    string        `json:"reason,omitempty"`
 	Chosen    *Chosen       `json:"chosen,omitempty"` // what the commits of Candidate are to wait for from the first one on; nil: the operator knows
+	Forced    bool          `json:"forced,omitempty"` // the old primary of a switchover cannot write its files, so it is not asked to shut down
 }
 
 // KnownLog is how far the log of a backend went when a leader last heard of it.
@@ -91,7 +93,7 @@ func (o *Operation) follows(next Phase) bool {
 	case PhaseBarrier:
 		return next == PhaseDetach && o.Kind == Failover || next == PhaseStop && o.Kind == Switchover
 	case PhaseStop:
-		return next == PhasePromote || next == PhaseRestart
+		return next == PhasePromote || next == PhaseRestart || next == PhaseDetach
 	case PhaseDetach:
 		return next == PhasePromote
 	case PhasePromote:

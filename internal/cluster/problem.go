@@ -20,33 +20,37 @@ type Problem struct {
 // ProblemKind says what is wrong. Programs read its word.
 type ProblemKind uint8
 
-// The kinds of problems, the worst first.
+// The kinds of problems, the worst first. A member stops at a kind in the Raft log that it does not know, so a new kind may be
+// recorded in the State only from a new format level on (Command.level).
 const (
-	ProblemUnknown        ProblemKind = iota
-	ProblemNotReplaced                // nobody takes the place of a lost primary; Detail says why
-	ProblemWritesFail                 // on the primary; Detail says why
-	ProblemCommitsWait                // for the synchronous standbys Detail, none of which is there
-	ProblemSplitBrain                 // two hosts have written on their copies of one disk; Detail says how to end it
-	ProblemDiskBehind                 // the disk of a backend that is one server with the primary lacks commits
-	ProblemDiskAside                  // a standby has taken the place of the server on two hosts, and this one has what that had
-	ProblemUnprotected                // commits of a primary wait for nobody although failover.synchronous is on
-	ProblemRecoveryWaits              // an order to copy a backend anew cannot be carried out; Detail says what it waits for
-	ProblemFileFaulty                 // a member's configuration file has the fault Detail
-	ProblemLoginRefused               // a backend does not let the monitor in; Detail: on which members, and why
-	ProblemAgentLockedOut             // a backend runs, and its agent cannot ask it; Detail says why
-	ProblemNotStreaming               // a standby gets no log from the primary Detail
-	ProblemNotReplaying               // a standby gets log and does not replay it; Detail says why
-	ProblemReceiverLost               // the receivers Detail got the log of the last primary, and do not get that of this one
-	ProblemDiskFilling                // Detail: the directory
-	ProblemArchiveFails               // Detail: the first file that waits
-	ProblemArchiveLate                // nothing fails, and log waits for the archive for longer than Detail
-	ProblemCertificate                // a member's, which is about to expire; Detail: its file, and when
-	ProblemUnprepared                 // something that a failover needs is missing; Detail says what
-	ProblemRestart                    // a member has to be restarted for the keys Detail of its file
-	ProblemServerRestart              // a backend has to be restarted for its settings Detail
-	ProblemNoReaders                  // of the primary, which gets all reads; Detail: why each standby gets none
-	ProblemSyncChanged                // somebody else has set a primary's synchronous_standby_names to Detail
-	ProblemSlow                       // a backend answers late; Detail is the evidence
+	ProblemUnknown            ProblemKind = iota
+	ProblemNotReplaced                    // nobody takes the place of a lost primary; Detail says why
+	ProblemWritesFail                     // on the primary; Detail says why
+	ProblemCommitsWait                    // for the synchronous standbys Detail, none of which is there
+	ProblemAddressUnavailable             // clients cannot connect to a virtual IP; Detail says which, and why
+	ProblemCannotServe                    // a member cannot serve clients through a fault of its own; Detail says why
+	ProblemSplitBrain                     // two hosts have written on their copies of one disk; Detail says how to end it
+	ProblemDiskBehind                     // the disk of a backend that is one server with the primary lacks commits
+	ProblemDiskAside                      // a standby has taken the place of the server on two hosts, and this one has what that had
+	ProblemUnprotected                    // commits of a primary wait for nobody although failover.synchronous is on
+	ProblemSyncNotInEffect                // failover.synchronous is configured and there is no Guarantee; Detail says why
+	ProblemRecoveryWaits                  // an order to copy a backend anew cannot be carried out; Detail says what it waits for
+	ProblemFileFaulty                     // a member's configuration file has the fault Detail
+	ProblemLoginRefused                   // a backend does not let the monitor in; Detail: on which members, and why
+	ProblemAgentLockedOut                 // a backend runs, and its agent cannot ask it; Detail says why
+	ProblemNotStreaming                   // a standby gets no log from the primary Detail
+	ProblemNotReplaying                   // a standby gets log and does not replay it; Detail says why
+	ProblemReceiverLost                   // the receivers Detail got the log of the last primary, and do not get that of this one
+	ProblemDiskFilling                    // Detail: the directory
+	ProblemArchiveFails                   // Detail: the first file that waits
+	ProblemArchiveLate                    // nothing fails, and log waits for the archive for longer than Detail
+	ProblemCertificate                    // a member's, which is about to expire; Detail: its file, and when
+	ProblemUnprepared                     // something that a failover needs is missing; Detail says what
+	ProblemRestart                        // a member has to be restarted for the keys Detail of its file
+	ProblemServerRestart                  // a backend has to be restarted for its settings Detail
+	ProblemNoReaders                      // of the primary, which gets all reads; Detail: why each standby gets none
+	ProblemSyncChanged                    // somebody else has set a primary's synchronous_standby_names to Detail
+	ProblemSlow                           // a backend answers late; Detail is the evidence
 
 	// Orders of an operator that keep something from working. They are never in State.Problems.
 	ProblemPaused
@@ -59,34 +63,37 @@ var problemForms = []struct {
 	word, text string
 	note       bool
 }{
-	ProblemUnknown:        {"", "%s", false},
-	ProblemNotReplaced:    {"not_replaced", "%s", false},
-	ProblemWritesFail:     {"writes_fail", "no client can write: %s", false},
-	ProblemCommitsWait:    {"commits_wait", "commits wait for a synchronous standby of %s, and too few are there", false},
-	ProblemSplitBrain:     {"split_brain", "split brain: %s", false},
-	ProblemDiskBehind:     {"disk_behind", "its disk lacks what was written, and the server cannot do without the other host", false},
-	ProblemDiskAside:      {"disk_aside", "a standby has taken its place, and its disk is kept as it was: docs/storage.md has the way back", false},
-	ProblemUnprotected:    {"unprotected", "writes are on no synchronous standby, and a failover waits for this server", false},
-	ProblemRecoveryWaits:  {"recovery_waits", "its recovery does not get on: %s", false},
-	ProblemFileFaulty:     {"file_faulty", "its configuration file has a fault, the old configuration is in force: %s", false},
-	ProblemLoginRefused:   {"login_refused", "it refuses pgproxy's monitor on %s", false},
-	ProblemAgentLockedOut: {"agent_locked_out", "the pgproxy of its host cannot control it: %s", false},
-	ProblemNotStreaming:   {"not_streaming", "it does not stream from %s; its log says why", false},
-	ProblemNotReplaying:   {"not_replaying", "it does not replay its log: %s", false},
-	ProblemReceiverLost:   {"receiver_lost", "since the primary has changed, these receivers do not get its log and may have to be copied again: %s", false},
-	ProblemDiskFilling:    {"disk_filling", "the disk of %s is nearly full", false},
-	ProblemArchiveFails:   {"archive_fails", "its log is not archived: %s waits, and the server's log says why", false},
-	ProblemArchiveLate:    {"archive_late", "its archive is too slow: log has waited for more than %s", false},
-	ProblemCertificate:    {"certificate_expires", "its certificate is about to expire: %s", false},
-	ProblemUnprepared:     {"unprepared", "missing for a failover: %s", true},
-	ProblemRestart:        {"needs_restart", "its pgproxy has to be restarted for %s", true},
-	ProblemServerRestart:  {"server_needs_restart", "PostgreSQL has to be restarted for %s", true},
-	ProblemNoReaders:      {"no_readers", "it gets all reads: %s", true},
-	ProblemSyncChanged:    {"synchronous_changed", "synchronous_standby_names was set to %s, and pgproxy puts it back", true},
-	ProblemSlow:           {"slow", "%s", true},
-	ProblemPaused:         {"paused", "nobody can write, because the primary is paused: pgproxy resume", false},
-	ProblemFailoverOff:    {"failover_off", "nobody takes the place of a lost primary: pgproxy failover on", false},
-	ProblemDetached:       {"detached", "it is not used, and takes no primary's place: pgproxy attach %s", false},
+	ProblemUnknown:            {"", "%s", false},
+	ProblemNotReplaced:        {"not_replaced", "%s", false},
+	ProblemWritesFail:         {"writes_fail", "no client can write: %s", false},
+	ProblemCommitsWait:        {"commits_wait", "commits wait for a synchronous standby of %s, and too few are there", false},
+	ProblemAddressUnavailable: {"address_unavailable", "clients cannot connect to %s", false},
+	ProblemCannotServe:        {"cannot_serve", "it cannot serve clients: %s", false},
+	ProblemSplitBrain:         {"split_brain", "split brain: %s", false},
+	ProblemDiskBehind:         {"disk_behind", "its disk lacks what was written, and the server cannot do without the other host", false},
+	ProblemDiskAside:          {"disk_aside", "a standby has taken its place, and its disk is kept as it was: docs/storage.md has the way back", false},
+	ProblemUnprotected:        {"unprotected", "writes are on no synchronous standby, and a failover waits for this server", false},
+	ProblemSyncNotInEffect:    {"synchronous_not_in_effect", "failover.synchronous is configured, but not in effect: %s", false},
+	ProblemRecoveryWaits:      {"recovery_waits", "its recovery does not get on: %s", false},
+	ProblemFileFaulty:         {"file_faulty", "its configuration file has a fault, the old configuration is in force: %s", false},
+	ProblemLoginRefused:       {"login_refused", "it refuses pgproxy's monitor on %s", false},
+	ProblemAgentLockedOut:     {"agent_locked_out", "the pgproxy of its host cannot control it: %s", false},
+	ProblemNotStreaming:       {"not_streaming", "it does not stream from %s; its log says why", false},
+	ProblemNotReplaying:       {"not_replaying", "it does not replay its log: %s", false},
+	ProblemReceiverLost:       {"receiver_lost", "since the primary has changed, these receivers do not get its log and may have to be copied again: %s", false},
+	ProblemDiskFilling:        {"disk_filling", "the disk of %s is nearly full", false},
+	ProblemArchiveFails:       {"archive_fails", "its log is not archived: %s waits, and the server's log says why", false},
+	ProblemArchiveLate:        {"archive_late", "its archive is too slow: log has waited for more than %s", false},
+	ProblemCertificate:        {"certificate_expires", "its certificate is about to expire: %s", false},
+	ProblemUnprepared:         {"unprepared", "missing for a failover: %s", true},
+	ProblemRestart:            {"needs_restart", "its pgproxy has to be restarted for %s", true},
+	ProblemServerRestart:      {"server_needs_restart", "PostgreSQL has to be restarted for %s", true},
+	ProblemNoReaders:          {"no_readers", "it gets all reads: %s", true},
+	ProblemSyncChanged:        {"synchronous_changed", "synchronous_standby_names was set to %s, and pgproxy puts it back", true},
+	ProblemSlow:               {"slow", "%s", true},
+	ProblemPaused:             {"paused", "nobody can write, because the primary is paused: pgproxy resume", false},
+	ProblemFailoverOff:        {"failover_off", "nobody takes the place of a lost primary: pgproxy failover on", false},
+	ProblemDetached:           {"detached", "it is not used, and takes no primary's place: pgproxy attach %s", false},
 }
 
 var problemWords = func() (words []string) {
@@ -124,12 +131,20 @@ func (p Problem) Note(now time.Time) bool {
 // Standing returns all that is wrong, the oldest first: also what an operator has ordered.
 func (s *State) Standing() []Problem {
 	all := slices.Clone(s.Problems)
+	if o := s.Outage; o != nil {
+		p := Problem{Kind: ProblemWritesFail, Backend: s.LastPrimary(), Detail: o.Why(), Since: o.Since}
+		all = append(slices.DeleteFunc(all, p.Same), p) // an earlier release may have recorded one, too
+	}
 	if g := s.Guarantee; g != nil && !g.Suspended.IsZero() && s.LastPrimary() != "" {
 		all = append(all, Problem{Kind: ProblemUnprotected, Backend: s.LastPrimary(), Since: g.Suspended})
 	}
 	all = slices.Concat(all, s.disksBehind(), s.disksAside())
 	if s.Paused != nil {
-		all = append(all, Problem{Kind: ProblemPaused, Since: s.Paused.Since, Until: s.Paused.Until})
+		p := Problem{Kind: ProblemPaused, Since: s.Paused.Since, Until: s.Paused.Until}
+		if s.Outage != nil && p.Until.IsZero() { // clients are being refused, and no operator has announced that
+			p.Until = p.Since
+		}
+		all = append(all, p)
 	}
 	if s.FailoverOff {
 		p := Problem{Kind: ProblemFailoverOff} // for longer than there are events
@@ -210,7 +225,7 @@ func (k ProblemKind) over() string {
 	case ProblemUnprepared:
 		return "nothing is missing for a failover any more"
 	case ProblemFileFaulty, ProblemNotReplaced, ProblemSlow, ProblemPaused, ProblemFailoverOff, ProblemDetached, ProblemUnprotected, ProblemDiskBehind,
-		ProblemDiskAside, ProblemUnknown:
+		ProblemDiskAside, ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemUnknown:
 	}
 	return "answers in time again"
 }

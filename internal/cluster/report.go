@@ -29,6 +29,13 @@ type Report struct {
 	// NoReaders is why all reads through the member have gone to the primary for some time; "" they do not, or are to.
 	NoReaders string `json:"no_readers,omitempty"`
 
+	// Outcome is nil for a witness and for a member of an earlier release.
+	Outcome *Outcome `json:"outcome,omitempty"`
+	// Fault says what keeps the member itself from working, such as a data_dir that takes no writes.
+	Fault string `json:"fault,omitempty"`
+	// Unreached lists the virtual IPs of other members that this member cannot connect to.
+	Unreached []Unreached `json:"unreached,omitempty"`
+
 	// Pause is there while one is in force on the member: nothing begins on the primary through it.
 	// A member of the first release never says so.
 	Pause *PauseReport `json:"pause,omitempty"`
@@ -86,6 +93,11 @@ type Link struct {
 	Reads    *Reads `json:"reads,omitempty"`    // of an address for read-only sessions
 
 	Replication bool `json:"replication,omitempty"` // it is an address for replication
+
+	// Missing is how long the State has given the address to this member without it being on the interface.
+	Missing time.Duration `json:"missing,omitempty"`
+	// Failed is set for a while after the address was missing for OutageAfter, so that the member does not get it back at once.
+	Failed bool `json:"failed,omitempty"`
 }
 
 // Reads tells how well the standby on a member's host can serve read-only sessions.
@@ -174,6 +186,14 @@ type Local struct {
 	Marker    bool          `json:"marker,omitempty"`     // a rewind was begun and not finished (S9)
 	DiskSlow  bool          `json:"disk_slow,omitempty"`  // a small write with fsync has not ended within the probe's timeout
 	DiskHangs time.Duration `json:"disk_hangs,omitempty"` // for how long such a write has been under way, when the report was made
+	// Storage says why the agent expects the server's writes to fail: a disk that is full or read-only, or its own failed write.
+	Storage string `json:"storage,omitempty"`
+	// WALStalled is how long a primary has had WAL to flush without flushing any.
+	WALStalled time.Duration `json:"wal_stalled,omitempty"`
+	ReadOnly   bool          `json:"read_only,omitempty"` // a primary's files set default_transaction_read_only
+	Delayed    bool          `json:"delayed,omitempty"`   // recovery_min_apply_delay is set
+	// Fenced is set from a fence (S7) until the server is the primary again, or streams from another one.
+	Fenced bool `json:"fenced,omitempty"`
 
 	// Of the operation with that ID: the walreceiver is seen gone, so that End does
 	// not grow any more; the promotion has succeeded; the server was stopped cleanly,
@@ -200,6 +220,10 @@ type Local struct {
 	// and the backends that stream, so that commits can wait for them.
 	Guaranteed uint64   `json:"guaranteed,omitempty"`
 	Followers  []string `json:"followers,omitempty"`
+	// Stalled lists the standbys that are connected and have stopped confirming WAL. They are not among Followers.
+	Stalled []string `json:"stalled,omitempty"`
+	// RemoteApply is set if the server, a database or a role has synchronous_commit = remote_apply.
+	RemoteApply bool `json:"remote_apply,omitempty"`
 
 	Problems []LocalProblem `json:"problems,omitempty"` // that last and are no reason for a step
 	Disk     *LocalDisk     `json:"disk,omitempty"`     // that another host has, too; nil: it has its disk to itself

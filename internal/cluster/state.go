@@ -64,6 +64,7 @@ type State struct {
 	Events       []Event       `json:"events,omitempty"`       // the last MaxEvents, oldest first
 	Changes      []Change      `json:"changes,omitempty"`      // of the primary: the last MaxChanges, oldest first
 	Interruption *Interruption `json:"interruption,omitempty"` // nil: writes go on; never changed in place
+	Outage       *Outage       `json:"outage,omitempty"`       // nil while clients can write
 	// Logs are of the failovers since there was a primary. A new leader has heard nothing from a server that is lost, and
 	// that may alone have what was acknowledged.
 	Logs []KnownLog `json:"logs,omitempty"`

@@ -1,7 +1,9 @@
 package console
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/pgproxy/pgproxy/pcp"
@@ -50,4 +52,12 @@ func (s clusterStatus) Problems() (problems, notes []Problem) {
 		return lines
 	}
 	return lines(s.Trouble), lines(s.Notes)
+}
+
+// Kinds returns each problem and note of status with the kind that pgproxy_problem gives it.
+func (s clusterStatus) Kinds() (all []pcp.Problem) {
+	for i, t := range slices.Concat(s.Trouble, s.Notes) {
+		all = append(all, pcp.Problem{Kind: cmp.Or(t.problem, t.Kind), Node: t.Node, Member: t.Member, Note: i >= len(s.Trouble)})
+	}
+	return all
 }

@@ -40,6 +40,8 @@ type trouble struct {
 	Node   string `json:"node,omitempty"`
 	Member string `json:"member,omitempty"`
 	Reason string `json:"reason"`
+
+	problem string // the kind in pgproxy_problem where it differs from Kind, which earlier releases have fixed
 }
 
 func (t trouble) String() string {
@@ -60,8 +62,8 @@ func (c *console) statusCommand() *cobra.Command {
 		Short: "Show in short how the cluster is, for people and for monitoring",
 		Long: `Show the primary, who holds the address, the servers, and what needs a person.
 
-Exit status: 0 all is well, or pgproxy is at work on it; 1 a person is needed; 2 the asked
-member cannot tell.`,
+Exit status: 0 all is well, or pgproxy is at work on it; 1 writes fail, or a person is needed;
+2 the asked member cannot tell.`,
 		Args: arguments(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			client, err := c.client()
@@ -135,6 +137,7 @@ func statusFor(ctx context.Context, client *pcp.Client, nodes []pcp.Node) (s clu
 		}
 	}
 	changes, _ := client.History(ctx) // an earlier release keeps none
+	changes = slices.DeleteFunc(changes, func(c pcp.Change) bool { return c.Kind == pcp.KindOutage })
 	if n := len(changes); n > 0 && changes[n-1].To == s.Primary {
 		s.Change = &changes[n-1]
 	}
@@ -191,7 +194,7 @@ func troubles(s clusterStatus, health []pcp.Health) (all, notes []trouble) {
 	all, notes = []trouble{}, []trouble{}
 	said := make(map[string]bool) // by the list, of what their agents say, too
 	for _, p := range s.Watchdog.Problems {
-		t := trouble{Kind: kindOf(p), Node: p.Node, Member: p.Member, Reason: p.Text}
+		t := trouble{Kind: kindOf(p), Node: p.Node, Member: p.Member, Reason: p.Text, problem: p.Kind}
 		if p.Kind == "recovery_waits" || p.Kind == "agent_locked_out" {
 			said[p.Node] = true
 		}
@@ -272,6 +275,13 @@ func headline(s clusterStatus, v view) string {
 	case s.Primary != "":
 		parts[0] = fmt.Sprintf("primary %s since %s", s.Primary, when(*s.Since, v.now))
 	}
+	if o := s.Watchdog.Outage; o != nil {
+		at := 0
+		if strings.HasPrefix(parts[0], "NO PRIMARY") {
+			at = 1
+		}
+		parts = slices.Insert(parts, at, fmt.Sprintf("WRITES FAIL since %s: %s", when(o.Since, v.now), o.Text))
+	}
 	if o := s.Watchdog.Operation; o != nil {
 		text := o.Kind + " from " + o.From
 		if o.To != "" {
@@ -284,7 +294,8 @@ func headline(s clusterStatus, v view) string {
 			parts = append(parts, address+" on "+m.Name)
 		}
 	}
-	if slices.ContainsFunc(s.Trouble, func(t trouble) bool { return t.Kind == "commits_wait" }) {
+	waits := s.Watchdog.Outage != nil && s.Watchdog.Outage.CommitsWait()
+	if waits || slices.ContainsFunc(s.Trouble, func(t trouble) bool { return t.Kind == "commits_wait" }) {
 		parts = append(parts, "COMMITS WAIT for a synchronous standby")
 	}
 	if !s.Watchdog.Failover {
@@ -306,7 +317,7 @@ func headline(s clusterStatus, v view) string {
 // statusText shows a status: a line above the servers, and what is wrong below.
 func statusText(s clusterStatus, v view) string {
 	if s.CutOff != nil {
-		return s.CutOff.Error() + "\n\n" + nodesTable(s.Nodes, v)
+		return s.CutOff.Error() + " No client can write through it.\n\n" + nodesTable(s.Nodes, v)
 	}
 	nodes := slices.Clone(s.Nodes)
 	for i := range nodes {

@@ -79,8 +79,11 @@ const members = () => state.status.watchdog.members || [];
 const primary = () => state.status.nodes.find(n => n.role === 'primary');
 const holders = () => members().filter(m => m.vip.length);
 const STEPS = {checkpoint: 0, drain: 0, barrier: 1, stop: 1, detach: 1, promote: 2, restart: 2};
-// Of these nobody can write.
-const STOPS = ['no_primary', 'writes_fail', 'commits_wait', 'operation_late', 'paused'];
+// stopped says whether nobody can write, whatever else is wrong.
+const stopped = () => !!(state.status.watchdog.outage || state.status.watchdog.paused) || !primary() || primary().status === 'down' ||
+  state.problems.some(p => p.kind === 'writes_fail');
+// These problems say why nobody can write, so they come first while that is so.
+const STOPS = ['not_replaced', 'paused', 'writes_fail', 'no_primary', 'commits_wait', 'operation_late'];
 
 // verdict finds the one sentence, and what goes with it. The first that holds is said.
 function verdict() {
@@ -95,30 +98,35 @@ function verdict() {
     return {tone: 'warn', sign: 'cut', since: seconds(cut.since), head: `${member} waits for ${list(cut.others)}.`, go: [],
       text: 'A new cluster begins when all members are there.', act: `Start pgproxy on ${list(cut.others)}.`};
   }
+  if (cut && cut.fault) {
+    return {tone: 'bad', sign: 'cut', since: seconds(cut.since), head: `${member} cannot serve.`, go: others, text: sentence(cut.fault), act: 'Repair the disk.'};
+  }
   if (cut) {
     return {tone: 'bad', sign: 'cut', since: seconds(cut.since), head: `${member} is cut off: it has no majority.`, go: others,
       text: cut.primary ? `${cut.primary} was the primary then, another one may have been promoted.` : 'There was no primary then, one may have been promoted.',
       act: `Look at ${list(cut.others, 'or')}.`};
   }
-  const [first, ...more] = state.problems;
-  if (operation && !(first && first.kind === 'operation_late')) {
+  const stops = stopped(), rank = p => stops && STOPS.includes(p.kind) ? STOPS.indexOf(p.kind) : STOPS.length;
+  const [first, ...more] = [...state.problems, ...state.notes.filter(p => p.kind === 'paused')].sort((a, b) => rank(a) - rank(b));
+  if (operation && !status.watchdog.outage && !state.problems.some(p => p.kind === 'operation_late')) {
     const {from, to, kind, by} = operation, lost = kind === 'failover';
-    return {tone: 'warn', sign: 'warn', since: seconds(operation.since), more: state.problems,
+    return {tone: operation.step === 'checkpoint' && !stops ? 'warn' : 'bad', sign: 'warn', since: seconds(operation.since), more: state.problems,
       head: lost ? `The primary ${from} is lost${to ? `, ${to} takes its place` : ''}.` : `${to || 'A standby'} takes the place of ${from}.`,
       text: (by ? `Ordered by ${by}. ` : '') + 'Writes wait, and go on by themselves.', act: 'Nothing to do for a minute.',
       steps: [lost ? 'noticed' : 'prepare', 'shut out', 'promote', 'done'], step: STEPS[operation.step] ?? 0};
   }
   if (first) {
     const [, text, command] = /^(.*?)(?:: (pgproxy(?:-pcp)? .*))?$/.exec(first.text);
-    const stops = STOPS.includes(first.kind);
     return {tone: stops ? 'bad' : 'warn', sign: first.kind === 'paused' ? 'pause' : stops ? 'bad' : 'warn', since: first.since && seconds(first.since),
       head: text.startsWith(first.node + ':') ? sentence(text).replace(/^[^:]*/, first.node) : sentence(text), more, command,
-      text: primary() ? (stops ? '' : 'Reads and writes go on.') : 'Nobody can write.', act: ''};
+      text: !stops ? 'Reads and writes go on.' : ['paused', 'writes_fail'].includes(first.kind) ? '' : 'Nobody can write.', act: ''};
   }
+  if (stops) return {tone: 'bad', sign: 'bad', head: 'Nobody can write.', more: state.notes, text: 'The primary is down.', act: ''};
   const p = primary(), change = state.changes[0], standbys = status.nodes.filter(n => n.role === 'standby' && n.status === 'up');
   const cost = change && change.from && now() - seconds(change.at) < 36000 &&
+    (change.kind === 'outage' ? `Nobody could write for ${change.no_writes_seconds.toFixed(1)} s until ${when(seconds(change.at))}: ${change.reason}.` :
     `${change.to} took over from ${change.from} at ${when(seconds(change.at))}: nobody could write for ${change.no_writes_seconds.toFixed(1)} s, ` +
-    (change.lost ? change.lost.transactions ? `${change.lost.transactions} transactions were lost.` : 'nothing was lost.' : `what was lost is known when ${change.from} is back.`);
+    (change.lost ? change.lost.transactions ? `${change.lost.transactions} transactions were lost.` : 'nothing was lost.' : `what was lost is known when ${change.from} is back.`));
   const task = status.nodes.find(n => status.tasks[n.name]);
   if (task) {
     const percent = /(\d+)%/.exec(status.tasks[task.name]);
@@ -194,7 +202,7 @@ function serverCard(n) {
   else if (task) detail = percent ? null : task;
   else if (n.reason || n.why) detail = n.reason || n.why;
   else if (n.was) detail = 'was ' + n.was;
-  else if (isPrimary) detail = (innerWidth <= 860 ? 'since ' : 'takes writes since ') + when(seconds(state.changes[0] ? state.changes[0].at : n.since));
+  else if (isPrimary) detail = (innerWidth <= 860 ? 'since ' : 'takes writes since ') + when(seconds(state.status.change ? state.status.change.at : n.since));
   else if (up) detail = (n.lag_seconds == null ? 'lag not known' : n.lag_seconds.toFixed(1) + ' s behind') + (n.sync_state ? ', ' + n.sync_state : '');
   return ['n v ' + (next ? 'next' : down ? 'hurt' : isPrimary ? 'main' : up ? '' : 'out'),
     ['div', sign, ['b', n.name], ['.sr', n.status], isPrimary ? ['.tag.p', 'primary'] : n.role !== 'unknown' && !down && ['.tag', n.role]],
@@ -233,9 +241,9 @@ function drawMap() {
     const from = 'member ' + holder.name;
     for (const m of all) lines.push(['a ' + m.name, 'address', 'member ' + m.name, 'conn', 2]);
     if (!addresses.length) lines.push(['a', 'clients', from, 'conn', 2]);
-    const stopped = state.problems.some(q => q.kind === 'writes_fail');
+    const fail = stopped();
     if (operation) lines.push(['w', from, 'server ' + (operation.to || operation.from), operation.to ? 'wait' : 'cut', 3, operation.to ? 'writes wait' : 'no answer']);
-    else if (p) lines.push(['w', from, 'server ' + p.name, status.watchdog.paused ? 'wait' : stopped ? 'cut' : 'write', 3, status.watchdog.paused ? 'writes wait' : stopped ? 'writes fail' : 'writes']);
+    else if (p) lines.push(['w', from, 'server ' + p.name, status.watchdog.paused ? 'wait' : fail ? 'cut' : 'write', 3, status.watchdog.paused ? 'writes wait' : fail ? 'writes fail' : 'writes']);
     for (const n of nodes) {
       const rate = by[n.name] || 0;
       if (n.role === 'standby' && n.status === 'up' && n.weight > 0) lines.push(['r ' + n.name, from, 'server ' + n.name, 'read', 1.2 + 2 * rate / sum, rate ? `reads ${number(rate)}/s` : 'reads']);
@@ -376,7 +384,7 @@ function drawPlots() {
     if (a > 14 && a < width - 14) add('text', {x: a, y: height - 4, 'text-anchor': 'middle'}, clock(t).slice(0, 5));
     add('path', {d: `M${a} ${height - axis - 4}v4`, stroke: 'var(--edge)'});
   }
-  const changes = state.changes.filter(c => c.from && seconds(c.at) > begin);
+  const changes = state.changes.filter(c => c.from && c.kind !== 'outage' && seconds(c.at) > begin);
   for (const c of changes) {
     const at = Math.round(Math.min(x(seconds(c.at)), width - 5)) + .5;
     add('path', {d: rows.map(([a, b]) => `M${at} ${a}V${b}`).join(''), stroke: 'var(--ink2)', 'stroke-dasharray': '3 2'});

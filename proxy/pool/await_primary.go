@@ -100,6 +100,7 @@ func (p *Pool) joinPrimary(w *Waiter) ([]*BackendConn, error) {
 		err = errDraining
 	}
 	if (err != nil || bp.backoff.on) && w.noPrimarySince.IsZero() && p.countAwaitingPrimary() >= p.mu.cfg.Hold.MaxClients {
+		p.refused.Add(1)
 		return nil, &pgwire.Error{Code: pgerrcode.CannotConnectNow, Message: fmt.Sprintf(
 			"pgproxy: no primary, and hold.max_clients %d wait for one", p.mu.cfg.Hold.MaxClients)}
 	}
@@ -198,3 +199,12 @@ func (p *Pool) countAwaitingPrimary() int {
 	}
 	return n
 }
+
+// Refuse counts a statement that has waited for a primary for timeout, and returns the error for its client.
+func (p *Pool) Refuse(timeout time.Duration) *pgwire.Error {
+	p.refused.Add(1)
+	return NoPrimary(p.deps.Cluster.State(), timeout)
+}
+
+// Refused counts the logins and statements that have failed for want of a primary.
+func (p *Pool) Refused() uint64 { return p.refused.Load() }

@@ -54,6 +54,7 @@ type Settings struct {
 // Pool holds the server connections to all backends: lent, idle and being
 // cleaned. It is safe for concurrent use.
 type Pool struct {
+	refused      atomic.Uint64 // see Refused
 	deps         Deps
 	acknowledged atomic.Uint64 // see BarrierAcknowledged
 

@@ -188,7 +188,7 @@ func (p *Pool) overdue(w *Waiter, tick *time.Duration) error {
 		return nil
 	}
 	if w.lacksPrimary() {
-		return NoPrimary(p.deps.Cluster.State(), p.mu.cfg.Hold.Timeout)
+		return p.Refuse(p.mu.cfg.Hold.Timeout)
 	}
 	bp := w.pool
 	up := bp.userPool(w.request.User)

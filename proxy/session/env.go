@@ -77,6 +77,8 @@ type Env interface {
 	// Completed is called for each CommandComplete that the client gets, Failed for each ErrorResponse.
 	Completed(slot Slot, tag []byte)
 	Failed(slot Slot, fatal bool)
+	// SuspectPrimary reports an error that may mean that the primary takes no writes. A client can provoke any error.
+	SuspectPrimary()
 	// Routed is called when a batch is sent, Answered when its ReadyForQuery has come.
 	Routed(slot Slot)
 	Answered(slot Slot)

@@ -201,10 +201,21 @@ func (c *Core) handleReady(slot Slot, body []byte) bool {
 	return !c.deferReady(slot)
 }
 
+// mayBeOutage reports whether an SQLSTATE can mean that the server takes no writes from anybody. A read-only file system
+// is reported as a missing privilege, and the stop before transaction ID wraparound as an exceeded limit.
+func mayBeOutage(code string) bool {
+	return pgerrcode.IsInsufficientResources(code) || pgerrcode.IsOperatorIntervention(code) || pgerrcode.IsSystemError(code) ||
+		pgerrcode.IsInternalError(code) || code == pgerrcode.ProgramLimitExceeded || code == pgerrcode.ReadOnlySQLTransaction ||
+		code == pgerrcode.InsufficientPrivilege
+}
+
 // handleError handles an ErrorResponse. It returns true if the client gets it.
 func (c *Core) handleError(slot Slot, e *expect, body []byte) bool {
 	s := c.exchange.conn(slot)
 	code := string(pgwire.ErrorField(body, 'C'))
+	if slot == Primary && mayBeOutage(code) {
+		c.env.SuspectPrimary()
+	}
 	if fatal(body) {
 		s.status = serverEnding
 		if slot == Standby || c.setupFailed(e, code) {

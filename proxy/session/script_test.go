@@ -505,6 +505,7 @@ func (e *fakeEnv) ClockOff(string) bool                       { return e.clockOf
 func (e *fakeEnv) SetWritesInFlight([]lb.Tables)              {}
 func (e *fakeEnv) LastWrite(t lb.Tables) uint64               { return e.lastWrite(t) }
 func (e *fakeEnv) Completed(Slot, []byte)                     {}
+func (e *fakeEnv) SuspectPrimary()                            {}
 func (e *fakeEnv) Failed(Slot, bool)                          {}
 func (e *fakeEnv) Routed(Slot)                                {}
 func (e *fakeEnv) Answered(Slot)                              {}

@@ -1,0 +1,96 @@
+package main
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/outcome"
+)
+
+// newOutcome makes the parts that observe whether clients can connect and write.
+func (m *member) newOutcome() {
+	m.reach = &outcome.Reach{Member: m.cfg.Name, State: m.watchdog.State, Connect: m.connectTo}
+	if m.server == nil {
+		return
+	}
+	m.writes = outcome.New(outcome.Deps{
+		State: m.watchdog.State, Traffic: m.server.Traffic, Suspect: m.suspectsWrites, Probe: m.server.ProbeWrite,
+		Leased: func(primary string) (lease, usable bool) {
+			return time.Now().Before(m.watchdog.LeaseEnd()), m.watchdog.Left(primary) > 0
+		},
+		Responds: func(primary string) bool { return m.monitor.Observations()[primary].Alive },
+		Changed:  m.watchdog.Nudge, LastWorked: m.watchdog.LastMajority(), Logger: m.log,
+	})
+}
+
+// outcome returns this member's observation of writes, or nil for a witness.
+func (m *member) outcome() *cluster.Outcome {
+	if m.writes == nil {
+		return nil
+	}
+	return m.writes.Outcome()
+}
+
+// suspectsWrites reports whether the health checks, the primary's agent or another member give a reason for a write probe.
+func (m *member) suspectsWrites(primary string) bool {
+	if o, ok := m.monitor.Observations()[primary]; ok && (!o.Ready || o.LoginRefused != "" || o.CommitWaits) {
+		return true
+	}
+	return m.watchdog.WritesFail() || m.agent != nil && m.ownBackend() == primary && m.agent.SuspectsWrites()
+}
+
+// connectTo opens a connection to the client port of a virtual IP and closes it, as a load balancer's check does.
+func (m *member) connectTo(ctx context.Context, address string) error {
+	prefix, err := netip.ParsePrefix(address)
+	if err != nil {
+		return err
+	}
+	_, port, err := net.SplitHostPort(m.cfg.Listen.Address)
+	if err != nil {
+		return err
+	}
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(prefix.Addr().String(), port))
+	if err != nil {
+		return err
+	}
+	return conn.Close()
+}
+
+// failedFor is how long a member that could not put a virtual IP on its interface is passed over for it.
+const failedFor = time.Minute
+
+// missingAddresses remembers which virtual IPs were given to this member and have not appeared on its interface.
+type missingAddresses struct {
+	mu struct {
+		sync.Mutex
+		since, failed map[string]time.Time
+	}
+}
+
+// complete fills in Missing and Failed. A member without a lease is not meant to hold anything.
+func (a *missingAddresses) complete(links []cluster.Link, wanted func(address string) time.Time) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.mu.since == nil {
+		a.mu.since, a.mu.failed = make(map[string]time.Time), make(map[string]time.Time)
+	}
+	now := time.Now()
+	for i := range links {
+		l := &links[i]
+		if l.Held {
+			delete(a.mu.failed, l.Address)
+		}
+		if l.Held || !now.Before(wanted(l.Address)) {
+			delete(a.mu.since, l.Address)
+		} else if since, ok := a.mu.since[l.Address]; !ok {
+			a.mu.since[l.Address] = now
+		} else if l.Missing = now.Sub(since); l.Missing >= cluster.OutageAfter && l.Foreign == "" { // a stranger is no fault of this member
+			a.mu.failed[l.Address] = now
+		}
+		l.Failed = now.Sub(a.mu.failed[l.Address]) < failedFor
+	}
+}

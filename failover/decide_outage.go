@@ -1,0 +1,177 @@
+package failover
+
+import (
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+const (
+	// restateEvery limits how often the cause of an outage changes, because each change is an event.
+	restateEvery = 5 * time.Second
+	// proofAge is how recent a commit must be to end an outage. During an outage every member probes more often than that.
+	proofAge = 3 * time.Second
+	// hindsight is how long a new leader looks for an outage that ended with its election.
+	hindsight = 10 * time.Second
+)
+
+// gap describes why, and since when, clients cannot write through one virtual IP or one member.
+type gap struct {
+	worked   time.Time // the last sign that they could
+	began    time.Time // when the failure was first seen
+	cause    string    // "" if it is not known
+	sqlState string
+}
+
+// outageBegins records in the State that clients cannot write. It goes by the outcome that the members report, and looks for a
+// cause only afterwards. It comes first in a pass, because what ends the outage also removes the evidence.
+func outageBegins(p *pass) {
+	if p.state.Format < cluster.FourthRelease || p.state.LastPrimary() == "" || p.state.Outage != nil {
+		return
+	}
+	if g, found := p.gapWithoutLeader(); found {
+		p.proposeOutage(g)
+	} else if g, failing, _ := p.service(); failing && p.in.Now.Sub(g.began) >= cluster.OutageAfter {
+		p.proposeOutage(g)
+	}
+}
+
+// outageGoesOn keeps the cause of an outage up to date, and ends the outage at the first commit.
+func outageGoesOn(p *pass) {
+	open := p.state.Outage
+	if open == nil {
+		return
+	}
+	switch g, failing, proven := p.service(); {
+	case failing && p.in.Now.Sub(open.Stated).Abs() >= restateEvery:
+		p.proposeOutage(g)
+	case proven:
+		p.propose(cluster.Command{Kind: cluster.KindOutage, Off: true})
+	}
+}
+
+func (p *pass) proposeOutage(g gap) {
+	p.propose(cluster.Command{Kind: cluster.KindOutage, Silent: p.in.Now.Sub(g.worked).Round(time.Millisecond), Reason: g.cause, SQLState: g.sqlState})
+}
+
+// service looks at every way by which clients write: the virtual IPs for writes or, without one, the members. failing says that
+// none of them works, and g describes the one that worked last. proven says that a commit has just succeeded on one of them.
+func (p *pass) service() (g gap, failing, proven bool) {
+	var gaps []gap
+	ways := p.writeAddresses()
+	if len(ways) == 0 {
+		for _, m := range p.members() {
+			if p.available(m) && !p.in.Reports[m].Witness {
+				ways = append(ways, cluster.Address{Holder: m})
+			}
+		}
+	}
+	for _, a := range ways {
+		if g, found := p.gapAt(a); found {
+			gaps = append(gaps, g)
+		} else if r, ok := p.in.Reports[a.Holder]; ok && p.in.present(a.Holder) {
+			proven = proven || r.CommittedAfter(p.in.Now.Add(-proofAge)) || p.state.Paused != nil // nobody probes during a pause
+		}
+	}
+	if len(gaps) == 0 || len(gaps) < len(ways) {
+		return gap{}, false, proven
+	}
+	return slices.MaxFunc(gaps, func(a, b gap) int { return a.began.Compare(b.began) }), true, false
+}
+
+// writeAddresses returns the virtual IPs through which clients write.
+func (p *pass) writeAddresses() []cluster.Address {
+	return slices.DeleteFunc(slices.Clone(p.state.Addresses), func(a cluster.Address) bool {
+		return p.isReadAddress(a.Address) || p.isReplicationAddress(a.Address)
+	})
+}
+
+// gapAt returns the gap at a virtual IP, or at a member if a.Address is empty. It returns false if there is none.
+func (p *pass) gapAt(a cluster.Address) (g gap, found bool) {
+	if a.Address != "" {
+		since, why := cluster.Reports(p.in.Reports).Unavailable(a, p.in.Now)
+		if a.Holder != "" && !p.in.present(a.Holder) {
+			since, why = p.lastReport(a.Holder), a.Holder+" is gone"
+		}
+		if why != "" && (a.Holder != "" || p.fittest(a.Address) == "") { // a new address gets its holder in this pass
+			since = later(since, p.in.Since)
+			return gap{worked: since, began: since, cause: "clients cannot connect to " + a.Address + ": " + why}, true
+		}
+	}
+	r := p.in.Reports[a.Holder]
+	f := r.Outcome.Failing()
+	if f == nil {
+		return gap{}, false
+	}
+	g = gap{worked: r.At.Add(-f.Worked), began: r.At.Add(-f.Began), cause: p.causeOf(a.Holder, f), sqlState: f.SQLState}
+	if got := a.Since.Add(-cluster.OutageAfter); got.After(g.began) && !a.Since.After(p.in.Now) { // it failed before it got the address
+		g.worked, g.began = got, got
+	}
+	return g, true
+}
+
+// gapWithoutLeader returns the time before this leadership in which no member had a lease, if the history lacks it. Nobody
+// could record that outage while it lasted. It needs the reports of a majority, because any majority includes a member of
+// the previous one.
+func (p *pass) gapWithoutLeader() (g gap, found bool) {
+	n := len(p.state.Changes)
+	recorded := n > 0 && p.state.Changes[n-1].Outage && !p.state.Changes[n-1].At.Before(p.in.Since) && !p.state.Changes[n-1].At.After(p.in.Now)
+	if recorded || p.in.Now.Sub(p.in.Since) >= hindsight || len(p.in.Reports) < p.majority() {
+		return gap{}, false
+	}
+	for _, r := range p.in.Reports {
+		switch o := r.Outcome; {
+		case r.Witness:
+		case o == nil || o.Failure == nil || o.Failure.Ended > 0 && r.At.Add(-o.Failure.Ended).Before(p.in.Since):
+			return gap{}, false
+		default:
+			g.worked = later(g.worked, r.At.Add(-o.Failure.Worked))
+		}
+	}
+	if g.cause = "the members had no majority"; len(p.in.Voters) == 1 {
+		g.cause = "pgproxy did not run"
+	}
+	return g, !g.worked.IsZero() && p.in.Since.Sub(g.worked) >= cluster.OutageAfter
+}
+
+// causeOf returns the cause of a member's failure, or "" if no evidence explains it. The result is shown on the open status
+// port, so it never contains the text of an error.
+func (p *pass) causeOf(member string, f *cluster.Failure) string {
+	primary := p.state.Backend(p.state.Primary)
+	l := p.local(primary)
+	switch o := p.state.Operation; {
+	case f.Step == cluster.StepPaused:
+		return "an operator has paused the primary"
+	case p.in.Reports[member].Fault != "":
+		return member + ": " + p.in.Reports[member].Fault
+	case o != nil && o.Phase != cluster.PhaseCheckpoint:
+		return "a " + o.Kind.String() + " is under way"
+	case primary == nil:
+		return "there is no primary"
+	case l != nil && l.Fenced:
+		return primary.Name + " was fenced because its member had no majority"
+	case primary.Status == cluster.StatusDown:
+		return primary.Name + " is down"
+	case f.Step == cluster.StepNoLease:
+		return member + " has no lease"
+	case f.LoginRefused():
+		return primary.Name + " refuses the monitor role of " + member
+	case slices.Contains(p.views[primary.Name].failed, member):
+		return primary.Name + " does not respond to " + member
+	case l == nil:
+		return ""
+	case p.showsFailingStorage(l, f):
+		return primary.Name + " cannot write: " + storageCause(l, f)
+	case l.ReadOnly && !f.Hangs:
+		return "default_transaction_read_only is on"
+	case f.Step == cluster.StepCommit && f.Hangs && l.Server == cluster.ServerPrimary && l.End >= f.LSN && p.commitsWait():
+		return cluster.CauseCommitsWait
+	}
+	return ""
+}
+
+// commitsWait reports whether a member has seen synchronous_standby_names set on the primary.
+func (p *pass) commitsWait() bool {
+	return slices.ContainsFunc(p.views[p.state.Primary].probes, func(s *memberProbe) bool { return s.SyncNames != "" })
+}

@@ -1,0 +1,165 @@
+package failover
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgerrcode"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// The rows of S4 for a primary that runs and responds to its own host, and is of no use to clients.
+const (
+	rowCannotWrite = "cannot write"
+	rowUnreachable = "unreachable"
+)
+
+// seriesWait is how long after a failover for one of these rows there is no second one. The cause may have followed the
+// primary to its new host, as a workload that fills the disk does.
+const seriesWait = 10 * time.Minute
+
+// unusable returns why the recorded primary should be replaced although it is not down. It returns "" if it should not.
+func (p *pass) unusable(old *cluster.Backend) string {
+	if old.Name != p.state.Primary || p.state.OnDisk(old.Name) { // DRBD has timers of its own, and both hosts share the disk
+		return ""
+	}
+	if why := p.cannotWrite(old, p.in.DiskWait); why != "" && p.in.DiskWait > 0 {
+		return rowCannotWrite + ": " + why
+	}
+	if cut := p.cutFromClients(old, p.evidence(old, nil).hungAfter); cut != nil {
+		return fmt.Sprintf("%s: it runs, and no member that can serve clients reaches it (%s)", rowUnreachable, strings.Join(cut, ", "))
+	}
+	return ""
+}
+
+// cannotWrite returns why the primary has been unable to write its files for that long, or "". It needs a write probe that
+// has failed for that long, evidence that the storage is at fault, and no probe that has succeeded meanwhile.
+func (p *pass) cannotWrite(old *cluster.Backend, wait time.Duration) (why string) {
+	l := p.local(old)
+	if l == nil { // the server's own errors are evidence without an agent, too
+		l = &cluster.Local{}
+	}
+	var began time.Time
+	for _, m := range p.members() {
+		r := p.in.Reports[m]
+		f := r.Outcome.Failing()
+		if f != nil && p.available(m) && f.Backend == old.Name && f.Timeline == p.state.Timeline && f.Probed >= wait &&
+			p.showsFailingStorage(l, f) && (f.Storage || !f.Hangs || l.WALStalled >= wait) {
+			why, began = storageCause(l, f), later(began, r.At.Add(-max(wait, time.Second)))
+		}
+	}
+	if slices.ContainsFunc(p.members(), func(m string) bool { return p.in.Reports[m].CommittedAfter(began) }) {
+		return ""
+	}
+	return why
+}
+
+// showsFailingStorage reports whether a failed probe, together with the agent's view, points to the primary's storage. Locks,
+// load and synchronous standbys do not: a probe that waits for a lock ends with an error, and in the other two cases the
+// server goes on flushing WAL.
+func (p *pass) showsFailingStorage(l *cluster.Local, f *cluster.Failure) bool {
+	switch {
+	case f.Storage:
+		return true
+	case f.Hangs:
+		return f.Step != cluster.StepLogin && l.Server == cluster.ServerPrimary && l.WALStalled >= cluster.OutageAfter && (f.LSN == 0 || l.End < f.LSN)
+	}
+	return l.Storage != "" && f.SQLState == pgerrcode.CannotConnectNow // it crashes and restarts on that disk
+}
+
+func storageCause(l *cluster.Local, f *cluster.Failure) string {
+	if f.Hangs && !f.Storage {
+		return "its WAL does not reach the disk"
+	}
+	return cmp.Or(l.Storage, "a write fails with SQLSTATE "+f.SQLState)
+}
+
+// cutFromClients returns the members that clients can connect to, if none of them has reached the primary for that long and
+// a majority reaches a standby. Otherwise it returns nil. The second condition fails when a network is lost for all hosts.
+func (p *pass) cutFromClients(old *cluster.Backend, wait time.Duration) (cut []string) {
+	e := p.evidence(old, p.views[old.Name].probes)
+	fails := func(v *memberView) bool {
+		return !v.answers && (v.unacknowledged >= wait || v.refused && v.unanswered >= wait && v.probed < e.runs)
+	}
+	failing := e.members(fails)
+	if e.local == nil || e.local.Server != cluster.ServerPrimary || e.runs < wait {
+		return nil
+	}
+	addresses := p.writeAddresses()
+	for _, m := range p.in.Voters {
+		r, reported := p.in.Reports[m]
+		switch {
+		case !p.in.present(m) || r.Witness:
+		case !reported:
+			return nil
+		case len(addresses) == 0 && m == old.Agent && e.majority(len(failing)): // a load balancer is unlikely to reach that host either
+		case len(addresses) > 0 && !slices.ContainsFunc(addresses, func(a cluster.Address) bool { return p.cannotHold(m, a.Address) == "" }):
+		case !slices.Contains(failing, m):
+			return nil
+		default:
+			cut = append(cut, m)
+		}
+	}
+	if !slices.ContainsFunc(p.backends(), func(b *cluster.Backend) bool { return b.Name != old.Name && p.serviceable(b, cut) }) {
+		return nil
+	}
+	return cut
+}
+
+// serviceable reports whether a majority reaches a standby, and one of those members does.
+func (p *pass) serviceable(b *cluster.Backend, members []string) bool {
+	v := p.views[b.Name]
+	return p.mayBecomePrimary(b) && v.reached >= p.majority() &&
+		slices.ContainsFunc(v.probes, func(s *memberProbe) bool { return s.Alive && slices.Contains(members, s.member) })
+}
+
+// whyNotReplaced returns what stands against replacing an unusable primary by the best standby, or "".
+func (p *pass) whyNotReplaced(old *cluster.Backend, best candidate, there []candidate) string {
+	why := p.unusable(old)
+	if why == "" || p.views[old.Name].down || p.diskHangs(old) || p.accepted() != "" {
+		return ""
+	}
+	if c := p.state.LastChange(); c != nil && p.continuesSeries(c) {
+		return "it has just taken over from " + c.From + ", which failed in the same way; remove the cause, or use pgproxy promote NODE"
+	}
+	if l := p.local(p.state.Backend(best.name)); l.Storage != "" || l.DiskHangs >= cluster.OutageAfter {
+		return best.name + " cannot write either"
+	}
+	if p.views[best.name].reached < p.majority() {
+		return "a majority does not reach " + best.name + " either"
+	}
+	lag, _ := p.lagOf(best, there, old, false)
+	return lag
+}
+
+// continuesSeries reports whether the last change replaced an unusable primary, and the present outage began soon after it.
+func (p *pass) continuesSeries(last *cluster.Change) bool {
+	began := p.in.Now
+	if o := p.state.Outage; o != nil {
+		began = o.Since
+	}
+	row, _, _ := strings.Cut(last.Reason, ":")
+	return last.Kind == cluster.Failover && (row == rowCannotWrite || row == rowUnreachable) && began.Sub(last.At) < seriesWait
+}
+
+// aboutToBeReplaced reports whether the primary shows the signs of an unusable one. Its standbys then stay synchronous although
+// they get no WAL, because S5 could promote none of them otherwise.
+func (p *pass) aboutToBeReplaced(primary *cluster.Backend) bool {
+	if p.state.FailoverOff || p.state.OnDisk(primary.Name) {
+		return false
+	}
+	if p.unusable(primary) != "" {
+		return p.whyNoFailover(primary) == ""
+	}
+	return p.cutFromClients(primary, goneAfter) != nil || p.in.DiskWait > 0 && p.cannotWrite(primary, 0) != ""
+}
+
+// storageFails reports whether the old primary of a switchover cannot be expected to shut down cleanly.
+func (p *pass) storageFails(o *cluster.Operation) bool {
+	old := p.state.Backend(o.Old)
+	return p.state.Format >= cluster.FourthRelease && !p.state.OnDisk(old.Name) && p.cannotWrite(old, 0) != ""
+}

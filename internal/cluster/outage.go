@@ -1,0 +1,97 @@
+package cluster
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"time"
+)
+
+// Outage is a period in which clients cannot write, whatever the cause. The leader derives it from the members' Outcomes.
+// It is never changed in place.
+type Outage struct {
+	Since    time.Time `json:"since"`           // the last sign that writes worked
+	Cause    string    `json:"cause,omitempty"` // "" if pgproxy does not know it; never the text of an error
+	SQLState string    `json:"sqlstate,omitempty"`
+	First    string    `json:"first,omitempty"` // the first known cause, which the history keeps
+	Stated   time.Time `json:"stated"`          // when Cause or SQLState last changed
+}
+
+// CauseCommitsWait is the Cause of an outage in which the primary writes and no standby confirms.
+const CauseCommitsWait = "commits wait for a synchronous standby"
+
+// Why returns the cause for people to read.
+func (o *Outage) Why() string {
+	switch {
+	case o.Cause != "":
+		return o.Cause
+	case o.SQLState != "":
+		return "cause unknown, last SQLSTATE " + o.SQLState
+	}
+	return "cause unknown"
+}
+
+// outage records that an outage has begun, has another cause now, or has ended.
+func (e *edit) outage(c Command) error {
+	was := e.Outage
+	switch {
+	case e.LastPrimary() == "" && !c.Off:
+		return errors.New("there has never been a primary")
+	case c.Off && was == nil:
+		return nil
+	case c.Off:
+		e.Outage = nil
+		e.recordOutage(was)
+		e.addEvent(Problem{Kind: ProblemWritesFail, Backend: e.LastPrimary()}.event(true))
+		return nil
+	}
+	next := Outage{Since: e.at.Add(-c.Silent), Cause: c.Reason, SQLState: c.SQLState, First: c.Reason, Stated: e.at}
+	if was != nil {
+		next.Since, next.First = was.Since, cmp.Or(was.First, c.Reason)
+		if next.Why() == was.Why() {
+			return nil
+		}
+	}
+	e.Outage = &next
+	e.addEvent(Problem{Kind: ProblemWritesFail, Backend: e.LastPrimary(), Detail: next.Why()}.event(false))
+	return nil
+}
+
+// recordOutage adds an outage that ends now to the history. If the primary changed during the outage, the entries of those
+// changes are stretched to cover it, so that no time counts twice.
+func (e *edit) recordOutage(o *Outage) {
+	why := cmp.Or(o.First, o.Why())
+	first := len(e.Changes)
+	for first > 0 && e.Changes[first-1].At.After(o.Since) && !e.Changes[first-1].Outage {
+		first--
+	}
+	if first == len(e.Changes) {
+		primary := e.LastPrimary()
+		e.addChange(Change{At: e.at, From: primary, To: primary, Timeline: e.Timeline, Reason: why, Lost: &Loss{}})
+		first = len(e.Changes) - 1
+	}
+	e.Changes = slices.Clone(e.Changes)
+	last := &e.Changes[len(e.Changes)-1]
+	last.At, last.Outage = e.at, true
+	if last.From == last.To && last.Kind == OperationUnknown {
+		last.Reason = why
+	}
+	since := o.Since
+	for i := first; i < len(e.Changes); i++ {
+		c := &e.Changes[i]
+		c.NoWrites, since = max(c.NoWrites, c.At.Sub(since)), c.At
+	}
+}
+
+// LastChange returns the most recent entry of the history that is not merely an outage, or nil.
+func (s *State) LastChange() *Change {
+	for i := len(s.Changes) - 1; i >= 0; i-- {
+		if !s.Changes[i].OnlyOutage() {
+			return &s.Changes[i]
+		}
+	}
+	return nil
+}
+
+// OnlyOutage reports whether the entry is an outage during which no failover or switchover took place.
+func (c *Change) OnlyOutage() bool { return c.Outage && c.From == c.To && c.Kind == OperationUnknown }

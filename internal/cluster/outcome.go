@@ -1,0 +1,190 @@
+package cluster
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgerrcode"
+)
+
+// OutageAfter is how long a failure must last before pgproxy reports it or acts on it. A change of the leader, a move of a
+// virtual IP and an ordinary failover take less.
+const OutageAfter = 3 * time.Second
+
+// Outcome is a member's observation of whether logins and commits through it succeed. It is part of a Report, so its times
+// are ages at the moment of the report.
+type Outcome struct {
+	// Committed is the age of the start of the last write probe that succeeded, or 0 if none has.
+	Committed time.Duration `json:"committed,omitempty"`
+	// Assumed is set if the server was too busy to let that probe in, and the member's clients were writing meanwhile.
+	Assumed bool `json:"assumed,omitempty"`
+	// Served is the age of the last login or statement that the member completed for a client, or 0 if there was none.
+	Served time.Duration `json:"served,omitempty"`
+	// Failure is the present failure or the most recent one, or nil if there was none.
+	Failure *Failure `json:"failure,omitempty"`
+}
+
+// Failure is a period in which a member cannot commit on the primary. It never holds the text of an error.
+type Failure struct {
+	Worked time.Duration `json:"worked"`          // since the last sign that writes worked
+	Began  time.Duration `json:"began"`           // since the member first failed to write
+	Ended  time.Duration `json:"ended,omitempty"` // since the first commit after the failure; 0 while it lasts
+	Step   WriteStep     `json:"step"`            // where the last attempt stopped
+
+	// The remaining fields describe the write probes that have failed on one primary. They are zero if there were none.
+	Backend  string        `json:"backend,omitempty"`
+	Timeline uint32        `json:"timeline,omitempty"`
+	Probed   time.Duration `json:"probed,omitempty"`   // since the first of them began
+	SQLState string        `json:"sqlstate,omitempty"` // the last one that the server sent
+	Hangs    bool          `json:"hangs,omitempty"`    // the last probe got no response in time
+	Storage  bool          `json:"storage,omitempty"`  // the server reported that it cannot write its files
+	LSN      LSN           `json:"lsn,omitempty"`      // of the WAL record whose commit is waiting
+}
+
+// WriteStep says how far an attempt to write got.
+type WriteStep string
+
+// The first three steps need no probe: the member knows that it must not use the primary.
+const (
+	StepNoLease   WriteStep = "no_lease"
+	StepNoPrimary WriteStep = "no_primary"
+	StepPaused    WriteStep = "paused"
+	StepLogin     WriteStep = "login"
+	StepWrite     WriteStep = "write"
+	StepCommit    WriteStep = "commit"
+)
+
+// Probed reports whether the step is one of a write probe.
+func (s WriteStep) Probed() bool { return s == StepLogin || s == StepWrite || s == StepCommit }
+
+// Failing returns the present failure, or nil if writes succeed or the member runs an earlier release.
+func (o *Outcome) Failing() *Failure {
+	if o == nil || o.Failure == nil || o.Failure.Ended > 0 {
+		return nil
+	}
+	return o.Failure
+}
+
+// LoginRefused reports whether the server rejects the member's credentials.
+func (f *Failure) LoginRefused() bool {
+	return f.Step == StepLogin && !f.Hangs && pgerrcode.IsInvalidAuthorizationSpecification(f.SQLState)
+}
+
+// Reports are the last reports of the members, by name.
+type Reports map[string]Reported
+
+const (
+	// hangsAfter is how long a member's probes must get no response before that is the member's fault. It is longer than
+	// OutageAfter because a host with too much to do is slow, too.
+	hangsAfter = 2 * OutageAfter
+	// settleTime is how long one member must have been writing again before another one that still fails is at fault.
+	settleTime = 2 * time.Second
+	// staleReport is the age from which a report says nothing about its member any more.
+	staleReport = 3 * time.Second
+)
+
+// CannotServe returns why a member cannot serve clients through a fault of its own. It returns "" if the member can serve,
+// or if the other members fail as well.
+func (all Reports) CannotServe(member string, now time.Time) string {
+	r, ok := all[member]
+	if !ok || now.Sub(r.At) >= staleReport {
+		return ""
+	}
+	if r.Fault != "" {
+		return r.Fault
+	}
+	f := r.Outcome.Failing()
+	switch {
+	case f == nil || !f.Step.Probed() || f.Probed < OutageAfter:
+		return ""
+	case f.LoginRefused():
+		return f.Backend + " refuses its monitor role"
+	case f.Hangs && f.Probed < hangsAfter, !f.Hangs && concernsAll(f.SQLState), !all.othersWrite(member, r.At.Add(-f.Probed), now):
+		return ""
+	}
+	return "its " + string(f.Step) + " on " + f.Backend + " fails, while other members can write"
+}
+
+// concernsAll reports whether an SQLSTATE is about the server's load, locks or state. One member may get it and the next
+// one not, but that is chance.
+func concernsAll(code string) bool {
+	return pgerrcode.IsInsufficientResources(code) || pgerrcode.IsOperatorIntervention(code) ||
+		code == pgerrcode.LockNotAvailable || code == pgerrcode.ReadOnlySQLTransaction
+}
+
+// othersWrite reports whether another member has committed after that time, and has not only just recovered.
+func (all Reports) othersWrite(member string, after, now time.Time) bool {
+	for name, r := range all {
+		o := r.Outcome
+		if name != member && now.Sub(r.At) < staleReport && r.CommittedAfter(after) && !o.Assumed && (o.Failure == nil || o.Failure.Ended >= settleTime) {
+			return true
+		}
+	}
+	return false
+}
+
+// CommittedAfter reports whether a write probe of the member that began after t has succeeded, and none has failed since.
+func (r Reported) CommittedAfter(t time.Time) bool {
+	o := r.Outcome
+	return o != nil && o.Failing() == nil && o.Committed > 0 && r.At.Add(-o.Committed).After(t)
+}
+
+// Unavailable returns since when clients cannot connect to a virtual IP, and why. It returns "" if they can.
+func (all Reports) Unavailable(a Address, now time.Time) (since time.Time, why string) {
+	r, ok := all[a.Holder]
+	switch {
+	case a.Holder == "":
+		return a.Since, "no member is fit to hold it"
+	case !ok:
+		return now, "" // a new leader has yet to hear from the holder
+	case now.Sub(r.At) >= staleReport:
+		return r.At, a.Holder + " is gone"
+	}
+	if l := r.Link(a.Address); l != nil && l.Missing > 0 {
+		why = a.Holder + " cannot put it on its interface"
+		if l.Foreign != "" {
+			why = "a host outside of the cluster uses it"
+		}
+		return r.At.Add(-l.Missing), why
+	}
+	return all.Unreached(a, now)
+}
+
+// Unreached returns since when a majority of the members has failed to connect to a virtual IP. A holder that has served a
+// client since then is reachable, and only the other members are shut out.
+func (all Reports) Unreached(a Address, now time.Time) (since time.Time, why string) {
+	var names []string
+	for name, r := range all {
+		i := slices.IndexFunc(r.Unreached, func(u Unreached) bool { return u.Address == a.Address && u.Holder == a.Holder })
+		if i >= 0 && now.Sub(r.At) < staleReport {
+			names = append(names, name)
+			since = slices.MaxFunc([]time.Time{since, r.At.Add(-r.Unreached[i].For)}, time.Time.Compare)
+		}
+	}
+	holder := all[a.Holder]
+	served := holder.Outcome != nil && holder.Outcome.Served > 0 && holder.At.Add(-holder.Outcome.Served).After(since)
+	if len(names) < max(2, len(all)/2+1) || served {
+		return now, ""
+	}
+	slices.SortFunc(names, cmp.Compare)
+	return since, strings.Join(names, " and ") + " cannot connect to it on " + a.Holder
+}
+
+// Unreached says that a member cannot connect to a virtual IP any more, although it could while the same member held it.
+type Unreached struct {
+	Address string        `json:"address"`
+	Holder  string        `json:"holder"`
+	For     time.Duration `json:"for"`
+}
+
+// Link returns the member's link for a virtual IP, or nil if its configuration lacks the address.
+func (r Report) Link(address string) *Link {
+	for i := range r.Links {
+		if r.Links[i].Address == address {
+			return &r.Links[i]
+		}
+	}
+	return nil
+}

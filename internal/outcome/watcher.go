@@ -1,0 +1,381 @@
+package outcome
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+const (
+	// tick is how often the Watcher looks for a suspicion.
+	tick = 250 * time.Millisecond
+	// slowStatement is how long a statement must wait or run before it raises a suspicion.
+	slowStatement = time.Second
+	// probeEvery is the least time between probes that succeed, and retryEvery that between probes that fail.
+	probeEvery = 2 * time.Second
+	retryEvery = 500 * time.Millisecond
+	// recheckEvery is the time between probes for a long statement that an earlier probe has already outlived.
+	recheckEvery = 10 * time.Second
+	// loginPatience is how long a login may take before it counts as failed. Under load it is by far the slowest step.
+	loginPatience = 5 * time.Second
+	// abandonAfter is how long a probe may wait before a new one replaces it.
+	abandonAfter = 30 * time.Second
+)
+
+// Traffic describes what this member's clients experience. The counters only grow.
+type Traffic struct {
+	// Oldest and Newest are when the oldest and the newest of the statements began that have been waiting for the primary,
+	// or running on it, for the time that the caller asked for. They are zero if there is no such statement.
+	Oldest, Newest time.Time
+	Errors         uint64 // errors of the primary that may mean that it cannot write
+	Refused        uint64 // statements that were refused because the primary was not available
+	Writes         uint64 // INSERT, UPDATE and DELETE statements completed
+	Served         uint64 // logins and statements completed
+}
+
+// Deps is what a Watcher needs from the other parts of a member.
+type Deps struct {
+	State func() *cluster.State
+	// Leased reports whether the member has a lease, and whether the lease lets it use the primary.
+	Leased  func(primary string) (lease, usable bool)
+	Traffic func(slow time.Duration) Traffic
+	// Suspect reports whether the health checks, the agent or another member give a reason to probe.
+	Suspect func(primary string) bool
+	// Responds reports whether the primary responds to this member's health checks.
+	Responds func(primary string) bool
+	// Probe logs in on the primary, writes and commits. It calls reached when it begins a step.
+	Probe func(ctx context.Context, primary cluster.Backend, reached func(cluster.WriteStep, cluster.LSN)) error
+	// Changed is called when a failure begins or ends. It must not block.
+	Changed func()
+	// LastWorked is when the previous process of this member could last have served, or zero.
+	LastWorked time.Time
+	Logger     *slog.Logger
+}
+
+// Watcher keeps the Outcome of one member.
+type Watcher struct {
+	deps Deps
+
+	// Only Run uses these fields.
+	traffic   Traffic
+	looked    time.Time // the previous tick
+	suspicion time.Time // the last sign that writes worked before the open suspicion; zero if none is open
+	probe     *probe    // the one under way, or nil
+	probed    time.Time // when the last probe ended
+	starting  bool      // the member has not yet had a primary to use
+
+	mu struct {
+		sync.Mutex
+		committed, served time.Time
+		assumed           bool
+		failure           *failure
+		step              cluster.WriteStep // of the probe under way
+		stepBegan         time.Time
+		lsn               cluster.LSN
+	}
+}
+
+// failure is a cluster.Failure with times in place of ages.
+type failure struct {
+	cluster.Failure
+	worked, began, probed, ended time.Time
+}
+
+// probe is a write probe under way.
+type probe struct {
+	backend  string
+	timeline uint32
+	began    time.Time
+	writes   uint64 // Traffic.Writes when it began
+	cancel   context.CancelFunc
+	done     chan error
+}
+
+// New returns a Watcher.
+func New(deps Deps) *Watcher {
+	w := &Watcher{deps: deps, starting: true, looked: time.Now()}
+	if !deps.LastWorked.IsZero() {
+		// A file's time has no monotonic reading, so convert it once, before the clock can be set.
+		worked := w.looked.Add(-max(time.Since(deps.LastWorked), 0))
+		w.mu.failure = &failure{Failure: cluster.Failure{Step: cluster.StepNoLease}, worked: worked, began: w.looked}
+	}
+	return w
+}
+
+// Outcome returns the observation as of now.
+func (w *Watcher) Outcome() *cluster.Outcome {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	o := &cluster.Outcome{Committed: age(w.mu.committed), Assumed: w.mu.assumed, Served: age(w.mu.served)}
+	if f := w.mu.failure; f != nil {
+		c := f.Failure
+		c.Worked, c.Began, c.Probed, c.Ended = age(f.worked), age(f.began), age(f.probed), age(f.ended)
+		o.Failure = &c
+	}
+	return o
+}
+
+// age returns how long ago t was, which is at least a nanosecond. It returns 0 for the zero time.
+func age(t time.Time) time.Duration {
+	if t.IsZero() {
+		return 0
+	}
+	return max(time.Since(t), 1)
+}
+
+// Run observes until ctx ends.
+func (w *Watcher) Run(ctx context.Context) error {
+	ticker := time.NewTicker(tick)
+	defer ticker.Stop()
+	defer w.abandon()
+	for {
+		var done <-chan error
+		if w.probe != nil {
+			done = w.probe.done
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case err := <-done:
+			w.probeEnded(err)
+		case <-ticker.C:
+			w.look(ctx)
+		}
+	}
+}
+
+// look gathers suspicions, and begins a probe or judges the one under way.
+func (w *Watcher) look(ctx context.Context) {
+	state, before := w.deps.State(), w.traffic
+	w.traffic = w.deps.Traffic(slowStatement)
+	defer func() { w.looked = time.Now() }()
+	if w.traffic.Served != before.Served {
+		w.mu.Lock()
+		w.mu.served = w.looked
+		w.mu.Unlock()
+	}
+	if step := w.blocked(state); step != "" {
+		w.abandon()
+		if state.LastPrimary() != "" && !w.starting { // a cluster that is being set up has no outage
+			w.suspect(w.looked)
+			w.fail(time.Now(), func(f *failure) { f.block(step) })
+		}
+		return
+	}
+	if w.starting {
+		w.starting = false
+		w.endFailure()
+	}
+	w.gatherSuspicions(state, before)
+	switch {
+	case state.Paused != nil: // an operator may be working on the server
+		w.abandon()
+		w.judgePause(state.Paused, w.traffic.Refused != before.Refused)
+	case w.probe != nil:
+		w.judgeProbe(state)
+	case w.failing() && time.Since(w.probed) >= retryEvery, !w.suspicion.IsZero() && time.Since(w.probed) >= probeEvery:
+		w.beginProbe(ctx, state)
+	}
+}
+
+// judgePause counts a pause as a failure once it has made the member refuse a client, unless the operator has said how long
+// it will last.
+func (w *Watcher) judgePause(pause *cluster.Pause, refused bool) {
+	if pause.Until.IsZero() && refused {
+		w.fail(time.Now().Add(-cluster.OutageAfter), func(f *failure) { f.block(cluster.StepPaused) }) // the client has waited already
+	} else if f := w.Outcome().Failing(); f != nil && (f.Step != cluster.StepPaused || !pause.Until.IsZero()) {
+		w.endFailure()
+	}
+}
+
+// blocked returns why the member must not use the primary, or "" if it may.
+func (w *Watcher) blocked(s *cluster.State) cluster.WriteStep {
+	lease, usable := w.deps.Leased(s.Primary)
+	b := s.Backend(s.Primary)
+	switch {
+	case !lease:
+		return cluster.StepNoLease
+	case s.Paused != nil:
+	case b == nil || !usable || b.Status == cluster.StatusDown || s.PrimaryBlock() == cluster.BlockAll:
+		return cluster.StepNoPrimary
+	}
+	return ""
+}
+
+// gatherSuspicions opens a suspicion if anything has happened since the previous tick that a probe should settle.
+func (w *Watcher) gatherSuspicions(s *cluster.State, before Traffic) {
+	w.mu.Lock()
+	committed := w.mu.committed
+	w.mu.Unlock()
+	t := w.traffic
+	switch {
+	case t.Oldest.After(committed):
+		w.suspect(t.Oldest)
+	case t.Newest.After(committed):
+		w.suspect(committed)
+	case !t.Oldest.IsZero() && time.Since(committed) >= recheckEvery,
+		t.Errors != before.Errors, t.Refused != before.Refused, s.Outage != nil, w.deps.Suspect(s.Primary):
+		w.suspect(w.looked)
+	}
+}
+
+// suspect opens a suspicion unless one is open. worked is the last sign that writes worked.
+func (w *Watcher) suspect(worked time.Time) {
+	if w.suspicion.IsZero() {
+		w.suspicion = worked
+	}
+}
+
+func (w *Watcher) beginProbe(ctx context.Context, s *cluster.State) {
+	ctx, cancel := context.WithCancel(ctx)
+	p := &probe{backend: s.Primary, timeline: s.Timeline, began: time.Now(), writes: w.traffic.Writes, cancel: cancel, done: make(chan error, 1)}
+	w.probe = p
+	w.reached(cluster.StepLogin, 0)
+	primary := *s.Backend(s.Primary)
+	go func() { p.done <- w.deps.Probe(ctx, primary, w.reached) }()
+}
+
+// reached records the step that the probe under way begins.
+func (w *Watcher) reached(step cluster.WriteStep, lsn cluster.LSN) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.mu.step, w.mu.stepBegan, w.mu.lsn = step, time.Now(), lsn
+}
+
+// abandon ends the probe under way, if there is one, without a verdict.
+func (w *Watcher) abandon() {
+	if w.probe != nil {
+		w.probe.cancel()
+		<-w.probe.done
+		w.probe = nil
+	}
+}
+
+// judgeProbe counts a probe as failed once one of its steps takes too long. The probe keeps waiting, because a commit that
+// waits cannot be taken back, and its end is the end of the failure.
+func (w *Watcher) judgeProbe(s *cluster.State) {
+	p := w.probe
+	if p.backend != s.Primary || p.timeline != s.Timeline {
+		w.abandon()
+		return
+	}
+	w.mu.Lock()
+	step, waited := w.mu.step, time.Since(w.mu.stepBegan)
+	w.mu.Unlock()
+	responds := w.deps.Responds(p.backend)
+	if waited < cluster.OutageAfter || step == cluster.StepLogin && responds && waited < loginPatience {
+		return
+	}
+	if w.settle(p, context.DeadlineExceeded); !responds || waited >= abandonAfter || !w.failing() {
+		w.abandon() // TCP would be slow to notice that a cut link is back
+		w.probed = time.Now()
+	}
+}
+
+func (w *Watcher) probeEnded(err error) {
+	p := w.probe
+	p.cancel()
+	w.probe, w.probed = nil, time.Now()
+	if s := w.deps.State(); err == nil || w.blocked(s) == "" && s.Paused == nil && s.Primary == p.backend { // else the member closed the connection itself
+		w.settle(p, err)
+	}
+}
+
+// settle records the verdict of a probe.
+func (w *Watcher) settle(p *probe, err error) {
+	w.mu.Lock()
+	step, lsn := w.mu.step, w.mu.lsn
+	w.mu.Unlock()
+	refusal, refused := errors.AsType[*pgconn.PgError](err)
+	hangs := !refused && (errors.Is(err, context.DeadlineExceeded) || pgconn.Timeout(err))
+	// A server that is too busy for one more session has no outage while clients write on the sessions that it has.
+	busy := step == cluster.StepLogin && (hangs || refused && refusal.Code == pgerrcode.TooManyConnections)
+	if busy && w.traffic.Writes != p.writes || err == nil {
+		w.suspicion = time.Time{}
+		w.mu.Lock()
+		w.mu.committed, w.mu.assumed = p.began, err != nil
+		w.mu.Unlock()
+		w.endFailure()
+		return
+	}
+	w.suspect(p.began)
+	first := w.fail(p.began, func(f *failure) {
+		if f.Backend != p.backend || f.Timeline != p.timeline {
+			f.Failure, f.probed = cluster.Failure{Backend: p.backend, Timeline: p.timeline}, p.began
+		}
+		// A server that has crashed over its disk only refuses logins afterwards, so that does not clear Storage.
+		f.Storage = refused && storageError(refusal) || f.Storage && (step == cluster.StepLogin || !hangs && !refused)
+		f.Step, f.Hangs, f.LSN = step, hangs, lsn
+		if refused {
+			f.SQLState = refusal.Code
+		}
+	})
+	if first {
+		w.deps.Logger.Warn("the write probe has failed", "backend", p.backend, "step", step, "err", err)
+	}
+}
+
+// storageError reports whether an error means that the server cannot write its own files. PostgreSQL reports a read-only
+// file system as a missing privilege, so the routine has to tell that from a real one.
+func storageError(e *pgconn.PgError) bool {
+	if e.Code == pgerrcode.InsufficientPrivilege {
+		return e.File != "aclchk.c" && e.File != "postinit.c" && e.File != "guc.c"
+	}
+	return e.Code == pgerrcode.DiskFull || pgerrcode.IsSystemError(e.Code) || pgerrcode.IsInternalError(e.Code)
+}
+
+// block records that no probe is possible. What the probes have found is kept across a change of the leader.
+func (f *failure) block(step cluster.WriteStep) {
+	if step != cluster.StepNoLease {
+		f.Failure, f.probed = cluster.Failure{SQLState: f.SQLState}, time.Time{}
+	}
+	f.Step = step
+}
+
+// fail begins a failure unless one lasts, and updates it. It reports whether the step or the SQLSTATE has changed.
+func (w *Watcher) fail(began time.Time, update func(*failure)) (changed bool) {
+	w.mu.Lock()
+	f := w.mu.failure
+	if f == nil || !f.ended.IsZero() {
+		f = &failure{worked: w.suspicion, began: began}
+		w.mu.failure = f
+	}
+	step, code := f.Step, f.SQLState
+	update(f)
+	changed = step != f.Step || code != f.SQLState
+	w.mu.Unlock()
+	if changed {
+		w.deps.Changed()
+	}
+	return changed
+}
+
+// endFailure ends the failure, if one lasts.
+func (w *Watcher) endFailure() {
+	failing := w.failing()
+	w.mu.Lock()
+	probed := failing && !w.mu.failure.probed.IsZero()
+	if failing {
+		w.mu.failure.ended = time.Now()
+	}
+	w.mu.Unlock()
+	if probed {
+		w.deps.Logger.Info("the write probe succeeds again")
+	}
+	if failing {
+		w.deps.Changed()
+	}
+}
+
+func (w *Watcher) failing() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.mu.failure != nil && w.mu.failure.ended.IsZero()
+}

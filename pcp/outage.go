@@ -1,0 +1,104 @@
+package pcp
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// Outage says since when, and why, clients cannot write.
+type Outage struct {
+	Since    time.Time `json:"since"`
+	Cause    string    `json:"cause"`              // "" if pgproxy does not know it
+	SQLState string    `json:"sqlstate,omitempty"` // of the last error that a write probe got
+	Text     string    `json:"text"`               // the cause, or "cause unknown" and the SQLSTATE
+}
+
+// CommitsWait reports whether the cause is that commits wait for a synchronous standby.
+func (o *Outage) CommitsWait() bool { return o.Cause == cluster.CauseCommitsWait }
+
+// withOutage returns the State with this member's own failure as its outage while the cluster cannot record one, which is until
+// all members have been upgraded.
+func (d *Deps) withOutage(s *cluster.State, now time.Time) *cluster.State {
+	f := d.failure()
+	if s.Format >= cluster.FourthRelease || f == nil {
+		return s
+	}
+	own := *s
+	own.Outage = &cluster.Outage{Since: now.Add(-f.Worked), SQLState: f.SQLState}
+	return &own
+}
+
+// failure returns this member's failure to write if it has lasted long enough to be reported, or nil.
+func (d *Deps) failure() *cluster.Failure {
+	if d.Outcome == nil {
+		return nil
+	}
+	if f := d.Outcome().Failing(); f != nil && f.Began >= cluster.OutageAfter {
+		return f
+	}
+	return nil
+}
+
+// WritesAvailable reports whether clients can write, as far as this member knows.
+func (d *Deps) WritesAvailable() bool {
+	s := d.Cluster.State()
+	b := s.Backend(s.Primary)
+	return b != nil && b.Status == cluster.StatusUp && s.Outage == nil && s.Paused == nil && d.failure() == nil && time.Since(d.LeaseEnd()) < CutOffAfter
+}
+
+// OwnFault returns an error if this member cannot serve clients while the others might.
+func (d *Deps) OwnFault(ctx context.Context) error {
+	why := d.fault()
+	if why == "" && d.failure() != nil {
+		reports, _ := d.Reports(ctx) // without a leader the member has no lease, and says that instead
+		why = cluster.Reports(reports).CannotServe(d.Member, time.Now())
+	}
+	if why == "" {
+		return nil
+	}
+	return errors.New("this member cannot serve: " + why)
+}
+
+func (d *Deps) fault() string {
+	if d.Fault == nil {
+		return ""
+	}
+	return d.Fault()
+}
+
+// observed returns the problems that follow from the members' reports and from this member's configuration. The State does not
+// record them, so they show even where the Raft log cannot.
+func (d *Deps) observed(s *cluster.State, reports cluster.Reports, now time.Time) (all []cluster.Problem) {
+	for _, member := range slices.Sorted(maps.Keys(reports)) {
+		if why := reports.CannotServe(member, now); why != "" {
+			p := cluster.Problem{Kind: cluster.ProblemCannotServe, Member: member, Detail: why, Since: now}
+			if f := reports[member].Outcome.Failing(); f != nil {
+				p.Since = reports[member].At.Add(-f.Began).Round(time.Second)
+			}
+			all = append(all, p)
+		}
+	}
+	for _, a := range s.Addresses {
+		if since, why := reports.Unavailable(a, now); why != "" && now.Sub(since) >= cluster.OutageAfter && s.LastPrimary() != "" {
+			all = append(all, cluster.Problem{Kind: cluster.ProblemAddressUnavailable, Detail: a.Address + ": " + why, Since: since.Round(time.Second)})
+		}
+	}
+	if b := s.Backend(s.Primary); b != nil && s.Guarantee == nil && d.Synchronous != nil && d.Synchronous() {
+		p := cluster.Problem{Kind: cluster.ProblemSyncNotInEffect, Backend: b.Name, Since: b.Since}
+		switch {
+		case s.Format < cluster.ThirdRelease:
+			p.Detail = "a member has never reported to the leader, or runs an earlier release"
+		case reports[b.Agent].Local == nil:
+			p.Detail = "the agent of the primary does not report"
+		default:
+			p.Detail = "the members' configuration files differ, or the agent cannot query the primary"
+		}
+		all = append(all, p)
+	}
+	return all
+}

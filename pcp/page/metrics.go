@@ -1,0 +1,62 @@
+package page
+
+import (
+	"context"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pgproxy/pgproxy/pcp/console"
+)
+
+// scrapeTimeout bounds the questions to the leader during a scrape.
+const scrapeTimeout = 2 * time.Second
+
+var (
+	problemMetric = prometheus.NewDesc("pgproxy_problem",
+		"1 for each thing that is wrong, as pgproxy status has it, by its kind and the server or member that has it; 0 for a note, which needs nobody.",
+		[]string{"kind", "backend", "member"}, nil)
+	writesMetric = prometheus.NewDesc("pgproxy_writes_available",
+		"1 while clients can write, 0 during an outage or a pause, and on a member that cannot write itself.", nil, nil)
+)
+
+// Collector returns the metrics that show what pgproxy status shows. A scrape asks the leader, as that command does, so the
+// collector must not be registered with Deps.Metrics, which the page reads every second.
+func (p *Page) Collector() prometheus.Collector { return statusCollector{p} }
+
+type statusCollector struct{ page *Page }
+
+// Describe implements prometheus.Collector.
+func (statusCollector) Describe(all chan<- *prometheus.Desc) {
+	all <- problemMetric
+	all <- writesMetric
+}
+
+// Collect implements prometheus.Collector.
+func (c statusCollector) Collect(all chan<- prometheus.Metric) {
+	operator := &c.page.deps.Operator
+	all <- prometheus.MustNewConstMetric(writesMetric, prometheus.GaugeValue, gauge(operator.WritesAvailable()))
+
+	type series struct{ kind, backend, member string }
+	problems, now := make(map[series]bool), time.Now()
+	for _, p := range operator.Cluster.State().Standing() { // a member without a majority still shows what it last knew
+		problems[series{p.Kind.String(), p.Backend, p.Member}] = !p.Note(now)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), scrapeTimeout)
+	defer cancel()
+	if status, err := console.ReadStatus(ctx, c.page.client); err == nil {
+		for _, p := range status.Kinds() {
+			problems[series{p.Kind, p.Node, p.Member}] = !p.Note
+		}
+	}
+	for s, problem := range problems {
+		all <- prometheus.MustNewConstMetric(problemMetric, prometheus.GaugeValue, gauge(problem), s.kind, s.backend, s.member)
+	}
+}
+
+func gauge(b bool) float64 {
+	if b {
+		return 1
+	}
+	return 0
+}

@@ -1,0 +1,163 @@
+package watchdog
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// abstainTime is how long a member does not stand for election after a write to its Raft log has failed. It is bounded
+// because only a leader, or a follower of one, writes again and so finds out that the disk has been repaired.
+const abstainTime = 5 * time.Second
+
+// diskWatch observes whether writes to the Raft log succeed. It is safe for concurrent use.
+type diskWatch struct {
+	dir     string
+	log     *slog.Logger
+	changed func() // called when writes begin or cease to fail
+	// lastWrite is when an earlier process last wrote the Raft log, or zero. A leader writes every writeInterval.
+	lastWrite time.Time
+
+	mu struct {
+		sync.Mutex
+		began  time.Time // of the write under way, or zero
+		failed time.Time // of the last write if it failed, or zero
+		cause  string    // of that failure
+	}
+}
+
+func newDiskWatch(dir string, log *slog.Logger, changed func()) *diskWatch {
+	d := &diskWatch{dir: dir, log: log, changed: changed}
+	if info, err := os.Stat(filepath.Join(dir, "raft.db")); err == nil {
+		d.lastWrite = info.ModTime()
+	}
+	return d
+}
+
+// observe runs a write and records its result.
+func (d *diskWatch) observe(write func() error) error {
+	d.mu.Lock()
+	d.mu.began = time.Now()
+	d.mu.Unlock()
+	hangs := time.AfterFunc(cluster.OutageAfter, func() {
+		d.log.Error("watchdog: a write to data_dir does not finish", "data_dir", d.dir, "after", cluster.OutageAfter)
+	})
+	err := write()
+	hangs.Stop()
+
+	d.mu.Lock()
+	failedBefore := !d.mu.failed.IsZero()
+	d.mu.began, d.mu.failed = time.Time{}, time.Time{}
+	if err != nil {
+		d.mu.failed, d.mu.cause = time.Now(), causeOf(err)
+	}
+	d.mu.Unlock()
+	switch {
+	case err != nil && !failedBefore:
+		d.log.Error("watchdog: data_dir takes no writes, so this member cannot serve clients", "data_dir", d.dir, "err", err)
+		d.changed()
+	case err == nil && failedBefore:
+		d.log.Info("watchdog: data_dir takes writes again", "data_dir", d.dir)
+		d.changed()
+	}
+	return err
+}
+
+// causeOf names the system's error, if err has one. bbolt keeps only the text of some errors.
+func causeOf(err error) string {
+	for _, errno := range []syscall.Errno{syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS, syscall.EIO} {
+		if errors.Is(err, errno) || strings.Contains(err.Error(), errno.Error()) {
+			return errno.Error()
+		}
+	}
+	return "see its log"
+}
+
+// DiskFault says why this member cannot store the Raft log. It returns "" if it can.
+func (w *Watchdog) DiskFault() string {
+	d := w.disk
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	switch {
+	case !d.mu.failed.IsZero():
+		return fmt.Sprintf("its data_dir %s takes no writes: %s", d.dir, d.mu.cause)
+	case !d.mu.began.IsZero() && time.Since(d.mu.began) >= cluster.OutageAfter:
+		return fmt.Sprintf("its data_dir %s takes no writes: the disk does not respond", d.dir)
+	}
+	return ""
+}
+
+// LastMajority returns when the previous process of this member was last connected to a leader, to within a few seconds. It
+// returns the zero time if data_dir was empty.
+func (w *Watchdog) LastMajority() time.Time { return w.disk.lastWrite }
+
+// mayStand returns an error while this member should not become the leader.
+func (d *diskWatch) mayStand() error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if time.Since(d.mu.failed) < abstainTime {
+		return errors.New("this member cannot write its data_dir")
+	}
+	return nil
+}
+
+// watchedLog is a Raft log whose writes are observed.
+type watchedLog struct {
+	raft.LogStore
+	disk *diskWatch
+}
+
+// StoreLog implements raft.LogStore.
+func (l watchedLog) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.Log{entry}) }
+
+// StoreLogs implements raft.LogStore.
+func (l watchedLog) StoreLogs(entries []*raft.Log) error {
+	return l.disk.observe(func() error { return l.LogStore.StoreLogs(entries) })
+}
+
+// termStore ends the member if it cannot store a new term. Raft would panic over that error, and must not go on without the term.
+type termStore struct {
+	raft.StableStore
+	fail    func(error)
+	dir     string
+	started <-chan struct{} // closed when Raft runs; a panic before that is reported by Watchdog.open
+}
+
+// SetUint64 implements raft.StableStore. It does not return after an error.
+func (s termStore) SetUint64(key []byte, value uint64) error {
+	err := s.StableStore.SetUint64(key, value)
+	select {
+	case <-s.started:
+		if err != nil {
+			s.fail(fmt.Errorf("data_dir %s takes no writes: %w", s.dir, err))
+			select {}
+		}
+	default:
+	}
+	return err
+}
+
+// candidateTransport keeps a member that cannot write from asking for votes. Its Raft log is as long as that of the others,
+// so it would win one election after the other, and fail at its first entry each time.
+type candidateTransport struct {
+	*raft.NetworkTransport
+	disk *diskWatch
+}
+
+// RequestPreVote implements raft.WithPreVote.
+func (t candidateTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, q *raft.RequestPreVoteRequest, a *raft.RequestPreVoteResponse) error {
+	if err := t.disk.mayStand(); err != nil {
+		return err
+	}
+	return t.NetworkTransport.RequestPreVote(id, to, q, a)
+}
