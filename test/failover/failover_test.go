@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -54,7 +55,9 @@ const (
 func start(ctx context.Context, t *testing.T, o rig.Options) *installation.Installation {
 	t.Helper()
 	o.Watchdog += steadyWatchdog
-	o.Sections += steadyFailover
+	if !strings.Contains(o.Sections, "failover:") {
+		o.Sections += steadyFailover
+	}
 	o.Data = memory
 	in := startWithin(ctx, t, o)
 	t.Cleanup(func() {

@@ -19,12 +19,16 @@ import (
 // primary is lost in between.
 func TestUpgrade(t *testing.T) {
 	pgtest.Long(t)
-	for _, commit := range installation.Released {
-		t.Run(commit, func(t *testing.T) { upgrade(t, commit) })
+	for i, commit := range installation.Released {
+		options := rig.Options{Servers: 3}
+		if i < len(installation.Released)-2 { // the two oldest releases do not know the key
+			options.Sections = synchronousFailover("on")
+		}
+		t.Run(commit, func(t *testing.T) { upgrade(t, commit, options) })
 	}
 }
 
-func upgrade(t *testing.T, commit string) {
+func upgrade(t *testing.T, commit string, options rig.Options) {
 	old, err := installation.BuildReleased(t.Context(), t.TempDir(), commit)
 	if err != nil {
 		t.Fatal(err)
@@ -34,7 +38,7 @@ func upgrade(t *testing.T, commit string) {
 	next := programs.Proxy
 	programs.Proxy = old
 	defer func() { programs.Proxy = next }()
-	in := start(ctx, t, rig.Options{Servers: 3})
+	in := start(ctx, t, options)
 	if err := in.Install(next); err != nil {
 		t.Fatal(err)
 	}

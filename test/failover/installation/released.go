@@ -11,7 +11,7 @@ import (
 
 // Released are the commits that count as released, the last one first. What they stored opens in every later release, and
 // their members work beside newer ones.
-var Released = []string{"3a60d9f2", "fc834ec"}
+var Released = []string{"ef1248a9", "3a60d9f2", "fc834ec"}
 
 // BuildReleased builds the pgproxy of such a commit, from the repository's history.
 func BuildReleased(ctx context.Context, dir, commit string) (string, error) {

@@ -1,0 +1,158 @@
+package watchdog
+
+import (
+	"bytes"
+	"compress/gzip"
+	"io"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+
+	"github.com/hashicorp/raft"
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// TestReleasedLogReplays checks that each entry of a released version's Raft log leads to the state that this version had.
+// Otherwise old and new members would disagree during a rolling upgrade. See testdata/level7/README.md.
+func TestReleasedLogReplays(t *testing.T) {
+	commands, states := releasedCommands(t), releasedStates(t)
+	if len(commands) != len(states) {
+		t.Fatalf("%d commands and %d states", len(commands), len(states))
+	}
+	f := newTestFSM(t)
+	for i, entry := range commands {
+		f.Apply(entry)
+		if got := encodeState(t, f.state()); !bytes.Equal(got, states[i]) {
+			t.Fatalf("state after entry %d, %s:\n got %s\nwant %s", entry.Index, entry.Data, got, states[i])
+		}
+	}
+}
+
+// TestReleasedSnapshotsRestore checks the same for a member that starts from a snapshot, taken after any entry.
+func TestReleasedSnapshotsRestore(t *testing.T) {
+	commands, states := releasedCommands(t), releasedStates(t)
+	last := states[len(states)-1]
+	for i, snapshot := range states {
+		f := newTestFSM(t)
+		if err := f.Restore(io.NopCloser(bytes.NewReader(snapshot))); err != nil {
+			t.Fatalf("snapshot after entry %d: %v", commands[i].Index, err)
+		}
+		for _, entry := range commands[i+1:] {
+			f.Apply(entry)
+		}
+		if got := encodeState(t, f.state()); !bytes.Equal(got, last) {
+			t.Fatalf("last state, from a snapshot after entry %d:\n got %s\nwant %s", commands[i].Index, got, last)
+		}
+	}
+}
+
+// TestReleasedDataDirsOpen starts three members on the released version's files.
+func TestReleasedDataDirsOpen(t *testing.T) {
+	states := releasedStates(t)
+	want := states[len(states)-1]
+	synctest.Test(t, func(t *testing.T) {
+		g := newGroup(t, "node1", "node2", "w")
+		for name, m := range g.members {
+			unpackRaftDB(t, name, m.dir)
+		}
+		g.start()
+		g.leader()
+		for name, m := range g.members {
+			g.until(name+" has applied the log", func() bool {
+				select {
+				case <-m.Ready():
+					return true
+				default:
+					return false
+				}
+			})
+			if got := encodeState(t, m.State()); !bytes.Equal(got, want) {
+				t.Errorf("state of %s:\n got %s\nwant %s", name, got, want)
+			}
+		}
+	})
+}
+
+// newTestFSM returns a state machine with an empty state.
+func newTestFSM(t *testing.T) *fsm {
+	var state cluster.State
+	return &fsm{
+		publish: func(s cluster.State) { state = s },
+		state:   func() *cluster.State { return &state },
+		fail:    func(err error) { t.Error(err) },
+	}
+}
+
+func encodeState(t *testing.T, s *cluster.State) []byte {
+	t.Helper()
+	data, err := cluster.EncodeState(*s)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return data
+}
+
+// releasedCommands returns the entries of the stored log that hold a command.
+func releasedCommands(t *testing.T) []*raft.Log {
+	t.Helper()
+	store, err := raftboltdb.NewBoltStore(unpackRaftDB(t, "w", memoryDir(t)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer store.Close()
+	last, err := store.LastIndex()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var commands []*raft.Log
+	for index := uint64(1); index <= last; index++ {
+		entry := new(raft.Log)
+		if err := store.GetLog(index, entry); err != nil {
+			t.Fatal(err)
+		}
+		if entry.Type == raft.LogCommand {
+			commands = append(commands, entry)
+		}
+	}
+	return commands
+}
+
+// releasedStates returns the encoded state after each of releasedCommands.
+func releasedStates(t *testing.T) [][]byte {
+	t.Helper()
+	return bytes.Split(bytes.TrimSpace(readReleased(t, "states.jsonl.gz")), []byte("\n"))
+}
+
+// unpackRaftDB writes the stored raft.db of a member into dir and returns its path.
+func unpackRaftDB(t *testing.T, member, dir string) string {
+	t.Helper()
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	path := filepath.Join(dir, "raft.db")
+	if err := os.WriteFile(path, readReleased(t, member+".raft.db.gz"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+// readReleased returns the uncompressed contents of a file in testdata/level7.
+func readReleased(t *testing.T, name string) []byte {
+	t.Helper()
+	packed, err := os.ReadFile(filepath.Join("testdata", "level7", name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	r, err := gzip.NewReader(bytes.NewReader(packed))
+	if err != nil {
+		t.Fatal(err)
+	}
+	data, err := io.ReadAll(r)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return data
+}
