@@ -160,15 +160,15 @@ func (s *clientSession) changeReader() {
 	blocked := false
 	if sv := s.mu.servers[session.Primary]; sv != nil {
 		r := s.shared.routing.Load()
-		primary := sv.loan.Term != nil
+		primary := sv.toPrimary()
 		promoted := !primary && state.Primary == sv.loan.Backend
-		blocked = primary && state.PrimaryBlocked()
+		blocked = (primary || promoted) && state.PrimaryBlocked()
 		core.SetWritable(primary || promoted || state.Operation != nil && state.Operation.Candidate == sv.loan.Backend)
 		if stays := r.reads(sv.loan.Backend) || primary && !blocked && (r == nil || len(r.readers) == 0); !stays {
 			core.SetDraining(true)
-			if promoted && (core.KeepsIdle() || s.shared.lease.Left(sv.loan.Backend) <= 0) {
-				s.lose(session.Primary, sv) // its loan has no term that ends with the lease
-			}
+		}
+		if promoted && (core.KeepsIdle() || core.OnPrimary()) {
+			s.keepPromoted(sv)
 		}
 	}
 	core.SetDraining(blocked)
@@ -182,7 +182,7 @@ func (s *clientSession) changeReader() {
 // onPrimary reports that something is unfinished on the primary. The lock is held.
 func (s *clientSession) onPrimary() bool {
 	sv := s.mu.servers[session.Primary]
-	return s.mu.core.OnPrimary() && (!s.client.readOnly || sv != nil && sv.loan.Term != nil)
+	return s.mu.core.OnPrimary() && (!s.client.readOnly || sv != nil && sv.toPrimary())
 }
 
 // ranOn returns the slot that stands for the kind of server on which something has run: a read-only session has a standby

@@ -96,6 +96,8 @@ type attachedConn struct {
 	kept    bool // the session keeps it between two transactions
 	unread  bool // bytes have come that nobody took
 	stalled bool // it is not read until the client has taken what waits for it
+
+	awaitsLease bool // its standby was promoted, and this member has no lease on it yet
 }
 
 // newSession makes the session of a client. ctx ends when all sessions are to end at once.

@@ -132,6 +132,11 @@ func (s *clientSession) waits() bool {
 func (s *clientSession) feed(l *eventLoop, b []byte) {
 	s.env.tick(l.Now())
 	s.keepToLease()
+	if s.awaitsLease() {
+		s.io.inputBlocked = true
+		s.client.sock.keepUnread(b)
+		return
+	}
 	done := s.mu.core.Client(b)
 	for done == 0 && s.attachWanted() { // most often for a transaction in transaction mode
 		done = s.mu.core.Client(b)

@@ -33,7 +33,7 @@ func (s *clientSession) checkShutdown(ctx context.Context, from session.ServerRu
 // any more: it is queued instead. That the write itself looks again is for a process
 // that is paused in between; then the outcome is called unknown.
 func (s *clientSession) keepToLease() {
-	if sv := s.mu.servers[session.Primary]; sv != nil && sv.loan.Term != nil && !sv.loan.Term.Valid() {
+	if sv := s.mu.servers[session.Primary]; sv != nil && !sv.sock.leased() {
 		s.lose(session.Primary, sv)
 	}
 	s.yield()

@@ -7,7 +7,6 @@ import (
 	"io"
 	"net"
 	"os"
-	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -31,7 +30,8 @@ type socketOwner interface {
 // session.
 type socket struct {
 	conn netpoll.Conn
-	term *pool.PrimaryTerm // of the primary that it is to; nil: anything else
+	// term is set if the peer is the primary, and nil otherwise. It is set at most once.
+	term atomic.Pointer[pool.PrimaryTerm]
 	// tls is above the socket, and under is between the two; nil: there is no TLS.
 	tls   *tls.Conn
 	under *tlsTransport
@@ -42,7 +42,6 @@ type socket struct {
 
 	read     notify.Signal // there is something to read, and no owner
 	deadline time.Time
-	closed   sync.Once
 }
 
 var _ net.Conn = (*socket)(nil)
@@ -62,14 +61,14 @@ func newSocket(l *netpoll.Loop, conn net.Conn, t *pool.PrimaryTerm) (*socket, er
 	if err != nil {
 		return nil, err
 	}
-	k := &socket{term: t, read: notify.NewSignal()}
+	k := &socket{read: notify.NewSignal()}
 	if under != nil {
 		k.secure(secured.(*tls.Conn), under)
 	}
 	if err := l.Add(&k.conn, fd, k); err != nil {
 		return nil, err
 	}
-	if t != nil && !t.Enter(k) {
+	if t != nil && !k.enter(t) {
 		_ = k.conn.Close()
 		return nil, pool.ErrNoLease
 	}
@@ -79,6 +78,13 @@ func newSocket(l *netpoll.Loop, conn net.Conn, t *pool.PrimaryTerm) (*socket, er
 		k.conn.Resume()
 	}
 	return k, nil
+}
+
+// enter makes the socket a connection of the term: from now on bytes pass only under the lease, and the socket is closed
+// when the term ends. It returns false if the term has ended already, and the socket is then unusable.
+func (s *socket) enter(t *pool.PrimaryTerm) bool {
+	s.term.Store(t)
+	return t.Enter(s)
 }
 
 // Readable tells the owner, or the one who reads.
@@ -104,7 +110,10 @@ func (s *socket) ServedBy(worker any) bool {
 }
 
 // leased reports that bytes may pass now: the peer is no primary, or the lease is held.
-func (s *socket) leased() bool { return s.term == nil || s.term.Valid() }
+func (s *socket) leased() bool {
+	t := s.term.Load()
+	return t == nil || t.Valid()
+}
 
 // tryRead reads what is there without blocking, or returns netpoll.ErrWouldBlock. What a primary has
 // sent is dropped while the lease is not held, also what TLS had received before.
@@ -177,8 +186,8 @@ func (s *socket) Write(b []byte) (int, error) {
 // Close closes the connection. When it returns no write is under way.
 func (s *socket) Close() error {
 	err := s.conn.Close()
-	if s.term != nil {
-		s.closed.Do(func() { s.term.Leave(s) })
+	if t := s.term.Load(); t != nil {
+		t.Leave(s)
 	}
 	return err
 }
