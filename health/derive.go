@@ -12,15 +12,19 @@ type lastProbe struct {
 	obs   cluster.Observation // without what derive adds
 	facts *facts              // of the last Ready probe, nil before it
 	seen  bool                // it was Alive once
-	clock clockRange          // added by the Monitor
+
+	// The Monitor adds these:
+	clock   clockRange
+	current currency // of a standby
 }
 
-// trackLength bounds reference.track. With the default interval it covers a
-// minute; a standby that is further behind than that is measured by its own
-// clock alone.
+// standby reports whether the probe succeeded and found a standby.
+func (s lastProbe) standby() bool { return s.obs.Ready && s.obs.Role == cluster.RoleStandby }
+
+// trackLength bounds a track of the primary's positions. With the default interval it covers a minute.
 const trackLength = 64
 
-// reference is what the standbys are measured against: the last good word of the
+// reference is what the standbys are compared with: this member's last successful probe of the
 // last primary. It stays while there is no primary.
 type reference struct {
 	name  string
@@ -57,7 +61,7 @@ func (r reference) observe(s lastProbe, probes []lastProbe) reference {
 func (r reference) streamed() cluster.LSN {
 	last := len(r.track) - 1
 	for i := last; i > 0; i-- {
-		if r.track[last].at.Sub(r.track[i].at) >= 3*time.Second {
+		if r.track[last].at.Sub(r.track[i].at) >= streamDelay {
 			return r.track[i].lsn
 		}
 	}
@@ -66,7 +70,7 @@ func (r reference) streamed() cluster.LSN {
 
 // derive returns the observations of all backends with what only several servers
 // together tell: lag, replication state, compatibility.
-func derive(probes []lastProbe, ref reference) map[string]cluster.Observation {
+func derive(probes []lastProbe, ref reference, wal *primaryWAL) map[string]cluster.Observation {
 	primaryReady := false
 	var clock clockRange
 	for _, s := range probes {
@@ -83,9 +87,11 @@ func derive(probes []lastProbe, ref reference) map[string]cluster.Observation {
 			continue // not probed yet
 		}
 		o := s.obs
-		if o.Ready && o.Role == cluster.RoleStandby && ref.facts != nil {
-			o.LagBytes = lagBytes(s, ref)
-			o.LagSeconds = lagSeconds(s, ref, o.LagBytes, primaryReady)
+		if s.standby() {
+			age, _ := wal.lag(s)
+			o.LagBytes, o.LagSeconds = wal.lagBytes(s), age.Seconds()
+		}
+		if s.standby() && ref.facts != nil {
 			o.Incompatible = incompatible(s.facts, ref.facts)
 			o.ClockOff = s.clock.off(clock)
 			if rep := replicaOf(probes, i, ref.facts.replicas); rep != nil && primaryReady {
@@ -136,63 +142,6 @@ func syncStandbys(primary string, replicas []replica, probes []lastProbe) []clus
 		}
 	}
 	return all
-}
-
-// lagBytes returns how much of what the primary had written before the standby
-// was asked the standby had not replayed. The primary's position is the last one
-// seen before that moment: a later one would show what was written in between as
-// lag that nobody has.
-func lagBytes(s lastProbe, ref reference) uint64 {
-	if s.facts.timeline != ref.facts.timeline {
-		return 0
-	}
-	for i := len(ref.track) - 1; i >= 0; i-- {
-		if p := ref.track[i]; i == 0 || !p.at.After(s.obs.At) {
-			if p.lsn <= s.facts.replayed {
-				return 0
-			}
-			return uint64(p.lsn - s.facts.replayed)
-		}
-	}
-	return 0
-}
-
-// lagSeconds returns an upper bound, to within one health interval, of how old a
-// standby's data is, by these rules:
-//  1. it has replayed all that the primary had written: 0
-//  2. the primary does not answer and all that was received is replayed: 0, for
-//     there is nothing to wait for, and reads without a primary go on
-//  3. else the lesser of two bounds: the age of the last replayed commit (by the
-//     clocks of both servers), and the time since the standby was last known to
-//     have all of the primary's log (by our clock, for as long as track reaches).
-//
-// That received equals replayed says nothing while the primary answers: the
-// connection between the two may be dead.
-func lagSeconds(s lastProbe, ref reference, bytes uint64, primaryReady bool) float64 {
-	if s.facts.timeline == ref.facts.timeline && bytes == 0 {
-		return 0
-	}
-	if !primaryReady && s.facts.replayed >= s.facts.received {
-		return 0
-	}
-	lag := s.facts.xactAge
-	if s.facts.timeline == ref.facts.timeline {
-		for i := len(ref.track) - 1; i >= 0; i-- {
-			p := ref.track[i]
-			if p.lsn > s.facts.replayed || p.at.After(s.obs.At) {
-				continue
-			}
-			if known := s.obs.At.Sub(p.at).Seconds(); lag < 0 || known < lag {
-				lag = known
-			}
-			break
-		}
-	}
-	if lag < 0 && len(ref.track) > 0 {
-		// It has not replayed a commit since it started, and is behind all we know.
-		lag = s.obs.At.Sub(ref.track[0].at).Seconds()
-	}
-	return max(lag, 0)
 }
 
 // incompatible returns why the answers of a standby could differ from those of

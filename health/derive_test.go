@@ -28,52 +28,6 @@ func TestTrimHeader(t *testing.T) {
 	}
 }
 
-// seen is a probe of a standby, n seconds after the start, that has received and
-// replayed so much.
-func seen(seconds int, received, replayed cluster.LSN, xactAge float64) lastProbe {
-	return lastProbe{
-		obs: cluster.Observation{
-			Backend: "s", At: time.Unix(int64(seconds), 0), Alive: true, Ready: true, Role: cluster.RoleStandby,
-		},
-		facts: &facts{role: cluster.RoleStandby, timeline: 1, received: received, replayed: replayed, xactAge: xactAge},
-	}
-}
-
-func TestLag(t *testing.T) {
-	// The primary wrote 100 bytes a second, from 0 at second 0 to 1000 at second 10.
-	ref := reference{name: "p", facts: &facts{timeline: 1}}
-	for i := range 11 {
-		ref.track = append(ref.track, position{time.Unix(int64(i), 0), cluster.LSN(100 * i)})
-	}
-	other := seen(10, 500, 500, 3)
-	other.facts.timeline = 2
-	for _, c := range []struct {
-		name    string
-		s       lastProbe
-		ready   bool
-		bytes   uint64
-		seconds float64
-	}{
-		{"level", seen(10, 1000, 1000, 99), true, 0, 0},
-		{"ahead of the last observation", seen(10, 1050, 1050, 99), true, 0, 0},
-		{"asked before the primary: what was written since is not lag", seen(8, 800, 800, 99), true, 0, 0},
-		{"replay is behind, by its clock", seen(10, 1000, 500, 2), true, 500, 2},
-		{"replay is behind, its clock is wrong", seen(10, 1000, 500, 3600), true, 500, 5},
-		{"its receiver is cut off: that all is replayed says nothing", seen(10, 500, 500, 3600), true, 500, 5},
-		{"no commit replayed yet", seen(10, 1000, 500, -1), true, 500, 5},
-		{"the primary is gone and there is nothing to wait for", seen(10, 900, 900, 3600), false, 100, 0},
-		{"the primary is gone, replay goes on", seen(10, 900, 500, 3600), false, 500, 5},
-		{"another timeline: no bytes, its own clock", other, true, 0, 3},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			b := lagBytes(c.s, ref)
-			if s := lagSeconds(c.s, ref, b, c.ready); b != c.bytes || s != c.seconds {
-				t.Errorf("%d bytes, %v s; want %d, %v", b, s, c.bytes, c.seconds)
-			}
-		})
-	}
-}
-
 // What a lost primary wrote last is no reason to take a standby that streams for one that is far behind.
 func TestStreamed(t *testing.T) {
 	var ref reference

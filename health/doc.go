@@ -8,7 +8,8 @@
 //
 // The results of different servers are combined here into lag, replication state and
 // compatibility with the primary. Which server is the primary comes from the cluster
-// state, never from a probe. The Sampler reads log positions on demand over kept
+// state, never from a probe. While this member cannot probe the primary, lag is
+// measured against the probes of the other members (lag.go). The Sampler reads log positions on demand over kept
 // connections, for sessions that read their own writes.
 //
 // All versions of PostgreSQL from 13 on. Functions and views are those of the

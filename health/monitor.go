@@ -39,6 +39,7 @@ type Monitor struct {
 	probers atomic.Pointer[map[string]*prober] // of the backends that are watched, which nobody may write to
 	conn    ConnConfig
 	primary PrimaryFunc
+	cluster Cluster // nil unless SetCluster was called
 	sampler *Sampler
 	metrics *metrics
 	log     *slog.Logger
@@ -51,6 +52,7 @@ type Monitor struct {
 		lastProbes []lastProbe    // in the order of the configuration
 		index      map[string]int // of a backend in lastProbes
 		ref        reference
+		wal        primaryWAL
 	}
 	changed  notify.Notifier // when observations are
 	replaced notify.Notifier // when probers are
@@ -71,6 +73,10 @@ func New(cfg Config, backends []Target, conn ConnConfig, primary PrimaryFunc, lo
 	}
 	return m, nil
 }
+
+// SetCluster lets the Monitor measure the lag of standbys while its own probes of the primary fail. Without it the Monitor
+// assumes that such a primary writes nothing. It must be called before Run.
+func (m *Monitor) SetCluster(c Cluster) { m.cluster = c }
 
 // Configure has other backends watched, or the same in another way. What is known of a
 // backend that stays at its address is kept. It is called by one goroutine at a time.
@@ -97,7 +103,7 @@ func (m *Monitor) Configure(cfg Config, backends []Target) error {
 		index[t.Name] = i
 	}
 	m.mu.lastProbes, m.mu.index = probes, index
-	now := derive(probes, m.mu.ref)
+	now := derive(probes, m.mu.ref, &m.mu.wal)
 	for name := range *m.observations.Swap(&now) {
 		if _, still := now[name]; !still {
 			m.metrics.forget(name)
@@ -260,7 +266,7 @@ func (m *Monitor) post(p *prober, s lastProbe) {
 	}
 	i := m.mu.index[s.obs.Backend]
 	before := m.mu.lastProbes[i]
-	s.clock = before.clock
+	s.clock, s.current = before.clock, before.current
 	if f := s.facts; f != nil && f != before.facts && f.clock != 0 {
 		s.clock = s.clock.with(time.Duration(f.clock)*time.Microsecond, f.asked.Sub(m.begin), f.answered.Sub(m.begin))
 	}
@@ -268,7 +274,15 @@ func (m *Monitor) post(p *prober, s lastProbe) {
 	if s.obs.Backend == primary && s.obs.Ready && s.obs.Role == cluster.RolePrimary {
 		m.mu.ref = m.mu.ref.observe(s, m.mu.lastProbes)
 	}
-	now := derive(m.mu.lastProbes, m.mu.ref)
+	var ofPrimary cluster.Observation
+	if j, ok := m.mu.index[primary]; ok {
+		ofPrimary = m.mu.lastProbes[j].obs
+	}
+	m.mu.wal.update(ofPrimary, m.cluster, m.cfg.Load().Interval)
+	if s.standby() {
+		_, m.mu.lastProbes[i].current = m.mu.wal.lag(s)
+	}
+	now := derive(m.mu.lastProbes, m.mu.ref, &m.mu.wal)
 	old := *m.observations.Swap(&now)
 	m.metrics.observe(now)
 	m.mu.Unlock()

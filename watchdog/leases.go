@@ -33,6 +33,8 @@ type leaseAnswer struct {
 	Hardware []string    `json:"hardware,omitempty"` // addresses of all members' links
 	// WritesFail says that a member reports failing writes, so that every member should try for itself.
 	WritesFail bool `json:"writes_fail,omitempty"`
+
+	Primary *primaryProbe `json:"primary,omitempty"` // nil if no member reaches the primary, or the leader's program is older
 }
 
 // requestLeases asks the leader for a lease four times in L, at once when something
@@ -88,6 +90,7 @@ func (w *Watchdog) requestLease(ctx context.Context, nudge bool, asked instant) 
 	}
 	w.hardware.Store(&answer.Hardware)
 	w.writesFail.Store(answer.WritesFail)
+	w.notePrimaryProbe(answer.Primary, asked.Time)
 	w.acceptGrant(answer.Grant, asked)
 	return nil
 }
@@ -231,7 +234,7 @@ func (l *leadership) lease(ctx context.Context, member string, q leaseRequest) (
 	if err != nil {
 		return leaseAnswer{}, err
 	}
-	return leaseAnswer{Grant: g, Hardware: l.mu.hardware, WritesFail: l.writesFail()}, nil
+	return leaseAnswer{Grant: g, Hardware: l.mu.hardware, Primary: l.latestPrimaryProbe(l.w.State()), WritesFail: l.writesFail()}, nil
 }
 
 // writesFail reports whether the write probes of a connected member fail. The caller holds l.mu.

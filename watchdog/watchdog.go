@@ -88,6 +88,8 @@ type Watchdog struct {
 	seq        atomic.Uint64 // of the reports of this process
 	cancels    sync.Map      // member -> chan struct{}: questions of CancelElsewhere under way
 
+	primaryProbe atomic.Pointer[cluster.Observation] // from the leader; nil until it has sent one
+
 	changed, leaseChanged, leaderChanged, reportsChanged notify.Notifier
 
 	// mu orders what is applied and what is granted, so that a member that has

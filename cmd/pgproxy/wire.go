@@ -231,7 +231,12 @@ func (m *member) newMonitor(cfg *configs.Config, registry prometheus.Registerer)
 		s := m.watchdog.State()
 		return s.Primary, s.Timeline
 	}
-	return health.New(cfg.Health, m.targets(m.running.Load()), connect, primary, m.log, registry)
+	monitor, err := health.New(cfg.Health, m.targets(m.running.Load()), connect, primary, m.log, registry)
+	if err != nil {
+		return nil, err
+	}
+	monitor.SetCluster(m.watchdog)
+	return monitor, nil
 }
 
 func (m *member) newServer(registry prometheus.Registerer) (*proxy.Server, error) {
