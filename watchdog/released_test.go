@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
@@ -46,6 +47,24 @@ func TestReleasedSnapshotsRestore(t *testing.T) {
 		if got := encodeState(t, f.state()); !bytes.Equal(got, last) {
 			t.Fatalf("last state, from a snapshot after entry %d:\n got %s\nwant %s", commands[i].Index, got, last)
 		}
+	}
+}
+
+// TestReleasedStateIsRaised checks that the step to the newest level, at the end of a rolling upgrade, keeps the problems,
+// events and history.
+func TestReleasedStateIsRaised(t *testing.T) {
+	states := releasedStates(t)
+	before, err := cluster.DecodeState(states[len(states)-1])
+	if err != nil {
+		t.Fatal(err)
+	}
+	after, err := cluster.Apply(before, cluster.Command{Kind: cluster.KindFormat, Format: cluster.Format, At: time.Now()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	after.Format, after.Epoch, after.Events = before.Format, before.Epoch, after.Events[:len(before.Events)]
+	if got, want := encodeState(t, &after), encodeState(t, &before); !bytes.Equal(got, want) {
+		t.Errorf("state without the new level and its event:\n got %s\nwant %s", got, want)
 	}
 }
 
