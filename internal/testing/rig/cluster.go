@@ -58,6 +58,9 @@ type Options struct {
 	LogLevel string            // of pgproxy; empty: info
 	Drain    string            // listen.drain; empty: 1s
 	Disk     int64             // bytes of a disk that each host has for itself; 0: they share this machine's
+
+	SplitDisks bool // pgproxy's data_dir, PGDATA and pg_wal each have their own disk of that size
+	Gateway    bool // the clients' host is the gateway that members check for the virtual IP (vip.check)
 }
 
 // Cluster is an installation. Hosts and Client are fixed; the methods are for one
@@ -71,7 +74,8 @@ type Cluster struct {
 	o         Options
 	bin       pgserver.Binaries
 	passwords map[string]string // by role
-	reaper    *reaper           // nil: opened
+	secret    string            // of the members
+	reaps     bool              // the cluster is a user of orphans
 	stranger  *netlab.Host      // of ClaimAddress; nil: there was none
 }
 
@@ -99,9 +103,10 @@ func New(ctx context.Context, o Options) (*Cluster, error) {
 		return nil, err
 	}
 	c := &Cluster{Lab: lab, VIP: ip(o.Subnet, vipNumber), o: o, bin: bin, passwords: map[string]string{}}
-	if c.reaper, err = startReaper(); err != nil {
+	if err := orphans.acquire(); err != nil {
 		return nil, errors.Join(err, lab.Close())
 	}
+	c.reaps = true
 	for _, role := range []string{pgserver.Superuser, pgserver.AppUser, pgserver.MonitorUser, pgserver.ReplUser} {
 		c.passwords[role] = rand.Text()
 	}
@@ -131,7 +136,10 @@ func (c *Cluster) prepare(ctx context.Context) (err error) {
 	if err := c.Install(c.o.Binary); err != nil {
 		return err
 	}
-	if err := c.writeShared(); err != nil {
+	if c.secret, err = c.newSecret(); err != nil {
+		return err
+	}
+	if err := c.bin.WriteFile(c.identFile(), "rig root postgres\nrig postgres postgres\n"); err != nil {
 		return err
 	}
 	for i := range c.o.Servers {
@@ -159,7 +167,7 @@ func (c *Cluster) addHost(name string, number int, server bool) error {
 	if h.Net, err = c.Lab.Add(name, h.IP+"/24"); err != nil {
 		return err
 	}
-	if err := h.mountDisk(); err != nil {
+	if err := h.makeDisks(); err != nil {
 		return err
 	}
 	return h.makeDirs()
@@ -172,6 +180,9 @@ func (c *Cluster) Install(program string) error {
 	if err != nil {
 		return fmt.Errorf("install pgproxy: %w", err)
 	}
+	// A child that another goroutine forks now would inherit the open file, and running it would fail with ETXTBSY.
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
 	next := c.binary() + ".new"
 	if err := errors.Join(os.WriteFile(next, content, 0o755), os.Chmod(next, 0o755), os.Rename(next, c.binary())); err != nil {
 		return fmt.Errorf("install pgproxy: %w", err)
@@ -327,11 +338,11 @@ func (c *Cluster) Close() error {
 		}
 		pgproc.FreeMemory(h.DataDir)
 		h.awaitMember()
-		err = errors.Join(err, h.unmountDisk())
+		err = errors.Join(err, h.removeDisks())
 	}
-	if c.reaper != nil {
-		c.reaper.close()
-		c.reaper = nil
+	if c.reaps {
+		orphans.release()
+		c.reaps = false
 	}
 	return err
 }

@@ -1,6 +1,7 @@
 package rig
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -10,97 +11,226 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
 
-// mountDisk gives the host a disk of its own, for all that it writes, if Options.Disk says so.
-func (h *Host) mountDisk() error {
-	if h.c.o.Disk == 0 {
+// Disk is an ext4 file system on a loop device. Hosts have disks if Options.Disk is set.
+type Disk struct {
+	dir  string // the mount point
+	size int64
+}
+
+// Disks are the disks of a host's three directories. Without Options.SplitDisks they are the same disk.
+type Disks struct {
+	Member *Disk // pgproxy's data_dir
+	Data   *Disk // PGDATA
+	WAL    *Disk // pg_wal
+}
+
+// distinct returns each disk once.
+func (d Disks) distinct() []*Disk {
+	switch d.Data {
+	case nil:
 		return nil
+	case d.WAL:
+		return []*Disk{d.Data}
 	}
-	image := h.dir + ".disk"
-	file, err := os.Create(image)
-	if err != nil {
-		return fmt.Errorf("make a disk: %w", err)
+	return []*Disk{d.Member, d.Data, d.WAL}
+}
+
+// planDisks decides which disks the host has, and puts its directories on them.
+func (h *Host) planDisks() {
+	disk := func(name string) *Disk { return &Disk{dir: filepath.Join(h.dir, name), size: h.c.o.Disk} }
+	switch {
+	case h.c.o.Disk == 0:
+	case h.c.o.SplitDisks:
+		h.Disks = Disks{Member: disk("member-disk"), Data: disk("data-disk"), WAL: disk("wal-disk")}
+		h.MemberDir, h.DataDir = filepath.Join(h.Disks.Member.dir, "pgproxy"), filepath.Join(h.Disks.Data.dir, "data")
+	default:
+		one := disk("")
+		h.Disks = Disks{Member: one, Data: one, WAL: one}
 	}
-	if err := errors.Join(file.Truncate(h.c.o.Disk), file.Close(), os.MkdirAll(h.dir, 0o711)); err != nil {
-		return fmt.Errorf("make a disk: %w", err)
-	}
-	for _, args := range [][]string{{"mkfs.ext4", "-q", "-m", "0", image}, {"mount", "-o", "loop", image, h.dir}} {
-		if out, err := exec.Command(args[0], args[1:]...).CombinedOutput(); err != nil {
-			return fmt.Errorf("make a disk: %s: %w: %s", args[0], err, out)
+}
+
+// makeDisks creates and mounts the host's disks. They belong to the servers' user.
+func (h *Host) makeDisks() error {
+	for _, d := range h.Disks.distinct() {
+		if err := d.create(); err != nil {
+			return fmt.Errorf("make a disk: %w", err)
+		}
+		if err := h.c.bin.Own(d.dir); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-// unmountDisk takes the host's disk away, whatever still uses it.
-func (h *Host) unmountDisk() error {
-	if h.c.o.Disk == 0 {
-		return nil
+// moveWAL moves pg_wal to its own disk and links it, as initdb --waldir does.
+func (h *Host) moveWAL(ctx context.Context) error {
+	link, target := filepath.Join(h.DataDir, "pg_wal"), filepath.Join(h.Disks.WAL.dir, "pg_wal")
+	if err := pgserver.CopyData(ctx, link, target); err != nil {
+		return err
 	}
-	if err := unix.Unmount(h.dir, unix.MNT_DETACH); err != nil && !errors.Is(err, unix.EINVAL) { // it was not mounted
-		return fmt.Errorf("unmount the disk of %s: %w", h.Name, err)
+	if err := errors.Join(os.RemoveAll(link), os.Symlink(target, link)); err != nil {
+		return fmt.Errorf("link pg_wal: %w", err)
 	}
 	return nil
 }
 
-func (h *Host) filler() string { return filepath.Join(h.dir, "filler") }
-
-// FillDisk leaves no room on the host's disk.
-func (h *Host) FillDisk() error {
-	if h.c.o.Disk == 0 {
-		return errors.New("BUG: the host has no disk of its own")
+// removeDisks unmounts the host's disks, even if they are in use.
+func (h *Host) removeDisks() error {
+	var errs []error
+	for _, d := range h.Disks.distinct() {
+		err := unix.Unmount(d.dir, unix.MNT_DETACH)
+		if err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.ENOENT) { // it was not mounted
+			errs = append(errs, fmt.Errorf("unmount %s: %w", d.dir, err))
+		}
 	}
-	file, err := os.Create(h.filler())
+	return errors.Join(errs...)
+}
+
+func run(name string, args ...string) error {
+	if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
+		return fmt.Errorf("run %s: %w: %s", name, err, out)
+	}
+	return nil
+}
+
+func (d *Disk) image() string  { return d.dir + ".disk" }
+func (d *Disk) filler() string { return filepath.Join(d.dir, "filler") }
+
+func (d *Disk) create() error {
+	if err := os.MkdirAll(d.dir, 0o711); err != nil {
+		return err
+	}
+	if err := errors.Join(os.WriteFile(d.image(), nil, 0o600), os.Truncate(d.image(), d.size)); err != nil {
+		return err
+	}
+	// The image is sparse, so the journal and the inode tables already read as zeros.
+	if err := run("mkfs.ext4", "-q", "-m", "0", "-E", "lazy_itable_init=1,lazy_journal_init=1", d.image()); err != nil {
+		return err
+	}
+	return d.mount()
+}
+
+func (d *Disk) mount() error {
+	return run("mount", "-o", "loop,noinit_itable,errors=remount-ro", d.image(), d.dir)
+}
+
+// tryWrite writes 64 kB to a new file, and removes the file.
+func (d *Disk) tryWrite() error {
+	path := filepath.Join(d.dir, "probe")
+	defer os.Remove(path)
+	return os.WriteFile(path, make([]byte, 64<<10), 0o600)
+}
+
+// refuses returns an error unless a write fails with that errno.
+func (d *Disk) refuses(want unix.Errno) error {
+	if err := d.tryWrite(); !errors.Is(err, want) {
+		return errors.Join(fmt.Errorf("a write to %s did not fail with %q", d.dir, want.Error()), err)
+	}
+	return nil
+}
+
+// Fill leaves no free space on the disk.
+func (d *Disk) Fill() error {
+	file, err := os.Create(d.filler())
 	if err != nil {
 		return fmt.Errorf("fill the disk: %w", err)
 	}
 	defer file.Close()
 	size := int64(0)
-	for step := h.c.o.Disk; step >= 4096; {
-		switch err := unix.Fallocate(int(file.Fd()), 0, size, step); {
-		case err == nil:
-			size += step
-		case errors.Is(err, unix.ENOSPC):
-			step /= 2
-		default:
-			return fmt.Errorf("fill the disk: %w", err)
+	for range 3 { // a server may delete a file meanwhile
+		for step := d.size; step >= 4096; {
+			switch err := unix.Fallocate(int(file.Fd()), 0, size, step); {
+			case err == nil:
+				size += step
+			case errors.Is(err, unix.ENOSPC):
+				step /= 2
+			default:
+				return fmt.Errorf("fill the disk: %w", err)
+			}
+		}
+		if err = d.refuses(unix.ENOSPC); err == nil {
+			break
 		}
 	}
-	return nil
+	return err
 }
 
-// FreeDisk gives the room back that FillDisk has taken.
-func (h *Host) FreeDisk() error {
-	if err := os.Remove(h.filler()); err != nil {
+// Free releases the space that Fill has taken.
+func (d *Disk) Free() error {
+	if err := os.Remove(d.filler()); err != nil {
 		return fmt.Errorf("free the disk: %w", err)
 	}
 	return nil
 }
 
-// stall freezes a file system and thaws it by itself, whatever becomes of who has started it: a process that
-// waits for a frozen one cannot even be killed.
-const stall = `trap "" INT TERM; fsfreeze --freeze "$1" && echo frozen && sleep "$2" && fsfreeze --unfreeze "$1"`
-
-// StallDisk has all that writes to the host's disk wait for that long. It returns when that has begun, and a
-// channel that gets the error of its end.
-func (h *Host) StallDisk(lasts time.Duration) (<-chan error, error) {
-	if h.c.o.Disk == 0 {
-		return nil, errors.New("BUG: the host has no disk of its own")
+// MakeReadOnly aborts the file system, as ext4 does after an I/O error: all writes fail with EROFS, also those
+// to open files. Only Host.Reboot ends this.
+func (d *Disk) MakeReadOnly() error {
+	if err := run("mount", "-o", "remount,abort", d.dir); err != nil {
+		return err
 	}
-	cmd := exec.Command("sh", "-c", stall, "sh", h.dir, strconv.FormatFloat(lasts.Seconds(), 'f', 3, 64))
-	out, err := cmd.StdoutPipe()
+	return d.refuses(unix.EROFS)
+}
+
+// Reboot kills all processes of the host, mounts a disk again that MakeReadOnly has aborted, and starts pgproxy.
+func (h *Host) Reboot(ctx context.Context, d *Disk) error {
+	err := Poll(ctx, "the disk of "+h.Name+" is unmounted", func(context.Context) error {
+		// The member is killed first, so that it does not see its server end.
+		if err := pgserver.Signal(h.MemberProcesses(), unix.SIGKILL); err != nil {
+			return err
+		}
+		pids, err := h.Net.Processes()
+		if err != nil {
+			return err
+		}
+		if len(pids) > 0 {
+			return errors.Join(fmt.Errorf("processes %v are left", pids), pgserver.Signal(pids, unix.SIGKILL))
+		}
+		return unix.Unmount(d.dir, 0)
+	})
 	if err != nil {
-		return nil, fmt.Errorf("stall the disk: %w", err)
+		return err
+	}
+	// Removing the mount point also unmounts the copies that other mount namespaces have inherited.
+	if err := errors.Join(os.Remove(d.dir), os.Mkdir(d.dir, 0o711)); err != nil {
+		return fmt.Errorf("replace mount point: %w", err)
+	}
+	if err := d.mount(); err != nil {
+		return err
+	}
+	if err := d.tryWrite(); err != nil {
+		return fmt.Errorf("write after the reboot: %w", err)
+	}
+	h.awaitMember()
+	return h.StartMember()
+}
+
+// stall freezes a file system until its standard input is closed or the time is over. It is a separate process
+// so that the disk thaws even if the test is killed: a process that waits for a frozen disk cannot be killed.
+// The second fsfreeze must fail, because the disk is frozen already.
+const stall = `trap "" INT TERM
+fsfreeze --freeze "$1" || exit
+fsfreeze --freeze "$1" 2>/dev/null || { echo frozen; timeout --foreground -s KILL "$2" cat; }
+fsfreeze --unfreeze "$1"`
+
+// Stall makes all writes to the disk wait until thaw is called, but no longer than limit.
+func (d *Disk) Stall(limit time.Duration) (thaw func() error, err error) {
+	cmd := exec.Command("sh", "-c", stall, "sh", d.dir, strconv.FormatFloat(limit.Seconds(), 'f', 3, 64))
+	in, inErr := cmd.StdinPipe()
+	out, outErr := cmd.StdoutPipe()
+	if err := errors.Join(inErr, outErr); err != nil {
+		return nil, fmt.Errorf("stall %s: %w", d.dir, err)
 	}
 	if err := cmd.Start(); err != nil {
-		return nil, fmt.Errorf("stall the disk: %w", err)
+		return nil, fmt.Errorf("stall %s: %w", d.dir, err)
 	}
-	_, begun := out.Read(make([]byte, 16))
-	ended := make(chan error, 1)
-	go func() { ended <- cmd.Wait() }()
-	if begun != nil {
-		return nil, fmt.Errorf("stall the disk of %s: %w", h.Name, <-ended)
+	thaw = func() error { return errors.Join(in.Close(), cmd.Wait()) }
+	if _, err := out.Read(make([]byte, 16)); err != nil {
+		return nil, errors.Join(fmt.Errorf("stall %s: the file system is not frozen", d.dir), thaw())
 	}
-	return ended, nil
+	return thaw, nil
 }

@@ -14,5 +14,5 @@
 // directory. Two subcommands of the demo so act on the cluster of a third process.
 //
 // Goroutines: one per pgproxy process that is started here, which waits for its end;
-// the reaper of a cluster, which does so for orphans and ends with it; one per stalled disk.
+// one reaper for all clusters of the process, which waits for orphans and ends with the last cluster.
 package rig

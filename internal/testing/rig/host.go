@@ -26,6 +26,7 @@ type Host struct {
 	MemberLog string
 	MemberDir string   // pgproxy's data_dir
 	Env       []string // more for the environment of its pgproxy
+	Disks     Disks    // all nil without Options.Disk
 
 	c   *Cluster
 	dir string
@@ -42,7 +43,7 @@ func newHost(c *Cluster, name, ip string, server bool) *Host {
 	if c.o.Disk != 0 { // systemd keeps it elsewhere: a stalled disk does not stop who writes to its log
 		log = dir + ".pgproxy.log"
 	}
-	return &Host{
+	h := &Host{
 		Name: name, IP: ip, HasServer: server, c: c, dir: dir,
 		DataDir:   filepath.Join(dir, "data"),
 		SocketDir: filepath.Join(dir, "run"),
@@ -50,6 +51,8 @@ func newHost(c *Cluster, name, ip string, server bool) *Host {
 		MemberLog: log,
 		MemberDir: filepath.Join(cmp.Or(c.o.Data, c.o.Dir), name, "pgproxy"),
 	}
+	h.planDisks()
+	return h
 }
 
 // makeDirs makes the directories, which belong to the servers' user: a rebuild makes
@@ -81,7 +84,7 @@ func (h *Host) report(ctx context.Context, b *strings.Builder, lines int) {
 	}
 	fmt.Fprintf(b, "processes of the server: %v; of pgproxy: %v\n", h.ServerProcesses(), h.MemberProcesses())
 	h.ask(ctx, b, "nodes", "watchdog", "events")
-	for _, log := range h.logs() {
+	for _, log := range h.Logs() {
 		fmt.Fprintf(b, "-- %s\n%s\n", log, tail(log, lines))
 	}
 }
@@ -102,9 +105,9 @@ func (h *Host) ask(ctx context.Context, b *strings.Builder, verbs ...string) {
 	}
 }
 
-// logs are those of the member and of the server: the first is of its start by us,
-// the others are where its agent may put them.
-func (h *Host) logs() []string {
+// Logs returns the paths of the member's log, of the server log of the first start, and of the
+// server logs that the agent has written.
+func (h *Host) Logs() []string {
 	all := []string{h.MemberLog, h.serverLog()}
 	for _, pattern := range []string{"*.log", "*/*.log"} {
 		found, err := filepath.Glob(filepath.Join(h.MemberDir, pattern))

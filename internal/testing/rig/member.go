@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,24 +15,6 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
-
-func (c *Cluster) secretFile() string      { return filepath.Join(c.o.Dir, "secret") }
-func (c *Cluster) monitorFile() string     { return filepath.Join(c.o.Dir, "monitor.password") }
-func (c *Cluster) replicationFile() string { return filepath.Join(c.o.Dir, "repl.password") }
-
-// writeShared writes the files that every host has a copy of; here they share them.
-func (c *Cluster) writeShared() error {
-	secret, err := exec.Command(c.binary(), "keygen").Output()
-	if err != nil {
-		return fmt.Errorf("make the members' secret: %w", err)
-	}
-	return errors.Join(
-		c.bin.WriteFile(c.secretFile(), string(secret)),
-		c.bin.WriteFile(c.monitorFile(), c.passwords[pgserver.MonitorUser]+"\n"),
-		c.bin.WriteFile(c.replicationFile(), c.passwords[pgserver.ReplUser]+"\n"),
-		c.bin.WriteFile(c.identFile(), "rig root postgres\nrig postgres postgres\n"),
-	)
-}
 
 // writeConfig writes the file that an administrator would write on that host.
 func (h *Host) writeConfig() error {
@@ -46,12 +27,12 @@ monitor: {user: %s, password_file: %s, database: postgres}
 metrics: {listen: "*:%d"}
 pcp: {listen: "127.0.0.1:9898", unix_socket: %s, %s}
 log: {level: %s}
-`, h.Name, h.MemberDir, ProxyPort, c.o.Drain, pgserver.MonitorUser, c.monitorFile(), metricsPort, h.pcpSocket(), c.o.PCPKeys, c.o.LogLevel)
+`, h.Name, h.MemberDir, ProxyPort, c.o.Drain, pgserver.MonitorUser, h.credentialFile(MonitorPassword), metricsPort, h.pcpSocket(), c.o.PCPKeys, c.o.LogLevel)
 	fmt.Fprintln(&b, "backends:")
 	for _, s := range c.Servers() {
 		fmt.Fprintf(&b, "  - {name: %s, address: \"%s:%d\", weight: 1, agent: %s}\n", s.Name, s.IP, ServerPort, s.Name)
 	}
-	fmt.Fprintf(&b, "watchdog:\n  listen: \"%s:%d\"\n  secret_file: %s\n%s  members:\n", h.IP, watchdogPort, c.secretFile(), indented(c.o.Watchdog))
+	fmt.Fprintf(&b, "watchdog:\n  listen: \"%s:%d\"\n  secret_file: %s\n%s  members:\n", h.IP, watchdogPort, h.credentialFile(MembersSecret), indented(c.o.Watchdog))
 	for _, m := range c.Hosts {
 		witness := ""
 		if !m.HasServer {
@@ -60,13 +41,17 @@ log: {level: %s}
 		fmt.Fprintf(&b, "    - {name: %s, address: \"%s:%d\"%s}\n", m.Name, m.IP, watchdogPort, witness)
 	}
 	if h.HasServer {
-		fmt.Fprintf(&b, "vip:\n  - {address: %s/24, interface: eth0}\n%s", c.VIP, c.o.VIPs)
+		check := ""
+		if c.o.Gateway {
+			check = ", check: [" + ip(c.o.Subnet, clientNumber) + "]"
+		}
+		fmt.Fprintf(&b, "vip:\n  - {address: %s/24, interface: eth0%s}\n%s", c.VIP, check, c.o.VIPs)
 		fmt.Fprintf(&b, `agent:
   data_directory: %s
   bin_directory: %s
   connect: "host=%s port=%d user=%s"
   replication: {user: %s, password_file: %s}
-`, h.DataDir, c.bin.Dir, h.SocketDir, ServerPort, pgserver.Superuser, pgserver.ReplUser, c.replicationFile())
+`, h.DataDir, c.bin.Dir, h.SocketDir, ServerPort, pgserver.Superuser, pgserver.ReplUser, h.credentialFile(ReplicationPassword))
 		if c.o.Space {
 			fmt.Fprintln(&b, "  tablespaces:")
 			for _, other := range c.Servers() {
@@ -77,7 +62,7 @@ log: {level: %s}
 		}
 	}
 	b.WriteString(c.o.Sections)
-	return c.bin.WriteFile(h.Config, b.String())
+	return errors.Join(h.writeCredentials(), c.bin.WriteFile(h.Config, b.String()))
 }
 
 // indented are keys of a section, from lines that are not.
@@ -120,7 +105,7 @@ func (h *Host) StartMember() error {
 		AmbientCaps: []uintptr{unix.CAP_NET_ADMIN, unix.CAP_NET_RAW},
 		Setsid:      true, // an interrupt from the terminal is for us
 	}
-	err = h.c.reaper.except(func() (int, error) {
+	err = orphans.except(func() (int, error) {
 		if err := h.Net.Start(cmd); err != nil {
 			return 0, err
 		}
@@ -137,6 +122,7 @@ func (h *Host) StartMember() error {
 	go func() {
 		defer close(ended)
 		err := cmd.Wait()
+		orphans.forget(cmd.Process.Pid)
 		// Into its own log: who reads that asks how it ended.
 		if f, openErr := os.OpenFile(h.MemberLog, os.O_WRONLY|os.O_APPEND, 0); openErr == nil {
 			fmt.Fprintf(f, "pgproxy ended: %v\n", errors.Join(err))
@@ -212,6 +198,9 @@ func (h *Host) FreezeMember() error { return h.signalMember(syscall.SIGSTOP) }
 
 // ThawMember ends FreezeMember.
 func (h *Host) ThawMember() error { return h.signalMember(syscall.SIGCONT) }
+
+// ReloadMember makes pgproxy read its files again, if it runs.
+func (h *Host) ReloadMember() error { return pgserver.Signal(h.MemberProcesses(), syscall.SIGHUP) }
 
 // StopMember stops pgproxy in order and waits for its end.
 func (h *Host) StopMember(ctx context.Context) error {

@@ -20,66 +20,86 @@ import (
 // and meanwhile a server that was killed looks alive to the next one in its data
 // directory (postmaster.pid, CreateLockFile).
 type reaper struct {
-	signals chan os.Signal
-	stop    chan struct{}
-	ended   chan struct{}
-
+	life struct {
+		sync.Mutex
+		users int    // clusters
+		stop  func() // ends the goroutine and waits for it
+	}
 	mu struct {
 		sync.Mutex
 		own map[int]bool // sessions that we have started: somebody waits for them
 	}
 }
 
-func startReaper() (*reaper, error) {
-	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
-		return nil, fmt.Errorf("become the parent of orphans: %w", err)
+// orphans is shared by all clusters, because being a subreaper is an attribute of the process.
+var orphans reaper
+
+// acquire starts the reaper for its first user.
+func (r *reaper) acquire() error {
+	r.life.Lock()
+	defer r.life.Unlock()
+	if r.life.users == 0 {
+		if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
+			return fmt.Errorf("become the parent of orphans: %w", err)
+		}
+		stop := make(chan struct{})
+		var running sync.WaitGroup
+		running.Go(func() { r.run(stop) })
+		r.life.stop = func() { close(stop); running.Wait() }
 	}
-	r := &reaper{signals: make(chan os.Signal, 1), stop: make(chan struct{}), ended: make(chan struct{})}
-	r.mu.own = map[int]bool{}
-	signal.Notify(r.signals, syscall.SIGCHLD)
-	go r.run()
-	return r, nil
+	r.life.users++
+	return nil
 }
 
 // run looks after each SIGCHLD, and now and then for one that came meanwhile.
-func (r *reaper) run() {
-	defer close(r.ended)
+func (r *reaper) run(stop <-chan struct{}) {
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, syscall.SIGCHLD)
+	defer signal.Stop(signals)
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for {
 		r.reap()
 		select {
-		case <-r.signals:
+		case <-signals:
 		case <-tick.C:
-		case <-r.stop:
+		case <-stop:
 			return
 		}
 	}
 }
 
-// close looks a last time. Orphans go to process 1 again.
-func (r *reaper) close() {
-	signal.Stop(r.signals)
-	close(r.stop)
-	<-r.ended
+// release reaps once more. After the last user, orphans go to process 1 again.
+func (r *reaper) release() {
+	r.life.Lock()
+	defer r.life.Unlock()
 	r.reap()
-	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0) // it worked the other way round
+	if r.life.users--; r.life.users == 0 {
+		r.life.stop()
+		_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0) // it worked the other way round
+	}
 }
 
-// except keeps the reaper, where there is one, from a process that leads a session
-// of its own.
+// except starts a process that leads its own session, and leaves waiting for it to the caller.
 func (r *reaper) except(start func() (pid int, err error)) error {
-	if r == nil {
-		_, err := start()
-		return err
-	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	pid, err := start()
-	if err == nil {
-		r.mu.own[pid] = true
+	if err != nil {
+		return err
 	}
-	return err
+	if r.mu.own == nil {
+		r.mu.own = map[int]bool{}
+	}
+	r.mu.own[pid] = true
+	return nil
+}
+
+// forget ends the exception for a process that has been waited for, because the kernel reuses its ID.
+func (r *reaper) forget(pid int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.mu.own, pid)
 }
 
 // reap waits for the dead children that we have not started. Those are of other

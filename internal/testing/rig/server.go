@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -57,6 +58,13 @@ func (c *Cluster) makeData(ctx context.Context) error {
 		}
 		if err := h.writeServerConfig(); err != nil {
 			return err
+		}
+	}
+	if c.o.SplitDisks {
+		for _, h := range c.Servers() {
+			if err := h.moveWAL(ctx); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
@@ -260,7 +268,40 @@ func (h *Host) FreezeServer() error {
 	return pgserver.Signal(h.ServerProcesses(), syscall.SIGSTOP)
 }
 
-// ThawServer ends FreezeServer and FreezePostmaster.
+// StopProcesses sends SIGSTOP to the server's processes whose title matches, and waits until they have stopped. The
+// title of the postmaster is "postmaster". ThawServer resumes them.
+func (h *Host) StopProcesses(ctx context.Context, title *regexp.Regexp) error {
+	var pids []int
+	err := Poll(ctx, fmt.Sprintf("%s has a process %q", h.Name, title), func(context.Context) error {
+		postmaster, err := h.postmaster()
+		if err != nil {
+			return err
+		}
+		pids = slices.DeleteFunc(h.ServerProcesses(), func(pid int) bool {
+			if pid == postmaster {
+				return !title.MatchString("postmaster")
+			}
+			line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+			name, titled := strings.CutPrefix(string(line), "postgres: ")
+			return err != nil || !titled || !title.MatchString(name)
+		})
+		if len(pids) == 0 {
+			return errors.New("no title matches")
+		}
+		return pgserver.Signal(pids, syscall.SIGSTOP)
+	})
+	if err != nil {
+		return err
+	}
+	return Poll(ctx, fmt.Sprintf("%q of %s has stopped", title, h.Name), func(context.Context) error {
+		if !slices.ContainsFunc(pids, frozen) {
+			return fmt.Errorf("none of %v is stopped", pids)
+		}
+		return nil
+	})
+}
+
+// ThawServer ends FreezeServer, FreezePostmaster and StopProcesses.
 func (h *Host) ThawServer() error { return pgserver.Signal(h.ServerProcesses(), syscall.SIGCONT) }
 
 // DeleteData kills the server and removes its data directory, and its tablespace.

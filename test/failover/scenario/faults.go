@@ -161,7 +161,7 @@ var faults = []fault{
 		return strike{
 			what: "the disk of " + t.host.Name + " is full", part: "disk of " + t.host.Name, excuses: t.host.Name,
 			begin: func(ctx context.Context) error {
-				if err := t.host.FillDisk(); err != nil {
+				if err := t.host.Disks.Data.Fill(); err != nil {
 					return err
 				}
 				asking, cancel := context.WithTimeout(ctx, time.Second)
@@ -169,18 +169,18 @@ var faults = []fault{
 				_ = t.host.Exec(asking, "SELECT pg_switch_wal()") // the next segment needs room; a standby refuses
 				return nil
 			},
-			end: func(context.Context) error { return t.host.FreeDisk() },
+			end: func(context.Context) error { return t.host.Disks.Data.Free() },
 		}
 	}},
 	{"disk-stalled", func(t target) strike {
-		var ended <-chan error
+		var thaw func() error
 		return strike{
 			what: "the disk of " + t.host.Name + " is stalled", part: "disk of " + t.host.Name, excuses: t.after(stallAfter),
 			begin: func(context.Context) (err error) {
-				ended, err = t.host.StallDisk(t.lasts)
+				thaw, err = t.host.Disks.Data.Stall(t.lasts)
 				return err
 			},
-			end: func(context.Context) error { return <-ended },
+			end: func(context.Context) error { return thaw() },
 		}
 	}},
 	{"overload", func(t target) strike {

@@ -1,0 +1,53 @@
+package netlab
+
+import (
+	"fmt"
+	"strings"
+	"sync/atomic"
+)
+
+// blocks numbers the nftables tables of blocks.
+var blocks atomic.Int64
+
+// Block is a rule on the switch that drops one direction of the traffic between two hosts.
+type Block struct {
+	lab   *Lab
+	table string
+}
+
+// BlockRequests drops the packets that the host sends to a TCP port of the server. Port 0 stands for all
+// traffic, including ARP.
+func (h *Host) BlockRequests(server *Host, port int) (*Block, error) {
+	return h.lab.block(h, server, "dport", port)
+}
+
+// BlockReplies drops the packets that the server sends to the host from a TCP port. Port 0 stands for all
+// traffic, including ARP.
+func (h *Host) BlockReplies(server *Host, port int) (*Block, error) {
+	return h.lab.block(server, h, "sport", port)
+}
+
+func (l *Lab) block(from, to *Host, field string, port int) (*Block, error) {
+	b := &Block{lab: l, table: fmt.Sprintf("block%d", blocks.Add(1))}
+	match := fmt.Sprintf("iifname %q oifname %q", from.port(), to.port())
+	if port != 0 {
+		match += fmt.Sprintf(" tcp %s %d", field, port)
+	}
+	err := l.nft(fmt.Sprintf(`add table bridge %[1]s
+add chain bridge %[1]s forward { type filter hook forward priority 0; }
+add rule bridge %[1]s forward %[2]s counter drop
+`, b.table, match))
+	if err != nil {
+		return nil, err
+	}
+	return b, nil
+}
+
+// Dropped reports whether the rule has dropped a packet.
+func (b *Block) Dropped() (bool, error) {
+	out, err := b.lab.nftOutput("list", "table", "bridge", b.table)
+	return strings.Contains(out, "counter packets ") && !strings.Contains(out, "counter packets 0 "), err
+}
+
+// Remove lets the traffic pass again.
+func (b *Block) Remove() error { return b.lab.nft("delete table bridge " + b.table + "\n") }
