@@ -32,7 +32,7 @@ UNITS   = $$(go list ./... | grep -v -e /proxy$$ -e /proxy/session$$ -e /test/)
 # a watchdog that get no processor look dead.
 ALONE   = ./test/routing ./test/failover ./test/clients ./test/packages
 
-.PHONY: all help build release demo test test-units test-servers lint-aside test-races test-parser test-epoll test-all test-ci test-versions test-packages packages-deps pacemaker-deps test-frameworks test-regress soak lint bench bench-clients5000 bench-failover bench-clients chaos day overload fuzz clean
+.PHONY: all help build release demo test test-units test-servers lint-aside test-races test-parser test-epoll test-all test-ci test-versions test-packages packages-deps pacemaker-deps test-frameworks test-regress soak lint bench bench-clients5000 bench-failover bench-clients chaos chaos-partial day overload fuzz clean
 
 all: build
 
@@ -128,6 +128,7 @@ test-ci: build ## what continuous integration has beside make test: failovers, o
 	for version in $(OTHERS); do scripts/postgres-version.sh $$version bin/postgresql-$$version || exit 1; done
 	$(MAKE) test-versions QUICK=-short VERSIONS='$(OTHERS:%=$(CURDIR)/bin/postgresql-%/bin)'
 	$(MAKE) chaos CHAOS='-for 3m -seed 1 -clocks=false'
+	$(MAKE) chaos CHAOS='-singles 6 -pairs 2 -parallel 4 -seed 1'
 	@$(TRIED)
 
 # In a namespace, on a Debian of its own in bin/debian. It needs root.
@@ -194,11 +195,15 @@ bench-clients: build ## what clients of four drivers see of failovers and switch
 	@scripts/install-deps.sh clients
 	go run ./test/clients/measure -bin bin $(CLIENTS)
 
-# CHAOS='-for 2h -seed 7' for others. It needs root.
-CHAOS ?= -for 10m
-chaos: build ## breaks three hosts again and again, until a rule does not hold
+# CHAOS='-for 2h -seed 7' for others; CHAOS='-case sync/standby-walreceiver-stopped' for one partial failure. It needs root.
+CHAOS ?= -singles 30 -pairs 12 -for 10m
+chaos: build ## partial failures, then random faults on three hosts, until a rule does not hold
 	@scripts/install-deps.sh failover
 	go run ./test/failover/chaos -bin bin $(CHAOS)
+
+# PARTIAL='-seed 7 -parallel 4' adds flags. It needs root.
+chaos-partial: ## every single partial failure and 100 drawn pairs: half an hour
+	$(MAKE) chaos CHAOS='-singles all -pairs 100 -keep-going $(PARTIAL)'
 
 # DAY='-for 1h -seed 7' for others. It needs root.
 DAY ?= -for 10m

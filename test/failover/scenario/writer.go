@@ -62,6 +62,8 @@ type Writer struct {
 	name   string
 	every  time.Duration
 	giveUp atomic.Int64 // a Duration: of a statement
+	// sessionRows is the number of rows after which the writer logs in again, or 0 if it keeps its session.
+	sessionRows int64
 
 	mu struct {
 		sync.Mutex
@@ -105,6 +107,9 @@ func (w *Writer) Run(ctx context.Context) {
 			}
 		}
 		w.write(conn, id)
+		if w.sessionRows > 0 && id%w.sessionRows == 0 {
+			hangUp(conn)
+		}
 		id++
 		if conn.IsClosed() {
 			conn = nil

@@ -1,0 +1,227 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"math"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pgproxy/pgproxy/test/failover/installation"
+	"github.com/pgproxy/pgproxy/test/failover/internal/partial"
+	"github.com/pgproxy/pgproxy/test/failover/scenario"
+)
+
+// partialFlags select the partial failures and say how to run them.
+type partialFlags struct {
+	singles, pairs, parallel int
+	names, logs              string
+	quiet                    time.Duration
+	keepGoing, fresh, dryRun bool
+}
+
+func (f *partialFlags) register() {
+	flag.Func("singles", "how many single partial failures to draw, or all", func(value string) (err error) {
+		if f.singles = math.MaxInt; value != "all" {
+			f.singles, err = strconv.Atoi(value)
+		}
+		return err
+	})
+	flag.IntVar(&f.pairs, "pairs", 0, "how many pairs of partial failures to draw")
+	flag.StringVar(&f.names, "case", "", "partial failures by name, separated by commas: [sync|async/]FAULT[+FAULT][/vip=ROLE][/leader=ROLE]; * is a wildcard")
+	flag.IntVar(&f.parallel, "parallel", 6, "how many installations run partial failures at the same time")
+	flag.DurationVar(&f.quiet, "quiet", 15*time.Second, "how long writes must work without a gap before a partial failure is repaired")
+	flag.BoolVar(&f.keepGoing, "keep-going", false, "run the remaining partial failures after one has failed")
+	flag.BoolVar(&f.fresh, "fresh", false, "start a new installation for each partial failure")
+	flag.BoolVar(&f.dryRun, "n", false, "print the partial failures and their bounds, and run nothing")
+	flag.StringVar(&f.logs, "logs", "bin/chaos-logs", "the directory for the logs of partial failures that fail")
+}
+
+// selected returns the selected cases. The synchronous ones come first, so that an installation serves many in a row.
+func (f *partialFlags) selected(seed uint64) ([]partial.Case, error) {
+	if f.singles < 0 || f.pairs < 0 || f.parallel < 1 {
+		return nil, errors.New("-singles and -pairs must not be negative, and -parallel must be at least 1")
+	}
+	all := slices.Concat(partial.Singles(seed, f.singles), partial.Pairs(seed, f.pairs))
+	for name := range strings.FieldsFuncSeq(f.names, func(r rune) bool { return r == ',' }) {
+		named, err := partial.Parse(name, seed)
+		if err != nil {
+			return nil, fmt.Errorf("%w (-singles all -n lists the faults)", err)
+		}
+		all = append(all, named...)
+	}
+	inMode := func(synchronous bool) []partial.Case {
+		return slices.DeleteFunc(slices.Clone(all), func(c partial.Case) bool { return c.Synchronous != synchronous })
+	}
+	return slices.Concat(inMode(true), inMode(false)), nil
+}
+
+// describe returns what check 2 demands of a case.
+func describe(d partial.Demand) string {
+	switch {
+	case d.Within == 0:
+		return "no bound: " + d.Why
+	case d.Why != "":
+		return fmt.Sprintf("bound %v: %s", d.Within, d.Why)
+	}
+	return fmt.Sprintf("bound %v", d.Within)
+}
+
+// partialRun distributes cases over several installations.
+type partialRun struct {
+	partialFlags
+	programs installation.Programs
+	cases    []partial.Case
+
+	mu struct {
+		sync.Mutex
+		started, done int
+		failed        []string // the names of the cases
+	}
+}
+
+// run runs the cases and prints a line for each, and a summary.
+func (p *partialRun) run(ctx context.Context) error {
+	began := time.Now()
+	p.logs = filepath.Join(p.logs, began.Format("20060102-150405"))
+	errs := make([]error, p.parallel)
+	var workers sync.WaitGroup
+	for i := range errs {
+		workers.Go(func() { errs[i] = p.work(ctx) })
+	}
+	workers.Wait()
+	failed := p.mu.failed
+	fmt.Printf("%d of %d partial failures run in %v: %d passed, %d failed\n",
+		p.mu.done, len(p.cases), time.Since(began).Round(time.Second), p.mu.done-len(failed), len(failed))
+	slices.Sort(failed)
+	for _, line := range failed {
+		fmt.Println("  " + line)
+	}
+	if len(failed) > 0 {
+		errs = append(errs, fmt.Errorf("%d partial failures failed; the logs are in %s, and -case NAME repeats one", len(failed), p.logs))
+	}
+	return errors.Join(append(errs, ctx.Err())...)
+}
+
+// next returns the next case and its number, or 0 if the run is over.
+func (p *partialRun) next(ctx context.Context) (partial.Case, int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if ctx.Err() != nil || p.mu.started == len(p.cases) || len(p.mu.failed) > 0 && !p.keepGoing {
+		return partial.Case{}, 0
+	}
+	p.mu.started++
+	return p.cases[p.mu.started-1], p.mu.started
+}
+
+// work runs cases on one installation, which it replaces after a failed round and when the mode changes.
+func (p *partialRun) work(ctx context.Context) error {
+	var in *installation.Installation
+	var synchronous, reusable bool
+	var errs []error
+	for {
+		c, number := p.next(ctx)
+		if in != nil && (number == 0 || !reusable || c.Synchronous != synchronous) {
+			errs, in = append(errs, in.Close()), nil
+		}
+		if number == 0 {
+			return errors.Join(errs...)
+		}
+		began, log := time.Now(), &roundLog{}
+		var res scenario.PartialResult
+		if in == nil {
+			starting, cancel := context.WithTimeout(ctx, startTimeout)
+			in, res.Err = installation.Start(starting, p.programs, scenario.PartialOptions(c.Synchronous))
+			cancel()
+		}
+		if res.Err != nil {
+			res.Err = fmt.Errorf("setup: %w", res.Err)
+		} else {
+			res = scenario.RunPartial(ctx, in.Cluster, c, p.quiet, log.printf)
+		}
+		synchronous, reusable = c.Synchronous, res.Err == nil && !p.fresh
+		if ctx.Err() != nil {
+			continue
+		}
+		if res.Err != nil {
+			log.printf("%s failed:\n%v", c, res.Err)
+			errs = append(errs, log.save(ctx, filepath.Join(p.logs, strconv.Itoa(number)), in))
+		}
+		p.report(c, number, res, time.Since(began))
+	}
+}
+
+// report prints the line of a round, followed by the first line of each failed check.
+func (p *partialRun) report(c partial.Case, number int, res scenario.PartialResult, took time.Duration) {
+	verdict, primary, details := "ok  ", "kept", ""
+	if res.Replaced {
+		primary = "replaced"
+	}
+	var checks []string
+	if res.Err != nil {
+		verdict = "FAIL"
+		for line := range strings.Lines(res.Err.Error()) {
+			if check := checkName.FindString(line); check != "" {
+				checks, details = append(checks, check), details+"       "+strings.TrimSpace(line)+"\n"
+			}
+		}
+		if checks == nil {
+			line, _, _ := strings.Cut(res.Err.Error(), "\n")
+			checks, details = []string{"error"}, "       "+line+"\n"
+		}
+	}
+	p.mu.Lock()
+	p.mu.done++
+	if res.Err != nil {
+		p.mu.failed = append(p.mu.failed, fmt.Sprintf("%s (#%d: %s)", c, number, strings.Join(slices.Compact(checks), ", ")))
+	}
+	p.mu.Unlock()
+	fmt.Printf("%s #%d/%d %s: outage %.1f s (%s), primary %s, recovery %.0f s, round %.0f s\n%s",
+		verdict, number, len(p.cases), c, res.Outage.Seconds(), describe(c.Demand()), primary, res.Recovery.Seconds(), took.Seconds(), details)
+}
+
+// checkName matches the start of an error that names a check or a phase of the round.
+var checkName = regexp.MustCompile(`^(check \d|rule \d|setup|repair|recovery|pgproxy of \w+)`)
+
+// roundLog is the timeline of one round.
+type roundLog struct {
+	mu struct {
+		sync.Mutex
+		text []byte
+	}
+}
+
+func (l *roundLog) printf(format string, args ...any) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.mu.text = fmt.Appendf(l.mu.text, "%s %s\n", time.Now().Format("15:04:05.000"), fmt.Sprintf(format, args...))
+}
+
+// save writes the timeline and the logs of all members and servers to a directory. The installation is nil if it
+// did not start.
+func (l *roundLog) save(ctx context.Context, dir string, in *installation.Installation) error {
+	errs := []error{os.MkdirAll(dir, 0o755), os.WriteFile(filepath.Join(dir, "round.txt"), l.mu.text, 0o644)}
+	if in == nil {
+		return errors.Join(errs...)
+	}
+	errs = append(errs, os.WriteFile(filepath.Join(dir, "report.txt"), []byte(in.Report(ctx, 1)), 0o644))
+	for _, h := range in.Hosts {
+		for i, path := range h.Logs() {
+			name := h.Name + ".pgproxy.log"
+			if i > 0 {
+				name = fmt.Sprintf("%s.server%d.log", h.Name, i)
+			}
+			content, err := os.ReadFile(path)
+			errs = append(errs, err, os.WriteFile(filepath.Join(dir, name), content, 0o644))
+		}
+	}
+	return errors.Join(errs...)
+}

@@ -1,0 +1,142 @@
+package partial
+
+import (
+	"cmp"
+	"fmt"
+	"hash/fnv"
+	"math/rand/v2"
+	"path"
+	"slices"
+	"strings"
+)
+
+// Case is one round: one or two faults, and the state of the cluster in which they occur.
+type Case struct {
+	Synchronous bool
+	Faults      []Fault // in the order of injection
+	VIP, Leader Role
+}
+
+// String returns the name that Parse accepts, such as sync/primary-pg_wal-full/vip=other/leader=primary.
+func (c Case) String() string {
+	return fmt.Sprintf("%s/vip=%s/leader=%s", c.unplaced(), c.VIP, c.Leader)
+}
+
+func (c Case) mode() string {
+	if c.Synchronous {
+		return "sync"
+	}
+	return "async"
+}
+
+func (c Case) unplaced() string {
+	var names []string
+	for _, f := range c.Faults {
+		names = append(names, f.String())
+	}
+	return c.mode() + "/" + strings.Join(names, "+")
+}
+
+// placed draws the hosts of the virtual IP and of the leader. The draw depends only on the seed and the faults.
+// If a fault concerns a member, that member gets the virtual IP, because otherwise no client would use it.
+func (c Case) placed(seed uint64) Case {
+	hash := fnv.New64a()
+	hash.Write([]byte(c.unplaced()))
+	random := rand.New(rand.NewPCG(seed, hash.Sum64()))
+	var holders []Role
+	for _, f := range c.Faults {
+		switch {
+		case f.Host == Client:
+			holders = append(holders, f.Peer)
+		case f.Part == MembersPort:
+			holders = append(holders, f.Host, f.Peer)
+		case f.Kind == Link || f.touchesMember(f.Host):
+			holders = append(holders, f.Host)
+		}
+	}
+	if len(holders) == 0 {
+		holders = Roles
+	}
+	c.VIP, c.Leader = holders[random.IntN(len(holders))], Roles[random.IntN(len(Roles))]
+	return c
+}
+
+// product returns all cases with one fault, or with two, in both modes and without placement.
+func product(faults int) []Case {
+	var all []Case
+	singles := Faults()
+	for _, synchronous := range []bool{false, true} {
+		for i, a := range singles {
+			if faults == 1 {
+				all = append(all, Case{Synchronous: synchronous, Faults: []Fault{a}})
+				continue
+			}
+			for _, b := range singles[i+1:] {
+				if compatible(a, b) {
+					all = append(all, Case{Synchronous: synchronous, Faults: []Fault{a, b}})
+				}
+			}
+		}
+	}
+	return all
+}
+
+// Singles draws n different cases with one fault. It returns all of them if n is at least their number.
+func Singles(seed uint64, n int) []Case { return draw(product(1), seed, n) }
+
+// Pairs draws n different cases with two faults.
+func Pairs(seed uint64, n int) []Case { return draw(product(2), seed, n) }
+
+func draw(all []Case, seed uint64, n int) []Case {
+	rand.New(rand.NewPCG(seed, 0)).Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	all = all[:min(n, len(all))]
+	for i := range all {
+		all[i] = all[i].placed(seed)
+	}
+	return all
+}
+
+// Parse returns the cases that match [MODE/]FAULT[+FAULT][/vip=ROLE][/leader=ROLE]. A FAULT may contain the
+// wildcards of path.Match. Without a mode both modes match, and the seed decides a missing placement.
+func Parse(name string, seed uint64) ([]Case, error) {
+	var mode string
+	var patterns []string
+	placement := map[string]Role{}
+	for word := range strings.SplitSeq(name, "/") {
+		key, role, assigns := strings.Cut(word, "=")
+		switch {
+		case word == "sync" || word == "async":
+			mode = word
+		case assigns && (key == "vip" || key == "leader") && slices.Contains(Roles, Role(role)):
+			placement[key] = Role(role)
+		case !assigns && patterns == nil && strings.Count(word, "+") <= 1:
+			patterns = strings.Split(word, "+")
+		default:
+			return nil, fmt.Errorf("read case %s: %q does not fit [MODE/]FAULT[+FAULT][/vip=ROLE][/leader=ROLE]", name, word)
+		}
+	}
+	var found []Case
+	for _, c := range product(len(patterns)) {
+		if mode != "" && mode != c.mode() || !c.matches(patterns) {
+			continue
+		}
+		c = c.placed(seed)
+		c.VIP, c.Leader = cmp.Or(placement["vip"], c.VIP), cmp.Or(placement["leader"], c.Leader)
+		found = append(found, c)
+	}
+	if len(found) == 0 {
+		return nil, fmt.Errorf("read case %s: no case matches", name)
+	}
+	return found, nil
+}
+
+// matches reports whether each fault matches one of the patterns, in either order.
+func (c Case) matches(patterns []string) bool {
+	match := func(f Fault, pattern string) bool {
+		ok, _ := path.Match(pattern, f.String()) // a malformed pattern matches nothing
+		return ok
+	}
+	reversed := slices.Clone(patterns)
+	slices.Reverse(reversed)
+	return slices.EqualFunc(c.Faults, patterns, match) || slices.EqualFunc(c.Faults, reversed, match)
+}

@@ -1,0 +1,174 @@
+package partial
+
+import (
+	"fmt"
+	"slices"
+)
+
+// Role is what a host is when a round begins.
+type Role string
+
+// The roles.
+const (
+	Primary Role = "primary"
+	Standby Role = "standby" // the synchronous standby; with asynchronous replication, the first one in backends
+	Other   Role = "other"   // the second standby
+	Client  Role = "client"  // the writer's host
+)
+
+// Roles are the roles of the hosts that have a server and a member.
+var Roles = []Role{Primary, Standby, Other}
+
+// Kind is the kind of part that fails. The faults of a pair are injected in this order, because verifying an earlier
+// kind needs the parts of the later kinds.
+type Kind uint8
+
+// The kinds.
+const (
+	KindUnknown Kind = iota
+	Credential
+	Process
+	Link
+	Directory
+)
+
+// Parts that the checks or the injection treat specially.
+const (
+	Monitor     = "monitor"
+	Replication = "replication"
+	Secret      = "secret"
+
+	DataDir = "data_dir"
+	PGData  = "pgdata"
+	WAL     = "pg_wal"
+
+	ServerPort  = "5432"
+	MembersPort = "9000"
+	AllPorts    = "all"
+
+	Postmaster  = "postmaster"
+	Backends    = "backends"
+	Startup     = "startup"
+	WALSender   = "walsender"
+	WALReceiver = "walreceiver"
+)
+
+// The ways in which directories and links fail.
+const (
+	Full     = "full"
+	ReadOnly = "readonly"
+	Stalled  = "stalled"
+
+	Requests = "requests" // packets to the port are dropped
+	Replies  = "replies"  // packets from the port are dropped
+)
+
+// Fault is one partial failure.
+type Fault struct {
+	Kind Kind
+	Host Role   // for a link, the host that connects
+	Peer Role   // the host that a link connects to, or that a walsender serves
+	Part string // a credential, a process, a port or a directory
+	How  string
+}
+
+// String returns the name of the fault, such as standby-walreceiver-stopped or other-to-primary-5432-replies.
+func (f Fault) String() string {
+	if f.Peer != "" {
+		return fmt.Sprintf("%s-to-%s-%s-%s", f.Host, f.Peer, f.Part, f.How)
+	}
+	return fmt.Sprintf("%s-%s-%s", f.Host, f.Part, f.How)
+}
+
+// processes returns the PostgreSQL processes of a role, except for walsenders.
+func processes(r Role) []string {
+	all := []string{Postmaster, Backends, "checkpointer", "bgwriter"}
+	if r == Primary {
+		return append(all, "walwriter", "autovacuum", "logical")
+	}
+	return append(all, Startup, WALReceiver)
+}
+
+// Faults returns every single fault, in the order of injection.
+func Faults() []Fault {
+	var all []Fault
+	add := func(kind Kind, host, peer Role, parts, ways []string) {
+		for _, part := range parts {
+			for _, how := range ways {
+				all = append(all, Fault{Kind: kind, Host: host, Peer: peer, Part: part, How: how})
+			}
+		}
+	}
+	for _, r := range Roles {
+		add(Credential, r, "", []string{Monitor, Replication, Secret}, []string{"wrong"})
+		add(Process, r, "", processes(r), []string{"stopped"})
+		add(Directory, r, "", []string{DataDir, PGData, WAL}, []string{Full, ReadOnly, Stalled})
+		// No member can notice a filter on only the clients' port, so the client loses the whole link.
+		add(Link, Client, r, []string{AllPorts}, []string{Requests, Replies})
+		for _, peer := range Roles {
+			if peer == r {
+				continue
+			}
+			add(Link, r, peer, []string{ServerPort, MembersPort}, []string{Requests, Replies})
+			if r == Primary {
+				add(Process, r, peer, []string{WALSender}, []string{"stopped"})
+			}
+		}
+	}
+	slices.SortStableFunc(all, func(a, b Fault) int { return a.rank() - b.rank() })
+	return all
+}
+
+// rank orders faults for injection; repair runs in the reverse order. A wrong secret restarts a member, so it follows
+// the wrong passwords. A stall is last, because the other repairs write to disks.
+func (f Fault) rank() int {
+	if f.Part == Secret || f.How == Stalled {
+		return 2*int(f.Kind) + 1
+	}
+	return 2 * int(f.Kind)
+}
+
+// compatible reports whether two faults can exist at the same time.
+func compatible(a, b Fault) bool {
+	samePart := a.Kind == b.Kind && a.Host == b.Host && a.Peer == b.Peer && a.Part == b.Part
+	// A standby that cannot log in has no walreceiver and no walsender to stop.
+	removes := func(a, b Fault) bool { return a.Part == Replication && b.Kind == Process && b.stopsStream(a.Host) }
+	return !samePart && !removes(a, b) && !removes(b, a)
+}
+
+// touchesMember reports whether the fault is in the pgproxy of a host.
+func (f Fault) touchesMember(r Role) bool {
+	return f.Host == r && (f.Part == DataDir || f.Part == Monitor || f.Part == Secret)
+}
+
+// touchesServer reports whether the fault is in the PostgreSQL server of a host.
+func (f Fault) touchesServer(r Role) bool {
+	return f.Host == r && f.Kind != Link && !f.touchesMember(r)
+}
+
+// stopsStream reports whether the fault keeps the primary's WAL from reaching the disk of a standby.
+func (f Fault) stopsStream(r Role) bool {
+	switch {
+	case r == Primary:
+		return false
+	case f.Part == WALSender:
+		return f.Peer == r
+	case f.Part == ServerPort:
+		return f.Host == r && f.Peer == Primary
+	}
+	return f.Host == r && (f.Part == Replication || f.Part == WALReceiver || f.Part == WAL)
+}
+
+// disablesServer reports whether the fault can keep a server from committing or from being promoted. Stopped
+// background processes of the primary do not, so they never excuse an outage.
+func (f Fault) disablesServer(r Role) bool {
+	if r != Primary && f.Host == r && f.Part == "checkpointer" { // a promotion waits for it
+		return true
+	}
+	return f.Host == r && slices.Contains([]string{PGData, WAL, Postmaster, Backends, Startup, WALReceiver}, f.Part)
+}
+
+// disablesAgent reports whether the fault keeps the agent of a host from reporting or from carrying out orders.
+func (f Fault) disablesAgent(r Role) bool {
+	return f.Host == r && (f.Part == DataDir || f.Part == Secret)
+}

@@ -1,0 +1,309 @@
+package scenario
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os/exec"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/pgproxy/pgproxy/internal/testing/rig"
+	"github.com/pgproxy/pgproxy/test/failover/internal/partial"
+)
+
+const (
+	// lightPace is the time between two rows of a round's writer.
+	lightPace = 250 * time.Millisecond
+	// sessionRows is the number of rows in one session of a writer, so that failing logins are an outage, too.
+	sessionRows = 8
+	// statusTimeout is when a status command counts as hung.
+	statusTimeout = 5 * time.Second
+	// unboundedHold is how long an outage is observed if writes need not resume. That is enough for check 1.
+	unboundedHold = partial.ReportAfter + 8*time.Second
+	// historyTimeout is how long history may take to show an outage after the cluster has recovered.
+	historyTimeout = 10 * time.Second
+)
+
+// paddedTable is the writers' table with four rows to a page, so that a light writer needs disk space every second.
+const paddedTable = table + `; ALTER TABLE rows ADD IF NOT EXISTS padding text DEFAULT repeat('x', 1800)`
+
+// PartialOptions returns the installation that partial failures need.
+func PartialOptions(synchronous bool) rig.Options {
+	o := rig.Options{Servers: 3, Disk: 1 << 30, SplitDisks: true, Gateway: true, Settings: map[string]string{
+		"wal_recycle":     "off",                    // a recycled segment would hide a full disk
+		"log_line_prefix": "%m [%p] %q%h %u@%d %a ", // rejectedLogins reads the client's address
+	}}
+	if synchronous {
+		o.Sections = "failover: {synchronous: on}\n"
+	}
+	return o
+}
+
+// PartialResult is the outcome of a round with partial failures.
+type PartialResult struct {
+	Outage   time.Duration // the longest one before the repair
+	Replaced bool          // another server became the primary
+	Recovery time.Duration // from the repair until the cluster was healthy
+	Healthy  bool          // the installation can be used for another round
+	Err      error         // the checks that failed, or why the round could not be run
+}
+
+// partialRound is one execution of a case.
+type partialRound struct {
+	*Run
+	c     partial.Case
+	quiet time.Duration
+
+	hosts    map[partial.Role]*rig.Host
+	outcasts []*rig.Host // members with a wrong secret
+	writers  []*Writer   // Run.Writer, and one for each host after the primary has changed
+
+	mu struct {
+		sync.Mutex
+		statuses []partial.Status
+	}
+}
+
+// RunPartial runs a case on a cluster with PartialOptions. The faults stay until writes have worked without a gap
+// for the time quiet, or have failed for longer than they may. The log gets a timeline of the round; several
+// goroutines call it.
+func RunPartial(ctx context.Context, cluster *rig.Cluster, c partial.Case, quiet time.Duration, log func(format string, args ...any)) PartialResult {
+	r := &partialRound{Run: &Run{Cluster: cluster, Log: log}, c: c, quiet: quiet}
+	writing, stop := context.WithCancel(ctx)
+	defer r.wait.Wait()
+	defer stop()
+	if err := r.prepare(ctx, writing); err != nil {
+		return PartialResult{Err: fmt.Errorf("setup: %w", err)}
+	}
+	old := r.Primary
+	repairs, err := r.injectAll(ctx)
+	var res PartialResult
+	if err == nil {
+		res.Outage, err = r.hold(ctx, writing)
+	}
+	errs := []error{err, r.repairAll(ctx, repairs)}
+	repaired := time.Now()
+	if err = r.awaitHealthy(ctx); err == nil {
+		err = r.awaitAcked(ctx, time.Now(), 2)
+	}
+	res.Recovery, res.Replaced, res.Healthy = time.Since(repaired), r.Primary != old, err == nil
+	stop()
+	gaps := r.gaps(time.Now())
+	r.wait.Wait()
+	r.logWriter(gaps)
+	errs = append(errs, partial.Reported(gaps, r.mu.statuses), oneServerEach(r.writers), r.Panicked())
+	if res.Healthy {
+		rows := Chaos{Log: log, Asynchronous: !c.Synchronous, lost: map[*Writer]map[int64]bool{}}
+		errs = append(errs, r.checkHistory(ctx, gaps), rows.keepsRows(ctx, r.Run, r.writers))
+	} else {
+		errs = append(errs, fmt.Errorf("recovery: %w", err))
+	}
+	res.Err = errors.Join(errs...)
+	return res
+}
+
+// prepare arranges the cluster, and starts the writer and the goroutines that run status.
+func (r *partialRound) prepare(ctx, writing context.Context) error {
+	if err := r.place(ctx); err != nil {
+		return err
+	}
+	r.Log("primary %s, standby %s, other %s; virtual IP on %s, leader %s",
+		r.Primary.Name, r.hosts[partial.Standby].Name, r.hosts[partial.Other].Name, r.Holder.Name, r.Leader.Name)
+	err := eventually(ctx, "the table exists", func(ctx context.Context) error {
+		conn, err := pgx.ConnectConfig(ctx, r.ClientConfig(r.VIP, rig.ProxyPort, connectTimeout))
+		if err != nil {
+			return err
+		}
+		defer hangUp(conn)
+		_, err = conn.Exec(ctx, paddedTable)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	r.Writer = r.startWriter(writing, "vip", lightPace, func() *pgx.ConnConfig {
+		return r.ClientConfig(r.VIP, rig.ProxyPort, partial.WriterTimeout)
+	})
+	if err := r.awaitAcked(ctx, time.Now(), 2); err != nil {
+		return err
+	}
+	for _, h := range r.Hosts {
+		r.wait.Go(func() { r.watchStatus(writing, h) })
+	}
+	return nil
+}
+
+func (r *partialRound) startWriter(ctx context.Context, name string, every time.Duration, config func() *pgx.ConnConfig) *Writer {
+	w := NewWriter(fmt.Sprintf("partial-%d-%s", time.Now().UnixNano(), name), every, config)
+	w.giveUp.Store(int64(partial.WriterTimeout))
+	w.sessionRows = sessionRows
+	r.writers = append(r.writers, w)
+	r.wait.Go(func() { w.Run(ctx) })
+	return w
+}
+
+// injectAll injects the faults of the case, and returns their repairs even after an error.
+func (r *partialRound) injectAll(ctx context.Context) ([]repair, error) {
+	r.At = time.Now()
+	var repairs []repair
+	for _, f := range r.c.Faults {
+		r.Log("inject %s", f)
+		undo, err := r.inject(ctx, f)
+		if undo != nil {
+			repairs = append(repairs, undo)
+		}
+		if err != nil {
+			return repairs, fmt.Errorf("setup: inject %s: %w", f, err)
+		}
+	}
+	r.Log("the faults are in effect")
+	return repairs, nil
+}
+
+// repairAll undoes the faults in reverse order, even if ctx has ended.
+func (r *partialRound) repairAll(ctx context.Context, repairs []repair) error {
+	r.Log("repair")
+	var errs []error
+	for _, undo := range slices.Backward(repairs) {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
+		if err := undo(ctx); err != nil {
+			errs = append(errs, fmt.Errorf("repair: %w", err))
+		}
+		cancel()
+	}
+	return errors.Join(errs...)
+}
+
+// hold waits until check 2 is decided, and returns the longest outage and the result of the check.
+func (r *partialRound) hold(ctx, writing context.Context) (time.Duration, error) {
+	demand, began := r.c.Demand(), time.Now()
+	longest := max(demand.Within, unboundedHold)
+	for {
+		if sleep(ctx, restartAfter); ctx.Err() != nil {
+			return 0, ctx.Err()
+		}
+		if err := r.restartEnded(); err != nil {
+			return 0, err
+		}
+		r.writeOnAllHostsAfterFailover(writing)
+		now := time.Now()
+		gaps, since := r.gaps(now), began
+		if n := len(gaps); n > 0 && gaps[n-1].To.After(began) {
+			since = gaps[n-1].To
+		}
+		commits := r.commits()
+		steady := commits[len(commits)-1].Sub(since) >= r.quiet
+		outage := partial.Longest(gaps).Length()
+		if steady || outage > longest || now.Sub(began) > 2*(longest+r.quiet) {
+			return outage, errors.Join(partial.Resumed(demand, gaps, steady), r.stayedOut(ctx))
+		}
+	}
+}
+
+// writeOnAllHostsAfterFailover starts a writer on each host once the timeline has changed, to find an old primary that
+// still commits. Until then only the holder of the virtual IP has a client, so that the other members must learn of
+// an outage without one.
+func (r *partialRound) writeOnAllHostsAfterFailover(ctx context.Context) {
+	if len(r.writers) > 1 || len(timelines(r.writers)) == 1 {
+		return
+	}
+	for host, config := range r.everywhere() {
+		if host != "" {
+			r.startWriter(ctx, host, time.Second, config)
+		}
+	}
+}
+
+// commits returns when the writer's rows were acknowledged.
+func (r *partialRound) commits() []time.Time {
+	rows, _, _ := r.Writer.Rows()
+	var all []time.Time
+	for _, row := range rows {
+		if row.Outcome == Acked {
+			all = append(all, row.Done)
+		}
+	}
+	return all
+}
+
+func (r *partialRound) gaps(until time.Time) []partial.Gap { return partial.Gaps(r.commits(), until) }
+
+// watchStatus runs status on a member once a second while the writer has failed for partial.ReportAfter.
+func (r *partialRound) watchStatus(ctx context.Context, h *rig.Host) {
+	for ctx.Err() == nil {
+		commits := r.commits()
+		if wait := partial.ReportAfter - time.Since(commits[len(commits)-1]); wait > 0 {
+			sleep(ctx, wait)
+			continue
+		}
+		s := runStatus(ctx, h)
+		if ctx.Err() != nil {
+			return
+		}
+		r.Log("status on %s exits with %d after %.1f s:\n%s", h.Name, s.Exit, s.Ended.Sub(s.Began).Seconds(), s.Output)
+		r.mu.Lock()
+		r.mu.statuses = append(r.mu.statuses, s)
+		r.mu.Unlock()
+		sleep(ctx, time.Second)
+	}
+}
+
+func runStatus(ctx context.Context, h *rig.Host) partial.Status {
+	asking, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	s := partial.Status{Member: h.Name, Began: time.Now()}
+	var err error
+	s.Output, err = h.PCP(asking, "status")
+	s.Ended = time.Now()
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+		s.Exit = exit.ExitCode()
+	} else if err != nil {
+		s.Exit = -1
+	}
+	s.Majority = s.Exit <= 0 && hasMajority(ctx, h)
+	return s
+}
+
+// checkHistory waits until the history of every member has the writer's outages.
+func (r *partialRound) checkHistory(ctx context.Context, gaps []partial.Gap) error {
+	deadline := time.Now().Add(historyTimeout)
+	for _, h := range r.Hosts {
+		for {
+			text, err := h.PCP(ctx, "-o", "json", "history")
+			var entries []partial.Entry
+			if err == nil {
+				err = json.Unmarshal([]byte(text), &entries)
+			}
+			if err == nil {
+				err = partial.Recorded(gaps, entries)
+			}
+			if err == nil {
+				break
+			}
+			if time.Now().After(deadline) || ctx.Err() != nil {
+				r.Log("history of %s:\n%s", h.Name, text)
+				return fmt.Errorf("%w (asked on %s)", err, h.Name)
+			}
+			sleep(ctx, time.Second)
+		}
+	}
+	return nil
+}
+
+// logWriter adds the writer's gaps and errors to the log.
+func (r *partialRound) logWriter(gaps []partial.Gap) {
+	rows, _, lines := r.Writer.Rows()
+	for _, row := range rows {
+		if row.Err != nil {
+			lines = append(lines, fmt.Sprintf("%s row %d: %v", row.Done.Format(stamp), row.ID, row.Err))
+		}
+	}
+	slices.Sort(lines)
+	r.Log("the writer's gaps: %v; its errors:\n%s", gaps, strings.Join(lines, "\n"))
+}

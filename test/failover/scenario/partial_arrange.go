@@ -1,0 +1,178 @@
+package scenario
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/rig"
+	"github.com/pgproxy/pgproxy/test/failover/internal/partial"
+)
+
+// pollSlowly is rig.Poll for expensive questions: several installations share the processors.
+func pollSlowly(ctx context.Context, what string, ask func(context.Context) error) error {
+	return rig.Poll(ctx, what, func(ctx context.Context) error {
+		asking, cancel := context.WithTimeout(ctx, 10*time.Second)
+		defer cancel()
+		err := ask(asking)
+		if err != nil {
+			sleep(ctx, restartAfter)
+		}
+		return err
+	})
+}
+
+// sleep waits for that long, or until ctx ends.
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+}
+
+// restartEnded starts the members that have exited, as systemd does.
+func (r *partialRound) restartEnded() error {
+	for _, h := range r.Hosts {
+		select {
+		case <-h.MemberEnded():
+			if err := h.StartMember(); err != nil {
+				return err
+			}
+		default:
+		}
+	}
+	return nil
+}
+
+// awaitHealthy waits until all servers stream, the synchronous standby is in effect, and status exits with 0 on all
+// members. Without the last condition, a status that always fails would pass check 1.
+func (r *partialRound) awaitHealthy(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	return pollSlowly(ctx, "the cluster is healthy", func(ctx context.Context) error {
+		if err := r.restartEnded(); err != nil {
+			return err
+		}
+		if err := r.settled(ctx); err != nil {
+			return err
+		}
+		if err := r.findRoles(ctx); err != nil {
+			return err
+		}
+		for _, h := range r.Hosts {
+			if _, err := h.PCP(ctx, "status"); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// findRoles finds the host of each role.
+func (r *partialRound) findRoles(ctx context.Context) error {
+	primaries := r.Primaries(ctx)
+	if len(primaries) != 1 {
+		return fmt.Errorf("the primaries are [%s]", names(primaries))
+	}
+	r.Primary = primaries[0]
+	standbys := slices.DeleteFunc(slices.Clone(r.Servers()), func(h *rig.Host) bool { return h == r.Primary })
+	if r.c.Synchronous {
+		standby, err := r.synchronousStandby(ctx, r.Primary)
+		if err != nil {
+			return err
+		}
+		if err := r.guaranteedBy(ctx, standby); err != nil {
+			return err
+		}
+		if standby != standbys[0] {
+			slices.Reverse(standbys)
+		}
+	}
+	r.hosts = map[partial.Role]*rig.Host{partial.Primary: r.Primary, partial.Standby: standbys[0], partial.Other: standbys[1]}
+	return nil
+}
+
+// guaranteedBy returns an error unless the cluster has recorded that a standby confirms all commits.
+func (r *partialRound) guaranteedBy(ctx context.Context, standby *rig.Host) error {
+	text, err := r.Primary.PCP(ctx, "-o", "json", "nodes")
+	if err != nil {
+		return err
+	}
+	var nodes []struct {
+		Name      string
+		SyncState string     `json:"sync_state"`
+		SyncSince *time.Time `json:"sync_since"`
+	}
+	if err := json.Unmarshal([]byte(text), &nodes); err != nil {
+		return fmt.Errorf("read nodes: %w", err)
+	}
+	for _, n := range nodes {
+		if n.Name == standby.Name && n.SyncState == "sync" && n.SyncSince != nil {
+			return nil
+		}
+	}
+	return fmt.Errorf("%s is not yet recorded as the synchronous standby", standby.Name)
+}
+
+// place gives the leadership and the virtual IP to the hosts that the case names.
+func (r *partialRound) place(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*patience)
+	defer cancel()
+	for {
+		if err := r.awaitHealthy(ctx); err != nil {
+			return err
+		}
+		r.Leader, r.Holder = r.hosts[r.c.Leader], r.hosts[r.c.VIP]
+		holds, err := r.Holder.Holds()
+		switch {
+		case err != nil:
+		case r.Cluster.Leader(ctx) != r.Leader:
+			err = r.elect(ctx, r.Leader)
+		case !holds:
+			err = r.moveAddress(ctx, r.Holder)
+		default:
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// elect causes elections until a host wins one. There is no command for this, so each other leader is stopped
+// until it has a successor.
+func (r *partialRound) elect(ctx context.Context, want *rig.Host) error {
+	for {
+		leader, err := r.awaitLeader(ctx)
+		if err != nil || leader == want {
+			return err
+		}
+		if err := leader.FreezeMember(); err != nil {
+			return err
+		}
+		err = rig.Poll(ctx, "another member leads", func(ctx context.Context) error {
+			for _, h := range r.Hosts {
+				if h == leader {
+					continue
+				}
+				if leads, err := h.Metric(ctx, "pgproxy_watchdog_leader"); err == nil && leads == 1 {
+					return nil
+				}
+			}
+			return errors.New("no member leads")
+		})
+		if err := errors.Join(err, leader.ThawMember()); err != nil {
+			return err
+		}
+		sleep(ctx, restartAfter) // the old leader steps down and catches up
+	}
+}
+
+// hasMajority reports whether a member says that it is part of a majority.
+func hasMajority(ctx context.Context, h *rig.Host) bool {
+	in, err := h.Metric(ctx, "pgproxy_watchdog_quorum")
+	return err == nil && in == 1
+}

@@ -1,0 +1,213 @@
+package scenario
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"regexp"
+	"strconv"
+	"syscall"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
+	"github.com/pgproxy/pgproxy/internal/testing/rig"
+	"github.com/pgproxy/pgproxy/test/failover/internal/partial"
+)
+
+const (
+	// injectTimeout bounds the injection of one fault, with its verification.
+	injectTimeout = 20 * time.Second
+	// raftEntries is enough entries to make the file of the Raft log grow.
+	raftEntries = 60
+	// longestStall is when a disk thaws by itself. It exceeds the longest round.
+	longestStall = 5 * time.Minute
+)
+
+// repair undoes a fault.
+type repair func(context.Context) error
+
+// inject causes a fault and verifies that it has taken effect. If it returns a repair, the caller must run it, even
+// after an error.
+func (r *partialRound) inject(ctx context.Context, f partial.Fault) (repair, error) {
+	ctx, cancel := context.WithTimeout(ctx, injectTimeout)
+	defer cancel()
+	switch h := r.hosts[f.Host]; f.Kind {
+	case partial.Credential:
+		if f.Part == partial.Secret {
+			return r.spoilSecret(ctx, h)
+		}
+		return r.spoilPassword(ctx, h, rig.Credential(f.Part))
+	case partial.Process:
+		return func(context.Context) error { return h.ThawServer() }, h.StopProcesses(ctx, r.title(f))
+	case partial.Link:
+		return r.blockLink(ctx, f)
+	case partial.Directory:
+		return r.breakDisk(ctx, h, f)
+	case partial.KindUnknown:
+	}
+	panic("BUG: a fault has no kind")
+}
+
+// title returns the pattern for the titles of the processes that a fault stops.
+func (r *partialRound) title(f partial.Fault) *regexp.Regexp {
+	pattern := f.Part
+	switch f.Part {
+	case "bgwriter":
+		pattern = "background writer"
+	case partial.Backends:
+		pattern = "(" + pgserver.AppUser + "|" + pgserver.MonitorUser + "|" + pgserver.Superuser + ") "
+	case partial.WALSender:
+		pattern = "walsender " + pgserver.ReplUser + " " + regexp.QuoteMeta(r.hosts[f.Peer].IP+"(")
+	}
+	return regexp.MustCompile("^" + pattern)
+}
+
+// blockLink drops one direction of a link, and verifies that a connection attempt is lost to that rule.
+func (r *partialRound) blockLink(ctx context.Context, f partial.Fault) (repair, error) {
+	from, to := r.Client, r.hosts[f.Peer]
+	port, dialed := 0, rig.ProxyPort
+	if f.Host != partial.Client {
+		var err error
+		if port, err = strconv.Atoi(f.Part); err != nil {
+			return nil, fmt.Errorf("read port: %w", err)
+		}
+		from, dialed = r.hosts[f.Host].Net, port
+	}
+	drop := from.BlockRequests
+	if f.How == partial.Replies {
+		drop = from.BlockReplies
+	}
+	block, err := drop(to.Net, port)
+	if err != nil {
+		return nil, err
+	}
+	return func(context.Context) error { return block.Remove() }, rig.Poll(ctx, "the link drops packets", func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
+		defer cancel()
+		if conn, err := from.DialContext(ctx, "tcp", net.JoinHostPort(to.IP, strconv.Itoa(dialed))); err == nil {
+			return errors.Join(errors.New("a connection was made"), conn.Close())
+		}
+		dropped, err := block.Dropped()
+		if err == nil && !dropped {
+			err = errors.New("the rule has dropped nothing")
+		}
+		return err
+	})
+}
+
+// breakDisk makes the disk of a directory full, read-only or stalled.
+func (r *partialRound) breakDisk(ctx context.Context, h *rig.Host, f partial.Fault) (repair, error) {
+	disk := map[string]*rig.Disk{partial.DataDir: h.Disks.Member, partial.PGData: h.Disks.Data, partial.WAL: h.Disks.WAL}[f.Part]
+	var undo repair
+	var err error
+	switch f.How {
+	case partial.Full:
+		undo, err = func(context.Context) error { return disk.Free() }, disk.Fill()
+	case partial.ReadOnly:
+		undo, err = func(ctx context.Context) error { return h.Reboot(ctx, disk) }, disk.MakeReadOnly()
+	default:
+		thaw, err := disk.Stall(longestStall)
+		if err != nil {
+			return nil, err
+		}
+		undo = func(context.Context) error { return thaw() }
+	}
+	if err == nil {
+		r.useDisk(ctx, f)
+	}
+	return undo, err
+}
+
+// useDisk causes the write that would sooner or later hit a broken disk. The writer's rows already extend a table
+// every second. Errors are ignored, because either fault of the round may prevent these commands.
+func (r *partialRound) useDisk(ctx context.Context, f partial.Fault) {
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+	switch {
+	case f.Part == partial.WAL && f.How == partial.Full: // the next segment needs space
+		_ = r.Primary.Exec(ctx, "SELECT pg_switch_wal()")
+	case f.Part == partial.DataDir: // this command changes nothing, but appends to the Raft log
+		for i := 0; i < raftEntries && ctx.Err() == nil; i++ {
+			_, _ = r.Leader.PCP(ctx, "failover", "on")
+		}
+	}
+}
+
+// spoilSecret restarts a member with a secret that the others do not have, and verifies that it finds no majority.
+func (r *partialRound) spoilSecret(ctx context.Context, h *rig.Host) (repair, error) {
+	restart := func(ctx context.Context) error {
+		if err := pgserver.Signal(h.MemberProcesses(), syscall.SIGTERM); err != nil {
+			return err
+		}
+		select {
+		case <-h.MemberEnded():
+			return h.StartMember()
+		case <-ctx.Done():
+			return fmt.Errorf("stop pgproxy on %s: %w", h.Name, ctx.Err())
+		}
+	}
+	undo := func(ctx context.Context) error {
+		return errors.Join(h.RestoreCredential(rig.MembersSecret), restart(ctx))
+	}
+	if err := errors.Join(h.SpoilCredential(rig.MembersSecret), restart(ctx)); err != nil {
+		return undo, err
+	}
+	r.outcasts = append(r.outcasts, h)
+	return undo, nil
+}
+
+// stayedOut verifies the effect of spoilSecret. A member needs time to join, so this is called before the repair.
+func (r *partialRound) stayedOut(ctx context.Context) error {
+	for _, h := range r.outcasts {
+		if hasMajority(ctx, h) {
+			return fmt.Errorf("%s is part of the majority with a wrong secret", h.Name)
+		}
+	}
+	return nil
+}
+
+// spoilPassword reloads a wrong password on a host, and ends the sessions that the host has opened with the right one.
+// It verifies that a server rejects the next login.
+func (r *partialRound) spoilPassword(ctx context.Context, h *rig.Host, which rig.Credential) (repair, error) {
+	undo := func(context.Context) error { return errors.Join(h.RestoreCredential(which), h.ReloadMember()) }
+	user := pgserver.MonitorUser
+	if which == rig.ReplicationPassword {
+		user = pgserver.ReplUser
+	}
+	before := r.rejectedLogins(h, user)
+	if err := h.SpoilCredential(which); err != nil {
+		return undo, err
+	}
+	if _, err := h.PCP(ctx, "reload"); err != nil {
+		return undo, err
+	}
+	if user == pgserver.ReplUser && h == r.Primary {
+		return undo, nil // a primary uses this password only after it has been replaced
+	}
+	terminate := fmt.Sprintf("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '%s' AND client_addr = '%s'", user, h.IP)
+	return undo, pollSlowly(ctx, "a server rejects the password", func(ctx context.Context) error {
+		if r.rejectedLogins(h, user) > before {
+			return nil
+		}
+		errs := []error{errors.New("no server log has a rejected login")}
+		for _, server := range r.Servers() {
+			errs = append(errs, server.Exec(ctx, terminate))
+		}
+		return errors.Join(errs...)
+	})
+}
+
+// rejectedLogins counts the logins of a user from a host that the server logs show as rejected.
+func (r *partialRound) rejectedLogins(from *rig.Host, user string) int {
+	line := regexp.MustCompile(regexp.QuoteMeta(" "+from.IP+" ") + `.*password authentication failed for user "` + user + `"`)
+	n := 0
+	for _, h := range r.Servers() {
+		for _, path := range h.Logs()[1:] {
+			content, _ := os.ReadFile(path) // a missing log has no such line
+			n += len(line.FindAllIndex(content, -1))
+		}
+	}
+	return n
+}
