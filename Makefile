@@ -203,7 +203,7 @@ chaos: build ## partial failures, then random faults on three hosts, until a rul
 
 # PARTIAL='-seed 7 -parallel 4' adds flags. It needs root.
 chaos-partial: ## every single partial failure and 100 drawn pairs: half an hour
-	$(MAKE) chaos CHAOS='-singles all -pairs 100 -keep-going $(PARTIAL)'
+	$(MAKE) chaos CHAOS='-singles all -pairs 100 -parallel 8 -keep-going $(PARTIAL)'
 
 # DAY='-for 1h -seed 7' for others. It needs root.
 DAY ?= -for 10m

@@ -26,6 +26,7 @@ type partialFlags struct {
 	names, logs              string
 	quiet                    time.Duration
 	keepGoing, fresh, dryRun bool
+	allLogs                  bool
 }
 
 func (f *partialFlags) register() {
@@ -42,6 +43,7 @@ func (f *partialFlags) register() {
 	flag.BoolVar(&f.keepGoing, "keep-going", false, "run the remaining partial failures after one has failed")
 	flag.BoolVar(&f.fresh, "fresh", false, "start a new installation for each partial failure")
 	flag.BoolVar(&f.dryRun, "n", false, "print the partial failures and their bounds, and run nothing")
+	flag.BoolVar(&f.allLogs, "all-logs", false, "also keep the logs of partial failures that pass")
 	flag.StringVar(&f.logs, "logs", "bin/chaos-logs", "the directory for the logs of partial failures that fail")
 }
 
@@ -151,8 +153,8 @@ func (p *partialRun) work(ctx context.Context) error {
 		if ctx.Err() != nil {
 			continue
 		}
-		if res.Err != nil {
-			log.printf("%s failed:\n%v", c, res.Err)
+		if res.Err != nil || p.allLogs {
+			log.printf("errors of %s:\n%v", c, res.Err)
 			errs = append(errs, log.save(ctx, filepath.Join(p.logs, strconv.Itoa(number)), in))
 		}
 		p.report(c, number, res, time.Since(began))
@@ -164,6 +166,10 @@ func (p *partialRun) report(c partial.Case, number int, res scenario.PartialResu
 	verdict, primary, details := "ok  ", "kept", ""
 	if res.Replaced {
 		primary = "replaced"
+	}
+	outage := fmt.Sprintf("under %v", partial.ShortestGap)
+	if res.Outage > 0 {
+		outage = fmt.Sprintf("%.1f s", res.Outage.Seconds())
 	}
 	var checks []string
 	if res.Err != nil {
@@ -184,8 +190,8 @@ func (p *partialRun) report(c partial.Case, number int, res scenario.PartialResu
 		p.mu.failed = append(p.mu.failed, fmt.Sprintf("%s (#%d: %s)", c, number, strings.Join(slices.Compact(checks), ", ")))
 	}
 	p.mu.Unlock()
-	fmt.Printf("%s #%d/%d %s: outage %.1f s (%s), primary %s, recovery %.0f s, round %.0f s\n%s",
-		verdict, number, len(p.cases), c, res.Outage.Seconds(), describe(c.Demand()), primary, res.Recovery.Seconds(), took.Seconds(), details)
+	fmt.Printf("%s #%d/%d %s: outage %s (%s), primary %s, recovery %.0f s, round %.0f s\n%s",
+		verdict, number, len(p.cases), c, outage, describe(c.Demand()), primary, res.Recovery.Seconds(), took.Seconds(), details)
 }
 
 // checkName matches the start of an error that names a check or a phase of the round.

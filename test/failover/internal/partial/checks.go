@@ -14,8 +14,8 @@ const (
 	WriterTimeout = time.Second
 	// ReportAfter is the length from which an outage must be reported.
 	ReportAfter = 10 * time.Second
-	// shortestGap is the shortest time between two commits that counts as a gap. A single timeout does not count.
-	shortestGap = 2 * time.Second
+	// ShortestGap is the shortest time between two commits that counts as a gap. A single timeout does not count.
+	ShortestGap = 2 * time.Second
 	// briefRecovery is how long writes must work between two gaps for these to be separate outages in check 2.
 	briefRecovery = 5 * time.Second
 
@@ -43,7 +43,7 @@ func Gaps(commits []time.Time, until time.Time) []Gap {
 		if i+1 < len(commits) && commits[i+1].Before(until) {
 			g.To = commits[i+1]
 		}
-		if g.Length() >= shortestGap {
+		if g.Length() >= ShortestGap {
 			all = append(all, g)
 		}
 	}
@@ -104,7 +104,7 @@ func Reported(gaps []Gap, runs []Status) error {
 	wrong := map[string]bool{}
 	for _, g := range gaps {
 		// The outage has certainly not ended before the writer's last failed attempt began.
-		from, to := g.From.Add(ReportAfter), g.To.Add(-shortestGap)
+		from, to := g.From.Add(ReportAfter), g.To.Add(-ShortestGap)
 		if to.Sub(from) > ReportAfter && !slices.ContainsFunc(runs, func(s Status) bool { return g.overlaps(Gap{s.Began, s.Ended}) }) {
 			errs = append(errs, fmt.Errorf("check 1: status was not run during the outage of %s", g))
 		}
