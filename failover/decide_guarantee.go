@@ -89,10 +89,11 @@ func (p *pass) delayed(b *cluster.Backend) bool {
 	return l != nil && l.Backend == b.Name && l.Delayed
 }
 
-// choice returns what commits of a server are to wait for where those standbys are there, the best first. Delayed
-// standbys come last.
+// choice returns what commits of a server are to wait for where those standbys are there, the best first. Standbys
+// that are delayed, or whose agent could not take part in a failover, come last.
 func (p *pass) choice(rule cluster.SyncRule, primary string, there []string) *cluster.Chosen {
-	delayedLast := func(a, b *cluster.Backend) int { return prefer(p.delayed(a), p.delayed(b)) }
+	last := func(b *cluster.Backend) bool { return p.delayed(b) || p.faultOf(b.Name) != "" }
+	delayedLast := func(a, b *cluster.Backend) int { return prefer(last(a), last(b)) }
 	slices.SortStableFunc(there, func(a, b string) int { return delayedLast(p.state.Backend(a), p.state.Backend(b)) })
 	if rule.Method == cluster.SyncFirst && len(there) > rule.Standbys {
 		there = there[:rule.Standbys]

@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -320,6 +321,8 @@ func (p *pass) cannotSwitch(o *cluster.Operation, agents time.Duration) string {
 	switch {
 	case p.views[o.Old].down, p.diskHangs(p.state.Backend(o.Old)):
 		return o.Old + " is lost"
+	case p.faultOf(o.Old) != "", p.faultOf(o.Target) != "":
+		return cmp.Or(p.faultOf(o.Old), p.faultOf(o.Target))
 	case old != nil && old.Server == cluster.ServerStandby:
 		return o.Old + " runs as a standby"
 	case target != nil && target.Server != cluster.ServerStandby || p.views[o.Target].down:
@@ -330,6 +333,15 @@ func (p *pass) cannotSwitch(o *cluster.Operation, agents time.Duration) string {
 		return "the agent of " + o.Target + " does not answer"
 	case late && old == nil:
 		return "the agent of " + o.Old + " does not answer"
+	}
+	return ""
+}
+
+// faultOf returns why the agent of a backend cannot follow an operation although it reports, or "".
+func (p *pass) faultOf(backend string) string {
+	member := p.state.Backend(backend).Agent
+	if fault := p.in.Reports[member].Fault; fault != "" {
+		return "member " + member + " cannot take part: " + fault
 	}
 	return ""
 }

@@ -79,6 +79,7 @@ func (p *pass) isReadAddress(address string) bool {
 
 // holdReadAddress gives an address for read-only sessions to the host of a standby. It stays there until that is lost, or
 // has been late for lateWait while another one is not. While there is none the host of the primary has it, or nobody.
+// If that standby is promoted, the address stays until the sessions that it had then have ended.
 func (p *pass) holdReadAddress(a cluster.Address) {
 	why := p.unfit(a.Holder, a.Address)
 	all := p.readers(a.Address)
@@ -92,6 +93,8 @@ func (p *pass) holdReadAddress(a cluster.Address) {
 		return
 	case i < 0:
 	case all[i].standby() && all[i].reads.Late == 0:
+		return
+	case all[i].reads.Promoted && all[i].server != nil && all[i].server.Name == p.state.Primary && (best != nil || !all[i].reads.StandbysOnly): // a move would end its sessions
 		return
 	case all[i].standby():
 		// Where the others do not reach its standby any more, the host of the primary is better, too.

@@ -88,6 +88,11 @@ func (s *Server) Leave(addr netip.Addr) {
 	}
 }
 
+// HasSessionsAt reports whether a session that began before t is connected to that address of this host.
+func (s *Server) HasSessionsAt(addr netip.Addr, t time.Time) bool {
+	return slices.ContainsFunc(s.sessions.all(), func(cs *clientSession) bool { return cs.began.Before(t) && arrival(cs.client) == addr })
+}
+
 // drainOf returns the drain of the address to which the client came; nil: there is none.
 func (sh *sessions) drainOf(c *client) *addrDrain {
 	if st := sh.addrDrain.Load(); st != nil && slices.Contains(st.addrs, arrival(c)) {

@@ -91,6 +91,6 @@ func newAuthenticator(cfg *Config, store *auth.Store, to *backend.Connector, sec
 		return nil, err
 	}
 	return auth.NewAuthenticator(auth.AuthenticatorConfig{
-		HBA: hba, IdentMap: maps, Store: store, MockSecret: auth.MockSecret(secret), Directory: auth.Directory{Groups: to.Groups},
+		HBA: hba, IdentMap: maps, Store: store, MockSecret: auth.MockSecret(secret), Directory: auth.Directory{Groups: to.Groups, Refusal: to.MonitorRefusal},
 	})
 }

@@ -26,7 +26,8 @@ func readAddresses(c *configs.Config) (all []proxy.ReadAddress) {
 type lateness struct {
 	mu struct {
 		sync.Mutex
-		since time.Time // zero: it is not
+		since   time.Time // zero: it is not
+		standby time.Time // when the State last had it as a standby
 	}
 }
 
@@ -44,16 +45,35 @@ func (l *lateness) of(o cluster.Observation, maxLag time.Duration) cluster.Reads
 	return cluster.Reads{Late: max(time.Since(l.mu.since), 1)}
 }
 
+// standbyUntil returns when the backend was last a standby, if it is the primary now or may become it. Otherwise it returns
+// the zero time. Any operation counts, because the leader decides about the address in the pass that records the new primary.
+func (l *lateness) standbyUntil(s *cluster.State, backend string) time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	b := s.Backend(backend)
+	if b != nil && b.Role == cluster.RoleStandby {
+		l.mu.standby = time.Now()
+	}
+	if s.Primary == backend || s.Operation != nil {
+		return l.mu.standby
+	}
+	return time.Time{}
+}
+
 // addLateness completes the links of the addresses for read-only sessions.
 func (m *member) addLateness(links []cluster.Link) {
 	if !slices.ContainsFunc(m.cfg.VIP, func(c vip.Config) bool { return c.Role == vip.RoleStandby }) {
 		return
 	}
 	reads := m.late.of(m.monitor.Observations()[m.running.Load().managed()], m.running.Load().Balance.MaxLag)
+	standbyUntil := m.late.standbyUntil(m.watchdog.State(), m.running.Load().managed())
 	for i := range links { // in the order of the configuration
 		if m.cfg.VIP[i].Role == vip.RoleStandby {
 			own := reads
 			own.StandbysOnly = m.cfg.VIP[i].Fallback == vip.FallbackNone
+			if p, err := netip.ParsePrefix(links[i].Address); err == nil && links[i].Held && !standbyUntil.IsZero() {
+				own.Promoted = m.server.HasSessionsAt(p.Addr(), standbyUntil)
+			}
 			links[i].Reads = &own
 		}
 	}

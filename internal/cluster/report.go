@@ -105,6 +105,8 @@ type Reads struct {
 	StandbysOnly bool          `json:"standbys_only,omitempty"` // nobody holds the address while there is no standby
 	Late         time.Duration `json:"late,omitempty"`          // for how long it has been more than balance.max_lag behind; 0: it is not
 	Near         bool          `json:"near,omitempty"`          // it is less than half of that behind
+	// Promoted is set while sessions remain on the address that began before the standby was promoted.
+	Promoted bool `json:"promoted,omitempty"`
 }
 
 // ServerState is what an agent sees of its server's processes and files.

@@ -147,6 +147,9 @@ func (x *Exchange) authQueryError(ctx context.Context, err error) *Error {
 	reason := "the auth query did not answer"
 	if errors.Is(err, ErrNoServer) {
 		reason = ErrNoServer.Error()
+		if refusal := x.auth.directory.Refusal; refusal != nil && refusal() != "" {
+			reason = (&MonitorRefusedError{refusal()}).Error()
+		}
 	}
 	if refused, ok := errors.AsType[*pgconn.PgError](err); ok && pgerrcode.IsInvalidAuthorizationSpecification(refused.Code) {
 		reason = (&MonitorRefusedError{refused.Message}).Error()

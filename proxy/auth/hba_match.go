@@ -18,6 +18,8 @@ type Directory struct {
 	// Groups returns the roles that a role is a member of, directly or not, and the role itself. A superuser
 	// is a member only where it was made one. nil: nobody knows.
 	Groups func(ctx context.Context, user string) ([]string, error)
+	// Refusal returns what the servers say to the monitor role, or "" if they let it in. It may be nil.
+	Refusal func() string
 	// Resolver looks up host names; nil: net.DefaultResolver.
 	Resolver Resolver
 	// Authorities are who LDAP servers have their certificates from; nil: those that the system trusts.

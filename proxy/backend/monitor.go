@@ -9,8 +9,10 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -35,6 +37,7 @@ type monitor struct {
 	slots    chan struct{}
 	defaults func() (*pgx.ConnConfig, error) // read once: the files that libpq knows are looked for
 	guests   sync.Map                        // database -> *guest
+	refusal  atomic.Pointer[string]          // see MonitorRefusal
 
 	mu struct {
 		sync.Mutex
@@ -241,10 +244,30 @@ func (m *monitor) connectAs(ctx context.Context, who *Identity, b cluster.Backen
 	config.RuntimeParams["default_transaction_isolation"] = "repeatable read"
 	config.RuntimeParams["statement_timeout"] = strconv.FormatInt(timeout.Milliseconds(), 10)
 	conn, err := m.logIn(ctx, b.Name, config)
+	if who == nil {
+		m.noteRefusal(err)
+	}
 	if err != nil {
 		return nil, err
 	}
 	return &MonitorConn{Conn: conn, to: m.to, address: b.Address, term: t, rules: rules}, nil
+}
+
+// noteRefusal records the result of a login of the monitor role.
+func (m *monitor) noteRefusal(err error) {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok && pgerrcode.IsInvalidAuthorizationSpecification(e.Code) {
+		m.refusal.Store(&e.Message)
+	} else {
+		m.refusal.Store(nil)
+	}
+}
+
+// MonitorRefusal returns the server's message if the last login of the monitor role was refused, or "".
+func (c *Connector) MonitorRefusal() string {
+	if message := c.monitor.refusal.Load(); message != nil {
+		return *message
+	}
+	return ""
 }
 
 // maxRooms bounds how often room is made for one login: others may be faster.
