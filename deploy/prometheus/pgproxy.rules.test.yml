@@ -51,6 +51,11 @@ tests:
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="not_replaced", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="writes_fail", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="commits_wait", backend="h2"}', values: 1x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="address_unavailable", backend=""}', values: 1x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="cannot_serve", backend="", member="h2"}', values: 1x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="synchronous_not_in_effect", backend="h2"}', values: 1x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="member_lost", backend="", member="h2"}', values: 1x90}
+      - {series: 'pgproxy_writes_available{job="pg", instance="h1"}', values: 0x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="recovery_waits", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="split_brain", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="disk_behind", backend="h2"}', values: 1x90}
@@ -79,6 +84,11 @@ tests:
       - eval_time: 70m
         expr: count by (alertname, backend, member, severity) (ALERTS{alertstate="firing"})
         exp_samples:
+          - {labels: '{alertname="PgproxyAddressUnavailable", severity="critical"}', value: 1}
+          - {labels: '{alertname="PgproxyCannotServe", member="h2", severity="warning"}', value: 1}
+          - {labels: '{alertname="PgproxyNeedsAttention", member="h2", severity="warning"}', value: 1}
+          - {labels: '{alertname="PgproxySynchronousNotInEffect", backend="h2", severity="warning"}', value: 1}
+          - {labels: '{alertname="PgproxyWritesUnavailable", severity="critical"}', value: 1}
           - {labels: '{alertname="PgproxyAgentLockedOut", backend="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyArchiveFails", backend="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyArchiveLate", backend="h2", severity="warning"}', value: 1}

@@ -3,6 +3,13 @@
 groups:
   - name: pgproxy
     rules:
+      - alert: PgproxyWritesUnavailable
+        expr: max by (job) (pgproxy_writes_available) == 0
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "clients cannot write; the first line of pgproxy status says why"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
       - alert: PgproxyNotReplaced
         expr: max by (job, backend) (pgproxy_problem{kind="not_replaced"}) == 1
         for: 1m
@@ -23,6 +30,34 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "commits on {{ $labels.backend }} wait for a synchronous standby that is not there"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+      - alert: PgproxyAddressUnavailable
+        expr: max by (job) (pgproxy_problem{kind="address_unavailable"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "clients cannot connect to a virtual IP"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+      - alert: PgproxyCannotServe
+        expr: max by (job, member) (pgproxy_problem{kind="cannot_serve"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} cannot serve clients through a fault of its own"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+      - alert: PgproxySynchronousNotInEffect
+        expr: max by (job, backend) (pgproxy_problem{kind="synchronous_not_in_effect"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "failover.synchronous is configured, and commits on {{ $labels.backend }} wait for no standby"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+      - alert: PgproxyNeedsAttention
+        expr: max by (job, kind, backend, member) (pgproxy_problem{kind=~"no_primary|operation_late|node_down|node_quarantined|agent|member_lost|configuration"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "pgproxy status has a problem of the kind {{ $labels.kind }}"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
       - alert: PgproxySplitBrain
         expr: max by (job, backend) (pgproxy_problem{kind="split_brain"}) == 1
@@ -102,7 +137,7 @@ groups:
           summary: "a receiver outside of the cluster does not follow {{ $labels.backend }}"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
       - alert: PgproxyDiskFilling
-        expr: max by (job, backend) (pgproxy_problem{kind="disk_filling"}) == 1
+        expr: max by (job, backend, member) (pgproxy_problem{kind="disk_filling"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:

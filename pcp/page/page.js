@@ -253,7 +253,7 @@ function drawMap() {
   drawLines(lines, slim);
   const reads = nodes.filter(n => n.role === 'standby' && n.status === 'up' && n.weight > 0).map(n => n.name);
   put($('#mapsay'), `${load.clients} clients are connected${addresses.length ? ' to ' + list(addresses) + (known ? ', on ' + list(all.map(m => m.name)) : '') : ''}. ` +
-    (p ? `Writes go to ${p.name}. ` : 'No primary is known. ') + (reads.length ? `Reads go to ${list(reads)} too.` : ''));
+    (p ? stopped() ? 'Nobody can write. ' : `Writes go to ${p.name}. ` : 'No primary is known. ') + (reads.length ? `Reads go to ${list(reads)} too.` : ''));
 }
 
 const drawn = new Map(); // lines and their labels, by id
@@ -434,6 +434,8 @@ function table(e, head, rows, none) {
 function drawEvents() {
   table($('#events table'), [['Time', ''], ['Server', ''], ['What happened', '.w']], state.events.map(e => {
     const reason = e.reason && e.text.endsWith(': ' + e.reason) ? e.reason : '';
+    // The text of this event says that writes go on, which misleads on a page that shows an outage.
+    if (e.kind === 'unprotected') return [[when(seconds(e.at))], [e.node], [['span', 'commits ceased to wait for a synchronous standby'], reason && ['small', reason]]];
     return [[when(seconds(e.at))], [e.node || '–'], [['span', reason ? e.text.slice(0, -reason.length - 2) : e.text], reason && ['small', reason]]];
   }), ['Nothing yet.']);
   table($('#changes table'), [['Since', ''], ['Primary', '.w'], ['No writes for', '.r'], ['Lost', '.r']], state.changes.map(c => [

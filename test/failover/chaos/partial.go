@@ -149,7 +149,8 @@ func (p *partialRun) work(ctx context.Context) error {
 		} else {
 			res = scenario.RunPartial(ctx, in.Cluster, c, p.quiet, log.printf)
 		}
-		synchronous, reusable = c.Synchronous, res.Err == nil && !p.fresh
+		// After a failover pgproxy would take the same failure of the next primary for a cause that has followed it.
+		synchronous, reusable = c.Synchronous, res.Err == nil && !p.fresh && !res.Replaced
 		if ctx.Err() != nil {
 			continue
 		}

@@ -130,7 +130,8 @@ func (r *partialRound) prepare(ctx, writing context.Context) error {
 	r.Writer = r.startWriter(writing, "vip", lightPace, func() *pgx.ConnConfig {
 		return r.ClientConfig(r.VIP, rig.ProxyPort, partial.WriterTimeout)
 	})
-	if err := r.awaitAcked(ctx, time.Now(), 2); err != nil {
+	// In the time of these rows the other members connect to the virtual IP on its new holder for the first time.
+	if err := r.awaitAcked(ctx, time.Now(), sessionRows); err != nil {
 		return err
 	}
 	for _, h := range r.Hosts {

@@ -1,6 +1,7 @@
 package scenario
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/internal/partial"
@@ -66,17 +68,47 @@ func (r *partialRound) title(f partial.Fault) *regexp.Regexp {
 
 // blockLink drops one direction of a link, and verifies that a connection attempt is lost to that rule.
 func (r *partialRound) blockLink(ctx context.Context, f partial.Fault) (repair, error) {
-	from, to := r.Client, r.hosts[f.Peer]
-	port, dialed := 0, rig.ProxyPort
-	if f.Host != partial.Client {
-		var err error
-		if port, err = strconv.Atoi(f.Part); err != nil {
-			return nil, fmt.Errorf("read port: %w", err)
-		}
-		from, dialed = r.hosts[f.Host].Net, port
+	to := r.hosts[f.Peer]
+	if f.Part == partial.AllPorts {
+		return dropPackets(ctx, r.Client, to, 0, f.How)
 	}
+	port, err := strconv.Atoi(f.Part)
+	if err != nil {
+		return nil, fmt.Errorf("read port: %w", err)
+	}
+	if f.Host != partial.Client {
+		return dropPackets(ctx, r.hosts[f.Host].Net, to, port, f.How)
+	}
+	sources := []*netlab.Host{r.Client}
+	for _, h := range r.Hosts {
+		if h != to {
+			sources = append(sources, h.Net)
+		}
+	}
+	var repairs []repair
+	undo := func(ctx context.Context) (err error) {
+		for _, one := range repairs {
+			err = errors.Join(err, one(ctx))
+		}
+		return err
+	}
+	for _, from := range sources {
+		one, err := dropPackets(ctx, from, to, port, f.How)
+		if one != nil {
+			repairs = append(repairs, one)
+		}
+		if err != nil {
+			return undo, err
+		}
+	}
+	return undo, nil
+}
+
+// dropPackets drops the requests to a port of a host, or its replies. Port 0 stands for all traffic.
+func dropPackets(ctx context.Context, from *netlab.Host, to *rig.Host, port int, how string) (repair, error) {
+	dialed := cmp.Or(port, rig.ProxyPort)
 	drop := from.BlockRequests
-	if f.How == partial.Replies {
+	if how == partial.Replies {
 		drop = from.BlockReplies
 	}
 	block, err := drop(to.Net, port)

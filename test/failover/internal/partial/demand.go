@@ -89,7 +89,12 @@ func (c Case) survivable() bool {
 func (c Case) untouchedMajority(a, b Role) bool {
 	return !c.has(Fault.touchesMember, a) && !c.has(Fault.touchesMember, b) &&
 		!c.blocked(a, b, MembersPort) && !c.blocked(b, a, MembersPort) &&
-		(!c.blocked(Client, a, AllPorts) || !c.blocked(Client, b, AllPorts))
+		(c.admits(a) || c.admits(b))
+}
+
+// admits reports whether the writer can connect to a member.
+func (c Case) admits(r Role) bool {
+	return !c.blocked(Client, r, AllPorts) && !c.blocked(Client, r, ClientPort)
 }
 
 // usable reports whether a server is untouched and up to date, and both members reach it.

@@ -44,6 +44,7 @@ const (
 
 	ServerPort  = "5432"
 	MembersPort = "9000"
+	ClientPort  = "9999"
 	AllPorts    = "all"
 
 	Postmaster  = "postmaster"
@@ -103,8 +104,8 @@ func Faults() []Fault {
 		add(Credential, r, "", []string{Monitor, Replication, Secret}, []string{"wrong"})
 		add(Process, r, "", processes(r), []string{"stopped"})
 		add(Directory, r, "", []string{DataDir, PGData, WAL}, []string{Full, ReadOnly, Stalled})
-		// No member can notice a filter on only the clients' port, so the client loses the whole link.
-		add(Link, Client, r, []string{AllPorts}, []string{Requests, Replies})
+		// A filter on the clients' port applies to every other host. No member could notice one for the client alone.
+		add(Link, Client, r, []string{AllPorts, ClientPort}, []string{Requests, Replies})
 		for _, peer := range Roles {
 			if peer == r {
 				continue
