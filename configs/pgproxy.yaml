@@ -247,8 +247,8 @@ failover:
   # How long the old primary of a switchover may take to stop, and the new one to receive
   # the last of its log; then the switchover has failed. 1s to 1h.
   stop_wait: 10s
-  # How long a small write of the agent to the primary's disk, and the server's own log, may
-  # hang before the primary is lost. 0 to 24h; 0: for ever.
+  # How long the primary may be unable to write before it is replaced: its disk hangs, is
+  # full or is read-only. 0 to 24h; 0: for ever.
   disk_wait: 10s
   # How long a server may answer nobody, while its processes do nothing, before it is lost.
   # One whose processes work, or wait for the disk or a processor, is slow and never lost.

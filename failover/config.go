@@ -43,7 +43,7 @@ type Config struct {
 	StartWait   time.Duration `yaml:"start_wait"`   // for servers that are starting up, and for a lost primary whose standbys are far behind
 	PromoteWait time.Duration `yaml:"promote_wait"` // for a promotion, before another candidate is tried
 	StopWait    time.Duration `yaml:"stop_wait"`    // for the old primary of a switchover to stop, before it is started again
-	DiskWait    time.Duration `yaml:"disk_wait"`    // for a small write of the primary's agent to reach the disk; then the primary is lost
+	DiskWait    time.Duration `yaml:"disk_wait"`    // how long the primary may be unable to write before it is replaced
 	HungAfter   time.Duration `yaml:"hung_after"`   // without an answer of a server whose processes do nothing; then it is lost
 	SlotKeep    int64         `yaml:"slot_keep"`    // bytes of log that are kept for a server that does not stream; 0: no bound
 

@@ -54,6 +54,9 @@ func (d *Deps) WritesAvailable() bool {
 // OwnFault returns an error if this member cannot serve clients while the others might.
 func (d *Deps) OwnFault(ctx context.Context) error {
 	why := d.fault()
+	if why == "" && d.refusedByAll() {
+		why = "the servers refuse its monitor role"
+	}
 	if why == "" && d.failure() != nil {
 		reports, _ := d.Reports(ctx) // without a leader the member has no lease, and says that instead
 		why = cluster.Reports(reports).CannotServe(d.Member, time.Now())
@@ -62,6 +65,17 @@ func (d *Deps) OwnFault(ctx context.Context) error {
 		return nil
 	}
 	return errors.New("this member cannot serve: " + why)
+}
+
+// refusedByAll reports whether no server lets this member look up roles, and one refuses it. That needs no write probe.
+func (d *Deps) refusedByAll() (refused bool) {
+	for _, o := range d.Observations() {
+		if o.Ready {
+			return false
+		}
+		refused = refused || o.LoginRefused != ""
+	}
+	return refused
 }
 
 func (d *Deps) fault() string {

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -263,6 +264,7 @@ func (m *member) leases(backend string) {
 type slowDisk struct {
 	raft.LogStore
 	hangs   atomic.Bool
+	full    atomic.Bool // writes fail
 	after   atomic.Uint64
 	release chan struct{}
 }
@@ -283,6 +285,9 @@ func (g *group) slowDisks() map[string]*slowDisk {
 func (d *slowDisk) StoreLog(l *raft.Log) error { return d.StoreLogs([]*raft.Log{l}) }
 
 func (d *slowDisk) StoreLogs(l []*raft.Log) error {
+	if d.full.Load() {
+		return syscall.ENOSPC
+	}
 	if d.hangs.Load() && l[0].Term > d.after.Load() {
 		<-d.release
 	}

@@ -141,7 +141,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "the disk of {{ $labels.backend }} is nearly full"
+          summary: "the disk of {{ $labels.backend }}{{ $labels.member }} is nearly full"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
       - alert: PgproxyArchiveFails
         expr: max by (job, backend) (pgproxy_problem{kind="archive_fails"}) == 1

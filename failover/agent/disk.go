@@ -1,15 +1,18 @@
 package agent
 
 import (
+	"cmp"
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/exhaustion"
 )
 
 // disk tries again and again whether a small write to the data directory reaches
@@ -93,11 +96,9 @@ func (d *disk) fault() string {
 func (d *disk) write(dir string) {
 	fault := ""
 	if exists(filepath.Join(dir, "PG_VERSION")) {
-		err := writeProbeFile(filepath.Join(dir, probeFile))
-		fault, _ = fullDisks(dir)
-		if errno, ok := errors.AsType[syscall.Errno](err); ok && fault == "" && errno != syscall.ENOENT && !exhaustion.Caused(err) {
-			fault = "a write to " + dir + " fails: " + errno.Error()
-		}
+		wal := resolve(filepath.Join(dir, "pg_wal"))
+		full, _ := fullDisks(dir)
+		fault = cmp.Or(full, writeFault(dir, writeProbeFile(filepath.Join(dir, probeFile))), writeFault(wal, createUnnamed(wal)))
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -114,4 +115,23 @@ func writeProbeFile(path string) error {
 		return err
 	}
 	return f.Sync()
+}
+
+// createUnnamed creates a file without a name in a directory, which leaves nothing behind. ext4 does not show in statfs that
+// it has become read-only after an error.
+func createUnnamed(dir string) error {
+	fd, err := unix.Open(dir, unix.O_WRONLY|unix.O_TMPFILE|unix.O_CLOEXEC, 0o600)
+	if err != nil {
+		return err
+	}
+	return unix.Close(fd)
+}
+
+// writeFault describes the error of a write to a directory if it is one that the server's writes would get, too.
+func writeFault(dir string, err error) string {
+	errno, _ := errors.AsType[syscall.Errno](err)
+	if slices.Contains([]syscall.Errno{syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS, syscall.EIO, syscall.EACCES}, errno) {
+		return "a write to " + dir + " fails: " + errno.Error()
+	}
+	return ""
 }

@@ -3,6 +3,7 @@ package agent
 import (
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -183,6 +184,30 @@ func TestNextCopies(t *testing.T) {
 		tt.view.state = state
 		if got := tt.view.nextCopies(); !maps.Equal(got, tt.want) {
 			t.Errorf("%s: got %v, want %v", tt.name, got, tt.want)
+		}
+	}
+}
+
+// TestPrimaryKeepsWALForItsRewind checks that the primary's own slot stays at the last checkpoint that a standby has received.
+func TestPrimaryKeepsWALForItsRewind(t *testing.T) {
+	state := &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1"}, {Name: "h2"}}}
+	own := slot{name: "pgproxy_h1", restart: 100, held: 500}
+	standby := func(restart cluster.LSN) slot { return slot{name: "pgproxy_h2", restart: restart, active: true} }
+	for name, c := range map[string]struct {
+		slots    []slot
+		maxSlots int
+		keep     uint64
+		want     []slotChange
+	}{
+		"it is made":             {[]slot{standby(400)}, 10, 0, []slotChange{{create: "pgproxy_h1"}}},
+		"no slot to spare":       {[]slot{own, standby(400)}, 2, 0, []slotChange{{drop: "pgproxy_h1"}}},
+		"checkpoint is received": {[]slot{own, standby(400)}, 10, 0, []slotChange{{advance: "pgproxy_h1", to: 200}}},
+		"checkpoint after a cut": {[]slot{own, standby(250)}, 10, 0, nil},
+		"beyond slot_keep":       {[]slot{own, standby(250)}, 10, 400, []slotChange{{advance: "pgproxy_h1", to: 200}}},
+	} {
+		got := nextSlots(slotView{backend: "h1", state: state, slots: c.slots, redo: 200, checkpoint: 300, maxSlots: c.maxSlots, keep: c.keep})
+		if !slices.Equal(got, c.want) {
+			t.Errorf("%s: got %+v, want %+v", name, got, c.want)
 		}
 	}
 }

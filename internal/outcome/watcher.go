@@ -69,6 +69,7 @@ type Watcher struct {
 	suspicion time.Time // the last sign that writes worked before the open suspicion; zero if none is open
 	probe     *probe    // the one under way, or nil
 	probed    time.Time // when the last probe ended
+	wrote     time.Time // when a client last completed a write
 	starting  bool      // the member has not yet had a primary to use
 
 	mu struct {
@@ -93,7 +94,6 @@ type probe struct {
 	backend  string
 	timeline uint32
 	began    time.Time
-	writes   uint64 // Traffic.Writes when it began
 	cancel   context.CancelFunc
 	done     chan error
 }
@@ -156,6 +156,9 @@ func (w *Watcher) look(ctx context.Context) {
 	state, before := w.deps.State(), w.traffic
 	w.traffic = w.deps.Traffic(slowStatement)
 	defer func() { w.looked = time.Now() }()
+	if w.traffic.Writes != before.Writes {
+		w.wrote = w.looked
+	}
 	if w.traffic.Served != before.Served {
 		w.mu.Lock()
 		w.mu.served = w.looked
@@ -235,7 +238,7 @@ func (w *Watcher) suspect(worked time.Time) {
 
 func (w *Watcher) beginProbe(ctx context.Context, s *cluster.State) {
 	ctx, cancel := context.WithCancel(ctx)
-	p := &probe{backend: s.Primary, timeline: s.Timeline, began: time.Now(), writes: w.traffic.Writes, cancel: cancel, done: make(chan error, 1)}
+	p := &probe{backend: s.Primary, timeline: s.Timeline, began: time.Now(), cancel: cancel, done: make(chan error, 1)}
 	w.probe = p
 	w.reached(cluster.StepLogin, 0)
 	primary := *s.Backend(s.Primary)
@@ -297,7 +300,7 @@ func (w *Watcher) settle(p *probe, err error) {
 	hangs := !refused && (errors.Is(err, context.DeadlineExceeded) || pgconn.Timeout(err))
 	// A server that is too busy for one more session has no outage while clients write on the sessions that it has.
 	busy := step == cluster.StepLogin && (hangs || refused && refusal.Code == pgerrcode.TooManyConnections)
-	if busy && w.traffic.Writes != p.writes || err == nil {
+	if busy && time.Since(w.wrote) < cluster.OutageAfter || err == nil {
 		w.suspicion = time.Time{}
 		w.mu.Lock()
 		w.mu.committed, w.mu.assumed = p.began, err != nil

@@ -1,0 +1,51 @@
+package agent
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+func TestStalledStandby(t *testing.T) {
+	type look struct {
+		second                 int
+		primary, flush, replay cluster.LSN
+		commitWaits, stalled   bool
+	}
+	for name, looks := range map[string][]look{
+		"idle primary":    {{0, 10, 10, 10, false, false}, {60, 10, 10, 10, false, false}, {61, 20, 10, 10, false, false}},
+		"stream stalls":   {{0, 10, 10, 10, false, false}, {2, 20, 10, 10, false, false}, {3, 20, 10, 10, false, true}, {4, 20, 15, 15, false, false}},
+		"slow but moving": {{0, 90, 10, 10, false, false}, {2, 90, 11, 11, false, false}, {4, 90, 12, 12, false, false}},
+		"replay is held":  {{0, 10, 10, 10, false, false}, {30, 20, 20, 10, false, false}},
+		"commit waits for replay": {
+			{0, 10, 10, 10, false, false},
+			{4, 20, 20, 10, true, true},
+			{9, 30, 30, 15, false, true}, // the commit no longer waits, because the standby has been replaced
+			{10, 30, 30, 20, false, false},
+		},
+	} {
+		var all stalls
+		for _, l := range looks {
+			now, s := time.Unix(int64(l.second), 0), Sender{PID: 7, Priority: 1, Flush: l.flush, Replay: l.replay}
+			all = all.next([]Sender{s}, l.primary, l.commitWaits, now)
+			if got := all.stalled(&s, now); got != l.stalled {
+				t.Errorf("%s, second %d: stalled is %t", name, l.second, got)
+			}
+		}
+	}
+}
+
+func TestOnlyStuckSenderOfReplacedStandbyIsEnded(t *testing.T) {
+	g := &cluster.Guarantee{Rule: cluster.SyncRule{Method: cluster.SyncFirst}, Num: 1, Standbys: []cluster.GuaranteedBy{{Backend: "h3"}}}
+	v := GuaranteeView{State: &cluster.State{Guarantee: g}, Primary: true, Setting: g.Setting(), Senders: []Sender{
+		{PID: 2, Name: "h2", Slot: slotName("h2"), Priority: 1, Stalled: true},
+		{PID: 3, Name: "h3", Slot: slotName("h3"), Priority: 1, Stalled: true},
+		{PID: 4, Name: "h4", Slot: slotName("h4"), Stalled: true},
+		{PID: 5, Name: "h5", Slot: slotName("h5"), Priority: 1},
+	}}
+	if got := v.stuckSenders(); !slices.Equal(got, []int{2}) {
+		t.Errorf("got %v", got)
+	}
+}

@@ -1,0 +1,36 @@
+package watchdog
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// TestLeaderWithFullDiskStandsBack checks that a member that cannot store the Raft log says so, is not elected again, and
+// resumes after the repair.
+func TestLeaderWithFullDiskStandsBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGroup(t, "h1", "h2", "h3")
+		disks := g.slowDisks()
+		g.start()
+		old := g.leader()
+		old.propose(configure("a"))
+		term, _, _ := old.Leading()
+		disks[old.name].full.Store(true)
+		<-time.After(writeInterval + 2*time.Second)
+
+		next := g.leader()
+		if now, _, _ := next.Leading(); next == old || now != term+1 {
+			t.Fatalf("%s leads in term %d, after %s in term %d", next.name, now, old.name, term)
+		}
+		if fault := next.Reports()[old.name].Fault; !strings.Contains(fault, "no space left on device") {
+			t.Errorf("the leader is told %q", fault)
+		}
+		disks[old.name].full.Store(false)
+		<-time.After(15 * time.Second) // Raft's longest back-off
+		if fault := old.DiskFault(); fault != "" || !old.LeaseEnd().After(time.Now()) {
+			t.Errorf("after the repair: fault %q, lease until %v", fault, old.LeaseEnd())
+		}
+	})
+}
