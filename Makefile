@@ -160,12 +160,14 @@ soak: build ## ten minutes of 200 clients while passwords, tables and roles chan
 	cd test/acceptance/frameworks/node && npm ci --ignore-scripts --no-audit --no-fund
 	cd test/acceptance && $(TESTENV) go test $(FLAGS) -timeout 2h -v ./soak $(SOAK)
 
-lint: $(TOOLS)/.installed ## gofumpt, go vet, staticcheck and more, pinned in tools/go.mod
+lint: $(TOOLS)/.installed ## gofumpt, go vet, staticcheck, apidiff and more, pinned in tools/go.mod
 	@unformatted=$$($(TOOLS)/gofumpt -l .); if [ -n "$$unformatted" ]; then echo "not formatted by gofumpt:"; echo "$$unformatted"; exit 1; fi
 	$(COMPILE) go vet -vettool=$(TOOLS)/vet ./...
+	$(COMPILE) $(TOOLS)/apicheck tools/apicheck/ef1248a9.gz
 
-$(TOOLS)/.installed: tools/go.mod tools/go.sum tools/vet/main.go
-	GOBIN=$(TOOLS) go -C tools install tool ./vet
+$(TOOLS)/.installed: tools/go.mod tools/go.sum tools/vet/main.go $(wildcard tools/apicheck/*.go)
+	GOBIN=$(TOOLS) go -C tools install tool ./vet ./apicheck
+	go -C tools test -vet=off ./apicheck
 	@touch $@
 
 # BENCH=-quick: five minutes; BENCH=-targets: what has a target, a quarter of an hour;

@@ -7,6 +7,7 @@ tool mvdan.cc/gofumpt
 require (
 	github.com/nishanths/exhaustive v0.17.1
 	github.com/polyfloyd/go-errorlint v1.8.0
+	golang.org/x/exp v0.0.0-20251023183803-a4bb9ffd2546
 	golang.org/x/tools v0.52.0
 	honnef.co/go/tools v0.8.2
 )

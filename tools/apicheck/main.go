@@ -1,0 +1,77 @@
+// Command apicheck compares the exported Go API of the module in the current directory with a baseline, using
+// golang.org/x/exp/apidiff. It prints each incompatible change that could break another module, and fails if there is one.
+//
+//	apicheck BASELINE          compare
+//	apicheck -write BASELINE   record the API of the current directory
+//
+// The baseline is a file in the repository, so the check needs neither Git history nor a build of the old release.
+package main
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"go/types"
+	"log"
+	"slices"
+	"strings"
+
+	"golang.org/x/tools/go/packages"
+)
+
+func main() {
+	log.SetFlags(0)
+	write := flag.Bool("write", false, "record the API instead of comparing it")
+	flag.Parse()
+	if flag.NArg() != 1 {
+		log.Fatal("usage: apicheck [-write] BASELINE")
+	}
+	if err := run(flag.Arg(0), *write); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func run(baseline string, write bool) error {
+	current, err := load()
+	if err != nil {
+		return err
+	}
+	if write {
+		return writeBaseline(baseline, current)
+	}
+	released, err := readBaseline(baseline)
+	if err != nil {
+		return fmt.Errorf("read %s: %w", baseline, err)
+	}
+	if changes := breakingChanges(released, current); len(changes) > 0 {
+		return fmt.Errorf("incompatible changes of the Go API since %s:\n%s", baseline, strings.Join(changes, "\n"))
+	}
+	return nil
+}
+
+// load returns the packages of the module that another module can import, sorted by path.
+func load() ([]*types.Package, error) {
+	all, err := packages.Load(&packages.Config{Mode: packages.NeedName | packages.NeedFiles}, "./...")
+	if err != nil {
+		return nil, fmt.Errorf("list packages: %w", err)
+	}
+	var paths []string
+	for _, p := range all {
+		if p.Name != "main" && len(p.GoFiles) > 0 && !isInternal(p.PkgPath) {
+			paths = append(paths, p.PkgPath)
+		}
+	}
+	importable, err := packages.Load(&packages.Config{Mode: packages.NeedName | packages.NeedTypes}, paths...)
+	if err != nil {
+		return nil, fmt.Errorf("load packages: %w", err)
+	}
+	if packages.PrintErrors(importable) > 0 {
+		return nil, errors.New("the module does not compile")
+	}
+	var api []*types.Package
+	for _, p := range importable {
+		api = append(api, p.Types)
+	}
+	slices.SortFunc(api, func(a, b *types.Package) int { return strings.Compare(a.Path(), b.Path()) })
+	return api, nil
+}

@@ -1,0 +1,67 @@
+package main
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestChanges(t *testing.T) {
+	const released = `
+func Plain(int) {}
+func Generic[T any](T) {}
+func Takes(*in.State) {}
+func TakesConstant(in.Role) {}
+func Returns() *in.State { return nil }
+const Port = 1
+type Alias = in.State
+type T struct { Read in.State; Hook func(in.State) }
+func (*T) Plain(int) {}
+func (*T) Takes([]in.State) {}
+type Open interface { A() }
+type Closed interface { A() in.State }
+`
+	t.Chdir(t.TempDir())
+	write := func(path, text string) {
+		t.Helper()
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(text), 0o644)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	const head = "package p\nimport \"example.com/m/internal/in\"\n"
+	write("go.mod", "module example.com/m\ngo 1.26\n")
+	write("internal/in/in.go", "package in\ntype State struct{}\ntype Role int\nfunc Gone() {}\n")
+	write("p/p.go", head+released)
+	write("q/q.go", "package q\nfunc F() {}\n")
+	if err := errors.Join(run("api.gz", true), run("api.gz", false)); err != nil {
+		t.Fatal(err)
+	}
+
+	write("internal/in/in.go", "package in\ntype State struct{}\ntype Role int\n")
+	write("q/q.go", "package main\nfunc main() {}\n")
+	write("p/p.go", head+`
+func Added() {}
+func Plain(...int) {}
+func Generic[T any](T) {}
+func TakesConstant(in.Role, int) {}
+const Port = 2
+type Alias = in.State
+type T struct { Hook func() }
+func (*T) Takes() {}
+type Open interface { A(); B() }
+type Closed interface { A() in.State; B() }
+`)
+	err := run("api.gz", false)
+	if err == nil {
+		t.Fatal("no change was reported")
+	}
+	var got []string
+	for _, line := range strings.Split(err.Error(), "\n")[1:] {
+		got = append(got, strings.Split(line, ": ")[1])
+	}
+	if got, want := strings.Join(got, " "), "(*T).Plain Open.B Plain Port Returns T.Read TakesConstant package removed"; got != want {
+		t.Errorf("reported %s, want %s\n%v", got, want, err)
+	}
+}
