@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 
@@ -50,8 +49,9 @@ func (c *diskCommand) Run(ctx context.Context) error {
 		return errors.New("there is no agent.storage in the file: this host has no disk together with another one")
 	}
 	storage := *f.Config.Agent.Storage
-	if err := onlyRootWrites(filepath.Dir(filepath.Clean(storage.Mount))); err != nil {
-		return fmt.Errorf("agent.storage.mount: %w", err)
+	mountPoint, err := safeMountPoint(storage.Mount)
+	if err != nil {
+		return err
 	}
 	if lacks := storage.Lacks(ctx, drbd.Execute); len(lacks) > 0 {
 		return fmt.Errorf("the disk is not safe yet:\n  %s", strings.Join(lacks, "\n  "))
@@ -71,43 +71,7 @@ func (c *diskCommand) Run(ctx context.Context) error {
 			return fmt.Errorf("give the socket to the user of pgproxy: %w", err)
 		}
 	}
-	return drbd.NewService(storage, drbd.Execute, log).Run(ctx, in)
-}
-
-// onlyRootWrites returns an error if others than root could change what is at path, or put something else there. Whoever could would
-// have root mount what he likes.
-func onlyRootWrites(path string) error {
-	path, err := filepath.Abs(path)
-	if err == nil {
-		_, err = os.Stat(path) // also ends a circle of links
-	}
-	if err != nil {
-		return err
-	}
-	for ; ; path = filepath.Dir(path) {
-		info, err := os.Lstat(path)
-		if err != nil {
-			return err
-		}
-		link := info.Mode()&os.ModeSymlink != 0
-		shared := info.Mode().Perm()&0o022 != 0 && !link && info.Mode()&os.ModeSticky == 0
-		if s, ok := info.Sys().(*syscall.Stat_t); ok && int(s.Uid) != 0 && int(s.Uid) != os.Getuid() || shared {
-			return fmt.Errorf("others than root may write %[1]s, by which root mounts a disk: chown root %[1]s; chmod go-w %[1]s", path)
-		}
-		if link {
-			target, err := os.Readlink(path)
-			if err != nil {
-				return err
-			}
-			if !filepath.IsAbs(target) {
-				target = filepath.Join(filepath.Dir(path), target)
-			}
-			if err := onlyRootWrites(target); err != nil {
-				return err
-			}
-		}
-		if path == "/" {
-			return nil
-		}
-	}
+	run := checkBeforeMount(drbd.Execute, storage.Mount, mountPoint)
+	storage.Mount = mountPoint // the kernel lists mounts by their resolved paths
+	return drbd.NewService(storage, run, log).Run(ctx, in)
 }

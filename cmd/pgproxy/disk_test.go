@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -24,12 +25,67 @@ func TestOnlyRootWrites(t *testing.T) {
 			t.Errorf("%s: %v", path, err)
 		}
 	}
-	if err := errors.Join(os.Chmod(file, 0o664), os.Chmod(open, 0o777)); err != nil {
+	if err := errors.Join(os.Chmod(file, 0o666|os.ModeSticky), os.Chmod(open, 0o777)); err != nil {
 		t.Fatal(err)
 	}
 	for path, want := range map[string]string{file: file, link: open} {
 		if err := (&diskCommand{ConfigFile: path}).Run(t.Context()); err == nil || !strings.Contains(err.Error(), "others than root may write "+want+",") {
 			t.Errorf("%s: %v", path, err)
 		}
+	}
+}
+
+func TestMountPointIsCheckedBeforeEachMount(t *testing.T) {
+	const nobody = 65534
+	for _, tt := range []struct {
+		name, mount string
+		change      func() error // after the service has started
+		want        string       // in the error; "" if the mount runs
+	}{
+		{name: "directory", mount: "srv/data"},
+		{name: "link", mount: "link/"},
+		{name: "below a sticky directory", mount: "sticky/own/data"},
+		{"mount point of another user", "srv/data", func() error { return os.Chown("srv/data", nobody, -1) }, ""},
+		{"parent becomes writable", "srv/data", func() error { return os.Chmod("srv", 0o775) }, "srv,"},
+		{"parent becomes sticky", "srv/data", func() error { return os.Chmod("srv", 0o777|os.ModeSticky) }, "srv,"},
+		{"link into another user's directory", "link", func() error { return os.Chown("srv", nobody, -1) }, "srv,"},
+		{"dots behind a link", "link/../data", func() error { return os.Chown("srv/data", nobody, -1) }, "srv/data,"},
+		{"another user's directory in a sticky one", "sticky/own/data", func() error { return os.Chown("sticky/own", nobody, -1) }, "sticky/own,"},
+		{"another user's link in a sticky directory", "sticky/link", func() error { return os.Lchown("sticky/link", nobody, -1) }, "sticky/link,"},
+		{"replaced by a link", "srv/data", func() error { return errors.Join(os.Remove("srv/data"), os.Symlink("../sticky/own", "srv/data")) }, "sticky,"},
+		{"leads elsewhere", "link", func() error { return errors.Join(os.Remove("link"), os.Symlink("srv", "link")) }, "now leads to"},
+		{"loop", "link", func() error { return errors.Join(os.Remove("link"), os.Symlink("link", "link")) }, "too many levels"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			if os.Getuid() != 0 {
+				t.Skip("only root can give files to another user")
+			}
+			t.Chdir(t.TempDir())
+			err := errors.Join(
+				os.MkdirAll("srv/data", 0o755), os.MkdirAll("sticky/own/data", 0o755), os.Chmod("sticky", 0o777|os.ModeSticky),
+				os.Symlink("srv/data", "link"), os.Symlink("../srv/data", "sticky/link"),
+			)
+			if err != nil {
+				t.Fatal(err)
+			}
+			dir, err := safeMountPoint(tt.mount)
+			if want, _ := filepath.EvalSymlinks(tt.mount); err != nil || !strings.HasSuffix(dir, "/"+want) {
+				t.Fatalf("resolved to %q, %v; want %s", dir, err, want)
+			}
+			if tt.change != nil {
+				if err := tt.change(); err != nil {
+					t.Fatal(err)
+				}
+			}
+			ran := false
+			run := checkBeforeMount(func(context.Context, string, ...string) (string, error) { ran = true; return "", nil }, tt.mount, dir)
+			_, err = run(t.Context(), "mount", dir)
+			if ran != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+				t.Errorf("mount ran: %v, error: %v; want %q", ran, err, tt.want)
+			}
+			if _, err := run(t.Context(), "umount", dir); err != nil {
+				t.Errorf("umount: %v", err)
+			}
+		})
 	}
 }
