@@ -8,6 +8,7 @@ import (
 	"crypto/tls"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"strconv"
 	"strings"
@@ -43,8 +44,8 @@ type peerKey struct{}
 
 // peer is who is at the other end of a connection.
 type peer struct {
-	admit func() // he may ask: his connection is no stranger's any more
-	uid   int    // on a Unix socket
+	admit func() bool // counts the connection as an operator's; false if there are too many
+	uid   int         // on a Unix socket
 	known bool
 	tls   *tlsConn // on TCP
 	name  string   // of who asks through Local; "" nobody does
@@ -56,9 +57,9 @@ func withPeer(ctx context.Context, conn net.Conn) context.Context {
 	switch c := conn.(type) {
 	case *tlsConn:
 		p.tls = c
-		p.admit = c.NetConn().(*halfopen.Conn).Admit
+		p.admit = c.NetConn().(*halfopen.Conn).TryAdmit
 	case *halfopen.Conn:
-		p.admit = c.Admit
+		p.admit = c.TryAdmit
 		p.uid, p.known = peerUID(c.Conn)
 	}
 	return context.WithValue(ctx, peerKey{}, p)
@@ -81,7 +82,9 @@ func (s *Server) operator(r *http.Request) (by string, err error) {
 	default:
 		by = userName(p.uid)
 	}
-	p.admit()
+	if !p.admit() {
+		return "", refuse(http.StatusTooManyRequests, "%d operator connections are open already: close some, or try again later", maxOperators)
+	}
 	return by, nil
 }
 
@@ -102,11 +105,21 @@ func (s *Server) remoteOperator(r *http.Request, state tls.ConnectionState) (str
 // HasToken reports whether there is a token that an operator can show.
 func (s *Server) HasToken() bool { return s.token.Load() != "" }
 
-// ShowsToken reports whether a request, which must have come over TLS, has the operators' token.
+// ShowsToken reports whether a request, which must have come over TLS, has the operators' token. It delays the result for
+// an address that keeps sending wrong tokens. The correct token is never delayed: it is too long to guess, and a delay
+// would let other users of that address lock the operator out.
 func (s *Server) ShowsToken(r *http.Request) bool {
 	token, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
-	return ok && sameToken(token, s.token.Load().(string))
+	if !ok || sameToken(token, s.token.Load().(string)) {
+		return ok
+	}
+	from, _ := netip.ParseAddrPort(r.RemoteAddr)                                 // peers without an address share one allowance
+	_, _ = s.guesses.Try(r.Context(), from.Addr(), func() bool { return false }) // the request is refused either way
+	return false
 }
+
+// CountRefusedLogin counts, in the metric of requests, a login that another protocol's port has refused.
+func (s *Server) CountRefusedLogin() { s.metrics.count("login", http.StatusUnauthorized) }
 
 // sameToken takes the same time for every token of the peer's.
 func sameToken(got, want string) bool {

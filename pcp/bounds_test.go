@@ -184,3 +184,52 @@ func TestServerIsBounded(t *testing.T) {
 		})
 	}
 }
+
+// askNodes sends one request on a new connection, which stays open until the test ends, and returns the HTTP status.
+func askNodes(t *testing.T, p *pipes, token string) int {
+	t.Helper()
+	raw := p.dial()
+	t.Cleanup(func() { raw.Close() })
+	conn := handshake(t, raw)
+	send(t, conn, "GET /v1/nodes HTTP/1.1\r\nHost: h1\r\nAuthorization: Bearer "+token+"\r\n\r\n")
+	res, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	_, _ = io.Copy(io.Discard, res.Body)
+	return res.StatusCode
+}
+
+func TestOperatorsAreLimited(t *testing.T) {
+	bubble(t, func(t *testing.T, _ *fixture, p *pipes) {
+		for i := range maxOperators {
+			if status := askNodes(t, p, testToken); status != http.StatusOK {
+				t.Fatalf("connection %d: status %d", i, status)
+			}
+		}
+		if status := askNodes(t, p, testToken); status != http.StatusTooManyRequests {
+			t.Errorf("one connection too many: status %d", status)
+		}
+		<-time.After(idleTimeout + time.Minute)
+		if status := askNodes(t, p, testToken); status != http.StatusOK {
+			t.Errorf("after the idle connections were closed: status %d", status)
+		}
+		<-time.After(idleTimeout + time.Minute)
+	})
+}
+
+func TestWrongTokensAreSlowed(t *testing.T) {
+	bubble(t, func(t *testing.T, _ *fixture, p *pipes) {
+		began := time.Now()
+		for range 15 {
+			if status := askNodes(t, p, "guess"); status != http.StatusUnauthorized {
+				t.Fatalf("status %d", status)
+			}
+		}
+		if status, took := askNodes(t, p, testToken), time.Since(began); status != http.StatusOK || took != 5*time.Second {
+			t.Errorf("15 wrong tokens and the correct one took %v, status %d", took, status)
+		}
+		<-time.After(idleTimeout + time.Minute)
+	})
+}

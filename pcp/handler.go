@@ -208,7 +208,7 @@ func readBody(out *response, r *http.Request) ([]byte, error) {
 // report logs an order and what came of it, and what was refused at most once a
 // minute.
 func (s *Server) report(r *http.Request, name string, out *response, err error) {
-	if out.status == http.StatusForbidden || out.status == http.StatusUnauthorized {
+	if out.status == http.StatusForbidden || out.status == http.StatusUnauthorized || out.status == http.StatusTooManyRequests {
 		if s.refused.Count("") > 0 {
 			s.log.Warn("operator refused", "peer", r.RemoteAddr, "error", err)
 		}

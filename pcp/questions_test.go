@@ -245,7 +245,7 @@ func FuzzRequest(f *testing.F) {
 		}
 		before := *fx.log.State()
 		// Streams end at once: their client is gone.
-		ctx, cancel := context.WithCancel(context.WithValue(t.Context(), peerKey{}, peer{uid: 0, known: true, admit: func() {}}))
+		ctx, cancel := context.WithCancel(context.WithValue(t.Context(), peerKey{}, peer{uid: 0, known: true, admit: func() bool { return true }}))
 		cancel()
 		r := httptest.NewRequestWithContext(ctx, "POST", "/v1/"+verb, bytes.NewReader(body))
 		w := httptest.NewRecorder()

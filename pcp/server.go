@@ -27,6 +27,7 @@ const (
 	maxBody        = 64 << 10
 	maxHeader      = 16 << 10
 	maxConnections = 64               // of strangers on each listener, so that TCP cannot shut out the socket
+	maxOperators   = 256              // authenticated connections on each listener
 	readTimeout    = 5 * time.Second  // of a handshake, of a header, of a body
 	writeTimeout   = 10 * time.Second // of each write
 	idleTimeout    = 2 * time.Minute
@@ -123,6 +124,7 @@ type Server struct {
 	token   atomic.Value               // a string
 	tls     atomic.Pointer[tls.Config] // nil: no listener on TCP
 	refused logthrottle.Throttle
+	guesses halfopen.Guesses
 
 	mu struct {
 		sync.Mutex
@@ -268,7 +270,7 @@ func (s *Server) serve(ctx context.Context, l net.Listener) error {
 		}
 	})()
 	tcp := l.Addr().Network() == "tcp"
-	if l = halfopen.Listen(l, halfopen.Limits{Max: maxConnections}); tcp {
+	if l = halfopen.Listen(l, halfopen.Limits{Max: maxConnections, MaxAdmitted: maxOperators}); tcp {
 		l = &tlsListener{l, s.tls.Load, s.cfg.Pgpool.Listen}
 	}
 	err := server.Serve(l)

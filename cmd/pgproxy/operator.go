@@ -38,7 +38,7 @@ func (m *member) newPgpool() *pgpool.Server {
 		return nil
 	}
 	_, port, _ := net.SplitHostPort(m.cfg.Listen.Address) // "" where there is none
-	return pgpool.New(m.cfg.PCP.Pgpool, pgpool.Deps{Member: m.cfg.Name, Port: port, Operator: m.operator.Local, Logger: m.log})
+	return pgpool.New(m.cfg.PCP.Pgpool, pgpool.Deps{Member: m.cfg.Name, Port: port, Operator: m.operator.Local, Refused: m.operator.CountRefusedLogin, Logger: m.log})
 }
 
 func (m *member) operatorDeps(members *tls.Config, token string, registry prometheus.Registerer) pcp.Deps {

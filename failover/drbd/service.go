@@ -5,10 +5,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"sync"
 	"time"
+
+	"golang.org/x/time/rate"
 
 	"github.com/pgproxy/pgproxy/internal/notify"
 )
@@ -24,6 +27,13 @@ const (
 	fenceTimeout = 2 * time.Second
 	// awaitTimeout ends the wait of a client that may have gone.
 	awaitTimeout = time.Minute
+)
+
+// Limits on the clients of the socket. A Keeper has a few requests open, each of less than 100 bytes.
+const (
+	maxRequest        = 4 << 10 // bytes
+	maxClients        = 64      // further ones are refused
+	requestsPerSecond = 200     // further ones wait in the kernel's backlog
 )
 
 // request is one line that a client sends, and answer the line that it gets.
@@ -73,7 +83,10 @@ func (s *Service) Run(ctx context.Context, in net.Listener) error {
 	defer context.AfterFunc(ctx, func() { in.Close() })()
 	var clients sync.WaitGroup
 	defer clients.Wait()
+	slots := make(chan struct{}, maxClients)
+	pace := rate.NewLimiter(requestsPerSecond, requestsPerSecond)
 	for {
+		_ = pace.Wait(ctx) // it fails only when ctx ends
 		conn, err := in.Accept()
 		if ctx.Err() != nil {
 			return nil
@@ -81,7 +94,15 @@ func (s *Service) Run(ctx context.Context, in net.Listener) error {
 		if err != nil {
 			return fmt.Errorf("accept: %w", err)
 		}
+		select {
+		case slots <- struct{}{}:
+		default:
+			_ = json.NewEncoder(conn).Encode(answer{Error: fmt.Sprintf("pgproxy disk has %d requests open already", maxClients), Later: true})
+			conn.Close()
+			continue
+		}
 		clients.Go(func() {
+			defer func() { <-slots }()
 			defer conn.Close()
 			defer context.AfterFunc(ctx, func() { conn.Close() })()
 			s.serve(ctx, conn)
@@ -93,10 +114,14 @@ func (s *Service) serve(ctx context.Context, conn net.Conn) {
 	_ = conn.SetReadDeadline(time.Now().Add(fenceTimeout))
 	var q request
 	a := answer{}
-	if err := json.NewDecoder(conn).Decode(&q); err != nil {
-		a.Error = fmt.Sprintf("read request: %v", err)
-	} else {
+	limited := &io.LimitedReader{R: conn, N: maxRequest}
+	switch err := json.NewDecoder(limited).Decode(&q); {
+	case err == nil:
 		a = s.answer(ctx, q)
+	case limited.N == 0:
+		a.Error = fmt.Sprintf("read request: longer than %d bytes", maxRequest)
+	default:
+		a.Error = fmt.Sprintf("read request: %v", err)
 	}
 	_ = json.NewEncoder(conn).Encode(a) // a client that has gone asks again
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"path/filepath"
@@ -146,5 +147,30 @@ func TestConfigurationNamesItsFaults(t *testing.T) {
 		if got := strings.Join(faults, "\n"); got != c.want {
 			t.Errorf("%+v: got %q, want %q", c.cfg, got, c.want)
 		}
+	}
+}
+
+func TestRequestsAreLimited(t *testing.T) {
+	c := serve(t, NewService(testConfig, nil, slog.New(slog.DiscardHandler)))
+	if _, err := c.MayGoAlone(t.Context(), strings.Repeat("r", maxRequest)); err == nil || !strings.Contains(err.Error(), "longer than 4096 bytes") {
+		t.Errorf("a long request: %v", err)
+	}
+
+	c = serve(t, NewService(testConfig, nil, slog.New(slog.DiscardHandler)))
+	var conn net.Conn
+	for i := range maxClients + 1 {
+		var err error
+		if conn, err = net.Dial("unix", c.Socket); err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		if i < maxClients {
+			if _, err := conn.Write([]byte(`{"await":true}`)); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	if got, _ := io.ReadAll(conn); !strings.Contains(string(got), "64 requests open already") {
+		t.Errorf("one client too many got %q", got)
 	}
 }

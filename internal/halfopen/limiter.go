@@ -22,6 +22,8 @@ const (
 type Limits struct {
 	Max     int           // connections at once
 	Timeout time.Duration // how long one may stay; 0: its owner sees to that
+	// MaxAdmitted limits the connections of a Listener that Conn.TryAdmit has let in.
+	MaxAdmitted int
 }
 
 // ErrEvicted is why a connection goes whose slot others get.

@@ -10,14 +10,15 @@ import (
 // Listener gives each connection that it accepts a slot of its Limiter.
 type Listener struct {
 	net.Listener
-	limiter *Limiter
-	closed  context.Context
-	close   context.CancelFunc
+	limiter  *Limiter
+	admitted chan struct{} // has one element for each open connection that TryAdmit has let in
+	closed   context.Context
+	close    context.CancelFunc
 }
 
 // Listen bounds the connections that l accepts. Each counts until it is closed or admitted.
 func Listen(l net.Listener, limits Limits) *Listener {
-	b := &Listener{Listener: l, limiter: New(limits)}
+	b := &Listener{Listener: l, limiter: New(limits), admitted: make(chan struct{}, limits.MaxAdmitted)}
 	b.closed, b.close = context.WithCancel(context.Background())
 	return b
 }
@@ -29,7 +30,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		c := &Conn{Conn: conn}
+		c := &Conn{Conn: conn, admitted: l.admitted}
 		c.slot = l.limiter.NewSlot(AddrOf(conn.RemoteAddr()), func(error) { _ = conn.Close() })
 		if l.limiter.Enter(l.closed, c.slot) == nil {
 			return c, nil
@@ -50,6 +51,12 @@ type Conn struct {
 	slot  *Slot
 	spoke atomic.Bool
 	left  sync.Once
+
+	admitted chan struct{} // of the Listener
+	mu       struct {
+		sync.Mutex
+		counted, closed bool // counted: it has an element in admitted
+	}
 }
 
 // Read implements net.Conn.
@@ -64,8 +71,30 @@ func (c *Conn) Read(b []byte) (int, error) {
 // Admit gives the slot back: the other end has shown its secret. It may be called again.
 func (c *Conn) Admit() { c.left.Do(c.slot.Leave) }
 
+// TryAdmit is Admit for a port that limits its authenticated connections. It reports false if Limits.MaxAdmitted others
+// are open; the caller then refuses the client. It may be called again.
+func (c *Conn) TryAdmit() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.mu.counted && !c.mu.closed {
+		select {
+		case c.admitted <- struct{}{}:
+			c.mu.counted = true
+			c.Admit()
+		default:
+		}
+	}
+	return c.mu.counted
+}
+
 // Close implements net.Conn.
 func (c *Conn) Close() error {
+	c.mu.Lock()
+	if c.mu.counted && !c.mu.closed {
+		<-c.admitted
+	}
+	c.mu.closed = true
+	c.mu.Unlock()
 	err := c.Conn.Close()
 	c.Admit()
 	return err

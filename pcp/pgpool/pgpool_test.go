@@ -281,3 +281,52 @@ func FuzzReadMessage(f *testing.F) {
 		}
 	})
 }
+
+func TestOperatorsAreLimited(t *testing.T) {
+	address, _ := start(t, pcp.Pgpool43)
+	var first client
+	for i := range maxOperators {
+		c := dial(t, address)
+		if kind, text := c.login("alice", "secret"); kind != 'r' {
+			t.Fatalf("login %d: %q", i, text)
+		}
+		if i == 0 {
+			first = c
+		}
+	}
+	if _, text := dial(t, address).login("alice", "secret"); !strings.Contains(text, "256 operator connections") {
+		t.Errorf("one login too many: %q", text)
+	}
+	if _, err := first.Write(rawMessage('X', "")); err != nil {
+		t.Fatal(err)
+	}
+	_, _ = io.ReadAll(first) // until the server has closed it
+	if kind, text := dial(t, address).login("alice", "secret"); kind != 'r' {
+		t.Errorf("login after another one has ended: %q", text)
+	}
+}
+
+func TestWrongPasswordsAreSlowedAndCounted(t *testing.T) {
+	users := filepath.Join(t.TempDir(), "pcp.conf")
+	if err := os.WriteFile(users, []byte("alice:"+md5Hex("secret")+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		l := pipeListener{conns: make(chan net.Conn, 1)}
+		l.closed, l.close = context.WithCancel(t.Context())
+		refused := make(chan struct{}, 15)
+		s := New(pcp.PgpoolConfig{UsersFile: users}, Deps{Logger: slog.New(slog.DiscardHandler), Refused: func() { refused <- struct{}{} }})
+		go func() { _ = s.serve(t.Context(), l) }()
+		began := time.Now()
+		for range cap(refused) {
+			here, there := net.Pipe()
+			l.conns <- there
+			if _, text := (client{t, here}).login("alice", "guess"); !strings.Contains(text, "wrong user name or password") {
+				t.Fatal(text)
+			}
+		}
+		if took := time.Since(began); took != 5*time.Second || len(refused) != cap(refused) {
+			t.Errorf("15 wrong passwords took %v, and %d were counted", took, len(refused))
+		}
+	})
+}

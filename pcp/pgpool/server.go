@@ -1,6 +1,7 @@
 package pgpool
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -20,6 +21,7 @@ import (
 // Bounds of what a client may take.
 const (
 	maxConnections = 64              // of strangers
+	maxOperators   = 256             // connections that have logged in
 	loginTimeout   = 5 * time.Second // until it has logged in
 	idleTimeout    = 2 * time.Minute // between its requests
 	writeTimeout   = 10 * time.Second
@@ -35,6 +37,8 @@ type Deps struct {
 	// Operator returns a client of this member for an operator of that name.
 	Operator func(name string) *pcp.Client
 	Logger   *slog.Logger
+	// Refused is called for each login that fails for its password. It may be nil.
+	Refused func()
 }
 
 // Server answers pgpool-II's programs.
@@ -43,6 +47,7 @@ type Server struct {
 	deps    Deps
 	log     *slog.Logger
 	refused logthrottle.Throttle
+	guesses halfopen.Guesses
 }
 
 // New makes a server. It opens nothing.
@@ -80,7 +85,7 @@ func (s *Server) serve(ctx context.Context, l net.Listener) error {
 	defer connections.Wait()
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	l = halfopen.Listen(l, halfopen.Limits{Max: maxConnections, Timeout: loginTimeout})
+	l = halfopen.Listen(l, halfopen.Limits{Max: maxConnections, Timeout: loginTimeout, MaxAdmitted: maxOperators})
 	defer context.AfterFunc(ctx, func() { _ = l.Close() })()
 	defer l.Close()
 	for {
@@ -98,7 +103,7 @@ func (s *Server) serve(ctx context.Context, l net.Listener) error {
 
 // answer lets a client in and answers until it leaves.
 func (s *Server) answer(ctx context.Context, conn *halfopen.Conn) {
-	name, err := s.login(conn)
+	name, err := s.login(ctx, conn)
 	if err != nil {
 		if !errors.Is(err, io.EOF) && s.refused.Count("") > 0 {
 			s.log.Warn("operator refused", "peer", conn.RemoteAddr().String(), "error", err)
@@ -106,7 +111,6 @@ func (s *Server) answer(ctx context.Context, conn *halfopen.Conn) {
 		_ = write(conn, pcp.PgpoolError("FATAL", err.Error())) // it may have left
 		return
 	}
-	conn.Admit()
 	o := operator{Deps: s.deps, client: s.deps.Operator(name), version: s.cfg.Version}
 	for {
 		_ = conn.SetReadDeadline(time.Now().Add(idleTimeout))
@@ -125,7 +129,7 @@ func (s *Server) answer(ctx context.Context, conn *halfopen.Conn) {
 }
 
 // login returns who the client has proved to be.
-func (s *Server) login(conn io.ReadWriter) (name string, err error) {
+func (s *Server) login(ctx context.Context, conn *halfopen.Conn) (name string, err error) {
 	salt := make([]byte, 4)
 	_, _ = rand.Read(salt) // it never fails
 	if _, err := expect(conn, 'M'); err != nil {
@@ -138,14 +142,25 @@ func (s *Server) login(conn io.ReadWriter) (name string, err error) {
 	if err != nil {
 		return "", err
 	}
-	users, err := ReadUsers(s.cfg.UsersFile)
-	if err != nil {
-		s.log.Error("nobody can log in", "error", err)
+	fields := strings.Split(proof, "\x00")
+	var unreadable error
+	right, err := s.guesses.Try(ctx, halfopen.AddrOf(conn.RemoteAddr()), func() bool {
+		var users Users
+		users, unreadable = ReadUsers(s.cfg.UsersFile)
+		return len(fields) == 3 && users.admit(fields[0], string(salt), fields[1])
+	})
+	if unreadable != nil {
+		s.log.Error("nobody can log in", "error", unreadable)
 		return "", errors.New("pcp.pgpool.users_file cannot be read: the log says why")
 	}
-	fields := strings.Split(proof, "\x00")
-	if len(fields) != 3 || !users.admit(fields[0], string(salt), fields[1]) {
-		return "", errors.New("wrong user name or password")
+	if !right {
+		if s.deps.Refused != nil {
+			s.deps.Refused()
+		}
+		return "", cmp.Or(err, errors.New("wrong user name or password"))
+	}
+	if !conn.TryAdmit() {
+		return "", fmt.Errorf("%d operator connections are open already: close some, or try again later", maxOperators)
 	}
 	_, err = conn.Write(message('r', "AuthenticationOK"))
 	return fields[0], err
