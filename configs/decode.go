@@ -47,9 +47,7 @@ func (d *decoder) unread(path string) bool {
 
 // faultHere is fault for a key that is none of ours, or the second of its name.
 func (d *decoder) faultHere(p position, path, format string, args ...any) {
-	d.file.Faults = append(d.file.Faults, Fault{
-		File: d.file.Name, Line: p.line, Column: p.column, Path: path, Message: fmt.Sprintf(format, args...),
-	})
+	d.file.Faults.add(Fault{File: d.file.Name, Line: p.line, Column: p.column, Path: path, Message: fmt.Sprintf(format, args...)})
 }
 
 func (d *decoder) document(doc *ast.File, c *Config) {
@@ -69,6 +67,9 @@ func (d *decoder) document(doc *ast.File, c *Config) {
 
 // value decodes n into v. The position of path has been recorded.
 func (d *decoder) value(n ast.Node, path string, v reflect.Value) {
+	if _, scalar := n.(ast.ScalarNode); scalar {
+		d.file.secrets.note(path, positionOf(n), n.GetToken().Value)
+	}
 	switch n := n.(type) {
 	case *ast.AnchorNode, *ast.TagNode:
 		d.fault(path, "anchors and tags are not supported")
@@ -143,6 +144,10 @@ func (d *decoder) mapping(n ast.Node, path string, v reflect.Value) {
 		}
 		keyPath := join(path, key)
 		index, known := fields[key]
+		if !known && d.file.secrets.covers(p, key) {
+			d.faultHere(p, path, "unknown key %v", hidden)
+			continue
+		}
 		if !known {
 			d.faultHere(p, keyPath, "%s", unknownKey(key, v.Type()))
 			continue
@@ -163,8 +168,17 @@ func (d *decoder) sequence(n ast.Node, path string, v reflect.Value) {
 		d.fault(path, "want a list, got %s", kindOf(n))
 		return
 	}
+	if path == "backends" || path == "vip" || path == "watchdog.members" || strings.HasSuffix(path, ".hosts") {
+		if len(s.Values) > maxHosts {
+			d.fault(path, "want at most %d items, got %d", maxHosts, len(s.Values))
+			return
+		}
+	}
 	v.SetZero() // an empty list is none
 	for i, item := range s.Values {
+		if d.file.Faults.full() {
+			break
+		}
 		itemPath := fmt.Sprintf("%s[%d]", path, i)
 		d.file.at[itemPath] = positionOf(item)
 		elem := fresh(v.Type().Elem())
@@ -248,6 +262,10 @@ func (d *decoder) texts(n ast.Node, path string, v reflect.Value) {
 			d.faultHere(p, path, "a key must be a plain word")
 			continue
 		}
+		if d.file.secrets.covers(p, key) && !strings.HasPrefix(key, "/") {
+			d.faultHere(p, path, "invalid key %v", hidden)
+			continue
+		}
 		keyPath := join(path, key)
 		if all.MapIndex(reflect.ValueOf(key)).IsValid() {
 			d.faultHere(p, keyPath, "duplicate key")
@@ -255,6 +273,7 @@ func (d *decoder) texts(n ast.Node, path string, v reflect.Value) {
 		}
 		d.file.at[keyPath] = p
 		value := reflect.New(v.Type().Elem()).Elem()
+		d.file.secrets.note(keyPath, positionOf(entry.Value), entry.Value.GetToken().Value)
 		d.string(entry.Value, keyPath, value)
 		all.SetMapIndex(reflect.ValueOf(key), value)
 	}

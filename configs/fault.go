@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
 )
 
 // Fault is one thing that is wrong, or worth a warning, at one place of a file.
@@ -44,9 +46,20 @@ func (fs Faults) Error() string {
 	return strings.Join(lines, "\n")
 }
 
-// sort orders by position; faults of one place keep the order of their finding.
-func (fs Faults) sort() {
-	slices.SortStableFunc(fs, func(a, b Fault) int {
+// full reports whether add takes no more faults.
+func (fs Faults) full() bool { return len(fs) > inputlimit.MaxFaults }
+
+// add inserts a fault by its position, behind others of the same place. The first fault beyond the limit becomes a note
+// that the list is incomplete.
+func (fs *Faults) add(f Fault) {
+	if fs.full() {
+		return
+	}
+	if len(*fs) == inputlimit.MaxFaults {
+		f = Fault{File: f.File, Message: fmt.Sprintf("only the first %d messages are shown", inputlimit.MaxFaults)}
+	}
+	*fs = append(*fs, f)
+	slices.SortStableFunc(*fs, func(a, b Fault) int {
 		return cmp.Or(cmp.Compare(a.Line, b.Line), cmp.Compare(a.Column, b.Column))
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/goccy/go-yaml/parser"
 
 	"github.com/pgproxy/pgproxy/failover"
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/textfile"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/pcp"
@@ -24,7 +26,8 @@ type File struct {
 	Faults   Faults
 	Warnings Faults
 
-	at map[string]position // of the keys and items that were written, by path
+	at      map[string]position // of the keys and items that were written, by path
+	secrets secrets
 }
 
 // position is a place in the file, both from 1.
@@ -34,15 +37,25 @@ type position struct{ line, column int }
 // relative paths begin.
 func Parse(name string, data []byte) *File {
 	f := &File{Name: name, at: make(map[string]position)}
+	if len(data) > inputlimit.MaxFile {
+		f.Faults = Faults{{File: name, Message: fmt.Sprintf("the file is longer than %d bytes", inputlimit.MaxFile)}}
+		return f
+	}
 	data, err := textfile.UTF8(data)
 	if err != nil {
 		f.AddFault("", "%v", err)
 		return f
 	}
+	tokens, exceeded := tokenize(name, data)
+	if exceeded != nil {
+		f.Faults = Faults{*exceeded}
+		return f
+	}
+	f.secrets = findSecrets(string(data))
 	// Duplicate keys are allowed here because the decoder reports them, all at once.
-	doc, err := parser.ParseBytes(data, 0, parser.AllowDuplicateMapKey())
+	doc, err := parser.Parse(tokens, 0, parser.AllowDuplicateMapKey())
 	if err != nil {
-		f.Faults = Faults{syntaxFault(name, err)}
+		f.Faults = Faults{f.syntaxFault(err)}
 		return f
 	}
 	f.Config = Default()
@@ -50,36 +63,37 @@ func Parse(name string, data []byte) *File {
 	d.document(doc, f.Config)
 	f.resolvePaths()
 
-	v := validator{Config: f.Config, fault: func(path, format string, args ...any) {
+	v := validator{Config: f.Config, patterns: new(inputlimit.Patterns), fault: func(path, format string, args ...any) {
 		// What could not be read was reported already, and its value is only the default.
 		// The hosts of one entry have the same faults in the keys that they share.
-		if !d.unread(path) && !slices.Contains(f.Faults, f.faultAt(path, format, args...)) {
+		if !f.Faults.full() && !d.unread(path) && !slices.Contains(f.Faults, f.faultAt(path, format, args...)) {
 			f.AddFault(path, format, args...)
 		}
 	}}
 	v.origins = v.expandHosts()
 	v.validate()
 	f.warn(v.origins)
-	f.Faults.sort()
 	return f
 }
 
 // AddFault reports a fault of the key at path, or where the file does not have that
 // key, of the nearest one around it.
 func (f *File) AddFault(path, format string, args ...any) {
-	f.Faults = append(f.Faults, f.faultAt(path, format, args...))
-	f.Faults.sort()
+	if !f.Faults.full() {
+		f.Faults.add(f.faultAt(path, format, args...))
+	}
 }
 
 // AddWarning is AddFault for what may be wrong but need not.
 func (f *File) AddWarning(path, format string, args ...any) {
-	f.Warnings = append(f.Warnings, f.faultAt(path, format, args...))
-	f.Warnings.sort()
+	if !f.Warnings.full() {
+		f.Warnings.add(f.faultAt(path, format, args...))
+	}
 }
 
 func (f *File) faultAt(path, format string, args ...any) Fault {
 	p := f.position(path)
-	return Fault{File: f.Name, Line: p.line, Column: p.column, Path: path, Message: fmt.Sprintf(format, args...)}
+	return Fault{File: f.Name, Line: p.line, Column: p.column, Path: path, Message: inputlimit.Shorten(f.secrets.sprintf(path, format, args...))}
 }
 
 func (f *File) position(path string) position {
@@ -146,21 +160,27 @@ func (f *File) warn(from origins) {
 	}
 }
 
-// syntaxFault turns the parser's error, whose text is made for a terminal, into a fault.
-func syntaxFault(name string, err error) Fault {
-	fault := Fault{File: name, Line: 1, Column: 1, Message: err.Error()}
+// quotedText matches the part of a parser's message that repeats text of the file.
+var quotedText = regexp.MustCompile(`:? ?"(?:[^"\\]|\\.)*"`)
+
+// syntaxFault turns the parser's error, whose text is made for a terminal and shows lines of the file, into a fault.
+func (f *File) syntaxFault(err error) Fault {
+	fault := Fault{File: f.Name, Line: 1, Column: 1, Message: "invalid YAML"}
 	var e yaml.Error
 	if !errors.As(err, &e) {
 		return fault
 	}
-	fault.Message = e.GetMessage()
+	fault.Message = quotedText.ReplaceAllString(e.GetMessage(), "")
 	if tk := e.GetToken(); tk != nil && tk.Position != nil {
 		fault.Line, fault.Column = tk.Position.Line, tk.Position.Column
+		if _, ok := f.secrets.from[fault.Line]; ok { // some messages quote one character
+			fault.Message = "invalid YAML in a line that may have a secret; secrets are files, and none belongs here"
+		}
 		if strings.Contains(tk.Value, "\u00a0") {
 			fault.Message = "a non-breaking space, as web pages have it, separates nothing; use ordinary ones"
 		}
 	}
-	if strings.Contains(fault.Message, "'\t'") {
+	if strings.Contains(e.GetMessage(), "'\t'") {
 		fault.Message = "a tab cannot indent; use spaces"
 	}
 	return fault

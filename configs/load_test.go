@@ -224,7 +224,7 @@ func TestBadFiles(t *testing.T) {
 			"4:12: watchdog.listen: listen.address has that port already: *:9719",
 		},
 		"scalar": {
-			`1:1: want keys and values, got the text "pgproxy"`,
+			`1:1: want keys and values, got (hidden: may be secret)`,
 		},
 		"syntax": {
 			"2:1: ',' or '}' must be specified",

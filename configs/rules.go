@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -85,7 +84,10 @@ func (v validator) function(path, name string) {
 }
 
 func (v validator) pattern(path, pattern string) {
-	if _, err := regexp.Compile(pattern); err != nil {
+	if pattern == "" {
+		return
+	}
+	if _, err := v.patterns.Compile(pattern); err != nil {
 		v.fault(path, "%s", strings.TrimPrefix(err.Error(), "error parsing regexp: "))
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover"
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/proxy"
@@ -31,8 +32,9 @@ var inlinePassword = regexp.MustCompile(`\bpassword\s*=|://[^@/]*:[^@/]*@`)
 // validator checks a Config and reports what is wrong, each by its path.
 type validator struct {
 	*Config
-	origins origins
-	fault   func(path, format string, args ...any)
+	origins  origins
+	patterns *inputlimit.Patterns
+	fault    func(path, format string, args ...any)
 }
 
 func (v validator) validate() {
@@ -238,13 +240,15 @@ func (v validator) balance() {
 	oneOf(v, "balance.consistency", b.Consistency, lb.ConsistencyUser, lb.ConsistencySession, lb.ConsistencyEventual, lb.ConsistencyPrimary)
 	v.duration("balance.max_lag", b.MaxLag, 0, 30*day)
 	oneOf(v, "balance.transactions", b.Transactions, lb.TransactionsPrimary, lb.TransactionsUntilWrite)
+	reads := make(map[string]bool)
 	for i, name := range b.ReadFunctions {
+		reads[name] = true
 		v.function(fmt.Sprintf("balance.read_functions[%d]", i), name)
 	}
 	for i, name := range b.WriteFunctions {
 		path := fmt.Sprintf("balance.write_functions[%d]", i)
 		v.function(path, name)
-		if slices.Contains(b.ReadFunctions, name) {
+		if reads[name] {
 			v.fault(path, "%q is in read_functions too", name)
 		}
 	}

@@ -3,8 +3,8 @@ package proxy
 import (
 	"fmt"
 	"io"
-	"os"
 
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/proxy/auth"
@@ -73,7 +73,7 @@ func loadFile[T any](key, path string, parse func(r io.Reader, name string) (*T,
 	if path == "" {
 		return nil, nil
 	}
-	f, err := os.Open(path)
+	f, err := inputlimit.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("load %s: %w", key, err)
 	}

@@ -2,14 +2,12 @@ package main
 
 import (
 	"context"
-	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"net"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,6 +18,8 @@ import (
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/failover/drbd"
+	"github.com/pgproxy/pgproxy/internal/certfile"
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/secretfile"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/pcp/pgpool"
@@ -173,7 +173,7 @@ func readConfig(path string) (*loaded, error) {
 	if path == "" {
 		return nil, usageError{errors.New("which file? use -c FILE")}
 	}
-	data, err := os.ReadFile(path)
+	data, err := readConfigText(path)
 	if err != nil {
 		return nil, fmt.Errorf("read configuration: %w", err)
 	}
@@ -182,6 +182,15 @@ func readConfig(path string) (*loaded, error) {
 		checkFiles(f.File)
 	}
 	return f, nil
+}
+
+// readConfigText reads a configuration file. It returns the beginning of one that is too long, which configs.Parse refuses.
+func readConfigText(path string) ([]byte, error) {
+	data, err := inputlimit.ReadFile(path, inputlimit.MaxFile)
+	if errors.Is(err, inputlimit.ErrTooLong) {
+		err = nil
+	}
+	return data, err
 }
 
 // checkFiles opens the files that the configuration names and adds what is wrong with
@@ -288,7 +297,7 @@ func openRules[T any](path string, parse func(io.Reader, string) (*T, error)) (*
 	if path == "" {
 		return nil, nil
 	}
-	file, err := os.Open(path)
+	file, err := inputlimit.Open(path)
 	if err != nil {
 		return nil, err
 	}
@@ -306,7 +315,7 @@ func checkKeyPair(f *configs.File, section, cert, key string) {
 		return
 	}
 	file.Close()
-	if _, err := tls.LoadX509KeyPair(cert, key); err != nil {
+	if _, err := certfile.LoadKeyPair(cert, key); err != nil {
 		f.AddFault(section+".cert_file", "%v", err)
 	}
 }
@@ -315,7 +324,7 @@ func checkAuthorities(f *configs.File, path, file string) {
 	if file == "" {
 		return
 	}
-	pem, err := os.ReadFile(file)
+	pem, err := inputlimit.ReadFile(file, inputlimit.MaxFile)
 	if err != nil {
 		f.AddFault(path, "%v", err)
 		return

@@ -14,8 +14,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgproxy/pgproxy/configs/importer"
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/secretfile"
 )
+
+// maxImportFile is the size limit of each imported file, in bytes. A userlist.txt with 50,000 SCRAM verifiers fits.
+const maxImportFile = 8 << 20
 
 // importCommand writes pgproxy's configuration from that of pgpool-II or PgBouncer.
 type importCommand struct {
@@ -75,7 +79,8 @@ func (c *importCommand) take(files []string) error {
 
 // Run writes the files and prints the summary. Where one of them is there already it writes none.
 func (c *importCommand) Run() error {
-	result, err := importer.Import(c.Source, importer.Options{ReadFile: os.ReadFile, Secret: c.secret, Others: c.Others})
+	read := func(path string) ([]byte, error) { return inputlimit.ReadFile(path, maxImportFile) }
+	result, err := importer.Import(c.Source, importer.Options{ReadFile: read, Secret: c.secret, Others: c.Others})
 	if err != nil {
 		return err
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/health"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/proxy"
 )
@@ -75,7 +76,7 @@ func readAgain(c *configs.Config) map[string]readFile {
 	}
 	read := make(map[string]readFile)
 	for key, path := range paths {
-		if content, err := os.ReadFile(path); err == nil {
+		if content, err := inputlimit.ReadFile(path, inputlimit.MaxFile); err == nil {
 			read[key] = readFile{path, sha256.Sum256(content)}
 		}
 	}
@@ -327,7 +328,7 @@ func (r *reloader) changed() bool {
 		r.seen = now
 		return false
 	}
-	data, err := os.ReadFile(r.path)
+	data, err := readConfigText(r.path)
 	return err == nil && sha256.Sum256(data) != r.tried
 }
 

@@ -120,7 +120,7 @@ func (m *member) pageCertificate() func() (*tls.Certificate, error) {
 			return own()
 		}
 		return current.Get(func() (*tls.Certificate, error) {
-			c, err := tls.LoadX509KeyPair(files.CertFile, files.KeyFile)
+			c, err := certfile.LoadKeyPair(files.CertFile, files.KeyFile)
 			if err != nil {
 				return nil, fmt.Errorf("load listen.tls.cert_file and key_file: %w", err)
 			}

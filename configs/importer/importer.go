@@ -11,6 +11,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/textfile"
 )
 
@@ -64,16 +65,28 @@ type Options struct {
 	Others map[string]string
 }
 
+// Limits on the input, over all files. Options.ReadFile limits the size of each file.
+const (
+	maxLine     = 64 << 10 // bytes
+	maxLines    = 100_000
+	maxSections = 20_000  // entries of [databases], and of [users]
+	maxKeys     = 200_000 // in those entries; each item of a list counts
+	maxServers  = 128     // as in pgpool-II; also of watchdog members
+)
+
 // sectionLine finds out which product a file belongs to: pgpool.conf has no sections.
 var sectionLine = regexp.MustCompile(`(?m)^\s*\[(pgbouncer|databases|users|peers)\]`)
 
 // Import translates pgpool.conf or pgbouncer.ini, with the files that belong to it. The
-// error has all faults of the files, each with its line.
+// error has the faults of the files, each with its line.
 func Import(path string, o Options) (*Result, error) {
 	t := &translation{path: path, Options: o}
 	text, err := t.text(path)
 	if err != nil {
 		return nil, err
+	}
+	if err := t.includes.Enter(path, len(text)); err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	if sectionLine.MatchString(text) {
 		t.product = "PgBouncer"
@@ -82,8 +95,8 @@ func Import(path string, o Options) (*Result, error) {
 		t.product = "pgpool-II"
 		t.pgpool(text)
 	}
-	if len(t.faults) > 0 {
-		return nil, errors.Join(t.faults...)
+	if err := t.faults.Err(); err != nil {
+		return nil, err
 	}
 	return t.result()
 }
@@ -104,7 +117,10 @@ type translation struct {
 	agents   bool
 
 	notes  []Note
-	faults []error
+	faults inputlimit.Faults
+
+	includes            inputlimit.Includes
+	lineCount, keyCount int // of all files so far
 }
 
 // member is one host of a cluster.
@@ -133,7 +149,17 @@ func (t *translation) text(path string) (string, error) {
 		}
 		data = []byte(string(runes))
 	}
-	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(data)), nil
+	text := strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(data))
+	number := 0
+	for line := range strings.Lines(text) {
+		if number++; len(line) > maxLine {
+			return "", fmt.Errorf("%s:%d: the line is longer than %d bytes", path, number, maxLine)
+		}
+	}
+	if t.lineCount += number; t.lineCount > maxLines {
+		return "", fmt.Errorf("%s: the files have more than %d lines in all", path, maxLines)
+	}
+	return text, nil
 }
 
 // lines splits the text of a configuration. Copied from a web page it has spaces that do not break.
@@ -148,7 +174,7 @@ func (t *translation) beside(name string) (path, text string, found bool) {
 	text, err := t.text(path)
 	if err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {
-			t.faults = append(t.faults, err)
+			t.faults.Add(t.path, err.Error())
 		}
 		return path, "", false
 	}
@@ -177,7 +203,7 @@ func (t *translation) absolute(name string) string {
 
 // fault reports a line that cannot be understood.
 func (t *translation) fault(s setting, format string, args ...any) {
-	t.faults = append(t.faults, fmt.Errorf("%s: %s: %s", s.place(), s.name, fmt.Sprintf(format, args...)))
+	t.faults.Add(s.place(), s.name+": "+fmt.Sprintf(format, args...))
 }
 
 // note reports what has become of a setting.

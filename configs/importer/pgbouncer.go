@@ -14,7 +14,7 @@ import (
 func (t *translation) pgbouncer(text string) {
 	t.given = make(map[string]setting)
 	var file ini
-	t.readPgBouncer(&file)(t.path, text, 0)
+	t.readPgBouncer(&file)(t.path, text)
 	t.apply(pgbouncerRules)
 	t.listen(t.get("listen_addr"), t.get("listen_port"))
 	t.pgbouncerServers(file.databases)
@@ -44,6 +44,10 @@ func (t *translation) pgbouncerServers(databases []section) {
 				address = name + ":" + port
 			}
 			i := slices.IndexFunc(hosts, func(h host) bool { return h.address == address })
+			if i < 0 && len(hosts) == maxServers {
+				t.faults.Stop(db.place(), fmt.Sprintf("more than %d servers", maxServers))
+				return
+			}
 			if i < 0 {
 				i, hosts = len(hosts), append(hosts, host{address: address})
 			}
@@ -51,7 +55,7 @@ func (t *translation) pgbouncerServers(databases []section) {
 		}
 	}
 	if len(hosts) == 0 {
-		t.faults = append(t.faults, fmt.Errorf("%s: the section [databases] names no database: there is no server", t.path))
+		t.faults.Add(t.path, "the section [databases] names no database: there is no server")
 		return
 	}
 	names := make([]string, len(hosts))

@@ -37,15 +37,18 @@ type ini struct {
 
 // readPgBouncer reads a file in the syntax of pgbouncer.ini. Included files begin in the
 // section that the other one is in.
-func (t *translation) readPgBouncer(into *ini) func(path, text string, depth int) {
-	var read func(path, text string, depth int)
-	read = func(path, text string, depth int) {
+func (t *translation) readPgBouncer(into *ini) func(path, text string) {
+	var read func(path, text string)
+	read = func(path, text string) {
 		for i, line := range lines(text) {
+			if t.faults.Stopped() {
+				return
+			}
 			line = strings.TrimSpace(line)
 			s := setting{file: path, line: i + 1, name: "line", value: line}
 			if file, ok := strings.CutPrefix(line, "%include"); ok && strings.TrimLeft(file, " \t") != file {
 				s.name, s.value = "%include", strings.TrimSpace(file)
-				t.include(s, depth, read)
+				t.include(s, read)
 				continue
 			}
 			if line == "" || line[0] == '#' || line[0] == ';' {
@@ -63,7 +66,7 @@ func (t *translation) readPgBouncer(into *ini) func(path, text string, depth int
 			}
 			m := iniLine.FindStringSubmatch(line)
 			if m == nil {
-				t.fault(s, "want name = value, got %q", line)
+				t.fault(s, "want name = value") // the line may have a password
 				continue
 			}
 			s.name, s.value = m[1]+m[2], m[3]
@@ -88,6 +91,10 @@ func (t *translation) iniSetting(into *ini, s setting) {
 		if into.section == "users" {
 			list = &into.users
 		}
+		if t.keyCount += len(keys) + strings.Count(s.value, ","); t.keyCount > maxKeys || len(*list) == maxSections {
+			t.faults.Stop(s.place(), fmt.Sprintf("[%s] has more than %d entries or %d settings", into.section, maxSections, maxKeys))
+			return
+		}
 		for i, other := range *list {
 			if other.name == s.name {
 				*list = append((*list)[:i:i], (*list)[i+1:]...)
@@ -111,7 +118,7 @@ func connectionSettings(s setting) ([]setting, error) {
 	for rest := strings.TrimSpace(s.value); rest != ""; rest = strings.TrimSpace(rest) {
 		name, value, found := strings.Cut(rest, "=")
 		if name = strings.TrimSpace(name); !found || name == "" || strings.ContainsAny(name, " \t") {
-			return nil, fmt.Errorf("want key=value, got %q", strings.Fields(rest)[0]) // a password may follow
+			return nil, fmt.Errorf("want key=value as item number %d", len(all)+1) // the text may be part of a password
 		}
 		value = strings.TrimLeft(value, " \t")
 		if text, quoted := strings.CutPrefix(value, "'"); quoted {
@@ -123,7 +130,7 @@ func connectionSettings(s setting) ([]setting, error) {
 			value, rest, _ = strings.Cut(value, " ")
 		}
 		if value == "" {
-			return nil, fmt.Errorf("%s has no value", name)
+			return nil, fmt.Errorf("item number %d has no value", len(all)+1)
 		}
 		all = append(all, setting{file: s.file, line: s.line, name: name, value: value})
 	}
@@ -157,7 +164,7 @@ func (t *translation) readUserlist(path, text string) []login {
 		_, rest, second := strings.Cut(rest, `"`)
 		password, _, closed := unquote(rest, '"')
 		if line[0] != '"' || !ok || !second || !closed {
-			t.faults = append(t.faults, fmt.Errorf(`%s:%d: want "user" "password"`, path, i+1))
+			t.faults.Add(fmt.Sprintf("%s:%d", path, i+1), `want "user" "password"`)
 			continue
 		}
 		all = append(all, login{name, password})

@@ -15,13 +15,13 @@ import (
 // pgpool translates pgpool.conf and the files beside it.
 func (t *translation) pgpool(text string) {
 	t.given = make(map[string]setting)
-	t.readPgpool(t.path, text, 0)
+	t.readPgpool(t.path, text)
 	t.apply(pgpoolRules)
 	t.pgpoolListeners()
 	members := t.pgpoolMembers()
 	servers := t.pgpoolServers(members)
 	if len(servers) == 0 {
-		t.faults = append(t.faults, fmt.Errorf("%s: backend_hostname0 is missing: there is no server", t.path))
+		t.faults.Add(t.path, "backend_hostname0 is missing: there is no server")
 		return
 	}
 	t.pgpoolFailover(servers, members)
@@ -39,6 +39,10 @@ func (t *translation) numbers(name string) []int {
 				all = append(all, n)
 			}
 		}
+	}
+	if len(all) > maxServers {
+		t.faults.Stop(t.path, fmt.Sprintf("more than %d settings %sN", maxServers, name))
+		return nil
 	}
 	slices.Sort(all)
 	return all
@@ -129,7 +133,7 @@ func (t *translation) pgpoolMembers() []watchdogMember {
 		slices.SortFunc(all, func(a, b watchdogMember) int { return strings.Compare(a.host, b.host) })
 	}
 	if len(all) < 2 {
-		t.faults = append(t.faults, fmt.Errorf("%s: use_watchdog is on, and there are no two hosts in hostname0, hostname1 (4.1: wd_hostname, other_pgpool_hostname0)", t.path))
+		t.faults.Add(t.path, "use_watchdog is on, and there are no two hosts in hostname0, hostname1 (4.1: wd_hostname, other_pgpool_hostname0)")
 	} else if len(all)%2 == 0 {
 		t.warn(t.get("use_watchdog"), fmt.Sprintf("pgproxy works while a majority of its members is there: %d of these %d. "+
 			"Add a witness, a small machine without a server, so that %d may be lost (docs/operations.md)", len(all)/2+1, len(all), len(all)/2))
@@ -424,7 +428,7 @@ func (t *translation) pgpoolAuthentication() {
 	if t.on("enable_pool_hba") {
 		path, text, found := t.beside("pool_hba.conf")
 		if !found {
-			t.faults = append(t.faults, fmt.Errorf("%s: enable_pool_hba is on, and the file is missing", path))
+			t.faults.Add(path, "enable_pool_hba is on, and the file is missing")
 			return
 		}
 		source, lines = filepath.Base(path), t.rulesOf(path, text)

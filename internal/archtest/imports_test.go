@@ -45,6 +45,7 @@ var imports = map[string]struct {
 	"proxy/netpoll":                {nil, "event loops know nothing of whom they serve"},
 	"proxy/pool":                   {[]string{"internal/cluster", "internal/pgwire", "proxy/session"}, "pools know neither clients, nor event loops, nor how to log in; of package session they have the values alone that say what is left in a connection and whom it suits, and compare them for each transaction"},
 	"proxy/session":                {[]string{"internal/cluster", "internal/pgwire", "lb"}, "the session core is driven by proxy, never the other way round"},
+	"internal/certfile":            {[]string{"internal/inputlimit"}, "it reads files of bounded size, and knows nobody else"},
 	"internal/identity":            {nil, "certificates are made of the secret and nothing else"},
 	"internal/testing/late":        {nil, "it is a mark on errors"},
 	"internal/testing/noring":      {nil, "it is a filter of system calls"},
@@ -74,7 +75,7 @@ var imports = map[string]struct {
 // import them.
 var shared = []string{
 	"internal/certfile", "internal/collector", "internal/exhaustion", "internal/halfopen", "internal/holding", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
-	"internal/version",
+	"internal/inputlimit", "internal/version",
 }
 
 // testOnly are for tests, in addition to those below test/: what runs on database hosts may not link them. The rigs of
@@ -192,7 +193,7 @@ func TestImportsPointDownward(t *testing.T) {
 		}
 		may := slices.Concat(rule.may, shared)
 		if slices.Contains(shared, s.dir) {
-			may = nil
+			may = rule.may
 		}
 		if s.test {
 			may = slices.Concat(may, testImports)

@@ -3,11 +3,14 @@
 package certfile
 
 import (
+	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
 	"os"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
 )
 
 // Stamps tell whether up to three files were replaced, or others have taken their place: they differ then.
@@ -44,7 +47,7 @@ func (e *Expiry) Soon(path string, now time.Time) (end time.Time, soon bool) {
 	if path != e.path {
 		*e = Expiry{path: path}
 	}
-	text, _ := os.ReadFile(path) // whoever uses the file reports its faults
+	text, _ := inputlimit.ReadFile(path, inputlimit.MaxFile) // whoever uses the file reports its faults
 	if block, _ := pem.Decode(text); block != nil {
 		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
 			e.last = c
@@ -59,7 +62,7 @@ func (e *Expiry) Soon(path string, now time.Time) (end time.Time, soon bool) {
 
 // LoadPool reads the certificates of authorities.
 func LoadPool(path string) (*x509.CertPool, error) {
-	pem, err := os.ReadFile(path)
+	pem, err := inputlimit.ReadFile(path, inputlimit.MaxFile)
 	if err != nil {
 		return nil, err
 	}
@@ -68,4 +71,17 @@ func LoadPool(path string) (*x509.CertPool, error) {
 		return nil, fmt.Errorf("%s: no certificate in it", path)
 	}
 	return pool, nil
+}
+
+// LoadKeyPair is tls.LoadX509KeyPair for files of bounded size.
+func LoadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
+	cert, err := inputlimit.ReadFile(certFile, inputlimit.MaxFile)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	key, err := inputlimit.ReadFile(keyFile, inputlimit.MaxFile)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	return tls.X509KeyPair(cert, key)
 }

@@ -61,6 +61,9 @@ func ParseKeys(r io.Reader, path string) ([]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read secret file: %w", err)
 	}
+	if len(data) > maxSecret {
+		return nil, fmt.Errorf("secret file %s is longer than %d bytes", path, maxSecret)
+	}
 	first, second, two := strings.Cut(strings.TrimSuffix(string(data), "\n"), "\n")
 	secret, err := Parse(strings.NewReader(first), path)
 	if err != nil || !two {

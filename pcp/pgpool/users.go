@@ -2,6 +2,7 @@ package pgpool
 
 import (
 	"bufio"
+	"bytes"
 	"crypto/md5" //nolint:gosec // the protocol has no other
 	"crypto/subtle"
 	"encoding/hex"
@@ -10,8 +11,12 @@ import (
 	"io"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/secretfile"
 )
+
+// maxUsersFile is the size limit of a pcp.conf, in bytes. It is read at each login.
+const maxUsersFile = 1 << 20
 
 // Users are the operators: the md5 sum of the password, in hexadecimal, by name.
 type Users map[string]string
@@ -23,7 +28,11 @@ func ReadUsers(path string) (Users, error) {
 		return nil, err
 	}
 	defer f.Close()
-	users, err := parseUsers(f)
+	data, err := inputlimit.ReadAll(f, path, maxUsersFile)
+	if err != nil {
+		return nil, err
+	}
+	users, err := parseUsers(bytes.NewReader(data))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}

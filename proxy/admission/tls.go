@@ -62,7 +62,7 @@ func (t *clientTLS) reload() (*certificate, error) {
 }
 
 func (t *clientTLS) load() (*certificate, error) {
-	cert, err := tls.LoadX509KeyPair(t.cfg.CertFile, t.cfg.KeyFile)
+	cert, err := certfile.LoadKeyPair(t.cfg.CertFile, t.cfg.KeyFile)
 	if err != nil {
 		return nil, fmt.Errorf("load listen.tls.cert_file and key_file: %w", err)
 	}

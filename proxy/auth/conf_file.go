@@ -5,19 +5,28 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/textfile"
 )
 
-// maxConfSize bounds a pg_hba.conf, a pg_ident.conf, each file that they name, and a password file, in bytes.
-const maxConfSize = 4 << 20
+// Limits on a pg_hba.conf or pg_ident.conf together with the files that it names. A password file may have maxConfRules
+// entries. Package inputlimit has the limits on size and nesting.
+const (
+	maxConfRules = 50_000
+	maxConfWords = 500_000
+)
 
-// maxConfDepth is how deep files may name other files (PostgreSQL, CONF_FILE_MAX_DEPTH).
-const maxConfDepth = 10
+var (
+	errTooManyRules = fmt.Errorf("more than %d entries", maxConfRules)
+	errTooManyWords = fmt.Errorf("more than %d words, counting each list whenever it is named", maxConfWords)
+)
 
 // confFiles are the files that a pg_hba.conf or a pg_ident.conf names.
 type confFiles struct {
@@ -43,7 +52,7 @@ func listDir(dir string) ([]string, error) {
 
 // readRegular reads a file that another one names.
 func readRegular(path string) ([]byte, error) {
-	f, err := os.Open(path)
+	f, err := inputlimit.Open(path)
 	if err != nil {
 		return nil, err
 	}
@@ -56,75 +65,110 @@ func readRegular(path string) ([]byte, error) {
 	return readAll(f, path)
 }
 
-// confLine is a line cut into fields, each a list of tokens.
+// confLine is the place of a line, and what error messages may quote of it.
 type confLine struct {
-	file   string
-	number int // of the first line, where a backslash joins several
-	fields [][]token
+	file     string
+	number   int // of the first line, where a backslash joins several
+	quotable quotable
 }
+
+func (l confLine) place() string { return fmt.Sprintf("%s:%d", l.file, l.number) }
 
 // confReader reads a file of PostgreSQL's form with all that it includes (hba.c, tokenize_auth_file).
 type confReader struct {
-	files  confFiles
-	each   func(confLine) // is given the lines in their order
-	faults []error
+	files    confFiles
+	quotable func(fields [][]token) quotable
+	each     func(l confLine, fields [][]token) // is given the lines in their order
+
+	faults       inputlimit.Faults
+	includes     inputlimit.Includes
+	patterns     inputlimit.Patterns
+	rules, words int
 }
 
-// at notes a fault with its place.
-func (r *confReader) at(file string, line int, format string, args ...any) {
-	r.faults = append(r.faults, fmt.Errorf("%s:%d: %s", file, line, fmt.Sprintf(format, args...)))
+// at records an error in a line. Only at and stop may format text of the file, because they hide secrets.
+func (r *confReader) at(l confLine, format string, args ...any) {
+	r.faults.Add(l.place(), l.quotable.sprintf(format, args...))
 }
 
-// file reads the lines of a file.
-func (r *confReader) file(name, text string, depth int) {
-	for _, l := range splitLines(text) {
-		fields, err := splitFields(l.text)
-		if err != nil {
-			r.at(name, l.number, "%v", err)
-			continue
+// stop records that a limit is exceeded, which ends the reading. The limit's error quotes nothing.
+func (r *confReader) stop(l confLine, limit error) { r.faults.Stop(l.place(), limit.Error()) }
+
+// faultCount returns the number of errors so far.
+func (r *confReader) faultCount() int { return len(r.faults.List()) }
+
+// lines calls each for the lines of a file that have fields. from is the line that names the file.
+func (r *confReader) lines(from confLine, name, text string, each func(l confLine, fields [][]token)) {
+	if err := r.includes.Enter(name, len(text)); err != nil {
+		r.stop(from, err)
+		return
+	}
+	defer r.includes.Leave()
+	for number, line := range splitLines(text) {
+		if r.faults.Stopped() {
+			return
 		}
-		if len(fields) == 0 {
-			continue
+		l := confLine{file: name, number: number}
+		fields, words, err := splitFields(line, maxConfWords-r.words)
+		switch r.words += words; {
+		case errors.Is(err, errTooManyWords):
+			r.stop(l, err)
+		case err != nil:
+			r.at(l, "%s", word(err.Error()))
+		case len(fields) > 0:
+			each(l, fields)
 		}
-		if mark := typeset(fields); mark != "" {
-			r.at(name, l.number, "%s, as word processors and web pages have it: replace it by an ordinary one", mark)
-			continue
+	}
+}
+
+// line handles a rule or an include directive.
+func (r *confReader) line(l confLine, fields [][]token) {
+	l.quotable = r.quotable(fields)
+	if field, text, mark := typeset(fields); mark != "" {
+		r.at(l, "%q has %s, as word processors and web pages have it: replace it by an ordinary one in field %s", text, mark, word(strconv.Itoa(field)))
+		return
+	}
+	switch directive := word(fields[0][0].text); directive {
+	case "include", "include_if_exists", "include_dir":
+		if len(fields) != 2 || len(fields[1]) != 1 {
+			r.at(l, "%s needs the name of one file or directory", directive)
+			return
 		}
-		switch word := fields[0][0].text; word {
-		case "include", "include_if_exists", "include_dir":
-			if len(fields) != 2 || len(fields[1]) != 1 {
-				r.at(name, l.number, "%s needs the name of one file or directory", word)
-				continue
-			}
-			r.include(name, l.number, word, fields[1][0].text, depth+1)
-			continue
+		r.include(l, directive, fields[1][0].text)
+		return
+	}
+	if r.rules++; r.rules > maxConfRules {
+		r.stop(l, errTooManyRules)
+		return
+	}
+	before := r.faultCount()
+	for i := range fields {
+		was := fields[i][0].text
+		fields[i] = r.expand(l, fields[i])
+		if len(fields[i]) == 0 && r.faultCount() == before && i != 1 && i != 2 { // no databases, no users: the line is for nobody
+			r.at(l, "list %s is empty", was)
 		}
-		before := len(r.faults)
-		for i := range fields {
-			was := fields[i][0].text
-			fields[i] = r.expand(name, l.number, fields[i], depth+1)
-			if len(fields[i]) == 0 && len(r.faults) == before && i != 1 && i != 2 { // no databases, no users: the line is for nobody
-				r.at(name, l.number, "list %s is empty", was)
-			}
-		}
-		if len(r.faults) == before {
-			r.each(confLine{file: name, number: l.number, fields: fields})
-		}
+	}
+	if r.faultCount() == before {
+		l.quotable = r.quotable(fields) // a list may have brought a secret
+		r.each(l, fields)
 	}
 }
 
 // include reads the lines of the files that a line includes.
-func (r *confReader) include(from string, line int, word, name string, depth int) {
-	if depth > maxConfDepth {
-		r.at(from, line, "%s %s: files include each other more than %d deep", word, name, maxConfDepth)
-		return
+func (r *confReader) include(l confLine, directive word, name string) {
+	failed := func(err error) {
+		if !l.quotable.all { // the error contains the name
+			err = errors.New("the file or directory cannot be read")
+		}
+		r.at(l, "%s: %s", directive, word(err.Error()))
 	}
-	path := beside(from, name)
+	path := beside(l.file, name)
 	paths := []string{path}
-	if word == "include_dir" {
+	if directive == "include_dir" {
 		names, err := r.files.list(path)
 		if err != nil {
-			r.at(from, line, "%s: %v", word, err)
+			failed(err)
 			return
 		}
 		paths = paths[:0]
@@ -133,50 +177,59 @@ func (r *confReader) include(from string, line int, word, name string, depth int
 				paths = append(paths, filepath.Join(path, n))
 			}
 		}
+		r.countFiles(l, 1+len(names)-len(paths))
 	}
 	for _, p := range paths {
-		text, err := r.files.read(p)
-		if errors.Is(err, os.ErrNotExist) && word == "include_if_exists" {
+		if r.faults.Stopped() {
 			return
 		}
-		if err != nil {
-			r.at(from, line, "%s: %v", word, err)
-			continue
+		switch text, err := r.files.read(p); {
+		case errors.Is(err, os.ErrNotExist) && directive == "include_if_exists":
+			r.countFiles(l, 1)
+		case err != nil:
+			failed(err)
+		default:
+			r.lines(l, p, string(text), r.line)
 		}
-		r.file(p, string(text), depth)
+	}
+}
+
+// countFiles counts files that were looked at but not read.
+func (r *confReader) countFiles(l confLine, n int) {
+	if err := r.includes.Count(n, 0); err != nil {
+		r.stop(l, err)
 	}
 }
 
 // expand replaces each "@file" by the tokens of that file.
-func (r *confReader) expand(from string, line int, field []token, depth int) []token {
+func (r *confReader) expand(l confLine, field []token) []token {
 	isFile := func(t token) bool { return !t.quoted && len(t.text) > 1 && t.text[0] == '@' }
 	if !slices.ContainsFunc(field, isFile) {
 		return field
 	}
 	var out []token
 	for _, t := range field {
+		if r.faults.Stopped() {
+			break
+		}
 		if !isFile(t) {
 			out = append(out, t)
 			continue
 		}
-		if depth > maxConfDepth {
-			r.at(from, line, "read list %s: files name each other more than %d deep", t.text, maxConfDepth)
-			continue
-		}
-		path := beside(from, t.text[1:])
+		path := beside(l.file, t.text[1:])
 		text, err := r.files.read(path)
 		if err != nil {
-			r.at(from, line, "read list %s: %v", t.text, err)
+			r.at(l, "read list %s: %v", t.text, err)
 			continue
 		}
-		for _, l := range splitLines(string(text)) {
-			fields, err := splitFields(l.text)
-			if err != nil {
-				r.at(path, l.number, "%v", err)
-				continue
+		r.lines(l, path, string(text), func(inner confLine, fields [][]token) {
+			if l.quotable.all {
+				inner.quotable = quotableOf(fields)
 			}
-			out = append(out, r.expand(path, l.number, slices.Concat(fields...), depth+1)...)
-		}
+			for _, f := range fields {
+				out = append(out, r.expand(inner, f)...)
+			}
+		})
 	}
 	return out
 }
@@ -189,14 +242,11 @@ func beside(from, name string) string {
 	return filepath.Join(filepath.Dir(from), name)
 }
 
-// readAll reads a file of bounded length.
+// readAll reads a text file of bounded length.
 func readAll(r io.Reader, name string) ([]byte, error) {
-	b, err := io.ReadAll(io.LimitReader(r, maxConfSize+1))
+	b, err := inputlimit.ReadAll(r, name, inputlimit.MaxFile)
 	if err != nil {
-		return nil, fmt.Errorf("read %s: %w", name, err)
-	}
-	if len(b) > maxConfSize {
-		return nil, fmt.Errorf("read %s: longer than %d bytes", name, maxConfSize)
+		return nil, err
 	}
 	if b, err = textfile.UTF8(b); err != nil {
 		return nil, fmt.Errorf("read %s: %w", name, err)
@@ -204,36 +254,29 @@ func readAll(r io.Reader, name string) ([]byte, error) {
 	return b, nil
 }
 
-// textLine is a line with its continuations; number is that of its first.
-type textLine struct {
-	number int
-	text   string
-}
-
-// splitLines joins lines that end in a backslash. A backslash before an empty
+// splitLines yields each line with its number, and joins lines that end in a backslash. A backslash before an empty
 // line ends there (tokenize_auth_file does so: the backslash must be new).
-func splitLines(text string) []textLine {
-	var out []textLine
-	lines := strings.Split(text, "\n")
-	for i := 0; i < len(lines); i++ {
-		number := i + 1
-		var text []byte
-		joined := 0 // length of text after the last backslash was taken off
-		for {
-			text = bytes.TrimRight(append(text, lines[i]...), "\r")
-			if len(text) <= joined || text[len(text)-1] != '\\' {
-				break
+func splitLines(text string) iter.Seq2[int, string] {
+	return func(yield func(int, string) bool) {
+		var line []byte
+		number, first := 0, 1
+		for part := range strings.SplitSeq(text, "\n") {
+			number++
+			joined := len(line) // after the last backslash was taken off
+			line = bytes.TrimRight(append(line, part...), "\r")
+			if len(line) > joined && line[len(line)-1] == '\\' {
+				line = line[:len(line)-1]
+				continue
 			}
-			text = text[:len(text)-1]
-			joined = len(text)
-			if i+1 == len(lines) {
-				break
+			if !yield(first, string(line)) {
+				return
 			}
-			i++
+			line, first = line[:0], number+1
 		}
-		out = append(out, textLine{number: number, text: string(text)})
+		if len(line) > 0 {
+			yield(first, string(line))
+		}
 	}
-	return out
 }
 
 // token is a word of a line. A quoted one has lost its special meaning.
@@ -247,17 +290,19 @@ func (t token) is(keyword string) bool { return !t.quoted && t.text == keyword }
 
 // splitFields cuts a line into fields, each a list of tokens. A field goes on
 // after a comma that ends a token, also over blanks; a comma that follows a
-// blank does not join (PostgreSQL, next_field_expand).
-func splitFields(line string) ([][]token, error) {
-	var fields [][]token
+// blank does not join (PostgreSQL, next_field_expand). It fails if there are more than limit tokens.
+func splitFields(line string, limit int) (fields [][]token, tokens int, err error) {
 	comma := false
 	for rest := line; ; {
 		tok, tail, endsInComma, err := nextToken(rest)
 		if err != nil {
-			return nil, err
+			return nil, tokens, err
 		}
 		if tok == nil {
-			return fields, nil
+			return fields, tokens, nil
+		}
+		if tokens++; tokens > limit {
+			return nil, tokens, errTooManyWords
 		}
 		if comma {
 			fields[len(fields)-1] = append(fields[len(fields)-1], *tok)
@@ -319,18 +364,21 @@ func nextToken(s string) (tok *token, rest string, comma bool, err error) {
 	return &token{text: text.String(), quoted: quoted}, s[i:], comma, nil
 }
 
-// typeset names a character that looks like a quote or a blank and is none. PostgreSQL would take it for a part of the name.
-func typeset(fields [][]token) string {
-	for _, t := range slices.Concat(fields...) {
-		switch {
-		case t.quoted:
-		case strings.ContainsAny(t.text, "“”„‟‘’«»"):
-			return fmt.Sprintf("%s has a typographic quote", t.text)
-		case strings.ContainsAny(t.text, "\u00a0\u202f\u2007"):
-			return fmt.Sprintf("%q has a non-breaking space", t.text)
+// typeset finds a character that looks like a quote or a blank and is none. PostgreSQL would take it for a part of the name.
+// It returns the number of the field, from 1, the token, and a name for the character, which is "" if there is none.
+func typeset(fields [][]token) (field int, text string, mark word) {
+	for i, f := range fields {
+		for _, t := range f {
+			switch {
+			case t.quoted:
+			case strings.ContainsAny(t.text, "“”„‟‘’«»"):
+				return i + 1, t.text, "a typographic quote"
+			case strings.ContainsAny(t.text, "\u00a0\u202f\u2007"):
+				return i + 1, t.text, "a non-breaking space"
+			}
 		}
 	}
-	return ""
+	return 0, "", ""
 }
 
 // isBlank is PostgreSQL's pg_isblank.

@@ -12,6 +12,9 @@ import (
 // ldapUserName stands for the user in ldapsearchfilter.
 const ldapUserName = "$username"
 
+// maxLDAPValue limits the value of an option, in bytes. The compiler of search filters is recursive.
+const maxLDAPValue = 4096
+
 // ldapOptions are the options of a line with method ldap, by their names. What a URL says stands there
 // as the options that it replaces, and ldapscope, which only a URL can say.
 type ldapOptions map[string]string
@@ -23,6 +26,14 @@ var ldapScopes = map[string]int{
 
 // ldapOption notes an option (PostgreSQL, parse_hba_auth_opt).
 func (p *hbaParser) ldapOption(given ldapOptions, name, value string) {
+	if len(value) > maxLDAPValue {
+		p.fault("the value of %s is longer than %s bytes", name, word(strconv.Itoa(maxLDAPValue)))
+		return
+	}
+	if name != "ldapbindpasswd" && strings.Contains(value, "ldapbindpasswd") { // failed logins log these values
+		p.fault("ldapbindpasswd is part of another option's value: check the quotes and blanks in front of it")
+		return
+	}
 	switch name {
 	case "ldapurl":
 		p.ldapURL(given, value)

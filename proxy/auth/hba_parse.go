@@ -1,18 +1,18 @@
 package auth
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 )
 
 // ParseHBA reads pg_hba.conf as PostgreSQL 16 does (manual, "The pg_hba.conf File"), with the
 // files that it includes. Messages begin with name, and other files are looked for beside it. The
-// error names every fault, one a line.
+// error names the faults, one a line, and quotes nothing that may be secret.
 //
 // Not supported, and said so with the line: gss, sspi, radius, pam, bsd and oauth, and ident but on
 // a Unix socket, where it is peer.
@@ -20,7 +20,7 @@ func ParseHBA(r io.Reader, name string) (*HBA, error) { return parseHBA(r, name,
 
 func parseHBA(r io.Reader, name string, files confFiles) (*HBA, error) {
 	h := &HBA{interfaces: hostInterfaces}
-	err := parseLines(r, name, files, func(p *hbaParser, fields [][]token) {
+	err := parseLines(r, name, files, quotableOfRule, func(p *hbaParser, fields [][]token) {
 		if e, ok := p.entry(fields); ok {
 			h.entries = append(h.entries, e)
 		}
@@ -34,31 +34,30 @@ func parseHBA(r io.Reader, name string, files confFiles) (*HBA, error) {
 	return h, nil
 }
 
-// parseLines calls parse for each line of a file and of those that it includes. The error has all faults.
-func parseLines(r io.Reader, name string, files confFiles, parse func(p *hbaParser, fields [][]token)) error {
+// parseLines calls parse for each line of a file and of those that it includes. The error has the faults.
+func parseLines(r io.Reader, name string, files confFiles, quotable func([][]token) quotable, parse func(p *hbaParser, fields [][]token)) error {
 	text, err := readAll(r, name)
 	if err != nil {
 		return err
 	}
-	c := confReader{files: files}
-	c.each = func(l confLine) { parse(&hbaParser{reader: &c, name: l.file, line: l.number}, l.fields) }
-	c.file(name, string(text), 0)
-	return errors.Join(c.faults...)
+	c := confReader{files: files, quotable: quotable}
+	c.each = func(l confLine, fields [][]token) { parse(&hbaParser{reader: &c, line: l}, fields) }
+	c.lines(confLine{file: name, number: 1}, name, string(text), c.line)
+	return c.faults.Err()
 }
 
 // hbaParser parses one line.
 type hbaParser struct {
 	reader *confReader
-	name   string
-	line   int
+	line   confLine
 }
 
-func (p *hbaParser) fault(format string, args ...any) { p.reader.at(p.name, p.line, format, args...) }
+func (p *hbaParser) fault(format string, args ...any) { p.reader.at(p.line, format, args...) }
 
 // entry parses one line. It reports all faults of the line.
 func (p *hbaParser) entry(fields [][]token) (entry, bool) {
-	before := len(p.reader.faults)
-	e := entry{rule: Rule{File: p.name, Line: p.line}}
+	before := p.reader.faultCount()
+	e := entry{rule: Rule{File: p.line.file, Line: p.line.number}}
 	e.transport = p.transport(fields[0])
 	if e.transport == transportUnknown {
 		return e, false
@@ -66,7 +65,7 @@ func (p *hbaParser) entry(fields [][]token) (entry, bool) {
 	fields = fields[1:]
 	for _, what := range []string{"database", "user"} {
 		if len(fields) == 0 {
-			p.fault("end of line before the %s field", what)
+			p.fault("end of line before the %s field", word(what))
 			return e, false
 		}
 		list := p.names(fields[0], what)
@@ -89,18 +88,20 @@ func (p *hbaParser) entry(fields [][]token) (entry, bool) {
 	}
 	e.rule.Method = p.method(fields[0], e.transport)
 	directory := ldapOptions{}
+	number := 0
 	for _, f := range fields[1:] {
 		for _, t := range f {
-			p.option(&e, directory, t)
+			number++
+			p.option(&e, directory, number, t)
 		}
 	}
-	if e.rule.Method == MethodLDAP && len(p.reader.faults) == before {
+	if e.rule.Method == MethodLDAP && p.reader.faultCount() == before {
 		e.rule.ldap = p.ldap(directory)
 	}
 	if e.rule.Method == MethodCert {
 		e.rule.ClientCert = ClientCertVerifyFull
 	}
-	return e, len(p.reader.faults) == before
+	return e, p.reader.faultCount() == before
 }
 
 func (p *hbaParser) transport(field []token) transport {
@@ -120,7 +121,7 @@ func (p *hbaParser) transport(field []token) transport {
 	case "hostgssenc":
 		return transportHostGSSEnc
 	default:
-		p.fault("invalid connection type %q", t)
+		p.fault("invalid connection type %q: local, host, hostssl or hostnossl", t)
 	}
 	return transportUnknown
 }
@@ -257,10 +258,11 @@ func (p *hbaParser) method(field []token, t transport) Method {
 	return MethodUnknown
 }
 
-func (p *hbaParser) option(e *entry, directory ldapOptions, t token) {
+func (p *hbaParser) option(e *entry, directory ldapOptions, number int, t token) {
 	name, value, ok := strings.Cut(t.text, "=")
 	if !ok {
-		p.fault("authentication option %q is not in the form name=value", t.text)
+		// It is never quoted: it may be a password whose name is missing.
+		p.fault("authentication option number %s is not in the form name=value; a value with a blank or a comma needs double quotes", word(strconv.Itoa(number)))
 		return
 	}
 	switch name {

@@ -2,11 +2,13 @@ package auth
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"regexp"
-	"slices"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
 )
 
 // IdentMap is a pg_ident.conf: which user of the operating system, or whose certificate, may log in as
@@ -28,7 +30,7 @@ func ParseIdentMap(r io.Reader, name string) (*IdentMap, error) {
 
 func parseIdentMap(r io.Reader, name string, files confFiles) (*IdentMap, error) {
 	m := new(IdentMap)
-	err := parseLines(r, name, files, func(p *hbaParser, fields [][]token) {
+	err := parseLines(r, name, files, quotableOf, func(p *hbaParser, fields [][]token) {
 		if line, ok := p.identLine(fields); ok {
 			m.lines = append(m.lines, line)
 		}
@@ -50,7 +52,7 @@ func (p *hbaParser) identLine(fields [][]token) (l identLine, ok bool) {
 			return l, false
 		}
 	}
-	before := len(p.reader.faults)
+	before := p.reader.faultCount()
 	l.name = fields[0][0].text
 	l.system = nameMatch{kind: nameExact, name: fields[1][0].text}
 	if pattern, is := strings.CutPrefix(l.system.name, "/"); is {
@@ -63,24 +65,31 @@ func (p *hbaParser) identLine(fields [][]token) (l identLine, ok bool) {
 		l.system.regex != nil && l.system.regex.NumSubexp() == 0 {
 		p.fault(`regular expression %q has nothing in parentheses for the \1 in %q`, l.system.name[1:], l.role.name)
 	}
-	return l, len(p.reader.faults) == before
+	return l, p.reader.faultCount() == before
 }
 
 // regex compiles a regular expression. It returns nil if there is a fault.
 func (p *hbaParser) regex(pattern string) *regexp.Regexp {
-	re, err := regexp.Compile(pattern)
-	if err != nil {
+	re, err := p.reader.patterns.Compile(pattern)
+	if errors.Is(err, inputlimit.ErrPatterns) {
+		p.reader.stop(p.line, err)
+	} else if err != nil {
 		p.fault("invalid regular expression %q: %v", pattern, err)
-		return nil
 	}
 	return re
 }
 
 // LackMaps names each rule whose map has no line in m, which may be nil: it lets nobody in.
 func (h *HBA) LackMaps(m *IdentMap) []error {
+	known := make(map[string]bool)
+	if m != nil {
+		for _, l := range m.lines {
+			known[l.name] = true
+		}
+	}
 	var out []error
 	for _, e := range h.entries {
-		if name := e.rule.Map; name != "" && (m == nil || !slices.ContainsFunc(m.lines, func(l identLine) bool { return l.name == name })) {
+		if name := e.rule.Map; name != "" && !known[name] {
 			out = append(out, fmt.Errorf("%s:%d: auth.ident_file has no map %q: nobody gets in by this line", e.rule.File, e.rule.Line, name))
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"io"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/libpq"
 	"github.com/pgproxy/pgproxy/internal/pgaddr"
 	"github.com/pgproxy/pgproxy/internal/secretfile"
@@ -55,25 +56,33 @@ func ParsePassfile(r io.Reader, name string) (*Passfile, error) {
 		return nil, err
 	}
 	p, h := new(Passfile), newHasher(0)
-	var faults []error
-	for i, line := range strings.Split(string(text), "\n") {
-		line = strings.TrimRight(line, "\r")
+	var faults inputlimit.Faults
+	number := 0
+	for line := range strings.Lines(string(text)) {
+		number++
+		line = strings.TrimRight(line, "\r\n")
 		if line == "" || line[0] == '#' {
 			continue
 		}
+		if len(p.entries) == maxConfRules {
+			faults.Stop(fmt.Sprintf("%s:%d", name, number), errTooManyRules.Error())
+		}
+		if faults.Stopped() {
+			break
+		}
 		e, err := parsePassEntry(line)
 		if err != nil {
-			faults = append(faults, fmt.Errorf("%s:%d: %w", name, i+1, err))
+			faults.Add(fmt.Sprintf("%s:%d", name, number), err.Error())
 			continue
 		}
 		if strings.TrimRight(line, " \t") != line {
-			p.blanks = append(p.blanks, fmt.Errorf("%s:%d: the password ends with a blank: take that out if the role's does not", name, i+1))
+			p.blanks = append(p.blanks, fmt.Errorf("%s:%d: the password ends with a blank: take that out if the role's does not", name, number))
 		}
 		e.credential.hasher = h
 		p.entries = append(p.entries, e)
 	}
-	if len(faults) > 0 {
-		return nil, errors.Join(faults...)
+	if err := faults.Err(); err != nil {
+		return nil, err
 	}
 	return p, nil
 }
@@ -132,6 +141,9 @@ func (p *Passfile) find(host, port string, database, user *string) *passEntry {
 	return nil
 }
 
+// maxComparisons limits LackPasswords, which is quadratic, to about a second.
+const maxComparisons = 100_000_000
+
 // LackPasswords names each rule whose method gives no key (trust, cert, peer)
 // and for which the password file has no entry on one of the backends, given by
 // their addresses. p may be nil. A rule for all users, or for a pattern, is content
@@ -139,11 +151,18 @@ func (p *Passfile) find(host, port string, database, user *string) *passEntry {
 // advice, not an error: a backend may trust this host.
 func (h *HBA) LackPasswords(p *Passfile, backends []string) []error {
 	var out []error
+	work, entries := 0, 1
+	if p != nil {
+		entries += len(p.entries)
+	}
 	for _, e := range h.entries {
 		if e.rule.Method.GivesKey() || e.rule.Method == MethodReject || e.transport == transportHostGSSEnc {
 			continue
 		}
 		for _, user := range e.users {
+			if work += len(backends) * len(e.databases) * entries; work > maxComparisons || len(out) > inputlimit.MaxFaults {
+				return append(out, fmt.Errorf("%s:%d: this line and later ones were not compared with the password file: there are too many", e.rule.File, e.rule.Line))
+			}
 			var lacking []string
 			for _, address := range backends {
 				if to, err := pgaddr.Parse(address); err == nil && !e.covered(p, to.Host, to.Port, user) { // a faulty address is reported elsewhere

@@ -57,7 +57,7 @@ func (s *serverTLS) trust() (*trust, error) {
 	}
 	t := &trust{sessions: tls.NewLRUClientSessionCache(maxTickets), read: now}
 	if s.cfg.CertFile != "" {
-		cert, err := tls.LoadX509KeyPair(s.cfg.CertFile, s.cfg.KeyFile)
+		cert, err := certfile.LoadKeyPair(s.cfg.CertFile, s.cfg.KeyFile)
 		if err != nil {
 			return nil, fmt.Errorf("load backend_tls.cert_file and key_file: %w", err)
 		}

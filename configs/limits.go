@@ -1,0 +1,173 @@
+package configs
+
+import (
+	"fmt"
+
+	"github.com/goccy/go-yaml/lexer"
+	"github.com/goccy/go-yaml/token"
+
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
+)
+
+// Limits on the YAML text. The parser needs several hundred bytes for each token, stores the whole path in each node, and
+// takes quadratic time for the keys of one mapping, so they are checked before it runs.
+const (
+	maxMarks   = 150_000 // characters that can begin a token
+	maxNesting = 16
+	maxPath    = 256  // bytes of the keys that lead to a value
+	maxKeys    = 1000 // of one mapping
+	// maxEmpty counts keys without a value between braces. The parser moves all later tokens for each.
+	maxEmpty = inputlimit.MaxFaults
+	// maxUnsupported counts anchors, aliases, tags, directives and document markers, which the decoder reports one by one.
+	maxUnsupported = inputlimit.MaxFaults
+)
+
+// maxHosts limits the lists of servers, members and virtual IPs, whose items are compared with each other.
+const maxHosts = 1000
+
+// tokenize returns the tokens of the text, or the fault for a limit that it exceeds.
+func tokenize(name string, data []byte) (token.Tokens, *Fault) {
+	if countMarks(data) > maxMarks {
+		return nil, &Fault{File: name, Message: fmt.Sprintf("the file has more than %d lines and YAML punctuation marks", maxMarks)}
+	}
+	tokens := lexer.Tokenize(string(data))
+	var s shape
+	for _, tk := range tokens {
+		if message := s.add(tk); message != "" {
+			return nil, &Fault{File: name, Line: tk.Position.Line, Column: tk.Position.Column, Message: message}
+		}
+	}
+	return tokens, nil
+}
+
+// countMarks counts the characters that can begin a token. A comment line counts once, up to its first quote: the line may
+// really be part of a quoted value, which that quote would end.
+func countMarks(data []byte) int {
+	marks, blank, comment := 0, true, false
+	for _, c := range data {
+		switch c {
+		case '\n', '\r':
+			if !blank {
+				marks++
+			}
+			blank, comment = true, false
+			continue
+		case ' ':
+			continue
+		case '"', '\'':
+			marks, comment = marks+1, false
+		case '[', ']', '{', '}', ',', ':', '-', '?', '#', '&', '*', '!', '|', '>', '%', '@', '`', '\t':
+			if comment = comment || blank && c == '#'; !comment {
+				marks++
+			}
+		}
+		blank = false
+	}
+	return marks
+}
+
+// shape follows the nesting of a YAML text through its tokens.
+type shape struct {
+	open               []collection // outermost first
+	empty, unsupported int
+}
+
+// collection is a mapping or a list that has not ended yet.
+type collection struct {
+	column int // of its keys or dashes; 0 if it is in brackets
+	braces bool
+	valued bool // in braces: the current entry has a colon
+	keys   int
+	key    int // length of the current key
+}
+
+// add takes the next token, and returns a message if that exceeds a limit.
+func (s *shape) add(tk *token.Token) string {
+	switch tk.Type {
+	case token.SequenceStartType, token.MappingStartType:
+		s.open = append(s.open, collection{braces: tk.Type == token.MappingStartType})
+	case token.SequenceEndType, token.MappingEndType:
+		s.endEntry(tk)
+		s.open = s.open[:max(len(s.open)-1, 0)]
+	case token.CollectEntryType:
+		s.endEntry(tk)
+	case token.SequenceEntryType:
+		s.enter(tk.Position.Column).keys = 0
+	case token.MappingKeyType:
+		s.enter(tk.Position.Column).keys++
+	case token.MappingValueType:
+		s.key(tk)
+	case token.AnchorType, token.AliasType, token.TagType, token.DirectiveType, token.DocumentHeaderType, token.DocumentEndType:
+		s.unsupported++
+	default:
+		return ""
+	}
+	path := 0
+	for _, c := range s.open {
+		if path += c.key; c.keys > maxKeys {
+			return fmt.Sprintf("a section has more than %d keys", maxKeys)
+		}
+	}
+	switch {
+	case len(s.open) > maxNesting:
+		return fmt.Sprintf("sections and lists are nested more than %d deep", maxNesting)
+	case path > maxPath:
+		return fmt.Sprintf("the keys that lead here are longer than %d bytes", maxPath)
+	case s.empty > maxEmpty:
+		return fmt.Sprintf("more than %d keys without a value", maxEmpty)
+	case s.unsupported > maxUnsupported:
+		return "anchors, aliases, tags and further documents are not supported"
+	}
+	return ""
+}
+
+// key counts the key in front of a colon.
+func (s *shape) key(colon *token.Token) {
+	key := previous(colon)
+	var c *collection
+	if n := len(s.open); n > 0 && s.open[n-1].column == 0 && key.Prev != nil && key.Prev.Type != token.MappingValueType {
+		c = &s.open[n-1]
+	} else {
+		c = s.enter(key.Position.Column)
+	}
+	c.keys, c.key, c.valued = c.keys+1, len(key.Value), true
+}
+
+// endEntry handles the comma or bracket that ends an entry.
+func (s *shape) endEntry(end *token.Token) {
+	s.closeBlocks(0)
+	if n := len(s.open); n > 0 && s.open[n-1].braces {
+		c, last := &s.open[n-1], previous(end).Type
+		if last == token.MappingValueType || !c.valued && last != token.MappingStartType && last != token.CollectEntryType {
+			s.empty++
+		}
+		c.valued = false
+	}
+}
+
+// enter returns the block collection at a column, which it opens if necessary.
+func (s *shape) enter(column int) *collection {
+	column = max(column, 1)
+	s.closeBlocks(column)
+	if n := len(s.open); n == 0 || s.open[n-1].column != column {
+		s.open = append(s.open, collection{column: column})
+	}
+	return &s.open[len(s.open)-1]
+}
+
+// closeBlocks ends the block collections to the right of a column, inside the innermost brackets.
+func (s *shape) closeBlocks(column int) {
+	for n := len(s.open); n > 0 && s.open[n-1].column > column; n-- {
+		s.open = s.open[:n-1]
+	}
+}
+
+// previous returns the nearest token in front of tk that is not a comment, or the first token.
+func previous(tk *token.Token) *token.Token {
+	for tk.Prev != nil {
+		if tk = tk.Prev; tk.Type != token.CommentType {
+			break
+		}
+	}
+	return tk
+}
