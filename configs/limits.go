@@ -13,6 +13,7 @@ import (
 // takes quadratic time for the keys of one mapping, so they are checked before it runs.
 const (
 	maxMarks   = 150_000 // characters that can begin a token
+	maxGap     = 1000    // empty lines in a row; the lexer takes quadratic time to trim them from a value
 	maxNesting = 16
 	maxPath    = 256  // bytes of the keys that lead to a value
 	maxKeys    = 1000 // of one mapping
@@ -27,7 +28,10 @@ const maxHosts = 1000
 
 // tokenize returns the tokens of the text, or the fault for a limit that it exceeds.
 func tokenize(name string, data []byte) (token.Tokens, *Fault) {
-	if countMarks(data) > maxMarks {
+	switch marks, gap := countMarks(data); {
+	case gap > maxGap:
+		return nil, &Fault{File: name, Message: fmt.Sprintf("the file has more than %d empty lines in a row", maxGap)}
+	case marks > maxMarks:
 		return nil, &Fault{File: name, Message: fmt.Sprintf("the file has more than %d lines and YAML punctuation marks", maxMarks)}
 	}
 	tokens := lexer.Tokenize(string(data))
@@ -41,16 +45,18 @@ func tokenize(name string, data []byte) (token.Tokens, *Fault) {
 }
 
 // countMarks counts the characters that can begin a token. A comment line counts once, up to its first quote: the line may
-// really be part of a quoted value, which that quote would end.
-func countMarks(data []byte) int {
-	marks, blank, comment := 0, true, false
-	for _, c := range data {
+// really be part of a quoted value, which that quote would end. gap is the longest run of empty lines.
+func countMarks(data []byte) (marks, gap int) {
+	empty, blank, comment := 0, true, false
+	for i, c := range data {
 		switch c {
 		case '\n', '\r':
-			if !blank {
-				marks++
+			if c == '\r' || i == 0 || data[i-1] != '\r' {
+				if marks++; blank {
+					empty++
+				}
 			}
-			blank, comment = true, false
+			gap, blank, comment = max(gap, empty), true, false
 			continue
 		case ' ':
 			continue
@@ -61,9 +67,9 @@ func countMarks(data []byte) int {
 				marks++
 			}
 		}
-		blank = false
+		empty, blank = 0, false
 	}
-	return marks
+	return marks, gap
 }
 
 // shape follows the nesting of a YAML text through its tokens.

@@ -14,6 +14,7 @@ func TestTextIsLimited(t *testing.T) {
 		{"#" + strings.Repeat("x", 4<<20), "longer than 4194304 bytes"},
 		{"limits: " + strings.Repeat("[", 200_000), "punctuation marks"},
 		{"limits: [\"\n#\", " + strings.Repeat("[", 200_000), "punctuation marks"},
+		{"name: |\n  a" + strings.Repeat("\r\n", 1002), "empty lines in a row"},
 		{"name: " + strings.Repeat("@", 200_000), "punctuation marks"},
 		{"limits: " + strings.Repeat("[", 100), "nested more than 16 deep"},
 		{"limits: " + strings.Repeat("{a: ", 100), "nested more than 16 deep"},

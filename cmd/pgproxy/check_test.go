@@ -143,7 +143,7 @@ func TestCheck(t *testing.T) {
 			},
 			stderr: "warning: DIR/pgproxy.yaml:3:11: balance.transactions: this version keeps the reads of a read-write transaction on the primary, as with primary\n" +
 				"DIR/pgproxy.yaml:1:8: pool.size: want a whole number, got the text \"many\"\n" +
-				"DIR/pgproxy.yaml:2:11: monitor.password_file: open secret file: open DIR/none: no such file or directory\n" +
+				"DIR/pgproxy.yaml:2:11: monitor.password_file: no such file or directory; the value must be the name of a file, absolute or relative to this one, and not the secret itself\n" +
 				"DIR/pgproxy.yaml:7:8: hold.timeout: want 0 to 24h, got -1s\n",
 			status: 1,
 		},

@@ -125,7 +125,11 @@ func (r *confReader) lines(from confLine, name, text string, each func(l confLin
 func (r *confReader) line(l confLine, fields [][]token) {
 	l.quotable = r.quotable(fields)
 	if field, text, mark := typeset(fields); mark != "" {
-		r.at(l, "%q has %s, as word processors and web pages have it: replace it by an ordinary one in field %s", text, mark, word(strconv.Itoa(field)))
+		subject := word(text) // the reader may quote this line
+		if !l.quotable.all {
+			subject = word(fmt.Sprint("field ", field))
+		}
+		r.at(l, "%s has %s, as word processors and web pages have it: replace it by an ordinary one", subject, mark)
 		return
 	}
 	switch directive := word(fields[0][0].text); directive {
@@ -374,7 +378,7 @@ func typeset(fields [][]token) (field int, text string, mark word) {
 			case strings.ContainsAny(t.text, "“”„‟‘’«»"):
 				return i + 1, t.text, "a typographic quote"
 			case strings.ContainsAny(t.text, "\u00a0\u202f\u2007"):
-				return i + 1, t.text, "a non-breaking space"
+				return i + 1, strconv.Quote(t.text), "a non-breaking space"
 			}
 		}
 	}
