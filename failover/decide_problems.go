@@ -44,7 +44,7 @@ func troubled(p *pass) {
 			continue
 		}
 		for _, known := range p.state.Problems {
-			if known.Backend == b.Name && !slices.ContainsFunc(found, known.Same) && p.calm(known) >= calmWait {
+			if known.Backend == b.Name && !slices.ContainsFunc(found, known.Same) && p.calm(known) >= calmFor(known.Kind) {
 				p.report(known, true)
 			}
 		}
@@ -57,6 +57,15 @@ func (p *pass) restated(now, before cluster.Problem) bool {
 	l := p.local(p.state.Backend(now.Backend))
 	lasts := now.Kind == cluster.ProblemNoReaders || l != nil && slices.Contains(l.Known(), now)
 	return p.state.Format >= cluster.ThirdRelease && lasts && now.Detail != before.Detail
+}
+
+// calmFor returns how long a problem must have been absent before it is over. That writes fail must not be said for longer than
+// it takes the agent to look again.
+func calmFor(kind cluster.ProblemKind) time.Duration {
+	if kind == cluster.ProblemWritesFail {
+		return time.Second
+	}
+	return calmWait
 }
 
 // calm returns for how long a problem has not been there, as far as this leader knows.

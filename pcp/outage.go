@@ -48,7 +48,8 @@ func (d *Deps) failure() *cluster.Failure {
 func (d *Deps) WritesAvailable() bool {
 	s := d.Cluster.State()
 	b := s.Backend(s.Primary)
-	return b != nil && b.Status == cluster.StatusUp && s.Outage == nil && s.Paused == nil && d.failure() == nil && time.Since(d.LeaseEnd()) < CutOffAfter
+	fail := slices.ContainsFunc(s.Standing(), func(p cluster.Problem) bool { return p.Kind == cluster.ProblemWritesFail })
+	return b != nil && b.Status == cluster.StatusUp && !fail && s.Paused == nil && d.failure() == nil && time.Since(d.LeaseEnd()) < CutOffAfter
 }
 
 // OwnFault returns an error if this member cannot serve clients while the others might.

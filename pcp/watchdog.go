@@ -2,6 +2,7 @@ package pcp
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -109,6 +110,8 @@ func (d *Deps) newWatchdog(s *cluster.State, reports map[string]cluster.Reported
 	}
 	if o := s.Outage; o != nil {
 		w.Outage = &Outage{Since: o.Since, Cause: o.Cause, SQLState: o.SQLState, Text: o.Why()}
+	} else if i := slices.IndexFunc(s.Problems, func(p cluster.Problem) bool { return p.Kind == cluster.ProblemWritesFail }); i >= 0 {
+		w.Outage = &Outage{Since: s.Problems[i].Since, Cause: s.Problems[i].Detail, Text: s.Problems[i].Detail} // only the agent sees it
 	}
 	if s.Paused != nil {
 		w.Paused = &Pause{Since: s.Paused.Since, Reason: s.Paused.Reason, By: orderedBy(s.Paused.Reason)}

@@ -97,7 +97,7 @@ func (d *disk) write(dir string) {
 	fault := ""
 	if exists(filepath.Join(dir, "PG_VERSION")) {
 		wal := resolve(filepath.Join(dir, "pg_wal"))
-		full, _ := fullDisks(dir)
+		full, _ := fullDisks(serverDirs(dir))
 		fault = cmp.Or(full, writeFault(dir, writeProbeFile(filepath.Join(dir, probeFile))), writeFault(wal, createUnnamed(wal)))
 	}
 	d.mu.Lock()

@@ -46,7 +46,11 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 	add := func(kind cluster.ProblemKind, detail string) {
 		all = append(all, cluster.LocalProblem{Kind: kind.String(), Detail: detail})
 	}
-	if _, filling := fullDisks(a.dataDir()); filling != "" {
+	full, _ := fullDisks(tablespaces(a.dataDir()))
+	if full != "" && primary { // a write probe cannot use a tablespace
+		add(cluster.ProblemWritesFail, full)
+	}
+	if _, filling := fullDisks(serverDirs(a.dataDir())); filling != "" {
 		add(cluster.ProblemDiskFilling, filling)
 	}
 	if primary {
@@ -55,7 +59,9 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 			return fmt.Errorf("look for problems: %w", err)
 		}
 		r := reader{row: row}
-		a.readOnly.Store(r.text() == "t")
+		if a.readOnly.Store(r.text() == "t"); a.readOnly.Load() && full == "" {
+			add(cluster.ProblemWritesFail, "default_transaction_read_only is on")
+		}
 		names, waiting := r.text(), r.number()
 		standbys := strings.FieldsFunc(r.text(), func(c rune) bool { return c == '\n' })
 		if waiting > 0 && tooFew(names, a.deps.State().NotDown(standbys)) {
@@ -153,10 +159,18 @@ func (a *Agent) whyNoReplay(ctx context.Context, s *inspection) (string, error) 
 	return "its log may say why", nil
 }
 
-// fullDisks says what directory of the server nobody can write to, and which is on a disk that is nearly full; "" none.
-func fullDisks(dir string) (full, filling string) {
-	spaces, _ := filepath.Glob(filepath.Join(dir, "pg_tblspc", "*"))
-	for _, d := range append([]string{dir, filepath.Join(dir, "pg_wal")}, spaces...) {
+// tablespaces returns the links to the tablespaces of a data directory.
+func tablespaces(dir string) []string {
+	links, _ := filepath.Glob(filepath.Join(dir, "pg_tblspc", "*"))
+	return links
+}
+
+// serverDirs returns the directories of a server that may be on different disks.
+func serverDirs(dir string) []string { return append([]string{dir, filepath.Join(dir, "pg_wal")}, tablespaces(dir)...) }
+
+// fullDisks describes a directory that takes no writes, and names one whose disk is nearly full. Either may be "".
+func fullDisks(dirs []string) (full, filling string) {
+	for _, d := range dirs {
 		var st unix.Statfs_t
 		if unix.Statfs(d, &st) != nil || st.Blocks == 0 {
 			continue
