@@ -148,6 +148,9 @@ func (p *pass) whyLost(old *cluster.Backend, demoted bool) string {
 	if demoted {
 		return "it is a standby now"
 	}
+	if why := p.crashedOnDisk(old); why != "" {
+		return p.views[old.Name].whyDown() + "; " + rowCannotWrite + ": " + why
+	}
 	if l := p.views[old.Name]; l.down {
 		return l.whyDown()
 	}
@@ -195,7 +198,7 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 	for i := range p.state.Backends {
 		if b := &p.state.Backends[i]; b.Name != old.Name && (p.mayBecomePrimary(b) || p.keepsData(b)) {
 			l := p.local(b)
-			there = append(there, candidate{name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, copied: b.Recovery != nil, unfit: l.Storage != ""})
+			there = append(there, candidate{name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, copied: b.Recovery != nil, unfit: p.unfitAsPrimary(b, l)})
 		}
 	}
 	best, why := p.choose(there, old.Name)
@@ -504,7 +507,7 @@ func (p *pass) reported(o *cluster.Operation) (all []candidate) {
 			seen, _ := p.ready(b)
 			all = append(all, candidate{
 				name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, replays: seen.LagBytes / maxLag, order: i, copied: b.Recovery != nil,
-				unfit: l.Storage != "" || p.views[b.Name].reached < p.majority(), wanted: b.Name == o.Target,
+				unfit: p.unfitAsPrimary(b, l), wanted: b.Name == o.Target,
 			})
 		}
 	}
@@ -644,7 +647,7 @@ func (p *pass) advance(to cluster.Phase, candidate, reason string) {
 	if candidate != "" {
 		c.Chosen = p.chosenFor(candidate)
 	}
-	c.Forced = to == cluster.PhaseBarrier && p.storageFails(p.state.Operation)
+	c.Forced = to == cluster.PhaseDrain && p.storageFails(p.state.Operation)
 	if to != cluster.PhaseDrain { // until then there is a primary
 		c.Logs = p.logs()
 	}

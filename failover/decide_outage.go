@@ -112,27 +112,29 @@ func (p *pass) gapAt(a cluster.Address) (g gap, found bool) {
 }
 
 // gapWithoutLeader returns the time before this leadership in which no member had a lease, if the history lacks it. Nobody
-// could record that outage while it lasted. It needs the reports of a majority, because any majority includes a member of
-// the previous one.
+// could record that outage while it lasted. It needs the reports of a majority without witnesses, because any majority
+// includes a member of the previous one, and a witness observes nothing.
 func (p *pass) gapWithoutLeader() (g gap, found bool) {
 	n := len(p.state.Changes)
 	recorded := n > 0 && p.state.Changes[n-1].Outage && !p.state.Changes[n-1].At.Before(p.in.Since) && !p.state.Changes[n-1].At.After(p.in.Now)
-	if recorded || p.in.Now.Sub(p.in.Since) >= hindsight || len(p.in.Reports) < p.majority() {
+	if recorded || p.in.Now.Sub(p.in.Since) >= hindsight {
 		return gap{}, false
 	}
+	heard := 0
 	for _, r := range p.in.Reports {
 		switch o := r.Outcome; {
 		case r.Witness:
 		case o == nil || o.Failure == nil || o.Failure.Ended > 0 && r.At.Add(-o.Failure.Ended).Before(p.in.Since):
 			return gap{}, false
 		default:
+			heard++
 			g.worked = later(g.worked, r.At.Add(-o.Failure.Worked))
 		}
 	}
 	if g.cause = "the members had no majority"; len(p.in.Voters) == 1 {
 		g.cause = "pgproxy did not run"
 	}
-	return g, !g.worked.IsZero() && p.in.Since.Sub(g.worked) >= cluster.OutageAfter
+	return g, heard >= p.majority() && p.in.Since.Sub(g.worked) >= cluster.OutageAfter
 }
 
 // causeOf returns the cause of a member's failure, or "" if no evidence explains it. The result is shown on the open status
@@ -158,7 +160,7 @@ func (p *pass) causeOf(member string, f *cluster.Failure) string {
 	case f.LoginRefused():
 		return primary.Name + " refuses the monitor role of " + member
 	case slices.Contains(p.views[primary.Name].failed, member):
-		return primary.Name + " does not respond to " + member
+		return primary.Name + " does not respond to member " + member
 	case l == nil:
 		return ""
 	case p.showsFailingStorage(l, f):

@@ -288,8 +288,8 @@ func seconds(t *testing.T, text string) time.Duration {
 	return time.Duration(atoi(t, text)) * time.Second
 }
 
-// parseOutcome reads what follows "writes": ok=SECONDS since a probe succeeded, served, or STEP=SECONDS for which that step has
-// failed, with code=SQLSTATE, hangs, storage, lsn=N and ended=SECONDS.
+// parseOutcome reads what follows "writes": ok=SECONDS since a probe succeeded, assumed, served, wrote, or STEP=SECONDS for which that step has
+// failed, with code=SQLSTATE, hangs, stuck=SECONDS, storage, lsn=N and ended=SECONDS.
 func (s *script) parseOutcome(t *testing.T, d *datadriven.TestData, w []string) *cluster.Outcome {
 	o := new(cluster.Outcome)
 	for _, word := range w {
@@ -309,7 +309,11 @@ func (s *script) parseOutcome(t *testing.T, d *datadriven.TestData, w []string) 
 		case "code":
 			o.Failure.SQLState = value
 		case "hangs":
-			o.Failure.Hangs = true
+			o.Failure.Hangs, o.Failure.Stuck = true, o.Failure.Probed
+		case "stuck":
+			o.Failure.Stuck = seconds(t, value)
+		case "wrote":
+			o.Wrote = 1
 		case "storage":
 			o.Failure.Storage = true
 		case "lsn":

@@ -48,11 +48,14 @@ func (p *pass) cannotWrite(old *cluster.Backend, wait time.Duration) (why string
 		r := p.in.Reports[m]
 		f := r.Outcome.Failing()
 		if f != nil && p.available(m) && f.Backend == old.Name && f.Timeline == p.state.Timeline && f.Probed >= wait &&
-			p.showsFailingStorage(l, f) && (f.Storage || !f.Hangs || l.WALStalled >= wait) {
+			p.showsFailingStorage(l, f) && (f.Storage || !f.Hangs || min(l.WALStalled, f.Stuck) >= wait) {
 			why, began = storageCause(l, f), later(began, r.At.Add(-max(wait, time.Second)))
 		}
 	}
-	if slices.ContainsFunc(p.members(), func(m string) bool { return p.in.Reports[m].CommittedAfter(began) }) {
+	if slices.ContainsFunc(p.members(), func(m string) bool {
+		r := p.in.Reports[m]
+		return r.CommittedAfter(began) && !r.Outcome.Assumed
+	}) {
 		return ""
 	}
 	return why
@@ -63,12 +66,24 @@ func (p *pass) cannotWrite(old *cluster.Backend, wait time.Duration) (why string
 // server goes on flushing WAL.
 func (p *pass) showsFailingStorage(l *cluster.Local, f *cluster.Failure) bool {
 	switch {
-	case f.Storage:
+	case !f.Step.Probed():
+		return false
+	case f.Storage && l.Storage != "":
 		return true
+	case f.Storage: // the error may concern the probe alone, as a library that its role loads or a disk for temporary files does
+		return (f.Step != cluster.StepLogin || f.SQLState == pgerrcode.DiskFull) && !p.clientsWrite()
 	case f.Hangs:
 		return f.Step != cluster.StepLogin && l.Server == cluster.ServerPrimary && l.WALStalled >= cluster.OutageAfter && (f.LSN == 0 || l.End < f.LSN)
 	}
 	return l.Storage != "" && f.SQLState == pgerrcode.CannotConnectNow // it crashes and restarts on that disk
+}
+
+// clientsWrite reports whether a client of some member has just completed a write.
+func (p *pass) clientsWrite() bool {
+	return slices.ContainsFunc(p.members(), func(m string) bool {
+		o := p.in.Reports[m].Outcome
+		return p.available(m) && o != nil && o.Wrote > 0 && o.Wrote < p.in.DiskWait
+	})
 }
 
 func storageCause(l *cluster.Local, f *cluster.Failure) string {
@@ -119,18 +134,22 @@ func (p *pass) serviceable(b *cluster.Backend, members []string) bool {
 
 // whyNotReplaced returns what stands against replacing an unusable primary by the best standby, or "".
 func (p *pass) whyNotReplaced(old *cluster.Backend, best candidate, there []candidate) string {
-	why := p.unusable(old)
-	if why == "" || p.views[old.Name].down || p.diskHangs(old) || p.accepted() != "" {
+	if p.accepted() != "" || old.Status == cluster.StatusDetached { // an operator has decided
 		return ""
 	}
-	if c := p.state.LastChange(); c != nil && p.continuesSeries(c) {
-		return "it has just taken over from " + c.From + ", which failed in the same way; remove the cause, or use pgproxy promote NODE"
+	unusable := p.unusable(old) != "" && !p.views[old.Name].down && !p.diskHangs(old)
+	if c := p.state.LastChange(); c != nil && (unusable || p.crashedOnDisk(old) != "") && p.continuesSeries(c) {
+		command := "promote NODE"
+		if !unusable { // a switchover needs a primary that runs
+			command = "detach " + old.Name
+		}
+		return "it has just taken over from " + c.From + ", which failed in the same way; remove the cause, or use pgproxy " + command
 	}
-	if l := p.local(p.state.Backend(best.name)); l.Storage != "" || l.DiskHangs >= cluster.OutageAfter {
-		return best.name + " cannot write either"
+	if !unusable {
+		return ""
 	}
-	if p.views[best.name].reached < p.majority() {
-		return "a majority does not reach " + best.name + " either"
+	if best.unfit {
+		return best.name + " cannot write either, or a majority does not reach it"
 	}
 	lag, _ := p.lagOf(best, there, old, false)
 	return lag
@@ -142,8 +161,21 @@ func (p *pass) continuesSeries(last *cluster.Change) bool {
 	if o := p.state.Outage; o != nil {
 		began = o.Since
 	}
-	row, _, _ := strings.Cut(last.Reason, ":")
-	return last.Kind == cluster.Failover && (row == rowCannotWrite || row == rowUnreachable) && began.Sub(last.At) < seriesWait
+	unusable := strings.Contains(last.Reason, rowCannotWrite+": ") || strings.HasPrefix(last.Reason, rowUnreachable+": ")
+	return last.Kind == cluster.Failover && unusable && began.Sub(last.At) < seriesWait
+}
+
+// crashedOnDisk returns what is wrong with the disk of a primary that is down, or "". A full pg_wal stops the server at once.
+func (p *pass) crashedOnDisk(old *cluster.Backend) string {
+	if l := p.local(old); l != nil && p.views[old.Name].down {
+		return l.Storage
+	}
+	return ""
+}
+
+// unfitAsPrimary reports whether a standby would be an unusable primary.
+func (p *pass) unfitAsPrimary(b *cluster.Backend, l *cluster.Local) bool {
+	return l.Storage != "" || l.DiskHangs >= cluster.OutageAfter || p.views[b.Name].reached < p.majority()
 }
 
 // aboutToBeReplaced reports whether the primary shows the signs of an unusable one. Its standbys then stay synchronous although
@@ -161,5 +193,5 @@ func (p *pass) aboutToBeReplaced(primary *cluster.Backend) bool {
 // storageFails reports whether the old primary of a switchover cannot be expected to shut down cleanly.
 func (p *pass) storageFails(o *cluster.Operation) bool {
 	old := p.state.Backend(o.Old)
-	return p.state.Format >= cluster.FourthRelease && !p.state.OnDisk(old.Name) && p.cannotWrite(old, 0) != ""
+	return o.Forced || p.state.Format >= cluster.FourthRelease && !p.state.OnDisk(old.Name) && p.cannotWrite(old, 0) != ""
 }

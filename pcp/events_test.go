@@ -44,7 +44,7 @@ func TestManualProblems(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, section, ok := strings.Cut(string(manual), "`pgproxy_problem` has it by `kind`")
+	_, section, ok := strings.Cut(string(manual), "### What is wrong")
 	section, _, _ = strings.Cut(section, "In the log (")
 	if !ok {
 		t.Fatal("the manual has no list of problems")

@@ -15,6 +15,7 @@ func (s *Server) Traffic(slow time.Duration) outcome.Traffic {
 	for _, counters := range *sh.metrics.byBackend.Load() {
 		sum := counters.sum()
 		t.Writes += sum.of(kindInsert) + sum.of(kindUpdate) + sum.of(kindDelete)
+		t.OnPrimary += sum.by(routePrimary)
 		t.Served += sum.by(routePrimary) + sum.by(routeStandby)
 	}
 	now, mono := time.Now(), monotonic()

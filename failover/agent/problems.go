@@ -166,7 +166,9 @@ func tablespaces(dir string) []string {
 }
 
 // serverDirs returns the directories of a server that may be on different disks.
-func serverDirs(dir string) []string { return append([]string{dir, filepath.Join(dir, "pg_wal")}, tablespaces(dir)...) }
+func serverDirs(dir string) []string {
+	return append([]string{dir, filepath.Join(dir, "pg_wal")}, tablespaces(dir)...)
+}
 
 // fullDisks describes a directory that takes no writes, and names one whose disk is nearly full. Either may be "".
 func fullDisks(dirs []string) (full, filling string) {

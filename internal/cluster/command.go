@@ -141,7 +141,7 @@ type Command struct {
 	Disk       *DiskChange `json:"disk,omitempty"`       // KindDisk
 	// Of FourthRelease on:
 	SQLState string `json:"sqlstate,omitempty"` // KindOutage
-	Forced   bool   `json:"forced,omitempty"`   // KindAdvance to PhaseBarrier: see Operation.Forced
+	Forced   bool   `json:"forced,omitempty"`   // KindAdvance to PhaseDrain: see Operation.Forced
 }
 
 // Known reports whether all members know the command.

@@ -76,9 +76,24 @@ func (e *edit) recordChange(before *State, c Command) {
 	e.addChange(change)
 }
 
-// addChange adds an entry to the history, and drops the oldest one if the history is full.
+// addChange adds an entry to the history, and drops the oldest one if the history is full. If outages fill half of it,
+// the oldest of them goes instead, so that many short ones do not push the failovers out.
 func (e *edit) addChange(change Change) {
-	e.Changes = append(slices.Clip(e.Changes[max(0, len(e.Changes)-MaxChanges+1):]), change)
+	e.Changes = append(slices.Clone(e.Changes), change)
+	if len(e.Changes) <= MaxChanges {
+		return
+	}
+	var outages []int
+	for i := range e.Changes {
+		if e.Changes[i].OnlyOutage() {
+			outages = append(outages, i)
+		}
+	}
+	oldest := 0
+	if len(outages) >= MaxChanges/2 {
+		oldest = outages[0]
+	}
+	e.Changes = slices.Delete(e.Changes, oldest, oldest+1)
 }
 
 // lose notes what the former primary b has more than the present one.

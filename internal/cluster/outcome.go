@@ -1,7 +1,7 @@
 package cluster
 
 import (
-	"cmp"
+	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -13,15 +13,20 @@ import (
 // virtual IP and an ordinary failover take less.
 const OutageAfter = 3 * time.Second
 
+// ErrNoVerdict is returned by a write probe that was not let in for a reason that does not affect clients.
+var ErrNoVerdict = errors.New("the write probe could not be made")
+
 // Outcome is a member's observation of whether logins and commits through it succeed. It is part of a Report, so its times
 // are ages at the moment of the report.
 type Outcome struct {
-	// Committed is the age of the start of the last write probe that succeeded, or 0 if none has.
+	// Committed is the age of the last successful write probe, or 0 if there was none.
 	Committed time.Duration `json:"committed,omitempty"`
-	// Assumed is set if the server was too busy to let that probe in, and the member's clients were writing meanwhile.
+	// Assumed is set if the server did not let that probe in, but went on serving the member's clients. It proves no commit.
 	Assumed bool `json:"assumed,omitempty"`
 	// Served is the age of the last login or statement that the member completed for a client, or 0 if there was none.
 	Served time.Duration `json:"served,omitempty"`
+	// Wrote is the age of the last INSERT, UPDATE or DELETE that a client completed, or 0 if there was none.
+	Wrote time.Duration `json:"wrote,omitempty"`
 	// Failure is the present failure or the most recent one, or nil if there was none.
 	Failure *Failure `json:"failure,omitempty"`
 }
@@ -39,6 +44,7 @@ type Failure struct {
 	Probed   time.Duration `json:"probed,omitempty"`   // since the first of them began
 	SQLState string        `json:"sqlstate,omitempty"` // the last one that the server sent
 	Hangs    bool          `json:"hangs,omitempty"`    // the last probe got no response in time
+	Stuck    time.Duration `json:"stuck,omitempty"`    // how long probes have been hanging after their login
 	Storage  bool          `json:"storage,omitempty"`  // the server reported that it cannot write its files
 	LSN      LSN           `json:"lsn,omitempty"`      // of the WAL record whose commit is waiting
 }
@@ -125,7 +131,7 @@ func (all Reports) othersWrite(member string, after, now time.Time) bool {
 	return false
 }
 
-// CommittedAfter reports whether a write probe of the member that began after t has succeeded, and none has failed since.
+// CommittedAfter reports whether a write probe of the member has succeeded after t, and none has failed since.
 func (r Reported) CommittedAfter(t time.Time) bool {
 	o := r.Outcome
 	return o != nil && o.Failing() == nil && o.Committed > 0 && r.At.Add(-o.Committed).After(t)
@@ -152,8 +158,8 @@ func (all Reports) Unavailable(a Address, now time.Time) (since time.Time, why s
 	return all.Unreached(a, now)
 }
 
-// Unreached returns since when a majority of the members has failed to connect to a virtual IP. A holder that has served a
-// client since then is reachable, and only the other members are shut out.
+// Unreached returns since when a majority of the members has failed to connect to a virtual IP. The time counts from the
+// holder's last service to a client at the earliest, because only the other members may be shut out.
 func (all Reports) Unreached(a Address, now time.Time) (since time.Time, why string) {
 	var names []string
 	for name, r := range all {
@@ -163,12 +169,16 @@ func (all Reports) Unreached(a Address, now time.Time) (since time.Time, why str
 			since = slices.MaxFunc([]time.Time{since, r.At.Add(-r.Unreached[i].For)}, time.Time.Compare)
 		}
 	}
-	holder := all[a.Holder]
-	served := holder.Outcome != nil && holder.Outcome.Served > 0 && holder.At.Add(-holder.Outcome.Served).After(since)
-	if len(names) < max(2, len(all)/2+1) || served {
+	if len(names) < max(2, len(all)/2+1) {
 		return now, ""
 	}
-	slices.SortFunc(names, cmp.Compare)
+	if holder := all[a.Holder]; holder.Outcome != nil && holder.Outcome.Served > 0 {
+		if holder.Outcome.Served < time.Second {
+			return now, ""
+		}
+		since = slices.MaxFunc([]time.Time{since, holder.At.Add(-holder.Outcome.Served)}, time.Time.Compare)
+	}
+	slices.Sort(names)
 	return since, strings.Join(names, " and ") + " cannot connect to it on " + a.Holder
 }
 

@@ -37,6 +37,7 @@ type Traffic struct {
 	Errors         uint64 // errors of the primary that may mean that it cannot write
 	Refused        uint64 // statements that were refused because the primary was not available
 	Writes         uint64 // INSERT, UPDATE and DELETE statements completed
+	OnPrimary      uint64 // statements completed on the primary
 	Served         uint64 // logins and statements completed
 }
 
@@ -69,24 +70,25 @@ type Watcher struct {
 	suspicion time.Time // the last sign that writes worked before the open suspicion; zero if none is open
 	probe     *probe    // the one under way, or nil
 	probed    time.Time // when the last probe ended
-	wrote     time.Time // when a client last completed a write
+	answered  time.Time // when the primary last completed a statement of a client
+	proved    time.Time // when the last successful probe began
 	starting  bool      // the member has not yet had a primary to use
 
 	mu struct {
 		sync.Mutex
-		committed, served time.Time
-		assumed           bool
-		failure           *failure
-		step              cluster.WriteStep // of the probe under way
-		stepBegan         time.Time
-		lsn               cluster.LSN
+		committed, served, wrote time.Time
+		assumed                  bool
+		failure                  *failure
+		step                     cluster.WriteStep // of the probe under way
+		stepBegan                time.Time
+		lsn                      cluster.LSN
 	}
 }
 
 // failure is a cluster.Failure with times in place of ages.
 type failure struct {
 	cluster.Failure
-	worked, began, probed, ended time.Time
+	worked, began, probed, stuck, ended time.Time
 }
 
 // probe is a write probe under way.
@@ -113,10 +115,10 @@ func New(deps Deps) *Watcher {
 func (w *Watcher) Outcome() *cluster.Outcome {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	o := &cluster.Outcome{Committed: age(w.mu.committed), Assumed: w.mu.assumed, Served: age(w.mu.served)}
+	o := &cluster.Outcome{Committed: age(w.mu.committed), Assumed: w.mu.assumed, Served: age(w.mu.served), Wrote: age(w.mu.wrote)}
 	if f := w.mu.failure; f != nil {
 		c := f.Failure
-		c.Worked, c.Began, c.Probed, c.Ended = age(f.worked), age(f.began), age(f.probed), age(f.ended)
+		c.Worked, c.Began, c.Probed, c.Stuck, c.Ended = age(f.worked), age(f.began), age(f.probed), age(f.stuck), age(f.ended)
 		o.Failure = &c
 	}
 	return o
@@ -156,14 +158,7 @@ func (w *Watcher) look(ctx context.Context) {
 	state, before := w.deps.State(), w.traffic
 	w.traffic = w.deps.Traffic(slowStatement)
 	defer func() { w.looked = time.Now() }()
-	if w.traffic.Writes != before.Writes {
-		w.wrote = w.looked
-	}
-	if w.traffic.Served != before.Served {
-		w.mu.Lock()
-		w.mu.served = w.looked
-		w.mu.Unlock()
-	}
+	w.noteTraffic(before)
 	if step := w.blocked(state); step != "" {
 		w.abandon()
 		if state.LastPrimary() != "" && !w.starting { // a cluster that is being set up has no outage
@@ -185,6 +180,21 @@ func (w *Watcher) look(ctx context.Context) {
 		w.judgeProbe(state)
 	case w.failing() && time.Since(w.probed) >= retryEvery, !w.suspicion.IsZero() && time.Since(w.probed) >= probeEvery:
 		w.beginProbe(ctx, state)
+	}
+}
+
+// noteTraffic records what clients have completed since the previous tick.
+func (w *Watcher) noteTraffic(before Traffic) {
+	if w.traffic.OnPrimary != before.OnPrimary {
+		w.answered = w.looked
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.traffic.Writes != before.Writes {
+		w.mu.wrote = w.looked
+	}
+	if w.traffic.Served != before.Served {
+		w.mu.served = w.looked
 	}
 }
 
@@ -214,10 +224,7 @@ func (w *Watcher) blocked(s *cluster.State) cluster.WriteStep {
 
 // gatherSuspicions opens a suspicion if anything has happened since the previous tick that a probe should settle.
 func (w *Watcher) gatherSuspicions(s *cluster.State, before Traffic) {
-	w.mu.Lock()
-	committed := w.mu.committed
-	w.mu.Unlock()
-	t := w.traffic
+	t, committed := w.traffic, w.proved
 	switch {
 	case t.Oldest.After(committed):
 		w.suspect(t.Oldest)
@@ -294,16 +301,16 @@ func (w *Watcher) probeEnded(err error) {
 // settle records the verdict of a probe.
 func (w *Watcher) settle(p *probe, err error) {
 	w.mu.Lock()
-	step, lsn := w.mu.step, w.mu.lsn
+	step, stepBegan, lsn := w.mu.step, w.mu.stepBegan, w.mu.lsn
 	w.mu.Unlock()
 	refusal, refused := errors.AsType[*pgconn.PgError](err)
 	hangs := !refused && (errors.Is(err, context.DeadlineExceeded) || pgconn.Timeout(err))
-	// A server that is too busy for one more session has no outage while clients write on the sessions that it has.
+	// A server that is too busy for one more session has no outage while it serves the sessions that it has.
 	busy := step == cluster.StepLogin && (hangs || refused && refusal.Code == pgerrcode.TooManyConnections)
-	if busy && time.Since(w.wrote) < cluster.OutageAfter || err == nil {
-		w.suspicion = time.Time{}
+	if busy && time.Since(w.answered) < cluster.OutageAfter || err == nil || errors.Is(err, cluster.ErrNoVerdict) {
+		w.suspicion, w.proved = time.Time{}, p.began
 		w.mu.Lock()
-		w.mu.committed, w.mu.assumed = p.began, err != nil
+		w.mu.committed, w.mu.assumed = time.Now(), err != nil
 		w.mu.Unlock()
 		w.endFailure()
 		return
@@ -311,11 +318,16 @@ func (w *Watcher) settle(p *probe, err error) {
 	w.suspect(p.began)
 	first := w.fail(p.began, func(f *failure) {
 		if f.Backend != p.backend || f.Timeline != p.timeline {
-			f.Failure, f.probed = cluster.Failure{Backend: p.backend, Timeline: p.timeline}, p.began
+			f.Failure, f.probed, f.stuck = cluster.Failure{Backend: p.backend, Timeline: p.timeline}, p.began, time.Time{}
 		}
 		// A server that has crashed over its disk only refuses logins afterwards, so that does not clear Storage.
 		f.Storage = refused && storageError(refusal) || f.Storage && (step == cluster.StepLogin || !hangs && !refused)
 		f.Step, f.Hangs, f.LSN = step, hangs, lsn
+		if !hangs || step == cluster.StepLogin {
+			f.stuck = time.Time{}
+		} else if f.stuck.IsZero() {
+			f.stuck = stepBegan
+		}
 		if refused {
 			f.SQLState = refusal.Code
 		}
@@ -339,7 +351,7 @@ func (f *failure) block(step cluster.WriteStep) {
 	if step != cluster.StepNoLease {
 		f.Failure, f.probed = cluster.Failure{SQLState: f.SQLState}, time.Time{}
 	}
-	f.Step = step
+	f.Step, f.stuck = step, time.Time{}
 }
 
 // fail begins a failure unless one lasts, and updates it. It reports whether the step or the SQLSTATE has changed.

@@ -66,6 +66,7 @@ func observe(t *testing.T, test func(*testing.T, *world, *Watcher)) {
 				w.set(func() {
 					if w.writing {
 						w.traffic.Writes++
+						w.traffic.OnPrimary++
 					}
 					traffic = w.traffic
 				})
@@ -174,6 +175,16 @@ func TestVerdictOfProbeErrors(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestProbeWithoutVerdictProvesNothing(t *testing.T) {
+	observe(t, func(t *testing.T, w *world, watcher *Watcher) {
+		w.set(func() { w.step, w.err, w.traffic.Errors = cluster.StepLogin, cluster.ErrNoVerdict, 1 })
+		pass(5 * time.Second)
+		if o := watcher.Outcome(); o.Failure != nil || !o.Assumed {
+			t.Errorf("%+v", o)
+		}
+	})
 }
 
 func TestProbesOfFormerPrimaryDoNotCount(t *testing.T) {

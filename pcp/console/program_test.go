@@ -313,7 +313,7 @@ func TestCutOff(t *testing.T) {
 		t.Errorf("nodes: status %d, stdout %q, stderr %q", status, stdout, stderr)
 	}
 	status, stdout, stderr = operate(t.Context(), "--socket", socket, "status")
-	if status != exitUnknown || stderr != "" || !strings.HasPrefix(stdout, notice+"\nNAME ") || !strings.Contains(stdout, " was primary ") {
+	if status != exitUnknown || stderr != "" || !strings.HasPrefix(stdout, strings.TrimSpace(notice)+" No client can write through it.\n\nNAME ") || !strings.Contains(stdout, " was primary ") {
 		t.Errorf("status: status %d, stdout %q, stderr %q", status, stdout, stderr)
 	}
 	status, stdout, stderr = operate(t.Context(), "--socket", socket, "-o", "json", "nodes")

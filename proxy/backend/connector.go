@@ -47,14 +47,13 @@ type Connector struct {
 	// changed before the first use.
 	Patience time.Duration
 
-	deps      Deps
-	rules     atomic.Pointer[Rules] // taken anew for each connection
-	lastProbe atomic.Uint32         // process ID of the write probe whose commit has not been seen to end, or 0
-	monitor   *monitor
-	accounts  *accountQueries
-	defaults  *defaultsQueries
-	catalogs  keptCatalogs
-	groups    groupQueries
+	deps     Deps
+	rules    atomic.Pointer[Rules] // taken anew for each connection
+	monitor  *monitor
+	accounts *accountQueries
+	defaults *defaultsQueries
+	catalogs keptCatalogs
+	groups   groupQueries
 }
 
 // New makes a Connector. It opens no connection.

@@ -3,7 +3,6 @@ package backend
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/jackc/pgerrcode"
@@ -12,14 +11,11 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// writeProbeName is the application_name of a write probe.
-const writeProbeName = "pgproxy write probe"
-
 // beginProbeSQL begins the probe's transaction. It returns whether the server's configuration makes transactions read-only
 // by default, and whether the role may write a logical decoding message. A default that applies to the monitor role alone
 // says nothing about clients. The commit waits as a client's does, but at least for the local flush.
-const beginProbeSQL = `SET application_name = '` + writeProbeName + `'; BEGIN READ WRITE;
-SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = '2s'; SET LOCAL work_mem = '64kB'; SET LOCAL temp_tablespaces = '';
+const beginProbeSQL = `BEGIN READ WRITE; SET application_name = 'pgproxy write probe';
+SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = '2s';
 SELECT set_config('synchronous_commit', 'local', true) WHERE current_setting('synchronous_commit') = 'off';
 SELECT (SELECT setting::boolean AND source IN ('configuration file', 'command line', 'global') FROM pg_settings WHERE name = 'default_transaction_read_only'),
 	(SELECT bool_and(has_function_privilege(oid, 'EXECUTE')) FROM pg_proc WHERE proname = 'pg_logical_emit_message')`
@@ -28,11 +24,12 @@ SELECT (SELECT setting::boolean AND source IN ('configuration file', 'command li
 // on a full disk, because WAL segments are allocated in advance, so the probe also has the server write a temporary file.
 const (
 	writeWALSQL  = "SELECT pg_logical_emit_message(true, 'pgproxy', '')"
-	writeFileSQL = "SELECT count(*) FROM generate_series(1, 3000)"
+	writeFileSQL = "SET LOCAL work_mem = '64kB'; SET LOCAL temp_tablespaces = ''; SELECT count(*) FROM generate_series(1, 3000)"
 )
 
 // ProbeWrite logs in on the primary as the monitor role, makes a small write and commits it. It calls reached when it begins
-// the write and the commit. The connection is subject to the lease, like a client's. Calls must not overlap.
+// the write and the commit. The connection is subject to the lease, like a client's. When ctx ends, the driver cancels
+// a commit that waits.
 func (c *Connector) ProbeWrite(ctx context.Context, primary cluster.Backend, reached func(cluster.WriteStep, cluster.LSN)) error {
 	t, err := c.deps.Term(primary)
 	if err != nil {
@@ -41,33 +38,24 @@ func (c *Connector) ProbeWrite(ctx context.Context, primary cluster.Backend, rea
 	conn, err := c.OpenMonitor(ctx, primary, t, "", authQueryTimeout)
 	if err != nil {
 		if refusesRole(err) && c.looksUpRoles(ctx) {
-			return nil // clients can still log in, and the health checks report the refusal
+			return cluster.ErrNoVerdict // clients can still log in, and the health checks report the refusal
 		}
 		return err
 	}
 	defer conn.Close()
 	reached(cluster.StepWrite, 0)
-	lsn, err := c.write(ctx, conn.PgConn())
+	lsn, err := writeSomething(ctx, conn.PgConn())
 	if err != nil {
 		return err
 	}
 	reached(cluster.StepCommit, lsn)
-	c.lastProbe.Store(conn.PgConn().PID())
-	if _, err := conn.PgConn().Exec(ctx, "COMMIT").ReadAll(); err != nil {
-		return err
-	}
-	c.lastProbe.Store(0)
-	return nil
+	_, err = conn.PgConn().Exec(ctx, "COMMIT").ReadAll()
+	return err
 }
 
-// write begins a transaction and writes in it. It returns the position of its WAL record, or 0 if it may not write one.
-func (c *Connector) write(ctx context.Context, conn *pgconn.PgConn) (lsn cluster.LSN, err error) {
-	sql := beginProbeSQL
-	if pid := c.lastProbe.Load(); pid != 0 { // a commit that waits for a standby does not notice that its client has left
-		sql = fmt.Sprintf("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid = %d AND usename = current_user AND application_name = '%s' AND wait_event = 'SyncRep'; %s",
-			pid, writeProbeName, sql)
-	}
-	row, err := lastRow(ctx, conn, sql)
+// writeSomething begins a transaction and writes in it. It returns the position of its WAL record, or 0 if it may not write one.
+func writeSomething(ctx context.Context, conn *pgconn.PgConn) (lsn cluster.LSN, err error) {
+	row, err := lastRow(ctx, conn, beginProbeSQL)
 	if err != nil {
 		return 0, err
 	}

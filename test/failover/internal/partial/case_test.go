@@ -30,7 +30,7 @@ func TestFaultsAreTheWholeProduct(t *testing.T) {
 	}
 	want := map[Kind]int{
 		Credential: 3 * 3,
-		Process:    7 + 2 + 2*6,   // the primary's, its walsenders, the standbys'
+		Process:    7 + 2 + 2*6,     // the primary's, its walsenders, the standbys'
 		Link:       (6*2 + 3*2) * 2, // ordered pairs of hosts by port, and the client's link and port; in both directions
 		Directory:  3 * 3 * 3,
 	}

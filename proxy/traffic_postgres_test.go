@@ -1,0 +1,94 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+)
+
+// TestWriteProbe runs the probe against a real server under settings that must not, and faults that must, make it fail.
+func TestWriteProbe(t *testing.T) {
+	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
+	s := servePostgres(t, primary, nil)
+	state, monitor := s.deps.Cluster.State(), s.connector.MonitorUser()
+	exec := func(statements ...string) {
+		t.Helper()
+		for _, sql := range statements {
+			if err := primary.Exec(t.Context(), "postgres", sql); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	await := func(query string) {
+		t.Helper()
+		if err := primary.AwaitTrue(t.Context(), query); err != nil {
+			t.Fatal(err)
+		}
+	}
+	probe := func(ctx context.Context) (code string, lsn cluster.LSN) {
+		err := s.ProbeWrite(ctx, *state.Backend(state.Primary), func(_ cluster.WriteStep, at cluster.LSN) { lsn = at })
+		if e, ok := errors.AsType[*pgconn.PgError](err); ok {
+			return e.Code, lsn
+		} else if err != nil {
+			return err.Error(), lsn
+		}
+		return "", lsn
+	}
+	expect := func(when, want string) {
+		t.Helper()
+		if code, lsn := probe(t.Context()); code != want || want == "" && lsn == 0 {
+			t.Errorf("%s: got %q and LSN %v, want %q", when, code, lsn, want)
+		}
+	}
+	expect("on a healthy server", "")
+
+	temporary := filepath.Join(primary.DataDir, "base", "pgsql_tmp") // the first probe has made it
+	if err := os.Chmod(temporary, 0o500); err != nil {
+		t.Fatal(err)
+	}
+	expect("without a way to create files", "XX000")
+	if err := os.Chmod(temporary, 0o700); err != nil {
+		t.Fatal(err)
+	}
+
+	exec("ALTER ROLE "+monitor+" SET default_transaction_read_only = on", "ALTER ROLE "+monitor+" SET temp_file_limit = 0")
+	expect("with a restricted monitor role", "")
+	exec("ALTER ROLE "+monitor+" RESET ALL", "ALTER SYSTEM SET default_transaction_read_only = on", "SELECT pg_reload_conf()")
+	await("SELECT current_setting('default_transaction_read_only')::boolean")
+	expect("on a read-only server", "25006")
+
+	// Commits begin to wait once the checkpointer has reloaded the setting. A probe that is given up must not keep its process.
+	exec("ALTER SYSTEM RESET default_transaction_read_only", "ALTER SYSTEM SET synchronous_standby_names = 'absent'", "SELECT pg_reload_conf()")
+	for abandoned := 0; abandoned < 3; {
+		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+		if code, lsn := probe(ctx); code != "" && lsn != 0 {
+			abandoned++
+		}
+		cancel()
+	}
+	await("SELECT count(*) <= 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
+	exec("ALTER SYSTEM RESET synchronous_standby_names", "SELECT pg_reload_conf()")
+}
+
+// TestTrafficRaisesSuspicions checks which of the clients' experiences ask for a probe.
+func TestTrafficRaisesSuspicions(t *testing.T) {
+	s := servePostgres(t, pgtest.StartCluster(t, pgtest.Options{}).Primary(), nil)
+	conn := connect(t, appDSN(s, ""))
+	for code, want := range map[string]uint64{"23505": 0, "40001": 0, "53100": 1, "57014": 1, "58030": 1, "XX000": 1} {
+		before := s.Traffic(time.Hour).Errors
+		if _, err := conn.Exec(t.Context(), "DO $$BEGIN RAISE SQLSTATE '"+code+"'; END$$"); err == nil {
+			t.Fatal("no error")
+		}
+		if got := s.Traffic(time.Hour).Errors - before; got != want {
+			t.Errorf("%s raises %d suspicions", code, got)
+		}
+	}
+}
