@@ -96,6 +96,11 @@ func damaged(dir string, err error) error {
 
 func (w *Watchdog) start(n *node, in *listener) error {
 	logger := newRaftLogger(w.log)
+	// Raft makes its snapshots readable by all, and the events in them may name clients.
+	private := filepath.Join(w.deps.DataDir, "snapshots")
+	if err := errors.Join(os.MkdirAll(private, 0o700), os.Chmod(private, 0o700)); err != nil {
+		return fmt.Errorf("open snapshots in data_dir: %w", err)
+	}
 	snapshots, err := raft.NewFileSnapshotStoreWithLogger(w.deps.DataDir, 2, logger)
 	if err != nil {
 		return fmt.Errorf("open snapshots in data_dir: %w", err)

@@ -46,13 +46,28 @@ func (t *translation) rulesOf(path, text string) string {
 		}
 		if _, err := auth.ParseHBA(strings.NewReader(line), path); err != nil {
 			why := reason(err)
-			t.note(Unsupported, setting{file: path, line: i + 1, value: content}, why+"; it is a comment in "+hbaFile)
+			t.note(Unsupported, setting{file: path, line: i + 1, value: withoutOptions(content)}, why+"; it is a comment in "+hbaFile)
 			fmt.Fprintf(&b, "# Left out: %s\n#%s\n", why, line)
 			continue
 		}
 		b.WriteString(line + "\n")
 	}
 	return b.String()
+}
+
+// firstOption matches the first field of a rule that is an option, or may be a mistyped one.
+var firstOption = regexp.MustCompile(`(?i)\s+(\S*=|ldap\w|radius\w)`)
+
+// withoutOptions returns the part of a rule that a note may quote. Notes are printed and become comments in pgproxy.yaml, and
+// an option may be a password. A line that is no rule may be the rest of one.
+func withoutOptions(rule string) string {
+	if !strings.HasPrefix(rule, "host") && !strings.HasPrefix(rule, "local") && !strings.HasPrefix(rule, "include") {
+		return "a line that is no rule"
+	}
+	if at := firstOption.FindStringIndex(rule); at != nil {
+		return rule[:at[0]] + " ..."
+	}
+	return rule
 }
 
 // nameList finds names of files with users or databases: they are relative to their file.

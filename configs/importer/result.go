@@ -47,7 +47,7 @@ func (t *translation) result() (*Result, error) {
 	}
 	if t.rules != nil {
 		t.doc.set("auth.hba_file", hbaFile, setting{}, "")
-		shared = append(shared, File{Name: hbaFile, Data: t.rules})
+		shared = append(shared, File{Name: hbaFile, Data: t.rules, Secret: true}) // it may have the password of a directory
 		if passwords := t.passwords(); passwords != "" {
 			t.doc.set("auth.password_file", passwordsFile, setting{}, "the servers' passwords of those who show none here")
 			shared = append(shared, File{Name: passwordsFile, Data: []byte(passwords), Secret: true})

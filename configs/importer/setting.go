@@ -28,7 +28,7 @@ func (s setting) place() string {
 }
 
 // secretName finds parameters whose values are shown nowhere.
-var secretName = regexp.MustCompile(`password$|passwordN?\d*$|authkey$`)
+var secretName = regexp.MustCompile(`password$|passwordN?\d*$|authkey$|passphrase_command$|ldap_options$`)
 
 // longestValue is what is shown of a value, in bytes.
 const longestValue = 60
