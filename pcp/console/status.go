@@ -271,7 +271,7 @@ func headline(s clusterStatus, v view) string {
 	case down:
 		parts[0] += fmt.Sprintf(": %s is down since %s", s.Primary, when(*s.Since, v.now))
 	case c != nil && c.From != "": // a server that was started again in its place is the primary for longer than it is up
-		parts[0] = fmt.Sprintf("primary %s since %s (%s)", s.Primary, when(c.At, v.now), whyChanged(*c))
+		parts[0] = fmt.Sprintf("primary %s since %s (%s)", s.Primary, when(c.At, v.now), whyChanged(withoutErrors(*c)))
 	case s.Primary != "":
 		parts[0] = fmt.Sprintf("primary %s since %s", s.Primary, when(*s.Since, v.now))
 	}
@@ -312,6 +312,20 @@ func headline(s clusterStatus, v view) string {
 		parts = append(parts, fmt.Sprintf("%d problems", n))
 	}
 	return printable(strings.Join(parts, "; "))
+}
+
+// withoutErrors removes the drivers' errors from the reason of a change, and keeps the row of the table and its evidence.
+// The history has the errors.
+func withoutErrors(c pcp.Change) pcp.Change {
+	separator := " ("
+	switch {
+	case strings.HasPrefix(c.Reason, "not seen by "):
+		separator = ": "
+	case strings.HasPrefix(c.Reason, "unreachable: "): // its parentheses hold members
+		return c
+	}
+	c.Reason, _, _ = strings.Cut(c.Reason, separator)
+	return c
 }
 
 // statusText shows a status: a line above the servers, and what is wrong below.

@@ -2,6 +2,7 @@ package console
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -16,6 +17,21 @@ func TestTaskWithoutProgress(t *testing.T) {
 		}
 		if got := remarks(h); !slices.Contains(got, want) {
 			t.Errorf("the remarks are %q, want %q", got, want)
+		}
+	}
+}
+
+// TestHeadlineOmitsErrors checks that the first line has the row and the evidence of the last failover, and no error of a driver.
+func TestHeadlineOmitsErrors(t *testing.T) {
+	const driver = "failed to connect to `user=pgproxy database=postgres`: read: connection reset by peer"
+	for reason, want := range map[string]string{
+		"no process: its agent sees that it does not run (" + driver + " (h2); EOF)": "no process: its agent sees that it does not run",
+		"not seen by h2, h3: " + driver:                                              "not seen by h2, h3",
+		"unreachable: it runs, and no member that can serve clients reaches it (h2)": "unreachable: it runs, and no member that can serve clients reaches it (h2)",
+	} {
+		s := clusterStatus{Primary: "h2", Change: &pcp.Change{From: "h1", To: "h2", Kind: "failover", Reason: reason}, Watchdog: pcp.Watchdog{Failover: true}}
+		if got := headline(s, view{}); !strings.HasSuffix(got, " (failover: "+want+")") {
+			t.Errorf("the first line is %q, want it to end with %q", got, want)
 		}
 	}
 }
