@@ -148,10 +148,13 @@ func (m *member) watchdogStatus() pcp.WatchdogStatus {
 	return out
 }
 
-// problems returns what needs a person, a line each.
-func (m *member) problems() []string {
+// problems returns the lines of /readyz about problems that need an operator.
+func (m *member) problems() []string { return problemLines(m.public.Cluster.State()) }
+
+// problemLines returns a line for each problem that needs an operator.
+func problemLines(s *cluster.State) []string {
 	var all []string
-	for _, p := range m.watchdog.State().Standing() {
+	for _, p := range s.Standing() {
 		if !p.Note(time.Now()) {
 			all = append(all, cmp.Or(p.Backend, p.Member, "cluster")+": "+pcp.Brief(p.Text()))
 		}

@@ -389,7 +389,7 @@ func (m *member) runs() pcp.Running {
 	if m.reloader != nil {
 		r.File = m.reloader.path
 	}
-	r.Notices = m.problems()
+	r.Notices = problemLines(m.watchdog.State())
 	if m.server != nil {
 		r.Notices = append(r.Notices, m.server.Notices()...)
 	}

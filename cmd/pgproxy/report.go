@@ -88,7 +88,7 @@ func (m *member) probeResults() []cluster.ProbeResult {
 // cluster has agreed on; "" nothing.
 func (m *member) differs() string {
 	if fault := m.fileFault.Load(); fault != nil {
-		return "the file has a fault, the old configuration is in force: " + *fault
+		return cluster.DiffersByFault + *fault
 	}
 	return m.backendsDiffer()
 }

@@ -17,16 +17,15 @@ func notifySystemd(variable string) {
 	_, _ = conn.Write([]byte(variable))
 }
 
-// tellSystemd has `systemctl status` say how the cluster is, until ctx ends.
+// tellSystemd has `systemctl status` say how the cluster is, until ctx ends. Every user of the host can read that.
 func (m *member) tellSystemd(ctx context.Context) error {
 	if os.Getenv("NOTIFY_SOCKET") == "" {
 		return nil
 	}
-	deps := m.operatorDeps(nil, "", nil)
 	look := time.NewTicker(time.Second)
 	defer look.Stop()
 	for said := ""; ; {
-		if now := deps.Summary(time.Now()); now != said {
+		if now := m.public.Summary(time.Now()); now != said {
 			said = now
 			notifySystemd("STATUS=" + now)
 		}

@@ -51,6 +51,7 @@ type member struct {
 	reach      *outcome.Reach
 	addresses  *vip.Holder        // nil: none to hold
 	operator   *pcp.Server        // nil: no interface
+	public     pcp.Deps           // the only source for /readyz and systemctl status
 	pgpool     *pgpool.Server     // nil: no interface for pgpool-II's programs
 	status     *statusServer      // nil: none
 	page       *page.Page         // of status
@@ -116,6 +117,8 @@ func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar) (*me
 		return nil, err
 	}
 	m.newOutcome()
+	full := m.operatorDeps(nil, "", nil)
+	m.public = full.Public()
 	if m.operator, err = m.newOperator(registry); err != nil {
 		return nil, err
 	}
@@ -297,18 +300,17 @@ func (m *member) healthStats(backend string) proxy.HealthStats {
 	}
 }
 
-// usable reports whether clients can be served; the error says why not.
+// usable reports whether clients can be served; the error says why not, and /readyz shows it to everybody.
 func (m *member) usable() error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	deps := m.operatorDeps(nil, "", nil)
-	if err := deps.OwnFault(ctx); err != nil {
+	if err := m.public.OwnFault(ctx); err != nil {
 		return err
 	}
-	if since := m.leaseEnd(); time.Since(since) >= pcp.CutOffAfter {
+	if since := m.public.LeaseEnd(); time.Since(since) >= pcp.CutOffAfter {
 		return fmt.Errorf("no majority since %s UTC", since.UTC().Format(time.DateTime))
 	}
-	state := m.watchdog.State()
+	state := m.public.Cluster.State()
 	if state.Primary != "" {
 		return nil
 	}

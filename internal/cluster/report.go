@@ -41,6 +41,9 @@ type Report struct {
 	Pause *PauseReport `json:"pause,omitempty"`
 }
 
+// DiffersByFault begins Report.Differs if the member's file has a fault. The fault follows it.
+const DiffersByFault = "the file has a fault, the old configuration is in force: "
+
 // PauseReport tells how far a pause is on one member.
 type PauseReport struct {
 	Running int `json:"running"` // sessions of which something still runs on the primary

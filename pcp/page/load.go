@@ -242,7 +242,7 @@ func round(all ...*float64) {
 
 // add puts a point into the ring.
 func (p *Page) add(ctx context.Context, pt point) {
-	nodes, _ := p.client.Nodes(ctx) // a member that is cut off knows no lag
+	nodes, _ := p.everybody.Nodes(ctx) // a member that is cut off knows no lag
 	for _, n := range nodes {
 		if n.Role == "standby" && n.LagSeconds != nil {
 			lag := *n.LagSeconds

@@ -34,7 +34,7 @@ func (statusCollector) Describe(all chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (c statusCollector) Collect(all chan<- prometheus.Metric) {
-	operator := &c.page.deps.Operator
+	operator := &c.page.public
 	all <- prometheus.MustNewConstMetric(writesMetric, prometheus.GaugeValue, gauge(operator.WritesAvailable()))
 
 	type series struct{ kind, backend, member string }
@@ -44,7 +44,7 @@ func (c statusCollector) Collect(all chan<- prometheus.Metric) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), scrapeTimeout)
 	defer cancel()
-	if status, err := console.ReadStatus(ctx, c.page.client); err == nil {
+	if status, err := console.ReadStatus(ctx, c.page.everybody); err == nil {
 		for _, p := range status.Kinds() {
 			problems[series{p.Kind, p.Node, p.Member}] = !p.Note
 		}

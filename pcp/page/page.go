@@ -10,7 +10,6 @@ import (
 	"log/slog"
 	"net/http"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -43,11 +42,13 @@ type Deps struct {
 
 // Page is the status page of one member.
 type Page struct {
-	deps    Deps
-	log     *slog.Logger
-	server  *pcp.Server
-	client  *pcp.Client // of server
-	refused logthrottle.Throttle
+	deps      Deps
+	log       *slog.Logger
+	server    *pcp.Server
+	operator  *pcp.Client // of server; only for requests that have shown the token
+	public    pcp.Deps
+	everybody *pcp.Client // of public
+	refused   logthrottle.Throttle
 
 	browsers atomic.Int64    // that want to know how things are now
 	arrival  notify.Notifier // of one more
@@ -94,7 +95,13 @@ func New(deps Deps) (*Page, error) {
 	if p.server, err = pcp.New(pcp.Config{}, deps.Operator); err != nil {
 		return nil, err
 	}
-	p.client = p.server.Local("the status page")
+	p.public = deps.Operator.Public()
+	p.public.Registerer = prometheus.NewRegistry()
+	open, err := pcp.New(pcp.Config{}, p.public)
+	if err != nil {
+		return nil, err
+	}
+	p.operator, p.everybody = p.server.Local("the status page"), open.Local("the status page")
 	return p, nil
 }
 
@@ -146,38 +153,35 @@ func (p *Page) watch(ctx context.Context) {
 	}
 }
 
-// look asks this member how the cluster is.
-func (p *Page) look(ctx context.Context) error {
-	at := time.Now()
-	status, err := console.ReadStatus(ctx, p.client)
+// read asks this member how the cluster is. The client decides how much the response holds.
+func (p *Page) read(ctx context.Context, client *pcp.Client) (shown, error) {
+	status, err := console.ReadStatus(ctx, client)
 	if err != nil {
-		return err
+		return shown{}, err
 	}
 	// A member that is cut off answers with an error beside what it knows.
-	events, _ := p.client.Events(ctx)
-	changes, _ := p.client.History(ctx)
+	events, _ := client.Events(ctx)
+	changes, _ := client.History(ctx)
 	events = events[max(0, len(events)-shownEvents):]
 	slices.Reverse(events)
 	slices.Reverse(changes)
-	for i := range events {
-		e := &events[i]
-		if e.Kind == cluster.EventSessionsEnded.String() { // whose they were is for operators
-			e.Text, e.Reason = strings.TrimSuffix(e.Text, ": "+e.Reason), ""
-		}
-		e.Text = pcp.Brief(e.Text)
-	}
 	for i := range changes {
 		changes[i].Reason = pcp.Brief(changes[i].Reason)
-	}
-	for i := range status.Nodes {
-		n := &status.Nodes[i]
-		n.Why, n.Reason = pcp.Brief(n.Why), pcp.Brief(n.Reason)
 	}
 	s := shown{
 		Member: p.deps.Operator.Member, Status: status, Events: events, Changes: changes, Token: p.server.HasToken(),
 	}
 	s.Problems, s.Notes = status.Problems()
+	return s, nil
+}
 
+// look updates the state that everybody gets.
+func (p *Page) look(ctx context.Context) error {
+	at := time.Now()
+	s, err := p.read(ctx, p.everybody)
+	if err != nil {
+		return err
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s.Load = p.mu.load
@@ -186,7 +190,7 @@ func (p *Page) look(ctx context.Context) error {
 		return fmt.Errorf("encode state: %w", err)
 	}
 	now := &p.mu.now
-	if now.at, now.text = at, status.Text(at); !bytes.Equal(now.json, data) {
+	if now.at, now.text = at, s.Status.Text(at); !bytes.Equal(now.json, data) {
 		now.json = data
 		now.number++
 	}
@@ -262,7 +266,7 @@ func (p *Page) page(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(page.Bytes())
 }
 
-// clients answers an operator with what goes through all members.
+// clients answers an operator with the sessions and pools of all members, and with the full text of problems and events.
 func (p *Page) clients(w http.ResponseWriter, r *http.Request) {
 	if r.TLS == nil {
 		http.Error(w, "sessions and pools are shown over TLS only", http.StatusForbidden)
@@ -279,12 +283,16 @@ func (p *Page) clients(w http.ResponseWriter, r *http.Request) {
 		Sessions []pcp.Session `json:"sessions"`
 		Pools    []pcp.Pool    `json:"pools"`
 		Missing  string        `json:"missing"` // which members have not answered, and why; "" all have
+		Details  *shown        `json:"details,omitempty"`
 	}
 	var err error
-	if answer.Sessions, err = p.client.Sessions(r.Context()); err != nil {
+	if answer.Sessions, err = p.operator.Sessions(r.Context()); err != nil {
 		answer.Missing = err.Error()
 	}
-	answer.Pools, _ = p.client.Pools(r.Context()) // as for sessions
+	answer.Pools, _ = p.operator.Pools(r.Context()) // as for sessions
+	if details, err := p.read(r.Context(), p.operator); err == nil {
+		answer.Details = &details
+	}
 	w.Header().Set("Content-Type", "application/json")
 	_ = json.NewEncoder(w).Encode(answer) // the browser may have gone
 }

@@ -2,9 +2,10 @@
 // The page is drawn from three things: the last state and the points of the plots, which the stream /events brings, and
 // the clients, which an operator gets from /clients. Text from them never becomes HTML: node() and put() make all there is.
 
-let state = null;     // the last `state`, as type shown in page.go has it
+let streamed = null;  // the last `state`, as type shown in page.go has it
+let state = null;     // the same, with the full texts for an operator
 let points = [];      // of the plots, as type point in load.go has them
-let clients = null;   // sessions and pools; null: nobody has signed in
+let clients = null;   // sessions, pools and the full texts; null: nobody has signed in
 let heard = 0;        // when the stream last said something, in ms of this browser's clock
 let ahead = 0;        // by how many ms the member's clock is ahead of this browser's
 let old = false;      // the stream is silent: what is shown may not be so any more
@@ -513,7 +514,7 @@ async function askClients() {
         put($('#refused'));
       }
     } catch { /* the top of the page says that there is no news */ }
-    if (state) drawClients();
+    draw();
   }
   asking = setTimeout(askClients, 2000);
 }
@@ -537,8 +538,17 @@ document.onclick = e => {
 
 // ---- News ----
 
+// detailed gives an operator the full texts. They come later than the stream, so they count only for the same events and problems.
+function detailed(s) {
+  const key = x => JSON.stringify([x.events?.[0]?.epoch, [...x.problems, ...x.notes].map(p => [p.kind, p.node])]);
+  if (!clients?.details || key(clients.details) !== key(s)) return s;
+  const {problems, notes, events, changes} = clients.details;
+  return {...s, problems, notes, events, changes};
+}
+
 function draw() {
-  if (!state) return;
+  if (!streamed) return;
+  state = detailed(streamed);
   $('main').hidden = false;
   $('#wait').hidden = true;
   drawTop();
@@ -562,7 +572,7 @@ function listen() {
     }
     if (again !== old || kind !== 'time') draw();
   });
-  on('state', s => state = s);
+  on('state', s => streamed = s);
   on('load', more => points = [...points.filter(p => p.t < more[0].t), ...more].slice(-180));
   on('time', t => ahead = t - Date.now());
   stream.onerror = () => {

@@ -120,6 +120,7 @@ func testPage(ctx context.Context, t *testing.T, in *installation.Installation, 
 	shows("a failover", fmt.Sprintf(`said.some(s => s.startsWith('The primary %s is lost'))`, primary.Name))
 	shows("the new primary", fmt.Sprintf(`(e => e && !e.textContent.startsWith(%q))(document.querySelector('.n.main'))`, primary.Name))
 	shows("the server that comes back", up)
+	shows("the full texts to an operator", "state.events === clients.details.events")
 
 	if err := viewer.KillMember(); err != nil {
 		t.Fatal(err)

@@ -104,6 +104,20 @@ func testProblems(ctx context.Context, t *testing.T, in *installation.Installati
 // digits are those of a time that grows while one looks.
 var digits = regexp.MustCompile(`[0-9][0-9.]*`)
 
+// publicText returns the part of a problem's text that the status port must show without a token.
+func publicText(p pcp.Problem) string {
+	switch p.Kind {
+	case "commits_wait":
+		return "commits wait for a synchronous standby"
+	case "synchronous_changed":
+		return "synchronous_standby_names was set"
+	case "file_faulty", "login_refused", "agent_locked_out", "not_replaying", "receiver_lost", "recovery_waits", "unprepared":
+		text, _, _ := strings.Cut(p.Text, ": ")
+		return text
+	}
+	return p.Text
+}
+
 // awaitProblems waits until status says that this is wrong, each "KIND SERVER-OR-MEMBER" and perhaps "note", and nothing else where that
 // is all. Then each place where people and programs look must say it.
 func awaitProblems(ctx context.Context, t *testing.T, h *rig.Host, only bool, want ...string) {
@@ -132,7 +146,7 @@ func awaitProblems(ctx context.Context, t *testing.T, h *rig.Host, only bool, wa
 		all, _ = standing(ctx, t, h)
 		page := digits.ReplaceAllString(get(ctx, t, h, "/"), "0")
 		return !slices.ContainsFunc(all, func(p pcp.Problem) bool {
-			text := html.EscapeString(strings.TrimPrefix(p.Text, "its configuration file"))
+			text := html.EscapeString(strings.TrimPrefix(publicText(p), "its configuration file"))
 			return !strings.Contains(page, digits.ReplaceAllString(text, "0"))
 		})
 	})
@@ -153,7 +167,7 @@ func awaitProblems(ctx context.Context, t *testing.T, h *rig.Host, only bool, wa
 		if metric := fmt.Sprintf("pgproxy_problem{backend=%q,kind=%q,member=%q} %d\n", p.Node, p.Kind, p.Member, value); !strings.Contains(metrics, metric) {
 			t.Errorf("no %s", metric)
 		}
-		if strings.Contains(ready, p.Text) == p.Note {
+		if strings.Contains(ready, publicText(p)) == p.Note {
 			t.Errorf("/readyz says %q, and the problem is %+v", ready, p)
 		}
 		if !slices.ContainsFunc(events, func(e pcp.Event) bool {

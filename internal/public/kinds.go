@@ -1,0 +1,165 @@
+package public
+
+import (
+	"regexp"
+	"strings"
+	"sync"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// rule returns the public form of a text that is not empty.
+type rule func(text string) string
+
+// apply hides the text if there is no rule. An empty text stays empty.
+func (r rule) apply(text string) string {
+	switch {
+	case text == "":
+		return ""
+	case r == nil:
+		return Hidden
+	}
+	return r(text)
+}
+
+// always returns a rule that replaces every text.
+func always(replacement string) rule { return func(string) string { return replacement } }
+
+// matching returns a rule that keeps a text if all of it matches a regular expression.
+func matching(expr string) rule {
+	re := sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^(?:` + expr + `)$`) })
+	return func(text string) string {
+		if re().MatchString(text) {
+			return text
+		}
+		return Hidden
+	}
+}
+
+// oneOf is matching for phrases with slots.
+func oneOf(forms ...string) rule { return matching(pattern(strings.Join(forms, "\n"))) }
+
+// listOf is matching for a list with commas.
+func listOf(expr string) rule { return matching(expr + `(?:, ` + expr + `)*`) }
+
+// problemDetails has the rule for the detail of each kind of problem.
+var problemDetails = map[cluster.ProblemKind]rule{
+	cluster.ProblemUnknown:            Text,
+	cluster.ProblemNotReplaced:        Text,
+	cluster.ProblemWritesFail:         Text,
+	cluster.ProblemCommitsWait:        always("synchronous_standby_names"), // it lists application names
+	cluster.ProblemAddressUnavailable: nil,                                 // never in the State: pcp derives it from the Reports
+	cluster.ProblemCannotServe:        nil,                                 // likewise
+	cluster.ProblemSyncNotInEffect:    nil,                                 // likewise
+	cluster.ProblemSplitBrain:         Text,
+	cluster.ProblemDiskBehind:         nil,
+	cluster.ProblemDiskAside:          nil,
+	cluster.ProblemUnprotected:        nil,
+	cluster.ProblemRecoveryWaits:      Text,
+	cluster.ProblemFileFaulty:         faultPlace,
+	cluster.ProblemLoginRefused:       refusedMembers,
+	cluster.ProblemAgentLockedOut:     nil, // the driver's error
+	cluster.ProblemNotStreaming:       oneOf("NAME"),
+	cluster.ProblemNotReplaying:       Text,
+	cluster.ProblemReceiverLost:       nil, // names and addresses of replication clients
+	cluster.ProblemDiskFilling:        oneOf("PATH"),
+	cluster.ProblemArchiveFails:       matching(`[0-9A-F]{8,24}(?:\.[0-9A-F]{8})?(?:\.history|\.partial|\.backup)?`),
+	cluster.ProblemArchiveLate:        oneOf("NUMBER minutes"),
+	cluster.ProblemCertificate:        oneOf("PATH until TIME"),
+	cluster.ProblemUnprepared:         nil, // roles, and errors of servers
+	cluster.ProblemRestart:            listOf(`[a-z_]+(?:\.[a-z_]+|\[\d+\])*`),
+	cluster.ProblemServerRestart:      listOf(`[a-z_][a-z0-9_.]*`),
+	cluster.ProblemNoReaders:          Text,
+	cluster.ProblemSyncChanged:        always("another value"),
+	cluster.ProblemSlow:               Text,
+	cluster.ProblemPaused:             nil,
+	cluster.ProblemFailoverOff:        nil,
+	cluster.ProblemDetached:           oneOf("NAME"),
+}
+
+// eventRules are the rules for the two texts of an event.
+type eventRules struct{ detail, reason rule }
+
+var (
+	phase       = oneOf("checkpoint", "drain", "barrier", "stop", "detach", "promote", "restart")
+	synchronous = oneOf(
+		"none", "first NUMBER of LIST", "any NUMBER of NUMBER LIST", "synchronous_standby_names is its operator's",
+		"commits are to wait for nobody", "commits are to wait for first NUMBER of LIST", "commits are to wait for any NUMBER of LIST")
+)
+
+// eventTexts has the rules for each kind of event. The detail of EventTrouble follows problemDetails.
+var eventTexts = map[cluster.EventKind]eventRules{
+	cluster.EventUnknown:          {},
+	cluster.EventNodeAdded:        {reason: Text},
+	cluster.EventNodeRemoved:      {reason: Text},
+	cluster.EventNodeChanged:      {listOf(pattern("address ADDRESS -> ADDRESS\nSETTING VALUE -> VALUE")), Text},
+	cluster.EventNodesReordered:   {reason: Text},
+	cluster.EventFileFaulty:       {reason: faultPlace},
+	cluster.EventFileMended:       {},
+	cluster.EventNodeUp:           {reason: Text},
+	cluster.EventNodeWaiting:      {reason: Text},
+	cluster.EventNodeStopped:      {reason: Text},
+	cluster.EventNodeDown:         {reason: Text},
+	cluster.EventNodeQuarantined:  {reason: Text},
+	cluster.EventNodeRole:         {oneOf("primary", "standby", "unknown"), Text},
+	cluster.EventNodeDetached:     {reason: Text},
+	cluster.EventNodeAttached:     {reason: Text},
+	cluster.EventNodeToRebuild:    {reason: Text},
+	cluster.EventNodeRecovered:    {reason: Text},
+	cluster.EventRecoveryBegins:   {reason: Text},
+	cluster.EventRecoveryFailed:   {reason: Text},
+	cluster.EventFailoverBegins:   {reason: Text},
+	cluster.EventFailoverStep:     {phase, Text},
+	cluster.EventFailoverEnded:    {reason: Text},
+	cluster.EventSwitchoverBegins: {reason: Text},
+	cluster.EventSwitchoverStep:   {phase, Text},
+	cluster.EventSwitchoverEnded:  {reason: Text},
+	cluster.EventFailoverOff:      {reason: Text},
+	cluster.EventFailoverOn:       {reason: Text},
+	cluster.EventPrimaryGone:      {reason: Text},
+	cluster.EventPrimary:          {oneOf("NUMBER"), Text},
+	cluster.EventTimelineKnown:    {oneOf("NUMBER"), Text},
+	cluster.EventSynchronous:      {synchronous, Text},
+	cluster.EventPaused:           {reason: Text},
+	cluster.EventResumed:          {reason: Text},
+	cluster.EventAddressAdded:     {oneOf("ADDRESS"), Text},
+	cluster.EventAddressRemoved:   {oneOf("ADDRESS"), Text},
+	cluster.EventAddressHeld:      {oneOf("ADDRESS held by NAME"), Text},
+	cluster.EventFormat:           {oneOf("NUMBER"), Text},
+	cluster.EventDiscarded:        {oneOf("it is not known what is", "nothing is", "NUMBER bytes are"), Text},
+	cluster.EventTrouble:          {},
+	cluster.EventTroubleOver:      {},
+	cluster.EventSessionsEnded:    {reason: always("")}, // the clients' names
+	cluster.EventUnprotected:      {synchronous, Text},
+	cluster.EventProtected:        {oneOf("DURATION"), Text},
+	cluster.EventLossAccepted:     {reason: Text},
+	cluster.EventDiskBehind:       {reason: Text},
+	cluster.EventDiskCurrent:      {reason: Text},
+}
+
+const (
+	fileName = `(?:/[^:;\n]+|[^\s:;]+)`
+	ruleFile = `(?:load )?auth\.(?:hba|ident|password)_file: ` + fileName + `:\d+`
+)
+
+// place matches the position at the start of a fault: in pgproxy.yaml, in a file that it names, or in both.
+var place = regexp.MustCompile(`^(` + fileName + `:\d+:\d+(?:: ` + ruleFile + `)?|` + ruleFile + `): `)
+
+// faultPlace returns the file and line of the first fault. It omits other keys than the three above, because an unknown key
+// is the user's text.
+func faultPlace(fault string) string {
+	if m := place.FindStringSubmatch(fault); m != nil {
+		return m[1] + " " + Hidden
+	}
+	return Hidden
+}
+
+var names = oneOf("NAMES")
+
+// refusedMembers returns the members in front of the server's error.
+func refusedMembers(detail string) string {
+	if members, _, found := strings.Cut(detail, ": "); found && names(members) != Hidden {
+		return members + " " + Hidden
+	}
+	return Hidden
+}

@@ -1,0 +1,157 @@
+package public
+
+import (
+	"errors"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// State returns the public part of a State. The copy is for display only: it lacks fields that decisions need.
+func State(s *cluster.State) *cluster.State {
+	p := &cluster.State{
+		Epoch: s.Epoch, Format: s.Format, Primary: s.Primary, Former: s.Former, Timeline: s.Timeline, FailoverOff: s.FailoverOff,
+		Guarantee: s.Guarantee, Disk: s.Disk, // their only texts are names of backends
+		Backends: each(s.Backends, backend), Addresses: each(s.Addresses, address),
+		Problems: each(s.Problems, problem), Events: each(s.Events, event), Changes: each(s.Changes, change),
+	}
+	if o := s.Operation; o != nil {
+		p.Operation = &cluster.Operation{
+			ID: o.ID, Kind: o.Kind, Phase: o.Phase, Old: o.Old, Target: o.Target, Candidate: o.Candidate,
+			Began: o.Began, Since: o.Since, Reason: Text(o.Reason),
+		}
+	}
+	if o := s.Paused; o != nil {
+		p.Paused = &cluster.Pause{Since: o.Since, Until: o.Until, Reason: Text(o.Reason)}
+	}
+	if o := s.Outage; o != nil {
+		p.Outage = &cluster.Outage{Since: o.Since, Cause: Text(o.Cause), SQLState: sqlState.apply(o.SQLState)}
+	}
+	return p
+}
+
+var sqlState = oneOf("CODE")
+
+func each[T any](all []T, public func(T) T) (copied []T) {
+	for _, v := range all {
+		copied = append(copied, public(v))
+	}
+	return copied
+}
+
+func backend(b cluster.Backend) cluster.Backend {
+	return cluster.Backend{
+		Name: b.Name, Address: b.Address, Weight: b.Weight, Agent: b.Agent, Storage: b.Storage, Status: b.Status, Role: b.Role,
+		Rebuild: b.Rebuild, Since: b.Since, Until: b.Until, Listed: b.Listed,
+	}
+}
+
+func address(a cluster.Address) cluster.Address {
+	return cluster.Address{Address: a.Address, Holder: a.Holder, Since: a.Since}
+}
+
+func problem(p cluster.Problem) cluster.Problem {
+	return cluster.Problem{
+		Kind: p.Kind, Backend: p.Backend, Member: p.Member, Since: p.Since, Until: p.Until, Detail: problemDetails[p.Kind].apply(p.Detail),
+	}
+}
+
+func event(e cluster.Event) cluster.Event {
+	rules := eventTexts[e.Kind]
+	if e.Kind == cluster.EventTrouble {
+		rules.detail = problemDetails[e.Problem]
+	}
+	return cluster.Event{
+		At: e.At, Epoch: e.Epoch, Kind: e.Kind, Backend: e.Backend, Problem: e.Problem,
+		Detail: rules.detail.apply(e.Detail), Reason: rules.reason.apply(e.Reason),
+	}
+}
+
+func change(c cluster.Change) cluster.Change {
+	return cluster.Change{
+		At: c.At, From: c.From, To: c.To, Timeline: c.Timeline, Kind: c.Kind, NoWrites: c.NoWrites, Lost: c.Lost, Outage: c.Outage,
+		Reason: Text(c.Reason), Unknown: Text(c.Unknown),
+	}
+}
+
+// Reports returns the public part of the members' reports.
+func Reports(reports cluster.Reports) cluster.Reports {
+	all := make(cluster.Reports, len(reports))
+	for member, r := range reports {
+		all[member] = cluster.Reported{At: r.At, Report: cluster.Report{
+			Member: r.Member, Witness: r.Witness, Version: r.Version, Differs: differs(r.Differs), Fault: Text(r.Fault),
+			Local: local(r.Local), Outcome: Outcome(r.Outcome), Links: each(r.Links, link), Unreached: each(r.Unreached, unreached),
+		}}
+	}
+	return all
+}
+
+func differs(text string) string {
+	if fault, found := strings.CutPrefix(text, cluster.DiffersByFault); found {
+		return cluster.DiffersByFault + faultPlace(fault)
+	}
+	return Text(text)
+}
+
+func local(l *cluster.Local) *cluster.Local {
+	if l == nil {
+		return nil
+	}
+	p := &cluster.Local{
+		Backend: l.Backend, Server: l.Server, Timeline: l.Timeline, Task: l.Task, Progress: l.Progress, Trouble: trouble(l.Trouble),
+	}
+	if d := l.Disk; d != nil {
+		p.Disk = &cluster.LocalDisk{State: d.State, Connected: d.Connected, Synced: d.Synced, Trouble: trouble(d.Trouble)}
+	}
+	return p
+}
+
+// trouble replaces an agent's error, which may include the output of PostgreSQL's programs.
+var trouble = always("its agent reports an error " + Hidden).apply
+
+func link(l cluster.Link) cluster.Link {
+	return cluster.Link{Address: l.Address, Missing: l.Missing, Foreign: rule(nil).apply(l.Foreign)}
+}
+
+func unreached(u cluster.Unreached) cluster.Unreached {
+	return cluster.Unreached{Address: u.Address, Holder: u.Holder, For: u.For}
+}
+
+// Outcome returns the public part of a member's observation of writes.
+func Outcome(o *cluster.Outcome) *cluster.Outcome {
+	if o == nil {
+		return nil
+	}
+	p := &cluster.Outcome{Committed: o.Committed, Assumed: o.Assumed, Served: o.Served}
+	if f := o.Failure; f != nil {
+		p.Failure = &cluster.Failure{
+			Worked: f.Worked, Began: f.Began, Ended: f.Ended, Step: f.Step, Backend: f.Backend, Probed: f.Probed, Hangs: f.Hangs,
+			SQLState: sqlState.apply(f.SQLState),
+		}
+	}
+	return p
+}
+
+var (
+	errRefused = errors.New("connection refused")
+	errHidden  = errors.New("its health check fails " + Hidden)
+)
+
+// Observations returns the public part of a member's health checks.
+func Observations(observed map[string]cluster.Observation) map[string]cluster.Observation {
+	all := make(map[string]cluster.Observation, len(observed))
+	for name, o := range observed {
+		p := cluster.Observation{
+			Backend: o.Backend, Address: o.Address, At: o.At, Alive: o.Alive, Ready: o.Ready, Role: o.Role, Timeline: o.Timeline,
+			LagBytes: o.LagBytes, LagSeconds: o.LagSeconds, ReplicaState: o.ReplicaState, SyncState: o.SyncState,
+		}
+		switch {
+		case o.Refused:
+			p.Err = errRefused
+		case o.Err != nil || o.LoginRefused != "":
+			p.Err = errHidden
+		}
+		all[name] = p
+	}
+	return all
+}

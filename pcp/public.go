@@ -1,0 +1,59 @@
+package pcp
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/public"
+)
+
+// Public returns the Deps for readers who have shown no secret. They hold no error text and no name of a client, so nothing
+// that is computed from them does. They have no sessions, pools or orders. A new field of Deps is absent from them.
+func (d *Deps) Public() Deps {
+	p := Deps{
+		Member: d.Member, Managed: d.Managed, Cluster: &publicCluster{full: d.Cluster}, Ready: d.Ready,
+		Watchdog: d.Watchdog, LeaseEnd: d.LeaseEnd, Synchronous: d.Synchronous, Checks: d.Checks,
+		Fault:        func() string { return public.Text(d.fault()) },
+		Observations: func() map[string]cluster.Observation { return public.Observations(d.Observations()) },
+		Reports: func(ctx context.Context) (map[string]cluster.Reported, error) {
+			reports, err := d.Reports(ctx)
+			if err != nil {
+				return nil, errors.New("the leader does not respond")
+			}
+			return public.Reports(reports), nil
+		},
+		Logger: d.Logger, Registerer: d.Registerer,
+	}
+	if d.Outcome != nil {
+		p.Outcome = func() *cluster.Outcome { return public.Outcome(d.Outcome()) }
+	}
+	return p
+}
+
+// publicCluster is a read-only Cluster with the public part of the State, which it computes once for each State.
+type publicCluster struct {
+	full Cluster
+	last atomic.Pointer[publicState]
+}
+
+type publicState struct{ full, public *cluster.State }
+
+// State implements Cluster.
+func (c *publicCluster) State() *cluster.State {
+	full, last := c.full.State(), c.last.Load()
+	if last == nil || last.full != full {
+		last = &publicState{full, public.State(full)}
+		c.last.Store(last)
+	}
+	return last.public
+}
+
+// Changed implements Cluster.
+func (c *publicCluster) Changed() <-chan struct{} { return c.full.Changed() }
+
+// Propose implements Cluster. It refuses every command.
+func (*publicCluster) Propose(context.Context, cluster.Command) (cluster.State, error) {
+	return cluster.State{}, errors.New("only operators may give orders")
+}
