@@ -123,7 +123,7 @@ func TestLostReceivers(t *testing.T) {
 func TestSlotsOfANewPrimary(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h1 := w.hosts["h1"]
-	h1.until("SELECT count(*) = 1 FROM pg_replication_slots WHERE starts_with(slot_name, 'pgproxy_')")
+	h1.until("SELECT count(*) = 2 FROM pg_replication_slots WHERE starts_with(slot_name, 'pgproxy_')")
 	h1.stop()
 	a := h1.agent
 	a.session.base = t.Context()

@@ -250,7 +250,7 @@ func TestSlots(t *testing.T) {
 	}
 	w.exec("h1", "SELECT pg_create_physical_replication_slot('pgproxy_gone')")
 	w.exec("h1", "SELECT pg_create_physical_replication_slot('mine')")
-	for name, others := range map[string]string{"h1": "{mine,pgproxy_h2,pgproxy_h3}", "h2": "{pgproxy_h1,pgproxy_h3}", "h3": "{pgproxy_h1,pgproxy_h2}"} {
+	for name, others := range map[string]string{"h1": "{mine,pgproxy_h1,pgproxy_h2,pgproxy_h3}", "h2": "{pgproxy_h1,pgproxy_h3}", "h3": "{pgproxy_h1,pgproxy_h2}"} {
 		w.hosts[name].until("SELECT array_agg(slot_name::text ORDER BY slot_name) FILTER (WHERE slot_name NOT IN ('h2', 'h3')) = '" + others + "' FROM pg_replication_slots")
 	}
 	before := w.value("h2", "SELECT min(restart_lsn) FROM pg_replication_slots")
@@ -259,6 +259,7 @@ func TestSlots(t *testing.T) {
 	if err := w.cluster.WaitForCatchup(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+	w.hosts["h1"].until("SELECT restart_lsn = (SELECT redo_lsn FROM pg_control_checkpoint()) FROM pg_replication_slots WHERE slot_name = 'pgproxy_h1'")
 	w.exec("h2", "CHECKPOINT")
 	w.hosts["h2"].until("SELECT min(restart_lsn) > '" + before + "' AND max(restart_lsn) <= pg_last_wal_replay_lsn() FROM pg_replication_slots")
 }
@@ -268,7 +269,7 @@ func TestSlotsNeedNoLogin(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	for _, name := range []string{"h1", "h2"} {
 		h := w.hosts[name]
-		h.until("SELECT count(*) = 1 FROM pg_replication_slots WHERE starts_with(slot_name, 'pgproxy_')")
+		h.until("SELECT count(*) = 2 - pg_is_in_recovery()::int FROM pg_replication_slots WHERE starts_with(slot_name, 'pgproxy_')")
 		h.stop()
 		a := h.agent
 		a.session.base = t.Context()

@@ -155,7 +155,7 @@ func TestReplacedSlot(t *testing.T) {
 	w.exec("h1", "SELECT pg_create_physical_replication_slot('backup', true)")
 	h2.run()
 	h2.waitStreaming("h1")
-	h1.until("SELECT string_agg(slot_name, ' ' ORDER BY slot_name) = 'backup h3 pgproxy_h2 pgproxy_h3' FROM pg_replication_slots")
+	h1.until("SELECT string_agg(slot_name, ' ' ORDER BY slot_name) = 'backup h3 pgproxy_h1 pgproxy_h2 pgproxy_h3' FROM pg_replication_slots")
 	conn, err := h1.agent.connect(t.Context())
 	if err != nil {
 		t.Fatal(err)

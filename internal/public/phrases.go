@@ -97,8 +97,8 @@ NAME had more of the log than NAME, and may hold what was acknowledged
 NAME lacks log that NAME has
 start that server, or give up what it has by pgproxy promote NODE --accept-loss
 it has just taken over from NAME, which failed in the same way; remove the cause, or use pgproxy promote NODE
-NAME cannot write either
-a majority does not reach NAME either
+it has just taken over from NAME, which failed in the same way; remove the cause, or use pgproxy detach NAME
+NAME cannot write either, or a majority does not reach it
 NAME takes its place when it has replayed its log; no other server has as much
 NAME is lost
 NAME is back
@@ -197,7 +197,7 @@ NAME was fenced because its member had no majority
 NAME has no lease
 NAME refuses the monitor role of NAME
 NAME refuses its monitor role
-NAME does not respond to NAME
+NAME does not respond to member NAME
 NAME cannot write
 default_transaction_read_only is on
 its WAL does not reach the disk
