@@ -30,9 +30,11 @@ data_dir: /var/lib/pgproxy
 listen:
   # host:port. Empty: no TCP, then unix_socket_dir must be set. Port 0: the system chooses.
   address: "*:9999"
-  # host:port for sessions that only read, such as "*:9998". They run on the standbys, or on the
-  # primary while no standby is within balance.max_lag. Empty: none.
+  # host:port for sessions that only read, such as "*:9998". They run on the standbys. Empty: none.
   read_only: ""
+  # While no standby is within balance.max_lag: primary: those sessions run on the primary, which
+  # refuses what is not proven to stay read-only | none: they wait for a standby, for hold.timeout.
+  read_only_fallback: primary
   # The directory of the Unix socket, which is called .s.PGSQL.<port> as PostgreSQL's is;
   # the port is 9999 where address is empty. Empty: none.
   unix_socket_dir: ""

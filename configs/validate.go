@@ -92,6 +92,7 @@ func (v validator) listen() {
 	l := v.Listen
 	v.optionalListener("listen.address", l.Address)
 	v.optionalListener("listen.read_only", l.ReadOnly)
+	oneOf(v, "listen.read_only_fallback", l.ReadOnlyFallback, proxy.FallbackPrimary, proxy.FallbackNone)
 	if l.Address == "" && l.UnixSocketDir == "" && !v.Witness() {
 		v.fault("listen", "neither address nor unix_socket_dir is set; nobody could connect")
 	}

@@ -4,21 +4,23 @@ import "strings"
 
 // readBody reads the source of a routine in SQL or PL/pgSQL, or of DO: what it does by itself and
 // what it names. What it does to its session counts only beyond its transaction. What is in
-// strings counts where EXECUTE runs them (dynamic.go).
-func readBody(source, language string) uses {
-	ts, clock, ok := bodyTokens(source)
+// strings counts where EXECUTE runs them (dynamic.go). A source that exceeds the budget may do anything.
+func readBody(source, language string, budget *budget) uses {
+	ts, clock, ok := bodyTokens(source, budget)
 	if !ok {
 		return uses{facts: factsAnything}
 	}
-	b := body{ts: ts, language: language, u: uses{facts: clock}}
-	b.read()
+	b := body{ts: ts, language: language, budget: budget, u: uses{facts: clock}}
+	if b.read(); budget.exceeded {
+		return uses{facts: factsAnything | factShared}
+	}
 	b.u.compact()
 	return b.u
 }
 
 // bodyTokens are the tokens of a source, with the values of strings. clock is factClock when a string
 // may be a time by the clock. ok is false when the tokens may not be what they seem.
-func bodyTokens(source string) (ts statement, clock facts, ok bool) {
+func bodyTokens(source string, budget *budget) (ts statement, clock facts, ok bool) {
 	l := lexer{s: []byte(source), scs: true, verbatim: true, allVerbatim: true}
 	l.run()
 	if l.flags&unsure != 0 {
@@ -27,7 +29,8 @@ func bodyTokens(source string) (ts statement, clock facts, ok bool) {
 	if l.flags&flagMoment != 0 {
 		clock = factClock
 	}
-	return paired(tokens(string(l.out))), clock, true
+	ts = paired(budget.decode(l.out))
+	return ts, clock, !budget.exceeded
 }
 
 // body is a source that is being read.
@@ -38,6 +41,9 @@ type body struct {
 	assigns bool
 	u       uses
 	depth   int // how many DO and EXECUTE are around it
+	budget  *budget
+	// mentions has the places of each name that has not been followed yet. It is nil until EXECUTE runs a variable.
+	mentions map[string][]mention
 }
 
 func (b *body) read() {
@@ -47,6 +53,9 @@ func (b *body) read() {
 		}
 	}
 	for i, t := range b.ts {
+		if b.budget.exceeded {
+			return
+		}
 		if t.kind == kindWord && !b.ts.at(i-1).self('.') {
 			b.keyword(i)
 		}
@@ -54,7 +63,7 @@ func (b *body) read() {
 			b.call(i)
 		}
 	}
-	b.u.collect(b.ts, true)
+	b.u.collect(b.ts, true, b.budget)
 }
 
 // starts tells whether a statement may start at i.
@@ -131,12 +140,16 @@ func (b *body) command(i int) {
 		if b.ts[i:b.end(i)].definesShared() {
 			b.u.facts |= factShared
 		}
+	case "lock", "notify", "copy", "explain": // a read-only transaction allows too much of these
+		if !next.self(':') && !next.self('=') {
+			b.u.facts |= factEscapes
+		}
 	case "show":
 		b.u.facts |= factSetting | factPrimary
 	case "reset":
 		b.sets(i)
 	case "listen", "unlisten":
-		b.u.facts |= factAsks | factBinds | factUnproven | factSideEffects | factPrimary
+		b.u.facts |= factAsks | factBinds | factUnproven | factSideEffects | factPrimary | factEscapes
 	case "discard", "prepare", "deallocate", "load":
 		if !next.self(':') && !next.self('=') && !next.self('.') {
 			b.u.facts |= factsAnything
@@ -146,9 +159,12 @@ func (b *body) command(i int) {
 
 // end returns the index of the semicolon behind i, or that behind the last token.
 func (b *body) end(i int) int {
+	start := i
 	for i < len(b.ts) && !b.ts[i].self(';') {
 		i++
 	}
+	const passes = 4 // that the callers make over these tokens
+	b.budget.spend(passes * (i - start))
 	return i
 }
 
@@ -156,6 +172,9 @@ func (b *body) end(i int) int {
 func (b *body) sets(i int) {
 	end := b.end(i)
 	b.u.facts |= factSideEffects | factPrimary
+	if !b.ts[i:end].allowedReadOnly() {
+		b.u.facts |= factEscapes
+	}
 	names, effects, ok := settingsOf(b.ts[i:end])
 	if effects&EffectMeaning != 0 {
 		b.u.facts |= factMovesMeaning
@@ -172,7 +191,7 @@ func (b *body) sets(i int) {
 
 // do reads the source of DO inside another source.
 func (b *body) do(i int) {
-	for i++; i < len(b.ts) && !b.ts[i].self(';'); i++ {
+	for i++; i < len(b.ts) && !b.ts[i].self(';') && b.budget.spend(1); i++ {
 		switch {
 		case b.ts[i].kind == kindText:
 			b.inner(b.ts[i].value, "plpgsql")
@@ -190,12 +209,12 @@ const maxDepth = 4
 
 // inner reads a text that the source runs.
 func (b *body) inner(text, language string) {
-	ts, clock, ok := bodyTokens(text)
+	ts, clock, ok := bodyTokens(text, b.budget)
 	if !ok || b.depth == maxDepth {
 		b.u.facts |= factsAnything
 		return
 	}
-	inner := body{ts: ts, language: language, u: uses{facts: clock}, depth: b.depth + 1}
+	inner := body{ts: ts, language: language, u: uses{facts: clock}, depth: b.depth + 1, budget: b.budget}
 	inner.read()
 	b.u.union(&inner.u)
 }
@@ -204,7 +223,7 @@ func (b *body) inner(text, language string) {
 func (b *body) call(i int) {
 	name := b.ts[i].text
 	if len(name) > maxName || strings.Contains(name, placeholder) { // cut by the server, or not known
-		if calls(b.ts, i) && !b.ts.hasColumns(i) {
+		if calls(b.ts, i) && !b.hasColumns(i) {
 			b.u.facts |= factsAnything
 		}
 		return
@@ -213,6 +232,10 @@ func (b *body) call(i int) {
 		return
 	}
 	b.u.facts |= factSideEffects | factPrimary
+	if !b.ts.configuresOther(i) {
+		b.u.facts |= factEscapes
+	}
+	b.budget.spend(b.ts[i+1].match - i)
 	args := b.ts[i+1 : b.ts[i+1].match].arguments()
 	if len(args) == 3 && len(args[2]) == 1 && args[2][0].is("true") { // it ends with the transaction
 		if len(args[0]) == 0 || args[0][0].kind != kindText {
@@ -234,13 +257,10 @@ func (b *body) call(i int) {
 
 // hasColumns tells whether the parenthesis behind the name at i has the columns of a table of that
 // name, and no arguments.
-func (s statement) hasColumns(i int) bool {
-	for s.at(i-1).self('.') && s.at(i-2).ident() {
-		i -= 2
-	}
-	prev := s.at(i - 1)
+func (b *body) hasColumns(i int) bool {
+	prev := b.ts.at(b.ts.nameStart(i) - 1)
 	return prev.is("into") || prev.is("copy") || prev.is("references") || prev.is("table") || prev.is("exists") ||
-		(prev.is("on") || prev.is("only")) && s.has("index")
+		(prev.is("on") || prev.is("only")) && b.budget.spend(len(b.ts)) && b.ts.has("index")
 }
 
 // arguments splits the tokens behind an opening parenthesis, which s starts with, at its commas.

@@ -111,7 +111,7 @@ func TestBodies(t *testing.T) {
 		{"BEGIN EXECUTE 'PREPARE p AS SELECT 1'; END", "?"},
 		{"BEGIN EXECUTE E'SET ROLE x'; END", "?"},
 	} {
-		if u := readBody(c.body, "plpgsql"); told(u.facts, u.settings) != c.want {
+		if u := readBody(c.body, "plpgsql", newBudget(len(c.body))); told(u.facts, u.settings) != c.want {
 			t.Errorf("%s: %q, want %q", c.body, told(u.facts, u.settings), c.want)
 		}
 	}

@@ -22,12 +22,14 @@ type Traits struct {
 	// TypesByPath: a function in PL/pgSQL declares variables of types that search_path finds. It
 	// stays compiled, so that a connection serves one search_path only.
 	TypesByPath bool
+	// TypesEscape: some type has a check or a cast that is not proven to stay read-only (Verdict.StaysReadOnly).
+	TypesEscape bool
 }
 
-// Traits returns those of the database. Without a catalog both are to be assumed.
+// Traits returns those of the database. Without a catalog all are to be assumed.
 func (c *Catalog) Traits() Traits {
 	if c == nil {
-		return Traits{FoldsSettings: true, TypesByPath: true}
+		return Traits{FoldsSettings: true, TypesByPath: true, TypesEscape: true}
 	}
 	return c.traits
 }

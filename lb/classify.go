@@ -1,6 +1,7 @@
 package lb
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"hash/maphash"
@@ -112,7 +113,9 @@ const inSession = EffectPrepare | EffectDeallocate | EffectSet | EffectResetAll 
 // verdict classifies the statements of a fingerprint.
 func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 	flags := fingerprint[len(fingerprint)-1]
-	statements := split(tokens(string(fingerprint[:len(fingerprint)-1])))
+	fingerprint = fingerprint[:len(fingerprint)-1]
+	b := newBudget(len(fingerprint))
+	statements := split(b.decode(fingerprint))
 	v := Verdict{Read: true, Statements: len(statements)}
 	switch {
 	case flags&flagHintPrimary != 0:
@@ -127,8 +130,16 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 	}
 	v.Quiet = flags&(flagBroken|flagDoubtful|flagUnsafe|flagNames|flagEncoding) == 0
 	for _, st := range statements {
-		p := classification{c: c, cat: cat, vouched: v.Hint == ToStandby}
+		if b.exceeded = b.exceeded || b.visits < 0; b.exceeded {
+			break
+		}
+		p := classification{c: c, cat: cat, budget: b, vouched: v.Hint == ToStandby}
 		p.statement(st)
+		b.visits -= len(p.proof.settings)
+		v.ReadWriteDefault = v.ReadWriteDefault || st.setsReadWriteDefault()
+		if p.effects&(EffectPrepare|EffectDeallocate) != 0 && p.name != "" {
+			v.Named = append(v.Named, p.name)
+		}
 		v.ReadWrite = v.ReadWrite || st.readWrite(flags&flagNames != 0)
 		proven.add(&p.proof)
 		proven.covers = proven.covers && p.covers
@@ -150,6 +161,13 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 			v.Savepoint, v.Rollback, v.TwoPhase = p.savepoint, p.rollback, p.twoPhase
 		}
 	}
+	if b.exceeded {
+		return unread(cat, fingerprint, flags)
+	}
+	v.Executes, v.Named = sorted(v.Executes), sorted(append(v.Named, v.Executes...))
+	v.Missing = v.Unknown || proven.missing
+	v.confined = flags&(flagBroken|flagEncoding|flagNames) == 0 && proven.facts&factEscapes == 0 && v.Effects&(EffectDDL|EffectTemp) == 0
+	v.namesSetConfig = bytes.Contains(fingerprint, []byte("set_config"))
 	switch {
 	case flags&flagBroken != 0:
 		v.deny("not lexically valid")
@@ -192,6 +210,8 @@ func (v *Verdict) deny(why string) {
 type classification struct {
 	c       *Classifier
 	cat     *Catalog
+	budget  *budget
+	nested  bool // it is the statement inside of EXPLAIN or PREPARE
 	vouched bool // by the hint for a standby
 	// parameters are the types that PREPARE gives them: their checks run with the statement.
 	parameters []string
@@ -219,7 +239,7 @@ func (p *classification) scan(st statement, queries bool) scan {
 	s.run(st)
 	if p.cat != nil {
 		var u uses
-		u.collect(st, false)
+		u.collect(st, false, p.budget)
 		u.typeNames = append(u.typeNames, p.parameters...)
 		proven := p.follow(&u, true)
 		proven.schema = proven.schema || !ownNamesOnly(st)

@@ -23,7 +23,7 @@ type node struct {
 const perRelation = 5
 
 // changesSettings is what an UPDATE of pg_settings does: a rule makes a call of set_config of it.
-const changesSettings = factComputes | factLeaves | factUnproven | factPrimary | factSideEffects
+const changesSettings = factEscapes | factComputes | factLeaves | factUnproven | factPrimary | factSideEffects
 
 // graph is the closure over a catalog. Edges to what neither does anything nor reads or writes a
 // table are left out.
@@ -57,6 +57,7 @@ type outcome struct {
 	why           string
 	settings      []string
 	reads, writes []uint16
+	visits        int // the length of the walk
 }
 
 // follow collects all that is reached from the nodes. vouched: what the operator says about a
@@ -75,6 +76,7 @@ func (g *graph) follow(from []int32, vouched func(name string) vouch) outcome {
 	for len(todo) > 0 {
 		v := todo[len(todo)-1]
 		todo = todo[:len(todo)-1]
+		out.visits++
 		if before, ok := seen[v.node]; ok && before|v.mask == before {
 			continue
 		}
@@ -84,7 +86,7 @@ func (g *graph) follow(from []int32, vouched func(name string) vouch) outcome {
 		if n.name != "" {
 			switch vouched(n.name) {
 			case vouchedRead: // it may still read any table, at any time
-				v.mask &^= factsOfSession | factPrimary | factSideEffects
+				v.mask &^= factsNotOfRead
 			case vouchedSession:
 				v.mask &^= factsOfSession
 			case vouchedWrite:
@@ -170,6 +172,9 @@ func (g *graph) start(u *uses) (nodes []int32, f facts) {
 			// It may be a view made a moment ago. Reads of it stay on the standbys, which have to serve
 			// while there is no primary.
 			f |= factUnproven | factReadsAny | factWritesAny
+			if !ascii(name) { // the catalog may have the name in another encoding
+				f |= factEscapes
+			}
 		}
 	}
 	for offset, names := range [][]string{1: u.inserts, 2: u.updates, 3: u.deletes, 4: u.truncates} {

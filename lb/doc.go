@@ -29,6 +29,11 @@
 // proof.go). What cannot be told is not proven: then a connection is reset, the server
 // asked, or the primary answers.
 //
+// # Bounds
+//
+// The work for a text is linear in its length and has an upper limit (budget.go). A text that exceeds the limit is
+// Unread: it may do anything.
+//
 // # What is not guaranteed
 //
 // A function in C, or in another language, is known by its name only (functions.go). One of an

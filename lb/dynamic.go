@@ -1,9 +1,6 @@
 package lb
 
-import (
-	"slices"
-	"strings"
-)
+import "strings"
 
 // placeholder stands in a text that a source puts together for a part that is not known. It is a
 // byte of a name that no encoding of a server has.
@@ -23,24 +20,27 @@ func (b *body) executes(i int) {
 			break
 		}
 	}
-	b.runs(b.ts[i:end], nil)
+	b.runs(b.ts[i:end], 0)
 }
 
-// runs reads what is run by an expression that gives a text. seen are the variables that are
-// being followed.
-func (b *body) runs(e statement, seen []string) {
-	for len(e) > 1 && e[0].self('(') && e[0].match >= 0 && e[len(e)-1].self(')') && b.ts[e[0].match].self(')') && len(e.first()) == len(e)-1 {
+// runs reads what is run by an expression that gives a text. followed is the number of variables
+// that have led to it.
+func (b *body) runs(e statement, followed int) {
+	for b.budget.spend(len(e)) && len(e) > 1 && e[0].self('(') && e[0].match >= 0 && e[len(e)-1].self(')') && b.ts[e[0].match].self(')') && len(e.first()) == len(e)-1 {
 		e = e[1 : len(e)-1]
 	}
 	if len(e) == 1 && e[0].ident() {
-		b.variable(e[0].text, seen)
+		b.variable(e[0].text, followed)
 		return
 	}
 	text := b.text(e)
+	if !b.budget.spend(len(text)) {
+		return
+	}
 	if first := strings.TrimSpace(text); first == "" || strings.HasPrefix(first, placeholder) {
 		if len(e) > 2 && e[0].ident() && e[1].self('|') { // sql || ' more'
 			b.u.facts |= factsAnyTable
-			b.variable(e[0].text, seen)
+			b.variable(e[0].text, followed)
 			return
 		}
 		b.u.facts |= factsAnything
@@ -54,21 +54,30 @@ func (b *body) runs(e statement, seen []string) {
 
 // variable reads what is run when a variable has the text: all that is assigned to it. A parameter
 // has no assignment, so that nothing is known.
-func (b *body) variable(name string, seen []string) {
-	if slices.Contains(seen, name) {
+func (b *body) variable(name string, followed int) {
+	const maxFollowed = 100 // bounds the stack
+	if followed == maxFollowed {
+		b.u.facts |= factsAnything
 		return
 	}
-	seen = append(seen, name)
+	if b.mentions == nil {
+		b.mentions = mentionsIn(b.ts)
+	}
+	mentions := b.mentions[name]
+	if mentions == nil { // it has been followed already
+		return
+	}
+	delete(b.mentions, name)
 	found := false
-	for i, t := range b.ts {
-		if !t.ident() || t.text != name || b.ts.at(i-1).self('.') {
-			continue
+	for _, m := range mentions {
+		if b.budget.exceeded {
+			return
 		}
-		from := i + 1
-		declared := b.declares(i)
+		i, from, declared := m.at, m.at+1, m.declares
 		for declared && from < len(b.ts) && !b.ts[from].is("default") && !b.ts[from].self(':') && !b.ts[from].self('=') && !b.ts[from].self(';') {
 			from++ // its type
 		}
+		b.budget.spend(from - i)
 		switch {
 		case b.ts.at(from).self(':') && b.ts.at(from+1).self('='):
 			from += 2
@@ -81,31 +90,30 @@ func (b *body) variable(name string, seen []string) {
 			continue
 		}
 		found = true
-		b.runs(b.ts[from:b.end(from)], seen)
+		b.runs(b.ts[from:b.end(from)], followed+1)
 	}
 	if !found {
 		b.u.facts |= factsAnything
 	}
 }
 
-// declares tells whether the name at i is that of a declaration.
-func (b *body) declares(i int) bool {
-	prev := b.ts.at(i - 1)
-	if prev.is("declare") {
-		return true
-	}
-	if !prev.self(';') {
-		return false
-	}
-	for i--; i >= 0; i-- {
-		if b.ts[i].is("declare") {
-			return true
+// mention is a place where a name stands in a source.
+type mention struct {
+	at       int
+	declares bool // it is the name in a declaration
+}
+
+// mentionsIn returns the places of the unqualified names in a source.
+func mentionsIn(ts statement) map[string][]mention {
+	all := make(map[string][]mention)
+	declaring := false // between DECLARE and BEGIN
+	for i, t := range ts {
+		if prev := ts.at(i - 1); t.ident() && !prev.self('.') {
+			all[t.text] = append(all[t.text], mention{at: i, declares: prev.is("declare") || declaring && prev.self(';')})
 		}
-		if b.ts[i].is("begin") {
-			return false
-		}
+		declaring = t.is("declare") || declaring && !t.is("begin")
 	}
-	return false
+	return all
 }
 
 // given tells whether the variable at i gets its value from a query: INTO a, b, or FOR a IN.
@@ -113,7 +121,7 @@ func (b *body) given(i int) bool {
 	if b.ts.at(i-1).is("for") || b.ts.at(i-1).is("foreach") {
 		return true
 	}
-	for i--; i > 0 && (b.ts[i].self(',') || b.ts[i].ident() && !b.ts[i].is("into")); i-- {
+	for i--; i > 0 && (b.ts[i].self(',') || b.ts[i].ident() && !b.ts[i].is("into")) && b.budget.spend(1); i-- {
 		if b.ts[i].is("select") || b.ts[i].is("from") || b.ts[i].is("returning") {
 			return false
 		}

@@ -56,14 +56,19 @@ const (
 	factPlans
 	// factShared: it may change what all databases share (Tables.Shared).
 	factShared
+	// factEscapes: it may leave a read-only transaction, or write in spite of it (read_only.go).
+	factEscapes
 )
 
 // factsOfSession are those that concern the session beyond the transaction. The operator may say
 // of a function that it has none.
 const factsOfSession = factUnproven | factAsks | factBinds | factAsksAll | factComputes | factLeaves
 
+// factsNotOfRead are those that a function does not have if the operator says that it is a read.
+const factsNotOfRead = factsOfSession | factPrimary | factSideEffects | factEscapes
+
 // factsUnknown are those of something of which nothing is known but that it runs.
-const factsUnknown = factUnproven | factPrimary | factSideEffects | factReadsAny | factWritesAny | factUnknown
+const factsUnknown = factUnproven | factPrimary | factSideEffects | factReadsAny | factWritesAny | factUnknown | factEscapes
 
 // factsAnything are those of what may run any function or text.
 const factsAnything = factsUnknown | factComputes | factLeaves | factDefines
@@ -156,6 +161,9 @@ func (u *uses) moves(names ...string) {
 		if name == "search_path" || name == "role" || name == "session_authorization" { // "$user"
 			u.facts |= factMovesPath
 		}
+		if decidesReadOnly(name) {
+			u.facts |= factEscapes
+		}
 		if DecidesMeaning(name) {
 			u.facts |= factMovesMeaning
 		}
@@ -163,7 +171,7 @@ func (u *uses) moves(names ...string) {
 }
 
 // computes notes that a setting is changed whose name is not known.
-func (u *uses) computes() { u.facts |= factComputes | factLeaves | factUnproven }
+func (u *uses) computes() { u.facts |= factComputes | factLeaves | factUnproven | factEscapes }
 
 // settingsOf names what a statement that sets something changes beyond its transaction, and returns the
 // statement's effects; ok is false for what is not known.

@@ -45,6 +45,9 @@ func builtin(name string, volatile bool) facts {
 			f |= factUnproven | factSideEffects
 		}
 	}
+	if writesInReadOnly[name] || volatile && !harmlessInReadOnly(name) {
+		f |= factEscapes
+	}
 	if effects&EffectMayChangeState != 0 && name != "set_config" {
 		f |= factComputes | factUnproven
 	}

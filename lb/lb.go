@@ -14,6 +14,10 @@ type Verdict struct {
 	// Unknown: the catalog or a function is not known yet, so that Read is false and
 	// Effects may lack some; the driver should have the catalog loaded in the background.
 	Unknown bool
+	// Missing: the text itself names a function or a table that the catalog lacks.
+	Missing bool
+	// Unread: the text was not classified, because it is too long or has exceeded its budget. It may do anything.
+	Unread bool
 	// Evaluates: functions may be called, so that the verdict depends on the catalog.
 	Evaluates bool
 	// Why says why Read is false, for logs and operators; "" when it is true.
@@ -31,9 +35,11 @@ type Verdict struct {
 	// for Savepoint, or the channel's for LISTEN and UNLISTEN ("*": all; "": not known),
 	// set only when it is the only statement. Identifiers are cut to 63 bytes.
 	Name string
-	// Executes are the names, folded like that one, of the prepared statements that EXECUTE runs anywhere in the
-	// text. What they do is not in the verdict: see Executing.
+	// Executes are the names, folded like that one, sorted and each once, of the prepared statements that EXECUTE runs
+	// anywhere in the text. What they do is not in the verdict: see Executing.
 	Executes []string
+	// Named are the names that PREPARE, EXECUTE and DEALLOCATE use anywhere in the text, sorted and each once.
+	Named []string
 	// Inner tells whether the statement inside PREPARE is a read; for EXECUTE,
 	// whether its arguments are free of anything that is not. What the statement
 	// inside PREPARE does to the session is among the Effects of PREPARE.
@@ -61,8 +67,13 @@ type Verdict struct {
 	Rollback bool
 	// ReadWrite: a statement asks for a read-write transaction.
 	ReadWrite bool
+	// ReadWriteDefault: a SET may turn default_transaction_read_only off.
+	ReadWriteDefault bool
 	// TwoPhase: the single statement is PREPARE TRANSACTION.
 	TwoPhase bool
+
+	// confined and namesSetConfig are the part of StaysReadOnly that the fingerprint decides.
+	confined, namesSetConfig bool
 
 	// What follows is proven from the catalog; the zero values claim nothing.
 

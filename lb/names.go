@@ -16,7 +16,7 @@ const operatorCharacters = "+-*/<>=~!@#%^&|`?"
 
 // collect notes the names in a text and what stands before them. procedural: it is the source of
 // a routine, where more than SQL may stand.
-func (u *uses) collect(ts statement, procedural bool) {
+func (u *uses) collect(ts statement, procedural bool, b *budget) {
 	for i := 0; i < len(ts); i++ {
 		t := ts[i]
 		switch {
@@ -50,7 +50,7 @@ func (u *uses) collect(ts statement, procedural bool) {
 		}
 		switch {
 		case ts.at(i + 1).self('('):
-			if procedural && ts.behindCall(i) {
+			if procedural && ts.at(ts.nameStart(i)-1).is("call") { // a procedure
 				continue
 			}
 			if procedural || calls(ts, i) {
@@ -62,25 +62,14 @@ func (u *uses) collect(ts statement, procedural bool) {
 			u.attributes = append(u.attributes, t.name())
 		}
 	}
-	u.collectTables(ts, procedural)
-}
-
-// behindCall tells whether the name at i is that of a procedure behind CALL.
-func (s statement) behindCall(i int) bool {
-	for s.at(i-1).self('.') && s.at(i-2).ident() {
-		i -= 2
-	}
-	return s.at(i - 1).is("call")
+	u.collectTables(ts, procedural, b)
 }
 
 // typed tells whether the name at i may be that of a type: a::t, CAST(a AS t), t 'a', t(a),
 // JSON_VALUE(a, b RETURNING t), or the column list of a function, AS x (a t).
 func typed(ts statement, i int) bool {
 	next := ts.at(i + 1)
-	for ts.at(i-1).self('.') && ts.at(i-2).ident() {
-		i -= 2
-	}
-	prev := ts.at(i - 1)
+	prev := ts.at(ts.nameStart(i) - 1)
 	return prev.self(':') || prev.is("as") || prev.is("returning") || next.literal() || next.self('(') ||
 		prev.ident() && !(prev.kind == kindWord && (notFunction[prev.text] || listEnds[prev.text] || prev.is("by")))
 }
@@ -111,7 +100,16 @@ type tableScan struct {
 	ts         statement
 	procedural bool
 	local      map[string]bool // common table expressions
-	lists      []bool          // for each open parenthesis: a comma is followed by a table
+	budget     *budget
+	levels     []level // the statement, and each open parenthesis
+	executes   bool    // the statement has EXECUTE or RAISE, whose USING is followed by arguments
+	upserts    int     // u.inserts[:upserts] were added to u.updates
+}
+
+// level is the state of the scan inside one pair of parentheses.
+type level struct {
+	list       bool // a comma is followed by a table
+	expression bool // FROM belongs to a function such as extract
 }
 
 // listEnds are the words that end the list behind FROM.
@@ -121,29 +119,32 @@ var listEnds = set(`select where group having order limit offset fetch union exc
 // notTables are openers whose FROM is that of an expression.
 var notTables = set(`extract substring trim overlay position`)
 
-func (u *uses) collectTables(ts statement, procedural bool) {
-	s := tableScan{u: u, ts: ts, procedural: procedural, lists: []bool{false}, local: make(map[string]bool)}
+func (u *uses) collectTables(ts statement, procedural bool, b *budget) {
+	s := tableScan{u: u, ts: ts, procedural: procedural, budget: b, levels: make([]level, 1), local: make(map[string]bool)}
 	for i, t := range ts {
 		if prev := ts.at(i - 1); t.label && (prev.is("with") || prev.is("recursive") || prev.self(',')) {
 			s.local[t.name()] = true
 		}
 	}
 	for i, t := range ts {
-		last := len(s.lists) - 1
+		last := len(s.levels) - 1
+		if t.is("select") || t.is("delete") {
+			s.levels[last].expression = false
+		}
 		switch {
 		case t.self('('):
-			s.lists = append(s.lists, false)
+			s.levels = append(s.levels, level{expression: notTables[ts.at(i-1).text]})
 		case t.self(')'):
 			if last > 0 {
-				s.lists = s.lists[:last]
+				s.levels = s.levels[:last]
 			}
 		case t.self(';'):
-			s.lists = []bool{false}
-		case t.self(',') && s.lists[last]:
+			s.levels, s.executes = append(s.levels[:0], level{}), false
+		case t.self(',') && s.levels[last].list:
 			s.table(i + 1)
 		case t.kind == kindWord && !ts.at(i-1).self('.'):
 			if listEnds[t.text] {
-				s.lists[last] = false
+				s.levels[last].list = false
 			}
 			s.word(i)
 		}
@@ -156,15 +157,18 @@ func (u *uses) collectTables(ts statement, procedural bool) {
 // word reads a keyword that a table may follow.
 func (s *tableScan) word(i int) {
 	ts, prev, next := s.ts, s.ts.at(i-1), s.ts.at(i+1)
+	here := &s.levels[len(s.levels)-1]
 	switch ts[i].text {
+	case "execute", "raise":
+		s.executes = true
 	case "from":
 		if prev.is("distinct") && (ts.at(i-2).is("is") || ts.at(i-2).is("not")) || prev.is("rows") && next.self('(') {
 			return
 		}
-		if s.inExpression(i) || s.fetches(i) || next.is("stdin") || next.is("stdout") || next.is("program") {
+		if here.expression || s.fetches(i) || next.is("stdin") || next.is("stdout") || next.is("program") {
 			return
 		}
-		s.lists[len(s.lists)-1] = true
+		here.list = true
 		if prev.is("delete") {
 			s.target(i+1, &s.u.deletes)
 			return
@@ -173,8 +177,8 @@ func (s *tableScan) word(i int) {
 	case "join":
 		s.table(i + 1)
 	case "using":
-		if next.ident() && !s.executes(i) {
-			s.lists[len(s.lists)-1] = true
+		if next.ident() && !s.executes {
+			here.list = true
 			s.table(i + 1)
 		}
 	case "into":
@@ -189,7 +193,7 @@ func (s *tableScan) word(i int) {
 		switch {
 		case prev.is("for"), prev.is("key"): // a locking clause
 		case prev.is("do"): // ON CONFLICT DO UPDATE: the target of its INSERT
-			s.u.updates = append(s.u.updates, s.u.inserts...)
+			s.u.updates, s.upserts = append(s.u.updates, s.u.inserts[s.upserts:]...), len(s.u.inserts)
 		case next.is("set") && !ts.at(i+2).is("set"), next.self(','), next.self(')'), next.self('.'), next.is("of"), next.is("or"), next.is("on"):
 		default:
 			s.target(i+1, &s.u.updates)
@@ -199,17 +203,7 @@ func (s *tableScan) word(i int) {
 			s.table(i + 1)
 		}
 	case "truncate":
-		if next.is("table") {
-			i++
-		}
-		for i++; s.target(i, &s.u.truncates); i++ {
-			for i < len(ts) && !ts[i].self(',') && !ts[i].self(';') {
-				i++
-			}
-			if !ts.at(i).self(',') {
-				break
-			}
-		}
+		s.truncate(i)
 	case "copy":
 		if i == 0 || prev.self(';') {
 			s.target(i+1, &s.u.inserts)
@@ -217,23 +211,20 @@ func (s *tableScan) word(i int) {
 	}
 }
 
-// inExpression tells whether the FROM at i belongs to a function such as extract.
-func (s *tableScan) inExpression(i int) bool {
-	for depth := 0; i > 0; {
-		i--
-		switch {
-		case s.ts[i].self(')'):
-			depth++
-		case s.ts[i].self('('):
-			if depth == 0 {
-				return i > 0 && notTables[s.ts[i-1].text]
-			}
-			depth--
-		case depth == 0 && (s.ts[i].is("select") || s.ts[i].is("delete") || s.ts[i].self(';')):
-			return false
+// truncate reads the list of tables behind the TRUNCATE at i.
+func (s *tableScan) truncate(i int) {
+	const stepsPerTable = 8
+	if s.ts.at(i + 1).is("table") {
+		i++
+	}
+	for i++; s.budget.spend(stepsPerTable) && s.target(i, &s.u.truncates); i++ {
+		for i < len(s.ts) && !s.ts[i].self(',') && !s.ts[i].self(';') && s.budget.spend(1) {
+			i++
+		}
+		if !s.ts.at(i).self(',') {
+			return
 		}
 	}
-	return false
 }
 
 // fetches tells whether the FROM at i is that of FETCH or MOVE.
@@ -242,16 +233,6 @@ func (s *tableScan) fetches(i int) bool {
 		i--
 		if s.ts[i].is("fetch") || s.ts[i].is("move") {
 			return !s.ts.at(i-1).ident() || s.procedural && !s.ts.at(i-1).literal()
-		}
-	}
-	return false
-}
-
-// executes tells whether the USING at i has the arguments of EXECUTE, or of RAISE.
-func (s *tableScan) executes(i int) bool {
-	for i > 0 && !s.ts[i].self(';') {
-		if i--; s.ts[i].is("execute") || s.ts[i].is("raise") {
-			return true
 		}
 	}
 	return false

@@ -24,6 +24,7 @@ type proof struct {
 	settings      []string
 	reads, writes []uint16
 	schema        bool // Tables.Schema
+	missing       bool // the text names a table that the catalog lacks
 }
 
 // add adds what another part of the statement does.
@@ -36,7 +37,12 @@ func (p *proof) add(o *proof) {
 	p.reads = append(p.reads, o.reads...)
 	p.writes = append(p.writes, o.writes...)
 	p.schema = p.schema || o.schema
+	p.missing = p.missing || o.missing
 }
+
+// manyNames is the number of names in a statement above which duplicates are removed before they are looked up. One
+// name may stand for a table in each of thousands of schemas.
+const manyNames = 256
 
 // follow finds out what a text leads to by what it uses. direct: it is the client's own, so that
 // the effects of PostgreSQL's functions in it are among the verdict's.
@@ -47,8 +53,19 @@ func (p *classification) follow(u *uses, direct bool) proof {
 		return out
 	}
 	g := p.cat.closure
+	if len(u.names) > manyNames {
+		u.compact()
+	}
 	nodes, f := g.start(u)
 	out.facts |= f
+	out.missing = f&factReadsAny != 0
+	for _, name := range u.perhaps { // start has taken them for functions of users only
+		for _, n := range g.functions[name] {
+			if g.nodes[n].builtin {
+				out.facts |= g.nodes[n].facts & factEscapes
+			}
+		}
+	}
 	out.schema = slices.ContainsFunc(u.typeNames, g.hasType) // which may hide one of PostgreSQL's own
 	for _, name := range u.calls {
 		effects, _ := differs(name)
@@ -57,7 +74,7 @@ func (p *classification) follow(u *uses, direct bool) proof {
 			unseen &^= factsOfSession
 		}
 		if p.c.vouch(name) == vouchedRead {
-			unseen &^= factsOfSession | factPrimary | factSideEffects
+			unseen &^= factsNotOfRead
 		}
 		out.facts |= unseen
 		for _, n := range called {
@@ -69,6 +86,7 @@ func (p *classification) follow(u *uses, direct bool) proof {
 		}
 	}
 	found := g.follow(nodes, p.c.vouch)
+	p.budget.visits -= found.visits + len(g.operators)
 	out.facts |= found.facts
 	out.why = found.why
 	out.settings = append(out.settings, found.settings...)

@@ -127,7 +127,7 @@ func (o *object) parseFunction(row *Row, text func(int) string) {
 		o.opaque = !o.source
 	case source != "":
 		o.source = true
-		o.uses = readBody(source, language)
+		o.uses = readBody(source, language, newBudget(len(source)))
 		o.uses.facts |= factPlans
 		if language == "plpgsql" && text(6) == "" {
 			o.declared = declaredTypes(source)

@@ -64,7 +64,7 @@ func catalogOfRows(functions []functionRow, relations []relationRow) *Catalog {
 		}
 		for _, body := range r.Bodies {
 			f := o
-			f.oid, f.opaque, f.source, f.uses = oid(), false, true, readBody(body, "plpgsql")
+			f.oid, f.opaque, f.source, f.uses = oid(), false, true, readBody(body, "plpgsql", newBudget(len(body)))
 			f.argument = true // perhaps
 			objects = append(objects, &f)
 		}

@@ -51,7 +51,7 @@ func (p *classification) do(st statement) {
 		p.unknown = true
 		return
 	}
-	body := readBody(source.value, "plpgsql")
+	body := readBody(source.value, "plpgsql", p.budget)
 	p.runs(&body)
 	if body.facts&factDefines != 0 {
 		p.effects |= EffectDDL

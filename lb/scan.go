@@ -10,6 +10,7 @@ type scan struct {
 	// queries: the statement evaluates expressions, so that a name before a
 	// parenthesis is a call. False for utility statements.
 	queries bool
+	sampled bool // TABLESAMPLE was seen
 
 	structure   string // it writes or locks, by its keywords or by what it calls
 	doubt       string // the catalog or the fixed list says that its answer may differ
@@ -43,9 +44,10 @@ func (s *scan) keyword(st statement, i int) {
 			s.structure = "a locking clause"
 		}
 	case "tablesample":
-		if !st.has("repeatable") {
+		if !s.sampled && !st.has("repeatable") {
 			s.doubt = "TABLESAMPLE without REPEATABLE"
 		}
+		s.sampled = true
 	}
 }
 
@@ -134,40 +136,58 @@ func (s *scan) addProof(proven *proof) {
 // calls tells whether the identifier at i is the name of a function that is called,
 // as far as that can be told from the text: when in doubt it is.
 func calls(st statement, i int) bool {
+	// A name that follows a call is an alias: f(1) t (a). The answer therefore alternates along a chain of such names.
+	// Valid SQL has no long chains.
+	const maxChain = 8
+	for n := range maxChain {
+		call, before := callsUnlessAlias(st, i)
+		if before < 0 {
+			return call == (n%2 == 0)
+		}
+		i = before
+	}
+	return true
+}
+
+// callsUnlessAlias is calls for one name. If the answer depends on whether the name directly before is a call, it returns the
+// index of that name, else -1.
+func callsUnlessAlias(st statement, i int) (call bool, before int) {
 	t, prev := st[i], st.at(i-1)
 	if !st.at(i+1).self('(') || t.label {
-		return false
+		return false, -1
 	}
 	if prev.self('.') {
-		return true
+		return true, -1
 	}
 	if t.kind == kindWord {
 		if notFunction[t.text] {
-			return false
+			return false, -1
 		}
 		if after, ok := notFunctionAfter[t.text]; ok && (after == nil || after[prev.text]) {
-			return false
+			return false, -1
 		}
 		if (t.text == "cube" || t.text == "rollup") && (prev.is("by") || prev.is("distinct") || prev.self(',')) {
-			return false
+			return false, -1
 		}
 	}
 	switch {
 	case prev.is("as"), prev.is("tablesample"): // t AS a (x), TABLESAMPLE method (1)
-		return false
+		return false, -1
 	case prev.is("ordinality"): // f() WITH ORDINALITY t (a, b)
-		return !st.at(i - 2).is("with")
+		return !st.at(i - 2).is("with"), -1
 	case prev.self(':') && st.at(i-2).self(':'): // x::type (2)
-		return false
+		return false, -1
 	case prev.self(')') && prev.match >= 0: // (SELECT 1) t (a), f(1) t (a)
 		j := prev.match
 		first := st.at(j + 1)
 		if first.is("select") || first.is("values") || first.is("with") || first.is("table") {
-			return false
+			return false, -1
 		}
-		return j == 0 || !st[j-1].ident() || !calls(st, j-1)
+		if st.at(j - 1).ident() {
+			return true, j - 1
+		}
 	}
-	return true
+	return true, -1
 }
 
 // label marks the names of common table expressions, which their columns may follow,

@@ -24,7 +24,7 @@ func SetConfig(sql []byte, settings LexSettings) (changes []ConfigChange, ok boo
 	if l.flags&unsure != 0 {
 		return nil, false
 	}
-	statements := split(tokens(string(l.out)))
+	statements := split(newBudget(len(l.out)).decode(l.out))
 	if len(statements) != 1 {
 		return nil, false
 	}

@@ -131,7 +131,7 @@ func (p *classification) defines(name string) {
 // the server checks their values and so defines them.
 func (p *classification) attached(st statement) {
 	for i, t := range st {
-		if t.is("set") {
+		if t.is("set") && !st.at(i-1).self('.') {
 			name, _ := settingName(st, i+1)
 			p.defines(name)
 		}
@@ -180,11 +180,11 @@ func settingName(st statement, i int) (string, int) {
 	if !st.at(i).ident() {
 		return "", i
 	}
-	name := st[i].name()
+	name := []byte(st[i].name())
 	for i++; st.at(i).self('.') && st.at(i+1).ident(); i += 2 {
-		name += "." + st[i+1].name()
+		name = append(append(name, '.'), st[i+1].name()...)
 	}
-	return foldSetting(name), i
+	return foldSetting(string(name)), i
 }
 
 func foldSetting(name string) string {

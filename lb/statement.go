@@ -23,8 +23,17 @@ func (s statement) definesShared() bool {
 
 // statement classifies one statement by its first word.
 func (p *classification) statement(st statement) {
+	if !st.allowedReadOnly() {
+		p.facts |= factEscapes
+	}
+	if p.nested && (st[0].is("explain") || st[0].is("prepare")) { // a syntax error, however deep it goes
+		p.no("not a query")
+		p.facts |= factEscapes
+		return
+	}
 	if !st.balanced() {
 		p.no("unbalanced parentheses")
+		p.facts |= factEscapes // its semicolons were not seen
 		p.scan(st, true)
 		return
 	}
@@ -135,6 +144,7 @@ func (p *classification) copy(st statement) {
 		p.effects |= EffectCopyIn
 		p.scan(st, false)
 	case st.at(to).is("from"):
+		p.facts |= factEscapes
 		p.scan(st, false)
 	case st.at(to).is("to") && client && query:
 		inner := st.part(source+1, to-1)
@@ -147,6 +157,7 @@ func (p *classification) copy(st statement) {
 		p.table(st.part(source, to))
 	default:
 		p.no("COPY to a file or program")
+		p.facts |= factEscapes
 		p.scan(st.part(source, min(to, len(st))), query)
 	}
 }
@@ -191,7 +202,7 @@ func (p *classification) prepare(st statement) {
 	if !st.at(i).is("as") || i+1 >= len(st) {
 		return
 	}
-	inner := classification{c: p.c, cat: p.cat, vouched: p.vouched, parameters: types}
+	inner := classification{c: p.c, cat: p.cat, budget: p.budget, nested: true, vouched: p.vouched, parameters: types}
 	inner.statement(st.part(i+1, len(st)))
 	p.inner, p.unknown, p.evaluates = inner.read, inner.unknown, inner.evaluates
 	p.innerQuiet = inner.quiet
@@ -216,7 +227,7 @@ func (p *classification) execute(st statement) {
 		p.innerQuiet = p.inner
 		return
 	}
-	inner := classification{c: p.c, cat: p.cat, vouched: p.vouched}
+	inner := classification{c: p.c, cat: p.cat, budget: p.budget, vouched: p.vouched}
 	inner.query(st.part(2, len(st)))
 	p.inner, p.unknown, p.evaluates = inner.read, inner.unknown, inner.evaluates
 	p.innerQuiet = inner.quiet
@@ -263,7 +274,7 @@ func (p *classification) explain(st statement) {
 	if i >= len(st) {
 		return
 	}
-	inner := classification{c: p.c, cat: p.cat, vouched: p.vouched}
+	inner := classification{c: p.c, cat: p.cat, budget: p.budget, nested: true, vouched: p.vouched}
 	inner.statement(st.part(i, len(st)))
 	p.unknown, p.evaluates = inner.unknown, inner.evaluates
 	p.effects |= inner.effects & (carried | EffectExecute)
@@ -272,6 +283,9 @@ func (p *classification) explain(st statement) {
 	p.custom, p.executes = inner.custom, inner.executes
 }
 
+// MaxCustom is the number of custom settings that a session can follow. Executing adds no names to a longer list.
+const MaxCustom = 256
+
 // Executing returns the verdict on a text with EXECUTE that runs a statement of which inner is the verdict.
 func (v *Verdict) Executing(inner *Verdict) *Verdict {
 	if inner.Effects == 0 && !inner.OtherPath && !inner.MovesPath && !inner.MovesMeaning {
@@ -279,7 +293,9 @@ func (v *Verdict) Executing(inner *Verdict) *Verdict {
 	}
 	w := *v
 	w.Effects |= inner.Effects & carried
-	w.Custom = slices.Concat(v.Custom, inner.Custom)
+	if len(inner.Custom) > 0 && len(v.Custom) <= MaxCustom {
+		w.Custom = slices.Concat(v.Custom, inner.Custom)
+	}
 	if inner.Effects&^carried != 0 { // the protocol can prepare what PREPARE cannot: SET, BEGIN
 		w.Effects |= EffectMayChangeState | EffectSurvivesReset | EffectUnknownInSession | EffectCall
 	}
@@ -318,8 +334,9 @@ func (p *classification) create(st statement) {
 		p.effects |= EffectDDL
 	}
 	// CREATE TABLE AS and CREATE MATERIALIZED VIEW run their query.
+	runsQuery := st.has("table") || st.has("materialized")
 	for j, t := range st {
-		if t.is("as") && isQuery(st[j+1:]) && (st.has("table") || st.has("materialized")) {
+		if runsQuery && t.is("as") && isQuery(st[j+1:]) {
 			p.scan(st.part(j+1, len(st)), true)
 			return
 		}

@@ -35,7 +35,7 @@ func cut(sql []byte) iter.Seq2[statement, []byte] {
 	return func(yield func(statement, []byte) bool) {
 		l := lexer{s: sql, scs: true, splits: true}
 		l.run()
-		ts := append(tokens(string(l.out)), token{kind: kindSelf, text: ";"})
+		ts := tokens(string(l.out)+";", countTokens(l.out)+1)
 		from := 0 // where the statement starts in sql
 		for _, end := range append(l.semicolons, len(sql)) {
 			n := slices.IndexFunc(ts, func(t token) bool { return t.self(';') })

@@ -1,7 +1,5 @@
 package lb
 
-import "strings"
-
 // kind is what a token of a fingerprint is.
 type kind uint8
 
@@ -57,6 +55,17 @@ func (s statement) part(i, j int) statement {
 	return paired(append(statement(nil), s[i:j]...))
 }
 
+// nameStart returns the index of the first part of the qualified name whose last part is at i. No table, function or
+// type has more than three parts, so it looks no further.
+func (s statement) nameStart(i int) int {
+	for range 2 {
+		if s.at(i-1).self('.') && s.at(i-2).ident() {
+			i -= 2
+		}
+	}
+	return i
+}
+
 // has tells whether the word occurs anywhere.
 func (s statement) has(word string) bool {
 	for _, t := range s {
@@ -67,31 +76,46 @@ func (s statement) has(word string) bool {
 	return false
 }
 
-// tokens decodes a fingerprint without its flags.
-func tokens(fingerprint string) []token {
-	var out []token
+// tokenEnd returns the index behind the token that starts at i in a fingerprint.
+func tokenEnd[T string | []byte](fingerprint T, i int) int {
+	switch fingerprint[i] {
+	case tagWord:
+		for i++; i < len(fingerprint) && class[fingerprint[i]]&classIdentCont != 0; i++ {
+		}
+		return i
+	case tagQuoted, tagText:
+		for i++; fingerprint[i] != 0; i++ {
+		}
+	}
+	return i + 1
+}
+
+// countTokens returns the number of tokens in a fingerprint without its flags.
+func countTokens(fingerprint []byte) (n int) {
+	for i := 0; i < len(fingerprint); i = tokenEnd(fingerprint, i) {
+		n++
+	}
+	return n
+}
+
+// tokens decodes a fingerprint without its flags, which has n tokens.
+func tokens(fingerprint string, n int) []token {
+	out := make([]token, 0, n)
 	for i := 0; i < len(fingerprint); {
-		start := i + 1
-		switch c := fingerprint[i]; c {
+		end := tokenEnd(fingerprint, i)
+		switch fingerprint[i] {
 		case tagWord:
-			for i = start; i < len(fingerprint) && class[fingerprint[i]]&classIdentCont != 0; i++ {
-			}
-			out = append(out, token{kind: kindWord, text: fingerprint[start:i]})
+			out = append(out, token{kind: kindWord, text: fingerprint[i+1 : end]})
 		case tagQuoted:
-			end := start + strings.IndexByte(fingerprint[start:], 0)
-			out = append(out, token{kind: kindQuoted, text: fingerprint[start:end]})
-			i = end + 1
+			out = append(out, token{kind: kindQuoted, text: fingerprint[i+1 : end-1]})
 		case tagLiteral:
 			out = append(out, token{kind: kindLiteral, text: "?"})
-			i = start
 		case tagText:
-			end := start + strings.IndexByte(fingerprint[start:], 0)
-			out = append(out, token{kind: kindText, text: "?", value: fingerprint[start:end]})
-			i = end + 1
+			out = append(out, token{kind: kindText, text: "?", value: fingerprint[i+1 : end-1]})
 		default:
-			out = append(out, token{kind: kindSelf, text: fingerprint[i:start]})
-			i = start
+			out = append(out, token{kind: kindSelf, text: fingerprint[i:end]})
 		}
+		i = end
 	}
 	return out
 }

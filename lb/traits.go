@@ -5,6 +5,11 @@ import "slices"
 // traits finds those of the database.
 func (g *graph) traits(objects []*object) Traits {
 	var t Traits
+	var types []int32
+	for _, nodes := range g.types {
+		types = append(types, nodes...)
+	}
+	t.TypesEscape = g.follow(types, nobody).facts&factEscapes != 0
 	for _, o := range objects {
 		if o.kind != objectFunction || o.builtin {
 			continue
@@ -40,7 +45,7 @@ func findTypes(objects []*object) {
 
 // declaredTypes are the types without a schema that a source in PL/pgSQL gives to its variables.
 func declaredTypes(source string) []string {
-	ts, _, ok := bodyTokens(source)
+	ts, _, ok := bodyTokens(source, newBudget(len(source)))
 	if !ok {
 		return nil
 	}

@@ -110,6 +110,9 @@ func appendList(oids []uint32, text string) []uint32 {
 }
 
 func (u *uses) function(oid uint32) {
+	if oid == oidSetConfig { // as the function of an aggregate, its arguments are not known
+		u.computes()
+	}
 	if oid != 0 {
 		u.functions = append(u.functions, oid)
 	}
@@ -133,7 +136,7 @@ func (u *uses) call(oid uint32, rest string) {
 		name = foldSetting(decode(name))
 		if local, known := constant(args, 2, 0); known && strings.HasPrefix(local, "1") {
 			if u.moves(name); !ok {
-				u.facts |= factMovesPath | factMovesMeaning
+				u.facts |= factMovesPath | factMovesMeaning | factEscapes
 			}
 			return
 		}

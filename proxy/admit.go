@@ -128,6 +128,7 @@ func (s *Server) takeOver(ctx context.Context, a *admission.Client) (serve func(
 	}
 	if a.ReadOnly || s.cfg.Load().readAddress(c) != nil {
 		c.makeReadOnly()
+		c.byReadOnlyPort = a.ReadOnly
 	}
 	if err := s.admit(c); err != nil {
 		return nil, err

@@ -80,6 +80,7 @@ type catalogOf struct {
 	followed atomic.Bool   // the watch has a connection for it, or opens one
 
 	attempts atomic.Uint64 // to read it, with and without success
+	readings atomic.Uint64 // the attempts that succeeded
 
 	doubted notify.Signal // set when a session keeps a connection until the next attempt
 
@@ -387,6 +388,7 @@ func (c *catalogs) update(ctx context.Context, d *catalogOf) {
 	case err == nil:
 		d.failures = 0
 		again = !d.loaded(cat, behind, changes, listening)
+		d.readings.Add(1)
 	case backend.NoDatabase(err): // whoever uses it is told by the server
 		d.failures++
 		d.forget()

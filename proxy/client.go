@@ -33,6 +33,8 @@ type client struct {
 	renames bool
 	// readOnly: see read_only.go.
 	readOnly bool
+	// byReadOnlyPort: it has come by listen.read_only.
+	byReadOnlyPort bool
 
 	requested atomic.Pointer[pool.Request] // see request
 

@@ -40,6 +40,15 @@ const (
 	ListenKeep  OnFailover = "keep"  // it listens again on the new primary
 )
 
+// Fallback says which server serves the sessions of listen.read_only while no standby does.
+type Fallback string
+
+// The values of listen.read_only_fallback.
+const (
+	FallbackPrimary Fallback = "primary"
+	FallbackNone    Fallback = "none" // they wait for a standby
+)
+
 // Driver is how event loops receive from several connections, and send to them.
 type Driver string
 
@@ -53,13 +62,15 @@ const (
 
 // ListenConfig is the section `listen`.
 type ListenConfig struct {
-	Address       string                    `yaml:"address"`         // host:port; host "*" is all addresses; empty: no TCP
-	ReadOnly      string                    `yaml:"read_only"`       // host:port for read-only sessions; empty: none
-	UnixSocketDir string                    `yaml:"unix_socket_dir"` // empty: none; the socket is .s.PGSQL.<port> in it
-	MaxClients    int                       `yaml:"max_clients"`
-	TLS           admission.TLSConfig       `yaml:"tls"`
-	Startup       admission.Limits          `yaml:"startup"`
-	Keepalive     admission.KeepaliveConfig `yaml:"keepalive"`
+	Address  string `yaml:"address"`   // host:port; host "*" is all addresses; empty: no TCP
+	ReadOnly string `yaml:"read_only"` // host:port for read-only sessions; empty: none
+	// ReadOnlyFallback is about the sessions of ReadOnly.
+	ReadOnlyFallback Fallback                  `yaml:"read_only_fallback"`
+	UnixSocketDir    string                    `yaml:"unix_socket_dir"` // empty: none; the socket is .s.PGSQL.<port> in it
+	MaxClients       int                       `yaml:"max_clients"`
+	TLS              admission.TLSConfig       `yaml:"tls"`
+	Startup          admission.Limits          `yaml:"startup"`
+	Keepalive        admission.KeepaliveConfig `yaml:"keepalive"`
 	// Drain is how long a session that is not idle may go on after pgproxy was told
 	// to stop; then it is closed.
 	Drain time.Duration `yaml:"drain"`
@@ -114,14 +125,15 @@ type LimitConfig struct {
 // DefaultListen returns the values that hold where the file is silent.
 func DefaultListen() ListenConfig {
 	return ListenConfig{
-		Address:    "*:9999",
-		MaxClients: 10000,
-		TLS:        admission.TLSConfig{Mode: admission.TLSAllow},
-		Startup:    admission.Limits{Timeout: time.Minute, MaxHalfOpen: 1000},
-		Keepalive:  admission.KeepaliveConfig{Idle: time.Minute, Interval: 10 * time.Second, Count: 3},
-		Drain:      10 * time.Second,
-		OnFailover: ListenClose,
-		Driver:     DriverAuto,
+		Address:          "*:9999",
+		ReadOnlyFallback: FallbackPrimary,
+		MaxClients:       10000,
+		TLS:              admission.TLSConfig{Mode: admission.TLSAllow},
+		Startup:          admission.Limits{Timeout: time.Minute, MaxHalfOpen: 1000},
+		Keepalive:        admission.KeepaliveConfig{Idle: time.Minute, Interval: 10 * time.Second, Count: 3},
+		Drain:            10 * time.Second,
+		OnFailover:       ListenClose,
+		Driver:           DriverAuto,
 	}
 }
 

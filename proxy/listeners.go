@@ -141,12 +141,9 @@ func (ls *listeners) set(by hearer, of listenedDatabase, channels []string, enco
 	} else {
 		delete(l.wanted, by)
 	}
-	var more []string
-	for _, name := range channels {
-		if !slices.Contains(before.names, name) {
-			l.users[name]++
-			more = append(more, name)
-		}
+	more := session.Without(channels, before.names)
+	for _, name := range more {
+		l.users[name]++
 	}
 	if answer {
 		l.requests = append(l.requests, listenRequest{by: by, wants: now, more: len(more) > 0, encoding: encoding, sql: session.ForChannels("LISTEN", more) + listenComment})
@@ -158,10 +155,7 @@ func (ls *listeners) set(by hearer, of listenedDatabase, channels []string, enco
 // forget ends what a session does not listen to any more. The lock is held.
 func (l *listener) forget(by hearer, before, now []string) {
 	var unheard []string
-	for _, name := range before {
-		if slices.Contains(now, name) {
-			continue
-		}
+	for _, name := range session.Without(before, now) {
 		if l.heard[name] = without(l.heard[name], by); len(l.heard[name]) == 0 {
 			delete(l.heard, name)
 		}

@@ -47,6 +47,12 @@ func (c *Config) readAddress(by *client) *ReadAddress {
 	return &c.ReadAddresses[i]
 }
 
+// standbysOnly reports that the primary does not serve a read-only client, because of its port or of its address.
+func (c *Config) standbysOnly(by *client) bool {
+	address := c.readAddress(by)
+	return address != nil && address.StandbysOnly || by.byReadOnlyPort && c.Listen.ReadOnlyFallback == FallbackNone
+}
+
 // reads reports that a standby serves read-only sessions.
 func (r *routing) reads(name string) bool {
 	return r != nil && slices.ContainsFunc(r.readers, func(c lb.Candidate) bool { return c.Name == name })
@@ -77,7 +83,7 @@ func (s *clientSession) reader() *cluster.Backend {
 	if b := upStandby(state, e.home); b != nil {
 		return b
 	}
-	if address != nil && address.StandbysOnly || state.PrimaryBlocked() {
+	if cfg.standbysOnly(s.client) || state.PrimaryBlocked() {
 		return nil
 	}
 	return upPrimary(state)
@@ -164,7 +170,8 @@ func (s *clientSession) changeReader() {
 		promoted := !primary && state.Primary == sv.loan.Backend
 		blocked = (primary || promoted) && state.PrimaryBlocked()
 		core.SetWritable(primary || promoted || state.Operation != nil && state.Operation.Candidate == sv.loan.Backend)
-		if stays := r.reads(sv.loan.Backend) || primary && !blocked && (r == nil || len(r.readers) == 0); !stays {
+		fallsBack := primary && !blocked && (r == nil || len(r.readers) == 0) && !s.shared.cfg.Load().standbysOnly(s.client)
+		if stays := r.reads(sv.loan.Backend) || fallsBack; !stays {
 			core.SetDraining(true)
 		}
 		if promoted && (core.KeepsIdle() || core.OnPrimary()) {

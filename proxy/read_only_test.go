@@ -4,6 +4,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -225,7 +226,7 @@ func TestReaderPromoted(t *testing.T) {
 	r := newReaders(t, pool.Session)
 	r.lag(map[string]float64{"h3": 60}, 1)
 	ctx := t.Context()
-	open, idle, reading := r.reader(), r.reader(), r.reader()
+	open, idle, reading, unlocked := r.reader(), r.reader(), r.reader(), r.reader()
 	run := func(conn *pgx.Conn, texts ...string) {
 		for _, sql := range texts {
 			_, _ = conn.Exec(ctx, sql)
@@ -233,6 +234,7 @@ func TestReaderPromoted(t *testing.T) {
 	}
 	run(open, "BEGIN")
 	run(reading, "BEGIN")
+	run(unlocked, "BEGIN", "SELECT set_config('transaction_read_only', NULL, true)")
 	run(idle, "SET default_transaction_read_only = off")
 	r.begin(7, cluster.Failover, cluster.PhasePromote)
 	if err := r.pg.Promote(ctx, "h2"); err != nil {
@@ -244,6 +246,7 @@ func TestReaderPromoted(t *testing.T) {
 	r.adopt("h2", 2)
 	run(open, "SET TRANSACTION READ WRITE", "INSERT INTO t VALUES (4)", "COMMIT")
 	run(idle, "INSERT INTO t VALUES (5)")
+	run(unlocked, "INSERT INTO t VALUES (6)", "COMMIT")
 	if rows := r.ask("h2", "SELECT coalesce(string_agg(n::text, ' '), '') FROM t"); rows != "" {
 		t.Errorf("written: %s", rows)
 	}
@@ -253,4 +256,21 @@ func TestReaderPromoted(t *testing.T) {
 	r.lease(0)
 	_, err := reading.Exec(ctx, "SELECT 1")
 	wantCode(t, err, "40001")
+}
+
+// TestReaderWithoutFallback: with listen.read_only_fallback: none a session waits for a standby.
+func TestReaderWithoutFallback(t *testing.T) {
+	r := newReaders(t, pool.Transaction)
+	cfg := *r.cfg.Load()
+	cfg.Listen.ReadOnlyFallback, cfg.Hold.Timeout = FallbackNone, 500*time.Millisecond
+	r.lag(nil, 2)
+	conn := r.reader()
+	r.sessions.cfg.Store(&cfg)
+	r.lag(map[string]float64{"h2": 60, "h3": 60}, 0)
+	_, err := conn.Exec(t.Context(), "SELECT 1")
+	wantCode(t, err, "57P03")
+	r.lag(nil, 2)
+	if value(t, conn, "pg_is_in_recovery()::text") != "true" {
+		t.Error("the session has not gone on on a standby")
+	}
 }

@@ -38,6 +38,8 @@ type sessionEnv struct {
 	shunned    string        // a standby to which no connection could be made,
 	until      int64         // and until when it is not tried again
 
+	catalogWait *readOnlyWait // nil: no statement of a read-only session waits for the catalog
+
 	wrote  *userLastWrite // where the user's last write is noted; nil: the session has not written
 	writes *tableWrites   // of its database; nil: nobody has asked
 	commit sessionCommit  // what it is committing
@@ -298,6 +300,7 @@ func (e *sessionEnv) Routed(session.Slot) { e.asked = e.time() }
 
 // Answered measures how long it took.
 func (e *sessionEnv) Answered(slot session.Slot) {
+	e.catalogWait = nil
 	if slot == session.Standby {
 		e.shown = e.time()
 	}

@@ -3,6 +3,7 @@ package proxy
 import (
 	"errors"
 	"sync/atomic"
+	"time"
 
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
 	"github.com/pgproxy/pgproxy/proxy/session"
@@ -19,6 +20,7 @@ type ioState struct {
 	serving      *eventLoop // sees to it: what has progressed is looked at before that ends; nil: none does
 	late         bool       // in late of a loop
 	posted       bool       // its loop is to see to it
+	yielded      bool       // the core has stopped to let other sessions run, and goes on in the next turn
 	inputBlocked bool       // what the client has sent waits for progress
 	uncounted    int32      // bytes of the response to the startup packet that are still to be sent
 	poolWait     poolWait
@@ -48,7 +50,28 @@ func (s *clientSession) wakeLoop() {
 
 // Turn sees to what has progressed.
 func (s *clientSession) Turn(l *netpoll.Loop) {
-	s.serve(ownerOf(l), func() { s.io.posted = false })
+	s.serve(ownerOf(l), func() {
+		s.mu.progress = s.mu.progress || s.io.yielded
+		s.io.posted, s.io.yielded = false, false
+	})
+}
+
+// longTurn is the age of a turn from which on a session leaves the rest of a long pipeline for the next turn. Messages
+// that each cost much would otherwise add up, as far as the buffer holds them.
+const longTurn = 50 * time.Millisecond
+
+// Yield reports that the turn has become long, and has the loop serve the session again in the next one.
+func (e *sessionEnv) Yield() bool {
+	s := e.own
+	if s.io.serving == nil || monotonic()-s.io.serving.Now() < int64(longTurn) {
+		return false
+	}
+	s.io.yielded = true
+	if !s.io.posted {
+		s.io.posted = true
+		s.client.loop.Post(s)
+	}
+	return true
 }
 
 // readable reads one of the session's connections once.
@@ -138,7 +161,7 @@ func (s *clientSession) feed(l *eventLoop, b []byte) {
 		return
 	}
 	done := s.mu.core.Client(b)
-	for done == 0 && s.attachWanted() { // most often for a transaction in transaction mode
+	for done == 0 && !s.io.yielded && s.attachWanted() { // most often for a transaction in transaction mode
 		done = s.mu.core.Client(b)
 	}
 	s.clock.answeredHere = !s.mu.core.ToClient().Empty()
@@ -152,7 +175,7 @@ func (s *clientSession) feed(l *eventLoop, b []byte) {
 
 // goOn gives the core again what it did not take, as long as there is progress.
 func (s *clientSession) goOn(l *eventLoop) {
-	for s.mu.progress && !s.over() && !s.mu.core.Closed() {
+	for s.mu.progress && !s.io.yielded && !s.over() && !s.mu.core.Closed() {
 		s.mu.progress = false
 		if !s.io.inputBlocked || s.mu.stage >= stageClientGone {
 			return

@@ -3,6 +3,8 @@ package session
 import (
 	"bytes"
 
+	"github.com/jackc/pgerrcode"
+
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/lb"
 )
@@ -108,7 +110,7 @@ func (x *exchange) trackAnswer(slot Slot, e *expect, typ byte, body []byte) (end
 	case pgwire.PortalSuspended:
 		x.readOnly.suspended = x.readOnly.suspended || slot == Standby && x.readOnly.open
 		if v := e.verdict; !e.inject && v != nil && v.Effects&lb.EffectSetConfig != 0 { // the client has asked for one row, and it was the only one
-			x.settings.setByConfig(s, e.st.sqlText())
+			x.settings.setByConfig(s, e.st, e.st.sqlText())
 		}
 		return e.kind == pgwire.Execute, false
 	case pgwire.EmptyQueryResponse:
@@ -166,7 +168,7 @@ func (x *exchange) statementCompleted(slot Slot, e *expect, tag []byte) {
 		x.sequences.discarded(s, x.server[Primary])
 	}
 	if e.kind == pgwire.Execute && e.verdict != nil && e.verdict.Effects != 0 {
-		x.applyEffects(slot, e.verdict, e.st.sqlText())
+		x.applyEffects(slot, e.verdict, e.st, e.st.sqlText())
 	}
 }
 
@@ -219,7 +221,7 @@ func (x *exchange) endBatch(slot Slot, done *expect) {
 	if done.kind == pgwire.Query {
 		x.statements.confirm(done.op)
 		if !done.failed && done.verdict != nil {
-			x.applyEffects(slot, done.verdict, done.text)
+			x.applyEffects(slot, done.verdict, nil, done.text)
 		}
 	}
 	tx := x.server[slot].tx
@@ -266,6 +268,10 @@ func (x *exchange) clientFails(slot Slot, failed *expect, body []byte) bool {
 		return false
 	}
 	x.env.Failed(slot, false)
+	if failed.refused != notRefused && string(pgwire.ErrorField(body, 'C')) != pgerrcode.InFailedSQLTransaction {
+		x.toClient(slot, failed.refused.error())
+		return false
+	}
 	if failed.rejects {
 		if failed.kind == pgwire.Describe {
 			x.toClient(slot, rejectedParameters(failed.st))

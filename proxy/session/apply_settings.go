@@ -49,7 +49,7 @@ func (own *settings) apply(s *server) {
 		if !s.lacks(name) {
 			continue
 		}
-		s.custom = append(s.custom, name)
+		s.define(name)
 		if !slices.ContainsFunc(more, func(e setting) bool { return e.about(name) }) {
 			// The setting gets the value of a RESET, which is empty unless an extension has defined it.
 			// An error does not matter.
@@ -68,7 +68,15 @@ func (own *settings) apply(s *server) {
 }
 
 // lacks reports that no session has named that custom setting on the connection.
-func (s *server) lacks(name string) bool { return !slices.Contains(s.custom, name) }
+func (s *server) lacks(name string) bool { return !s.custom[name] }
+
+// define notes that the connection knows a custom setting.
+func (s *server) define(name string) {
+	if s.custom == nil {
+		s.custom = make(map[string]bool)
+	}
+	s.custom[name] = true
+}
 
 // applySetting sends a text that sets something. If that fails on a standby the batch behind it goes to
 // the primary. If it fails on the primary the connection ends, and the session with it unless dropSetting helps.
@@ -106,15 +114,19 @@ func (own *settings) dropSetting(text, code string) bool {
 	return true
 }
 
-// noteCustom is called when a statement is sent that names custom settings.
+// noteCustom is called when a statement is sent that names custom settings. A session with more than lb.MaxCustom of them
+// is pinned.
 func (own *settings) noteCustom(s *server, names []string) {
 	for _, name := range names {
 		if !slices.Contains(own.custom, name) {
+			if len(own.custom) == lb.MaxCustom {
+				own.pins |= pinUnknown
+				s.leaves(connSpoilt)
+				return
+			}
 			own.writeRare()
 			own.custom = append(own.custom, name)
 		}
-		if !slices.Contains(s.custom, name) {
-			s.custom = append(s.custom, name)
-		}
+		s.define(name)
 	}
 }

@@ -19,10 +19,8 @@ type batch struct {
 	kind    batchKind
 	control bool // a read-only transaction on a standby can run all of it
 	execute bool // it has Bind, Execute or Query
-	// readOnly: the primary was told to begin read-only transactions, see refuse_writes.go.
-	readOnly bool
-	large    bool // it is too large to be queued or repeated
-	flushed  bool // a standby has answered its start, up to a Flush, and keeps its connection for the rest
+	large   bool // it is too large to be queued or repeated
+	flushed bool // a standby has answered its start, up to a Flush, and keeps its connection for the rest
 
 	hint           lb.Target
 	data           bool  // something in it needs data

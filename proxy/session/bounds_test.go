@@ -1,6 +1,7 @@
 package session
 
 import (
+	"bytes"
 	"fmt"
 	"strings"
 	"testing"
@@ -136,5 +137,24 @@ func TestSettingsAreBounded(t *testing.T) {
 	p.want("commit", p.step([]string{"Q COMMIT"}, []string{"C COMMIT", "Z I"}), false)
 	if l := p.core.exchange.releaseState(Primary, false); l.Disposal == Reuse {
 		t.Error("the next session gets settings of which nobody knows")
+	}
+}
+
+// yieldingEnv has always had its share of the turn.
+type yieldingEnv struct{ *fakeEnv }
+
+func (yieldingEnv) Yield() bool { return true }
+
+// TestClientYields: the core leaves the rest of a pipeline for the next call, and makes progress in each.
+func TestClientYields(t *testing.T) {
+	core := New(yieldingEnv{newPlay(t).env})
+	core.Attach(Primary, Attachment{Backend: "h1", ID: 1, Fresh: true})
+	message := clientMessage(t, "Q INSERT INTO t VALUES (1)")
+	for rest := bytes.Repeat(message, 100); len(rest) > 0; {
+		n := core.Client(rest)
+		core.ToServer(Primary).Take(nil, rest)
+		if rest = rest[n:]; n == 0 || n > yieldEvery*len(message) || core.Paused() != (len(rest) > 0) {
+			t.Fatalf("%d bytes were taken and %d left; paused: %v", n, len(rest), core.Paused())
+		}
 	}
 }

@@ -6,13 +6,24 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
+// maxChannels bounds the channels that the session follows by name, together with the LISTEN and UNLISTEN statements of its
+// open transaction. With more it listens on its own connection, and keeps that.
+const maxChannels = 1024
+
 // listen adds a LISTEN, or an UNLISTEN, to what the open transaction has set.
 func (own *settings) listen(kind lb.Effect, name string) {
-	if name == "" {
+	count := int(own.listenings)
+	if kind == lb.EffectListen {
+		count += len(own.channels)
+	} else {
+		count -= len(own.channels) // there is room to undo all
+	}
+	if name == "" || count >= maxChannels {
 		own.unknownChannels = true
 		own.pins |= pinListen
 		return
 	}
+	own.listenings++
 	own.uncommitted = append(own.uncommitted, setting{kind: kind, names: []string{name}})
 }
 
@@ -50,12 +61,31 @@ func (own *settings) listensTo() []string {
 		return nil
 	}
 	channels := slices.Clone(own.channels)
+	if own.listenings == 0 {
+		return channels
+	}
+	var added []string
 	for i := range own.uncommitted {
 		if e := &own.uncommitted[i]; e.kind == lb.EffectListen {
-			channels = e.appliedTo(channels)
+			added = append(added, e.names[0])
 		}
 	}
-	return channels
+	return append(channels, Without(added, channels)...)
+}
+
+// Without returns the channels that are not among others, in their order and each once.
+func Without(channels, others []string) (rest []string) {
+	seen := make(map[string]bool, len(others))
+	for _, name := range others {
+		seen[name] = true
+	}
+	for _, name := range channels {
+		if !seen[name] {
+			seen[name] = true
+			rest = append(rest, name)
+		}
+	}
+	return rest
 }
 
 // listened returns the channels that the session listens to by its committed statements. knowsChannels reports that it listens

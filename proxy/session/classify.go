@@ -146,10 +146,7 @@ func (n *statements) reclassify(st *statement) {
 	if st == nil || st.schema == n.schema {
 		return
 	}
-	sql := st.sql
-	if sql == nil {
-		sql = st.sqlText()
-	}
+	sql := st.text()
 	st.schema = n.schema
 	switch {
 	case st.show != "": // its text is pgproxy's own and always a read
@@ -299,7 +296,7 @@ func (n *statements) repeatable(m *message) bool {
 // newStatement returns a statement of that name. An unnamed one reuses the memory of the unnamed one
 // before, if nothing refers to that. idle: no message of the client is kept.
 func (n *statements) newStatement(name []byte, idle bool) (st *statement) {
-	if old := n.spare; len(name) > 0 || old == nil || !idle || old == n.portal || len(n.portals) > 0 || len(n.ops) > 0 {
+	if old := n.spare; len(name) > 0 || old == nil || !idle || old == n.portal || len(n.portals) > 0 || !n.ops.empty() {
 		st = &statement{name: string(name)}
 	} else {
 		n.spare = nil

@@ -4,11 +4,14 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
+// yieldEvery is the number of messages after which Client asks Env.Yield. An ordinary batch has fewer.
+const yieldEvery = 16
+
 // Client takes bytes that the client has sent and returns how many of them are done with. The driver
 // gives the others again, with more behind them. If Paused is true the core waits for a server, and the
 // driver should stop reading.
 func (c *Core) Client(b []byte) int {
-	pos := 0
+	pos, messages := 0, uint(0)
 	c.stalled = false
 	c.resumeReplay()
 	for c.phase == sessionOpen {
@@ -39,6 +42,10 @@ func (c *Core) Client(b []byte) int {
 				pos += n
 			}
 		default:
+			if messages++; messages%yieldEvery == 0 && pos+c.input.queuedLen < len(b) && c.env.Yield() {
+				c.stalled = true
+				return pos
+			}
 			if !c.classifyNext(b[pos:]) {
 				return pos
 			}
@@ -103,7 +110,7 @@ func (c *Core) classifyNext(b []byte) bool {
 			return true
 		}
 	}
-	if c.stalled = c.rare.listens.defers() || c.exchange.awaitsFacts(typ, b[at+pgwire.HeaderLen:at+have]); c.stalled {
+	if c.stalled = c.rare.listens.defers() || c.exchange.awaitsRoom() || c.exchange.awaitsFacts(typ, b[at+pgwire.HeaderLen:at+have]); c.stalled {
 		return false
 	}
 	if !c.input.batch.open {

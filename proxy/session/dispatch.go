@@ -108,7 +108,6 @@ func (c *Core) prepareServer(base []byte) sendStep {
 	case slot == Primary && c.placing.drains() && !c.exchange.continues():
 		return sendLater
 	}
-	c.exchange.refuseReadWrite()
 	switch {
 	case c.exchange.isUndecided(): // whether the transaction can go on
 		return sendLater
@@ -118,8 +117,8 @@ func (c *Core) prepareServer(base []byte) sendStep {
 	}
 	if slot == Primary && begins {
 		c.exchange.keepWarnings()
+		c.exchange.beginReadOnly()
 	}
-	c.exchange.beginReadOnly()
 	return sendNow
 }
 
@@ -153,11 +152,12 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 	ends, flushed := false, false
 	for i := range c.input.queued {
 		m := &c.input.queued[i]
-		if m.usesStatement() && !c.exchange.preparer(slot).statementReady(m) {
+		raw := b[pos+m.off : pos+m.off+m.have]
+		if c.exchange.refusesWrites() && !c.exchange.checkReadOnly(m, raw) ||
+			m.usesStatement() && m.refused == notRefused && !c.exchange.preparer(slot).statementReady(m) {
 			return c.input.dropSent(i), false
 		}
 		c.input.batch.state = max(c.input.batch.state, begun)
-		raw := b[pos+m.off : pos+m.off+m.have]
 		flushed = slot == Standby && m.typ == pgwire.Flush
 		if flushed {
 			m.syncs()
@@ -173,6 +173,9 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 		c.exchange.send(slot, m, raw, pos+m.off, false)
 		if m.have < m.n {
 			c.input.body.left, c.input.body.to = m.n-m.have, slot
+			if m.refused != notRefused {
+				c.input.body.to = None
+			}
 		}
 		c.input.batch.leaves = c.input.batch.leaves || m.leaves()
 		ends = ends || m.endsBatch() && s.input != inputSkipped // else only Sync does

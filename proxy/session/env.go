@@ -13,6 +13,11 @@ type Env interface {
 	// SetConfig returns what the calls of set_config in a statement set, and false if the text does not
 	// tell.
 	SetConfig(sql []byte) ([]lb.ConfigChange, bool)
+	// CheckReadOnly tells whether the primary may run a text for a read-only session.
+	CheckReadOnly(sql []byte) ReadOnlyCheck
+	// Yield reports that the session has had its share of the event loop's turn. Client then takes no more
+	// messages, and the driver calls it again in the next turn.
+	Yield() bool
 	// Show returns the SELECT that yields the rows of one of pgproxy's SHOW commands.
 	Show(name string) string
 	// Choose picks the server of a read: the name of a standby, or "" for the primary. attached is the

@@ -14,8 +14,9 @@ type message struct {
 	prepared bool // Bind, Describe: the server is known to have the statement
 	// lastValue: a Query that asks for lastval and nothing else.
 	lastValue bool
-	off, n    int // its place and size in the input
-	have      int // how much of it was there: all, or the start of a large one
+	refused   refusal // see checkReadOnly
+	off, n    int     // its place and size in the input
+	have      int     // how much of it was there: all, or the start of a large one
 
 	verdict *lb.Verdict // of Query and Parse, and of the statement that Execute runs
 	st      *statement  // Parse: the new one; Bind, Describe, Close, Execute: the one it uses

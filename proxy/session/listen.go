@@ -55,9 +55,9 @@ func (l *listens) brings(channel string) bool {
 // want is called with the channels that the shared connection is to listen to. ended: no transaction is open.
 func (l *listens) want(channels []string, ended bool) {
 	if !slices.Equal(channels, l.wanted) {
-		l.joins = slices.ContainsFunc(channels, func(name string) bool { return !slices.Contains(l.wanted, name) })
+		l.joins = len(Without(channels, l.wanted)) > 0
 		l.wanted, l.changed = channels, true
-		l.shared = slices.DeleteFunc(slices.Clone(l.shared), func(name string) bool { return !slices.Contains(channels, name) })
+		l.shared = Without(l.shared, Without(l.shared, channels))
 	}
 	if ended && l.mayNotify {
 		if l.mayNotify = false; len(l.shared) > 0 {

@@ -11,8 +11,8 @@ import (
 // classified when the end has passed, since the server does nothing before that. For this texts up to
 // maxText are kept. Behind a longer one the server is asked for the session's state.
 
-// maxText bounds the texts that are kept for this, in bytes. To classify one takes up to 15 ns a byte,
-// while other sessions wait.
+// maxText bounds the texts that are kept for this, in bytes. Other sessions wait while one is
+// classified, which package lb bounds by a budget.
 const maxText = 1 << 20
 
 // longText is a Query or Parse message that is passing through.
@@ -28,7 +28,7 @@ type longText struct {
 var passing = &lb.Verdict{Statements: 2}
 
 // hugeText is the verdict on a text that was not kept.
-var hugeText = &lb.Verdict{Statements: 2, Asks: true}
+var hugeText = &lb.Verdict{Statements: 2, Asks: true, Unread: true}
 
 // beginLong is called when the start of the message is sent.
 func (x *exchange) beginLong(m *message, b []byte, before txOutcome) {
@@ -104,7 +104,7 @@ func (x *exchange) longSent(slot Slot, l *longText, v *lb.Verdict, sql []byte) {
 	e.outcome = l.openOutcome
 	e.outcome.add(command)
 	x.settings.notePinsBeforeTx(command, v)
-	x.settings.predictTextPins(s, v, e.text)
+	x.settings.predictTextPins(s, v, nil, e.text)
 	s.noteStatement(v)
 	x.noteResidue(s, v)
 	if slot == Primary && len(s.writes) > 0 {

@@ -1,10 +1,7 @@
 package session
 
 import (
-	"bytes"
-	"maps"
 	"slices"
-	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/lb"
@@ -26,6 +23,7 @@ type statement struct {
 	shared *shared
 	// result identifies the columns of its result, see description.
 	result uint64
+	config *configCalls // see setConfig
 	// kept and unkept are its part in the counts of names.
 	kept   int
 	unkept bool
@@ -61,6 +59,33 @@ func (st *statement) sqlText() []byte {
 	return sql
 }
 
+// text returns the text of the Parse message or of the PREPARE, or nil if it was not kept.
+func (st *statement) text() []byte {
+	if st.sql != nil {
+		return st.sql
+	}
+	return st.sqlText()
+}
+
+// setConfig returns what the calls of set_config in a text set. st is the prepared statement that has the text, or nil.
+// It keeps the result, so that the text is not read again for each Execute.
+func (st *statement) setConfig(env Env, sql []byte) ([]lb.ConfigChange, bool) {
+	if st == nil {
+		return env.SetConfig(sql)
+	}
+	if st.config == nil {
+		st.config = new(configCalls)
+		st.config.changes, st.config.ok = env.SetConfig(sql)
+	}
+	return st.config.changes, st.config.ok
+}
+
+// configCalls is a result of Env.SetConfig.
+type configCalls struct {
+	changes []lb.ConfigChange
+	ok      bool
+}
+
 // executed returns the verdict on an Execute. For a PREPARE that is the verdict on the text behind AS.
 func (st *statement) executed() *lb.Verdict {
 	if st.sql == nil {
@@ -70,13 +95,6 @@ func (st *statement) executed() *lb.Verdict {
 	v.Effects &^= lb.EffectPrepare
 	v.Name, v.Read, v.Quiet = "", v.Inner, v.InnerQuiet
 	return &v
-}
-
-// op is a change of the session's names by a message that has not been answered.
-type op struct {
-	seq  uint64 // orders the changes, and identifies this one; never 0
-	name string
-	st   *statement // nil: the name becomes free
 }
 
 // statements has the prepared statements of the session by name, and what is on the way to change them.
@@ -94,8 +112,8 @@ type statements struct {
 
 	known    map[string]*statement
 	unnamed  *statement
-	spare    *statement // memory of the unnamed statement before, for the next one; nil: none
-	ops      []op       // changes in flight, oldest first
+	spare    *statement   // memory of the unnamed statement before, for the next one; nil: none
+	ops      *nameChanges // nil: there has been none
 	versions uint64
 	seq      uint64 // of the last change
 
@@ -123,10 +141,8 @@ func (n *statements) lookup(name []byte) *statement { return n.lookupAt(name, n.
 
 // lookupAt returns it as it will be behind the change seq.
 func (n *statements) lookupAt(name []byte, seq uint64) *statement {
-	for i := len(n.ops) - 1; i >= 0; i-- {
-		if n.ops[i].seq <= seq && n.ops[i].name == string(name) {
-			return n.ops[i].st
-		}
+	if o := n.ops.find(name, seq); o != nil {
+		return o.st
 	}
 	if len(name) == 0 {
 		return n.unnamed
@@ -137,12 +153,8 @@ func (n *statements) lookupAt(name []byte, seq uint64) *statement {
 // unnamedBefore reports that a message in flight which was sent before that change prepares or closes the unnamed statement,
 // and that no later one does.
 func (n *statements) unnamedBefore(seq uint64) bool {
-	for i := len(n.ops) - 1; i >= 0; i-- {
-		if n.ops[i].name == "" {
-			return n.ops[i].seq <= seq
-		}
-	}
-	return false
+	o := n.ops.find(nil, n.seq)
+	return o != nil && o.seq <= seq
 }
 
 // dropUnnamed notes that a simple query will drop the unnamed statement. It returns 0 if there is none.
@@ -156,7 +168,10 @@ func (n *statements) dropUnnamed() (seq uint64) {
 // change notes that a message of the client will bind name to st; nil: free it.
 func (n *statements) change(name string, st *statement) (seq uint64) {
 	n.seq++
-	n.ops = append(n.ops, op{seq: n.seq, name: name, st: st})
+	if n.ops == nil {
+		n.ops = new(nameChanges)
+	}
+	n.ops.add(n.seq, name, st)
 	return n.seq
 }
 
@@ -175,16 +190,7 @@ func (n *statements) confirmNone(seq uint64) {
 }
 
 // cancel is called when the change has failed or was skipped. It returns false if the change is not in flight.
-func (n *statements) cancel(seq uint64) (o op, ok bool) {
-	for i := range n.ops { // most often it is the first, since answers come in order
-		if n.ops[i].seq == seq {
-			o = n.ops[i]
-			n.ops = slices.Delete(n.ops, i, i+1)
-			return o, true
-		}
-	}
-	return o, false
-}
+func (n *statements) cancel(seq uint64) (o op, ok bool) { return n.ops.remove(seq) }
 
 // maxKept bounds the memory of the session's named statements, in bytes.
 const maxKept = 8 << 20
@@ -269,19 +275,20 @@ func (n *statements) ofPortal(portal []byte) *statement {
 	return n.portals[string(portal)]
 }
 
-func (n *statements) forgetPortals() { clear(n.portals) }
+func (n *statements) forgetPortals() {
+	if len(n.portals) > 64 { // each later clear would pass over all its memory
+		n.portals = nil
+	}
+	clear(n.portals)
+}
 
-// namedBy returns the names of prepared statements that the text may name.
-func (n *statements) namedBy(v *lb.Verdict, sql []byte) (names []string) {
+// namedBy returns the names of the prepared statements that a text names.
+func (n *statements) namedBy(v *lb.Verdict) (names []string) {
 	if v.Name != "" {
 		return []string{v.Name}
 	}
-	if v.Effects&lb.EffectExecute == 0 && v.Statements == 1 {
-		return nil // DEALLOCATE ALL
-	}
-	sql = bytes.ToLower(sql)
-	for _, name := range slices.Sorted(maps.Keys(n.known)) {
-		if bytes.Contains(sql, bytes.ToLower([]byte(name))) {
+	for _, name := range v.Named {
+		if n.known[name] != nil {
 			names = append(names, name)
 		}
 	}
@@ -291,7 +298,8 @@ func (n *statements) namedBy(v *lb.Verdict, sql []byte) (names []string) {
 // runsByName reports that the text runs the prepared statement by EXECUTE. Another one whose name is in the text may be
 // impossible to prepare by now, which would fail the transaction.
 func runsByName(v *lb.Verdict, name string) bool {
-	return slices.ContainsFunc(v.Executes, func(run string) bool { return strings.EqualFold(run, name) })
+	_, found := slices.BinarySearch(v.Executes, name)
+	return found
 }
 
 // executedBy returns the statement that a Query with EXECUTE runs, and its name. It returns nil if the
@@ -388,7 +396,12 @@ func (n *statements) keepsAll(parsed bool) bool {
 
 // changes reports that a message in flight binds a name to the statement.
 func (n *statements) changes(st *statement) bool {
-	return slices.ContainsFunc(n.ops, func(o op) bool { return o.st == st })
+	for o := n.ops.find([]byte(st.name), n.seq); o != nil; o = n.ops.inFlight(o.prev, n.seq) {
+		if o.st == st {
+			return true
+		}
+	}
+	return false
 }
 
 // sharedAs returns a statement that all sessions share, for a whole Parse message of our own.

@@ -126,7 +126,7 @@ func (own *settings) movesPath(m *message, v *lb.Verdict, base []byte) bool {
 	if v.Effects&lb.EffectSetConfig == 0 {
 		return own.setsPath(v, sql)
 	}
-	changes, ok := own.env.SetConfig(sql)
+	changes, ok := m.st.setConfig(own.env, sql)
 	return !ok || own.setsPath(v, sql) || slices.ContainsFunc(changes, func(change lb.ConfigChange) bool { return decidesPath(change.Name) })
 }
 

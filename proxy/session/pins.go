@@ -64,7 +64,7 @@ func (own *settings) predictPins(s *server, v *lb.Verdict) {
 	if v.Asks {
 		own.scheduleStateQuery(s, v)
 	}
-	if v == hugeText {
+	if v.Unread {
 		own.writeRare()
 		own.query.changed = true
 		s.leaves(connSpoilt) // no query tells of a PREPARE or of setseed
@@ -108,6 +108,9 @@ func (own *settings) scheduleStateQuery(s *server, v *lb.Verdict) {
 	own.query.pins = own.query.pins || !v.OnlySettings
 }
 
+// maxAsked bounds the settings that one query asks for. PostgreSQL allows 1664 columns.
+const maxAsked = 1024
+
 // querySettings has the server asked, after the transaction, for the session's pins and for these
 // settings.
 func (own *settings) querySettings(names ...string) {
@@ -118,6 +121,10 @@ func (own *settings) querySettings(names ...string) {
 		names = append(slices.Clone(names), "role")
 	}
 	for _, name := range names {
+		if len(own.query.settings) >= maxAsked {
+			own.pins |= pinUnknown
+			return
+		}
 		if !slices.Contains(own.query.settings, name) {
 			own.query.settings = append(own.query.settings, name)
 		}
@@ -133,8 +140,8 @@ func (own *settings) predictCallPins(s *server, b []byte) {
 }
 
 // predictTextPins calls predictPins, and predicts what only the text of the statement tells: what it
-// sets by set_config.
-func (own *settings) predictTextPins(s *server, v *lb.Verdict, sql []byte) {
+// sets by set_config. st is the prepared statement that has the text, or nil.
+func (own *settings) predictTextPins(s *server, v *lb.Verdict, st *statement, sql []byte) {
 	// A standby cannot be asked later.
 	if v != nil && v.Unknown && (v.Effects&lb.EffectMayChangeState != 0 || v.AsksLater || v.Asks && s.slot != Primary) && own.recheckLater(sql) {
 		known := *v
@@ -159,7 +166,7 @@ func (own *settings) predictTextPins(s *server, v *lb.Verdict, sql []byte) {
 	if v.Effects&lb.EffectSetConfig == 0 {
 		return
 	}
-	changes, ok := own.env.SetConfig(sql)
+	changes, ok := st.setConfig(own.env, sql)
 	if !ok {
 		own.pins |= pinUnknown
 		s.parseSettingsDiffer = true
@@ -167,15 +174,18 @@ func (own *settings) predictTextPins(s *server, v *lb.Verdict, sql []byte) {
 		s.leaves(connSpoilt)
 		return
 	}
+	pathChecked := false
 	for _, change := range changes {
 		s.movedPath = s.movedPath || decidesPath(change.Name)
 		switch {
 		case strings.Contains(change.Name, "."):
 			own.noteCustom(s, []string{change.Name}) // the meaning of no text depends on it
 			continue
-		case change.Name == "search_path" && mayNameTemp(sql):
-			own.pins |= pinTemporary
-			own.recheckPins = true
+		case change.Name == "search_path" && !pathChecked:
+			if pathChecked = true; mayNameTemp(sql) {
+				own.pins |= pinTemporary
+				own.recheckPins = true
+			}
 		}
 		s.parseSettingsDiffer = s.parseSettingsDiffer || lb.DecidesMeaning(change.Name)
 	}
@@ -237,7 +247,7 @@ func (own *settings) recheckUnclassified(primary *server) {
 // anew.
 func (own *settings) predictPinsInFlight(s *server) {
 	for i := s.head; i < len(s.ring); i++ {
-		own.predictTextPins(s, s.ring[i].verdict, s.ring[i].sqlText())
+		own.predictTextPins(s, s.ring[i].verdict, s.ring[i].st, s.ring[i].sqlText())
 	}
 }
 

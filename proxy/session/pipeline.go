@@ -36,6 +36,32 @@ func (x *exchange) awaitsFacts(typ byte, body []byte) bool {
 	return usesUnnamed(typ, body) && x.statements.unnamedBefore(x.input.batch.began)
 }
 
+// maxInFlight bounds the answers that a server owes. After an error, a PREPARE and the like the core passes over all of
+// them, so an unbounded pipeline would take quadratic time. The server has enough to do meanwhile.
+const maxInFlight = 1024
+
+// awaitsRoom reports that the next message of the client waits until a server has answered half of a full pipeline.
+func (x *exchange) awaitsRoom() bool {
+	return len(x.server[Primary].ring)+len(x.server[Standby].ring) > maxInFlight/2 && x.anyFull()
+}
+
+// anyFull is the rest of awaitsRoom, which is inlined for each message. server.pop ends the wait.
+func (x *exchange) anyFull() bool {
+	for _, s := range x.server[Primary:] {
+		switch {
+		case s.input == inputCopy:
+			s.full = false
+		case s.full:
+			return true
+		case s.pending() >= maxInFlight:
+			s.full = true
+			s.out.write(pgwire.AppendEmpty(nil, pgwire.Flush)) // the batch may not have ended
+			return true
+		}
+	}
+	return false
+}
+
 // usesUnnamed reports a message that uses the unnamed statement.
 func usesUnnamed(typ byte, body []byte) bool {
 	var name []byte

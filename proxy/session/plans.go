@@ -28,7 +28,7 @@ func keepsPlans(v *lb.Verdict) bool { return runs(v) && (v == nil || !v.NoPlans)
 // have, of those that decide what texts mean.
 func changesMeaning(v *lb.Verdict) bool {
 	const effects = lb.EffectMeaning | lb.EffectResetAll | lb.EffectDiscardAll | lb.EffectUnknownInSession | lb.EffectMayChangeState
-	return v == hugeText || v.Unknown || v.MovesMeaning || v.Effects&effects != 0 || v.Asks && slices.ContainsFunc(v.AskedSettings, lb.DecidesMeaning)
+	return v.Unread || v.Unknown || v.MovesMeaning || v.Effects&effects != 0 || v.Asks && slices.ContainsFunc(v.AskedSettings, lb.DecidesMeaning)
 }
 
 // unsettled is the meaning where other settings may hold than the session is known to have.
@@ -62,7 +62,7 @@ func (s *server) ownPlans(env Env, next []message, now string) {
 	for i := range next {
 		switch m := &next[i]; m.typ {
 		case pgwire.Query, pgwire.Execute:
-			differ = differ || m.verdict != nil && (changesMeaning(m.verdict) || m.verdict.Effects&lb.EffectSetConfig != 0 && configuresMeaning(env, m.st.sqlText()))
+			differ = differ || m.verdict != nil && (changesMeaning(m.verdict) || m.verdict.Effects&lb.EffectSetConfig != 0 && configuresMeaning(env, m.st))
 			uses = uses || keepsPlans(m.verdict) || m.verdict != nil && m.verdict.Effects&lb.EffectBegin != 0
 		case pgwire.FunctionCall:
 			uses = true
@@ -74,8 +74,8 @@ func (s *server) ownPlans(env Env, next []message, now string) {
 	}
 }
 
-// configuresMeaning reports a text with set_config that may change a setting which decides what texts mean.
-func configuresMeaning(env Env, sql []byte) bool {
-	changes, ok := env.SetConfig(sql)
+// configuresMeaning reports a statement with set_config that may change a setting which decides what texts mean.
+func configuresMeaning(env Env, st *statement) bool {
+	changes, ok := st.setConfig(env, st.sqlText())
 	return !ok || slices.ContainsFunc(changes, func(change lb.ConfigChange) bool { return lb.DecidesMeaning(change.Name) })
 }

@@ -102,12 +102,8 @@ func (p preparer) ensureStatement(name string, st *statement) string {
 // more while batches wait that need several of them.
 func (p preparer) makeRoom() {
 	s := p.s
-	for p.store != nil && len(s.names) >= int(p.perConn) && !p.replays {
-		name, n := s.leastRecentlyUsed()
-		if n == 0 || n < int(p.perConn) {
-			return
-		}
-		s.closeStatement(name)
+	for p.store != nil && len(s.shared) >= max(int(p.perConn), 1) && !p.replays {
+		s.closeStatement(s.leastRecentlyUsed())
 	}
 }
 
@@ -126,7 +122,7 @@ func (p preparer) ensureNamed(m *message) {
 	if !runs && m.typ != pgwire.Execute {
 		return
 	}
-	for _, name := range p.namedBy(v, m.st.sqlText()) {
+	for _, name := range p.namedBy(v) {
 		if st := p.lookupAt([]byte(name), m.seq); st != nil && runsByName(v, name) {
 			p.ensureUnderName(name, st)
 		} else {
@@ -143,7 +139,7 @@ func (p preparer) ensureUnderName(name string, st *statement) {
 }
 
 // ensureQueried does what ensureNamed does, for a Query.
-func (p preparer) ensureQueried(m *message, sql []byte) {
+func (p preparer) ensureQueried(m *message) {
 	v := m.verdict
 	if v.Effects&byName == 0 {
 		return
@@ -154,7 +150,7 @@ func (p preparer) ensureQueried(m *message, sql []byte) {
 	late := v.Effects&(lb.EffectIsolation|lb.EffectLockTable) != 0 && (s.tx != pgwire.TxIdle || s.live > 0)
 	// Behind an error in messages without a Sync the server ignores the text. A Sync of ours would have it run.
 	unsynced := s.pending() > 0 && slices.Contains([]byte{pgwire.Parse, pgwire.Bind, pgwire.Describe, pgwire.Execute, pgwire.Close}, s.ring[len(s.ring)-1].kind)
-	for _, name := range p.namedBy(v, sql) {
+	for _, name := range p.namedBy(v) {
 		pushed := len(s.ring)
 		switch st := p.lookupAt([]byte(name), m.seq); {
 		case st == nil || !runsByName(v, name):

@@ -186,6 +186,7 @@ func (x *exchange) sendLog() {
 	log, p := &x.log, x.server[Primary]
 	x.applySettings(Primary)
 	x.keepWarnings()
+	x.beginReadOnly()
 	if log.from < len(log.messages) {
 		x.sequences.own(p, log.messages[log.from:])
 		p.ownPlans(x.env, log.messages[log.from:], x.settings.now(p)) // a Query drops the unnamed statement, which readyToReplay prepares
@@ -210,6 +211,9 @@ func (x *exchange) sendLog() {
 			x.applySettings(Primary)
 		}
 		fresh = m.endsBatch()
+		if x.readsOnly.on && !x.checkReadOnly(&m, m.bytes(log.buf)) { // a replay does not wait
+			m.refused = refusedNoCatalog
+		}
 		x.send(Primary, &m, m.bytes(log.buf), -1, i < log.done)
 	}
 	if !fresh && x.input.batch.open { // the rest of the last batch is still to come

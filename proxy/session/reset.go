@@ -180,5 +180,8 @@ func (x *exchange) applySettings(slot Slot) {
 		s.reset(x.settings.loginSettings(s.opener), x.sharing.FoldsSettings)
 		s.beginProof(x.sharing.Proof) // for what is sent behind the reset
 	}
-	x.settings.apply(s)
+	pending := s.pending()
+	if x.settings.apply(s); x.readsOnly.set && s.pending() > pending { // one of them may switch the default off
+		x.defaultToReadOnly(s)
+	}
 }

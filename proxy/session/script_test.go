@@ -39,6 +39,8 @@ import (
 //	drain on|off        the primary is about to become a standby, or is not any more
 //	end                 the session is ended by an operator
 //	initial-params      the client was told that TimeZone is UTC and DateStyle ISO
+//	read-only           the session has come by the read-only port; "attach primary writable" is no standby,
+//	                    and with "env reading=on" the catalog is being read
 //	share [listens]     the session is in transaction mode; listens: one connection listens for all; room=N: a connection
 //	                    keeps so many prepared statements
 //	joined [refused]    that one listens to what the session wants
@@ -127,7 +129,7 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 			backend = "h1"
 		}
 		p.ids++
-		a := Attachment{Backend: backend, ID: p.ids, Fresh: !d.HasArg("used")}
+		a := Attachment{Backend: backend, ID: p.ids, Fresh: !d.HasArg("used"), Writable: d.HasArg("writable")}
 		if want.Exact && d.HasArg("own") {
 			a.ID, a.Uses, a.State = want.ID, want.Uses+1, &ConnState{residue: residueSequences}
 		} else if d.HasArg("returned") {
@@ -181,6 +183,9 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 		p.core.SetDraining(p.draining)
 	case "initial-params":
 		p.start.Params = []pgwire.Parameter{{Name: "TimeZone", Value: "UTC"}, {Name: "DateStyle", Value: "ISO"}}
+		p.core.Begin(p.start)
+	case "read-only":
+		p.start.ReadOnly = true
 		p.core.Begin(p.start)
 	case "share": // transaction mode
 		if p.statements == nil {
@@ -340,6 +345,7 @@ type fakeEnv struct {
 	choose     string
 	confirms   bool
 	listens    bool
+	reading    bool // the catalog is being read
 	longWait   bool
 	awaited    bool   // others wait for connections
 	suspects   bool   // nothing is proven
@@ -383,6 +389,8 @@ func (e *fakeEnv) set(t *testing.T, key, value string) {
 	switch key {
 	case "confirms":
 		e.confirms = true
+	case "reading":
+		e.reading = value == "on"
 	case "awaited":
 		e.awaited = value == "on"
 	case "typed":
@@ -482,6 +490,19 @@ func (e *fakeEnv) HasWaiters(Slot) bool { return e.awaited }
 func (e *fakeEnv) SetConfig(sql []byte) ([]lb.ConfigChange, bool) {
 	return lb.SetConfig(sql, lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true})
 }
+
+func (e *fakeEnv) CheckReadOnly(sql []byte) ReadOnlyCheck {
+	switch {
+	case e.reading:
+		return ReadOnlyPending
+	case e.Classify(sql).StaysReadOnly(sql, lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true}):
+		return ReadOnlyProven
+	}
+	return ReadOnlyUnproven
+}
+
+func (*fakeEnv) Yield() bool { return false }
+
 func (e *fakeEnv) Show(name string) string                    { return "SELECT rows of " + name }
 func (e *fakeEnv) Choose(string, lb.Target) string            { return e.choose }
 func (e *fakeEnv) Samples() *cluster.Samples                  { return e.samples }

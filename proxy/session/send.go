@@ -21,6 +21,12 @@ func (x *exchange) queuedCopy() bool {
 // the answer already.
 func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 	s := x.server[slot]
+	if x.readsOnly.on {
+		if x.noteReadOnly(m); m.refused != notRefused {
+			x.sendRefused(m, inject)
+			return
+		}
+	}
 	if m.lastValue && x.sequences.remembered(m) {
 		m.verdict, m.text = constant, pgwire.AppendQuery(nil, x.sequences.constantQuery())
 	}
@@ -110,7 +116,7 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 	case pgwire.Execute:
 		e.verdict, e.st = m.verdict, m.st
 		x.preparer(slot).ensureNamed(m)
-		x.settings.predictTextPins(s, m.verdict, m.st.sqlText())
+		x.settings.predictTextPins(s, m.verdict, m.st, m.st.sqlText())
 		s.noteStatement(m.verdict)
 		x.noteResidue(s, m.verdict)
 	case pgwire.Sync:
@@ -160,11 +166,10 @@ func (x *exchange) prepareQuery(slot Slot, m *message, e *expect, b []byte) {
 		sql, _, _ := pgwire.CString(b[pgwire.HeaderLen:])
 		e.text = bytes.Clone(sql)
 	}
-	x.settings.predictTextPins(s, v, e.text)
+	x.settings.predictTextPins(s, v, nil, e.text)
 	if v.Effects&byName != 0 {
-		sql, _, _ := pgwire.CString(b[pgwire.HeaderLen:])
 		if st, _ := x.statements.executedBy(m); !x.statements.isRejected(st) {
-			x.preparer(slot).ensureQueried(m, sql)
+			x.preparer(slot).ensureQueried(m)
 		}
 	}
 	s.noteStatement(v)

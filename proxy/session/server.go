@@ -15,15 +15,18 @@ type server struct {
 	pid     uint32
 	// writable: it is the primary's.
 	writable bool
-	opener   string // application_name with which it was opened
-	use      connUse
-	tx       byte // transaction status of the last ReadyForQuery
+	// defaultsReadOnly: the last message was the SET of defaultToReadOnly.
+	defaultsReadOnly bool
+	opener           string // application_name with which it was opened
+	use              connUse
+	tx               byte // transaction status of the last ReadyForQuery
 
 	ring []expect // answers that it owes, oldest first; it starts at head
 	head int
 	live int // how many of them are for the client
 
 	names    map[string]*serverStatement // named statements that it has once all in flight has succeeded
+	shared   map[string]*serverStatement // those of them with a name that Statements has given
 	unshared int                         // how many of them no other session may meet
 	// parseSettingsDiffer: settings beyond those of the key have changed on which the meaning of a text
 	// may depend that is parsed now.
@@ -43,9 +46,9 @@ type server struct {
 	// movedPath: what is in flight or in the open transaction may have changed search_path, so that
 	// settings.pathKey does not tell it.
 	movedPath  bool
-	drewNumber *lb.Verdict // last statement that seems to have used a sequence; nil: lastval is known
-	settings   string      // key of the settings that it has, see settings
-	custom     []string    // custom settings that some session has named there
+	drewNumber *lb.Verdict     // last statement that seems to have used a sequence; nil: lastval is known
+	settings   string          // key of the settings that it has, see settings
+	custom     map[string]bool // custom settings that some session has named there
 	// warns: it is known to send warnings. muted: only because its client_min_messages was lowered. raised: the last batch has
 	// set that to error. See cancelled_wait.go.
 	warns, muted, raised bool
@@ -56,6 +59,7 @@ type server struct {
 
 	left     int  // bytes to come of the message that is passing through
 	dropping bool // the client does not get them
+	full     bool // see awaitsRoom
 	input    inputMode
 	unsynced bool // it has ignored a Sync, so that the transaction of a COPY is still open
 
@@ -126,6 +130,7 @@ type expect struct {
 	portal         bool           // Describe: of a portal; st is what that runs
 	awaited        bool           // messages of the client wait for it
 	rejects        bool           // it fails because the statement is in Core.rejections
+	refused        refusal        // it fails in the place of a refused message
 	text           []byte         // Query: a copy, if needsText
 }
 
@@ -164,7 +169,7 @@ func (s *server) lease(slot Slot, a Attachment, out *Output) {
 	*s = server{
 		slot: slot, out: out, status: serverReady, backend: a.Backend, run: a.Server, pid: a.PID, writable: a.Writable, opener: a.Name,
 		use: connUse{a.ID, a.Uses}, tx: pgwire.TxIdle,
-		names: s.names, uses: s.uses, settings: s.settings, custom: s.custom, warns: s.warns, muted: s.muted,
+		names: s.names, shared: s.shared, uses: s.uses, settings: s.settings, custom: s.custom, warns: s.warns, muted: s.muted,
 		residue: s.residue, inherited: s.inherited, proof: s.proof, proven: s.proven, path: s.path, inheritsTypes: s.path != "",
 		plans: plans{made: s.plans.made, inherited: s.plans.made, meaning: s.plans.meaning},
 		ring:  s.ring[:0], writes: s.writes[:0],
@@ -231,6 +236,9 @@ func (s *server) pop() expect {
 	}
 	if e.awaited {
 		s.describing--
+	}
+	if s.full && s.pending() <= maxInFlight/2 {
+		s.full = false
 	}
 	return e
 }

@@ -43,6 +43,7 @@ func (s *server) setVersion(name string, v uint64) {
 			return
 		}
 		delete(s.names, name)
+		delete(s.shared, name)
 		s.countUnshared(name, old, -1)
 	}
 	if v == 0 {
@@ -54,6 +55,12 @@ func (s *server) setVersion(name string, v uint64) {
 	s.uses++
 	st := &serverStatement{version: v, used: s.uses}
 	s.names[name] = st
+	if isShared(name) {
+		if s.shared == nil {
+			s.shared = make(map[string]*serverStatement)
+		}
+		s.shared[name] = st
+	}
 	s.countUnshared(name, st, 1)
 }
 
@@ -106,18 +113,15 @@ func (s *server) has(name string, version uint64) bool {
 }
 
 // leastRecentlyUsed returns the statement whose last use was longest ago, of those with a name that Statements
-// has given, and how many of these there are.
-func (s *server) leastRecentlyUsed() (name string, n int) {
+// has given.
+func (s *server) leastRecentlyUsed() (name string) {
 	least := ^uint64(0)
-	for other, st := range s.names {
-		if !isShared(other) {
-			continue
-		}
-		if n++; st.used < least {
+	for other, st := range s.shared {
+		if st.used < least {
 			name, least = other, st.used
 		}
 	}
-	return name, n
+	return name
 }
 
 // deallocated is called when the server has dropped a statement, "": all of them. Statements that are
@@ -125,7 +129,7 @@ func (s *server) leastRecentlyUsed() (name string, n int) {
 func (s *server) deallocated(name string) {
 	s.undoVersions()
 	if name == "" {
-		clear(s.names)
+		s.names, s.shared = nil, nil
 		s.unshared = 0
 	} else {
 		s.setVersion(name, 0)

@@ -27,6 +27,7 @@ type settings struct {
 	login []setting
 	// uncommitted has what the open transaction has set. It counts when that commits.
 	uncommitted       []setting
+	listenings        int32           // how many LISTEN and UNLISTEN the open transaction has run
 	size              int             // of uncommitted, in bytes
 	savepoints        []savepointMark // of the open transaction, oldest first
 	pooled            bool            // connections go from one session to the next
@@ -112,14 +113,27 @@ func (e *setting) about(name string) bool { return slices.Contains(e.names, name
 // maxSettings bounds the size of the texts in bytes. A session with more is pinned.
 const maxSettings = 64 << 10
 
+// maxSettingNames bounds the number of settings in the entries, each of which add compares with a new one. A session with
+// more is pinned.
+const maxSettingNames = 256
+
 // unknownSettings is the key of a connection whose settings no list of entries describes.
 const unknownSettings = "\x01"
 
 // keySeparator stands between the texts of a key. No text contains it.
 const keySeparator = "\x00"
 
-// add appends an entry and removes earlier ones that it hides.
-func (own *settings) add(e setting) {
+// add appends an entry and removes earlier ones that it hides. It returns false, and pins the session, if there is
+// no room for the entry.
+func (own *settings) add(e setting) bool {
+	names := len(e.names)
+	for i := range own.entries {
+		names += len(own.entries[i].names)
+	}
+	if e.kind == lb.EffectSet && names > maxSettingNames {
+		own.pins |= pinUnknown
+		return false
+	}
 	own.entries = slices.DeleteFunc(own.entries, func(earlier setting) bool {
 		return e.hides(&earlier) && (e.kind != lb.EffectSet || !earlier.decides())
 	})
@@ -136,6 +150,7 @@ func (own *settings) add(e setting) {
 		}
 	}
 	own.complete()
+	return true
 }
 
 // decides reports a setting on which the meaning of a text depends if that is not plain.
@@ -208,7 +223,7 @@ func (own *settings) findSavepoint(v *lb.Verdict, what lb.Savepoint) int {
 func (own *settings) rollback() {
 	clear(own.uncommitted)
 	own.uncommitted, own.size, own.savepoints, own.unknownSavepoints, own.resetsName = own.uncommitted[:0], 0, own.savepoints[:0], false, false
-	own.resetsLogin = false
+	own.resetsLogin, own.listenings = false, 0
 }
 
 // resetSettings undoes settings, as DISCARD ALL does, and nothing else.
@@ -217,8 +232,9 @@ const resetSettings = "RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL"
 // quoteSetting quotes the parts of a custom setting's name as identifiers.
 func quoteSetting(name string) string { return pgx.Identifier(strings.Split(name, ".")).Sanitize() }
 
-// applyEffects notes what a successful statement has done to the session.
-func (x *exchange) applyEffects(slot Slot, v *lb.Verdict, sql []byte) {
+// applyEffects notes what a successful statement has done to the session. prepared is the statement that has
+// the text, or nil.
+func (x *exchange) applyEffects(slot Slot, v *lb.Verdict, prepared *statement, sql []byte) {
 	if v.Effects == 0 {
 		return
 	}
@@ -235,7 +251,7 @@ func (x *exchange) applyEffects(slot Slot, v *lb.Verdict, sql []byte) {
 	case v.Effects&lb.EffectResetAll != 0:
 		x.settings.noteResetAll(s)
 	case v.Effects&lb.EffectSetConfig != 0:
-		x.settings.setByConfig(s, sql)
+		x.settings.setByConfig(s, prepared, sql)
 	case v.Effects&lb.EffectSet != 0 && v.Setting != "":
 		x.settings.noteSet(s, []string{v.Setting}, string(sql), v.Effects&lb.EffectToDefault != 0)
 	case v.Effects&lb.EffectSet != 0:
@@ -330,8 +346,8 @@ func (own *settings) commit(s *server) (tell []byte) {
 				own.writeRare()
 				own.channels = e.appliedTo(own.channels)
 			}
-			if e.kind != lb.EffectListen && e.kind != lb.EffectUnpin {
-				own.add(e)
+			if e.kind != lb.EffectListen && e.kind != lb.EffectUnpin && !own.add(e) {
+				s.leaves(connSpoilt) // the key does not tell of the setting
 			}
 		}
 		own.rekey()
@@ -388,13 +404,13 @@ func (own *settings) noteResetAll(s *server) {
 
 // setByConfig notes what a SELECT of set_config has set beyond its transaction. The row tells the new
 // values. If it cannot be read the server is asked for them.
-func (own *settings) setByConfig(s *server, sql []byte) {
+func (own *settings) setByConfig(s *server, st *statement, sql []byte) {
 	row := own.config
 	if row == nil {
 		return // the row came with an earlier part of the portal
 	}
 	own.config = nil
-	changes, ok := own.env.SetConfig(sql)
+	changes, ok := st.setConfig(own.env, sql)
 	if !ok {
 		return
 	}
@@ -432,6 +448,11 @@ func (own *settings) loginText(name string) string {
 
 // noteSet notes a successful SET or, toDefault, a successful RESET of one setting.
 func (own *settings) noteSet(s *server, names []string, sql string, toDefault bool) {
+	if len(names) > maxSettingNames {
+		own.pins |= pinUnknown
+		s.leaves(connSpoilt)
+		return
+	}
 	for _, name := range names {
 		switch name {
 		case "default_transaction_isolation", "default_transaction_read_only", "default_transaction_deferrable",
@@ -460,7 +481,7 @@ func (own *settings) noteSet(s *server, names []string, sql string, toDefault bo
 // setAtCommit adds a setting to those of the open transaction on that connection.
 func (own *settings) setAtCommit(s *server, e setting) {
 	own.resetsLogin = own.resetsLogin || e.kind != lb.EffectSet && len(own.login) > 0
-	if own.size += len(e.sql); len(own.key)+own.size > maxSettings {
+	if own.size += max(len(e.sql), len("RESET ALL")); len(own.key)+own.size > maxSettings {
 		own.pins |= pinUnknown
 		s.leaves(connSpoilt) // the key does not tell of the setting
 		return

@@ -181,14 +181,14 @@ func (own *settings) remember(s *server, names []string, values [][]byte, change
 		if strings.Contains(name, ".") {
 			own.noteCustom(s, []string{name})
 		}
-		own.addValue(name, value)
+		own.addValue(s, name, value)
 	}
 	own.rekey()
 	s.settings = own.key
 }
 
 // addValue notes the value of a setting that was changed in an unknown way.
-func (own *settings) addValue(name, value string) {
+func (own *settings) addValue(s *server, name, value string) {
 	sql, ok := own.setValue(name, value)
 	if !ok {
 		own.pins |= pinUnknown
@@ -203,7 +203,9 @@ func (own *settings) addValue(name, value string) {
 			}
 		}
 	}
-	own.add(e)
+	if !own.add(e) {
+		s.leaves(connSpoilt)
+	}
 }
 
 // setValue returns the text that gives a setting that value. It returns false if the text would depend
