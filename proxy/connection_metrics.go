@@ -15,7 +15,7 @@ func registerMetrics(reg prometheus.Registerer, sh *sessions) error {
 		Name: "pgproxy_held_clients",
 		Help: "Sessions that wait for a primary.",
 	}, func() float64 { return float64(sh.pools.AwaitingPrimary()) })
-	for _, c := range []prometheus.Collector{statementCollector{sh.metrics}, held, sh.metrics.limits, connectionCollector{sh}} {
+	for _, c := range []prometheus.Collector{statementCollector{sh.metrics}, held, sh.metrics.limits, sh.metrics.stalls, connectionCollector{sh}} {
 		if err := reg.Register(c); err != nil {
 			return fmt.Errorf("register metrics of proxy: %w", err)
 		}

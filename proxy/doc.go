@@ -35,6 +35,7 @@
 //	                    replication client
 //	serveConsole        a client of PgBouncer's       its messages                 it leaves, or pgproxy stops
 //	                    console
+//	stallWatch.run      the CPU time of the loops     a timer                      after the last session
 //	databaseStats.run   the counters of a minute ago  a timer                      after the last session
 //	sessions.run        the routing, the drain of a   Cluster.Changed, the lease,  after the last session
 //	                    switchover                    observations, reloads, a

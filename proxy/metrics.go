@@ -16,6 +16,7 @@ type metrics struct {
 	shards   int               // of each counter and histogram
 	duration [routes]histogram // of statements
 	poolWait histogram
+	stalls   prometheus.Counter
 	limits   *prometheus.CounterVec // by limit
 
 	// byBackend has all backends that there ever were: who holds counters need not ask
@@ -27,6 +28,10 @@ type metrics struct {
 func newMetrics() *metrics {
 	m := &metrics{
 		shards: runtime.GOMAXPROCS(0),
+		stalls: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "pgproxy_event_loop_stalls_total",
+			Help: "Turns of an event loop that took a second of CPU time or more, while the other clients of the loop waited.",
+		}),
 		limits: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "pgproxy_limits_exceeded_total",
 			Help: "Clients refused, statements cancelled and sessions ended for a limit, by its key in the configuration.",

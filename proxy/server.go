@@ -42,6 +42,7 @@ type Server struct {
 
 	sessions *sessions
 	consoles consoles
+	stalls   stallWatch
 
 	// handle replaces the session of an authenticated client in tests that need no server. The
 	// client is closed when it returns. nil: clients get sessions.
@@ -157,6 +158,7 @@ func (s *Server) Run(ctx context.Context) error {
 	var pooled sync.WaitGroup
 	pooled.Go(func() { s.pools.Run(pooling) })
 	pooled.Go(func() { s.sessions.run(pooling) })
+	pooled.Go(func() { s.stalls.run(pooling, s.sessions.loops, s.sessions.metrics.stalls, s.log) })
 	looping, stopLooping := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopLooping()
 	looped := make(chan error, 1)

@@ -48,6 +48,8 @@ type Loop struct {
 		closed   bool
 	}
 	looked atomic.Int64 // when all events that there were have last been noted
+	turn   atomic.Int64 // when the running turn began; 0: the loop waits
+	thread atomic.Int32 // the ID of the thread that runs it
 	open   atomic.Int64
 	wakers sync.WaitGroup // who writes to wake; none begins once closed is set
 }
@@ -133,6 +135,7 @@ func (l *Loop) Run(ctx context.Context) error {
 	defer l.shut()
 	l.policy.takeThread()
 	defer l.policy.releaseThread()
+	l.thread.Store(int32(unix.Gettid()))
 	defer context.AfterFunc(ctx, func() { l.Post(nothing{}) })()
 	for ctx.Err() == nil {
 		n, err := l.wait()
@@ -144,11 +147,26 @@ func (l *Loop) Run(ctx context.Context) error {
 		l.policy.note(l.now, n)
 		if l.now-l.yields > l.policy.yieldAfter() {
 			l.policy.yield()
+			l.thread.Store(int32(unix.Gettid()))
 			l.yields = l.now
 		}
+		l.turn.Store(l.now)
 		l.serve(n)
+		l.turn.Store(0)
 	}
 	return nil
+}
+
+// Running returns when the running turn began, and the CPU time of the loop's thread. Two CPU times can be compared only
+// within one turn, because the thread may change between turns. ok is false between turns. Any goroutine may call it.
+func (l *Loop) Running() (began int64, cpu time.Duration, ok bool) {
+	if began = l.turn.Load(); began == 0 {
+		return 0, 0, false
+	}
+	const perThread = 6 // CPUCLOCK_PERTHREAD_MASK | CPUCLOCK_SCHED, as in pthread_getcpuclockid(3)
+	var ts unix.Timespec
+	err := unix.ClockGettime(^l.thread.Load()<<3|perThread, &ts)
+	return began, time.Duration(ts.Nano()), err == nil && l.turn.Load() == began
 }
 
 type nothing struct{}

@@ -1,0 +1,88 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pgproxy/pgproxy/proxy/netpoll"
+)
+
+type spinTask struct{ stop *atomic.Bool }
+
+func (s spinTask) Turn(*netpoll.Loop) {
+	for !s.stop.Load() {
+	}
+}
+
+type countedStalls struct {
+	prometheus.Counter
+	n atomic.Int32
+}
+
+func (c *countedStalls) Inc() { c.n.Add(1) }
+
+// TestStalledLoop: a turn that does not end is reported while it runs, and once.
+func TestStalledLoop(t *testing.T) {
+	l, err := newEventLoop(0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var (
+		s       Server
+		said    strings.Builder
+		stalls  countedStalls
+		stop    atomic.Bool
+		running sync.WaitGroup
+	)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	defer stop.Store(true)
+	running.Go(func() { _ = l.Run(ctx) })
+	running.Go(func() { s.stalls.run(ctx, []*eventLoop{l}, &stalls, slog.New(slog.NewTextHandler(&said, nil))) })
+	if now, last := s.LoopStall(); now || !last.IsZero() {
+		t.Errorf("an idle loop: stalled %v, last at %v", now, last)
+	}
+	await := func(stalled bool) {
+		eventually(t, "the report", func() error {
+			if now, last := s.LoopStall(); now != stalled || last.IsZero() {
+				return errors.New("not yet")
+			}
+			return nil
+		})
+	}
+	l.Post(spinTask{&stop})
+	await(true)
+	stop.Store(true)
+	await(false)
+	cancel()
+	running.Wait()
+	if n := stalls.n.Load(); n != 1 || !strings.Contains(said.String(), `level=WARN msg="event loop is stalled`) {
+		t.Errorf("%d stalls were counted, and the log has %q", n, &said)
+	}
+}
+
+// TestLongPipeline: a pipeline that takes many turns, and more answers than a server may owe, is answered in full.
+func TestLongPipeline(t *testing.T) {
+	r := newLeased(t, 0, func(*Config, *Server) {})
+	ctx, conn := t.Context(), r.client().PgConn()
+	// The core searches this text for each Execute, so that the turns become long.
+	if _, err := conn.Prepare(ctx, "s", "SET LOCAL work_mem = '1MB' -- "+strings.Repeat("É", 5000), nil); err != nil {
+		t.Fatal(err)
+	}
+	const executes = 2000
+	var batch pgconn.Batch
+	for range executes {
+		batch.ExecPrepared("s", nil, nil, nil)
+	}
+	if results, err := conn.ExecBatch(ctx, &batch).ReadAll(); err != nil || len(results) != executes {
+		t.Fatalf("%d results: %v", len(results), err)
+	}
+}
