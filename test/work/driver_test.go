@@ -1,0 +1,200 @@
+package work
+
+import (
+	"bytes"
+	"strings"
+	"testing"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/netpoll"
+	"github.com/pgproxy/pgproxy/proxy/session"
+)
+
+// driver runs a session core between a client that sends all at once and servers that answer as late as possible.
+type driver struct {
+	core    *session.Core
+	servers [session.Standby + 1]server
+	ids     uint64
+}
+
+func newDriver(t *testing.T, start session.Start, standby string) *driver {
+	classifier, err := lb.NewClassifier(lb.Default())
+	if err != nil {
+		t.Fatal(err)
+	}
+	d := &driver{core: session.New(&env{classifier: classifier, standby: standby})}
+	d.core.Begin(start)
+	return d
+}
+
+// run returns false if the session stops before the end of the input.
+func (d *driver) run(input []byte) bool {
+	for !d.core.Closed() {
+		given := input[:min(len(input), netpoll.BufferLen)]
+		n := d.core.Client(given)
+		if input = input[n:]; !d.settle(given) && n == 0 && !d.answer() {
+			return len(input) == 0
+		}
+	}
+	return true
+}
+
+// settle passes on the core's output and meets its requests. It returns false if there were no requests.
+func (d *driver) settle(input []byte) (met bool) {
+	d.core.Settle()
+	d.core.ToClient().Take(nil, input)
+	for slot := session.Primary; slot <= session.Standby; slot++ {
+		for _, piece := range d.core.ToServer(slot).Take(nil, input) {
+			d.servers[slot].input = append(d.servers[slot].input, piece...)
+		}
+	}
+	r := d.core.Requests()
+	for _, released := range r.Released {
+		d.servers[released.Slot].state = released.State
+	}
+	switch {
+	case r.Conn.Slot != session.None:
+		d.ids++
+		name := [...]string{session.Primary: "h1", session.Standby: "h2"}[r.Conn.Slot]
+		d.core.Attach(r.Conn.Slot, session.Attachment{Backend: name, ID: d.ids, Server: 1, Writable: name == "h1", State: d.servers[r.Conn.Slot].state})
+	case r.Listen != nil && r.Listen.Waits:
+		d.core.ChannelsJoined(true)
+	case r.Sample:
+		d.core.StopWaiting()
+	case r.Linger:
+		d.core.StopLingering()
+	default:
+		return false
+	}
+	d.settle(nil)
+	return true
+}
+
+// answer has the servers answer all that they were sent. It returns false if they had nothing to answer.
+func (d *driver) answer() (answered bool) {
+	for slot := session.Primary; slot <= session.Standby; slot++ {
+		if b := d.servers[slot].answer(); len(b) > 0 {
+			d.core.Server(slot, b)
+			d.settle(b)
+			answered = true
+		}
+	}
+	return answered
+}
+
+// server answers as PostgreSQL would if every statement succeeded, except SELECT fail. It returns no rows.
+type server struct {
+	input    []byte
+	state    *session.ConnState
+	inTx     bool
+	skips    bool              // an error has come, and no Sync yet
+	prepared map[string]string // texts by name; those of portals are behind a /
+}
+
+func (s *server) answer() (out []byte) {
+	if s.prepared == nil {
+		s.prepared = make(map[string]string)
+	}
+	for {
+		typ, n, ok, err := pgwire.Header(s.input)
+		if !ok || err != nil || n > len(s.input) {
+			return out
+		}
+		fields := bytes.SplitN(s.input[pgwire.HeaderLen:n], []byte{0}, 3)
+		s.input = s.input[n:]
+		if !s.skips || typ == pgwire.Sync {
+			out = s.answerMessage(out, typ, fields)
+		}
+	}
+}
+
+func (s *server) answerMessage(out []byte, typ byte, fields [][]byte) []byte {
+	first := string(fields[0])
+	switch typ {
+	case pgwire.Query:
+		for sql := range strings.SplitSeq(first, ";") {
+			if out = s.execute(out, sql); s.skips || strings.HasPrefix(first, "DO") {
+				break
+			}
+		}
+		fallthrough
+	case pgwire.Sync:
+		s.skips = false
+		return pgwire.AppendReadyForQuery(out, map[bool]byte{false: pgwire.TxIdle, true: pgwire.TxInTransaction}[s.inTx])
+	case pgwire.Parse:
+		if s.prepared[first] = string(fields[1]); bytes.Contains(fields[1], []byte("refused")) {
+			return s.execute(out, "SELECT fail")
+		}
+		return pgwire.AppendEmpty(out, pgwire.ParseComplete)
+	case pgwire.Bind:
+		s.prepared["/"+first] = s.prepared[string(fields[1])]
+		return pgwire.AppendEmpty(out, pgwire.BindComplete)
+	case pgwire.Describe:
+		return pgwire.AppendEmpty(pgwire.AppendMessage(out, pgwire.ParameterDescription, []byte{0, 0}), pgwire.NoData)
+	case pgwire.Execute:
+		return s.execute(out, s.prepared["/"+first])
+	case pgwire.Close:
+		return pgwire.AppendEmpty(out, pgwire.CloseComplete)
+	}
+	return out
+}
+
+func (s *server) execute(out []byte, sql string) []byte {
+	sql = strings.TrimSpace(sql)
+	if s.skips = sql == "SELECT fail"; s.skips {
+		return pgwire.AppendError(out, pgwire.SeverityError, "22012", "division by zero", "", "")
+	}
+	tag, _, _ := strings.Cut(sql, " ")
+	s.inTx = tag == "BEGIN" || s.inTx && tag != "COMMIT" && tag != "ROLLBACK"
+	return pgwire.AppendCommandComplete(out, tag)
+}
+
+// env is a database whose catalog never changes, with a standby that is never behind.
+type env struct {
+	session.Env // the methods that these sessions do not call
+	classifier  *lb.Classifier
+	scratch     lb.Scratch
+	standby     string
+}
+
+var samples = &cluster.Samples{Primary: "h1", Timeline: 1, Round: 1 << 62, Replayed: []cluster.Replayed{{Backend: "h2", Timeline: 1, LSN: 1, Round: 1 << 62}}}
+
+func (e *env) Classify(sql []byte) *lb.Verdict {
+	return e.classifier.Classify(catalog, lexSettings, sql, &e.scratch)
+}
+
+func (e *env) CheckReadOnly(sql []byte) session.ReadOnlyCheck {
+	if e.Classify(sql).StaysReadOnly(sql, lexSettings) {
+		return session.ReadOnlyProven
+	}
+	return session.ReadOnlyUnproven
+}
+
+func (*env) SetConfig(sql []byte) ([]lb.ConfigChange, bool) { return lb.SetConfig(sql, lexSettings) }
+func (e *env) Choose(string, lb.Target) string              { return e.standby }
+func (*env) Sharing() session.Sharing                       { return session.Sharing{Proof: 1, Schema: 1} }
+func (*env) Samples() *cluster.Samples                      { return samples }
+func (*env) Yield() bool                                    { return false }
+func (*env) LongPoolWait(string) bool                       { return false }
+func (*env) Mark() uint64                                   { return 0 }
+func (*env) RequestSample()                                 {}
+func (*env) ReadsOwnWrites() bool                           { return false }
+func (*env) HasWaiters(session.Slot) bool                   { return false }
+func (*env) MonotonicReads() bool                           { return false }
+func (*env) Synchronous() bool                              { return false }
+func (*env) DenyOnStandby([]byte)                           {}
+func (*env) NotePrimaryOnly(*lb.Verdict)                    {}
+func (*env) IsPrimaryOnly(*lb.Verdict) bool                 { return false }
+func (*env) HasNoLastValue(*lb.Verdict) bool                { return true }
+func (*env) CatalogReads() uint64                           { return 0 }
+func (*env) CatalogChanged([]byte)                          {}
+func (*env) NoteWrites([]lb.Tables)                         {}
+func (*env) ClockOff(string) bool                           { return false }
+func (*env) SetWritesInFlight([]lb.Tables)                  {}
+func (*env) LastWrite(lb.Tables) uint64                     { return 0 }
+func (*env) Completed(session.Slot, []byte)                 {}
+func (*env) Failed(session.Slot, bool)                      {}
+func (*env) Routed(session.Slot)                            {}
+func (*env) Answered(session.Slot)                          {}
