@@ -12,5 +12,8 @@
 // one that it has found; -seed plays it again, -random 1h goes on for an hour. TestScripts plays
 // what was found so.
 //
+// TestReadOnlyEscapes and TestReadOnlyRandom use the read-only port, while a standby serves it and while the primary
+// does. They compare its answers with those of a standby, and check that the primary has written nothing.
+//
 // The few answers that may differ stand in differences_test.go.
 package differential

@@ -109,6 +109,8 @@ type Options struct {
 	// Watched: pgproxy hears of schema changes in the application's database, as
 	// setup-sql there arranges.
 	Watched bool
+	// Without is a server that the configuration does not name; nil: it names all.
+	Without *pgtest.Server
 	// Address returns where pgproxy finds a server; nil: where the server listens.
 	Address func(*pgtest.Server) string
 }
@@ -153,7 +155,11 @@ func StartWith(t *testing.T, binary string, c *pgtest.Cluster, o Options) *Proxy
 	p.Config = p.writeConfig(t, c, port.Address(), metrics, o)
 	p.start(t, p.Config)
 	t.Cleanup(func() { p.stop(t) })
-	p.awaitReady(t, c)
+	servers := len(c.Servers)
+	if o.Without != nil {
+		servers--
+	}
+	p.awaitReady(t, servers)
 	return p
 }
 
@@ -238,6 +244,9 @@ log: {level: debug}
 `, filepath.Join(dir, "data"), address, cmp.Or(o.Listen, "tls: {mode: disable}, drain: 1s"),
 		pgtest.MonitorUser, password, cmp.Or(o.Health, Patient), o.Balance, metrics, p.Socket, o.Sections)
 	for _, s := range c.Servers {
+		if s == o.Without {
+			continue
+		}
 		weight := 1
 		if s == c.Primary() {
 			weight = 0
@@ -273,7 +282,7 @@ func (p *Proxy) start(t *testing.T, config string) {
 
 // awaitReady waits until SHOW pool_nodes shows every node up and every standby
 // streaming.
-func (p *Proxy) awaitReady(t *testing.T, c *pgtest.Cluster) {
+func (p *Proxy) awaitReady(t *testing.T, servers int) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), readyTimeout)
 	defer cancel()
@@ -281,7 +290,7 @@ func (p *Proxy) awaitReady(t *testing.T, c *pgtest.Cluster) {
 	defer tick.Stop()
 	for {
 		nodes, err := p.Nodes(ctx)
-		if err == nil && usable(nodes, len(c.Servers)) {
+		if err == nil && usable(nodes, servers) {
 			return
 		}
 		select {
