@@ -33,6 +33,7 @@ var imports = map[string]struct {
 	"internal/cluster/clustertest": {[]string{"internal/cluster"}, "it orders commands for tests"},
 	"internal/outcome":             {[]string{"internal/cluster"}, "it observes by the functions that it is given"},
 	"internal/public":              {[]string{"internal/cluster"}, "it copies the State and the reports"},
+	"internal/pgprobe":             {[]string{"internal/cleantext"}, "it cleans the errors of servers where they enter"},
 	"internal/archtest":            {nil, "it reads the others as text"},
 	"lb":                           {[]string{"internal/cluster"}, "a verdict depends on the text and on snapshots only"},
 	"lb/lbtest":                    {[]string{"lb"}, "it makes what lb is given"},
@@ -72,10 +73,10 @@ var imports = map[string]struct {
 	"test":                         {[]string{"..."}, "whole-program tests may know everything"},
 }
 
-// shared are small packages for one purpose each that know no other one. Everybody may
+// shared are small packages for one purpose each that know no other one, unless the table above says so. Everybody may
 // import them.
 var shared = []string{
-	"internal/certfile", "internal/collector", "internal/exhaustion", "internal/halfopen", "internal/holding", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
+	"internal/certfile", "internal/cleantext", "internal/collector", "internal/exhaustion", "internal/halfopen", "internal/holding", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
 	"internal/inputlimit", "internal/version",
 }
 

@@ -195,6 +195,7 @@ func (c *Conn) answer(q *question) {
 		c.note(func() { c.mu.Begun, c.mu.Answered = true, time.Now() })
 		q.results, q.err = c.pg.Exec(context.Background(), q.sql).ReadAll()
 	}
+	cleanError(q.err)
 }
 
 func (c *Conn) note(change func()) {

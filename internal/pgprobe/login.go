@@ -18,6 +18,7 @@ type loginKey struct{}
 // each second. The host gets that time to accept the connection; raw is it, beneath TLS.
 func Login(ctx context.Context, cfg *pgconn.Config, accept time.Duration) (conn *pgconn.PgConn, raw net.Conn, err error) {
 	cfg = cfg.Copy()
+	CleanFatalErrors(cfg)
 	dial := cfg.DialFunc
 	cfg.DialFunc = func(ctx context.Context, network, addr string) (net.Conn, error) {
 		if ctx.Value(loginKey{}) == nil {

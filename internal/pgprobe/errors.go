@@ -1,0 +1,28 @@
+package pgprobe
+
+import (
+	"errors"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgproxy/pgproxy/internal/cleantext"
+)
+
+// CleanFatalErrors removes control characters from the errors with which a server refuses a login or ends a session
+// that was opened with cfg. Their texts quote names, and reach operators' terminals.
+func CleanFatalErrors(cfg *pgconn.Config) {
+	next := cfg.OnPgError
+	cfg.OnPgError = func(conn *pgconn.PgConn, e *pgconn.PgError) bool {
+		cleanError(e)
+		return next == nil || next(conn, e)
+	}
+}
+
+// cleanError removes control characters from the server's error in err, if there is one.
+func cleanError(err error) {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
+		for _, text := range []*string{&e.Severity, &e.Code, &e.Message, &e.Detail, &e.Hint} {
+			*text = cleantext.Message(*text)
+		}
+	}
+}
