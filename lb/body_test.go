@@ -146,31 +146,31 @@ func TestRoutinesThatCallOthers(t *testing.T) {
 		nodes          []int32
 		told, vouching string
 	}{
-		{nodes: c.functions["sets"], told: "asks role"},
-		{nodes: c.functions["foreign_f"], told: "?"},
-		{nodes: c.functions["a"], told: "asks role"},
-		{nodes: c.functions["b"], told: "asks role"},
-		{nodes: c.functions["c"], told: "asks role"},
-		{nodes: c.functions["a"], vouching: "sets"},
-		{nodes: c.functions["a"], vouching: "b"},
-		{nodes: c.functions["a"], vouching: "a"},
-		{nodes: c.functions["a"], vouching: "locks", told: "asks role"},
-		{nodes: c.functions["attribute"], told: "asks role"},
-		{nodes: c.functions["column_f"]},
-		{nodes: c.functions["locks"], told: "asks"},
-		{nodes: c.functions["locks_shortly"]},
-		{nodes: c.functions["remote"], told: "?"},
-		{nodes: c.functions["dynamic"], told: "?"},
-		{nodes: c.functions["sequence"]},
-		{nodes: c.functions["calls_p"], told: "?"},
-		{nodes: c.functions["calls_nobody"], told: "?"},
-		{nodes: c.functions["calls_quiet"]},
+		{nodes: c.own["sets"], told: "asks role"},
+		{nodes: c.own["foreign_f"], told: "?"},
+		{nodes: c.own["a"], told: "asks role"},
+		{nodes: c.own["b"], told: "asks role"},
+		{nodes: c.own["c"], told: "asks role"},
+		{nodes: c.own["a"], vouching: "sets"},
+		{nodes: c.own["a"], vouching: "b"},
+		{nodes: c.own["a"], vouching: "a"},
+		{nodes: c.own["a"], vouching: "locks", told: "asks role"},
+		{nodes: c.own["attribute"], told: "asks role"},
+		{nodes: c.own["column_f"]},
+		{nodes: c.own["locks"], told: "asks"},
+		{nodes: c.own["locks_shortly"]},
+		{nodes: c.own["remote"], told: "?"},
+		{nodes: c.own["dynamic"], told: "?"},
+		{nodes: c.own["sequence"]},
+		{nodes: c.own["calls_p"], told: "?"},
+		{nodes: c.own["calls_nobody"], told: "?"},
+		{nodes: c.own["calls_quiet"]},
 		{nodes: c.procs["p"], told: "?"},
 		{nodes: c.procs["quiet"]},
-		{nodes: c.functions["quiet"], told: "asks role"},
-		{nodes: c.functions["itself"]},
+		{nodes: c.own["quiet"], told: "asks role"},
+		{nodes: c.own["itself"]},
 		{nodes: c.triggers["t"], told: "asks role"},
-		{nodes: c.functions["t"]},
+		{nodes: c.own["t"]},
 	} {
 		out := c.follow(want.nodes, func(name string) vouch {
 			if name == want.vouching {
@@ -192,7 +192,7 @@ func TestManyRoutines(t *testing.T) {
 		rows = append(rows, functionRow{Name: fmt.Sprintf("f%d", i), Bodies: []string{fmt.Sprintf("SELECT f%d()", i-1)}})
 	}
 	c := catalogOfRows(rows, nil).closure
-	if out := c.follow(c.functions[fmt.Sprintf("f%d", n-1)], nobody); out.facts&factAsks == 0 {
+	if out := c.follow(c.own[fmt.Sprintf("f%d", n-1)], nobody); out.facts&factAsks == 0 {
 		t.Error("the end of the chain is not seen")
 	}
 }

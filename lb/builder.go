@@ -17,20 +17,21 @@ type graphBuilder struct {
 	extension map[uint32]string  // of a function
 	names     map[uint32]*object // relations
 	key       map[uint32]int32   // what tables are partitioned by, with what those above them are
+	typed     map[*object]bool   // see findTypes
 }
 
 // buildGraph connects each object with what it names.
-func buildGraph(objects []*object) *graph {
+func buildGraph(builtins *builtinFunctions, objects []*object, typed map[*object]bool) *graph {
 	b := &graphBuilder{
 		graph: &graph{
-			functions: make(map[string][]int32), triggers: make(map[string][]int32), procs: make(map[string][]int32),
+			own: make(map[string][]int32), triggers: make(map[string][]int32), procs: make(map[string][]int32),
 			relations: make(map[string][]int32), types: make(map[string][]int32), transient: make(map[string]bool),
-			attributes: make(map[string][]int32), own: make(map[string][]int32),
+			attributes: make(map[string][]int32), builtins: builtins,
 		},
+		typed:    typed,
 		function: make(map[uint32]int32), relation: make(map[uint32]int32), typ: make(map[uint32]int32),
 		operator: make(map[uint32]uint32), volatile: make(map[int32]bool), extension: make(map[uint32]string), names: make(map[uint32]*object), key: make(map[uint32]int32),
 	}
-	findTypes(objects)
 	b.everything = b.node("")
 	extensions := make(map[uint32]string)
 	for _, o := range objects {
@@ -84,20 +85,13 @@ func (b *graphBuilder) declare(o *object) {
 		n := b.node(o.name)
 		b.function[o.oid] = n
 		b.nodes[n].why = "function " + o.name
-		if o.builtin {
-			b.nodes[n].builtin = true
-			b.nodes[n].facts = builtin(o.name, o.volatile)
-		}
 		if o.volatile {
 			b.volatile[n] = true
 		}
 		switch o.routine {
 		case routineFunction:
-			b.functions[o.name] = append(b.functions[o.name], n)
-			if !o.builtin {
-				b.own[o.name] = append(b.own[o.name], n)
-			}
-			if o.argument && (!o.builtin || b.nodes[n].facts != 0) {
+			b.own[o.name] = append(b.own[o.name], n)
+			if o.argument {
 				b.attributes[o.name] = append(b.attributes[o.name], n)
 			}
 		case routineProcedure:
@@ -243,6 +237,9 @@ func (b *graphBuilder) operatorNode(name string) int32 {
 
 // functionNode returns the node of a function, one of which nothing is known when it is not there.
 func (b *graphBuilder) functionNode(oid uint32) int32 {
+	if n, ok := b.builtins.byOID[oid]; ok {
+		return n
+	}
 	if n, ok := b.function[oid]; ok {
 		return n
 	}
@@ -257,7 +254,6 @@ func (b *graphBuilder) connectFunction(o *object) {
 	node := &b.nodes[n]
 	ext, member := b.extension[o.oid]
 	switch {
-	case o.builtin:
 	case member && !o.source:
 		f := extended(ext, o)
 		node.facts |= f.facts
@@ -273,7 +269,7 @@ func (b *graphBuilder) connectFunction(o *object) {
 		node.facts |= factsAnything
 	default:
 		node.own = true
-		if o.findsTypes {
+		if b.typed[o] {
 			node.facts |= factTypes
 		}
 		b.use(n, &o.uses, "function "+o.name)
@@ -322,13 +318,13 @@ func (b *graphBuilder) connectPart(o *object) {
 // each reading calls them anew or they tell of the server.
 func (b *graphBuilder) evaluated(n int32, why string) {
 	for i, f := range b.nodes[n].next {
-		function := b.nodes[f]
-		if function.name == "" || !b.volatile[f] && !(function.builtin && function.facts&factPrimary != 0) {
+		function, volatile := *b.at(f), b.volatile[f] || b.builtins.volatile[f]
+		if function.name == "" || !volatile && !(function.builtin && function.facts&factPrimary != 0) {
 			continue
 		}
 		called := b.node(function.name)
 		b.fact(called, factPrimary, why+": function "+function.name)
-		if b.volatile[f] {
+		if volatile {
 			b.nodes[called].facts |= factSideEffects
 		}
 		b.nodes[called].next = []int32{f}
@@ -444,15 +440,20 @@ func (b *graphBuilder) prune() {
 		n := &b.nodes[i]
 		slices.Sort(n.next)
 		n.next = slices.Compact(n.next)
+		reached := n.facts // with those of the built-in functions that it calls
 		for _, to := range n.next {
-			callers[to] = append(callers[to], int32(i))
+			if to < 0 {
+				reached |= b.at(to).facts
+			} else {
+				callers[to] = append(callers[to], int32(i))
+			}
 		}
-		b.asking = b.asking || !n.builtin && n.facts&factAsks != 0
+		b.asking = b.asking || n.facts&factAsks != 0
 		b.anyName |= n.facts & factMovesMeaning
-		if n.own || n.facts != 0 || n.read >= 0 || n.written >= 0 {
+		if n.own || reached != 0 || n.read >= 0 || n.written >= 0 {
 			effective = append(effective, int32(i))
 		}
-		if n.facts&(factComputes|factLeaves) != 0 {
+		if reached&(factComputes|factLeaves) != 0 {
 			lasting = append(lasting, int32(i))
 		}
 	}
@@ -462,11 +463,11 @@ func (b *graphBuilder) prune() {
 		}
 	}
 	matters := leadingTo(effective, callers)
-	idle := func(n int32) bool { return !matters[n] }
+	idle := func(n int32) bool { return n < 0 && b.at(n).facts == 0 || n >= 0 && !matters[n] }
 	for i := range b.nodes {
 		b.nodes[i].next = slices.DeleteFunc(b.nodes[i].next, idle)
 	}
-	for _, names := range []map[string][]int32{b.functions, b.own, b.types, b.attributes} {
+	for _, names := range []map[string][]int32{b.own, b.types, b.attributes} {
 		for name, nodes := range names {
 			names[name] = slices.DeleteFunc(nodes, idle)
 		}

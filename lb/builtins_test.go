@@ -1,6 +1,7 @@
 package lb_test
 
 import (
+	"fmt"
 	"runtime"
 	"testing"
 
@@ -8,32 +9,63 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// TestDatabasesShareBuiltins: who has a database for each tenant does not pay for PostgreSQL's own
-// objects each time.
+func heap() int {
+	var m runtime.MemStats
+	runtime.GC()
+	runtime.GC()
+	runtime.ReadMemStats(&m)
+	return int(m.HeapAlloc)
+}
+
+// TestDatabasesShareBuiltins checks that PostgreSQL's own functions are transferred and stored once, that equal databases
+// share a catalog, and that a database's changes to either stay its own.
 func TestDatabasesShareBuiltins(t *testing.T) {
 	server := pgtest.StartCluster(t, pgtest.Options{}).Primary()
-	var builtins lb.Builtins
-	heap := func() uint64 {
-		var m runtime.MemStats
-		runtime.GC()
-		runtime.ReadMemStats(&m)
-		return m.HeapAlloc
-	}
-	const more = 4
-	var readers []*reader
-	var before uint64
-	for i := range more + 1 {
-		r := newReader(t, server)
-		r.snapshot.Builtins = &builtins
-		r.catalog(t)
-		if readers = append(readers, r); i == 0 {
-			before = heap()
+	exec := func(sql string) {
+		t.Helper()
+		if err := server.Exec(t.Context(), "postgres", sql); err != nil {
+			t.Fatal(err)
 		}
 	}
-	each := (heap() - before) / more
-	t.Logf("%d KiB for each further database", each>>10)
-	if each > 2<<20 {
-		t.Errorf("a further database takes %d KiB", each>>10)
+	var builtins lb.Builtins
+	conn := newReader(t, server).conn
+	var readers []*reader
+	// read reads the present state of the database as if it were another database.
+	read := func() (cat *lb.Catalog, rows int) {
+		r := &reader{conn: conn, snapshot: lb.Snapshot{Builtins: &builtins}}
+		readers = append(readers, r)
+		cat = r.catalog(t)
+		return cat, r.rows
+	}
+	first, _ := read()
+	if equal, rows := read(); equal != first || rows > 10 {
+		t.Errorf("an equal database: shares the catalog: %v, %d rows transferred", equal == first, rows)
+	}
+
+	const more = 10
+	before := heap()
+	for i := range more {
+		exec(fmt.Sprintf("CREATE TABLE t%d (a int)", i))
+		read()
+	}
+	if each := (heap() - before) / more; each > 50<<10 {
+		t.Errorf("a further small database takes %d KiB", each>>10)
+	}
+
+	exec(`DO $$ BEGIN FOR i IN 1..300 LOOP EXECUTE format('CREATE TABLE big%s (a serial CHECK (a > 0)); CREATE VIEW v%1$s AS TABLE big%1$s', i); END LOOP; END $$`)
+	before = heap()
+	big, _ := read()
+	if used := heap() - before; big.Size() < used*2/3 || big.Size() > used*3/2 {
+		t.Errorf("a catalog of %d bytes is estimated at %d", used, big.Size())
+	}
+
+	classify := classifier(t)
+	exec("ALTER FUNCTION pg_catalog.sind(float8) VOLATILE; CREATE FUNCTION cosd(text) RETURNS int VOLATILE LANGUAGE sql AS 'DELETE FROM t0 RETURNING 1'")
+	changed, _ := read()
+	for _, sql := range []string{"SELECT sind(1)", "SELECT cosd(1)"} {
+		if !classify(first, sql).Read || classify(changed, sql).Read || classify(readers[0].catalog(t), sql).Read {
+			t.Errorf("%s must be a read before its function has changed, and only then", sql)
+		}
 	}
 	runtime.KeepAlive(readers)
 }

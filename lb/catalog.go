@@ -6,11 +6,12 @@ import "strings"
 // immutable. Names are compared without their schemas, so that search_path does not
 // matter: a name that is doubtful in one schema is doubtful in all.
 type Catalog struct {
-	id        [16]byte // of the contents: equal catalogs share the cache's verdicts
-	functions map[string]function
+	id        [16]byte            // of the contents: equal catalogs share the cache's verdicts
+	functions map[string]function // of the names that the database's own functions have; see function
 	closure   *graph
 	traits    Traits
 	foreign   bool // a doubtful name has bytes above 127
+	size      int
 }
 
 // Traits are what one database has that concerns those who share its connections one after the
@@ -35,8 +36,13 @@ func (c *Catalog) Traits() Traits {
 }
 
 // ChangedSettings returns the folded names of all settings that something in the database changes.
-// The caller must not write to them.
-func (c *Catalog) ChangedSettings() []string { return c.closure.settings }
+// The caller must not write to them. A nil catalog has none.
+func (c *Catalog) ChangedSettings() []string {
+	if c == nil {
+		return nil
+	}
+	return c.closure.settings
+}
 
 // function is what holds for any of the functions of one name, in whatever schema.
 type function struct {
@@ -44,20 +50,33 @@ type function struct {
 	argument bool // a volatile one takes an argument, so that t.f may call it
 }
 
-// newCatalog builds a catalog from objects.
-func newCatalog(id [16]byte, objects []*object) *Catalog {
-	c := &Catalog{id: id, functions: make(map[string]function), closure: buildGraph(objects)}
+// with adds another function of the same name.
+func (f function) with(o *object) function {
+	return function{volatile: f.volatile || o.volatile, argument: f.argument || o.volatile && o.argument}
+}
+
+// function returns what holds for the functions of a name, and whether there are any.
+func (c *Catalog) function(name string) (f function, ok bool) {
+	if f, ok = c.functions[name]; !ok {
+		f, ok = c.closure.builtins.kinds[name]
+	}
+	return f, ok
+}
+
+// newCatalog builds a catalog from the built-in functions and the database's own objects.
+func newCatalog(id [16]byte, builtins *builtinFunctions, objects []*object) *Catalog {
+	typed := findTypes(objects)
+	c := &Catalog{id: id, functions: make(map[string]function), closure: buildGraph(builtins, objects, typed)}
 	for _, o := range objects {
 		if o.kind != objectFunction || o.routine != routineFunction {
 			continue
 		}
-		f := c.functions[o.name]
-		f.volatile = f.volatile || o.volatile
-		f.argument = f.argument || o.volatile && o.argument
-		c.functions[o.name] = f
-		c.foreign = c.foreign || f.volatile && !ascii(o.name)
+		f, _ := c.function(o.name)
+		c.functions[o.name] = f.with(o)
+		c.foreign = c.foreign || o.volatile && !ascii(o.name)
 	}
-	c.traits = c.closure.traits(objects)
+	c.traits = c.closure.traits(objects, typed)
+	c.size = estimateSize(c.closure, objects)
 	return c
 }
 

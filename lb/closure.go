@@ -26,16 +26,16 @@ const perRelation = 5
 const changesSettings = factEscapes | factComputes | factLeaves | factUnproven | factPrimary | factSideEffects
 
 // graph is the closure over a catalog. Edges to what neither does anything nor reads or writes a
-// table are left out.
+// table are left out. Its nodes and maps have the database's own objects; PostgreSQL's functions are in builtins.
 type graph struct {
+	builtins   *builtinFunctions
 	nodes      []node
-	functions  map[string][]int32 // what may be called by that name
+	own        map[string][]int32 // functions of users; functionsOf has the built-in ones too
 	triggers   map[string][]int32
 	procs      map[string][]int32
 	relations  map[string][]int32 // the node for reading; behind it those for the other commands
 	types      map[string][]int32
 	operators  []operator         // by name
-	own        map[string][]int32 // functions of users
 	attributes map[string][]int32 // functions that t.f may call
 	everything int32              // what any expression may call without naming it
 	settings   []string           // all that are changed by anything
@@ -43,6 +43,24 @@ type graph struct {
 	caching    bool               // there is a sequence that caches numbers
 	anyName    facts              // what the use of a table, type or operator that is not known may do beside changing settings for the session
 	transient  map[string]bool    // transition tables of triggers
+}
+
+// at returns the node with that number.
+func (g *graph) at(n int32) *node {
+	if n < 0 {
+		return &g.builtins.nodes[n-firstBuiltinNode]
+	}
+	return &g.nodes[n]
+}
+
+// functionsOf returns the nodes of the functions of a name, and whether there are any: one that does nothing has no node.
+func (g *graph) functionsOf(name string) (nodes []int32, ok bool) {
+	builtin, isBuiltin := g.builtins.functions[name]
+	own, isOwn := g.own[name]
+	if len(own) > 0 {
+		return slices.Concat(builtin, own), true
+	}
+	return builtin, isBuiltin || isOwn
 }
 
 // operator is the node of all operators of users of one name.
@@ -81,7 +99,7 @@ func (g *graph) follow(from []int32, vouched func(name string) vouch) outcome {
 			continue
 		}
 		seen[v.node] |= v.mask
-		n := &g.nodes[v.node]
+		n := g.at(v.node)
 		f := n.facts
 		if n.name != "" {
 			switch vouched(n.name) {
@@ -148,10 +166,10 @@ func (g *graph) start(u *uses) (nodes []int32, f facts) {
 		nodes = append(nodes, g.own[name]...)
 	}
 	for _, name := range u.triggers {
-		nodes = append(nodes, g.triggers[name]...)
+		nodes = append(append(nodes, g.builtins.triggers[name]...), g.triggers[name]...)
 	}
 	for _, name := range u.attributes {
-		nodes = append(nodes, g.attributes[name]...)
+		nodes = append(append(nodes, g.builtins.attributes[name]...), g.attributes[name]...)
 	}
 	for _, name := range u.procedures {
 		if procs := g.procs[name]; procs != nil {
@@ -213,7 +231,7 @@ func (g *graph) hasType(name string) bool {
 // called returns the nodes of the functions of a name. Of one that is PostgreSQL's and is not
 // there, what a later or earlier version does counts.
 func (g *graph) called(name string) (nodes []int32, f facts) {
-	nodes, ok := g.functions[name]
+	nodes, ok := g.functionsOf(name)
 	if _, differing := differs(name); !ok && differing {
 		f = builtin(name, !quiet[name])
 	}

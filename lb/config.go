@@ -57,6 +57,8 @@ type Config struct {
 	CatalogRefresh time.Duration `yaml:"catalog_refresh"`
 	// CacheSize bounds the fingerprint cache, in bytes.
 	CacheSize int `yaml:"cache_size"`
+	// CatalogMemory bounds the sum of Catalog.Size over all databases, in bytes. 0 means no limit.
+	CatalogMemory int `yaml:"catalog_memory"`
 }
 
 // Redirect sends the reads of some sessions elsewhere than the weights would.
@@ -78,5 +80,6 @@ func Default() Config {
 		Transactions:   TransactionsPrimary,
 		CatalogRefresh: time.Minute,
 		CacheSize:      16 << 20,
+		CatalogMemory:  256 << 20,
 	}
 }

@@ -29,6 +29,9 @@
 // proof.go). What cannot be told is not proven: then a connection is reset, the server
 // asked, or the primary answers.
 //
+// The catalogs of all databases share the nodes of PostgreSQL's own functions (builtins.go), and equal
+// copies of a template share one catalog (shared.go).
+//
 // # Bounds
 //
 // The work for a text is linear in its length and has an upper limit (budget.go). A text that exceeds the limit is

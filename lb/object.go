@@ -8,7 +8,7 @@ const (
 )
 
 // object is a row of the system catalogs as far as the closure needs it. Which fields count
-// depends on its kind.
+// depends on its kind. It is immutable: several catalogs can share it.
 type object struct {
 	kind   objectKind
 	oid    uint32 // PostgreSQL's, unique within the kind
@@ -26,8 +26,6 @@ type object struct {
 	source    bool     // uses has what its source says
 	declared  []string // names of types without a schema, of variables
 	opaque    bool     // what it does cannot be read
-	// findsTypes: what it declares depends on search_path. findTypes writes it.
-	findsTypes bool
 
 	// Of a relation.
 	why       string // why only the primary can read it, or ""; of a part the same

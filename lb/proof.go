@@ -78,8 +78,8 @@ func (p *classification) follow(u *uses, direct bool) proof {
 		}
 		out.facts |= unseen
 		for _, n := range called {
-			if direct && g.nodes[n].builtin && effects != 0 {
-				out.facts |= g.nodes[n].facts &^ factsOfSession
+			if direct && g.at(n).builtin && effects != 0 {
+				out.facts |= g.at(n).facts &^ factsOfSession
 			} else {
 				nodes = append(nodes, n)
 			}

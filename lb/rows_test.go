@@ -93,7 +93,15 @@ func catalogOfRows(functions []functionRow, relations []relationRow) *Catalog {
 		}
 		objects = append(objects, &part)
 	}
-	return newCatalog(identity(functions, relations), objects)
+	var builtins, own []*object
+	for _, o := range objects {
+		if o.builtin {
+			builtins = append(builtins, o)
+		} else {
+			own = append(own, o)
+		}
+	}
+	return newCatalog(identity(functions, relations), newBuiltinFunctions([16]byte{}, builtins), own)
 }
 
 // identity is a digest of the rows in any order.

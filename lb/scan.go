@@ -99,7 +99,7 @@ func (s *scan) call(name string) {
 		}
 		return
 	}
-	f, ok := s.cat.functions[name]
+	f, ok := s.cat.function(name)
 	switch {
 	case !ok || !ascii(name):
 		if s.queries {
@@ -117,7 +117,8 @@ func (s *scan) function(name string) function {
 	if s.cat.foreign && !ascii(name) {
 		return function{volatile: true, argument: true}
 	}
-	return s.cat.functions[name]
+	f, _ := s.cat.function(name)
+	return f
 }
 
 // addProof adds what the catalog proves of the names in the statement.

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"slices"
 	"strconv"
-	"sync"
 )
 
 // Snapshot caches the system catalogs of one database, so that a further reading
@@ -18,29 +17,23 @@ import (
 //	s.Add(kind, rows of RowsQuery) for each kind that is missing
 //	s.Catalog()
 type Snapshot struct {
-	// Builtins are shared with the snapshots of other databases; nil: they are not.
+	// Builtins is shared with the snapshots of other databases. If it is nil, nothing is shared.
 	Builtins *Builtins
+	// Server identifies one run of one server. Databases that list the same versions of PostgreSQL's own functions on
+	// the same Server have the same functions, which are therefore transferred only once.
+	Server string
 
-	rows map[rowKey]*snapshotRow
-	last *Catalog
+	rows    map[rowKey]*snapshotRow // without the built-in functions, once those are in builtins
+	listing [16]byte                // digest of the built-in functions in the last list
+	// builtins is nil from a List that has found unknown built-in functions until the next Catalog.
+	builtins *builtinFunctions
+	last     *reading
 }
 
-// Builtins are PostgreSQL's own objects, which are the same in all databases of one version and are
-// most of what an ordinary database has. The zero value is ready, and safe for concurrent use.
-type Builtins struct {
-	byDigest sync.Map // of a row: its []*object, which nobody changes
-}
-
-// parse returns what a row says, parsed once for all databases where it is PostgreSQL's.
-func (b *Builtins) parse(kind byte, row *Row, digest [16]byte) []*object {
-	if b == nil || row.OID >= firstUserOID {
-		return parse(kind, row)
-	}
-	if known, ok := b.byDigest.Load(digest); ok {
-		return known.([]*object)
-	}
-	known, _ := b.byDigest.LoadOrStore(digest, parse(kind, row))
-	return known.([]*object)
+// reading is a catalog with the rows that it was made from. It is immutable.
+type reading struct {
+	rows    map[rowKey]*snapshotRow
+	catalog *Catalog
 }
 
 type rowKey struct {
@@ -49,6 +42,10 @@ type rowKey struct {
 	sub  int16
 }
 
+// builtin reports whether the row describes one of PostgreSQL's own functions.
+func (k rowKey) builtin() bool { return k.kind == 'p' && k.oid < firstUserOID }
+
+// snapshotRow is immutable once it has been read.
 type snapshotRow struct {
 	version uint32
 	digest  [16]byte
@@ -66,13 +63,18 @@ type Missing struct {
 // List compares what ListQuery has returned with the cached rows, drops those that are gone, and
 // returns what is to be read.
 func (s *Snapshot) List(listed []ListedRow) []Missing {
+	if s.Builtins == nil {
+		s.Builtins = new(Builtins)
+	}
+	s.listing = s.builtinListing(listed)
+	s.builtins = s.Builtins.byListing.get(s.listing)
 	relations := make(map[uint32]bool)
 	for i := range listed {
 		if listed[i].Kind == "r" {
 			relations[listed[i].OID] = true
 		}
 	}
-	rows := make(map[rowKey]*snapshotRow, len(listed))
+	rows := make(map[rowKey]*snapshotRow, len(s.rows))
 	wanted := make(map[byte][]uint32)
 	count := make(map[byte]int)
 	for i := range listed {
@@ -82,8 +84,11 @@ func (s *Snapshot) List(listed []ListedRow) []Missing {
 		}
 		k := rowKey{l.Kind[0], l.OID, l.Sub}
 		count[k.kind]++
+		if k.builtin() && s.builtins != nil {
+			continue
+		}
 		r := s.rows[k]
-		if r == nil || r.version != l.Version {
+		if r == nil || !r.read || r.version != l.Version {
 			r = &snapshotRow{version: l.Version}
 			switch k.kind {
 			case 'h':
@@ -112,6 +117,23 @@ func (s *Snapshot) List(listed []ListedRow) []Missing {
 	return missing
 }
 
+// builtinListing returns a digest of the server and the versions of the built-in functions, in any order.
+func (s *Snapshot) builtinListing(listed []ListedRow) [16]byte {
+	var versions []uint64
+	for i := range listed {
+		if l := &listed[i]; l.Kind == "p" && l.OID < firstUserOID {
+			versions = append(versions, uint64(l.OID)<<32|uint64(l.Version))
+		}
+	}
+	slices.Sort(versions)
+	b := append([]byte(s.Server), 0)
+	for _, v := range versions {
+		b = binary.BigEndian.AppendUint64(b, v)
+	}
+	sum := sha256.Sum256(b)
+	return [16]byte(sum[:16])
+}
+
 // Add caches a row. One that was not listed is left out.
 func (s *Snapshot) Add(kind byte, row *Row) {
 	k := rowKey{kind: kind, oid: row.OID}
@@ -121,7 +143,7 @@ func (s *Snapshot) Add(kind byte, row *Row) {
 	}
 	r.read = true
 	r.digest = digest(k, row.Of, row.Name, row.Refs, row.Texts)
-	r.objects = s.Builtins.parse(kind, row, r.digest)
+	r.objects = parse(kind, row)
 }
 
 func digest(k rowKey, of uint32, name string, refs []uint32, texts []string) (d [16]byte) {
@@ -147,21 +169,72 @@ func digest(k rowKey, of uint32, name string, refs []uint32, texts []string) (d 
 
 // Catalog returns the catalog of the rows. It is the last one when they say the same.
 func (s *Snapshot) Catalog() *Catalog {
-	keys := slices.SortedFunc(maps.Keys(s.rows), func(a, b rowKey) int {
+	if s.Builtins == nil {
+		s.List(nil)
+	}
+	if s.builtins == nil {
+		s.separateBuiltins()
+	}
+	keys := sortedKeys(s.rows)
+	id := contentID(s.builtins.id, s.rows, keys)
+	versions := slices.Clone(id[:])
+	for _, k := range keys {
+		versions = binary.BigEndian.AppendUint32(versions, s.rows[k].version)
+	}
+	sum := sha256.Sum256(versions)
+	if s.last != nil && s.last.catalog.id == id {
+		if !maps.Equal(s.rows, s.last.rows) { // only the versions have changed
+			s.last = &reading{rows: s.rows, catalog: s.last.catalog}
+		}
+	} else {
+		s.last = s.Builtins.readings.share([16]byte(sum[:16]), func() *reading {
+			return &reading{rows: s.rows, catalog: newCatalog(id, s.builtins, objectsOf(s.rows, keys))}
+		})
+	}
+	s.rows = s.last.rows
+	return s.last.catalog
+}
+
+// separateBuiltins moves the built-in functions from the rows to where other snapshots find them.
+func (s *Snapshot) separateBuiltins() {
+	all := s.rows
+	s.rows = make(map[rowKey]*snapshotRow)
+	var keys []rowKey
+	complete := true
+	for _, k := range sortedKeys(all) {
+		if k.builtin() {
+			keys, complete = append(keys, k), complete && all[k].read
+		} else {
+			s.rows[k] = all[k]
+		}
+	}
+	id := contentID([16]byte{}, all, keys)
+	s.builtins = s.Builtins.byContent.share(id, func() *builtinFunctions { return newBuiltinFunctions(id, objectsOf(all, keys)) })
+	if complete {
+		s.Builtins.byListing.share(s.listing, func() *builtinFunctions { return s.builtins })
+	}
+}
+
+func sortedKeys(rows map[rowKey]*snapshotRow) []rowKey {
+	return slices.SortedFunc(maps.Keys(rows), func(a, b rowKey) int {
 		return cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(a.oid, b.oid), cmp.Compare(a.sub, b.sub))
 	})
+}
+
+// contentID returns a digest of base and the contents of the rows with these keys.
+func contentID(base [16]byte, rows map[rowKey]*snapshotRow, keys []rowKey) [16]byte {
 	h := sha256.New()
+	_, _ = h.Write(base[:]) // a hash never fails
 	for _, k := range keys {
-		_, _ = h.Write(s.rows[k].digest[:]) // a hash never fails
+		_, _ = h.Write(rows[k].digest[:])
 	}
-	id := [16]byte(h.Sum(nil)[:16])
-	if s.last != nil && s.last.id == id {
-		return s.last
-	}
+	return [16]byte(h.Sum(nil)[:16])
+}
+
+func objectsOf(rows map[rowKey]*snapshotRow, keys []rowKey) []*object {
 	objects := make([]*object, 0, len(keys))
 	for _, k := range keys {
-		objects = append(objects, s.rows[k].objects...)
+		objects = append(objects, rows[k].objects...)
 	}
-	s.last = newCatalog(id, objects)
-	return s.last
+	return objects
 }

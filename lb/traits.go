@@ -3,7 +3,7 @@ package lb
 import "slices"
 
 // traits finds those of the database.
-func (g *graph) traits(objects []*object) Traits {
+func (g *graph) traits(objects []*object, typed map[*object]bool) Traits {
 	var t Traits
 	var types []int32
 	for _, nodes := range g.types {
@@ -14,16 +14,17 @@ func (g *graph) traits(objects []*object) Traits {
 		if o.kind != objectFunction || o.builtin {
 			continue
 		}
-		t.TypesByPath = t.TypesByPath || o.findsTypes
+		t.TypesByPath = t.TypesByPath || typed[o]
 		if o.immutable && o.source && !t.FoldsSettings {
-			t.FoldsSettings = g.follow(g.functions[o.name], nobody).facts&factSetting != 0
+			nodes, _ := g.functionsOf(o.name)
+			t.FoldsSettings = g.follow(nodes, nobody).facts&factSetting != 0
 		}
 	}
 	return t
 }
 
-// findTypes marks the functions that declare variables of types of which several schemas have one.
-func findTypes(objects []*object) {
+// findTypes returns the functions that declare variables of types of which several schemas have one.
+func findTypes(objects []*object) map[*object]bool {
 	schemas := make(map[string]uint32) // of the relations and types of each name
 	several := make(map[string]bool)
 	for _, o := range objects {
@@ -35,12 +36,13 @@ func findTypes(objects []*object) {
 		}
 		schemas[o.name] = o.schema
 	}
+	typed := make(map[*object]bool)
 	for _, o := range objects {
-		if len(o.declared) == 0 { // it may be one of Builtins, which others read
-			continue
+		if slices.ContainsFunc(o.declared, func(name string) bool { return several[name] }) {
+			typed[o] = true
 		}
-		o.findsTypes = slices.ContainsFunc(o.declared, func(name string) bool { return several[name] })
 	}
+	return typed
 }
 
 // declaredTypes are the types without a schema that a source in PL/pgSQL gives to its variables.

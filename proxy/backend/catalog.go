@@ -71,50 +71,75 @@ func (c *Connector) catalogOn(ctx context.Context, b cluster.Backend, database s
 // until then all standbys would be behind.
 const sendSoon = `SELECT CASE WHEN pg_is_in_recovery() THEN NULL WHEN pg_current_wal_insert_lsn() > pg_current_wal_flush_lsn() THEN txid_current() END`
 
-// readBy brings the snapshot up to date. All is read in one transaction, so that it belongs together.
+// serverQuery returns the result of lb.ServerQuery, and a text that identifies the server's run in all its databases.
+const serverQuery = "SELECT (" + lb.ServerQuery + "), extract(epoch FROM pg_postmaster_start_time())::text"
+
+// readBy brings the snapshot up to date. While the server holds a snapshot for the reading, VACUUM cannot mark newer rows
+// all-visible. So the transaction only transfers rows, and the catalog is built after it has ended.
 func (r *keptCatalogs) readBy(ctx context.Context, conn *pgx.Conn, k *keptCatalog) (*lb.Catalog, error) {
-	tx, err := conn.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly})
-	if err != nil {
-		return nil, fmt.Errorf("begin: %w", err)
-	}
-	defer func() { _ = tx.Rollback(ctx) }() // nothing was changed
-	var server string
-	if err := tx.QueryRow(ctx, lb.ServerQuery).Scan(&server); err != nil {
+	var server, run string
+	if err := conn.QueryRow(ctx, serverQuery).Scan(&server, &run); err != nil {
 		return nil, fmt.Errorf("identify server: %w", err)
 	}
 	if server != k.server {
-		k.server, k.snapshot = server, lb.Snapshot{Builtins: &r.builtins}
+		k.server, k.snapshot = server, lb.Snapshot{Builtins: &r.builtins, Server: run}
 	}
-	rows, err := tx.Query(ctx, lb.ListQuery)
-	if err != nil {
+	// Parsing the query fills the new server process's caches, which takes longer than running it.
+	if _, err := conn.Prepare(ctx, lb.ListQuery, lb.ListQuery); err != nil {
 		return nil, fmt.Errorf("list catalog: %w", err)
 	}
-	listed, err := pgx.CollectRows(rows, pgx.RowToStructByPos[lb.ListedRow])
+	found, err := k.transfer(ctx, conn)
 	if err != nil {
-		return nil, fmt.Errorf("list catalog: %w", err)
+		return nil, err
 	}
-	for _, missing := range k.snapshot.List(listed) {
-		if err := k.add(ctx, tx, missing); err != nil {
-			return nil, fmt.Errorf("read catalog rows of kind %c: %w", missing.Kind, err)
+	for kind, rows := range found {
+		for i := range rows {
+			k.snapshot.Add(kind, &rows[i])
+			rows[i] = lb.Row{}
 		}
 	}
 	return k.snapshot.Catalog(), nil
 }
 
-func (k *keptCatalog) add(ctx context.Context, tx pgx.Tx, missing lb.Missing) error {
-	var args []any
-	if !missing.All {
-		args = append(args, missing.OIDs)
-	}
-	rows, err := tx.Query(ctx, lb.RowsQuery(missing.Kind, missing.All), args...)
+// transfer returns the rows that the snapshot lacks, by kind. It reads them in one transaction, so that they are consistent.
+func (k *keptCatalog) transfer(ctx context.Context, conn *pgx.Conn) (map[byte][]lb.Row, error) {
+	tx, err := conn.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly})
 	if err != nil {
-		return err
+		return nil, fmt.Errorf("begin: %w", err)
 	}
-	var row lb.Row
-	_, err = pgx.ForEachRow(rows, []any{&row.OID, &row.Of, &row.Name, &row.Refs, &row.Texts}, func() error {
-		k.snapshot.Add(missing.Kind, &row)
-		row = lb.Row{}
+	defer func() { _ = tx.Rollback(ctx) }() // nothing was changed
+	listed, err := collect(ctx, tx, lb.ListQuery, nil, func(l *lb.ListedRow) []any {
+		return []any{&l.Kind, &l.OID, &l.Sub, &l.Version, &l.Of, &l.To}
+	})
+	if err != nil {
+		return nil, fmt.Errorf("list catalog: %w", err)
+	}
+	found := make(map[byte][]lb.Row)
+	for _, missing := range k.snapshot.List(listed) {
+		var args []any
+		if !missing.All {
+			args = append(args, missing.OIDs)
+		}
+		found[missing.Kind], err = collect(ctx, tx, lb.RowsQuery(missing.Kind, missing.All), args, func(r *lb.Row) []any {
+			return []any{&r.OID, &r.Of, &r.Name, &r.Refs, &r.Texts}
+		})
+		if err != nil {
+			return nil, fmt.Errorf("read catalog rows of kind %c: %w", missing.Kind, err)
+		}
+	}
+	return found, nil
+}
+
+// collect returns the rows of a query. fields returns the destinations of a row's columns.
+func collect[T any](ctx context.Context, tx pgx.Tx, sql string, args []any, fields func(*T) []any) (all []T, err error) {
+	rows, err := tx.Query(ctx, sql, args...)
+	if err != nil {
+		return nil, err
+	}
+	var row, zero T
+	_, err = pgx.ForEachRow(rows, fields(&row), func() error {
+		all, row = append(all, row), zero
 		return nil
 	})
-	return err
+	return all, err
 }

@@ -1,0 +1,43 @@
+package lb
+
+import "reflect"
+
+// Size estimates the bytes that the catalog and the rows of its snapshot occupy, without PostgreSQL's own functions.
+// Databases that share their memory have the same *Catalog. The size of a nil catalog is 0.
+func (c *Catalog) Size() int {
+	if c == nil {
+		return 0
+	}
+	return c.size
+}
+
+const (
+	// rowOverhead is the size of a snapshotRow with its entry in the map, in bytes.
+	rowOverhead = 130
+	// nameOverhead is the size of an entry in one of the graph's maps, in bytes.
+	nameOverhead = 80
+)
+
+// estimateSize computes Catalog.Size.
+func estimateSize(g *graph, objects []*object) int {
+	size := len(objects)*(rowOverhead+int(reflect.TypeFor[object]().Size())) + cap(g.nodes)*int(reflect.TypeFor[node]().Size())
+	for _, o := range objects {
+		size += len(o.name)
+		for _, list := range o.uses.lists() {
+			size += stringHeader * cap(*list)
+			for _, name := range *list {
+				size += len(name)
+			}
+		}
+		for _, list := range o.uses.oids() {
+			size += 4 * cap(*list)
+		}
+	}
+	for i := range g.nodes {
+		size += len(g.nodes[i].why) + 4*cap(g.nodes[i].next)
+	}
+	for _, names := range []map[string][]int32{g.own, g.triggers, g.procs, g.relations, g.types, g.attributes} {
+		size += nameOverhead * len(names)
+	}
+	return size
+}
