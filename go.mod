@@ -2,6 +2,9 @@ module github.com/pgproxy/pgproxy
 
 go 1.26.0
 
+// libpq and PostgreSQL accept certificates with a negative serial number.
+godebug x509negativeserial=1
+
 require (
 	github.com/anishathalye/porcupine v1.3.1
 	github.com/cockroachdb/datadriven v1.0.3

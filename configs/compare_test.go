@@ -29,7 +29,7 @@ var atOnce = strings.Fields(`
 	balance.mode balance.consistency balance.max_lag balance.transactions balance.read_functions
 	balance.write_functions balance.session_functions balance.primary_patterns balance.redirects[].user
 	balance.redirects[].database balance.redirects[].application balance.redirects[].to balance.catalog_refresh
-	balance.cache_size
+	balance.cache_size balance.catalog_memory
 	failover.fence_after failover.restart_wait failover.start_wait failover.promote_wait failover.stop_wait
 	failover.disk_wait failover.hung_after failover.slot_keep
 	failover.synchronous failover.synchronous_method failover.synchronous_standbys

@@ -95,7 +95,7 @@ func TestBadFiles(t *testing.T) {
 		},
 		"bad-mode": {
 			`1:16: listen.tls.mode: want disable | allow | require, got "on"`,
-			`2:15: backend_tls.mode: want disable | prefer | require | verify-ca | verify-full, got "allow"`,
+			`2:15: backend_tls.mode: want disable | allow | prefer | require | verify-ca | verify-full, got "verify"`,
 			`3:8: pool.mode: want session | transaction, got "statement"`,
 			`4:11: balance.mode: want statement | session | off, got "random"`,
 			`4:25: balance.consistency: want user | session | eventual | primary, got "strong"`,
@@ -400,6 +400,7 @@ func TestGoodFiles(t *testing.T) {
 				},
 				CatalogRefresh: 5 * time.Minute,
 				CacheSize:      65536,
+				CatalogMemory:  256 << 20,
 			}
 			c.Backends = one
 		}},

@@ -128,10 +128,10 @@ backends:
 
 # TLS to the servers.
 backend_tls:
-  # disable | prefer | require | verify-ca | verify-full, as sslmode of libpq.
+  # disable | allow | prefer | require | verify-ca | verify-full, as sslmode of libpq.
   mode: prefer
-  # Authorities of the servers' certificates, PEM. verify-ca and verify-full need it,
-  # require checks by it where it is given, prefer checks nothing.
+  # Authorities of the servers' certificates, PEM. verify-ca and verify-full need it. The other
+  # modes check by it where it is given; prefer then connects without TLS if the check fails.
   ca_file: ""
   # Certificate and private key, PEM, for servers that ask for one. Both or neither.
   cert_file: ""
@@ -227,6 +227,9 @@ balance:
   catalog_refresh: 1m
   # Memory for what is known about statements, in bytes. 65536 to 1073741824.
   cache_size: 16777216
+  # Memory for the catalogs of all databases, in bytes. Above it, the least recently used ones are
+  # dropped, except those used in the last 10s. 0 to 1099511627776; 0: no limit.
+  catalog_memory: 268435456
 
 # What happens when the primary is lost.
 failover:

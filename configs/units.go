@@ -9,7 +9,7 @@ import (
 )
 
 // inBytes are the keys that are a number of bytes.
-var inBytes = map[string]bool{"balance.cache_size": true, "failover.slot_keep": true}
+var inBytes = map[string]bool{"balance.cache_size": true, "balance.catalog_memory": true, "failover.slot_keep": true}
 
 var (
 	postgresTime = regexp.MustCompile(`^(\d{1,5}) ?(ms|s|min|h|d)$`)

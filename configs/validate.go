@@ -183,7 +183,7 @@ func (v validator) storage() {
 func (v validator) backendTLS() {
 	t := v.BackendTLS
 	oneOf(v, "backend_tls.mode", t.Mode,
-		backend.SSLDisable, backend.SSLPrefer, backend.SSLRequire, backend.SSLVerifyCA, backend.SSLVerifyFull)
+		backend.SSLDisable, backend.SSLAllow, backend.SSLPrefer, backend.SSLRequire, backend.SSLVerifyCA, backend.SSLVerifyFull)
 	v.keyPair("backend_tls", t.CertFile, t.KeyFile)
 	if verifies := t.Mode == backend.SSLVerifyCA || t.Mode == backend.SSLVerifyFull; verifies && t.CAFile == "" {
 		v.fault("backend_tls.mode", "%s needs ca_file", t.Mode)
@@ -273,6 +273,7 @@ func (v validator) balance() {
 	}
 	v.duration("balance.catalog_refresh", b.CatalogRefresh, 100*time.Millisecond, day)
 	v.between("balance.cache_size", b.CacheSize, 64<<10, 1<<30)
+	v.between("balance.catalog_memory", b.CatalogMemory, 0, 1<<40)
 }
 
 func (v validator) failover() {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"slices"
 	"sync"
@@ -39,7 +40,9 @@ func monitorRefusals(ctx context.Context, cfg *configs.Config) []string {
 	if err != nil {
 		return []string{err.Error()}
 	}
-	servers := backend.New(rules, backend.Deps{Dial: new(net.Dialer).DialContext, BelowTLS: func(raw net.Conn) net.Conn { return raw }})
+	servers := backend.New(rules, backend.Deps{
+		Dial: new(net.Dialer).DialContext, BelowTLS: func(raw net.Conn) net.Conn { return raw }, Log: slog.New(slog.DiscardHandler),
+	})
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	all := make([]string, len(cfg.Backends))

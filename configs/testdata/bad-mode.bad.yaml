@@ -1,5 +1,5 @@
 listen: {tls: {mode: "on"}}
-backend_tls: {mode: allow}
+backend_tls: {mode: verify}
 pool: {mode: statement}
 balance: {mode: random, consistency: strong, transactions: standby}
 failover: {mode: auto}

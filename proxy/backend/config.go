@@ -6,13 +6,13 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// SSLMode says how pgproxy connects to backends (libpq, "SSL Mode Descriptions";
-// "allow" is left out).
+// SSLMode says how pgproxy connects to backends (libpq, "SSL Mode Descriptions").
 type SSLMode string
 
 // The values of backend_tls.mode.
 const (
 	SSLDisable    SSLMode = "disable"
+	SSLAllow      SSLMode = "allow"
 	SSLPrefer     SSLMode = "prefer"
 	SSLRequire    SSLMode = "require"
 	SSLVerifyCA   SSLMode = "verify-ca"
@@ -97,6 +97,11 @@ func NewRules(cfg Config) (*Rules, error) {
 		}
 	}
 	return r, nil
+}
+
+// monitorLogin begins the monitor's login on a connection.
+func (r *Rules) monitorLogin(d *dialed) *auth.Login {
+	return d.login(r.credential, r.monitor.User, r.monitor.RequireAuth.trust())
 }
 
 // sameAnswers reports that the auth query gives the same by both.

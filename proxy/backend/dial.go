@@ -17,9 +17,10 @@ import (
 // dialed is a connection to a server before the startup.
 type dialed struct {
 	net.Conn
-	raw     net.Conn
-	binding auth.ChannelBinding // of the server's certificate; nil without TLS
-	proven  bool                // the server is who it should be: a Unix socket, or a certificate that was checked
+	raw       net.Conn
+	binding   auth.ChannelBinding // of the server's certificate; nil without TLS
+	proven    bool                // the server is who it should be: a Unix socket, or a certificate that was checked
+	encrypted bool
 }
 
 // login begins a login there, which trusts a server with that where it is not proven.
@@ -30,22 +31,7 @@ func (d *dialed) login(c *auth.Credential, user string, unproven auth.Trust) *au
 	return c.Login(user, d.binding, unproven)
 }
 
-// dial connects to a server, with TLS as configured. The connection is one of that term. t is nil for
-// a standby, and for what the lease is not for.
-func (c *Connector) dial(ctx context.Context, address string, t Term) (*dialed, error) {
-	raw, err := c.open(ctx, address, t)
-	if err != nil {
-		return nil, err
-	}
-	conn, err := c.secure(ctx, raw, address, t)
-	if err != nil {
-		_ = raw.Close()
-		return nil, err
-	}
-	return conn, nil
-}
-
-// open is the first part of dial: the connection without TLS.
+// open connects to a server, without TLS. The connection belongs to the term, unless that is nil.
 func (c *Connector) open(ctx context.Context, address string, t Term) (net.Conn, error) {
 	to, err := pgaddr.Parse(address)
 	if err != nil {
@@ -58,22 +44,6 @@ func (c *Connector) open(ctx context.Context, address string, t Term) (net.Conn,
 		return raw, err
 	}
 	return t.Guard(raw)
-}
-
-// secure is the second part of dial; like libpq, never with TLS on a Unix socket. raw is
-// left open when it fails.
-func (c *Connector) secure(ctx context.Context, raw net.Conn, address string, t Term) (*dialed, error) {
-	to, err := pgaddr.Parse(address)
-	if err != nil {
-		return nil, err
-	}
-	over := c.rules.Load().tls
-	if to.Network == "unix" || over.mode == SSLDisable {
-		return &dialed{Conn: raw, raw: raw, proven: to.Network == "unix"}, nil
-	}
-	ctx, release := within(ctx, t)
-	defer release()
-	return over.secure(ctx, raw, c.deps.BelowTLS, address, to.Host)
 }
 
 // within bounds ctx by the term. A nil term has no end.
@@ -93,6 +63,11 @@ type noLogin struct{}
 func (noLogin) Error() string   { return "the server does not let anybody log in" }
 func (noLogin) Timeout() bool   { return false }
 func (noLogin) Temporary() bool { return true }
+
+var (
+	errNoTLS     = errors.New("the server does not support it")
+	errHandshake = errors.New("TLS handshake")
+)
 
 // secure asks the server for TLS. Only in mode prefer may it say no.
 func (s *serverTLS) secure(ctx context.Context, raw net.Conn, below func(net.Conn) net.Conn, address, host string) (*dialed, error) {
@@ -125,7 +100,7 @@ func (s *serverTLS) secure(ctx context.Context, raw net.Conn, below func(net.Con
 	case answer[0] == 'N' && s.mode == SSLPrefer:
 		return &dialed{Conn: raw, raw: raw}, nil
 	case answer[0] == 'N':
-		return nil, fmt.Errorf("request TLS: the server does not support it, backend_tls.mode is %s", s.mode)
+		return nil, fmt.Errorf("request TLS: %w, backend_tls.mode is %s", errNoTLS, s.mode)
 	case answer[0] != 'S':
 		return nil, fmt.Errorf("request TLS: unexpected answer %q", answer[0])
 	}
@@ -134,10 +109,10 @@ func (s *serverTLS) secure(ctx context.Context, raw net.Conn, below func(net.Con
 		if ctx.Err() != nil {
 			err = context.Cause(ctx) // the handshake says only that it was cancelled
 		}
-		return nil, fmt.Errorf("TLS handshake: %w", err)
+		return nil, fmt.Errorf("%w: %w", errHandshake, err)
 	}
 	leaf := conn.ConnectionState().PeerCertificates[0]
-	return &dialed{Conn: conn, raw: raw, binding: auth.EndpointBinding(leaf), proven: config.RootCAs != nil}, nil
+	return &dialed{Conn: conn, raw: raw, binding: auth.EndpointBinding(leaf), proven: config.RootCAs != nil, encrypted: true}, nil
 }
 
 // bound interrupts reads and writes of conn when ctx ends. release undoes it and
@@ -155,7 +130,7 @@ func bound(ctx context.Context, conn net.Conn) (release func() error) {
 // Cancel sends a CancelRequest to a server and waits until it closes the
 // connection: by then it has signalled the process. lost: it may still do so.
 func (c *Connector) Cancel(ctx context.Context, address string, pid uint32, secret []byte) (lost bool, err error) {
-	conn, err := c.dial(ctx, address, nil)
+	conn, err := c.route(address, nil).dial(ctx)
 	if err != nil {
 		return false, fmt.Errorf("cancel: %w", err)
 	}

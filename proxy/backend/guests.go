@@ -38,19 +38,19 @@ func (c *Connector) OfferGuest(user, database string, cred *auth.Credential) {
 func (m *monitor) connectToRead(ctx context.Context, b cluster.Backend, t Term, database string) (*MonitorConn, error) {
 	found, _ := m.guests.Load(database)
 	g, _ := found.(*guest)
-	var refusal error
+	var refused error
 	if g == nil || g.asksMonitor() {
 		conn, err := m.connect(ctx, b, t, database, CatalogTimeout)
 		if err == nil || g == nil || !RefusesRole(err) {
 			return conn, err
 		}
 		g.refused.Store(new(time.Now()))
-		refusal = err
+		refused = err
 	}
 	conn, err := m.connectAs(ctx, g.who, b, t, database, CatalogTimeout)
 	if err != nil {
 		m.guests.CompareAndDelete(database, g) // its password may have changed: the next client is asked
-		return nil, errors.Join(refusal, fmt.Errorf("connect as a client: %w", err))
+		return nil, errors.Join(refused, fmt.Errorf("connect as a client: %w", err))
 	}
 	return conn, nil
 }

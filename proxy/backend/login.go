@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
+	"github.com/pgproxy/pgproxy/internal/cleantext"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgaddr"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
@@ -64,21 +65,21 @@ func (c *Connector) logInOnce(ctx context.Context, b cluster.Backend, t Term, wh
 	if t != nil { // a standby may be behind
 		before = c.accounts.known(as)
 	}
-	d, err := c.dial(ctx, b.Address, t)
+	way := c.route(b.Address, t)
+	d, err := way.dial(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("connect to backend %q: %w", b.Name, err)
 	}
-	conn := &Conn{Conn: d.Conn, Raw: d.raw, Protocol: pgwire.VersionLatest}
-	release := bound(ctx, d.raw)
-	err = conn.startup(startupParams(who, as), d.login(c.credential(b.Address, who, cred), as.User, auth.TrustMD5))
-	if err == nil && who.Replication == pgwire.ReplicationNone {
-		err = c.identify(ctx, conn, as, before)
-	}
-	if late := release(); late != nil {
-		err = late
-	}
+	var conn *Conn
+	_, err = way.logIn(ctx, d, func(d *dialed) error {
+		conn = &Conn{Conn: d.Conn, Raw: d.raw, Protocol: pgwire.VersionLatest}
+		err := conn.startup(startupParams(who, as), d.login(c.credential(b.Address, who, cred), as.User, auth.TrustMD5))
+		if err == nil && who.Replication == pgwire.ReplicationNone {
+			err = c.identify(ctx, conn, as, before)
+		}
+		return err
+	})
 	if err != nil {
-		_ = d.Close()
 		if refused, ok := errors.AsType[*pgwire.ServerError](err); ok {
 			refused.Backend = b.Name
 			return nil, refused
@@ -126,11 +127,7 @@ func (c *Conn) startup(params []pgwire.Parameter, login *auth.Login) error {
 				}
 			}
 		case pgwire.ErrorResponse:
-			return &pgwire.ServerError{
-				Raw:     pgwire.AppendMessage(nil, typ, body),
-				Code:    string(pgwire.ErrorField(body, 'C')),
-				Message: string(pgwire.ErrorField(body, 'M')),
-			}
+			return refusal(body)
 		case pgwire.NoticeResponse:
 			if len(c.Notices)+len(body) < maxLoginNotices {
 				c.Notices = pgwire.AppendMessage(c.Notices, typ, body)
@@ -152,6 +149,15 @@ func (c *Conn) startup(params []pgwire.Parameter, login *auth.Login) error {
 				return err
 			}
 		}
+	}
+}
+
+// refusal returns the error for the body of an ErrorResponse to a login.
+func refusal(body []byte) *pgwire.ServerError {
+	return &pgwire.ServerError{
+		Raw:     pgwire.AppendMessage(nil, pgwire.ErrorResponse, body),
+		Code:    string(pgwire.ErrorField(body, 'C')),
+		Message: cleantext.Message(string(pgwire.ErrorField(body, 'M'))),
 	}
 }
 

@@ -215,7 +215,7 @@ func TestHandshakeEndsWithTheTerm(t *testing.T) {
 		_, _ = io.Copy(io.Discard, conn)
 	})
 	c := withTLS(t, TLSConfig{Mode: SSLRequire})
-	if _, err := c.dial(t.Context(), f.Address, term); !errors.Is(err, term.why) {
+	if _, err := c.route(f.Address, term).dial(t.Context()); !errors.Is(err, term.why) {
 		t.Errorf("error %v", err)
 	}
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgaddr"
+	"github.com/pgproxy/pgproxy/internal/pgprobe"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
@@ -38,6 +39,7 @@ type monitor struct {
 	defaults func() (*pgx.ConnConfig, error) // read once: the files that libpq knows are looked for
 	guests   sync.Map                        // database -> *guest
 	refusal  atomic.Pointer[string]          // see MonitorRefusal
+	major    atomic.Int64                    // see ServerMajor
 
 	mu struct {
 		sync.Mutex
@@ -228,13 +230,9 @@ func (m *monitor) connectAs(ctx context.Context, who *Identity, b cluster.Backen
 	}
 	if who != nil {
 		config.User = who.User
-		config.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
-			conn, err := m.to.dial(ctx, b.Address, t)
-			if err != nil {
-				return nil, err
-			}
-			return newDriverConn(conn, conn.login(m.to.credential(b.Address, who, who.Credential), who.User, auth.TrustMD5)), nil
-		}
+		m.to.route(b.Address, t).drive(&config.Config, func(d *dialed) *auth.Login {
+			return d.login(m.to.credential(b.Address, who, who.Credential), who.User, auth.TrustMD5)
+		})
 	}
 	config.ConnectTimeout = authQueryTimeout
 	config.RuntimeParams["search_path"] = "pg_catalog"
@@ -250,6 +248,7 @@ func (m *monitor) connectAs(ctx context.Context, who *Identity, b cluster.Backen
 	if err != nil {
 		return nil, err
 	}
+	m.noteVersion(conn.PgConn().ParameterStatus("server_version"))
 	return &MonitorConn{Conn: conn, to: m.to, address: b.Address, term: t, rules: rules}, nil
 }
 
@@ -269,6 +268,17 @@ func (c *Connector) MonitorRefusal() string {
 	}
 	return ""
 }
+
+// noteVersion records the major version in a server_version such as "16.2" or "18beta1".
+func (m *monitor) noteVersion(version string) {
+	digits := strings.TrimSuffix(version, strings.TrimLeft(version, "0123456789"))
+	if major, err := strconv.Atoi(digits); err == nil {
+		m.major.Store(int64(major))
+	}
+}
+
+// ServerMajor returns the major version of the server that the monitor has last logged in on, or 0.
+func (c *Connector) ServerMajor() int { return int(c.monitor.major.Load()) }
 
 // maxRooms bounds how often room is made for one login: others may be faster.
 const maxRooms = 3
@@ -312,13 +322,9 @@ func (m *monitor) config(address, database string, t Term) (*pgx.ConnConfig, err
 		"default_transaction_isolation": "read committed", // a standby refuses serializable, which an operator may have set for all
 	}
 	config.LookupFunc = func(context.Context, string) ([]string, error) { return []string{to.Host}, nil }
-	config.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
-		conn, err := m.to.dial(ctx, address, t)
-		if err != nil {
-			return nil, err
-		}
-		return newDriverConn(conn, conn.login(r.credential, r.monitor.User, r.monitor.RequireAuth.trust())), nil
-	}
+	config.MinProtocolVersion, config.MaxProtocolVersion = "3.0", "3.0" // see logInDriver
+	pgprobe.CleanFatalErrors(&config.Config)
+	m.to.route(address, t).drive(&config.Config, r.monitorLogin)
 	return config, nil
 }
 
@@ -334,12 +340,14 @@ func (c *Connector) ProbeConfig(address string) (*pgconn.Config, error) {
 	config.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return c.open(ctx, address, nil)
 	}
-	config.AfterNetConnect = func(ctx context.Context, _ *pgconn.Config, raw net.Conn) (net.Conn, error) {
-		conn, err := c.secure(ctx, raw, address, nil)
+	config.AfterNetConnect = func(ctx context.Context, config *pgconn.Config, raw net.Conn) (net.Conn, error) {
+		way := c.route(address, nil)
+		way.open = func(ctx context.Context) (net.Conn, error) { return config.DialFunc(ctx, "", "") } // the caller may have wrapped it
+		d, err := way.secure(ctx, raw)
 		if err != nil {
-			return raw, err // pgconn closes it
+			return raw, err // pgconn needs a connection to close
 		}
-		return newDriverConn(conn, conn.login(r.credential, r.monitor.User, r.monitor.RequireAuth.trust())), nil
+		return way.logInDriver(ctx, d, config, r.monitorLogin)
 	}
 	return &config.Config, nil
 }

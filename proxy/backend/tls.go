@@ -3,8 +3,8 @@ package backend
 import (
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 
 	"github.com/pgproxy/pgproxy/internal/certfile"
@@ -18,6 +18,7 @@ type serverTLS struct {
 	mode    SSLMode
 	cfg     TLSConfig
 	current atomic.Pointer[trust]
+	warned  sync.Map // the addresses of which the log has said that TLS failed
 }
 
 // trust is what is shown to servers, what is demanded of them, and the sessions with them
@@ -34,7 +35,7 @@ func newServerTLS(cfg TLSConfig) (*serverTLS, error) {
 	switch cfg.Mode {
 	case SSLDisable:
 		return s, nil
-	case SSLPrefer, SSLRequire:
+	case SSLAllow, SSLPrefer, SSLRequire:
 	case SSLVerifyCA, SSLVerifyFull:
 		if cfg.CAFile == "" {
 			return nil, fmt.Errorf("backend_tls.mode %s: backend_tls.ca_file is missing", cfg.Mode)
@@ -63,7 +64,7 @@ func (s *serverTLS) trust() (*trust, error) {
 		}
 		t.certs = []tls.Certificate{cert}
 	}
-	if s.mode != SSLPrefer && s.cfg.CAFile != "" {
+	if s.cfg.CAFile != "" {
 		if t.roots, err = certfile.LoadPool(s.cfg.CAFile); err != nil {
 			return nil, fmt.Errorf("load backend_tls.ca_file: %w", err)
 		}
@@ -90,8 +91,7 @@ func (s sessionsOf) Put(_ string, state *tls.ClientSessionState) {
 }
 
 // config returns what a handshake with that host demands, where the server is known by
-// address. As in libpq, mode require checks the chain when there is a CA file, and mode
-// prefer checks nothing.
+// address. As in libpq, every mode checks the chain if there is a CA file.
 func (s *serverTLS) config(address, host string) (*tls.Config, error) {
 	t, err := s.trust()
 	if err != nil {
@@ -101,25 +101,12 @@ func (s *serverTLS) config(address, host string) (*tls.Config, error) {
 		MinVersion: tls.VersionTLS12, ServerName: host, Certificates: t.certs, RootCAs: t.roots,
 		ClientSessionCache: sessionsOf{t.sessions, address}, DynamicRecordSizingDisabled: true,
 	}
+	config.InsecureSkipVerify = true // verifyServer replaces the standard library's check
 	if s.mode != SSLVerifyFull {
-		// The standard library knows only the check with the host's name.
-		config.InsecureSkipVerify = true
-		if roots := config.RootCAs; roots != nil {
-			config.VerifyConnection = func(state tls.ConnectionState) error { return verifyChain(state, roots) }
-		}
+		host = ""
+	}
+	if t.roots != nil {
+		config.VerifyConnection = func(state tls.ConnectionState) error { return verifyServer(state.PeerCertificates, t.roots, host) }
 	}
 	return config, nil
-}
-
-// verifyChain checks a server's certificate but not its name.
-func verifyChain(state tls.ConnectionState, roots *x509.CertPool) error {
-	if len(state.PeerCertificates) == 0 {
-		return errors.New("the server has no certificate")
-	}
-	opts := x509.VerifyOptions{Roots: roots, Intermediates: x509.NewCertPool()}
-	for _, cert := range state.PeerCertificates[1:] {
-		opts.Intermediates.AddCert(cert)
-	}
-	_, err := state.PeerCertificates[0].Verify(opts)
-	return err
 }

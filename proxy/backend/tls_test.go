@@ -36,7 +36,7 @@ func TestBackendTLSModes(t *testing.T) {
 		cert tls.Certificate
 		text string // of the error; "" none
 	}{
-		{"prefer takes any", SSLPrefer, a.File, unknown, ""},
+		{"prefer takes any without CA", SSLPrefer, "", unknown, ""},
 		{"require takes any without CA", SSLRequire, "", unknown, ""},
 		{"require checks with CA", SSLRequire, a.File, unknown, "unknown authority"},
 		{"verify-ca good", SSLVerifyCA, a.File, good, ""},

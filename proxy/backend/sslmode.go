@@ -1,0 +1,132 @@
+package backend
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+
+	"github.com/jackc/pgerrcode"
+
+	"github.com/pgproxy/pgproxy/internal/pgaddr"
+	"github.com/pgproxy/pgproxy/internal/pgwire"
+)
+
+// route is the way to one server. It decides whether a connection uses TLS, as libpq's sslmode does (PQconnectPoll):
+// the modes allow and prefer try again the other way, on a new connection. A Unix socket never uses TLS.
+type route struct {
+	to      *Connector
+	tls     *serverTLS
+	address string
+	term    Term // nil for a standby, and for connections that need no lease
+	open    func(context.Context) (net.Conn, error)
+}
+
+func (c *Connector) route(address string, t Term) *route {
+	return &route{
+		to: c, tls: c.rules.Load().tls, address: address, term: t,
+		open: func(ctx context.Context) (net.Conn, error) { return c.open(ctx, address, t) },
+	}
+}
+
+// dial opens a connection in the way that the mode tries first.
+func (r *route) dial(ctx context.Context) (*dialed, error) {
+	raw, err := r.open(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return r.secure(ctx, raw)
+}
+
+// secure is dial for a connection that is already open. It takes over raw.
+func (r *route) secure(ctx context.Context, raw net.Conn) (*dialed, error) {
+	d, err := r.negotiate(ctx, raw, r.tls.mode != SSLDisable && r.tls.mode != SSLAllow)
+	if r.tls.mode != SSLPrefer || !errors.Is(err, errHandshake) || ctx.Err() != nil {
+		return d, err
+	}
+	d, again := r.redial(ctx, false)
+	if again != nil {
+		return nil, again
+	}
+	if _, warned := r.tls.warned.LoadOrStore(r.address, true); !warned {
+		r.to.deps.Log.Warn("TLS to a server failed; connecting without TLS, because backend_tls.mode is prefer", "address", r.address, "error", err)
+	}
+	return d, nil
+}
+
+// redial opens another connection, with TLS or without.
+func (r *route) redial(ctx context.Context, encrypt bool) (*dialed, error) {
+	raw, err := r.open(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return r.negotiate(ctx, raw, encrypt)
+}
+
+// negotiate requests TLS on raw if encrypt is set. It closes raw after an error.
+func (r *route) negotiate(ctx context.Context, raw net.Conn, encrypt bool) (d *dialed, err error) {
+	defer func() {
+		if err != nil {
+			_ = raw.Close()
+		}
+	}()
+	to, err := pgaddr.Parse(r.address)
+	if err != nil {
+		return nil, err
+	}
+	if to.Network == "unix" || !encrypt {
+		return &dialed{Conn: raw, raw: raw, proven: to.Network == "unix"}, nil
+	}
+	ctx, release := within(ctx, r.term)
+	defer release()
+	return r.tls.secure(ctx, raw, r.to.deps.BelowTLS, r.address, to.Host)
+}
+
+// logIn calls try, which logs in on a connection, and takes over d. If the server refuses the authentication and the mode
+// has a second way, logIn calls try again. It returns the connection that is logged in.
+func (r *route) logIn(ctx context.Context, d *dialed, try func(*dialed) error) (*dialed, error) {
+	first := attempt(ctx, d, try)
+	if first == nil {
+		return d, nil
+	}
+	encrypt := r.tls.mode == SSLAllow && !d.proven // without TLS, only a Unix socket is proven
+	if !pgerrcode.IsInvalidAuthorizationSpecification(refusalCode(first)) || !encrypt && (r.tls.mode != SSLPrefer || !d.encrypted) {
+		return nil, first
+	}
+	d, err := r.redial(ctx, encrypt)
+	switch {
+	case errors.Is(err, errNoTLS):
+		return nil, first
+	case err != nil:
+		return nil, fmt.Errorf("%w; in the second attempt: %w", first, err)
+	}
+	switch err := attempt(ctx, d, try); {
+	case err == nil:
+		return d, nil
+	case refusalCode(err) == pgerrcode.InvalidAuthorizationSpecification: // pg_hba.conf has no second way, so the first error says more
+		return nil, first
+	default:
+		return nil, err
+	}
+}
+
+// attempt calls try within ctx. It closes d after an error.
+func attempt(ctx context.Context, d *dialed, try func(*dialed) error) error {
+	release := bound(ctx, d.raw)
+	err := try(d)
+	if late := release(); late != nil {
+		err = late
+	}
+	if err != nil {
+		_ = d.Close()
+	}
+	return err
+}
+
+// refusalCode returns the SQLSTATE with which a server has refused a login, or "" for another error.
+func refusalCode(err error) string {
+	if refused, ok := errors.AsType[*pgwire.ServerError](err); ok {
+		return refused.Code
+	}
+	return ""
+}
