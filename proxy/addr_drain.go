@@ -77,6 +77,12 @@ func (s *Server) Leave(addr netip.Addr) {
 			told.Go(func() { cs.end(cs.whyEnded) })
 		}
 	}
+	for _, k := range s.sessions.consoles.list() {
+		if arrival(k.client) == addr {
+			k.end(errShutdown)
+			told.Go(func() { <-k.ended })
+		}
+	}
 	all := make(chan struct{})
 	go func() {
 		defer close(all)

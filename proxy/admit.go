@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
+	"github.com/pgproxy/pgproxy/internal/cleantext"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/admission"
@@ -122,7 +123,11 @@ func (c *startingConn) Secure(ctx context.Context, config *tls.Config, read []by
 func (s *Server) takeOver(ctx context.Context, a *admission.Client) (serve func(inTurn bool), err error) {
 	conn := a.Conn.(*startingConn)
 	k := conn.socket
-	c := &client{ClientInfo: a.ClientInfo, conn: k, raw: k, sock: k, loop: conn.loop, application: a.AppName}
+	c := &client{ClientInfo: a.ClientInfo, conn: k, raw: k, sock: k, loop: conn.loop, application: a.AppName, sentName: a.SentAppName()}
+	if c.sentName != c.AppName && s.connector.ServerMajor() >= 16 {
+		c.AppName = cleantext.ApplicationName(c.sentName, true)
+		c.application = c.AppName
+	}
 	if s.cfg.Load().Pool.AddHost {
 		c.addHost()
 	}
@@ -141,6 +146,22 @@ func (s *Server) takeOver(ctx context.Context, a *admission.Client) (serve func(
 // admit counts an authenticated client, which is told that it is in when its session
 // begins.
 func (s *Server) admit(c *client) error {
+	if err := s.countIn(c); err != nil {
+		return err
+	}
+	c.renames = s.sessions.statements != nil && c.names()
+	if c.renames && c.SentAppName() != c.AppName { // the session compares it with the name that the server reports
+		c.setAppName(c.AppName)
+	}
+	c.Unsent = pgwire.AppendAuthentication(c.Unsent, pgwire.AuthOK, nil)
+	return nil
+}
+
+// countIn counts a client, or returns the error for the limit that it would exceed.
+func (s *Server) countIn(c *client) error {
+	if c.Console {
+		return s.admitConsole()
+	}
 	if s.clients.Add(1) > int64(s.cfg.Load().Listen.MaxClients) {
 		s.clients.Add(-1)
 		return &pgError{Code: pgerrcode.TooManyConnections, Message: "pgproxy: sorry, too many clients already"}
@@ -153,8 +174,6 @@ func (s *Server) admit(c *client) error {
 		s.clients.Add(-1)
 		return err
 	}
-	c.renames = s.sessions.statements != nil && c.names()
-	c.Unsent = pgwire.AppendAuthentication(c.Unsent, pgwire.AuthOK, nil)
 	return nil
 }
 
@@ -217,6 +236,10 @@ func (s *Server) sessionEnded(c *client) {
 
 // countOut counts out a client that was admitted.
 func (s *Server) countOut(c *client) {
+	if c.Console {
+		s.sessions.consoles.admitted.Add(-1)
+		return
+	}
 	s.sessions.counts.leave(c.User, c.Database)
 	s.clients.Add(-1)
 }

@@ -2,10 +2,13 @@ package proxy
 
 import (
 	"cmp"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
@@ -59,5 +62,38 @@ func TestApplicationsShareConnections(t *testing.T) {
 	}
 	if n := len(l.pools.Conns()); n != 1 {
 		t.Errorf("%d server connections, want 1", n)
+	}
+}
+
+// TestApplicationNameIsCleaned compares the name that operators and clients see with the one that PostgreSQL shows without
+// pgproxy. In transaction mode the clients share one server connection.
+func TestApplicationNameIsCleaned(t *testing.T) {
+	const seen = "SELECT application_name FROM pg_stat_activity WHERE pid = pg_backend_pid()"
+	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1 })
+	connectAs := func(dsn, name string) *pgx.Conn {
+		config, err := pgx.ParseConfig(dsn)
+		if err != nil {
+			t.Fatal(err)
+		}
+		config.RuntimeParams["application_name"] = name
+		conn, err := pgx.ConnectConfig(t.Context(), config)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = conn.PgConn().Conn().Close() })
+		return conn
+	}
+	for _, name := range []string{"caf\xe9\x1b[31m", "two\nlines\x7f", "café", strings.Repeat("A", 9000), strings.Repeat("x", 62) + "é"} {
+		want := value(t, connectAs(l.pg.Primary().DSN(pgtest.AppDatabase, pgtest.AppUser), name), seen)
+		conn := connectAs(appDSN(l.Server, ""), name)
+		told := conn.PgConn().ParameterStatus("application_name")
+		if _, err := conn.Exec(t.Context(), "RESET ALL"); err != nil {
+			t.Fatal(err)
+		}
+		got, after := value(t, conn, seen), conn.PgConn().ParameterStatus("application_name")
+		listed := slices.ContainsFunc(l.Sessions(), func(s SessionInfo) bool { return s.Application == want })
+		if got != want || told != want || after != want || !listed {
+			t.Errorf("%.70q: the server has %q, the client was told %.70q and %.70q, listed: %v; want %q", name, got, told, after, listed, want)
+		}
 	}
 }

@@ -3,9 +3,7 @@ package proxy
 import (
 	"context"
 	"log/slog"
-	"maps"
 	"math"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,7 +19,9 @@ type catalogs struct {
 	// load reads a catalog, the same one again when nothing has changed. behind: a standby has
 	// answered, which may not have replayed the last DDL. It is called once at a time for a database.
 	load    func(ctx context.Context, database string) (cat *lb.Catalog, behind bool, err error)
-	refresh atomic.Int64 // a Duration
+	refresh atomic.Int64  // a Duration
+	memory  atomic.Int64  // balance.catalog_memory
+	grown   notify.Signal // set when a catalog has become larger, or memory smaller
 	log     *slog.Logger
 	wanted  chan *catalogOf // to run; full: the request is made again with the next statement
 	// watch is called now and then while a database is in use. true: a connection that listens for its
@@ -82,6 +82,9 @@ type catalogOf struct {
 	attempts atomic.Uint64 // to read it, with and without success
 	readings atomic.Uint64 // the attempts that succeeded
 
+	// reading is closed when the reading that is under way ends. It is nil if there is none.
+	reading atomic.Pointer[chan struct{}]
+
 	doubted notify.Signal // set when a session keeps a connection until the next attempt
 
 	mu struct {
@@ -125,9 +128,17 @@ const (
 
 func newCatalogs(cfg lb.Config, load func(context.Context, string) (*lb.Catalog, bool, error), log *slog.Logger) *catalogs {
 	c := &catalogs{load: load, log: log, wanted: make(chan *catalogOf, 256), watch: func(*catalogOf) bool { return false }, forgotten: func(string) {}}
-	c.refresh.Store(int64(cfg.CatalogRefresh))
+	c.grown = notify.NewSignal()
+	c.configure(cfg)
 	c.mu.byDatabase = make(map[string]*catalogOf)
 	return c
+}
+
+// configure puts the section balance in force.
+func (c *catalogs) configure(cfg lb.Config) {
+	c.refresh.Store(int64(cfg.CatalogRefresh))
+	c.memory.Store(int64(cfg.CatalogMemory))
+	c.grown.Set()
 }
 
 // of returns the catalog of a database, which is read when somebody wants it.
@@ -268,19 +279,16 @@ func (d *catalogOf) unproven() trust {
 	return trustAge
 }
 
-// run reads catalogs until ctx ends, and forgets those that nobody uses.
+// run reads catalogs until ctx ends.
 func (c *catalogs) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	loads := make(chan struct{}, maxCatalogLoads)
-	sweep := time.NewTicker(time.Minute)
-	defer sweep.Stop()
+	wg.Go(func() { c.limitMemory(ctx) })
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-sweep.C:
-			c.sweep()
 		case d := <-c.wanted:
 			wg.Go(func() { // one for each database at most
 				if !d.pause(ctx) {
@@ -294,23 +302,6 @@ func (c *catalogs) run(ctx context.Context) {
 				case <-ctx.Done():
 				}
 			})
-		}
-	}
-}
-
-// sweep forgets the catalogs of databases that nobody has used for a while: each takes megabytes.
-func (c *catalogs) sweep() {
-	c.mu.Lock()
-	all := slices.Collect(maps.Values(c.mu.byDatabase))
-	c.mu.Unlock()
-	for _, d := range all {
-		if d.known.Load().catalog == nil || !d.unused() || d.queued.Swap(true) {
-			continue
-		}
-		d.forget()
-		d.queued.Store(false)
-		if !d.unused() { // somebody has come meanwhile
-			d.want()
 		}
 	}
 }
@@ -383,7 +374,11 @@ func (c *catalogs) update(ctx context.Context, d *catalogOf) {
 	within, done := context.WithTimeout(ctx, backend.CatalogTimeout)
 	defer done()
 	again, began := false, monotonic()
+	reading := make(chan struct{})
+	d.reading.Store(&reading)
 	cat, behind, err := c.load(within, d.database)
+	d.reading.Store(nil)
+	close(reading)
 	switch {
 	case err == nil:
 		d.failures = 0
@@ -429,6 +424,9 @@ func (d *catalogOf) loaded(cat *lb.Catalog, behind bool, changes, listening uint
 	}
 	if now != old {
 		d.change(now)
+	}
+	if cat.Size() > old.catalog.Size() {
+		d.all.grown.Set()
 	}
 	return !now.trust.outdated() && listening == d.mu.listening
 }

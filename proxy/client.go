@@ -6,7 +6,6 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
-	"unicode/utf8"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/admission"
@@ -27,7 +26,8 @@ type client struct {
 	loop *eventLoop
 	sock *socket
 
-	application string // what the client itself calls its application; see addHost
+	application string // the client's application_name, cleaned for operators, without the address of addHost
+	sentName    string // the same as the client has sent it, only for balance.redirects
 	// renames: a server connection that another application has opened will do, since
 	// the session gives its own name to each that it gets (transaction mode).
 	renames bool
@@ -59,15 +59,16 @@ func (c *client) addHost() {
 	}
 	if c.AppName != "" {
 		const between = " - "
-		end := min(len(c.AppName), pgwire.MaxName-len(between)-len(host))
-		for end > 0 && end < len(c.AppName) && !utf8.RuneStart(c.AppName[end]) { // half a letter is none
-			end--
-		}
-		host = c.AppName[:end] + between + host
+		host = c.AppName[:min(len(c.AppName), pgwire.MaxName-len(between)-len(host))] + between + host
 	}
-	c.AppName = host
+	c.setAppName(host)
+}
+
+// setAppName replaces the application_name that the servers get.
+func (c *client) setAppName(name string) {
+	c.AppName = name
 	c.Params = slices.DeleteFunc(slices.Clone(c.Params), isApplicationName)
-	c.Params = append(c.Params, pgwire.Parameter{Name: "application_name", Value: host})
+	c.Params = append(c.Params, pgwire.Parameter{Name: "application_name", Value: name})
 }
 
 // names reports that application_name is what the startup parameter of that name says:

@@ -58,6 +58,7 @@ func (c connectionCollector) Collect(ch chan<- prometheus.Metric) {
 	for state := stateIdle; state <= stateInTransaction; state++ {
 		states[state.String()] = 0
 	}
+	states[stateIdle.String()] = len(sh.consoles.list())
 	pinned := make(map[string]int)
 	for _, s := range sh.all() {
 		states[s.state.Load().String()]++

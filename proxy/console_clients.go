@@ -1,12 +1,18 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"os"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/jackc/pgerrcode"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/console"
@@ -15,23 +21,62 @@ import (
 // consoleDatabase is the name under which clients find PgBouncer's console.
 const consoleDatabase = "pgbouncer"
 
+const (
+	// maxConsoleClients bounds the clients of the console. They do not count for listen.max_clients or limits, since
+	// monitoring has to work when those are reached.
+	maxConsoleClients = 100
+	// reservedConsoleClients is how many of them may use the reserve of file descriptors.
+	reservedConsoleClients = 4
+)
+
+var errConsoleFull = &pgError{
+	Code: pgerrcode.TooManyConnections, Message: fmt.Sprintf("pgproxy: too many clients in PgBouncer's console: at most %d at a time", maxConsoleClients),
+}
+
 // consoles are the clients of PgBouncer's console.
 type consoles struct {
-	mu      sync.Mutex
-	clients map[*client]consoleClient
-	over    bool
+	admitted atomic.Int64 // clients from their admission to the end of their session
+
+	mu struct {
+		sync.Mutex
+		byID map[uint64]*consoleClient
+		over bool // pgproxy is shutting down
+	}
 }
 
+// consoleClient is the session of one such client.
 type consoleClient struct {
-	id    uint64
-	began time.Time
+	*client
+	id       uint64
+	began    time.Time
+	lastShow atomic.Int64            // monotonic time of its last SHOW command, or of its start
+	why      atomic.Pointer[pgError] // set when the session is to end
+	ended    chan struct{}           // closed when it has ended
 }
 
-// serveConsole answers a client of PgBouncer's console until it leaves, pgproxy stops, or ctx ends.
+// admitConsole counts an authenticated client of the console.
+func (s *Server) admitConsole() error {
+	var err error
+	switch n := s.sessions.consoles.admitted.Add(1); {
+	case n > maxConsoleClients:
+		err = errConsoleFull
+	case n > reservedConsoleClients && s.sockets() > int(s.clientSockets.Load()):
+		err = errFewDescriptors
+	default:
+		return nil
+	}
+	s.sessions.consoles.admitted.Add(-1)
+	return err
+}
+
+// serveConsole answers a client of PgBouncer's console until it leaves, its session is ended, or ctx ends.
 func (s *Server) serveConsole(ctx context.Context, c *client) error {
 	defer context.AfterFunc(ctx, func() { _ = c.raw.Close() })()
-	s.consoles.enter(c, s.sessions.lastID.Add(1))
-	defer s.consoles.leave(c)
+	k := &consoleClient{client: c, id: s.sessions.lastID.Add(1), began: time.Now(), ended: make(chan struct{})}
+	defer close(k.ended)
+	k.lastShow.Store(monotonic())
+	s.sessions.consoles.enter(k)
+	defer s.sessions.consoles.leave(k)
 	s.sessions.logins.loggedIn(c, nil)
 	var out []byte
 	for _, p := range console.Parameters {
@@ -41,46 +86,69 @@ func (s *Server) serveConsole(ctx context.Context, c *client) error {
 	if err := c.tell(pgwire.AppendReadyForQuery(out, pgwire.TxIdle)); err != nil {
 		return err
 	}
-	err := console.Serve(c.conn, s.consoleRows)
-	if errors.Is(err, os.ErrDeadlineExceeded) {
-		c.tellLast(errShutdown.Encode(pgwire.SeverityFatal))
+	err := console.Serve(c.conn, func(show string) [][]any {
+		k.lastShow.Store(monotonic())
+		return s.consoleRows(show)
+	})
+	if why := k.why.Load(); why != nil && errors.Is(err, os.ErrDeadlineExceeded) {
+		c.tellLast(why.Encode(pgwire.SeverityFatal))
 	}
 	return err
 }
 
-func (k *consoles) enter(c *client, id uint64) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.clients == nil {
-		k.clients = make(map[*client]consoleClient)
-	}
-	k.clients[c] = consoleClient{id, time.Now()}
-	if k.over {
-		endRead(c)
+// end ends the session with that error. A response that is being sent gets another second.
+func (k *consoleClient) end(why *pgError) {
+	if k.why.CompareAndSwap(nil, why) {
+		_ = k.raw.SetWriteDeadline(time.Now().Add(time.Second))
+		_ = k.raw.SetReadDeadline(time.Unix(1, 0))
 	}
 }
 
-func (k *consoles) leave(c *client) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	delete(k.clients, c)
-}
+// idle returns the time since the client's last command.
+func (k *consoleClient) idle() time.Duration { return time.Duration(monotonic() - k.lastShow.Load()) }
 
-// shutDown ends all clients that are not being answered, and the others then.
-func (k *consoles) shutDown() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.over = true
-	for c := range k.clients {
-		endRead(c)
+func (all *consoles) enter(k *consoleClient) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if all.mu.byID == nil {
+		all.mu.byID = make(map[uint64]*consoleClient)
+	}
+	all.mu.byID[k.id] = k
+	if all.mu.over {
+		k.end(errShutdown)
 	}
 }
 
-// endRead ends the wait for what a client sends next.
-func endRead(c *client) { _ = c.raw.SetReadDeadline(time.Unix(1, 0)) }
+func (all *consoles) leave(k *consoleClient) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	delete(all.mu.byID, k.id)
+}
 
-func (k *consoles) list() map[*client]consoleClient {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return maps.Clone(k.clients)
+// kill ends the session with that ID, and reports whether there is one.
+func (all *consoles) kill(id uint64) bool {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	k := all.mu.byID[id]
+	if k != nil {
+		k.end(errKilled)
+	}
+	return k != nil
+}
+
+// shutDown ends all sessions, and those that begin later.
+func (all *consoles) shutDown() {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	all.mu.over = true
+	for _, k := range all.mu.byID {
+		k.end(errShutdown)
+	}
+}
+
+// list returns the sessions in the order of their start.
+func (all *consoles) list() []*consoleClient {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	return slices.SortedFunc(maps.Values(all.mu.byID), func(a, b *consoleClient) int { return cmp.Compare(a.id, b.id) })
 }

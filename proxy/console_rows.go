@@ -16,7 +16,7 @@ import (
 )
 
 // consoleRows answers PgBouncer's SHOW commands. What a value means is in docs/moving.md; 0 and "" stand for what pgproxy
-// does not have.
+// does not have, and so does a response without rows.
 func (s *Server) consoleRows(show string) [][]any {
 	switch show {
 	case "POOLS":
@@ -25,6 +25,8 @@ func (s *Server) consoleRows(show string) [][]any {
 		return s.consoleClients()
 	case "SERVERS":
 		return s.consoleServers()
+	case "SOCKETS", "ACTIVE_SOCKETS":
+		return s.consoleSockets(show == "ACTIVE_SOCKETS")
 	case "STATS", "STATS_TOTALS", "STATS_AVERAGES", "TOTALS":
 		return s.consoleStats(show)
 	case "DATABASES":
@@ -121,7 +123,7 @@ func (s *Server) consolePools() (rows [][]any) {
 			int(p.longest / time.Second), int(p.longest % time.Second / time.Microsecond), mode, nil,
 		})
 	}
-	return append(rows, []any{consoleDatabase, consoleDatabase, len(s.consoles.list()), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, "statement", nil})
+	return append(rows, []any{consoleDatabase, consoleDatabase, len(s.sessions.consoles.list()), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, "statement", nil})
 }
 
 // consoleTime writes a time as PgBouncer does.
@@ -156,8 +158,8 @@ func (s *Server) consoleClients() (rows [][]any) {
 		}
 		row(cs.client, cs.id, state, cs.began, time.Now().Add(time.Duration(cs.activity().since-now)), waited, link)
 	}
-	for c, k := range s.consoles.list() {
-		row(c, k.id, "active", k.began, k.began, 0, "")
+	for _, k := range s.sessions.consoles.list() {
+		row(k.client, k.id, "active", k.began, time.Now().Add(-k.idle()), 0, "")
 	}
 	return rows
 }
@@ -201,6 +203,17 @@ func (s *Server) consoleServers() (rows [][]any) {
 			"S", c.User, c.Database, "none", does, host, port, "", 0, consoleTime(c.Created), consoleTime(since),
 			0, 0, 0, strconv.FormatUint(c.ID, 10), link, int(c.PID), "", application, 0, shortID(c.ID),
 		})
+	}
+	return rows
+}
+
+// consoleSockets returns the rows of CLIENTS and SERVERS, with zeros for the positions in PgBouncer's buffers.
+func (s *Server) consoleSockets(onlyActive bool) (rows [][]any) {
+	const state = 4 // the index of that column
+	for _, row := range slices.Concat(s.consoleClients(), s.consoleServers()) {
+		if !onlyActive || row[state] != "idle" {
+			rows = append(rows, append(row, 0, 0, 0, 0, 0, 0, 0))
+		}
 	}
 	return rows
 }
@@ -274,7 +287,7 @@ func (s *Server) consoleDatabases() (rows [][]any) {
 			bounds.MaxConnections, servers[name], bounds.MaxClients, clients[name], oneIf(s.sessions.paused.Load()), 0,
 		})
 	}
-	return append(rows, []any{consoleDatabase, nil, 0, consoleDatabase, consoleDatabase, 0, 0, 0, 0, "statement", nil, 0, 0, 0, len(s.consoles.list()), 0, 0})
+	return append(rows, []any{consoleDatabase, nil, 0, consoleDatabase, consoleDatabase, 0, 0, 0, 0, "statement", nil, 0, 0, 0, len(s.sessions.consoles.list()), 0, 0})
 }
 
 func (s *Server) consoleUsers() (rows [][]any) {
@@ -283,7 +296,7 @@ func (s *Server) consoleUsers() (rows [][]any) {
 		clients[key.user] += p.clients + p.waiting
 		servers[key.user] += p.open()
 	}
-	for c := range s.consoles.list() {
+	for _, c := range s.sessions.consoles.list() {
 		clients[c.User]++
 	}
 	for _, name := range slices.Sorted(maps.Keys(clients)) {
@@ -307,7 +320,7 @@ func (s *Server) consoleLists() [][]any {
 		{"pools", len(s.consolePools())},
 		{"peer_pools", 0},
 		{"free_clients", 0},
-		{"used_clients", int(s.clients.Load())},
+		{"used_clients", int(s.clients.Load() + s.sessions.consoles.admitted.Load())},
 		{"login_clients", s.sessions.starting()},
 		{"free_servers", 0},
 		{"used_servers", servers},
@@ -340,6 +353,7 @@ func settings(cfg *Config) []setting {
 		{"default_pool_size", strconv.Itoa(cfg.Pool.Size), false},
 		{"listen_addr", address.Host, true},
 		{"listen_port", address.Port, true},
+		{"log_pooler_errors", "1", true}, // check_postgres recognizes the response by this row
 		{"max_client_conn", strconv.Itoa(cfg.Listen.MaxClients), false},
 		{"max_db_connections", "0", false}, // limits has what is bounded
 		{"max_prepared_statements", strconv.Itoa(cfg.Pool.Statements), false},

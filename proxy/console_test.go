@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 
@@ -57,7 +58,8 @@ func TestConsoleAnswers(t *testing.T) {
 	d.add(statQueries, 123_456_789)
 	d.spent(statQueryTime, 0, 5_000_000)
 	conn := connect(t, dsn(s.Addr(), "stats", "x", "pgbouncer", ""))
-	for _, what := range []string{"pools", "CLIENTS;", "servers", "STATS", "STATS_TOTALS", "STATS_AVERAGES", "TOTALS", "DATABASES", "LISTS", "CONFIG", "VERSION", "USERS", "STATE", "client_encoding"} {
+	empty := []string{"servers", "MEM", "DNS_HOSTS", "DNS_ZONES", "PEERS", "PEER_POOLS"}
+	for _, what := range []string{"pools", "CLIENTS;", "servers", "STATS", "STATS_TOTALS", "STATS_AVERAGES", "TOTALS", "DATABASES", "LISTS", "CONFIG", "VERSION", "USERS", "STATE", "SOCKETS", "ACTIVE_SOCKETS", "MEM", "DNS_HOSTS", "DNS_ZONES", "PEERS", "PEER_POOLS", "client_encoding"} {
 		for _, mode := range []pgx.QueryExecMode{pgx.QueryExecModeCacheStatement, pgx.QueryExecModeExec, pgx.QueryExecModeSimpleProtocol} {
 			rows, err := conn.Query(t.Context(), "SHOW "+what, mode)
 			if err != nil {
@@ -69,7 +71,7 @@ func TestConsoleAnswers(t *testing.T) {
 					t.Errorf("SHOW %s: %v", what, err)
 				}
 			}
-			if rows.Err() != nil || n == 0 && what != "servers" {
+			if rows.Err() != nil || n == 0 && !slices.Contains(empty, what) {
 				t.Errorf("SHOW %s: %d rows, %v", what, n, rows.Err())
 			}
 		}
@@ -93,6 +95,82 @@ func TestConsoleAnswers(t *testing.T) {
 	if _, err := conn.Exec(t.Context(), "SHOW VERSION"); err == nil {
 		t.Error("the console goes on behind the end of pgproxy")
 	}
+}
+
+// TestConsoleSessions checks that an operator sees and ends the sessions of the console, and that names are shown clean.
+func TestConsoleSessions(t *testing.T) {
+	s, _ := serveConsole(t, false)
+	s.sessions.databases.of("caf\xe9\x1b[31m", 0)
+	conn := connect(t, dsn(s.Addr(), "stats", "x", "pgbouncer", ""))
+	results, err := conn.PgConn().Exec(t.Context(), "SHOW STATS").ReadAll()
+	if err != nil || string(results[0].Rows[0][0]) != "caf??[31m" {
+		t.Fatalf("SHOW STATS: %+v, %v", results, err)
+	}
+	all := s.Sessions()
+	if len(all) != 1 || all[0].User != "stats" || all[0].Database != "pgbouncer" || all[0].State != "idle" {
+		t.Fatalf("sessions: %+v", all)
+	}
+	if err := s.Kill(all[0].ID); err != nil {
+		t.Fatal(err)
+	}
+	wantCode(t, conn.PgConn().WaitForNotification(t.Context()), pgerrcode.AdminShutdown) // a killed session
+
+	conn = connect(t, dsn(s.Addr(), "stats", "x", "pgbouncer", ""))
+	long := "SHOW " + strings.Repeat("x", 1<<20)
+	_, err = conn.PgConn().Exec(t.Context(), long).ReadAll()
+	wantCode(t, err, pgerrcode.ProgramLimitExceeded)
+	wantCode(t, conn.PgConn().ExecParams(t.Context(), long, nil, nil, nil, nil).Read().Err, pgerrcode.ProgramLimitExceeded)
+	if _, err := conn.Exec(t.Context(), "SHOW VERSION"); err != nil {
+		t.Errorf("after a command that is too long: %v", err)
+	}
+}
+
+// TestConsoleHasItsOwnLimit checks that the console's clients are bounded although max_clients does not count them.
+func TestConsoleHasItsOwnLimit(t *testing.T) {
+	s, _ := serveConsole(t, false)
+	s.sessions.consoles.admitted.Add(maxConsoleClients - 1)
+	connect(t, dsn(s.Addr(), "stats", "x", "pgbouncer", ""))
+	_, err := pgconn.Connect(t.Context(), dsn(s.Addr(), "stats", "x", "pgbouncer", ""))
+	wantCode(t, err, pgerrcode.TooManyConnections) // one client too many
+}
+
+// TestConsoleWhenNeeded logs in at max_clients while the server is down.
+func TestConsoleWhenNeeded(t *testing.T) {
+	const user = "stats"
+	l := newLeased(t, 0, func(cfg *Config, _ *Server) {
+		cfg.Auth.StatsUsers, cfg.Auth.Cache = []string{user}, 0
+		cfg.Listen.MaxClients, cfg.Limits = 1, []LimitConfig{{MaxClients: 1}}
+	})
+	l.exec("h1", "postgres", "CREATE ROLE stats LOGIN PASSWORD 'secret'")
+	l.lookUpConsoleRole(t.Context(), auth.AccountName{User: user, Database: consoleDatabase}) // the next look is 10 s away
+	l.client()
+	_, err := pgconn.Connect(t.Context(), appDSN(l.Server, ""))
+	wantCode(t, err, pgerrcode.TooManyConnections) // a second client
+	connect(t, dsn(l.Addr(), user, "secret", "pgbouncer", ""))
+
+	if err := l.pg.Primary().Stop(t.Context(), pgtest.StopFast); err != nil {
+		t.Fatal(err)
+	}
+	_, err = pgconn.Connect(t.Context(), dsn(l.Addr(), user, "wrong", "pgbouncer", ""))
+	wantCode(t, err, pgerrcode.InvalidPassword) // a wrong password
+	_, err = pgconn.Connect(t.Context(), dsn(l.Addr(), user, "secret", "postgres", ""))
+	wantCode(t, err, pgerrcode.CannotConnectNow) // another database
+
+	results, err := connect(t, dsn(l.Addr(), user, "secret", "pgbouncer", "")).PgConn().Exec(t.Context(), "SHOW CONFIG").ReadAll()
+	if err != nil || !slices.ContainsFunc(results[0].Rows, func(row [][]byte) bool { return string(row[0]) == "log_pooler_errors" }) {
+		t.Errorf("SHOW CONFIG lacks the row that check_postgres looks for: %v", err)
+	}
+}
+
+// TestConsoleRolesAreLookedUpInAdvance checks that no login is needed before an outage.
+func TestConsoleRolesAreLookedUpInAdvance(t *testing.T) {
+	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Auth.StatsUsers = []string{pgtest.AppUser} })
+	eventually(t, "the role is known", func() error {
+		if l.consoleRoles.get(pgtest.AppUser) == nil {
+			return errors.New("it was not looked up")
+		}
+		return nil
+	})
 }
 
 // wantCounted asks the console about the clients of the test's database, who have run that many statements outside of

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,7 +13,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/shellquote"
 	"github.com/pgproxy/pgproxy/proxy/backend"
 )
 
@@ -47,6 +44,8 @@ type ddlWatch struct {
 	wanted  chan *catalogOf
 	last    atomic.Uint64 // connection
 
+	warnedFull atomic.Bool // the log has said that more than maxWatched databases are in use
+
 	mu struct {
 		sync.Mutex
 		lacks map[string]watchLack                   // by database
@@ -62,16 +61,6 @@ type ddlListener struct {
 	next  func(ctx context.Context) (told string, err error)
 	close func()
 }
-
-// watchLack is why nobody tells of the DDL of a database.
-type watchLack uint8
-
-const (
-	lackNothing watchLack = iota
-	lackTrigger           // the event trigger is missing, disabled or somebody else's
-	lackConnect           // the monitor role may not connect
-	lackPlace             // maxWatched others are in use
-)
 
 func newDDLWatch(open func(ctx context.Context, database string) (*ddlListener, error), c Cluster, needed func() bool, user func() string, log *slog.Logger) *ddlWatch {
 	w := &ddlWatch{open: open, changed: c.Changed, needed: needed, user: user, log: log, wanted: make(chan *catalogOf, maxWatched)}
@@ -235,56 +224,6 @@ func (w *ddlWatch) listen(ctx context.Context, d *catalogOf) (listened bool, err
 			return true, errUnused
 		}
 	}
-}
-
-// lacks notes what is missing for a database to be watched, and logs it when it is another
-// thing than before.
-func (w *ddlWatch) lacks(database string, lack watchLack) {
-	w.mu.Lock()
-	before, known := w.mu.lacks[database]
-	w.mu.lacks[database] = lack
-	w.mu.Unlock()
-	switch {
-	case before == lack && known:
-	case lack == lackNothing:
-		w.log.Info("schema changes are told of", "database", database)
-	default:
-		w.log.Warn(w.explain(database, lack))
-	}
-}
-
-// notices says for each database what is missing.
-func (w *ddlWatch) notices() []string {
-	w.mu.Lock()
-	lacks := maps.Clone(w.mu.lacks)
-	w.mu.Unlock()
-	var all []string
-	for _, database := range slices.Sorted(maps.Keys(lacks)) {
-		if lack := lacks[database]; lack != lackNothing {
-			all = append(all, w.explain(database, lack))
-		}
-	}
-	return all
-}
-
-// explain says what is missing, what it costs and what an administrator can do.
-func (w *ddlWatch) explain(database string, lack watchLack) string {
-	run := "pgproxy setup-sql --trigger-only"
-	if user := w.user(); user != "pgproxy" {
-		run += " --user " + shellquote.Word(user)
-	}
-	run += " | psql -h PRIMARY -U postgres -d " + shellquote.Word(database)
-	const cost = "; until then server connections are reset after each write, and the catalog is read every 10 s"
-	switch lack {
-	case lackTrigger:
-		return fmt.Sprintf("database %q does not tell of schema changes: a superuser must run: %s%s", database, run, cost)
-	case lackConnect:
-		return fmt.Sprintf("the monitor role may not connect to database %q (GRANT CONNECT): a superuser must run: %s%s", database, run, cost)
-	case lackPlace:
-		return fmt.Sprintf("schema changes in database %q are not listened for: %d others are in use%s", database, maxWatched, cost)
-	case lackNothing:
-	}
-	return ""
 }
 
 // openDDLListener opens a connection of the monitor to the primary that listens for DDL.

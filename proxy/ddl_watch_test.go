@@ -331,3 +331,21 @@ func TestDroppedDatabase(t *testing.T) {
 		}
 	})
 }
+
+// TestNoticesOfManyDatabases checks that databases with the same lack share a notice, and that names are shown clean.
+func TestNoticesOfManyDatabases(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWatchTest(t)
+		w.complete.Store(false)
+		w.use("x\x1b[31m\nwarning: forged")
+		if n := w.notices(); len(n) != 1 || strings.ContainsAny(n[0], "\x1b\n") {
+			t.Errorf("notices: %q", n)
+		}
+		for i := range 99 {
+			w.use(fmt.Sprint("d", i))
+		}
+		if n := w.notices(); len(n) != 2 || !strings.Contains(n[0], "16 databases") || !strings.Contains(n[1], "84 databases") {
+			t.Errorf("notices: %q", n)
+		}
+	})
+}

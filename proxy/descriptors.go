@@ -41,7 +41,9 @@ func (d descriptors) forClients() int { return d.limit - 2*d.reserve }
 func (d descriptors) forServers() int { return d.limit - d.reserve }
 
 // sockets counts those of authenticated clients and of their connections to servers.
-func (s *Server) sockets() int { return int(s.clients.Load()) + s.pools.Open() }
+func (s *Server) sockets() int {
+	return int(s.clients.Load()+s.sessions.consoles.admitted.Load()) + s.pools.Open()
+}
 
 // crowded reports that a further client may only come in the place of one that has not authenticated yet. It is
 // called for each client that is accepted.

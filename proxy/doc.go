@@ -17,7 +17,8 @@
 // # Goroutines
 //
 //	name                owner of                      fed by                       ends when
-//	Server.Run          the stop of all others        its context                  all others have ended
+//	Server.Run          the stop of all others, the   its context, a timer         all others have ended
+//	                    lookups of consoleRoles
 //	eventLoop.Run       the listeners it watches, the epoll, Post                  after the last session
 //	                    startups and the reading of
 //	                    its clients and servers
@@ -26,14 +27,15 @@
 //	attach, endLinger,  one step of a session that    the session's core           the step is done; the session waits
 //	awaitSamples,       may wait                                                   for them
 //	checkShutdown,
-//	closeUnsuitable
+//	closeUnsuitable,
+//	holdsVacuum
 //	shownRounds.run     the questions about one       sessions that move from it   no session asks
 //	                    standby                       to the primary
 //	awaitClientClose    the connection of a client    the end of its session       the client has closed it, or after
 //	                    that still sends                                           lingerTime; the session waits for it
 //	serveReplication    one direction of a            the client's bytes           either side is gone
 //	                    replication client
-//	serveConsole        a client of PgBouncer's       its messages                 it leaves, or pgproxy stops
+//	serveConsole        a client of PgBouncer's       its messages                 it leaves, is killed, or pgproxy stops
 //	                    console
 //	stallWatch.run      the CPU time of the loops     a timer                      after the last session
 //	databaseStats.run   the counters of a minute ago  a timer                      after the last session
@@ -47,6 +49,7 @@
 //	loginLog.run        the log's lines on clients    logins and the ends of       after the last session
 //	                                                  sessions
 //	catalogs.run        who reads each catalog        sessions that miss one       after the last session
+//	limitMemory         which catalogs are dropped    a timer, larger catalogs     catalogs.run ends
 //	ddlWatch.run        one connection for each       databases in use, the        after the last session
 //	                    database, which listens       event trigger's word
 //	                    for DDL

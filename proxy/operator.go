@@ -1,18 +1,21 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/cleantext"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// SessionInfo describes a client's session for operators.
+// SessionInfo describes a client's session for operators. Its texts have no control characters.
 type SessionInfo struct {
 	ID                          uint64
 	Client                      string // its address; [local] for a Unix socket
@@ -26,8 +29,8 @@ type SessionInfo struct {
 	Pinned                      []session.Pin
 }
 
-// Sessions describes all sessions, in the order of their start. Replication clients
-// are none.
+// Sessions describes all sessions, in the order of their start. Clients of PgBouncer's console are among
+// them; replication clients are not.
 func (s *Server) Sessions() []SessionInfo {
 	var all []SessionInfo
 	now := monotonic()
@@ -40,11 +43,18 @@ func (s *Server) Sessions() []SessionInfo {
 		}
 		all = append(all, SessionInfo{
 			Transaction: transaction,
-			ID:          cs.id, Client: cs.client.Addr(), User: cs.client.User, Database: cs.client.Database,
+			ID:          cs.id, Client: cs.client.Addr(), User: cleantext.Name(cs.client.User), Database: cleantext.Name(cs.client.Database),
 			Application: cs.client.application, State: a.state.String(), For: time.Duration(max(now-a.since, 0)), Began: cs.began,
 			Backends: backends, PIDs: pids, Pinned: pinned,
 		})
 	}
+	for _, k := range s.sessions.consoles.list() {
+		all = append(all, SessionInfo{
+			ID: k.id, Client: k.Addr(), User: cleantext.Name(k.User), Database: consoleDatabase, Application: k.application,
+			State: stateIdle.String(), For: k.idle(), Began: k.began,
+		})
+	}
+	slices.SortFunc(all, func(a, b SessionInfo) int { return cmp.Compare(a.ID, b.ID) })
 	return all
 }
 
@@ -67,6 +77,9 @@ var ErrNoSession = errors.New("no such session")
 // Kill ends a session: its client is told 57P01, and the statement that runs for it
 // is cancelled.
 func (s *Server) Kill(id uint64) error {
+	if s.sessions.consoles.kill(id) {
+		return nil
+	}
 	s.sessions.mu.Lock()
 	cs := s.sessions.mu.byID[id]
 	s.sessions.mu.Unlock()
@@ -120,6 +133,7 @@ func (s *Server) Activity(ctx context.Context, name string, pids []uint32) (map[
 	var pid uint32
 	var a ServerActivity
 	if _, err := pgx.ForEachRow(rows, []any{&pid, &a.WaitType, &a.Wait, &a.Statement}, func() error {
+		a.Statement = cleantext.Message(a.Statement)
 		all[pid] = a
 		return nil
 	}); err != nil {
@@ -129,4 +143,10 @@ func (s *Server) Activity(ctx context.Context, name string, pids []uint32) (map[
 }
 
 // Pools counts the server connections, by backend, database and user.
-func (s *Server) Pools() []pool.Info { return s.pools.Users() }
+func (s *Server) Pools() []pool.Info {
+	all := s.pools.Users()
+	for i := range all {
+		all[i].User, all[i].Database = cleantext.Name(all[i].User), cleantext.Name(all[i].Database)
+	}
+	return all
+}

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -40,9 +39,9 @@ type Server struct {
 	waits    *commitWaits
 	admitter *admission.Admitter
 
-	sessions *sessions
-	consoles consoles
-	stalls   stallWatch
+	sessions     *sessions
+	consoleRoles consoleRoles
+	stalls       stallWatch
 
 	// handle replaces the session of an authenticated client in tests that need no server. The
 	// client is closed when it returns. nil: clients get sessions.
@@ -179,10 +178,10 @@ func (s *Server) Run(ctx context.Context) error {
 		s.log.Warn("the limit of open files (LimitNOFILE, ulimit -n) does not allow listen.max_clients", "max_clients", wanted, "allows", most)
 	}
 
-	<-accepting.Done()
+	s.followConsoleRoles(accepting) // until pgproxy stops
 	s.admitter.Stop(context.Cause(accepting))
 	s.sessions.shutDown(errShutdown.Encode(pgwire.SeverityFatal))
-	s.consoles.shutDown()
+	s.sessions.consoles.shutDown()
 	overdue := time.AfterFunc(s.cfg.Load().Listen.Drain, func() { stopServing(errShutdown) })
 	s.admitter.Wait()
 	s.conns.Wait()
@@ -242,16 +241,14 @@ func (s *Server) dialBackend(ctx context.Context, network, address string) (net.
 func (s *Server) admitterDeps() admission.Deps {
 	return admission.Deps{
 		Authenticate: func(c auth.ConnInfo) *auth.Exchange { return s.auth.Prepare(c) },
-		Access:       func(ctx context.Context, name auth.AccountName) *auth.Access { return s.accounts(ctx, name) },
+		Access:       s.access,
 		RecentAccess: func(name auth.AccountName, age time.Duration) *auth.Access {
 			if !s.pools.ServesMore(pool.User{Database: name.Database, Name: name.User}) {
 				return nil // a login on the server needs today's verifier: the same password may have been set again
 			}
 			return s.connector.RecentAccess(name, min(age, s.cfg.Load().Auth.Cache))
 		},
-		EntersConsole: func(name auth.AccountName) bool {
-			return name.Database == consoleDatabase && slices.Contains(s.cfg.Load().Auth.StatsUsers, name.User)
-		},
+		EntersConsole: s.entersConsole,
 		Cancel: func(ctx context.Context, from netip.AddrPort, pid uint32, secret []byte) error {
 			return s.cancels.cancel(ctx, from, pid, secret)
 		},

@@ -84,7 +84,7 @@ func (e *sessionEnv) time() int64 {
 func (e *sessionEnv) redirect() {
 	if now := e.shared.redirects.Load(); now != e.redirects {
 		e.redirects = now
-		e.forced, _ = now.Match(e.own.client.User, e.own.client.Database, e.own.client.application)
+		e.forced, _ = now.Match(e.own.client.User, e.own.client.Database, e.own.client.sentName)
 	}
 }
 

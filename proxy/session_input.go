@@ -22,6 +22,7 @@ type ioState struct {
 	posted       bool       // its loop is to see to it
 	yielded      bool       // the core has stopped to let other sessions run, and goes on in the next turn
 	inputBlocked bool       // what the client has sent waits for progress
+	vacuumHeld   bool       // see holdsVacuum
 	uncounted    int32      // bytes of the response to the startup packet that are still to be sent
 	poolWait     poolWait
 	waitsSince   atomic.Int64 // it waits for a server connection; 0: it does not
@@ -136,7 +137,9 @@ func (s *clientSession) readClient(l *eventLoop) (again bool) {
 		return false
 	}
 	s.env.database.add(statReceived, uint64(r))
-	s.feed(l, buf[:n+r])
+	if !s.holdsVacuum(buf[:n+r]) {
+		s.feed(l, buf[:n+r])
+	}
 	return !s.io.inputBlocked
 }
 
@@ -144,7 +147,7 @@ func (s *clientSession) readClient(l *eventLoop) (again bool) {
 // that has changed.
 func (s *clientSession) waits() bool {
 	// What pgproxy answers itself comes without end, too.
-	s.io.inputBlocked = s.io.inputBlocked || s.mu.cancelling || s.addrDraining() || len(s.mu.client.queue) > maxQueued
+	s.io.inputBlocked = s.io.inputBlocked || s.mu.cancelling || s.io.vacuumHeld || s.addrDraining() || len(s.mu.client.queue) > maxQueued
 	for _, sv := range s.mu.servers {
 		s.io.inputBlocked = s.io.inputBlocked || sv != nil && sv.state >= writeBlocked // a server has to take what it was sent
 	}

@@ -55,6 +55,7 @@ type sessions struct {
 	version         string // of pgproxy
 	log             *slog.Logger
 	logins          *loginLog
+	consoles        consoles
 
 	firstID    uint64 // lastID before the first session
 	lastID     atomic.Uint64
@@ -324,7 +325,7 @@ func (sh *sessions) reconfigure(cfg *Config) {
 func (sh *sessions) balance(cfg lb.Config, c *lb.Classifier, r *lb.Redirects) {
 	sh.classifier.Store(c)
 	sh.redirects.Store(r)
-	sh.catalogs.refresh.Store(int64(cfg.CatalogRefresh))
+	sh.catalogs.configure(cfg)
 }
 
 // runLoops runs the loops until ctx ends.

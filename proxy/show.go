@@ -199,6 +199,9 @@ func (r *reporter) processes() (rows [][]string) {
 			stamp(s.began), "1", processStatus(s.state.Load()),
 		})
 	}
+	for _, k := range r.sessions.consoles.list() {
+		rows = append(rows, []string{number(k.id), stamp(k.began), "1", k.Database, k.User, stamp(k.began), "1", processStatus(stateIdle)})
+	}
 	return rows
 }
 

@@ -54,7 +54,7 @@ type ClientInfo struct {
 	// Params are the startup parameters in the client's order, with repetitions,
 	// without user, database, replication and the _pq_. options.
 	Params      []pgwire.Parameter
-	AppName     string // the application_name among them
+	AppName     string // the application_name among them, cut and cleaned as by PostgreSQL 15
 	Protocol    uint32 // as negotiated
 	Replication pgwire.Replication
 	Credential  *auth.Credential
@@ -68,6 +68,16 @@ type ClientInfo struct {
 	// Unsent is for the client, and goes out with what it is told next: nobody waits for
 	// AuthenticationOk alone, nor for what comes just before it (PostgreSQL, sendAuthRequest).
 	Unsent []byte
+}
+
+// SentAppName returns the application_name of Params, which can have any length and any bytes.
+func (c *ClientInfo) SentAppName() (name string) {
+	for _, p := range c.Params {
+		if p.Name == "application_name" {
+			name = p.Value
+		}
+	}
+	return name
 }
 
 // Local reports that the client came by a Unix socket.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgerrcode"
+	"github.com/pgproxy/pgproxy/internal/cleantext"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
@@ -204,11 +205,7 @@ func (x *exchange) parse(body []byte) error {
 		x.Database = ""
 	}
 	x.Params = m.Params
-	for _, p := range x.Params {
-		if p.Name == "application_name" {
-			x.AppName = p.Value
-		}
-	}
+	x.AppName = cleantext.ApplicationName(x.SentAppName(), false)
 	return nil
 }
 

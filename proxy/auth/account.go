@@ -57,6 +57,8 @@ type Access struct {
 	Entry    Entry
 	// Fresh is what the auth query says of the role at the same time; nil: the cache is to be asked.
 	Fresh *Role
+	// Remembered means that no server can be asked, and that Fresh is to be used however old it is.
+	Remembered bool
 	// What else lets a role read everything, beside being a superuser.
 	Replicates     bool // it may copy the whole cluster: the attribute REPLICATION
 	ReadsVerifiers bool // it may look up all passwords' verifiers: a right on pgproxy.user_lookup
@@ -66,7 +68,7 @@ type Access struct {
 func (a *Access) Present() Present {
 	return Present{
 		Known: true, OID: a.Role, CanLogin: a.CanLogin, Super: a.Super, Replicates: a.Replicates, ReadsVerifiers: a.ReadsVerifiers,
-		Fresh: a.Fresh, Asked: a.Asked,
+		Fresh: a.Fresh, Asked: a.Asked, Remembered: a.Remembered,
 	}
 }
 

@@ -126,6 +126,10 @@ func (x *Exchange) lookUp(ctx context.Context) *Error {
 	if x.role.user != "" {
 		return nil
 	}
+	if x.now.Remembered { // it must not enter the cache, which serves logins to databases too
+		x.role = cachedRole{user: x.conn.User, role: *x.now.Fresh, at: x.now.Asked}
+		return nil
+	}
 	if x.now.Fresh != nil && x.auth.store.fresh(x.now.Asked) {
 		x.role = x.auth.store.renew(x.conn.User, x.now)
 		return nil

@@ -257,6 +257,9 @@ func (x *Exchange) checkMD5(ctx context.Context, response string) Step {
 // an exchange but for a password that changes all the time: a fresh role is
 // younger than minRefreshAge.
 func (x *Exchange) refresh(ctx context.Context) (changed bool, fail *Error) {
+	if x.now.Remembered {
+		return false, nil
+	}
 	c, changed, err := x.auth.store.refresh(ctx, x.role, x.now)
 	if err != nil {
 		return false, x.authQueryError(ctx, err)

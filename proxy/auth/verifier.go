@@ -156,8 +156,9 @@ type Present struct {
 
 	Super, Replicates, ReadsVerifiers bool // as in Access
 
-	Fresh *Role     // as in Access
-	Asked time.Time // for it
+	Fresh      *Role     // as in Access
+	Asked      time.Time // for it
+	Remembered bool      // as in Access
 }
 
 // is reports that a cached role is still the one of that name.

@@ -6,6 +6,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgproto3"
 	"github.com/jackc/pgx/v5/pgtype"
+
+	"github.com/pgproxy/pgproxy/internal/cleantext"
 )
 
 // The types of the columns.
@@ -19,6 +21,9 @@ const (
 func encode(v any, oid uint32, format int16) []byte {
 	if v == nil {
 		return nil
+	}
+	if text, isText := v.(string); isText { // the console announces UTF8, and names of roles and databases can have any bytes
+		v = cleantext.Name(text)
 	}
 	if n, isNumber := v.(int); isNumber && format == pgproto3.BinaryFormat {
 		switch oid {

@@ -1,6 +1,8 @@
 package console
 
 import (
+	"bufio"
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -9,6 +11,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"github.com/pgproxy/pgproxy/internal/cleantext"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
@@ -34,11 +37,13 @@ var Parameters = []pgwire.Parameter{
 
 // client is one that asks.
 type client struct {
-	*pgproto3.Backend
-	rows       Source
-	statements map[string]command
-	portals    map[string]portal
-	failed     bool // what comes before the next Sync is skipped
+	*pgproto3.Backend // reads from message
+	in                *bufio.Reader
+	message           bytes.Buffer // the one message that is being decoded
+	rows              Source
+	statements        map[string]command
+	portals           map[string]portal
+	failed            bool // what comes before the next Sync is skipped
 }
 
 // portal is a command that is to be answered in these formats (manual, "Formats and Format Codes").
@@ -49,10 +54,10 @@ type portal struct {
 
 // Serve answers a client until it leaves. The start of its session was answered.
 func Serve(conn io.ReadWriter, rows Source) error {
-	c := &client{Backend: pgproto3.NewBackend(conn, conn), rows: rows, statements: make(map[string]command), portals: make(map[string]portal)}
-	c.SetMaxBodyLen(maxBody)
+	c := &client{in: bufio.NewReader(conn), rows: rows, statements: make(map[string]command), portals: make(map[string]portal)}
+	c.Backend = pgproto3.NewBackend(&c.message, conn)
 	for {
-		m, err := c.Receive()
+		m, err := c.receive()
 		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 			return nil
 		}
@@ -62,11 +67,44 @@ func Serve(conn io.ReadWriter, rows Source) error {
 		if _, leaves := m.(*pgproto3.Terminate); leaves {
 			return nil
 		}
-		c.answer(m)
+		if m != nil {
+			c.answer(m)
+		}
 		if err := c.Flush(); err != nil {
 			return fmt.Errorf("answer a command of the console: %w", err)
 		}
 	}
+}
+
+// receive returns the client's next message. If that is longer than maxBody, receive skips it, queues an error for the
+// client and returns nil.
+func (c *client) receive() (pgproto3.FrontendMessage, error) {
+	header, err := c.in.Peek(pgwire.HeaderLen)
+	if err != nil {
+		return nil, err
+	}
+	typ, length, _, err := pgwire.Header(header)
+	if err != nil {
+		return nil, err
+	}
+	if length-pgwire.HeaderLen <= maxBody {
+		if _, err := io.CopyN(&c.message, c.in, int64(length)); err != nil {
+			return nil, err
+		}
+		return c.Receive()
+	}
+	if _, err := c.in.Discard(length); err != nil || c.failed {
+		return nil, err
+	}
+	c.fail(&pgwire.Error{
+		Code:    pgerrcode.ProgramLimitExceeded,
+		Message: fmt.Sprintf("pgproxy: a command of %d bytes is too long for PgBouncer's console: the limit is %d", length-pgwire.HeaderLen, maxBody),
+		Hint:    "For SQL connect to another database.",
+	})
+	if c.failed = typ != pgwire.Query; !c.failed {
+		c.ready()
+	}
+	return nil, nil
 }
 
 // answer answers one message.
@@ -100,7 +138,7 @@ func (c *client) answer(m pgproto3.FrontendMessage) {
 func (c *client) ready() { c.Send(&pgproto3.ReadyForQuery{TxStatus: pgwire.TxIdle}) }
 
 func (c *client) fail(err *pgwire.Error) {
-	c.Send(&pgproto3.ErrorResponse{Severity: pgwire.SeverityError, SeverityUnlocalized: pgwire.SeverityError, Code: err.Code, Message: err.Message, Hint: err.Hint})
+	c.Send(&pgproto3.ErrorResponse{Severity: pgwire.SeverityError, SeverityUnlocalized: pgwire.SeverityError, Code: err.Code, Message: cleantext.Message(err.Message), Hint: err.Hint})
 }
 
 // extended answers a message of the extended protocol.

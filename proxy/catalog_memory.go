@@ -1,0 +1,95 @@
+package proxy
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/lb"
+)
+
+const (
+	// catalogInUse is how long a catalog is kept after its last use, even above balance.catalog_memory. Dropping one that
+	// is in use would only have it read again at once.
+	catalogInUse = 10 * time.Second
+	// evictionLogGap is the least time between two warnings that balance.catalog_memory is exceeded.
+	evictionLogGap = 10 * time.Minute
+)
+
+// limitMemory calls sweep periodically and whenever a catalog has grown, until ctx ends.
+func (c *catalogs) limitMemory(ctx context.Context) {
+	tick := time.NewTicker(catalogInUse)
+	defer tick.Stop()
+	var logged time.Time
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		case <-c.grown:
+		}
+		if size, limit := c.sweep(); size > limit && time.Since(logged) > evictionLogGap {
+			logged = time.Now()
+			c.log.Warn("catalogs exceed balance.catalog_memory; the least recently used ones are dropped, and read again on their next use",
+				"bytes", size, "catalog_memory", limit)
+		}
+	}
+}
+
+// sweep forgets the catalogs of unused databases, and then the least recently used ones while the sum exceeds
+// balance.catalog_memory. It returns that sum before the second step, and the limit.
+func (c *catalogs) sweep() (size, limit int64) {
+	c.mu.Lock()
+	all := slices.Collect(maps.Values(c.mu.byDatabase))
+	c.mu.Unlock()
+	type loaded struct {
+		*catalogOf
+		catalog *lb.Catalog
+		lastUse int64
+	}
+	var kept []loaded
+	users := make(map[*lb.Catalog]int) // equal databases share one catalog
+	for _, d := range all {
+		cat := d.known.Load().catalog
+		if cat == nil || d.unused() && d.evict() {
+			continue
+		}
+		kept = append(kept, loaded{d, cat, d.used.Load()})
+		if users[cat]++; users[cat] == 1 {
+			size += int64(cat.Size())
+		}
+	}
+	limit = cmp.Or(c.memory.Load(), size)
+	excess := size - limit
+	if excess <= 0 {
+		return size, limit
+	}
+	slices.SortFunc(kept, func(a, b loaded) int { return cmp.Compare(a.lastUse, b.lastUse) })
+	for _, d := range kept {
+		if excess <= 0 || monotonic()-d.lastUse < int64(catalogInUse) {
+			break
+		}
+		if !d.evict() {
+			continue
+		}
+		if users[d.catalog]--; users[d.catalog] == 0 {
+			excess -= int64(d.catalog.Size())
+		}
+	}
+	return size, limit
+}
+
+// evict forgets the catalog. It returns false if that is not possible now, because the catalog is being read.
+func (d *catalogOf) evict() bool {
+	if d.queued.Swap(true) {
+		return false
+	}
+	d.forget()
+	d.queued.Store(false)
+	if monotonic()-d.used.Load() < int64(catalogInUse) { // a session has come meanwhile
+		d.want()
+	}
+	return true
+}

@@ -1,0 +1,61 @@
+package proxy
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/lb/lbtest"
+)
+
+// TestCatalogMemory checks which catalogs are dropped above balance.catalog_memory. Each letter is a database, and those
+// in upper case share one catalog.
+func TestCatalogMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		schema := lbtest.Schema{Tables: []string{"t"}}
+		shared, cfg := lbtest.Catalog(schema), lb.Default()
+		cfg.CatalogMemory = 3 * shared.Size()
+		c := newCatalogs(cfg, func(_ context.Context, database string) (*lb.Catalog, bool, error) {
+			if database == strings.ToUpper(database) {
+				return shared, false, nil
+			}
+			return lbtest.Catalog(schema), false, nil
+		}, slog.New(slog.DiscardHandler))
+		go c.run(t.Context())
+		for _, step := range []struct {
+			why, use string
+			wait     time.Duration
+			want     string
+		}{
+			{"a shared catalog counts once", "ABCDab", time.Minute, "ABCDab"},
+			{"the least recently used one goes", "Aac", 0, "Aac"},
+			{"those in use stay", "Aacde", 0, "Aacde"},
+			{"they go when they are no longer in use", "", 2 * catalogInUse, "cde"},
+			{"a dropped one is read again", "b", 0, "bde"},
+			{"unused ones go below the limit too", "", watchIdle + catalogInUse, ""},
+		} {
+			for _, name := range step.use {
+				d := c.of(string(name))
+				d.get(monotonic())
+				if d.attempts.Load() == 0 {
+					d.want() // as its first session does
+				}
+				advance(useStep + time.Millisecond)
+			}
+			advance(step.wait)
+			got := ""
+			for _, name := range "ABCDabcde" {
+				if c.of(string(name)).known.Load().catalog != nil {
+					got += string(name)
+				}
+			}
+			if got != step.want {
+				t.Errorf("%s: kept %q, want %q", step.why, got, step.want)
+			}
+		}
+	})
+}
