@@ -401,6 +401,8 @@ func parseProbe(t *testing.T, d *datadriven.TestData, w []string) cluster.ProbeR
 			v.Evidence.Heard = time.Duration(atoi(t, value))*time.Second + 1
 		case "times":
 			v.Failures = atoi(t, value)
+		case "waits":
+			v.CommitWaits = true
 		case "unseen":
 			v.Seen = false
 		case "idle":

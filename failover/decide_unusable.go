@@ -30,6 +30,9 @@ func (p *pass) unusable(old *cluster.Backend) string {
 	if why := p.cannotWrite(old, p.in.DiskWait); why != "" && p.in.DiskWait > 0 {
 		return rowCannotWrite + ": " + why
 	}
+	if p.awaitsStandbyWithoutAgent(old) {
+		return rowCannotWrite + ": its commits wait for a standby, and its agent cannot choose another one"
+	}
 	if cut := p.cutFromClients(old, p.evidence(old, nil).hungAfter); cut != nil {
 		return fmt.Sprintf("%s: it runs, and no member that can serve clients reaches it (%s)", rowUnreachable, strings.Join(cut, ", "))
 	}
@@ -59,6 +62,25 @@ func (p *pass) cannotWrite(old *cluster.Backend, wait time.Duration) (why string
 		return ""
 	}
 	return why
+}
+
+// awaitsStandbyWithoutAgent reports whether the commits of all members have waited for a synchronous standby for disk_wait while
+// the primary's agent, which alone can change synchronous_standby_names, is gone. S5 decides whether a failover is possible.
+func (p *pass) awaitsStandbyWithoutAgent(old *cluster.Backend) bool {
+	waits := func(s *memberProbe) bool { return s.CommitWaits }
+	if p.state.Guarantee == nil || p.local(old) != nil && p.faultOf(old.Name) == "" || p.in.DiskWait == 0 || !slices.ContainsFunc(p.views[old.Name].probes, waits) {
+		return false
+	}
+	stuck := false
+	for _, m := range p.members() {
+		r := p.in.Reports[m]
+		if r.CommittedAfter(p.in.Now.Add(-p.in.DiskWait)) && !r.Outcome.Assumed {
+			return false
+		}
+		f := r.Outcome.Failing()
+		stuck = stuck || f != nil && p.available(m) && f.Backend == old.Name && f.Step == cluster.StepCommit && f.Stuck >= p.in.DiskWait
+	}
+	return stuck
 }
 
 // showsFailingStorage reports whether a failed probe, together with the agent's view, points to the primary's storage. Locks,

@@ -230,7 +230,7 @@ func (m *Monitor) ProbeResults() []cluster.ProbeResult {
 			Seen: s.seen, Alive: o.Alive, Ready: o.Ready, Refused: o.Refused, Failures: o.Failures,
 			Role: o.Role, SystemID: o.SystemID, Timeline: o.Timeline, LSN: o.LSN, LagBytes: o.LagBytes,
 			PostmasterAt: o.PostmasterAt, Streaming: o.Streaming || o.ReplicaState == "streaming",
-			SyncState: o.SyncState, SyncNames: o.SyncNames, LoginRefused: o.LoginRefused, Evidence: probers[o.Backend].evidence(now, s.facts),
+			SyncState: o.SyncState, SyncNames: o.SyncNames, CommitWaits: o.CommitWaits, LoginRefused: o.LoginRefused, Evidence: probers[o.Backend].evidence(now, s.facts),
 		}
 		if o.Err != nil {
 			r.Error = o.Err.Error()

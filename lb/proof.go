@@ -60,10 +60,8 @@ func (p *classification) follow(u *uses, direct bool) proof {
 	out.facts |= f
 	out.missing = f&factReadsAny != 0
 	for _, name := range u.perhaps { // start has taken them for functions of users only
-		for _, n := range g.functions[name] {
-			if g.nodes[n].builtin {
-				out.facts |= g.nodes[n].facts & factEscapes
-			}
+		for _, n := range g.builtins.functions[name] {
+			out.facts |= g.at(n).facts & factEscapes
 		}
 	}
 	out.schema = slices.ContainsFunc(u.typeNames, g.hasType) // which may hide one of PostgreSQL's own

@@ -86,6 +86,9 @@ func (d *Deps) fault() string {
 	return d.Fault()
 }
 
+// stallShown is how long a stalled event loop stays a problem, so that a scrape sees it.
+const stallShown = time.Minute
+
 // observed returns the problems that follow from the members' reports and from this member's configuration. The State does not
 // record them, so they show even where the Raft log cannot.
 func (d *Deps) observed(s *cluster.State, reports cluster.Reports, now time.Time) (all []cluster.Problem) {
@@ -96,6 +99,9 @@ func (d *Deps) observed(s *cluster.State, reports cluster.Reports, now time.Time
 				p.Since = reports[member].At.Add(-f.Began).Round(time.Second)
 			}
 			all = append(all, p)
+		}
+		if r := reports[member]; r.LoopStall > 0 && now.Sub(r.At)+r.LoopStall < stallShown {
+			all = append(all, cluster.Problem{Kind: cluster.ProblemLoopStalled, Member: member, Since: r.At.Add(-r.LoopStall).Round(time.Second)})
 		}
 	}
 	for _, a := range s.Addresses {

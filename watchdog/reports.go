@@ -217,7 +217,7 @@ func hasNews(a, b cluster.Report) bool {
 
 // withoutCounters returns r without what changes all the time.
 func withoutCounters(r cluster.Report) cluster.Report {
-	r.Up, r.Unreached = 0, nil
+	r.Up, r.Unreached, r.LoopStall = 0, nil, 0
 	if f := r.Outcome.Failing(); f != nil {
 		r.Outcome = &cluster.Outcome{Failure: &cluster.Failure{Step: f.Step, SQLState: f.SQLState}}
 	} else {

@@ -30,6 +30,9 @@ func (m *member) report() cluster.Report {
 	}
 	if m.server != nil {
 		r.Drained, r.BarrierAcknowledged = m.server.Drained(), m.server.BarrierAcknowledged()
+		if _, last := m.server.LoopStall(); !last.IsZero() {
+			r.LoopStall = max(time.Since(last), 1)
+		}
 		r.NoReaders = m.readers.missing(lb.WhyNoReaders(m.watchdog.State(), m.monitor.Observations(), &m.running.Load().Balance))
 	} else if o := m.watchdog.State().Operation; o.BarrierBegun() {
 		r.Drained, r.BarrierAcknowledged = o.ID, o.ID // a witness has no connections

@@ -55,6 +55,7 @@ tests:
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="cannot_serve", backend="", member="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="synchronous_not_in_effect", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="member_lost", backend="", member="h2"}', values: 1x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="loop_stalled", backend="", member="h2"}', values: 1x90}
       - {series: 'pgproxy_writes_available{job="pg", instance="h1"}', values: 0x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="recovery_waits", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="split_brain", backend="h2"}', values: 1x90}
@@ -86,6 +87,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="PgproxyAddressUnavailable", severity="critical"}', value: 1}
           - {labels: '{alertname="PgproxyCannotServe", member="h2", severity="warning"}', value: 1}
+          - {labels: '{alertname="PgproxyLoopStalled", member="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyNeedsAttention", member="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxySynchronousNotInEffect", backend="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyWritesUnavailable", severity="critical"}', value: 1}

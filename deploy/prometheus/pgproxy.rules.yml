@@ -52,6 +52,12 @@ groups:
         annotations:
           summary: "failover.synchronous is configured, and commits on {{ $labels.backend }} wait for no standby"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+      - alert: PgproxyLoopStalled
+        expr: max by (job, member) (pgproxy_problem{kind="loop_stalled"}) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "an event loop of {{ $labels.member }} has kept its clients waiting"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
       - alert: PgproxyNeedsAttention
         expr: max by (job, kind, backend, member) (pgproxy_problem{kind=~"no_primary|operation_late|node_down|node_quarantined|agent|member_lost|configuration"}) == 1
         for: 5m

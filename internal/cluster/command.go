@@ -150,7 +150,8 @@ func (c Command) Known(s *State) bool { return c.level() <= s.Format }
 // level returns the lowest one at which all members know the command.
 func (c Command) level() int {
 	switch {
-	case c.Kind >= KindOutage, c.Forced, c.Problem == ProblemAddressUnavailable, c.Problem == ProblemCannotServe, c.Problem == ProblemSyncNotInEffect:
+	case c.Kind >= KindOutage, c.Forced,
+		slices.Contains([]ProblemKind{ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled}, c.Problem):
 		return FourthRelease
 	case c.Kind >= KindSessionsEnded, c.Kind == KindLoss && c.Lost == nil && c.Reason != "",
 		c.Problem != ProblemUnknown, c.Switchover, c.Renew, !c.Until.IsZero(), c.Chosen != nil,

@@ -34,6 +34,7 @@ const (
 	ProblemDiskAside                      // a standby has taken the place of the server on two hosts, and this one has what that had
 	ProblemUnprotected                    // commits of a primary wait for nobody although failover.synchronous is on
 	ProblemSyncNotInEffect                // failover.synchronous is configured and there is no Guarantee; Detail says why
+	ProblemLoopStalled                    // an event loop of a member has just spent a second of CPU time in one turn
 	ProblemRecoveryWaits                  // an order to copy a backend anew cannot be carried out; Detail says what it waits for
 	ProblemFileFaulty                     // a member's configuration file has the fault Detail
 	ProblemLoginRefused                   // a backend does not let the monitor in; Detail: on which members, and why
@@ -74,6 +75,7 @@ var problemForms = []struct {
 	ProblemDiskAside:          {"disk_aside", "a standby has taken its place, and its disk is kept as it was: docs/storage.md has the way back", false},
 	ProblemUnprotected:        {"unprotected", "writes are on no synchronous standby, and a failover waits for this server", false},
 	ProblemSyncNotInEffect:    {"synchronous_not_in_effect", "failover.synchronous is configured, but not in effect: %s", false},
+	ProblemLoopStalled:        {"loop_stalled", "an event loop has kept its clients waiting for more than a second; that is a bug in pgproxy", false},
 	ProblemRecoveryWaits:      {"recovery_waits", "its recovery does not get on: %s", false},
 	ProblemFileFaulty:         {"file_faulty", "its configuration file has a fault, the old configuration is in force: %s", false},
 	ProblemLoginRefused:       {"login_refused", "it refuses pgproxy's monitor on %s", false},
@@ -225,7 +227,7 @@ func (k ProblemKind) over() string {
 	case ProblemUnprepared:
 		return "nothing is missing for a failover any more"
 	case ProblemFileFaulty, ProblemNotReplaced, ProblemSlow, ProblemPaused, ProblemFailoverOff, ProblemDetached, ProblemUnprotected, ProblemDiskBehind,
-		ProblemDiskAside, ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemUnknown:
+		ProblemDiskAside, ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemUnknown:
 	}
 	return "answers in time again"
 }

@@ -33,6 +33,8 @@ type Report struct {
 	Outcome *Outcome `json:"outcome,omitempty"`
 	// Fault says what keeps the member itself from working, such as a data_dir that takes no writes.
 	Fault string `json:"fault,omitempty"`
+	// LoopStall is the age of the last moment at which an event loop was stalled, or 0 if none has been.
+	LoopStall time.Duration `json:"loop_stall,omitempty"`
 	// Unreached lists the virtual IPs of other members that this member cannot connect to.
 	Unreached []Unreached `json:"unreached,omitempty"`
 
@@ -72,6 +74,7 @@ type ProbeResult struct {
 	SyncNames    string        `json:"sync_names,omitempty"`    // of a primary: synchronous_standby_names
 	Sync         *SyncView     `json:"sync,omitempty"`          // of the State's primary; nil: not known, or the member's program is older
 	LoginRefused string        `json:"login_refused,omitempty"` // as in an Observation
+	CommitWaits  bool          `json:"commit_waits,omitempty"`  // as in an Observation
 	Evidence     *Evidence     `json:"evidence,omitempty"`      // nil: the member's program is older, and knows nothing more
 }
 

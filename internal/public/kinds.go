@@ -51,6 +51,7 @@ var problemDetails = map[cluster.ProblemKind]rule{
 	cluster.ProblemAddressUnavailable: nil,                                 // never in the State: pcp derives it from the Reports
 	cluster.ProblemCannotServe:        nil,                                 // likewise
 	cluster.ProblemSyncNotInEffect:    nil,                                 // likewise
+	cluster.ProblemLoopStalled:        nil,                                 // likewise
 	cluster.ProblemSplitBrain:         Text,
 	cluster.ProblemDiskBehind:         nil,
 	cluster.ProblemDiskAside:          nil,

@@ -79,7 +79,7 @@ func Reports(reports cluster.Reports) cluster.Reports {
 	all := make(cluster.Reports, len(reports))
 	for member, r := range reports {
 		all[member] = cluster.Reported{At: r.At, Report: cluster.Report{
-			Member: r.Member, Witness: r.Witness, Version: r.Version, Differs: differs(r.Differs), Fault: Text(r.Fault),
+			Member: r.Member, Witness: r.Witness, Version: r.Version, Differs: differs(r.Differs), Fault: Text(r.Fault), LoopStall: r.LoopStall,
 			Local: local(r.Local), Outcome: Outcome(r.Outcome), Links: each(r.Links, link), Unreached: each(r.Unreached, unreached),
 		}}
 	}

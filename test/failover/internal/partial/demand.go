@@ -42,8 +42,7 @@ var Exceptions = []Exception{
 		When:   "The primary cannot commit, and its agent fails, too.",
 		Reason: "Without the agent, pgproxy cannot tell a slow server from a hung one.",
 		applies: func(c Case) bool {
-			return c.has(Fault.disablesAgent, Primary) &&
-				(c.has(Fault.disablesServer, Primary) || c.Synchronous && c.has(Fault.stopsStream, Standby))
+			return c.has(Fault.disablesAgent, Primary) && c.has(Fault.disablesServer, Primary)
 		},
 	},
 }
