@@ -71,7 +71,8 @@ func (p *pass) service() (g gap, failing, proven bool) {
 		if g, found := p.gapAt(a); found {
 			gaps = append(gaps, g)
 		} else if r, ok := p.in.Reports[a.Holder]; ok && p.in.present(a.Holder) {
-			proven = proven || r.CommittedAfter(p.in.Now.Add(-proofAge)) || p.state.Paused != nil // nobody probes during a pause
+			committed := r.CommittedAfter(p.in.Now.Add(-proofAge)) && r.Outcome.Probing < tick // else its next probe may be hanging
+			proven = proven || committed || p.state.Paused != nil                              // nobody probes during a pause
 		}
 	}
 	if len(gaps) == 0 || len(gaps) < len(ways) {

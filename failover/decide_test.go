@@ -494,6 +494,8 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 			l.Storage = "its disk is full"
 		case "wal-stalled":
 			l.WALStalled = seconds(t, value)
+		case "write-hangs":
+			l.WriteHangs = seconds(t, value)
 		case "delayed":
 			l.Delayed = true
 		case "remote-apply":

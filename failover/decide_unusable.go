@@ -51,7 +51,7 @@ func (p *pass) cannotWrite(old *cluster.Backend, wait time.Duration) (why string
 		r := p.in.Reports[m]
 		f := r.Outcome.Failing()
 		if f != nil && p.available(m) && f.Backend == old.Name && f.Timeline == p.state.Timeline && f.Probed >= wait &&
-			p.showsFailingStorage(l, f) && (f.Storage || !f.Hangs || min(l.WALStalled, f.Stuck) >= wait) {
+			p.showsFailingStorage(l, f) && (f.Storage || !f.Hangs || max(min(l.WALStalled, f.Stuck), l.WriteHangs) >= wait) {
 			why, began = storageCause(l, f), later(began, r.At.Add(-max(wait, time.Second)))
 		}
 	}
@@ -94,6 +94,8 @@ func (p *pass) showsFailingStorage(l *cluster.Local, f *cluster.Failure) bool {
 		return true
 	case f.Storage: // the error may concern the probe alone, as a library that its role loads or a disk for temporary files does
 		return (f.Step != cluster.StepLogin || f.SQLState == pgerrcode.DiskFull) && !p.clientsWrite()
+	case f.Hangs && l.WriteHangs >= cluster.OutageAfter:
+		return !p.clientsWrite()
 	case f.Hangs:
 		return f.Step != cluster.StepLogin && l.Server == cluster.ServerPrimary && l.WALStalled >= cluster.OutageAfter && (f.LSN == 0 || l.End < f.LSN)
 	}
@@ -109,6 +111,9 @@ func (p *pass) clientsWrite() bool {
 }
 
 func storageCause(l *cluster.Local, f *cluster.Failure) string {
+	if f.Hangs && !f.Storage && l.WriteHangs >= cluster.OutageAfter {
+		return "its disk does not respond"
+	}
 	if f.Hangs && !f.Storage {
 		return "its WAL does not reach the disk"
 	}

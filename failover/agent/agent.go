@@ -147,7 +147,7 @@ func (a *Agent) Local() *cluster.Local {
 	r := a.local.Load()
 	l := r.Local
 	l.Age = time.Since(r.at)
-	l.DiskHangs, l.Storage, l.RemoteApply = a.disk.hangs(), a.disk.fault(), a.remoteApply.Load()
+	l.DiskHangs, l.WriteHangs, l.Storage, l.RemoteApply = a.disk.hangs(), a.disk.writeHangs(), a.disk.fault(), a.remoteApply.Load()
 	if l.Server == cluster.ServerPrimary {
 		l.WALStalled, l.ReadOnly = a.disk.walStalled(), a.readOnly.Load()
 	}

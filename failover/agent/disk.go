@@ -76,6 +76,13 @@ func (d *disk) hangs() time.Duration {
 	return time.Since(since)
 }
 
+// writeHangs returns how long the write under way has taken, or 0 if there is none.
+func (d *disk) writeHangs() time.Duration {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return since(time.Now(), d.mu.began)
+}
+
 // walStalled returns how long a primary has had WAL to flush without flushing any.
 func (d *disk) walStalled() time.Duration {
 	d.mu.Lock()

@@ -79,10 +79,10 @@ type progress struct {
 
 // next returns the progress after a look at the senders. flushed is the end of the primary's flushed WAL, and commitWaits says
 // that one commit has waited for a standby for stallWait.
-func (before stalls) next(senders []Sender, flushed cluster.LSN, commitWaits bool, now time.Time) stalls {
+func (all stalls) next(senders []Sender, flushed cluster.LSN, commitWaits bool, now time.Time) stalls {
 	next := make(stalls, len(senders))
 	for _, s := range senders {
-		p, known := before[s.PID]
+		p, known := all[s.PID]
 		if !known || s.Flush != p.flush || s.Flush >= flushed {
 			p.flush, p.flushSince = s.Flush, now
 		}

@@ -46,6 +46,9 @@ func (e *edit) outage(c Command) error {
 		return nil
 	}
 	next := Outage{Since: e.at.Add(-c.Silent), Cause: c.Reason, SQLState: c.SQLState, First: c.Reason, Stated: e.at}
+	if n := len(e.Changes); n > 0 && e.Changes[n-1].Outage && e.Changes[n-1].At.After(next.Since) && !e.Changes[n-1].At.After(e.at) {
+		next.Since = e.Changes[n-1].At // the history has the time up to there
+	}
 	if was != nil {
 		next.Since, next.First = was.Since, cmp.Or(was.First, c.Reason)
 		if next.Why() == was.Why() {

@@ -26,6 +26,7 @@ func TestOutageInHistory(t *testing.T) {
 	}{
 		"unknown cause":     {[]step{begin, end}, []string{"h1>h1 30s cause unknown, last SQLSTATE 53100"}},
 		"first known one":   {[]step{begin, cause, {30, Command{Kind: KindOutage, Reason: "later"}}, end}, []string{"h1>h1 30s full"}},
+		"overlapping":       {[]step{begin, cause, end, {44, Command{Kind: KindOutage, Silent: 9 * time.Second, Reason: "again"}}, {55, end.Command}}, []string{"h1>h1 30s full", "h1>h1 15s again"}},
 		"a change":          {[]step{begin, lost(20), adopt(21, "h2", 2), end}, []string{"h1>h2 30s lost"}},
 		"two changes":       {[]step{begin, lost(20), adopt(21, "h2", 2), lost(30), adopt(31, "h1", 3), end}, []string{"h1>h2 11s lost", "h2>h1 19s lost"}},
 		"a change before":   {[]step{lost(1), adopt(2, "h2", 2), begin, cause, end}, []string{"h1>h2 1s lost", "h2>h2 30s full"}},

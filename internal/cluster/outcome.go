@@ -23,6 +23,8 @@ type Outcome struct {
 	Committed time.Duration `json:"committed,omitempty"`
 	// Assumed is set if the server did not let that probe in, but went on serving the member's clients. It proves no commit.
 	Assumed bool `json:"assumed,omitempty"`
+	// Probing is the age of the write probe under way, or 0 if there is none.
+	Probing time.Duration `json:"probing,omitempty"`
 	// Served is the age of the last login or statement that the member completed for a client, or 0 if there was none.
 	Served time.Duration `json:"served,omitempty"`
 	// Wrote is the age of the last INSERT, UPDATE or DELETE that a client completed, or 0 if there was none.

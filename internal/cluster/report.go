@@ -196,6 +196,8 @@ type Local struct {
 	DiskHangs time.Duration `json:"disk_hangs,omitempty"` // for how long such a write has been under way, when the report was made
 	// Storage says why the agent expects the server's writes to fail: a disk that is full or read-only, or its own failed write.
 	Storage string `json:"storage,omitempty"`
+	// WriteHangs is DiskHangs without regard to the WAL, which may be on another disk or have nothing to flush.
+	WriteHangs time.Duration `json:"write_hangs,omitempty"`
 	// WALStalled is how long a primary has had WAL to flush without flushing any.
 	WALStalled time.Duration `json:"wal_stalled,omitempty"`
 	ReadOnly   bool          `json:"read_only,omitempty"` // a primary's files set default_transaction_read_only

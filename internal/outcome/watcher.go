@@ -77,6 +77,7 @@ type Watcher struct {
 	mu struct {
 		sync.Mutex
 		committed, served, wrote time.Time
+		probing                  time.Time // when the probe under way began, or zero
 		assumed                  bool
 		failure                  *failure
 		step                     cluster.WriteStep // of the probe under way
@@ -115,7 +116,7 @@ func New(deps Deps) *Watcher {
 func (w *Watcher) Outcome() *cluster.Outcome {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	o := &cluster.Outcome{Committed: age(w.mu.committed), Assumed: w.mu.assumed, Served: age(w.mu.served), Wrote: age(w.mu.wrote)}
+	o := &cluster.Outcome{Committed: age(w.mu.committed), Assumed: w.mu.assumed, Probing: age(w.mu.probing), Served: age(w.mu.served), Wrote: age(w.mu.wrote)}
 	if f := w.mu.failure; f != nil {
 		c := f.Failure
 		c.Worked, c.Began, c.Probed, c.Stuck, c.Ended = age(f.worked), age(f.began), age(f.probed), age(f.stuck), age(f.ended)
@@ -246,10 +247,19 @@ func (w *Watcher) suspect(worked time.Time) {
 func (w *Watcher) beginProbe(ctx context.Context, s *cluster.State) {
 	ctx, cancel := context.WithCancel(ctx)
 	p := &probe{backend: s.Primary, timeline: s.Timeline, began: time.Now(), cancel: cancel, done: make(chan error, 1)}
-	w.probe = p
+	w.setProbe(p)
 	w.reached(cluster.StepLogin, 0)
 	primary := *s.Backend(s.Primary)
 	go func() { p.done <- w.deps.Probe(ctx, primary, w.reached) }()
+}
+
+// setProbe records the probe under way, or with nil that there is none.
+func (w *Watcher) setProbe(p *probe) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.probe, w.mu.probing = p, (time.Time{}); p != nil {
+		w.mu.probing = p.began
+	}
 }
 
 // reached records the step that the probe under way begins.
@@ -264,7 +274,7 @@ func (w *Watcher) abandon() {
 	if w.probe != nil {
 		w.probe.cancel()
 		<-w.probe.done
-		w.probe = nil
+		w.setProbe(nil)
 	}
 }
 
@@ -292,7 +302,8 @@ func (w *Watcher) judgeProbe(s *cluster.State) {
 func (w *Watcher) probeEnded(err error) {
 	p := w.probe
 	p.cancel()
-	w.probe, w.probed = nil, time.Now()
+	w.setProbe(nil)
+	w.probed = time.Now()
 	if s := w.deps.State(); err == nil || w.blocked(s) == "" && s.Paused == nil && s.Primary == p.backend { // else the member closed the connection itself
 		w.settle(p, err)
 	}

@@ -201,6 +201,7 @@ NAME does not respond to member NAME
 NAME cannot write
 default_transaction_read_only is on
 its WAL does not reach the disk
+its disk does not respond
 its commits wait for a standby, and its agent cannot choose another one
 a write fails with SQLSTATE CODE
 a write to PATH fails

@@ -170,6 +170,9 @@ func (d *Disk) Free() error {
 // MakeReadOnly aborts the file system, as ext4 does after an I/O error: all writes fail with EROFS, also those
 // to open files. Only Host.Reboot ends this.
 func (d *Disk) MakeReadOnly() error {
+	if err := run("sync", "--file-system", d.dir); err != nil { // the rig copies data directories without syncing them
+		return err
+	}
 	if err := run("mount", "-o", "remount,abort", d.dir); err != nil {
 		return err
 	}
