@@ -307,8 +307,10 @@ func (m *member) usable() error {
 	if err := m.public.OwnFault(ctx); err != nil {
 		return err
 	}
-	if stalled, _ := m.data.LoopStall(); stalled {
-		return errors.New("an event loop is stalled")
+	if m.server != nil {
+		if stalled, _ := m.server.LoopStall(); stalled {
+			return errors.New("an event loop is stalled")
+		}
 	}
 	if since := m.public.LeaseEnd(); time.Since(since) >= pcp.CutOffAfter {
 		return fmt.Errorf("no majority since %s UTC", since.UTC().Format(time.DateTime))
