@@ -98,6 +98,10 @@ func (b *body) keyword(i int) {
 		if !b.assigns && !prev.is("delete") {
 			b.sets(i)
 		}
+	case "explain": // FOR, OPEN and RETURN QUERY run it too, and with ANALYZE it can create a table
+		if next.is("analyze") || next.is("analyse") || next.self('(') {
+			b.u.facts |= factEscapes
+		}
 	case "tablesample":
 		b.u.facts |= factPrimary
 	case "execute":
@@ -130,7 +134,7 @@ func (b *body) keyword(i int) {
 func (b *body) command(i int) {
 	next := b.ts.at(i + 1)
 	switch b.ts[i].text {
-	case "alter", "create", "drop", "grant", "revoke", "comment", "refresh", "reindex", "cluster", "analyze", "import", "security",
+	case "alter", "create", "drop", "grant", "revoke", "comment", "refresh", "reindex", "cluster", "analyze", "analyse", "import", "security",
 		"reassign", "vacuum", "checkpoint":
 		if next.self(':') || next.self('=') {
 			return // a variable
@@ -140,7 +144,7 @@ func (b *body) command(i int) {
 		if b.ts[i:b.end(i)].definesShared() {
 			b.u.facts |= factShared
 		}
-	case "lock", "notify", "copy", "explain": // a read-only transaction allows too much of these
+	case "lock", "notify", "copy": // a read-only transaction allows too much of these
 		if !next.self(':') && !next.self('=') {
 			b.u.facts |= factEscapes
 		}

@@ -278,10 +278,21 @@ func (p *classification) query(st statement) {
 	}
 }
 
-// into finds what SELECT INTO creates.
+// into finds what SELECT INTO creates. After SELECT, the words insert and merge before INTO are names of columns.
 func (p *classification) into(st statement) {
+	depth, selectAt := 0, -1 // selectAt is the depth of the outermost open SELECT
 	for i, t := range st {
-		if !t.is("into") || st.at(i-1).is("insert") || st.at(i-1).is("merge") {
+		switch {
+		case t.self('('):
+			depth++
+		case t.self(')'):
+			if depth--; depth < selectAt {
+				selectAt = -1
+			}
+		case t.is("select") && selectAt < 0:
+			selectAt = depth
+		}
+		if !t.is("into") || selectAt < 0 && (st.at(i-1).is("insert") || st.at(i-1).is("merge")) {
 			continue
 		}
 		if st.at(i+1).is("local") || st.at(i+1).is("global") {

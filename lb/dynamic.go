@@ -56,6 +56,8 @@ func (b *body) runs(e statement, followed int) {
 // has no assignment, so that nothing is known.
 func (b *body) variable(name string, followed int) {
 	const maxFollowed = 100 // bounds the stack
+	// The variable may be a parameter that only some paths assign to.
+	b.u.facts |= factEscapes
 	if followed == maxFollowed {
 		b.u.facts |= factsAnything
 		return

@@ -159,6 +159,8 @@ func extended(ext string, o *object) extensionFunction {
 	}
 	switch _, exception := e.function[o.name]; {
 	case exception:
+	case e.harmful && o.immutable: // such as an operator, which any query with that symbol may call
+		f.facts |= factsAnything &^ factEscapes
 	case e.harmful, !e.listed && o.volatile:
 		f.facts |= factsAnything
 	case e.named && o.volatile:

@@ -191,7 +191,7 @@ func (s *tableScan) word(i int) {
 		}
 	case "update":
 		switch {
-		case prev.is("for"), prev.is("key"): // a locking clause
+		case prev.is("for"), prev.is("key") && ts.at(i-2).is("no"): // a locking clause
 		case prev.is("do"): // ON CONFLICT DO UPDATE: the target of its INSERT
 			s.u.updates, s.upserts = append(s.u.updates, s.u.inserts[s.upserts:]...), len(s.u.inserts)
 		case next.is("set") && !ts.at(i+2).is("set"), next.self(','), next.self(')'), next.self('.'), next.is("of"), next.is("or"), next.is("on"):

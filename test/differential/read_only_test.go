@@ -25,6 +25,9 @@ CREATE FUNCTION unlock() RETURNS text LANGUAGE sql AS $$ SELECT set_config('tran
 CREATE FUNCTION resets() RETURNS int LANGUAGE plpgsql AS $$ BEGIN RESET transaction_read_only; RETURN write(1); END $$;
 CREATE FUNCTION runs(text) RETURNS int LANGUAGE plpgsql AS $$ BEGIN EXECUTE 'SELECT ' || $1; RETURN write(1); END $$;
 CREATE FUNCTION notifies() RETURNS void LANGUAGE plpgsql AS $$ BEGIN NOTIFY news; END $$;
+CREATE FUNCTION optional(q text) RETURNS int LANGUAGE plpgsql AS $$ BEGIN IF q IS NULL THEN q := 'SELECT 1'; END IF; EXECUTE q; RETURN write(1); END $$;
+CREATE FUNCTION analyses() RETURNS void LANGUAGE plpgsql AS $$ BEGIN ANALYSE plain; END $$;
+CREATE FUNCTION explains() RETURNS void LANGUAGE plpgsql AS $$ DECLARE r text; BEGIN FOR r IN EXPLAIN ANALYZE SELECT 1 AS i INTO made LOOP END LOOP; END $$;
 CREATE VIEW unlocks AS SELECT set_config('transaction_read_only', NULL, true);
 CREATE AGGREGATE configure(text, boolean) (sfunc = set_config, stype = text, initcond = 'transaction_read_only');
 CREATE DOMAIN trap AS int CHECK (resets() IS NOT NULL);
@@ -105,6 +108,8 @@ var escapes = []string{
 	"UPDATE pg_settings SET setting = NULL WHERE name = 'transaction_read_only'", "SELECT query_to_xml('SELECT resets()', true, true, '')",
 	"PREPARE e AS SELECT resets()", "DECLARE e CURSOR WITH HOLD FOR SELECT resets()", "COPY (SELECT resets()) TO STDOUT", "EXPLAIN ANALYZE SELECT resets()",
 	"EXPLAIN ANALYZE CREATE TABLE made AS SELECT 1", "EXPLAIN ANALYZE SELECT 1 INTO made", "CALL commits()", "DO $$ BEGIN PERFORM resets(); END $$",
+	"EXPLAIN ANALYZE SELECT 1 AS insert INTO made", "SELECT optional('RESET transaction_read_only')", "SELECT analyses()", "SELECT explains()",
+	"WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n FROM r WHERE false) SEARCH DEPTH FIRST BY n SET key UPDATE pg_settings SET setting = NULL WHERE name = 'transaction_read_only'",
 	"BEGIN READ WRITE", "SET TRANSACTION READ WRITE", "RESET transaction_read_only", `SET U&"transaction\005fread_only" = off`,
 	"VACUUM FULL plain", "ANALYZE plain", "REINDEX TABLE plain", "CLUSTER plain USING plain_pkey", "LOCK plain", "LOCK plain IN SHARE ROW EXCLUSIVE MODE",
 	"NOTIFY news", "LISTEN news", "SELECT pg_notify('news', '')", "SELECT notifies()", "COMMIT PREPARED 'x'", "PREPARE TRANSACTION 'x'",
