@@ -17,6 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/proxy"
+	"github.com/pgproxy/pgproxy/proxy/backend"
 )
 
 // File is a configuration file that was read, with the places of its keys.
@@ -130,6 +131,9 @@ func (f *File) warn(from origins) {
 	}
 	if c.Listen.Driver == proxy.DriverGoroutine {
 		f.AddWarning("listen.driver", "there are no goroutines for each client any more; event loops serve all of them")
+	}
+	if c.BackendTLS.Mode == backend.SSLPrefer && c.BackendTLS.CAFile != "" {
+		f.AddWarning("backend_tls.ca_file", "in mode prefer, a certificate that fails this check leads to a connection without TLS; use verify-ca")
 	}
 	if c.Balance.Transactions == lb.TransactionsUntilWrite {
 		f.AddWarning("balance.transactions", "this version keeps the reads of a read-write transaction on the primary, as with primary")

@@ -378,6 +378,9 @@ func TestGoodFiles(t *testing.T) {
 			c.Monitor.PasswordFile = filepath.Join(filepath.Dir(testdata), "monitor.password")
 			c.Backends = one
 		}},
+		"prefer_with_ca": {warnings: []string{
+			"2:3: backend_tls.ca_file: in mode prefer, a certificate that fails this check leads to a connection without TLS; use verify-ca",
+		}, want: func(c *Config) { c.BackendTLS.CAFile, c.Backends = filepath.Join(testdata, "ca.crt"), one }},
 		"driver": {warnings: []string{
 			"2:3: listen.driver: there are no goroutines for each client any more; event loops serve all of them",
 		}, want: func(c *Config) { c.Listen.Driver, c.Backends = proxy.DriverGoroutine, one }},

@@ -256,11 +256,7 @@ func clientTLS(t *translation, s setting) {
 }
 
 func serverTLS(t *translation, s setting) {
-	mode := s.value
-	if mode == "allow" {
-		mode = "prefer"
-	}
-	t.doc.set("backend_tls.mode", mode, s, "")
+	t.doc.set("backend_tls.mode", s.value, s, "")
 }
 
 // pgbouncerAuthentication makes the rules. Without auth_query only those get in who are in

@@ -54,7 +54,7 @@ func TestPasswordsAreForProvenServers(t *testing.T) {
 				var buf []byte
 				_, body, _ := pgwire.ReadMessage(over, &buf, 1000)
 				answers <- bytes.Clone(body)
-				_, _ = over.Write(pgwire.AppendError(nil, pgwire.SeverityFatal, "53300", "no", "", "")) // after 28P01, prefer would try without TLS
+				_, _ = over.Write(pgwire.AppendError(nil, pgwire.SeverityFatal, "53300", "no", "", ""))
 			})
 			c := newTest(t, Config{TLS: test.tls, Monitor: MonitorConfig{User: "monitor", RequireAuth: test.require}, MonitorPassword: "pencil"})
 			config, err := c.ProbeConfig(f.Address)

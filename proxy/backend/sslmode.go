@@ -90,7 +90,9 @@ func (r *route) logIn(ctx context.Context, d *dialed, try func(*dialed) error) (
 		return d, nil
 	}
 	encrypt := r.tls.mode == SSLAllow && !d.proven // without TLS, only a Unix socket is proven
-	if !pgerrcode.IsInvalidAuthorizationSpecification(refusalCode(first)) || !encrypt && (r.tls.mode != SSLPrefer || !d.encrypted) {
+	// Unlike libpq, prefer does not repeat a wrong password without TLS.
+	decrypt := r.tls.mode == SSLPrefer && d.encrypted && refusalCode(first) != pgerrcode.InvalidPassword
+	if !pgerrcode.IsInvalidAuthorizationSpecification(refusalCode(first)) || !encrypt && !decrypt {
 		return nil, first
 	}
 	d, err := r.redial(ctx, encrypt)

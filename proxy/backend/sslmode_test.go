@@ -96,6 +96,9 @@ func TestSSLModeAsLibpq(t *testing.T) {
 			install(t, ca, append(root.pem(), selfSigned.pem()...))
 			for _, c := range sslCases(ca, kind.all || !testing.Short()) {
 				want := byLibpq(t, server, c)
+				if c.role == "mistyped" && c.mode == SSLPrefer && byLibpq(t, server, sslCase{SSLRequire, c.ca, c.host, "either"}) == "TLS" {
+					want = "refused" // libpq repeats the wrong password without TLS
+				}
 				outcomes[want]++
 				for by, got := range byPgproxy(t, server, c) {
 					if got != want {
