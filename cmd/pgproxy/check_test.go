@@ -226,7 +226,7 @@ func TestCheck(t *testing.T) {
 			name: "certificates",
 			files: map[string]string{
 				"pgproxy.yaml": "listen: {tls: {cert_file: a.crt, key_file: b.key, client_ca_file: b.key}}\n" +
-					"backend_tls: {ca_file: none.crt, cert_file: none.crt, key_file: b.key}\n" + backends,
+					"backend_tls: {ca_file: none.crt, cert_file: none.crt, key_file: b.key, mode: verify-ca}\n" + backends,
 				"a.crt": cert,
 				"b.key": otherKey,
 			},
