@@ -151,6 +151,9 @@ func Observations(observed map[string]cluster.Observation) map[string]cluster.Ob
 		case o.Err != nil || o.LoginRefused != "":
 			p.Err = errHidden
 		}
+		if o.LoginRefused != "" {
+			p.LoginRefused = Hidden
+		}
 		all[name] = p
 	}
 	return all
