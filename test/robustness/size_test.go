@@ -110,10 +110,9 @@ func testLargeRow(t *testing.T, r *rig) {
 	w.expect(pgwire.ReadyForQuery)
 }
 
-// pipeline is about 10 MB of statements in extended query messages whose answers
-// have four times as many bytes.
-func pipeline() (b []byte, statements int) {
-	const each, answer = 2_000, 8_000
+// pipeline is about 10 MB of statements in extended query messages, each with an answer of the given size.
+func pipeline(answer int) (b []byte, statements int) {
+	const each = 2_000
 	parameter := bytes.Repeat([]byte("p"), each)
 	b = pgwire.AppendParse(b, "s", fmt.Sprintf("SELECT rpad($1, %d)", answer), nil)
 	for len(b) < 10*megabyte {
@@ -131,7 +130,7 @@ func pipeline() (b []byte, statements int) {
 // testPipeline writes a pipeline while it reads the answers.
 func testPipeline(t *testing.T, r *rig) {
 	w := r.wire(t)
-	b, statements := pipeline()
+	b, statements := pipeline(8_000)
 	written := make(chan error, 1)
 	go func() {
 		_, err := w.Write(b)
@@ -163,7 +162,10 @@ func testPipeline(t *testing.T, r *rig) {
 // block, and nobody else's. Reading then gets everything.
 func testNotReading(t *testing.T, r *rig) {
 	w := r.wire(t)
-	b, statements := pipeline()
+	// The answers that a server may owe to a pipeline fit into the sockets. This one does not.
+	const blocking = "/* pgproxy: primary */ SELECT repeat('x', 30000000)"
+	w.query(blocking)
+	b, statements := pipeline(8_000)
 	const times = 4 // more than sockets hold
 	written := make(chan error, 1)
 	go func() {
@@ -187,6 +189,8 @@ func testNotReading(t *testing.T, r *rig) {
 		}
 		must(t, other.Close())
 	}
+	w.expect(pgwire.DataRow)
+	w.expect(pgwire.ReadyForQuery)
 	rows := 0
 	for ready := 0; ready < times*(statements/100+1); {
 		m, err := w.read()
@@ -210,6 +214,7 @@ func testNotReading(t *testing.T, r *rig) {
 
 	// The second one is closed without ever having read.
 	w = r.wire(t)
+	w.query(blocking)
 	go func() {
 		var err error
 		for err == nil {

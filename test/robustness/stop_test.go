@@ -82,7 +82,7 @@ func testOverdue(t *testing.T, c *pgtest.Cluster) {
 	silent.query("/* pgproxy: primary */ " + endless)
 	silent.expect(pgwire.DataRow)
 	working.query("/* pgproxy: primary */ " + sleeping)
-	b, _ := pipeline()
+	b, _ := pipeline(200_000) // the answers to its first batch do not fit into the sockets
 	written := make(chan error, 1)
 	go func() {
 		var err error
