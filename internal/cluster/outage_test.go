@@ -58,3 +58,14 @@ func TestOutageNeedsAllMembersUpgraded(t *testing.T) {
 		t.Errorf("level 7 has recorded %+v", next.Outage)
 	}
 }
+
+// TestOutageKeepsAgentsFinding: an outage and the agent's finding are one problem, which names each cause once.
+func TestOutageKeepsAgentsFinding(t *testing.T) {
+	const found = "the disk of /a is full"
+	for cause, want := range map[string]string{"": "cause unknown; " + found, "h1 cannot write: " + found: "h1 cannot write: " + found} {
+		s := State{Primary: "h1", Outage: &Outage{Cause: cause}, Problems: []Problem{{Kind: ProblemWritesFail, Backend: "h1", Detail: found}}}
+		if all := s.Standing(); len(all) != 1 || all[0].Detail != want {
+			t.Errorf("got %+v, want %q", all, want)
+		}
+	}
+}

@@ -135,7 +135,10 @@ func (s *State) Standing() []Problem {
 	all := slices.Clone(s.Problems)
 	if o := s.Outage; o != nil {
 		p := Problem{Kind: ProblemWritesFail, Backend: s.LastPrimary(), Detail: o.Why(), Since: o.Since}
-		all = append(slices.DeleteFunc(all, p.Same), p) // an earlier release may have recorded one, too
+		if i := slices.IndexFunc(all, p.Same); i >= 0 && !strings.Contains(p.Detail, all[i].Detail) { // the agent has found another cause
+			p.Detail += "; " + all[i].Detail
+		}
+		all = append(slices.DeleteFunc(all, p.Same), p)
 	}
 	if g := s.Guarantee; g != nil && !g.Suspended.IsZero() && s.LastPrimary() != "" {
 		all = append(all, Problem{Kind: ProblemUnprotected, Backend: s.LastPrimary(), Since: g.Suspended})
