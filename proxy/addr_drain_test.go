@@ -9,6 +9,8 @@ import (
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
+
+	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
 // TestDrainAddrs: what runs in sessions of an address that is about to leave ends, nothing
@@ -125,8 +127,13 @@ func TestDrainOfAnotherAddress(t *testing.T) {
 func TestLeaveEndsStartups(t *testing.T) {
 	s := serveTest(t, testConfig(t), newFakeCluster(testState()), Deps{}, nil)
 	conn := dialTest(t, s.Addr())
-	for s.admitter.Starting() == 0 {
-		<-time.After(time.Millisecond)
+	// A startup is counted before it has its socket. An answer shows that it has.
+	answer := make([]byte, 1)
+	if _, err := conn.Write(pgwire.AppendSSLRequest(nil)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := conn.Read(answer); err != nil || answer[0] != 'N' {
+		t.Fatalf("the answer to SSLRequest: %q, %v", answer, err)
 	}
 	s.Leave(netip.MustParseAddr("127.0.0.2")) // another one
 	if n := s.admitter.Starting(); n != 1 {
