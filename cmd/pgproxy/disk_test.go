@@ -58,7 +58,7 @@ func TestMountPointIsCheckedBeforeEachMount(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			if os.Getuid() != 0 {
-				t.Skip("only root can give files to another user")
+				t.Fatal("this test needs root to change the owner of files")
 			}
 			t.Chdir(t.TempDir())
 			err := errors.Join(

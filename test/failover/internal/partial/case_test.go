@@ -79,8 +79,9 @@ func TestPrintedNameRepeatsTheCase(t *testing.T) {
 
 func TestParse(t *testing.T) {
 	for name, want := range map[string]int{
-		"primary-pg_wal-full":                                   2,
-		"sync/*-stalled":                                        9,
+		"primary-pg_wal-full": 2,
+		"sync/*-stalled":      9,
+
 		"async/other-pgdata-full+primary-secret-wrong":          1,
 		"primary-walreceiver-stopped":                           0,
 		"primary-pg_wal-full+primary-pg_wal-stalled":            0,
