@@ -26,8 +26,8 @@ func onlyRootWrites(path string) error {
 }
 
 // safeMountPoint returns the directory that path leads to, or an error if a user other than root could make path lead
-// elsewhere. The directory itself may belong to anybody, as the mounted file system does. A sticky bit on its parent is
-// therefore no protection. The directory need not exist yet.
+// elsewhere. Any user may own the directory itself, because it shows the owner of the mounted file system. A sticky bit on
+// its parent is therefore no protection. The directory need not exist yet.
 func safeMountPoint(path string) (string, error) {
 	dir, err := resolveAsRoot(path)
 	if err == nil {

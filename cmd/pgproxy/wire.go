@@ -44,10 +44,10 @@ type member struct {
 	monitor    *health.Monitor
 	reconciler *failover.Reconciler
 	data       *proxy.Server    // a witness has one, too, which lends the monitor its login
-	server     *proxy.Server    // data; nil: a witness, which serves nobody
-	agent      *agent.Agent     // nil: no server on this host
-	keeper     *drbd.Keeper     // nil: its disk is on this host alone
-	writes     *outcome.Watcher // nil: a witness
+	server     *proxy.Server    // the same as data, or nil on a witness, which has no clients
+	agent      *agent.Agent     // nil if this host has no PostgreSQL server
+	keeper     *drbd.Keeper     // nil unless the server uses a DRBD disk
+	writes     *outcome.Watcher // nil on a witness
 	reach      *outcome.Reach
 	addresses  *vip.Holder        // nil: none to hold
 	operator   *pcp.Server        // nil: no interface
@@ -300,7 +300,7 @@ func (m *member) healthStats(backend string) proxy.HealthStats {
 	}
 }
 
-// usable reports whether clients can be served; the error says why not, and /readyz shows it to everybody.
+// usable returns an error if this member cannot serve clients. /readyz shows its text without authentication.
 func (m *member) usable() error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
