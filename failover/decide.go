@@ -103,6 +103,7 @@ func Decide(in Input) Decision {
 }
 
 var situations = []func(*pass){
+	impostorSeen,
 	outageBegins,
 	backendDown,
 	flushed,
@@ -131,6 +132,7 @@ var situations = []func(*pass){
 	rebuildMarked,
 	historyKnown,
 	guaranteed,
+	standbysRenamed,
 	syncChanged,
 	troubled,
 	recoveryWaits,

@@ -42,7 +42,7 @@ func guaranteed(p *pass) {
 			reason = "no standby can confirm them"
 		}
 		p.propose(cluster.Command{Kind: cluster.KindGuarantee, Chosen: chosen, Reason: reason})
-	case !g.InForce && len(g.Standbys) > 0 && l.Guaranteed == g.ID:
+	case !g.InForce && len(g.Standbys) > 0 && l.Guaranteed == g.ID && len(p.confirmingImpostors()) == 0:
 		p.propose(cluster.Command{Kind: cluster.KindInForce})
 	}
 }

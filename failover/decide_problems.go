@@ -60,9 +60,11 @@ func (p *pass) restated(now, before cluster.Problem) bool {
 }
 
 // calmFor returns how long a problem must have been absent before it is over. That writes fail must not be said for longer than
-// it takes the agent to look again.
+// it takes the agent to look again, and a problem that an operator ends by a command does not come back by itself.
 func calmFor(kind cluster.ProblemKind) time.Duration {
-	if kind == cluster.ProblemWritesFail {
+	if slices.Contains([]cluster.ProblemKind{
+		cluster.ProblemWritesFail, cluster.ProblemGuaranteeVoid, cluster.ProblemDurability, cluster.ProblemCommandLine, cluster.ProblemArchiveHole,
+	}, kind) {
 		return time.Second
 	}
 	return calmWait
@@ -106,7 +108,7 @@ func (p *pass) problems(b *cluster.Backend) (all []cluster.Problem) {
 	}
 	if p.state.Format >= cluster.ThirdRelease { // earlier releases have no such kinds
 		if l := p.local(b); l != nil {
-			all = append(all, l.Known()...)
+			all = append(all, slices.DeleteFunc(l.Known(), func(f cluster.Problem) bool { return !cluster.Command{Problem: f.Kind}.Known(&p.state) })...)
 			if l.Server == cluster.ServerUnknown && l.Postmaster == cluster.PostmasterRunning && l.Trouble != "" {
 				add(cluster.ProblemAgentLockedOut, l.Trouble)
 			}

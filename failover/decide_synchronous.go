@@ -13,7 +13,7 @@ import (
 //     all that was acknowledged before.
 //  3. For a new primary no standby is recorded until then: any that follows it may have what it acknowledged.
 func syncChanged(p *pass) {
-	if p.state.Operation != nil || p.state.Primary == "" || p.state.Guarantee != nil {
+	if p.state.Operation != nil || p.state.Primary == "" || p.state.Guarantee != nil || len(p.confirmingImpostors()) > 0 {
 		return
 	}
 	var views []cluster.SyncView

@@ -38,7 +38,8 @@ var testStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 // it), or has nologin=SECONDS or heard=SECONDS. A server that lets no probe log in has no-monitor. A standby that does not stream is idle. A standby has lag=BYTES, and a
 // primary that does not answer last=LSN, which was seen before. An agent's server has postmaster=STATE, and
 // idle=, works= or frozen=SECONDS while it does not answer its agent. The agent of a primary has followers=NAME+NAME that stream, and
-// in-force when they confirm commits as the State says. After each decide the same reports must lead to no command.
+// in-force when they confirm commits as the State says, renamed when they have their unique names, and impostor=NAME when something
+// else has confirmed commits in that backend's name. After each decide the same reports must lead to no command.
 func TestDecide(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		s := &script{now: testStart}
@@ -61,12 +62,13 @@ func TestDecide(t *testing.T) {
 
 // script is the state of one file.
 type script struct {
-	state   cluster.State
-	now     time.Time
-	since   time.Time
-	known   Known
-	last    cluster.State // that known was learnt from
-	reports map[string]cluster.Reported
+	state    cluster.State
+	now      time.Time
+	since    time.Time
+	known    Known
+	impostor string        // its application_name
+	last     cluster.State // that known was learnt from
+	reports  map[string]cluster.Reported
 }
 
 func (s *script) decide(t *testing.T, d *datadriven.TestData) string {
@@ -486,6 +488,15 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 			l.Operation, l.Failed = id, "it did not work"
 		case "followers":
 			l.Followers = strings.Split(value, "+")
+		case "renamed":
+			l.Renamed = true
+		case "impostor": // under the name that the backend had at first
+			if g := s.state.Guarantee; g != nil && s.impostor == "" {
+				s.impostor = g.StandbyName(value)
+			}
+			l.Impostors = []cluster.Impostor{{Backend: value, Name: s.impostor, Certain: true, Confirmed: true}}
+		case "crashed-again":
+			l.CrashedAgain = true
 		case "in-force":
 			l.Guaranteed = s.state.Guarantee.ID
 		case "stalled":

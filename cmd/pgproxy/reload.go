@@ -397,6 +397,11 @@ func (m *member) runs() pcp.Running {
 		ctx, cancel := context.WithTimeout(context.Background(), askTimeout/2)
 		defer cancel()
 		r.Notices = append(r.Notices, m.agent.Lacks(ctx)...)
+		for _, line := range m.agent.Weaknesses(ctx) {
+			if !slices.Contains(r.Notices, line) {
+				r.Notices = append(r.Notices, line)
+			}
+		}
 	}
 	return r
 }

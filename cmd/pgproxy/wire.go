@@ -191,6 +191,7 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 		State: m.caughtUp, Changed: m.watchdog.Changed, QuorumUntil: m.watchdog.QuorumUntil,
 		Confirm: func(ctx context.Context, _ string) error { return m.confirm(ctx, backend) },
 		Nudge:   m.watchdog.Nudge, Observations: m.monitor.Observations, Loss: m.tellLoss, Ended: m.tellEnded,
+		Reports: m.watchdog.AllReports,
 		Managed: m.cfg.Failover.Mode == failover.ModeManaged,
 		Bounds:  func() agent.Bounds { return m.running.Load().agent() },
 		Logger:  m.log, Registerer: registry,

@@ -70,6 +70,12 @@ tests:
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="not_replaying", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="receiver_lost", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="disk_filling", backend="h2"}', values: 1x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="impostor", backend="h2"}', values: 1x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="guarantee_void", backend="h2"}', values: 1x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="durability", backend="h2"}', values: 0x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="archive_hole", backend="h2"}', values: 1x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="archive_backlog", backend="h2"}', values: 1x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="command_line", backend="h2"}', values: 0x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="archive_fails", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="archive_late", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="certificate_expires", backend="", member="h2"}', values: 1x90}
@@ -92,6 +98,12 @@ tests:
           - {labels: '{alertname="PgproxySynchronousNotInEffect", backend="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyWritesUnavailable", severity="critical"}', value: 1}
           - {labels: '{alertname="PgproxyAgentLockedOut", backend="h2", severity="warning"}', value: 1}
+          - {labels: '{alertname="PgproxyImpostor", backend="h2", severity="warning"}', value: 1}
+          - {labels: '{alertname="PgproxyGuaranteeVoid", backend="h2", severity="warning"}', value: 1}
+          - {labels: '{alertname="PgproxyDurability", backend="h2", severity="info"}', value: 1}
+          - {labels: '{alertname="PgproxyArchiveHole", backend="h2", severity="warning"}', value: 1}
+          - {labels: '{alertname="PgproxyArchiveBacklog", backend="h2", severity="warning"}', value: 1}
+          - {labels: '{alertname="PgproxyCommandLine", backend="h2", severity="info"}', value: 1}
           - {labels: '{alertname="PgproxyArchiveFails", backend="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyArchiveLate", backend="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyCertificateExpires", member="h2", severity="warning"}', value: 1}

@@ -149,6 +149,47 @@ groups:
         annotations:
           summary: "the disk of {{ $labels.backend }}{{ $labels.member }} is nearly full"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+      - alert: PgproxyImpostor
+        expr: max by (job, backend) (pgproxy_problem{kind="impostor"}) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "an unknown server streams from {{ $labels.backend }} with the slot or the name of a standby"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+      - alert: PgproxyGuaranteeVoid
+        expr: max by (job, backend) (pgproxy_problem{kind="guarantee_void"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "commits on {{ $labels.backend }} do not wait for a standby although failover.synchronous is on"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+      - alert: PgproxyDurability
+        expr: max by (job, backend) (pgproxy_problem{kind="durability"}) >= 0
+        for: 1h
+        labels: {severity: info}
+        annotations:
+          summary: "settings on {{ $labels.backend }} exempt some commits from synchronous replication"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+      - alert: PgproxyArchiveHole
+        expr: max by (job, backend) (pgproxy_problem{kind="archive_hole"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "the WAL archive may have a hole: take a new base backup"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+      - alert: PgproxyArchiveBacklog
+        expr: max by (job, backend) (pgproxy_problem{kind="archive_backlog"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.backend }} has WAL of an earlier timeline that is not archived"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+      - alert: PgproxyCommandLine
+        expr: max by (job, backend) (pgproxy_problem{kind="command_line"}) >= 0
+        for: 1h
+        labels: {severity: info}
+        annotations:
+          summary: "the command line of {{ $labels.backend }} overrides its configuration files"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
       - alert: PgproxyArchiveFails
         expr: max by (job, backend) (pgproxy_problem{kind="archive_fails"}) == 1
         for: 1m

@@ -51,6 +51,7 @@ type Agent struct {
 	local                 atomic.Pointer[reported]
 	problems              atomic.Pointer[[]cluster.LocalProblem] // nil: none was looked for
 	guaranteed            atomic.Pointer[guaranteed]             // nil: nobody has looked
+	impostors             atomic.Pointer[[]foundImpostor]        // nil before the first look at the WAL senders
 	localLog              atomic.Pointer[localLog]               // nil: none was looked for
 	wanted                chan chan struct{}                     // an inspection wanted, closed when Local has it
 	extras                sync.WaitGroup                         // goroutines that outlive a step: checkpoints
@@ -67,10 +68,11 @@ type Agent struct {
 	postmaster atomic.Int64
 
 	// Of upkeep.
-	keptAs   string   // signature of the configuration that was kept last
-	lacked   []string // what was missing at lookedAt
-	lookedAt time.Time
-	unused   map[string]slotUse // by slot of a primary that nobody uses
+	keptAs      string   // signature of the configuration that was kept last
+	lacked      []string // what was missing at lookedAt
+	lookedAt    time.Time
+	commitLevel commitLevel
+	unused      map[string]slotUse // by slot of a primary that nobody uses
 	// received are the slots of others that were in use when the last primary was seen, without those that have been since on this server.
 	received []string
 	// unslotted are the same of receivers that have no slot. standbyAt is when this server was last seen as a standby.
@@ -166,6 +168,7 @@ func (a *Agent) Local() *cluster.Local {
 		}
 	}
 	a.addGuarantee(&l)
+	a.addImpostors(&l)
 	return &l
 }
 

@@ -129,6 +129,9 @@ type Deps struct {
 	// Observations are those of this member's own probes.
 	Observations func() map[string]cluster.Observation
 
+	// Reports returns the members' last reports, as the leader has them.
+	Reports func(ctx context.Context) (map[string]cluster.Reported, error)
+
 	// Disk tells whether the server may use its disk, which another host has, too. nil: it has it to itself.
 	Disk func() (usable bool)
 

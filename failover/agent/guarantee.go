@@ -25,37 +25,45 @@ const (
 type guaranteed struct {
 	id                 uint64 // as cluster.Local has it
 	followers, stalled []string
+	renamed            bool
 	changed            string    // the value that somebody else has set
 	changedAt          time.Time // when that was last seen
 }
 
-// keepGuarantee keeps synchronous_standby_names as the State has it, until ctx ends.
+// replicationWatch is what keepGuarantee remembers between two looks.
+type replicationWatch struct {
+	tested    TestWrite
+	wanted    string // the synchronous_standby_names of the Guarantee at the last look
+	setting   string // that of a primary at the last look
+	senders   senderWatch
+	impostors impostorWatch
+}
+
+// keepGuarantee keeps synchronous_standby_names as the State has it, and watches the WAL senders of a primary, until ctx ends.
 func (a *Agent) keepGuarantee(ctx context.Context) {
-	var tested TestWrite
-	var watch senderWatch
+	var watch replicationWatch
 	var before, said string
 	for {
 		changed := a.deps.Changed() // taken before State is read
-		wait := upkeepEvery
-		if a.deps.State().Guarantee != nil || a.deps.Bounds().Synchronous || a.files.ownsSyncNames() {
-			wait = guaranteeEvery
-			bounded, cancel := context.WithTimeout(ctx, 2*testWait)
-			err := a.lookAfterGuarantee(bounded, &tested, &watch)
-			cancel()
-			text := ""
-			if err != nil && ctx.Err() == nil {
-				text = err.Error()
-			}
-			if text != "" && !errors.Is(err, errCommandLine) {
-				a.reportGuarantee(guaranteed{})
-			}
-			if text != "" && text == before && text != said { // else the server may have been stopped just then
-				a.log.Warn("keep synchronous_standby_names", "err", err)
-				said = text
-			}
-			before = text
-		} else {
+		managing := a.deps.State().Guarantee != nil || a.deps.Bounds().Synchronous || a.files.ownsSyncNames()
+		bounded, cancel := context.WithTimeout(ctx, 3*testWait)
+		err := a.lookAfterGuarantee(bounded, &watch, managing)
+		cancel()
+		text := ""
+		if err != nil && ctx.Err() == nil {
+			text = err.Error()
+		}
+		if text != "" && !errors.Is(err, errCommandLine) {
 			a.reportGuarantee(guaranteed{})
+		}
+		if text != "" && text == before && text != said { // else the server may have been stopped just then
+			a.log.Warn("keep synchronous_standby_names", "err", err)
+			said = text
+		}
+		before = text
+		wait := upkeepEvery
+		if managing || watch.setting != "" || watch.impostors.suspects() {
+			wait = guaranteeEvery
 		}
 		select {
 		case <-ctx.Done():
@@ -66,13 +74,22 @@ func (a *Agent) keepGuarantee(ctx context.Context) {
 	}
 }
 
-// lookAfterGuarantee looks at the server once, and does the next step.
-func (a *Agent) lookAfterGuarantee(ctx context.Context, tested *TestWrite, watch *senderWatch) error {
-	v := GuaranteeView{Backend: a.deps.Backend, State: a.deps.State(), Own: a.files.ownsSyncNames(), Tested: *tested}
+// lookAfterGuarantee looks at the server once, and does the next step. Unless pgproxy manages synchronous_standby_names, it only
+// looks for impostors.
+func (a *Agent) lookAfterGuarantee(ctx context.Context, watch *replicationWatch, managing bool) error {
+	v := GuaranteeView{Backend: a.deps.Backend, State: a.deps.State(), Own: a.files.ownsSyncNames()}
+	if g := v.State.Guarantee; g != nil && g.Setting() != watch.wanted { // the names may change without a new ID
+		watch.wanted, watch.tested = g.Setting(), TestWrite{}
+	}
+	tested := &watch.tested
 	l := a.local.Load()
-	v.Standby = l.Server == cluster.ServerStandby
+	v.Tested, v.Standby = *tested, l.Server == cluster.ServerStandby
 	v.Primary = l.Server == cluster.ServerPrimary && v.State.Primary == v.Backend && l.Timeline == v.State.Timeline
-	if !v.Standby && l.Server != cluster.ServerPrimary || !a.deps.Managed {
+	if v.State.LastPrimary() != v.Backend {
+		watch.setting, watch.impostors = "", impostorWatch{}
+		a.reportImpostors(&watch.impostors)
+	}
+	if !v.Standby && l.Server != cluster.ServerPrimary || !a.deps.Managed || !managing && !v.Primary {
 		a.reportGuarantee(guaranteed{})
 		return nil
 	}
@@ -80,13 +97,23 @@ func (a *Agent) lookAfterGuarantee(ctx context.Context, tested *TestWrite, watch
 	if err != nil {
 		return err
 	}
-	if err := a.watchSenders(ctx, watch, &v, flushed); err != nil {
+	if v.Primary {
+		watch.setting = v.Setting
+		if err := a.watchImpostors(ctx, &watch.impostors, &v, flushed); err != nil {
+			return err
+		}
+	}
+	if !managing {
+		a.reportGuarantee(guaranteed{})
+		return nil
+	}
+	if err := a.watchSenders(ctx, &watch.senders, &v, flushed); err != nil {
 		return err
 	}
 	step := NextGuarantee(v)
 	now := guaranteed{id: step.InForce}
 	if v.Primary {
-		now.followers, now.stalled = v.Followers(), v.stalled()
+		now.followers, now.stalled, now.renamed = v.Followers(), v.stalled(), v.Renamed()
 	}
 	if step.Changed {
 		a.log.Warn("synchronous_standby_names was changed, and is put back", "to", v.Setting, "back", *step.Set)
@@ -120,7 +147,7 @@ func (a *Agent) reportGuarantee(now guaranteed) {
 		now.changed, now.changedAt = before.changed, before.changedAt
 	}
 	a.guaranteed.Store(&now)
-	if before.id != now.id || !slices.Equal(before.followers, now.followers) || !slices.Equal(before.stalled, now.stalled) {
+	if before.id != now.id || before.renamed != now.renamed || !slices.Equal(before.followers, now.followers) || !slices.Equal(before.stalled, now.stalled) {
 		a.deps.Nudge()
 	}
 }
@@ -131,7 +158,7 @@ func (a *Agent) addGuarantee(l *cluster.Local) {
 	if g == nil || l.Server != cluster.ServerPrimary {
 		return
 	}
-	l.Guaranteed, l.Followers, l.Stalled = g.id, g.followers, g.stalled
+	l.Guaranteed, l.Followers, l.Stalled, l.Renamed = g.id, g.followers, g.stalled, g.renamed
 	if !g.changedAt.IsZero() && time.Since(g.changedAt) < changedShown {
 		p := cluster.LocalProblem{Kind: cluster.ProblemSyncChanged.String(), Detail: sqlquote.Literal(g.changed)}
 		l.Problems = append(slices.Clip(l.Problems), p)
@@ -148,7 +175,7 @@ func (a *Agent) confirmGuarantee(ctx context.Context, seen *cluster.State) error
 	}
 	now := a.deps.State()
 	if now.Primary != seen.Primary || now.Timeline != seen.Timeline || now.Operation.BarrierBegun() || (now.Guarantee == nil) != (seen.Guarantee == nil) ||
-		now.Guarantee != nil && now.Guarantee.ID != seen.Guarantee.ID {
+		now.Guarantee != nil && (now.Guarantee.ID != seen.Guarantee.ID || now.Guarantee.Setting() != seen.Guarantee.Setting()) {
 		return &unconfirmedError{errMoved}
 	}
 	return nil
@@ -157,7 +184,7 @@ func (a *Agent) confirmGuarantee(ctx context.Context, seen *cluster.State) error
 // readSenders reads the setting and the WAL senders. It returns the end of a primary's flushed WAL.
 func (a *Agent) readSenders(ctx context.Context, v *GuaranteeView) (flushed cluster.LSN, err error) {
 	results, err := a.session.exec(ctx, `SELECT current_setting('synchronous_standby_names'), CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END;
-		SELECT application_name, slot_name, state = 'streaming', sync_priority, flush_lsn, replay_lsn, pid
+		SELECT application_name, slot_name, state = 'streaming', sync_priority, flush_lsn, replay_lsn, pid, coalesce(host(client_addr), 'a local socket')
 		FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid`)
 	if err != nil {
 		return 0, fmt.Errorf("look at the synchronous standbys: %w", err)
@@ -167,6 +194,7 @@ func (a *Agent) readSenders(ctx context.Context, v *GuaranteeView) (flushed clus
 	for _, r.row = range textRows(results[1]) {
 		v.Senders = append(v.Senders, Sender{
 			Name: r.text(), Slot: r.text(), Streams: r.text() == "t", Priority: int(r.number()), Flush: r.lsn(), Replay: r.lsn(), PID: int(r.number()),
+			Address: r.text(),
 		})
 	}
 	if r.err != nil {

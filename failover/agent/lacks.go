@@ -82,12 +82,13 @@ func (a *Agent) Lacks(ctx context.Context) []string {
 	return all
 }
 
-// Missing is what Lacks says, for a server that has no agent yet, and which servers cannot be reached, because nobody
+// Missing is what Lacks and Weaknesses say, for a server that has no agent yet, and which servers cannot be reached, because nobody
 // probes them. The error is that the local server was not asked: the result is what the others said.
 func Missing(ctx context.Context, cfg Config, backend, password string, backends []cluster.Backend, bounds Bounds) ([]string, error) {
 	a := &Agent{cfg: cfg, deps: Deps{Backend: backend, Bounds: func() Bounds { return bounds }}}
 	a.password.Store(&password)
-	return a.missing(ctx, backends)
+	all, err := a.missing(ctx, backends)
+	return append(all, a.Weaknesses(ctx)...), err
 }
 
 // missing asks all servers at the same time, so that it takes no longer than the slowest one.

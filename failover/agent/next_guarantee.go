@@ -26,8 +26,10 @@ type Sender struct {
 	Streams       bool // it has sent all that it had when the standby connected
 	Priority      int  // in the list that the process sending to it goes by; 0: commits do not wait for it
 	Flush, Replay cluster.LSN
-	PID           int  // of the WAL sender
-	Stalled       bool // its receiver has stopped confirming WAL
+	PID           int    // of the WAL sender
+	Stalled       bool   // its receiver has stopped confirming WAL
+	Address       string // of its client
+	Identity      Identity
 }
 
 // TestWrite is a commit of the agent's own that was seen to wait for a standby.
@@ -77,26 +79,30 @@ func NextGuarantee(v GuaranteeView) GuaranteeStep {
 	case v.Tested.ID != g.ID:
 		return GuaranteeStep{Test: true}
 	}
-	have := 0
-	for _, s := range v.Senders {
-		if s.Priority > 0 && s.Flush >= v.Tested.End {
-			have++
-		}
-	}
-	if have < g.Num {
+	if v.confirmedBy(v.Tested.End) < g.Num {
 		return GuaranteeStep{}
 	}
 	return GuaranteeStep{InForce: g.ID}
 }
 
-// sendersAgree reports whether enough of the chosen standbys are there, and nobody else may confirm a commit.
+// confirmedBy counts the verified synchronous standbys that have the WAL up to a position.
+func (v GuaranteeView) confirmedBy(to cluster.LSN) (n int) {
+	for _, s := range v.Senders {
+		if s.Priority > 0 && s.Flush >= to && s.Identity == IdentityVerified {
+			n++
+		}
+	}
+	return n
+}
+
+// sendersAgree reports whether enough of the chosen standbys are connected, and nothing else can confirm a commit.
 func (v GuaranteeView) sendersAgree(g *cluster.Guarantee) bool {
 	there := 0
 	for _, s := range v.Senders {
 		if s.Priority == 0 {
 			continue
 		}
-		if !slices.ContainsFunc(g.Standbys, func(by cluster.GuaranteedBy) bool { return s.is(by.Backend) }) {
+		if !v.chosen(&s) {
 			return false
 		}
 		there++
@@ -104,9 +110,29 @@ func (v GuaranteeView) sendersAgree(g *cluster.Guarantee) bool {
 	return there >= g.Num
 }
 
-// is reports whether the receiver is that backend, and not only something with its name.
-func (s *Sender) is(backend string) bool {
-	return strings.EqualFold(s.Name, backend) && s.Slot == slotName(backend)
+// chosen reports whether a sender serves one of the standbys of the Guarantee.
+func (v GuaranteeView) chosen(s *Sender) bool {
+	return slices.ContainsFunc(v.State.Guarantee.Standbys, func(by cluster.GuaranteedBy) bool { return v.serves(s, by.Backend) })
+}
+
+// serves reports whether a sender has the slot of a backend and a name under which that can confirm commits, and is no impostor.
+func (v GuaranteeView) serves(s *Sender, backend string) bool {
+	return s.Slot == slotName(backend) && v.named(s, backend) && !s.impostor()
+}
+
+// named reports whether a sender has a name under which a backend can confirm commits. PostgreSQL ignores case.
+func (v GuaranteeView) named(s *Sender, backend string) bool {
+	names := []string{backend}
+	if g := v.State.Guarantee; g != nil {
+		names = g.AcceptedNames(backend)
+	}
+	return slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(s.Name, name) })
+}
+
+// Renamed reports whether the chosen standbys that are connected have changed to their unique names.
+func (v GuaranteeView) Renamed() bool {
+	g := v.State.Guarantee
+	return g != nil && g.Token != "" && !slices.ContainsFunc(v.Senders, func(s Sender) bool { return v.chosen(&s) && g.By(s.Name) != nil })
 }
 
 // Followers returns the backends that stream, and that commits could wait for.
@@ -114,7 +140,7 @@ func (v GuaranteeView) Followers() []string {
 	var all []string
 	for i := range v.State.Backends {
 		name := v.State.Backends[i].Name
-		if slices.ContainsFunc(v.Senders, func(s Sender) bool { return s.Streams && !s.Stalled && s.is(name) }) {
+		if slices.ContainsFunc(v.Senders, func(s Sender) bool { return s.Streams && !s.Stalled && v.serves(&s, name) }) {
 			all = append(all, name)
 		}
 	}
@@ -126,7 +152,7 @@ func (v GuaranteeView) stalled() []string {
 	var all []string
 	for i := range v.State.Backends {
 		name := v.State.Backends[i].Name
-		if slices.ContainsFunc(v.Senders, func(s Sender) bool { return s.Stalled && s.is(name) }) {
+		if slices.ContainsFunc(v.Senders, func(s Sender) bool { return s.Stalled && v.serves(&s, name) }) {
 			all = append(all, name)
 		}
 	}
@@ -141,7 +167,7 @@ func (v GuaranteeView) stuckSenders() (pids []int) {
 		return nil
 	}
 	for _, s := range v.Senders {
-		if s.Stalled && s.Priority > 0 && !slices.ContainsFunc(g.Standbys, func(by cluster.GuaranteedBy) bool { return s.is(by.Backend) }) {
+		if s.Stalled && s.Priority > 0 && !v.chosen(&s) {
 			pids = append(pids, s.PID)
 		}
 	}

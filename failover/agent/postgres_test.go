@@ -28,13 +28,14 @@ const patience = 90 * time.Second
 // world is a cluster of real servers with an agent each, and a leader that is the
 // test: it proposes commands to the log that they all read.
 type world struct {
-	t       *testing.T
-	cluster *pgtest.Cluster
-	log     *clustertest.Log
-	hosts   map[string]*host
-	alone   atomic.Bool // no member has a lease, and nobody confirms
-	refuse  atomic.Bool // the leader confirms nothing
-	unmet   atomic.Bool // no member has met a leader since it began
+	t           *testing.T
+	cluster     *pgtest.Cluster
+	log         *clustertest.Log
+	hosts       map[string]*host
+	alone       atomic.Bool // no member has a lease, and nobody confirms
+	refuse      atomic.Bool // the leader confirms nothing
+	unmet       atomic.Bool // no member has met a leader since it began
+	synchronous atomic.Bool // failover.synchronous is on
 	// syncNames is the primary's synchronous_standby_names as probes see it; nil: none has asked.
 	syncNames atomic.Pointer[string]
 	began     time.Time
@@ -149,9 +150,10 @@ func (h *host) run() {
 		Loss:         func(l *cluster.Loss, _ string) { h.lost.Store(l) },
 		Ended:        func(sessions string) { h.ended.Store(&sessions) },
 		Observations: h.w.observations,
+		Reports:      h.w.reports,
 		Managed:      true,
 		Bounds: func() Bounds {
-			return Bounds{FenceAfter: 500 * time.Millisecond, RestartWait: time.Hour, SlotKeep: 64 << 20}
+			return Bounds{FenceAfter: 500 * time.Millisecond, RestartWait: time.Hour, SlotKeep: 64 << 20, Synchronous: h.w.synchronous.Load()}
 		},
 		Logger:     slog.New(slog.NewTextHandler(testWriter{h.w.t}, &slog.HandlerOptions{Level: slog.LevelInfo})),
 		Registerer: prometheus.NewRegistry(),
@@ -198,6 +200,17 @@ func (w *world) observations() map[string]cluster.Observation {
 		}
 	}
 	return all
+}
+
+// reports returns what the leader would have heard from the agents.
+func (w *world) reports(context.Context) (map[string]cluster.Reported, error) {
+	all := make(map[string]cluster.Reported)
+	for name, h := range w.hosts {
+		if a := h.seen.Load(); a != nil {
+			all[name] = cluster.Reported{Report: cluster.Report{Member: name, Local: a.Local()}, At: time.Now()}
+		}
+	}
+	return all, nil
 }
 
 // do applies a command.

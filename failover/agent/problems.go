@@ -94,6 +94,13 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 	if row[0] != "" {
 		add(cluster.ProblemServerRestart, row[0])
 	}
+	weak, err := a.durability(ctx, &a.session, &a.commitLevel, false)
+	if err != nil {
+		return err
+	}
+	for _, p := range weak {
+		add(p.Kind, p.Detail)
+	}
 	if len(a.lacked) > 0 {
 		add(cluster.ProblemUnprepared, strings.Join(a.lacked, "; "))
 	}

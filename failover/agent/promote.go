@@ -36,7 +36,7 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 		return err
 	}
 	if chosen := t.state.Operation.Chosen; chosen != nil {
-		if err := a.setSyncNames(ctx, chosen.Setting()); errors.Is(err, errCommandLine) { // better a primary than none
+		if err := a.setSyncNames(ctx, chosen.Setting(t.state.Guarantee)); errors.Is(err, errCommandLine) { // better a primary than none
 			a.log.Warn("commits do not wait for the standbys that pgproxy has chosen", "err", err)
 		} else if err != nil {
 			return fmt.Errorf("promote: %w", err)

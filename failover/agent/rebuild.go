@@ -19,6 +19,9 @@ import (
 // copyLabel tells our copies from those of others.
 const copyLabel = "--label=pgproxy"
 
+// copyName is the application_name of a copy.
+const copyName = "pg_basebackup"
+
 // tablespace is a directory of the source that lies outside of its data directory.
 type tablespace struct {
 	oid    string
@@ -353,7 +356,7 @@ func (a *Agent) copyFrom(ctx context.Context, t *task, source *cluster.Backend, 
 	args := []string{
 		// The database is what a line of a .pgpass for replication names. By the name of the server commits would wait
 		// for the copy, which flushes log a file at a time: with a slot PostgreSQL takes it for a synchronous standby.
-		"-D", p.data + suffix, "-d", a.readFrom(source) + " dbname=replication application_name=pg_basebackup", "-X", "stream", "--checkpoint=fast", "--progress", "--no-password",
+		"-D", p.data + suffix, "-d", a.readFrom(source) + " dbname=replication application_name=" + copyName, "-X", "stream", "--checkpoint=fast", "--progress", "--no-password",
 		copyLabel,
 	}
 	if slot != "" {

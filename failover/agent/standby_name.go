@@ -11,11 +11,16 @@ import (
 	"github.com/pgproxy/pgproxy/internal/libpq"
 )
 
-// standbyName is the application_name with which this server streams: its name in the configuration, or the one that it
-// has without pgproxy where a primary's synchronous_standby_names goes by that. Whoever reads pg_stat_replication knows
-// a standby by its slot first.
+// standbyName returns the application_name with which this server streams. Under a Guarantee that is a unique name. Otherwise it
+// is the backend's name, or the name that the server had without pgproxy if the operator's synchronous_standby_names lists that.
 func (a *Agent) standbyName() string {
-	if kept := a.keptName.Load(); kept != nil && *kept != "" && a.deps.State().Guarantee == nil {
+	if a.deps.State == nil { // pgproxy check has no cluster state
+		return a.deps.Backend
+	}
+	if g := a.deps.State().Guarantee; g != nil {
+		return g.StandbyName(a.deps.Backend)
+	}
+	if kept := a.keptName.Load(); kept != nil && *kept != "" {
 		return *kept
 	}
 	return a.deps.Backend
@@ -29,7 +34,7 @@ func (a *Agent) isOwnName(name string) bool {
 // noteOwnName notes the name that this server has as a standby when pgproxy gives it none: by its walreceiver, its
 // primary_conninfo or its cluster_name.
 func (a *Agent) noteOwnName(receiver, conninfo, clusterName string) {
-	if name := cmp.Or(libpq.ReceiverName(receiver), libpq.ApplicationName(conninfo), clusterName); name != "" && name != a.deps.Backend {
+	if name := cmp.Or(libpq.ReceiverName(receiver), libpq.ApplicationName(conninfo), clusterName); name != "" && name != a.deps.Backend && !cluster.IsUniqueName(name, a.deps.Backend) {
 		a.ownName.Store(&name)
 	}
 }

@@ -47,19 +47,20 @@ type edit struct {
 
 // clusterChanges are the commands that are not about one backend.
 var clusterChanges = map[Kind]func(*edit, Command) error{
-	KindConfigure:    (*edit).configure,
-	KindClearPrimary: (*edit).losePrimary,
-	KindAdvance:      (*edit).advance,
-	KindEnd:          (*edit).end,
-	KindHold:         (*edit).hold,
-	KindSync:         (*edit).sync,
-	KindSetFailover:  (*edit).setFailover,
-	KindFormat:       (*edit).raiseFormat,
-	KindPause:        (*edit).pause,
-	KindFault:        (*edit).fault,
-	KindGuarantee:    (*edit).guarantee,
-	KindInForce:      (*edit).inForce,
-	KindOutage:       (*edit).outage,
+	KindConfigure:      (*edit).configure,
+	KindClearPrimary:   (*edit).losePrimary,
+	KindAdvance:        (*edit).advance,
+	KindEnd:            (*edit).end,
+	KindHold:           (*edit).hold,
+	KindSync:           (*edit).sync,
+	KindSetFailover:    (*edit).setFailover,
+	KindFormat:         (*edit).raiseFormat,
+	KindPause:          (*edit).pause,
+	KindFault:          (*edit).fault,
+	KindGuarantee:      (*edit).guarantee,
+	KindInForce:        (*edit).inForce,
+	KindOutage:         (*edit).outage,
+	KindRenameStandbys: (*edit).renameStandbys,
 }
 
 // backendChanges are those that are.
@@ -80,6 +81,7 @@ var backendChanges = map[Kind]func(*edit, *Backend, Command) error{
 	KindSessionsEnded: (*edit).sessionsEnded,
 	KindAcceptLoss:    (*edit).acceptLoss,
 	KindDisk:          (*edit).disk,
+	KindImpostor:      (*edit).impostor,
 }
 
 func (e *edit) apply(c Command) error {

@@ -25,69 +25,73 @@ type Kind uint8
 // The kinds. Each names the fields of Command that it reads beside At, Expect
 // and Reason.
 const (
-	KindUnknown       Kind = iota
-	KindConfigure          // Backends, Addresses: the whole lists of the configuration file
-	KindSetStatus          // Backend, Status: any but unknown, detached and recovering
-	KindSetRole            // Backend, Role: standby or unknown, of one that is not the primary
-	KindAdoptPrimary       // Backend, Timeline, SystemID, History; ends the operation under way
-	KindClearPrimary       // nothing: there is no primary until one is adopted
-	KindMarkRebuild        // Backend: holds WAL that is nobody's, comes back only by a base backup
-	KindDetach             // Backend: an operator takes it out; never the primary, but one that is lost
-	KindAttach             // Backend: back from Detach, waiting to be seen
-	KindBegin              // Backend: the old primary; Operation, Logs, and for a switchover Target
-	KindAdvance            // Phase, Logs, and for PhasePromote Backend: the candidate; Expect is required
-	KindAbandon            // Backend: the candidate, to be rebuilt; back to PhaseDetach; Expect is required
-	KindEnd                // gives the operation under way up; Expect is required
-	KindHold               // Address, Member: who holds it; "" nobody
-	KindSync               // Sync
-	KindRecover            // Backend, InPlace: an operator has it rebuilt
-	KindRecoverFailed      // Backend: an attempt ended, Reason says why; a later one may succeed
-	KindRecovered          // Backend: it was rebuilt and streams
-	KindSetFailover        // Off
-	KindFormat             // Format
-	KindPause              // Off: false pauses, true resumes
-	KindTrouble            // Backend, Problem: it has that problem, and Reason is the detail; or Off: not any more
-	KindLoss               // Backend: the former primary, whose agent has found Lost, or Reason: why it cannot
-	KindFault              // Member: its configuration file has the fault of Reason, or it has another Problem; "" or Off: none any more
-	KindSessionsEnded      // Backend, Reason: the sessions that it has ended to become the primary
-	KindGuarantee          // Chosen: whom the primary's commits are to wait for; nil: its operator knows
-	KindInForce            // they do, since the last KindGuarantee; Expect is required
-	KindAcceptLoss         // Backend: it is to take over although it may lack what was acknowledged
-	KindDisk               // Backend, which holds the disk: which copies of it have everything, as Disk says
-	KindOutage             // Silent, SQLState: writes fail, and Reason is the cause if it is known; or Off: they succeed again
+	KindUnknown        Kind = iota
+	KindConfigure           // Backends, Addresses: the whole lists of the configuration file
+	KindSetStatus           // Backend, Status: any but unknown, detached and recovering
+	KindSetRole             // Backend, Role: standby or unknown, of one that is not the primary
+	KindAdoptPrimary        // Backend, Timeline, SystemID, History; ends the operation under way
+	KindClearPrimary        // nothing: there is no primary until one is adopted
+	KindMarkRebuild         // Backend: holds WAL that is nobody's, comes back only by a base backup
+	KindDetach              // Backend: an operator takes it out; never the primary, but one that is lost
+	KindAttach              // Backend: back from Detach, waiting to be seen
+	KindBegin               // Backend: the old primary; Operation, Logs, and for a switchover Target
+	KindAdvance             // Phase, Logs, and for PhasePromote Backend: the candidate; Expect is required
+	KindAbandon             // Backend: the candidate, to be rebuilt; back to PhaseDetach; Expect is required
+	KindEnd                 // gives the operation under way up; Expect is required
+	KindHold                // Address, Member: who holds it; "" nobody
+	KindSync                // Sync
+	KindRecover             // Backend, InPlace: an operator has it rebuilt
+	KindRecoverFailed       // Backend: an attempt ended, Reason says why; a later one may succeed
+	KindRecovered           // Backend: it was rebuilt and streams
+	KindSetFailover         // Off
+	KindFormat              // Format
+	KindPause               // Off: false pauses, true resumes
+	KindTrouble             // Backend, Problem: it has that problem, and Reason is the detail; or Off: not any more
+	KindLoss                // Backend: the former primary, whose agent has found Lost, or Reason: why it cannot
+	KindFault               // Member: its configuration file has the fault of Reason, or it has another Problem; "" or Off: none any more
+	KindSessionsEnded       // Backend, Reason: the sessions that it has ended to become the primary
+	KindGuarantee           // Chosen: whom the primary's commits are to wait for; nil: its operator knows
+	KindInForce             // they do, since the last KindGuarantee; Expect is required
+	KindAcceptLoss          // Backend: it is to take over although it may lack what was acknowledged
+	KindDisk                // Backend, which holds the disk: which copies of it have everything, as Disk says
+	KindOutage              // Silent, SQLState: writes fail, and Reason is the cause if it is known; or Off: they succeed again
+	KindRenameStandbys      // Token: the standbys change to names made with it; "": their plain names no longer confirm commits
+	KindImpostor            // Backend: something else has confirmed commits in its name; Token: a new one, or ""
 )
 
 var kindWords = []string{
-	KindUnknown:       "unknown",
-	KindConfigure:     "configure",
-	KindSetStatus:     "set status",
-	KindSetRole:       "set role",
-	KindAdoptPrimary:  "adopt primary",
-	KindClearPrimary:  "clear primary",
-	KindMarkRebuild:   "mark rebuild",
-	KindDetach:        "detach",
-	KindAttach:        "attach",
-	KindBegin:         "begin",
-	KindAdvance:       "advance",
-	KindAbandon:       "abandon",
-	KindEnd:           "end",
-	KindHold:          "hold",
-	KindSync:          "sync",
-	KindRecover:       "recover",
-	KindRecoverFailed: "recovery failed",
-	KindRecovered:     "recovered",
-	KindSetFailover:   "set failover",
-	KindFormat:        "format",
-	KindPause:         "pause",
-	KindTrouble:       "trouble",
-	KindLoss:          "loss",
-	KindFault:         "fault",
-	KindSessionsEnded: "sessions ended",
-	KindGuarantee:     "guarantee",
-	KindInForce:       "in force",
-	KindAcceptLoss:    "accept loss",
-	KindDisk:          "disk",
-	KindOutage:        "outage",
+	KindUnknown:        "unknown",
+	KindConfigure:      "configure",
+	KindSetStatus:      "set status",
+	KindSetRole:        "set role",
+	KindAdoptPrimary:   "adopt primary",
+	KindClearPrimary:   "clear primary",
+	KindMarkRebuild:    "mark rebuild",
+	KindDetach:         "detach",
+	KindAttach:         "attach",
+	KindBegin:          "begin",
+	KindAdvance:        "advance",
+	KindAbandon:        "abandon",
+	KindEnd:            "end",
+	KindHold:           "hold",
+	KindSync:           "sync",
+	KindRecover:        "recover",
+	KindRecoverFailed:  "recovery failed",
+	KindRecovered:      "recovered",
+	KindSetFailover:    "set failover",
+	KindFormat:         "format",
+	KindPause:          "pause",
+	KindTrouble:        "trouble",
+	KindLoss:           "loss",
+	KindFault:          "fault",
+	KindSessionsEnded:  "sessions ended",
+	KindGuarantee:      "guarantee",
+	KindInForce:        "in force",
+	KindAcceptLoss:     "accept loss",
+	KindDisk:           "disk",
+	KindOutage:         "outage",
+	KindRenameStandbys: "rename standbys",
+	KindImpostor:       "impostor",
 }
 
 // String returns the word that stands in the log.
@@ -142,6 +146,7 @@ type Command struct {
 	// Of FourthRelease on:
 	SQLState string `json:"sqlstate,omitempty"` // KindOutage
 	Forced   bool   `json:"forced,omitempty"`   // KindAdvance to PhaseDrain: see Operation.Forced
+	Token    string `json:"token,omitempty"`    // KindRenameStandbys, KindImpostor
 }
 
 // Known reports whether all members know the command.
@@ -150,8 +155,7 @@ func (c Command) Known(s *State) bool { return c.level() <= s.Format }
 // level returns the lowest one at which all members know the command.
 func (c Command) level() int {
 	switch {
-	case c.Kind >= KindOutage, c.Forced,
-		slices.Contains([]ProblemKind{ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled}, c.Problem):
+	case c.Kind >= KindOutage, c.Forced, slices.Contains(fourthReleaseProblems, c.Problem):
 		return FourthRelease
 	case c.Kind >= KindSessionsEnded, c.Kind == KindLoss && c.Lost == nil && c.Reason != "",
 		c.Problem != ProblemUnknown, c.Switchover, c.Renew, !c.Until.IsZero(), c.Chosen != nil,
@@ -265,6 +269,14 @@ func (c Command) String() string {
 		}
 		o := Outage{Cause: c.Reason, SQLState: c.SQLState}
 		return fmt.Sprintf("%s for %v: %s", b.String(), c.Silent.Round(100*time.Millisecond), o.Why())
+	case KindRenameStandbys:
+		if c.Token == "" {
+			b.WriteString(" done")
+		}
+	case KindImpostor:
+		if c.Token != "" {
+			b.WriteString(", with new names")
+		}
 	case KindFault:
 		fmt.Fprintf(&b, " of %s", c.Member)
 	case KindLoss:

@@ -70,6 +70,7 @@ const (
 	EventLossAccepted // an operator has the backend take over that may lack what was acknowledged
 	EventDiskBehind   // the backend's disk does not get what is written
 	EventDiskCurrent  // it has everything again
+	EventStandbyNames // the standbys' application_names change; from FourthRelease on
 )
 
 // eventForms are the word of each kind, and the text that people read.
@@ -120,6 +121,7 @@ var eventForms = []struct{ word, text string }{
 	EventLossAccepted:     {"loss_accepted", "is to take over, whatever it lacks"},
 	EventDiskBehind:       {"disk_behind", "its disk does not get what is written"},
 	EventDiskCurrent:      {"disk_current", "its disk has everything"},
+	EventStandbyNames:     {"standby_names", "%s"},
 }
 
 var eventWords = func() (words []string) {

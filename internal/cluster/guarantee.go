@@ -27,6 +27,10 @@ type Guarantee struct {
 	Suspended time.Time `json:"suspended,omitzero"`
 	// Accepted is the standby that an operator has ordered to take over although it may lack such commits.
 	Accepted string `json:"accepted,omitempty"`
+	// Token makes the standbys' application_names unique (StandbyName). It is empty before FourthRelease.
+	Token string `json:"token,omitempty"`
+	// PlainNames is set while the standbys change to those names, and may still confirm under the names of their backends.
+	PlainNames bool `json:"plain_names,omitempty"`
 }
 
 // GuaranteedBy is a standby that commits wait for.
@@ -49,11 +53,15 @@ func (g *Guarantee) Setting() string {
 	if len(g.Standbys) == 0 {
 		return ""
 	}
-	return SyncNames{Method: g.Rule.Method, Num: g.Num, Names: g.Names()}.String()
+	names := SyncNames{Method: g.Rule.Method, Num: g.Num}
+	for _, s := range g.Standbys {
+		names.Names = append(names.Names, g.AcceptedNames(s.Backend)...)
+	}
+	return names.String()
 }
 
-// Setting returns the value of synchronous_standby_names.
-func (c *Chosen) Setting() string { return c.follow(nil, time.Time{}).Setting() }
+// Setting returns the value of synchronous_standby_names when this choice follows g, which may be nil.
+func (c *Chosen) Setting(g *Guarantee) string { return c.follow(g, time.Time{}).Setting() }
 
 // record returns what holds for each commit that was acknowledged while only this was in force.
 func (g *Guarantee) record() Sync {
@@ -122,7 +130,7 @@ func (c *Chosen) follow(g *Guarantee, at time.Time) *Guarantee {
 		next.Standbys = append(next.Standbys, by)
 	}
 	if g != nil {
-		next.Suspended, next.Accepted = g.Suspended, g.Accepted
+		next.Suspended, next.Accepted, next.Token, next.PlainNames = g.Suspended, g.Accepted, g.Token, g.PlainNames
 		if next.Setting() == g.Setting() {
 			next.ID, next.InForce = g.ID, g.InForce
 		}
@@ -232,15 +240,22 @@ func (e *edit) copied(b *Backend) {
 	if e.Guarantee == nil || e.Guarantee.InForce && e.Guarantee.By(b.Name) == nil {
 		return
 	}
-	next := *e.Guarantee
-	next.ID, next.InForce, next.Standbys = e.Epoch, false, slices.Clone(next.Standbys)
-	if by := next.By(b.Name); by != nil {
-		by.Since = time.Time{}
+	e.Guarantee = e.Guarantee.suspend(e.Epoch, e.at, b.Name)
+}
+
+// suspend returns the Guarantee when those standbys may lack acknowledged commits. It has to come into force again under a new ID.
+func (g *Guarantee) suspend(id uint64, at time.Time, standbys ...string) *Guarantee {
+	next := *g
+	next.ID, next.InForce, next.Standbys = id, false, slices.Clone(next.Standbys)
+	for _, name := range standbys {
+		if by := next.By(name); by != nil {
+			by.Since = time.Time{}
+		}
 	}
 	if next.Suspended.IsZero() {
-		next.Suspended = e.at
+		next.Suspended = at
 	}
-	e.Guarantee = &next
+	return &next
 }
 
 // acceptLoss has a standby take over that may lack what was acknowledged.
@@ -298,6 +313,7 @@ func (e *edit) guaranteeNext(again bool) {
 	}
 	e.Guarantee = chosen.follow(nil, e.at)
 	e.Guarantee.ID = e.Epoch + 1 // of this entry
+	e.Guarantee.Token, e.Guarantee.PlainNames = old.Token, old.PlainNames
 	if again && !old.Suspended.IsZero() {
 		e.Guarantee.Suspended = old.Suspended
 	}

@@ -251,6 +251,8 @@ func drawCommand(t *rapid.T, s *State) Command {
 		if s.Disk != nil {
 			c.Disk.Term = s.Disk.Term
 		}
+	case KindRenameStandbys, KindImpostor:
+		c.Token = rapid.SampledFrom([]string{"", "x", "y"}).Draw(t, "token")
 	case KindOutage:
 		c.Off, c.Silent = rapid.Bool().Draw(t, "off"), time.Duration(rapid.IntRange(0, 60).Draw(t, "silent"))*time.Second
 	case KindRecover:

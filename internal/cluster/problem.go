@@ -32,6 +32,8 @@ const (
 	ProblemSplitBrain                     // two hosts have written on their copies of one disk; Detail says how to end it
 	ProblemDiskBehind                     // the disk of a backend that is one server with the primary lacks commits
 	ProblemDiskAside                      // a standby has taken the place of the server on two hosts, and this one has what that had
+	ProblemImpostor                       // something else streams from a primary with the slot or the name of a standby; Detail says what
+	ProblemGuaranteeVoid                  // a server-wide setting keeps commits from waiting as failover.synchronous promises; Detail has the remedy
 	ProblemUnprotected                    // commits of a primary wait for nobody although failover.synchronous is on
 	ProblemSyncNotInEffect                // failover.synchronous is configured and there is no Guarantee; Detail says why
 	ProblemLoopStalled                    // an event loop of a member has just spent a second of CPU time in one turn
@@ -43,10 +45,14 @@ const (
 	ProblemNotReplaying                   // a standby gets log and does not replay it; Detail says why
 	ProblemReceiverLost                   // the receivers Detail got the log of the last primary, and do not get that of this one
 	ProblemDiskFilling                    // Detail: the directory
+	ProblemArchiveHole                    // the archive may lack WAL that no server has any more; Detail says which, and what to do
+	ProblemArchiveBacklog                 // WAL of an earlier timeline that the agent has kept is not archived; Detail says which, and why
 	ProblemArchiveFails                   // Detail: the first file that waits
 	ProblemArchiveLate                    // nothing fails, and log waits for the archive for longer than Detail
 	ProblemCertificate                    // a member's, which is about to expire; Detail: its file, and when
 	ProblemUnprepared                     // something that a failover needs is missing; Detail says what
+	ProblemDurability                     // settings allow the loss of acknowledged commits despite synchronous replication; Detail has the remedies
+	ProblemCommandLine                    // options on a server's command line override its files; Detail names them
 	ProblemRestart                        // a member has to be restarted for the keys Detail of its file
 	ProblemServerRestart                  // a backend has to be restarted for its settings Detail
 	ProblemNoReaders                      // of the primary, which gets all reads; Detail: why each standby gets none
@@ -73,6 +79,8 @@ var problemForms = []struct {
 	ProblemSplitBrain:         {"split_brain", "split brain: %s", false},
 	ProblemDiskBehind:         {"disk_behind", "its disk lacks what was written, and the server cannot do without the other host", false},
 	ProblemDiskAside:          {"disk_aside", "a standby has taken its place, and its disk is kept as it was: docs/storage.md has the way back", false},
+	ProblemImpostor:           {"impostor", "%s", false},
+	ProblemGuaranteeVoid:      {"guarantee_void", "a failover can lose acknowledged commits despite failover.synchronous: %s", false},
 	ProblemUnprotected:        {"unprotected", "writes are on no synchronous standby, and a failover waits for this server", false},
 	ProblemSyncNotInEffect:    {"synchronous_not_in_effect", "failover.synchronous is configured, but not in effect: %s", false},
 	ProblemLoopStalled:        {"loop_stalled", "an event loop has kept its clients waiting for more than a second; that is a bug in pgproxy", false},
@@ -84,10 +92,14 @@ var problemForms = []struct {
 	ProblemNotReplaying:       {"not_replaying", "it does not replay its log: %s", false},
 	ProblemReceiverLost:       {"receiver_lost", "since the primary has changed, these receivers do not get its log and may have to be copied again: %s", false},
 	ProblemDiskFilling:        {"disk_filling", "the disk of %s is nearly full", false},
+	ProblemArchiveHole:        {"archive_hole", "the WAL archive may have a hole, so take a new base backup: %s", false},
+	ProblemArchiveBacklog:     {"archive_backlog", "WAL from before the last change of the primary is not archived: %s", false},
 	ProblemArchiveFails:       {"archive_fails", "its log is not archived: %s waits, and the server's log says why", false},
 	ProblemArchiveLate:        {"archive_late", "its archive is too slow: log has waited for more than %s", false},
 	ProblemCertificate:        {"certificate_expires", "its certificate is about to expire: %s", false},
 	ProblemUnprepared:         {"unprepared", "missing for a failover: %s", true},
+	ProblemDurability:         {"durability", "some acknowledged commits are not protected by synchronous replication: %s", true},
+	ProblemCommandLine:        {"command_line", "its command line overrides its configuration files: %s", true},
 	ProblemRestart:            {"needs_restart", "its pgproxy has to be restarted for %s", true},
 	ProblemServerRestart:      {"server_needs_restart", "PostgreSQL has to be restarted for %s", true},
 	ProblemNoReaders:          {"no_readers", "it gets all reads: %s", true},
@@ -96,6 +108,12 @@ var problemForms = []struct {
 	ProblemPaused:             {"paused", "nobody can write, because the primary is paused: pgproxy resume", false},
 	ProblemFailoverOff:        {"failover_off", "nobody takes the place of a lost primary: pgproxy failover on", false},
 	ProblemDetached:           {"detached", "it is not used, and takes no primary's place: pgproxy attach %s", false},
+}
+
+// fourthReleaseProblems are the kinds that members of earlier releases do not know.
+var fourthReleaseProblems = []ProblemKind{
+	ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemImpostor, ProblemGuaranteeVoid,
+	ProblemArchiveHole, ProblemArchiveBacklog, ProblemDurability, ProblemCommandLine,
 }
 
 var problemWords = func() (words []string) {
@@ -227,6 +245,18 @@ func (k ProblemKind) over() string {
 		return "PostgreSQL has all of its settings in force"
 	case ProblemSyncChanged:
 		return "synchronous_standby_names is as pgproxy has it again"
+	case ProblemImpostor:
+		return "only its own standbys use their slots and names again"
+	case ProblemGuaranteeVoid:
+		return "its commits wait for a standby again"
+	case ProblemArchiveHole:
+		return "the hole in the WAL archive is no longer reported"
+	case ProblemArchiveBacklog:
+		return "the WAL that it had kept is archived"
+	case ProblemDurability:
+		return "no setting weakens synchronous replication any more"
+	case ProblemCommandLine:
+		return "it runs with the settings of its files again"
 	case ProblemUnprepared:
 		return "nothing is missing for a failover any more"
 	case ProblemFileFaulty, ProblemNotReplaced, ProblemSlow, ProblemPaused, ProblemFailoverOff, ProblemDetached, ProblemUnprotected, ProblemDiskBehind,

@@ -232,8 +232,17 @@ type Local struct {
 	Followers  []string `json:"followers,omitempty"`
 	// Stalled lists the standbys that are connected and have stopped confirming WAL. They are not among Followers.
 	Stalled []string `json:"stalled,omitempty"`
+	// Renamed is set when the Guarantee has a Token and no chosen standby streams under its plain name.
+	Renamed bool `json:"renamed,omitempty"`
+	// Impostors remain listed after the server has stopped, because a failover must heed them.
+	Impostors []Impostor `json:"impostors,omitempty"`
 	// RemoteApply is set if the server, a database or a role has synchronous_commit = remote_apply.
 	RemoteApply bool `json:"remote_apply,omitempty"`
+
+	// WALDirectory is the target of pg_wal if that is a symbolic link. A first copy of this server uses the same path.
+	WALDirectory string `json:"wal_directory,omitempty"`
+	// CrashedAgain is set while a primary on a shared disk is left stopped after its second crash within CrashWindow.
+	CrashedAgain bool `json:"crashed_again,omitempty"`
 
 	Problems []LocalProblem `json:"problems,omitempty"` // that last and are no reason for a step
 	Disk     *LocalDisk     `json:"disk,omitempty"`     // that another host has, too; nil: it has its disk to itself

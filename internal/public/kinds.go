@@ -55,6 +55,12 @@ var problemDetails = map[cluster.ProblemKind]rule{
 	cluster.ProblemSplitBrain:         Text,
 	cluster.ProblemDiskBehind:         nil,
 	cluster.ProblemDiskAside:          nil,
+	cluster.ProblemImpostor:           always("an unknown server streams with the slot or the name of a standby " + Hidden),
+	cluster.ProblemGuaranteeVoid:      nil,
+	cluster.ProblemArchiveHole:        nil,
+	cluster.ProblemArchiveBacklog:     nil, // the output of archive_command
+	cluster.ProblemDurability:         nil, // names of roles, databases and subscriptions
+	cluster.ProblemCommandLine:        nil, // values of settings
 	cluster.ProblemUnprotected:        nil,
 	cluster.ProblemRecoveryWaits:      Text,
 	cluster.ProblemFileFaulty:         faultPlace,
@@ -135,6 +141,7 @@ var eventTexts = map[cluster.EventKind]eventRules{
 	cluster.EventProtected:        {oneOf("DURATION"), Text},
 	cluster.EventLossAccepted:     {reason: Text},
 	cluster.EventDiskBehind:       {reason: Text},
+	cluster.EventStandbyNames:     {detail: oneOf("standbys change to unique application names", "only the unique application names confirm commits")},
 	cluster.EventDiskCurrent:      {reason: Text},
 }
 

@@ -168,6 +168,7 @@ NAME is no standby that answers
 NAME has other data
 NAME is further behind than balance.max_lag
 no standby can confirm them
+an unknown server has confirmed commits in the name of NAME
 nobody holds it
 there is no standby
 NAME is the primary

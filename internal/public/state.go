@@ -11,9 +11,13 @@ import (
 func State(s *cluster.State) *cluster.State {
 	p := &cluster.State{
 		Epoch: s.Epoch, Format: s.Format, Primary: s.Primary, Former: s.Former, Timeline: s.Timeline, FailoverOff: s.FailoverOff,
-		Guarantee: s.Guarantee, Disk: s.Disk, // their only texts are names of backends
+		Disk:     s.Disk, // its only texts are names of backends
 		Backends: each(s.Backends, backend), Addresses: each(s.Addresses, address),
 		Problems: each(s.Problems, problem), Events: each(s.Events, event), Changes: each(s.Changes, change),
+	}
+	if s.Guarantee != nil {
+		g := *s.Guarantee
+		g.Token, p.Guarantee = "", &g
 	}
 	if o := s.Operation; o != nil {
 		p.Operation = &cluster.Operation{

@@ -37,6 +37,7 @@ type agent struct {
 	tested    real.TestWrite // of the Guarantee
 	inForce   uint64         // as cluster.Local.Guaranteed
 	followers []string
+	renamed   bool
 	ordered   string // synchronous_standby_names
 
 	asked    time.Time // of the question that waits for the server
@@ -163,7 +164,7 @@ func (a *agent) report() *cluster.Local {
 		l.Task = a.task.step.Action.String()
 	}
 	if l.Server == cluster.ServerPrimary {
-		l.Guaranteed, l.Followers = a.inForce, a.followers
+		l.Guaranteed, l.Followers, l.Renamed = a.inForce, a.followers, a.renamed
 	}
 	return &l
 }
@@ -333,7 +334,7 @@ func (a *agent) begin(t *task) {
 	case real.ActionPromote:
 		v.newest = max(v.newest, a.m.state.Timeline) // the agent writes its history file
 		if o := a.m.state.Operation; o != nil && o.Chosen != nil {
-			v.setNames(a.spoiltNames(o.Chosen.Setting()))
+			v.setNames(a.spoiltNames(o.Chosen.Setting(a.m.state.Guarantee)))
 		}
 		v.promote(a.m.name, done)
 	case real.ActionRewind:

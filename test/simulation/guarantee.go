@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"strings"
 	"time"
 
 	real "github.com/pgproxy/pgproxy/failover/agent"
@@ -117,7 +118,7 @@ func (v *server) cancelWaits() {
 // guarantee looks after synchronous_standby_names, as the agent does beside its steps.
 func (a *agent) guarantee() {
 	v, s := a.v, a.m.sim
-	a.inForce, a.followers = 0, nil
+	a.inForce, a.followers, a.renamed = 0, nil, false
 	if !v.up || v.starting || v.stopping || v.frozen {
 		return
 	}
@@ -130,6 +131,9 @@ func (a *agent) guarantee() {
 	}
 	for _, to := range v.senders {
 		sender := real.Sender{Name: to.to.name, Slot: "pgproxy_" + to.to.name, Streams: true, Flush: lsn(to.flushed)}
+		if g := a.m.state.Guarantee; g != nil { // the model's standbys change their names at once
+			sender.Name = g.StandbyName(to.to.name)
+		}
 		for i, name := range v.names.Names {
 			if name == to.to.name && (s.mutant != spareNames || i == 0) {
 				sender.Priority = i + 1
@@ -140,7 +144,7 @@ func (a *agent) guarantee() {
 	step := real.NextGuarantee(view)
 	a.inForce = step.InForce
 	if view.Primary {
-		a.followers = view.Followers()
+		a.followers, a.renamed = view.Followers(), view.Renamed()
 	}
 	g := a.m.state.Guarantee
 	if s.mutant == shownIsInForce && g != nil && view.Primary && v.list == g.Setting() {
@@ -172,7 +176,7 @@ func (a *agent) spoiltNames(list string) string {
 		panic(err)
 	}
 	for _, b := range a.m.state.Backends {
-		if b.Name != a.v.name && b.Name != names.Names[0] {
+		if b.Name != a.v.name && b.Name != backendNamed(names.Names[0]) {
 			names.Names = append(names.Names, b.Name)
 		}
 	}
@@ -194,4 +198,10 @@ func onlyOld(s *cluster.State) {
 	if len(old) > 0 {
 		s.Sync.Standbys, s.Sync.Listed = old, len(old)
 	}
+}
+
+// backendNamed returns the backend that a name in synchronous_standby_names stands for.
+func backendNamed(name string) string {
+	backend, _, _ := strings.Cut(name, "_")
+	return backend
 }

@@ -89,7 +89,10 @@ func (v *server) waitFor(list string) {
 	if err != nil {
 		panic(err)
 	}
-	names.Names = slices.DeleteFunc(names.Names, func(n string) bool { return n == v.name })
+	for i, name := range names.Names {
+		names.Names[i] = backendNamed(name)
+	}
+	names.Names = slices.DeleteFunc(slices.Compact(names.Names), func(n string) bool { return n == v.name })
 	v.names = names
 }
 

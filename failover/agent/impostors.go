@@ -1,0 +1,325 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// A replication connection claims to be a backend by its slot or its application_name. Neither proves anything: a copy of a
+// standby's data directory has both. So the primary's agent asks the backend itself whether it has the WAL that the connection
+// has confirmed.
+
+const (
+	// askAgain is the pause between two attempts to ask a backend that does not answer.
+	askAgain = time.Second
+	// unverifiedWait is how long a connection may confirm commits while its backend does not answer.
+	unverifiedWait = 5 * time.Second
+	// impostorShown is how long an impostor is still reported after it was last seen, so that the leader hears of it.
+	impostorShown = 10 * time.Second
+)
+
+// Identity says whether a WAL sender serves the backend whose slot or name it has.
+type Identity uint8
+
+// The identities.
+const (
+	IdentityVerified Identity = iota // the backend has what the connection has confirmed, or the connection claims no backend
+	IdentityPending                  // the backend has not answered yet
+	IdentityDoubted                  // the connection confirms commits, and the backend has not answered for too long
+	IdentityRefuted                  // the connection is not the backend's
+)
+
+func (s *Sender) impostor() bool {
+	return s.Identity == IdentityDoubted || s.Identity == IdentityRefuted
+}
+
+// claimed returns the backend that a sender appears to serve, or "". A name matters only if commits wait for it.
+func (v GuaranteeView) claimed(s *Sender) string {
+	if s.Name == copyName { // a copy for a backend uses the slot of that backend
+		return ""
+	}
+	byName := ""
+	for i := range v.State.Backends {
+		switch b := &v.State.Backends[i]; {
+		case b.Name == v.Backend || b.Agent == "":
+		case s.Slot == slotName(b.Name):
+			return b.Name
+		case s.Priority > 0 && (strings.EqualFold(s.Name, b.Name) || v.named(s, b.Name)):
+			byName = b.Name
+		}
+	}
+	return byName
+}
+
+// standbyAnswer is what is known about a backend after its sender was seen.
+type standbyAnswer struct {
+	err      error       // why the backend could not be asked; then only has and streamed are set, from older observations
+	receiver bool        // it has a WAL receiver
+	has      cluster.LSN // the end of its WAL
+	streamed cluster.LSN // the end of the WAL that it has received by streaming
+}
+
+// claim is the state of the verification of one WAL sender.
+type claim struct {
+	identity Identity
+	walEnd   cluster.LSN // of the primary when the sender was first seen
+	// stale is the sender's flush position if it was connected before the agent began to look. The host of such a sender may be
+	// lost, so it is doubted only when it confirms more.
+	stale cluster.LSN
+	// proven is set when the backend has received WAL beyond walEnd. Only one connection can use a slot, so this one is the
+	// backend's for as long as it lasts.
+	proven   bool
+	verified cluster.LSN // the flush position up to which the backend had the WAL
+	against  int         // answers in a row that speak against the sender; a single one may be from a standby that just disconnects
+	silent   time.Time   // since when the backend has not answered
+	asked    time.Time
+}
+
+// due reports whether the backend has to be asked about the sender.
+func (c claim) due(s *Sender, now time.Time) bool {
+	switch {
+	case c.proven, c.identity == IdentityVerified && s.Flush <= c.verified:
+		return false
+	case c.silent.IsZero(), c.against == 1:
+		return true
+	}
+	return now.Sub(c.asked) >= askAgain
+}
+
+// next returns the claim after an answer.
+func (c claim) next(s *Sender, answer standbyAnswer, now time.Time) claim {
+	c.asked = now
+	switch refused := errors.Is(answer.err, syscall.ECONNREFUSED); {
+	case answer.err == nil && (!answer.receiver || answer.has < s.Flush):
+		c.silent = time.Time{}
+		if c.against++; c.against > 1 {
+			c.identity = IdentityRefuted
+		} else if c.identity == IdentityVerified {
+			c.identity = IdentityPending
+		}
+	case answer.has >= s.Flush || answer.streamed > c.walEnd:
+		c.identity, c.verified, c.proven, c.against, c.silent = IdentityVerified, s.Flush, answer.streamed > c.walEnd, 0, time.Time{}
+	default:
+		if c.silent.IsZero() {
+			c.silent = now
+		}
+		if refused {
+			c.against++
+		}
+		if c.identity == IdentityVerified {
+			c.identity = IdentityPending
+		}
+		overdue := refused && c.against > 1 || now.Sub(c.silent) >= unverifiedWait
+		if c.identity == IdentityPending && overdue && s.Priority > 0 && s.Streams && s.Flush > c.stale {
+			c.identity = IdentityDoubted
+		}
+	}
+	return c
+}
+
+// impostorWatch is what the agent remembers about the identity of the WAL senders.
+type impostorWatch struct {
+	claims map[int]claim // by process ID; nil before the first look
+	found  map[string]foundImpostor
+}
+
+// foundImpostor is the last impostor of one backend.
+type foundImpostor struct {
+	cluster.Impostor
+	address    string
+	seen       time.Time
+	confirming bool        // commits waited for it at the last look
+	upTo       cluster.LSN // it has confirmed no more than this
+}
+
+// verify sets the Identity of each sender in v. flushed is the end of the primary's flushed WAL.
+func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.Time, ask func(backend string) standbyAnswer) {
+	claims := make([]claim, len(v.Senders))
+	var asking sync.WaitGroup
+	for i := range v.Senders {
+		s := &v.Senders[i]
+		backend := v.claimed(s)
+		c, known := w.claims[s.PID]
+		if !known {
+			c = claim{identity: IdentityPending, walEnd: flushed}
+			if w.claims == nil {
+				c.stale = s.Flush
+			}
+		}
+		claims[i] = c
+		switch {
+		case backend == "" || s.Flush == 0: // it has confirmed nothing yet
+		case s.Slot != slotName(backend) && slices.ContainsFunc(v.Senders, func(o Sender) bool { return o.Slot == slotName(backend) }):
+			claims[i] = c.next(s, standbyAnswer{}, now) // a standby has only one connection
+		case c.due(s, now):
+			asking.Go(func() { claims[i] = c.next(s, ask(backend), now) })
+		}
+	}
+	asking.Wait()
+	w.claims = make(map[int]claim, len(claims))
+	for i, c := range claims {
+		s := &v.Senders[i]
+		if w.claims[s.PID] = c; v.claimed(s) != "" {
+			s.Identity = c.identity
+		}
+	}
+	w.remember(v, flushed, now)
+}
+
+// remember keeps each impostor until enough real standbys have the commits that it has confirmed.
+func (w *impostorWatch) remember(v *GuaranteeView, flushed cluster.LSN, now time.Time) {
+	found := make(map[string]foundImpostor)
+	for backend, f := range w.found {
+		if f.confirming {
+			f.upTo, f.confirming = flushed, false
+		}
+		found[backend] = f
+	}
+	for i := range v.Senders {
+		s := &v.Senders[i]
+		if !s.impostor() {
+			continue
+		}
+		f := found[v.claimed(s)]
+		if !f.confirming {
+			f.Backend, f.Name, f.Certain, f.address, f.seen = v.claimed(s), s.Name, s.Identity == IdentityRefuted, s.Address, now
+		}
+		if s.Priority > 0 {
+			f.Confirmed, f.confirming, f.upTo = true, true, flushed
+		}
+		found[f.Backend] = f
+	}
+	for backend, f := range found {
+		f.Confirmed = f.confirming || f.Confirmed && !v.replicated(f.upTo)
+		if found[backend] = f; !f.Confirmed && now.Sub(f.seen) >= impostorShown {
+			delete(found, backend)
+		}
+	}
+	w.found = found
+}
+
+// replicated reports whether the standbys that commits wait for have the WAL up to a position, or nothing is promised any more.
+func (v GuaranteeView) replicated(to cluster.LSN) bool {
+	if v.Setting == "" && v.State.Guarantee == nil {
+		return true
+	}
+	names, _ := cluster.ParseSyncNames(v.Setting) // PostgreSQL has accepted it
+	return v.confirmedBy(to) >= max(1, names.Num)
+}
+
+// text describes the impostor for an operator.
+func (f foundImpostor) text() string {
+	text := fmt.Sprintf("a replication client at %s streams with the slot or the name of %s, but is not that server; stop it, or change its primary_conninfo and primary_slot_name", f.address, f.Backend)
+	if !f.Certain {
+		text = fmt.Sprintf("a replication client at %s streams in the name of %s, and %[2]s cannot be asked whether that is its connection; stop the client, or make %[2]s reachable", f.address, f.Backend)
+	}
+	if f.Confirmed {
+		text += ". It has confirmed commits, so no failover takes place until a real standby has them"
+	}
+	return text
+}
+
+// watchImpostors verifies the senders of a primary, reports the impostors, and ends those that hold the slot of a standby.
+func (a *Agent) watchImpostors(ctx context.Context, w *impostorWatch, v *GuaranteeView, flushed cluster.LSN) error {
+	w.verify(v, flushed, time.Now(), func(backend string) standbyAnswer { return a.askStandby(ctx, v.State, backend) })
+	a.reportImpostors(w)
+	for i := range v.Senders {
+		s := &v.Senders[i]
+		if s.Identity != IdentityRefuted || ofOthers(s.Slot) {
+			continue
+		}
+		a.log.Warn("end a replication connection that uses the slot of a standby and is not that standby", "slot", s.Slot, "client", s.Address)
+		end := fmt.Sprintf("SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE active_pid = %d", s.PID)
+		if _, err := queryRows(ctx, &a.session, end); err != nil {
+			return fmt.Errorf("end the connection that uses slot %s: %w", s.Slot, err)
+		}
+	}
+	return nil
+}
+
+// reportImpostors makes the impostors part of the agent's report.
+func (a *Agent) reportImpostors(w *impostorWatch) {
+	var now []foundImpostor
+	for _, backend := range slices.Sorted(maps.Keys(w.found)) {
+		now = append(now, w.found[backend])
+	}
+	before := a.impostors.Swap(&now)
+	if before == nil || !slices.EqualFunc(*before, now, func(x, y foundImpostor) bool { return x.Impostor == y.Impostor }) {
+		a.deps.Nudge()
+	}
+}
+
+// addImpostors adds the impostors to a report.
+func (a *Agent) addImpostors(l *cluster.Local) {
+	found := a.impostors.Load()
+	if found == nil || len(*found) == 0 {
+		return
+	}
+	var texts []string
+	for _, f := range *found {
+		l.Impostors, texts = append(l.Impostors, f.Impostor), append(texts, f.text())
+	}
+	l.Problems = append(slices.Clip(l.Problems), cluster.LocalProblem{Kind: cluster.ProblemImpostor.String(), Detail: strings.Join(texts, "; ")})
+}
+
+// askStandby asks a backend how much WAL it has. If the backend does not answer, this member's last probe of it and the last
+// report of its own agent give a lower bound.
+func (a *Agent) askStandby(ctx context.Context, state *cluster.State, backend string) standbyAnswer {
+	answer := a.queryStandby(ctx, state.Backend(backend))
+	if answer.err == nil {
+		return answer
+	}
+	if o := a.deps.Observations()[backend]; o.Ready && o.Role == cluster.RoleStandby && o.Timeline == state.Timeline {
+		answer.has = o.LSN
+	}
+	if l := a.reportOf(ctx, backend); l != nil && l.Server == cluster.ServerStandby && l.Timeline == state.Timeline {
+		answer.has = max(answer.has, l.End)
+	}
+	answer.streamed = answer.has
+	return answer
+}
+
+func (a *Agent) queryStandby(ctx context.Context, b *cluster.Backend) standbyAnswer {
+	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
+	defer cancel()
+	conn, err := a.connectTo(ctx, b, false)
+	if err != nil {
+		return standbyAnswer{err: err}
+	}
+	defer closeConn(conn)
+	row, err := query(ctx, conn, "SELECT EXISTS (SELECT FROM pg_stat_wal_receiver), pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()")
+	if err != nil {
+		return standbyAnswer{err: err}
+	}
+	r := reader{row: row}
+	answer := standbyAnswer{receiver: r.text() == "t", streamed: r.lsn()}
+	answer.has, answer.err = max(answer.streamed, r.lsn()), r.err
+	return answer
+}
+
+// reportOf returns what the agent of another backend has last told the leader, or nil if that is not known.
+func (a *Agent) reportOf(ctx context.Context, backend string) *cluster.Local {
+	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
+	defer cancel()
+	reports, _ := a.deps.Reports(ctx) // there may be no leader
+	for _, r := range reports {
+		if r.Local != nil && r.Local.Backend == backend {
+			return r.Local
+		}
+	}
+	return nil
+}
+
+// suspects reports whether the next look should come soon, because it may refute a sender.
+func (w *impostorWatch) suspects() bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(w.claims)), func(c claim) bool { return c.against == 1 })
+}

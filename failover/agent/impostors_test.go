@@ -1,0 +1,139 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+)
+
+// TestVerifySenders gives the watch a series of looks, a quarter of a second apart, and checks what it concludes.
+func TestVerifySenders(t *testing.T) {
+	state := &cluster.State{Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, {Name: "h2", Agent: "h2"}}}
+	onSlot := Sender{Name: "h2", Slot: "pgproxy_h2", Streams: true, Priority: 1, PID: 1}
+	async, copying, byName := onSlot, onSlot, onSlot
+	async.Priority, copying.Name, byName.Name, byName.Slot, byName.PID = 0, copyName, "H2", "", 2
+	// Each function returns the answer of h2 when the senders have confirmed that much.
+	streaming := func(at cluster.LSN) standbyAnswer { return standbyAnswer{receiver: true, has: at, streamed: at} }
+	lockedOut := func(at cluster.LSN) standbyAnswer { return standbyAnswer{has: at} }
+	deadLink := func(cluster.LSN) standbyAnswer { return standbyAnswer{receiver: true, has: 100, streamed: 100} }
+	stopped := func(cluster.LSN) standbyAnswer { return standbyAnswer{err: syscall.ECONNREFUSED} }
+	silent := func(cluster.LSN) standbyAnswer { return standbyAnswer{err: context.DeadlineExceeded} }
+	probed := func(at cluster.LSN) standbyAnswer {
+		return standbyAnswer{err: context.DeadlineExceeded, has: at - 1, streamed: at - 1}
+	}
+	for _, c := range []struct {
+		name    string
+		senders []Sender
+		answer  func(cluster.LSN) standbyAnswer
+		looks   int
+		want    string
+		asks    int // at most
+	}{
+		{"the real standby is asked until it has received something", []Sender{onSlot}, streaming, 40, "[]", 2},
+		{"a standby that has just disconnected", []Sender{onSlot}, lockedOut, 1, "[]", 1},
+		{"a copy has the slot", []Sender{onSlot}, lockedOut, 2, "[{h2 h2 true true}]", 2},
+		{"a copy has the slot of an asynchronous standby", []Sender{async}, lockedOut, 2, "[{h2 h2 true false}]", 2},
+		{"the standby has not noticed that its link is dead", []Sender{onSlot}, deadLink, 3, "[{h2 h2 true true}]", 3},
+		{"the standby is stopped", []Sender{onSlot}, stopped, 2, "[{h2 h2 false true}]", 2},
+		{"the standby does not answer for a moment", []Sender{onSlot}, silent, 19, "[]", 5},
+		{"the standby does not answer for long", []Sender{onSlot}, silent, 21, "[{h2 h2 false true}]", 6},
+		{"an asynchronous standby need not answer", []Sender{async}, silent, 40, "[]", 10},
+		{"only probes reach the standby", []Sender{onSlot}, probed, 40, "[]", 2},
+		{"a second connection has the name", []Sender{onSlot, byName}, streaming, 2, "[{h2 H2 true true}]", 2},
+		{"a new copy is made", []Sender{copying}, stopped, 40, "[]", 0},
+	} {
+		w, now, asks := impostorWatch{claims: map[int]claim{}}, time.Now(), 0
+		for look := range c.looks {
+			v, at := GuaranteeView{Backend: "h1", State: state, Setting: "h2"}, cluster.LSN(100+look)
+			for _, s := range c.senders {
+				s.Flush = at
+				v.Senders = append(v.Senders, s)
+			}
+			w.verify(&v, at, now.Add(time.Duration(look)*guaranteeEvery), func(string) standbyAnswer {
+				asks++
+				return c.answer(at)
+			})
+		}
+		var found []cluster.Impostor
+		for _, f := range w.found {
+			found = append(found, f.Impostor)
+		}
+		if got := fmt.Sprint(found); got != c.want || asks > c.asks {
+			t.Errorf("%s: found %s after %d questions, want %s after at most %d", c.name, got, asks, c.want, c.asks)
+		}
+	}
+}
+
+// TestImpostorIsRememberedUntilReplicated checks that commits that an impostor has confirmed are reported until the real
+// standby has them, however long the impostor has been gone.
+func TestImpostorIsRememberedUntilReplicated(t *testing.T) {
+	state := &cluster.State{Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, {Name: "h2", Agent: "h2"}}}
+	var w impostorWatch
+	now := time.Now()
+	look := func(flushed cluster.LSN, senders ...Sender) bool {
+		now = now.Add(time.Hour)
+		w.remember(&GuaranteeView{Backend: "h1", State: state, Setting: "h2", Senders: senders}, flushed, now)
+		return w.found["h2"].Confirmed
+	}
+	h2 := func(flush cluster.LSN, identity Identity) Sender {
+		return Sender{Name: "h2", Slot: "pgproxy_h2", Priority: 1, Flush: flush, Identity: identity}
+	}
+	got := []bool{look(100, h2(100, IdentityRefuted)), look(120), look(150, h2(110, IdentityVerified)), look(150, h2(150, IdentityPending)), look(150, h2(120, IdentityVerified))}
+	if fmt.Sprint(got) != "[true true true true false]" || len(w.found) > 0 {
+		t.Errorf("confirmed after each look: %v; left: %v", got, w.found)
+	}
+}
+
+// TestCopyOfStandbyIsFoundOut changes a synchronous standby to its unique name, and then lets a copy of its data directory take
+// its place.
+func TestCopyOfStandbyIsFoundOut(t *testing.T) {
+	w := newWorld(t, pgtest.Options{Standbys: 1})
+	h1, h2 := w.hosts["h1"], w.hosts["h2"]
+	h2.waitStreaming("h1")
+	w.do(cluster.Command{Kind: cluster.KindGuarantee, Chosen: &cluster.Chosen{Rule: cluster.SyncRule{Method: cluster.SyncFirst, Standbys: 1}, Num: 1, Names: []string{"h2"}}})
+	w.do(cluster.Command{Kind: cluster.KindRenameStandbys, Token: "first"})
+	h1.wait("the standby has its unique name", func(l *cluster.Local) bool { return l.Renamed })
+	g := w.do(cluster.Command{Kind: cluster.KindRenameStandbys}).Guarantee
+	h1.until(fmt.Sprintf(`SELECT current_setting('synchronous_standby_names') = 'FIRST 1 ("%s")'`, g.StandbyName("h2")))
+	l := h1.wait("in force", func(l *cluster.Local) bool { return l.Guaranteed == g.ID })
+	if len(l.Impostors) > 0 || problem(l, cluster.ProblemSyncChanged) != "" {
+		t.Fatalf("the change of names has caused problems: %+v", l.Problems)
+	}
+
+	dir := filepath.Join(w.cluster.Dir(), "copy")
+	run := func(program string, args ...string) {
+		if out, err := h2.server.Command(t.Context(), program, args...).CombinedOutput(); err != nil {
+			t.Fatalf("%s: %v: %s", program, err, out)
+		}
+	}
+	run("pg_basebackup", "-D", dir, "-d", h2.cfg.Connect, "-c", "fast", "--no-sync")
+	t.Cleanup(func() { _ = killAll(context.Background(), dir) })
+	h2.stop()
+	if err := h2.server.Stop(t.Context(), pgtest.StopFast); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Mkdir(dir+".socket", 0o700); err != nil {
+		t.Fatal(err)
+	}
+	run("pg_ctl", "start", "-w", "-D", dir, "-l", dir+".log", "-o", "-h '' -c wal_retrieve_retry_interval=1s -k "+dir+".socket")
+	w.exec("h1", "CREATE TABLE confirmed_by_the_copy ()")
+	l = h1.wait("the impostor", func(l *cluster.Local) bool { return len(l.Impostors) == 1 && l.Impostors[0].Confirmed })
+	if l.Guaranteed != 0 || len(l.Followers) > 0 || !strings.Contains(problem(l, cluster.ProblemImpostor), "h2") {
+		t.Errorf("the report is %+v", *l)
+	}
+
+	g = w.do(cluster.Command{Kind: cluster.KindImpostor, Backend: "h2", Token: "second"}).Guarantee
+	h2.run()
+	h1.wait("in force by the real standby", func(l *cluster.Local) bool {
+		return l.Guaranteed == g.ID && (len(l.Impostors) == 0 || !l.Impostors[0].Confirmed)
+	})
+	h2.until("SELECT to_regclass('confirmed_by_the_copy') IS NOT NULL")
+}
