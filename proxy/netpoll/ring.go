@@ -1,7 +1,9 @@
 package netpoll
 
 import (
+	"errors"
 	"fmt"
+	"runtime"
 	"sync/atomic"
 	"syscall"
 	"unsafe"
@@ -24,7 +26,7 @@ type ring struct {
 	completions                []completion
 }
 
-// The names and layouts are those of linux/io_uring.h.
+// The names and layouts are those of linux/io_uring.h. Every operation listed here must be tried by probe.
 const (
 	opSend = 26 // IORING_OP_SEND
 	opRecv = 27 // IORING_OP_RECV
@@ -73,9 +75,22 @@ type completion struct {
 	_      uint32
 }
 
-// newRing makes a ring for maxCalls at once.
+// newRing returns a ring for maxCalls at once that has sent and received data, or the reason why this process cannot use io_uring.
 func newRing() (*ring, error) {
-	p := ringParams{flags: setupSubmitAll | setupCoopTaskrun}
+	r, err := mapRing(setupSubmitAll | setupCoopTaskrun)
+	if err != nil {
+		return nil, err
+	}
+	if err := r.probe(); err != nil {
+		r.close()
+		return nil, err
+	}
+	return r, nil
+}
+
+// mapRing creates a ring with the given IORING_SETUP flags and maps its queues.
+func mapRing(flags uint32) (*ring, error) {
+	p := ringParams{flags: flags}
 	fd, _, e := syscall.Syscall(unix.SYS_IO_URING_SETUP, maxCalls, uintptr(unsafe.Pointer(&p)), 0)
 	if e != 0 {
 		return nil, fmt.Errorf("io_uring_setup: %w", e)
@@ -102,11 +117,49 @@ func newRing() (*ring, error) {
 	for i := range order {
 		order[i] = uint32(i)
 	}
-	if _, _, e := syscall.Syscall6(unix.SYS_IO_URING_ENTER, fd, 0, 0, 0, 0, 0); e != 0 { // a filter may forbid this alone
-		r.close()
-		return nil, fmt.Errorf("io_uring_enter: %w", e)
-	}
 	return r, nil
+}
+
+// probe passes one byte through a socket pair, with each operation that a loop uses. A process can inherit a filter that
+// allows rings but denies single operations. The loop would take the resulting EACCES for an error of the connection.
+func (r *ring) probe() error {
+	// This is the system call with which run waits. A seccomp filter may deny it and allow io_uring_setup.
+	if _, _, e := syscall.Syscall6(unix.SYS_IO_URING_ENTER, uintptr(r.fd), 0, 0, enterGetEvents, 0, 0); e != 0 {
+		return fmt.Errorf("io_uring_enter: %w", e)
+	}
+	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return fmt.Errorf("create a socket pair to test io_uring: %w", err)
+	}
+	defer unix.Close(fds[0])
+	defer unix.Close(fds[1])
+	if err := r.probeOperation(opSend, fds[0]); err != nil {
+		return fmt.Errorf("send with io_uring: %w", err)
+	}
+	if err := r.probeOperation(opRecv, fds[1]); err != nil {
+		return fmt.Errorf("receive with io_uring: %w", err)
+	}
+	return nil
+}
+
+// probeOperation sends or receives one byte on a socket.
+func (r *ring) probeOperation(op uint8, fd int) error {
+	var conn Conn
+	conn.mu.fd = fd
+	calls := []call{{conn: &conn, bytes: make([]byte, 1), errno: unix.EINTR}}
+	var pin runtime.Pinner // keeps the byte off the stack, which can move while the kernel has the address
+	pin.Pin(&calls[0].bytes[0])
+	defer pin.Unpin()
+	r.run(op, calls)
+	switch c := calls[0]; {
+	case c.errno == unix.EINTR:
+		return errors.New("the kernel did not accept the request")
+	case c.errno != 0:
+		return c.errno
+	case c.n != 1:
+		return fmt.Errorf("transferred %d bytes instead of 1", c.n)
+	}
+	return nil
 }
 
 func (r *ring) close() {
