@@ -64,7 +64,7 @@ func Parse(name string, data []byte) *File {
 	d.document(doc, f.Config)
 	f.resolvePaths()
 
-	v := validator{Config: f.Config, patterns: new(inputlimit.Patterns), fault: func(path, format string, args ...any) {
+	v := validator{Config: f.Config, patterns: new(inputlimit.Patterns), warning: f.AddWarning, fault: func(path, format string, args ...any) {
 		// What could not be read was reported already, and its value is only the default.
 		// The hosts of one entry have the same faults in the keys that they share.
 		if !f.Faults.full() && !d.unread(path) && !slices.Contains(f.Faults, f.faultAt(path, format, args...)) {

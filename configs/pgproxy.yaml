@@ -104,7 +104,9 @@ auth:
   stats_users: []
 
 # The PostgreSQL servers. At least one; the entry here is an example.
-#   name             unique; letters, digits, dots, dashes and underscores, at most 63
+#   name             unique; letters, digits, dots, dashes and underscores, at most 63. Two names
+#                    that differ only in case are an error with failover.synchronous, and a
+#                    warning without it
 #   address          unique; host:port, or the directory of a Unix socket followed by :port
 #   weight           share of the sessions whose reads it gets, relative to the others:
 #                    0 to 1000000, default 1; a server of weight 0 gets no reads but those

@@ -35,6 +35,7 @@ type validator struct {
 	origins  origins
 	patterns *inputlimit.Patterns
 	fault    func(path, format string, args ...any)
+	warning  func(path, format string, args ...any)
 }
 
 func (v validator) validate() {
@@ -50,6 +51,7 @@ func (v validator) validate() {
 	v.listen()
 	v.auth()
 	v.backends()
+	v.standbyNames()
 	v.storage()
 	v.backendTLS()
 	v.monitor()
@@ -149,6 +151,27 @@ func (v validator) backends() {
 		v.between(path("max_connections"), b.MaxConnections, 0, 262_143) // the largest that PostgreSQL takes
 		if b.Agent != "" {
 			v.unique(path("agent"), b.Agent, agents)
+		}
+	}
+}
+
+// standbyNames reports backend names that differ only in case. A standby streams with its name as application_name, which
+// PostgreSQL compares with synchronous_standby_names without regard to case. Without failover.synchronous such names work,
+// and earlier releases accepted them, so they only get a warning. nameRule excludes the names that PostgreSQL would
+// truncate or rewrite.
+func (v validator) standbyNames() {
+	report := v.warning
+	if v.Failover.Synchronous != failover.SynchronousOff {
+		report = v.fault
+	}
+	seen := make(map[string]string)
+	for i, b := range v.Backends {
+		folded := strings.ToLower(b.Name)
+		switch first, again := seen[folded]; {
+		case !again:
+			seen[folded] = b.Name
+		case first != b.Name: // uniqueName reports equal names
+			report(v.origins.path(i, "name"), "%q and %q differ only in case, so synchronous replication cannot tell the servers apart; rename one", first, b.Name)
 		}
 	}
 }

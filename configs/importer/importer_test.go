@@ -370,6 +370,14 @@ func TestPgBouncerServers(t *testing.T) {
 	}
 }
 
+// TestNamesDifferInMoreThanCase checks that the import chooses no names that synchronous replication would confuse.
+func TestNamesDifferInMoreThanCase(t *testing.T) {
+	_, all := read(t, "pgpool.conf", map[string]string{"pgpool.conf": "backend_hostname0 = 'db.east'\nbackend_hostname1 = 'DB.west'\n"})
+	if b := all[0].Backends; b[0].Name != "db" || b[1].Name != "node1" {
+		t.Errorf("the backends are named %q and %q, want db and node1", b[0].Name, b[1].Name)
+	}
+}
+
 func TestPgBouncerMethods(t *testing.T) {
 	for text, want := range map[string]string{
 		"":                  "host     all  all  all  md5",

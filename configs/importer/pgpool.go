@@ -221,10 +221,10 @@ func (t *translation) weights(all []server) []int {
 // nameRule is what backends and members may be called.
 var nameRule = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
-// unused returns the first candidate that may be a name and that none of all has.
+// unused returns the first candidate that may be a name and that none of all has, in upper or lower case.
 func unused[T any](all []T, name func(T) string, candidates ...string) string {
 	for _, c := range candidates {
-		taken := slices.ContainsFunc(all, func(item T) bool { return name(item) == c })
+		taken := slices.ContainsFunc(all, func(item T) bool { return strings.EqualFold(name(item), c) })
 		if !taken && nameRule.MatchString(c) && c != "primary" && c != "standby" {
 			return c
 		}
