@@ -160,8 +160,10 @@ soak: build ## ten minutes of 200 clients while passwords, tables and roles chan
 	cd test/acceptance/frameworks/node && npm ci --ignore-scripts --no-audit --no-fund
 	cd test/acceptance && $(TESTENV) go test $(FLAGS) -timeout 2h -v ./soak $(SOAK)
 
-lint: $(TOOLS)/.installed ## gofumpt, go vet, staticcheck, apidiff and more, pinned in tools/go.mod
+lint: $(TOOLS)/.installed ## gofumpt, gofmt, go vet, staticcheck, apidiff and more, pinned in tools/go.mod
 	@unformatted=$$($(TOOLS)/gofumpt -l .); if [ -n "$$unformatted" ]; then echo "not formatted by gofumpt:"; echo "$$unformatted"; exit 1; fi
+	@# gofumpt has its own copy of Go's printer, which aligns some tables differently, and it skips testdata.
+	@unformatted=$$("$$(go env GOROOT)/bin/gofmt" -l .) || exit 1; if [ -n "$$unformatted" ]; then echo "not formatted by gofmt (where gofumpt disagrees, split the table with an empty line):"; echo "$$unformatted"; exit 1; fi
 	$(COMPILE) go vet -vettool=$(TOOLS)/vet ./...
 	$(COMPILE) $(TOOLS)/apicheck tools/apicheck/ef1248a9.gz
 
