@@ -43,9 +43,4 @@ contents:
 scripts:
   postinstall: postinstall.sh
   preremove: preremove.sh
-overrides:
-  deb:
-    scripts:
-      postinstall: postinstall.sh
-      preremove: preremove.sh
-      postremove: postremove.deb.sh
+  postremove: postremove.sh

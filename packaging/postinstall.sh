@@ -13,6 +13,19 @@ if [ -d /run/systemd/system ]; then
 	if systemctl is-active --quiet pgproxy.service; then
 		echo "pgproxy: the running service is still the earlier version. Restart one host after the other, the leader last:"
 		echo "    sudo systemctl restart pgproxy"
+		if systemctl is-active --quiet pgproxy-disk.service; then
+			echo "    sudo systemctl restart pgproxy-disk"
+		fi
+	elif [ -e /etc/pgproxy/pgproxy.yaml ]; then
+		# A removal stops the services. With rpm, and with the deb of 1.0.0, it also disables them.
+		if systemctl is-enabled --quiet pgproxy.service; then
+			echo "pgproxy: the service is enabled, but not running. To start it now:"
+			echo "    sudo systemctl start pgproxy"
+		else
+			echo "pgproxy: the service is not running, and will not start at boot. To change both:"
+			echo "    sudo systemctl enable --now pgproxy"
+		fi
+		echo "pgproxy: on a host with a DRBD disk, do the same for pgproxy-disk"
 	fi
 fi
 if [ ! -e /etc/pgproxy/pgproxy.yaml ]; then

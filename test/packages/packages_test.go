@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
+	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -19,12 +21,13 @@ const programs = source + "/bin"
 // The name of the package in the README, and where a user has put it.
 const downloaded = "/root/pgproxy_1.0.0_amd64.deb"
 
-// makeDeb packs programs.
-func makeDeb(t *testing.T, version, programs string) []byte {
+// makeDeb packs the programs in bin of a source tree, by that tree's recipe.
+func makeDeb(t *testing.T, version, tree string) []byte {
 	t.Helper()
 	dir := t.TempDir()
-	cmd := exec.Command(source+"/scripts/package.sh", version, runtime.GOARCH, programs, dir)
-	cmd.Env = append(os.Environ(), "FORMATS=deb")
+	cmd := exec.Command(tree+"/scripts/package.sh", version, runtime.GOARCH, tree+"/bin", dir)
+	// Without a date the script asks Git, and the tree of a release is not a repository.
+	cmd.Env = append(os.Environ(), "FORMATS=deb", "SOURCE_DATE_EPOCH=1767225600")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("make the package: %v\n%s", err, out)
 	}
@@ -58,7 +61,7 @@ func newDeb(t *testing.T) (deb []byte, version string) {
 	if err != nil {
 		t.Fatalf("no programs to pack (make build makes them): %v", err)
 	}
-	built.deb, built.version = makeDeb(t, "1.0.0", programs), string(out)
+	built.deb, built.version = makeDeb(t, "1.0.0", source), string(out)
 	return built.deb, built.version
 }
 
@@ -132,8 +135,15 @@ func TestInstallAndRemove(t *testing.T) {
 	if out, err := m.try("", "systemctl start pgproxy"); err == nil || !strings.Contains(out, "Assertion failed") {
 		t.Errorf("without a configuration the service is started: %v, %q", err, out)
 	}
-	if out, _ := m.try("", "systemctl is-enabled pgproxy; systemctl is-active pgproxy"); out != "disabled\ninactive\n" {
+	if out := m.serviceState(); out != disabledAndInactive {
 		t.Errorf("after the installation the service is %q", out)
+	}
+
+	after := strings.Fields(m.run("systemctl show -P After pgproxy"))
+	for _, unit := range serverUnits(t) {
+		if !slices.Contains(after, unit) {
+			t.Errorf("pgproxy.service is not ordered after %s", unit)
+		}
 	}
 
 	answer := m.readme("Install")
@@ -174,30 +184,24 @@ func TestInstallAndRemove(t *testing.T) {
 	m.remove()
 }
 
-// remove removes and purges the package, which leaves PostgreSQL alone.
-func (m *machine) remove() {
-	t := m.t
+// serverUnits returns the names that PostgreSQL's unit has in the versions that the README supports.
+func serverUnits(t *testing.T) []string {
 	t.Helper()
-	// Somebody's idea of a good place.
-	m.run("install -d -o postgres /var/lib/pgproxy/server; echo 15 >/var/lib/pgproxy/server/PG_VERSION")
-	data := func() string {
-		return m.run("cd /; sudo -u postgres psql -At -c 'SELECT system_identifier FROM pg_control_system()'; getent passwd postgres; head -n 1 /var/lib/postgresql/15/main/postmaster.pid")
+	page, err := os.ReadFile(source + "/README.md")
+	if err != nil {
+		t.Fatal(err)
 	}
-	server, config := data(), m.files("/etc/pgproxy")
-	m.run("apt-get remove -y pgproxy")
-	if out, err := m.try("", "systemctl is-active pgproxy || ls /usr/bin/pgproxy* /usr/lib/systemd/system/pgproxy.service"); err == nil {
-		t.Errorf("left after the removal: %s", out)
+	versions := regexp.MustCompile(`PostgreSQL (\d\d) to (\d\d)`).FindStringSubmatch(string(page))
+	if versions == nil {
+		t.Fatal("README.md names no range of PostgreSQL versions")
 	}
-	if now := m.files("/etc/pgproxy"); now != config {
-		t.Errorf("after the removal the configuration is\n%s", now)
+	oldest, _ := strconv.Atoi(versions[1]) // two digits
+	newest, _ := strconv.Atoi(versions[2])
+	units := []string{"postgresql.service"}
+	for version := oldest; version <= newest; version++ {
+		units = append(units, fmt.Sprintf("postgresql-%d.service", version))
 	}
-	m.run("apt-get purge -y pgproxy")
-	if out := m.run("ls -d /etc/pgproxy /var/lib/pgproxy/server/PG_VERSION 2>/dev/null || true"); out != "/var/lib/pgproxy/server/PG_VERSION\n" {
-		t.Errorf("after the purge there is %q, want PostgreSQL's data alone", out)
-	}
-	if now := data(); now != server {
-		t.Errorf("PostgreSQL was\n%s\nis\n%s", server, now)
-	}
+	return units
 }
 
 // TestImage: the archive holds together, and its program runs with what is in the image alone.

@@ -12,25 +12,25 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
 
-// before is a commit whose programs are upgraded here. It had no packages: this recipe makes one of them.
-const before = "3a60d9f2"
-
-// oldDeb is a package of the programs of an earlier commit.
+// oldDeb builds the package of the last release, with that release's units and maintainer scripts.
 func oldDeb(t *testing.T) []byte {
 	t.Helper()
-	dir := t.TempDir()
+	dir, commit := t.TempDir(), installation.Released[0]
 	build := exec.Command("sh", "-ec", `
 git archive "$1" | tar -x -C "$2"
+mkdir "$2/bin"
+ln -s "$PWD/bin/tools" "$2/bin/tools"
 cd "$2"
-go build -trimpath -ldflags "-s -w -X main.version=0.9.0" -o programs/ ./cmd/...`, "sh", before, dir)
+go build -trimpath -ldflags "-s -w -X main.version=0.9.0" -o bin/ ./cmd/pgproxy ./cmd/pgproxy-pcp`, "sh", commit, dir)
 	build.Dir = source
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("build %s: %v\n%s", before, err, out)
+		t.Fatalf("build %s: %v\n%s", commit, err, out)
 	}
-	return makeDeb(t, "0.9.0", dir+"/programs")
+	return makeDeb(t, "0.9.0", dir)
 }
 
 // TestUpgradeCluster: three hosts with an earlier package get the new one as docs/upgrades.md says, one after the other,
@@ -122,6 +122,9 @@ func (m *machine) upgrade() {
 	}
 	if now := m.run(service); now != serviceBefore {
 		t.Errorf("the service's process was %s, is %s", serviceBefore, now)
+	}
+	if got := m.serviceState(); got != enabledAndActive {
+		t.Errorf("after the upgrade the service is %q", got)
 	}
 	if now := m.files("/etc/pgproxy"); now != config {
 		t.Errorf("the configuration was\n%s\nis\n%s", config, now)

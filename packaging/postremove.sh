@@ -1,7 +1,13 @@
 #!/bin/sh
-# dpkg calls this with "purge" when the configuration goes, too: with its secrets, and with what pgproxy itself has
-# stored, which must not come back later.
+# dpkg and rpm call this after they have removed or replaced the files. Only dpkg has "purge", which also disables the
+# services and removes the configuration, the secrets and pgproxy's state.
 set -e
+if [ "$1" = purge ]; then
+	# The unit files are gone, and systemctl refuses to disable a unit without one.
+	for unit in pgproxy.service pgproxy-disk.service; do
+		rm -f /etc/systemd/system/*.wants/"$unit" /etc/systemd/system/*.requires/"$unit"
+	done
+fi
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload || true
 fi
