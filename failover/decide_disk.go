@@ -48,7 +48,7 @@ func (p *pass) whyNotMoved(old, other *cluster.Backend) string {
 	back := min(lost, p.in.Reports[old.Agent].Up) // one whose host was away has its time from then on, and is silent since before
 	hung := p.views[old.Name].finding.verdict == verdictHung && back == lost
 	switch {
-	case p.local(old) != nil && !hung && back < p.in.RestartWait+agentStartWait:
+	case p.local(old) != nil && !hung && !p.local(old).CrashedAgain && back < p.in.RestartWait+agentStartWait:
 		return "it is being started again where it was"
 	case p.views[old.Name].seen < p.majority() && p.allStartedLately() && lost < p.in.StartWait:
 		return fmt.Sprintf("it has not been seen since the start and has %v to come up", p.in.StartWait)

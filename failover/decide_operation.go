@@ -151,6 +151,9 @@ func (p *pass) whyLost(old *cluster.Backend, demoted bool) string {
 	if why := p.crashedOnDisk(old); why != "" {
 		return p.views[old.Name].whyDown() + "; " + rowCannotWrite + ": " + why
 	}
+	if l := p.local(old); l != nil && l.CrashedAgain && p.views[old.Name].down {
+		return cluster.CrashedTwice + "; " + p.views[old.Name].whyDown()
+	}
 	if l := p.views[old.Name]; l.down {
 		return l.whyDown()
 	}

@@ -41,6 +41,7 @@ type Agent struct {
 	files   files
 	disk    disk
 	session session // of inspections
+	archive archiveKeeper
 
 	password atomic.Pointer[string] // of agent.replication.user; "" where none is asked for, never nil
 	// ownName and keptName are application_names: the one that the server has as a standby without pgproxy, and the one
@@ -57,22 +58,23 @@ type Agent struct {
 	extras                sync.WaitGroup                         // goroutines that outlive a step: checkpoints
 	base                  context.Context                        // of Run, for them
 	stopped               atomic.Uint32                          // StopCause, as noteStopped writes it down
+	restoreSetting        sync.Mutex                             // held while restore_command of the running server is changed
 	noting                sync.Mutex
-	readOnly, remoteApply atomic.Bool  // as in cluster.Local; upkeep sets them
-	archiving             atomic.Bool  // archiveKept runs
-	archivedAt            atomic.Int64 // when it last ended, in Unix nanoseconds
-	readingFiles          atomic.Bool  // an inspection reads the data directory, which may hang
+	readOnly, remoteApply atomic.Bool // as in cluster.Local; upkeep sets them
+	readingFiles          atomic.Bool // an inspection reads the data directory, which may hang
 	// inspected is the data directory that the last inspection read.
 	inspected atomic.Pointer[string]
 	// postmaster is the process that the last look found; 0: none.
 	postmaster atomic.Int64
 
 	// Of upkeep.
-	keptAs      string   // signature of the configuration that was kept last
-	lacked      []string // what was missing at lookedAt
-	lookedAt    time.Time
-	commitLevel commitLevel
-	unused      map[string]slotUse // by slot of a primary that nobody uses
+	keptAs       string   // signature of the configuration that was kept last
+	lacked       []string // what was missing at lookedAt
+	lookedAt     time.Time
+	commitLevel  commitLevel
+	overrides    overrides
+	upPostmaster int                // the postmaster at the last upkeep, if its backend was up
+	unused       map[string]slotUse // by slot of a primary that nobody uses
 	// received are the slots of others that were in use when the last primary was seen, without those that have been since on this server.
 	received []string
 	// unslotted are the same of receivers that have no slot. standbyAt is when this server was last seen as a standby.
@@ -131,7 +133,7 @@ func New(cfg Config, deps Deps) (*Agent, error) {
 		cfg: cfg, deps: deps, log: deps.Logger.With("backend", deps.Backend), metrics: m,
 		files: files{dir: filepath.Join(deps.DataDir, "agent")}, wanted: make(chan chan struct{}),
 	}
-	a.disk.path, a.session.open = a.dataDir, a.openSession
+	a.disk.path, a.session.open, a.archive.a = a.dataDir, a.openSession, a
 	a.inspected.Store(new(string))
 	a.password.Store(&deps.Password)
 	a.ownName.Store(new(string))
@@ -168,7 +170,9 @@ func (a *Agent) Local() *cluster.Local {
 		}
 	}
 	a.addGuarantee(&l)
+	l.WALDirectory = a.known.Load().WALDirectory
 	a.addImpostors(&l)
+	a.archive.report(&l)
 	return &l
 }
 
@@ -210,6 +214,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	defer a.session.end()
 	defer a.extras.Wait()
 	a.extras.Go(func() { a.keepGuarantee(ctx) })
+	a.extras.Go(func() { a.archive.run(ctx) })
 	l := newLoop(a)
 	return l.run(ctx)
 }
@@ -227,6 +232,9 @@ func (a *Agent) begin() error {
 	a.known.Store(&known)
 	if err := a.readNames(&known); err != nil {
 		return err
+	}
+	if err := a.replaceSuspension(""); err != nil {
+		a.log.Warn("archiving may still be suspended in postgresql.auto.conf", "err", err)
 	}
 	if err := a.resume(); err != nil { // its disk may be away, or read-only: no reason to end pgproxy
 		a.log.Warn("an interrupted rebuild is neither finished nor taken back yet", "err", err)
@@ -285,11 +293,13 @@ func (a *Agent) upkeep(ctx context.Context, s inspection, notStreaming time.Time
 	if slotsOnly {
 		return false, err
 	}
-	a.archiveInBackground()
-	if s.State == cluster.ServerPrimary || s.Streaming {
+	if a.deps.Managed {
+		err = errors.Join(err, a.removeOverrides(ctx, s.State == cluster.ServerPrimary))
+	}
+	if s.State == cluster.ServerPrimary || s.Streaming && s.Timeline == state.Timeline {
 		err = errors.Join(err, a.returnArchive(ctx))
 	}
-	err = errors.Join(err, a.saveLayout(s))
+	err = errors.Join(err, a.saveLayout(s), forgetOwnOptions(a.dataDir()))
 	if state.Primary != "" && time.Since(a.lookedAt) >= lacksEvery {
 		a.logLacks(ctx)
 	}
@@ -318,9 +328,7 @@ func (a *Agent) saveLayout(s inspection) error {
 	if (View{Backend: a.deps.Backend, State: a.deps.State(), Server: s.Server, PrimaryOf: a.known.Load().PrimaryOf}).isPrimary() {
 		l.PrimaryOf = s.Timeline
 	}
-	if l.Startup = a.runsWith(s.pid); l.Startup == nil {
-		l.Startup = a.known.Load().Startup
-	}
+	l.Startup = a.hostStartup(s.pid, a.known.Load().Startup)
 	wal := filepath.Join(dir, "pg_wal")
 	if target := resolve(wal); target != wal {
 		l.WALDirectory = target
@@ -351,4 +359,18 @@ func (a *Agent) saveLayout(s inspection) error {
 	}
 	a.known.Store(&l)
 	return a.files.setLayout(l)
+}
+
+// locals returns what the agents have last told the leader, by backend. It is empty while there is no leader.
+func (a *Agent) locals(ctx context.Context) map[string]*cluster.Local {
+	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
+	defer cancel()
+	reports, _ := a.deps.Reports(ctx)
+	all := make(map[string]*cluster.Local)
+	for _, r := range reports {
+		if r.Local != nil {
+			all[r.Local.Backend] = r.Local
+		}
+	}
+	return all
 }

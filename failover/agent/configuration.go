@@ -16,17 +16,6 @@ import (
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
-// standbySettings are what a standby has in postgresql.auto.conf beside where it gets its log from. A recovery target that a restore
-// has left in any file means nothing to a primary, and would end the replay of the standby that it becomes.
-var standbySettings = []setting{
-	{"recovery_target", ""},
-	{"recovery_target_name", ""},
-	{"recovery_target_time", ""},
-	{"recovery_target_xid", ""},
-	{"recovery_target_lsn", ""},
-	{"recovery_target_timeline", "latest"},
-}
-
 // setting is a line of a file of settings.
 type setting struct{ name, value string }
 
@@ -233,9 +222,9 @@ func logDirectory(dataDir string) string {
 	return resolve(filepath.Dir(file))
 }
 
-// setReplication writes where a stopped standby gets its log from.
-func setReplication(dataDir, conninfo, slot string) error {
-	return writeSettings(dataDir, append([]setting{{"primary_conninfo", conninfo}, {"primary_slot_name", slot}}, standbySettings...))
+// setReplication writes where a stopped standby gets its WAL from.
+func (a *Agent) setReplication(dataDir, conninfo, slot string) error {
+	return writeStandbySettings(dataDir, a.configFile(), setting{"primary_conninfo", conninfo}, setting{"primary_slot_name", slot})
 }
 
 // writeSettings writes settings of a stopped server as ALTER SYSTEM would, and takes some out. Others stay.
@@ -262,10 +251,18 @@ func writeSettings(dataDir string, settings []setting, reset ...string) error {
 	return writeFile(path, b.Bytes())
 }
 
-// alterSystem changes settings of the running server, takes others out of postgresql.auto.conf, and has the server read its files
-// again. ALTER SYSTEM locks that file against others. A server that refuses it (allow_alter_system, since version 17) refuses it to
-// everybody, and its file may be written while it runs.
+// alterSystem changes settings of the running server, removes others from postgresql.auto.conf, and has the server reload its files.
 func (a *Agent) alterSystem(ctx context.Context, settings []setting, reset ...string) error {
+	if err := a.editAutoConf(ctx, settings, reset...); err != nil {
+		return err
+	}
+	_, err := query(ctx, &a.session, "SELECT pg_reload_conf()")
+	return err
+}
+
+// editAutoConf is alterSystem without the reload. ALTER SYSTEM locks the file against others. A server that refuses the command
+// (allow_alter_system, since version 17) refuses it to all users, so its file can be written directly.
+func (a *Agent) editAutoConf(ctx context.Context, settings []setting, reset ...string) error {
 	var changes []string
 	for _, s := range settings {
 		changes = append(changes, "SET "+s.name+" = "+sqlquote.Literal(s.value))
@@ -282,8 +279,7 @@ func (a *Agent) alterSystem(ctx context.Context, settings []setting, reset ...st
 			return err
 		}
 	}
-	_, err := query(ctx, &a.session, "SELECT pg_reload_conf()")
-	return err
+	return nil
 }
 
 // quoteSetting quotes a value for a file of settings (guc-file.l), as ALTER SYSTEM does.

@@ -156,15 +156,21 @@ func TestSetReplication(t *testing.T) {
 	if err := os.WriteFile(auto, []byte(content), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	// Only the targets that another file really sets are overridden.
+	conf := "recovery_target_name = 'restored'\nrecovery_target_xid = ''\nrecovery_target_timeline = 'latest'\n"
+	if err := os.WriteFile(filepath.Join(dir, "postgresql.conf"), []byte(conf), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	a := &Agent{}
+	a.known.Store(&layout{})
 	for range 2 {
-		if err := setReplication(dir, `host=h passfile='/a b\c'`, "pgproxy_h2"); err != nil {
+		if err := a.setReplication(dir, `host=h passfile='/a b\c'`, "pgproxy_h2"); err != nil {
 			t.Fatal(err)
 		}
 	}
 	got, err := os.ReadFile(auto)
 	want := "# Do not edit\nwork_mem = '8MB'\nprimary_conninfo = 'host=h passfile=''/a b\\\\c'''\nprimary_slot_name = 'pgproxy_h2'\n" +
-		"recovery_target = ''\nrecovery_target_name = ''\nrecovery_target_time = ''\nrecovery_target_xid = ''\nrecovery_target_lsn = ''\n" +
-		"recovery_target_timeline = 'latest'\n"
+		"recovery_target_name = ''\n"
 	if err != nil || string(got) != want {
 		t.Errorf("got %q, %v, want %q", got, err, want)
 	}

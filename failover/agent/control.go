@@ -25,6 +25,7 @@ type control struct {
 	minRecovery cluster.LSN // a standby has replayed at least this far
 	minTimeline uint32
 	segment     uint64 // bytes of a log file
+	checksums   bool
 	rewindable  bool
 	limits      limits // of the primary that wrote the log
 }
@@ -77,7 +78,8 @@ func parseControl(text string) (control, error) {
 	c.minRecovery = lsn("Minimum recovery ending location")
 	c.minTimeline = uint32(number("Min recovery ending loc's timeline", 32))
 	c.segment = number("Bytes per WAL segment", 64)
-	c.rewindable = get("wal_log_hints setting") == "on" || get("Data page checksum version") != "0"
+	c.checksums = get("Data page checksum version") != "0"
+	c.rewindable = get("wal_log_hints setting") == "on" || c.checksums
 	for i, l := range standbyLimits {
 		c.limits[i] = number(l.control, 31)
 	}

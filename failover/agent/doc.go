@@ -28,6 +28,8 @@
 //	session         nothing                       inspection, one at a time     the server lets it in; 10 s
 //	step            the step under way            Run, one at a time            it is done, or Run gives it up
 //	upkeep          slots, remembered layout      Run, one at a time            10 s at most
+//	keepGuarantee   synchronous_standby_names     ticks, State                  ctx ends
+//	archiveKeeper   kept WAL, archive position    ticks, State                  ctx ends
 //	checkpoint      nothing                       a promotion                   done, or ctx ends
 //	pg_ctl          nothing                       a start                       the server is up or has ended, be it after Run
 //	disk probe      its file                      inspection, one at a time         the disk has it, be it after Run

@@ -46,6 +46,8 @@ func (f files) passfile() string          { return f.path("pgpass") }
 func (f files) keptName() string          { return f.path("application_name") }
 func (f files) syncNames() string         { return f.path("synchronous_standby_names") } // it is there while the setting is pgproxy's
 func (f files) ownsSyncNames() bool       { return exists(f.syncNames()) }
+func (f files) archivePosition() string   { return f.path("archive_position.json") }
+func (f files) archiveHole() string       { return f.path("archive_hole.json") }
 func (f files) configurationCopy() string { return f.path("configuration") }
 
 // prepare makes the directory and the password file that servers and programs of

@@ -154,6 +154,9 @@ func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.T
 			if w.claims == nil {
 				c.stale = s.Flush
 			}
+			if f := w.found[backend]; f.Certain && f.Name == s.Name && f.address == s.Address {
+				c.against = 1 // an impostor that reconnects at once would never leave the slot to the standby
+			}
 		}
 		claims[i] = c
 		switch {
@@ -281,7 +284,7 @@ func (a *Agent) askStandby(ctx context.Context, state *cluster.State, backend st
 	if o := a.deps.Observations()[backend]; o.Ready && o.Role == cluster.RoleStandby && o.Timeline == state.Timeline {
 		answer.has = o.LSN
 	}
-	if l := a.reportOf(ctx, backend); l != nil && l.Server == cluster.ServerStandby && l.Timeline == state.Timeline {
+	if l := a.locals(ctx)[backend]; l != nil && l.Server == cluster.ServerStandby && l.Timeline == state.Timeline {
 		answer.has = max(answer.has, l.End)
 	}
 	answer.streamed = answer.has
@@ -306,20 +309,7 @@ func (a *Agent) queryStandby(ctx context.Context, b *cluster.Backend) standbyAns
 	return answer
 }
 
-// reportOf returns what the agent of another backend has last told the leader, or nil if that is not known.
-func (a *Agent) reportOf(ctx context.Context, backend string) *cluster.Local {
-	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
-	defer cancel()
-	reports, _ := a.deps.Reports(ctx) // there may be no leader
-	for _, r := range reports {
-		if r.Local != nil && r.Local.Backend == backend {
-			return r.Local
-		}
-	}
-	return nil
-}
-
 // suspects reports whether the next look should come soon, because it may refute a sender.
 func (w *impostorWatch) suspects() bool {
-	return slices.ContainsFunc(slices.Collect(maps.Values(w.claims)), func(c claim) bool { return c.against == 1 })
+	return len(w.found) > 0 || slices.ContainsFunc(slices.Collect(maps.Values(w.claims)), func(c claim) bool { return c.against == 1 })
 }

@@ -2,12 +2,16 @@ package agent
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -93,6 +97,9 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 			}
 		}
 		a.queryServer(ctx, &s)
+		if s.State == cluster.ServerStarting && s.StandbySignal && !s.Stopping {
+			a.inspectSettings(dir, &s)
+		}
 	case orphans:
 		// The children of a postmaster that was killed: what they do still counts.
 		s.State, s.err = cluster.ServerHung, errors.New("its postmaster is gone, other processes are not")
@@ -104,6 +111,20 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 	}
 	s.err = errors.Join(s.err, s.filesErr)
 	return s
+}
+
+// inspectSettings reads from the files of a standby that refuses logins whether it always will, and whom it follows.
+func (a *Agent) inspectSettings(dir string, s *inspection) {
+	settings, err1 := readSettings(cmp.Or(a.configFile(), filepath.Join(dir, "postgresql.conf")))
+	altered, err2 := readSettings(filepath.Join(dir, "postgresql.auto.conf"))
+	if err1 != nil || err2 != nil {
+		return
+	}
+	maps.Copy(settings, altered)
+	if s.NoHotStandby = slices.Contains([]string{"off", "false", "no", "0"}, strings.ToLower(settings["hot_standby"])); s.NoHotStandby {
+		s.Follows = a.follows(settings["primary_conninfo"], settings["primary_slot_name"])
+		s.err = errors.New("it has hot_standby = off, so it follows the primary but serves no reads and is never promoted")
+	}
 }
 
 // isCopy reports whether a data directory is a copy that was never started. Before version 15 a server has the same file during an

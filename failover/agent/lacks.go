@@ -87,6 +87,7 @@ func (a *Agent) Lacks(ctx context.Context) []string {
 func Missing(ctx context.Context, cfg Config, backend, password string, backends []cluster.Backend, bounds Bounds) ([]string, error) {
 	a := &Agent{cfg: cfg, deps: Deps{Backend: backend, Bounds: func() Bounds { return bounds }}}
 	a.password.Store(&password)
+	a.known.Store(&layout{})
 	all, err := a.missing(ctx, backends)
 	return append(all, a.Weaknesses(ctx)...), err
 }
@@ -226,6 +227,9 @@ func (a *Agent) localLacks(ctx context.Context, backends []cluster.Backend) ([]s
 	names, namesErr := cluster.ParseSyncNames(r.text())
 	if targets := r.text(); targets != "" {
 		lack("%s is left from a restore: if this server is started as a standby by others than pgproxy, it replays no more log than that", targets)
+	}
+	if needed, _ := targetOverrides(data, a.configFile()); len(needed) > 0 && exists(filepath.Join(data, "standby.signal")) {
+		lack("%s is left from a restore: remove it from postgresql.conf, because pgproxy overrides it, also in backups of this standby", needed[0].name)
 	}
 	if fixed := r.text() == "t"; fixed && a.deps.State != nil && a.deps.State().Guarantee != nil {
 		lack("synchronous_standby_names is set on its command line: as the primary it does not wait for the standbys that pgproxy chooses (failover.synchronous)")

@@ -31,6 +31,8 @@ type loop struct {
 	program        string    // stands for the server's program when it was last seen running
 	quiet          time.Time // since when the standby has been without a walreceiver
 	logGone        string    // purpose: the primary and timeline that no longer have the log
+	leftArchiveFor uint64    // the switchover for which the standby has been told to do without its archive
+	crashed        time.Time // when the server last crashed
 	upkept         time.Time
 	upkeeping      bool
 	upkeepErr      string
@@ -214,7 +216,7 @@ func (l *loop) trackChanges(s inspection) {
 		if v.DownSince = (time.Time{}); !s.ending() || v.Stopped != StoppedBeforeAgent {
 			l.setStopped(StoppedUnknown)
 		}
-		l.program = s.program
+		l.program, v.CrashedAgain = s.program, false
 		if l.task == nil && !s.ending() { // else a step may have told it to
 			l.mayHaveStopped = false
 		}
@@ -222,8 +224,12 @@ func (l *loop) trackChanges(s inspection) {
 		v.Updated = l.program != "" && s.program != l.program && !installs()
 		if v.DownSince.IsZero() {
 			v.DownSince = s.began
-			if v.Stopped != StoppedBeforeAgent && !l.mayHaveStopped && l.task == nil && s.State == cluster.ServerStopped && s.Clean {
+			switch {
+			case v.Stopped == StoppedBeforeAgent || l.mayHaveStopped || l.task != nil || s.State != cluster.ServerStopped:
+			case s.Clean:
 				l.setStopped(StoppedByOperator)
+			default:
+				v.CrashedAgain, l.crashed = s.began.Sub(l.crashed) < cluster.CrashWindow, s.began
 			}
 		}
 	}
@@ -288,6 +294,10 @@ func (l *loop) advance(ctx context.Context) {
 	if l.last.ended.IsZero() || l.last.filesErr != nil {
 		return
 	}
+	if o := v.State.Operation; o != nil && o.Kind == cluster.Switchover && o.ID != l.leftArchiveFor && l.last.Streaming && l.last.layout.Version >= reloadsRestoreCommand {
+		l.leftArchiveFor = o.ID
+		l.a.extras.Go(func() { l.a.leaveArchiveForSwitchover(ctx) })
+	}
 	s := Next(*v)
 	if l.task != nil {
 		if l.task.step.Action == ActionRebuild { // for hours, and the old server's slots keep log on the disk that it needs
@@ -336,6 +346,7 @@ func (l *loop) preempt(s Step) {
 func (l *loop) beginTask(ctx context.Context, s Step) {
 	ctx, cancel := context.WithCancel(ctx)
 	t := &task{step: s, state: l.view.State, timeline: l.view.Server.Timeline, ctx: ctx, cancel: cancel}
+	t.switchedOver = l.view.Server.WasPrimary && l.view.Server.Clean && !l.view.Server.Backup
 	t.notes.progress(0, s.Why)
 	l.task, l.doing, l.fresh = t, s.Action, false
 	if t := l.view.Tried[s.Action]; t.For != s.For {

@@ -354,3 +354,30 @@ func TestPromotionUnconfirmed(t *testing.T) {
 		t.Error("it does not report that it cannot be promoted")
 	}
 }
+
+// TestSecondCrash checks which ends of a server count as a second crash within a minute.
+func TestSecondCrash(t *testing.T) {
+	running, crashed := Server{State: cluster.ServerPrimary}, Server{State: cluster.ServerStopped, SystemID: 7}
+	clean := Server{State: cluster.ServerStopped, Clean: true}
+	for _, c := range []struct {
+		seen  []Server
+		every time.Duration
+		want  bool
+	}{
+		{[]Server{running, crashed, crashed}, time.Second, false},
+		{[]Server{running, crashed, running, crashed}, time.Second, true},
+		{[]Server{running, crashed, running, crashed, running}, time.Second, false},
+		{[]Server{running, crashed, running, crashed}, cluster.CrashWindow / 2, false},
+		{[]Server{running, clean, running, crashed}, time.Second, false},
+		{[]Server{crashed, running, crashed}, time.Second, false},
+	} {
+		l, now := newLoop(idleAgent(t)), time.Now()
+		for _, s := range c.seen {
+			now = now.Add(c.every)
+			l.applyInspection(inspection{began: now, ended: now, Server: s})
+		}
+		if l.view.CrashedAgain != c.want {
+			t.Errorf("%+v, one every %v: crashed again %t", c.seen, c.every, l.view.CrashedAgain)
+		}
+	}
+}

@@ -42,6 +42,10 @@ type Server struct {
 	// Insufficient says which of its settings keep it from replaying more log: its primary has more; "" none.
 	Insufficient string
 
+	// NoHotStandby is set for a standby that runs with hot_standby = off. It refuses all logins, so its State is ServerStarting, and
+	// Follows is read from its files.
+	NoHotStandby bool
+
 	DiskSlow bool
 	Delayed  bool // recovery_min_apply_delay is set
 }
@@ -82,6 +86,8 @@ type View struct {
 	Stopped       StopCause
 	Updated       bool      // its programs are others than when it was stopped, and no package manager is at work
 	DownSince     time.Time // zero: it runs, or nobody could read how it has ended
+
+	CrashedAgain bool // the server is down after its second crash within cluster.CrashWindow
 
 	PrimaryOf uint32 // the timeline of which this server was last known to be the primary; 0: it was none
 
@@ -318,6 +324,8 @@ func stoppedPrimary(v View, b *cluster.Backend) Step {
 		start.Why = "it was shut down, and no other server runs"
 	case v.State.FailoverOff:
 		start.Why = "it has crashed and failover is off"
+	case v.awaitsMove():
+		return wait("%s; the other host takes over", cluster.CrashedTwice)
 	case !v.replaceable():
 		start.Why = "it has crashed and no other server can take its place"
 	case v.Now.Sub(v.DownSince) >= v.RestartWait:
@@ -366,6 +374,10 @@ func asStandby(v View, b *cluster.Backend) Step {
 	case cluster.ServerStarting:
 		if v.Files.Marker && v.Server.LogGone {
 			return rebuild(v, "it was rewound, and neither "+v.State.Primary+" nor an archive has the log that it needs")
+		}
+		// Only the control file of the stopped server tells whether it can follow, or has to be rewound.
+		if v.Server.NoHotStandby && v.Server.Follows != v.State.Primary {
+			return Step{Action: ActionStopHard, Source: v.State.Primary, Why: "it has hot_standby = off, and is to follow " + v.State.Primary}
 		}
 	case cluster.ServerUnknown, cluster.ServerBusy:
 	}

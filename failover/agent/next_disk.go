@@ -19,3 +19,8 @@ func withoutDisk(v View) Step {
 	}
 	return wait("its disk is not mounted")
 }
+
+// awaitsMove reports whether a server that keeps crashing is left stopped, so that the leader moves it to the other host.
+func (v View) awaitsMove() bool {
+	return v.CrashedAgain && v.State.Primary == v.Backend && v.State.MovesAfterCrashes(v.Now) && v.Now.Sub(v.DownSince) < v.RestartWait
+}

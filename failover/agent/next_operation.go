@@ -177,7 +177,7 @@ func Report(v View) cluster.Local {
 	if v.State == nil {
 		return l
 	}
-	l.Trouble = Next(v).Trouble
+	l.Trouble, l.CrashedAgain = Next(v).Trouble, v.awaitsMove()
 	if b := v.State.Backend(v.Backend); b != nil && b.Recovery != nil {
 		l.Recovery = b.Recovery.ID
 		l.Rebuilt = v.Files.Rebuilt == b.Recovery.ID

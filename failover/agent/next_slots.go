@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -38,6 +39,8 @@ type slotView struct {
 	// needed is from where on a standby keeps log for all: its last checkpoint began there. Who is rewound to this server when it
 	// has been promoted replays from a checkpoint that both have.
 	needed cluster.LSN
+	// unarchived is from where on a standby keeps WAL because the primary has not archived it, or 0.
+	unarchived cluster.LSN
 	// checkpoint is where a primary's last checkpoint record is, and redo where that checkpoint began.
 	checkpoint, redo cluster.LSN
 	slots            []slot
@@ -60,7 +63,7 @@ type copies map[string]uint32
 // nextSlots keeps one slot for each other backend, on standbys too, so that it is
 // there when they are promoted:
 //  1. on the primary a slot follows its standby by itself; on a standby it is
-//     advanced to what its backend has replayed, but not beyond the last checkpoint of this server
+//     advanced to what its backend has replayed, but not beyond the last checkpoint of this server, or what the primary has archived
 //  2. one that holds more than it may is made anew, on a standby advanced to that checkpoint. Its backend
 //     finds out by itself whether the log that it needs is still there, and is copied anew if not
 //  3. a slot of a backend that is none any more is dropped; while the State does not
@@ -214,8 +217,12 @@ func (v slotView) advance(s slot, to cluster.LSN) []slotChange {
 
 // advanced returns how far a standby's slot may go; 0 is not at all.
 func (v slotView) advanced(s slot, backend string) cluster.LSN {
-	if backend == v.state.Primary || v.keep > 0 && s.held > v.keep { // it has all that is here, or nobody knows and the disk is not to fill
+	if v.keep > 0 && s.held > v.keep { // the disk must not fill
 		return v.needed
 	}
-	return min(v.replays[backend], v.needed)
+	to := min(v.needed, cmp.Or(v.unarchived, v.needed))
+	if backend == v.state.Primary { // it has all that is here
+		return to
+	}
+	return min(v.replays[backend], to)
 }

@@ -144,7 +144,7 @@ func scriptOperation(t *testing.T, d *datadriven.TestData, s *cluster.State) {
 func scriptServer(t *testing.T, d *datadriven.TestData, v *View) {
 	s := Server{SystemID: 7, Timeline: v.State.Timeline, Rewindable: true}
 	v.Files, v.Stopped, v.DownSince, v.NotStreamingSince, v.QuorumUntil = Files{}, StoppedUnknown, v.Now, time.Time{}, v.Now.Add(time.Hour)
-	v.PrimaryOf, v.Updated, v.StoppingSince = 0, false, v.Now
+	v.PrimaryOf, v.Updated, v.CrashedAgain, v.StoppingSince = 0, false, false, v.Now
 	v.Disk = DiskView{Shared: v.State.Disk != nil}
 	if err := s.State.UnmarshalText([]byte(d.CmdArgs[0].Key)); err != nil || s.State == cluster.ServerUnknown {
 		d.Fatalf(t, "state of the server %s", d.CmdArgs[0].Key)
@@ -192,6 +192,8 @@ func scriptServer(t *testing.T, d *datadriven.TestData, v *View) {
 			s.LogGone = true
 		case "insufficient":
 			s.Insufficient = "max_connections"
+		case "crashed-again":
+			v.CrashedAgain = true
 		case "mounted":
 			v.Disk.Usable = true
 		case "marker":
@@ -251,6 +253,7 @@ func showReport(l cluster.Local) string {
 		{"restarted", l.Restarted},
 		{"flushed", l.Flushed},
 		{"rebuilt", l.Rebuilt},
+		{"crashed-again", l.CrashedAgain},
 	} {
 		if f.is {
 			b.WriteString(" " + f.word)

@@ -24,7 +24,7 @@ const problemQuery = `SELECT
 
 // settingsQuery finds changed settings that need a restart, which does not change those on the command line. It also finds
 // whether commits wait for replay by default: the agent's own session overrides synchronous_commit.
-const settingsQuery = `SELECT (SELECT string_agg(name, ', ' ORDER BY name) FROM pg_settings WHERE pending_restart AND source <> 'command line'),
+const settingsQuery = `SELECT (SELECT string_agg(name, ', ' ORDER BY name) FROM pg_settings WHERE pending_restart AND source <> 'command line' AND name NOT LIKE 'recovery\_target%'),
 	EXISTS (SELECT FROM pg_file_settings WHERE name = 'synchronous_commit' AND applied AND lower(setting) = 'remote_apply')
 	OR EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) s WHERE lower(s) = 'synchronous_commit=remote_apply')`
 
@@ -93,6 +93,13 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 	a.remoteApply.Store(row[1] == "t")
 	if row[0] != "" {
 		add(cluster.ProblemServerRestart, row[0])
+	}
+	overridden, err := a.overriddenSettings(ctx, &a.overrides)
+	if err != nil {
+		return err
+	}
+	if overridden != "" {
+		add(cluster.ProblemCommandLine, overridden)
 	}
 	weak, err := a.durability(ctx, &a.session, &a.commitLevel, false)
 	if err != nil {

@@ -129,6 +129,8 @@ func (a *Agent) plan(ctx context.Context, source *cluster.Backend) (plan, error)
 	p.wal = known.WALDirectory
 	if wal := filepath.Join(p.data, "pg_wal"); resolve(wal) != wal {
 		p.wal = resolve(wal)
+	} else if !exists(wal) && known.DataDirectory == "" {
+		p.wal = a.firstWALDirectory(ctx, source)
 	}
 	rows, err := queryRows(ctx, conn, `SELECT oid, pg_tablespace_location(oid) FROM pg_tablespace WHERE oid NOT IN (1663, 1664)`)
 	if err != nil {
@@ -144,6 +146,24 @@ func (a *Agent) plan(ctx context.Context, source *cluster.Backend) (plan, error)
 		return plan{}, err
 	}
 	return p, a.createSlot(ctx, source) // who is refused there would not stream either
+}
+
+// firstWALDirectory returns where the first copy on this host gets its WAL: where the source has its own, if that is outside of the
+// data directory and an empty directory here. Otherwise it returns "".
+func (a *Agent) firstWALDirectory(ctx context.Context, source *cluster.Backend) string {
+	l := a.locals(ctx)[source.Name]
+	if l == nil || !filepath.IsAbs(l.WALDirectory) {
+		return ""
+	}
+	entries, err := os.ReadDir(l.WALDirectory)
+	if err == nil && len(entries) > 0 {
+		err = errors.New("it is not empty")
+	}
+	if err != nil {
+		a.log.Warn("pg_wal is a link on the source, and will be a directory in the data directory here", "source", source.Name, "target", l.WALDirectory, "err", err)
+		return ""
+	}
+	return resolve(l.WALDirectory)
 }
 
 // takeSlot makes the slot of this server on source anew, for the copy. An old server that streams by it goes on without one: it would
@@ -413,7 +433,7 @@ func (a *Agent) finish(p plan, dir string, source *cluster.Backend) error {
 			return err
 		}
 	}
-	if err := setReplication(dir, a.conninfo(source), a.slotOn(source)); err != nil {
+	if err := a.setReplication(dir, a.conninfo(source), a.slotOn(source)); err != nil {
 		return err
 	}
 	return setSignal(dir, true)
@@ -450,7 +470,7 @@ func (a *Agent) replaceDataDir(ctx context.Context, t *task, source *cluster.Bac
 			if !s.InPlace {
 				dir += newSuffix
 			}
-			if err := setReplication(dir, a.conninfo(b), a.slotOn(b)); err != nil {
+			if err := a.setReplication(dir, a.conninfo(b), a.slotOn(b)); err != nil {
 				return err
 			}
 		}

@@ -328,8 +328,12 @@ func TestPrimaryHadMore(t *testing.T) {
 	if n := h1.stepsOf(t, ActionRebuild); n != 0 {
 		t.Errorf("%d copies were made", n)
 	}
-	if s := h1.agent.runsWith(postmasterOf(t, h1.cfg.DataDirectory)); s == nil || len(s.Options) != 0 {
+	h1.stop()
+	if s := h1.agent.hostStartup(postmasterOf(t, h1.cfg.DataDirectory), nil); s == nil || len(s.Options) != 0 {
 		t.Errorf("what the agent has added is taken for the host's: %+v", s)
+	}
+	if opts, err := os.ReadFile(filepath.Join(h1.cfg.DataDirectory, "postmaster.opts")); err != nil || strings.Contains(string(opts), "--max") {
+		t.Errorf("pg_ctl restart would use %q, %v", opts, err)
 	}
 }
 

@@ -17,6 +17,9 @@ import (
 // standby would follow a timeline that is not the cluster's. So it does without where that is in the way, and gets its archive back
 // when it streams, is the primary, or needs log that the primary no longer has.
 
+// reloadsRestoreCommand is the first version of PostgreSQL in which a reload changes restore_command.
+const reloadsRestoreCommand = 140000
+
 // archiveSetting is the restore_command that postgresql.auto.conf had.
 type archiveSetting struct {
 	Set   bool   `json:"set"` // else the setting stands elsewhere
@@ -85,6 +88,8 @@ func (a *Agent) noteArchive() error {
 
 // leaveArchive has the running standby do without its archive, from its next question on. Before version 14 that needs a restart.
 func (a *Agent) leaveArchive(ctx context.Context) error {
+	a.restoreSetting.Lock()
+	defer a.restoreSetting.Unlock()
 	row, err := query(ctx, &a.session, "SHOW restore_command")
 	if err != nil || row[0] == "" {
 		return err
@@ -95,10 +100,23 @@ func (a *Agent) leaveArchive(ctx context.Context) error {
 	return a.alterSystem(ctx, []setting{{"restore_command", ""}})
 }
 
-// returnArchive takes that back on the running server, if it was done.
+// leaveArchiveForSwitchover has a streaming standby do without its archive before the primary stops. It would otherwise ask
+// the archive when its stream ends, and neither be promoted nor follow the new primary until the command returns. Before version 14
+// the setting needs a restart.
+func (a *Agent) leaveArchiveForSwitchover(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, settingWait)
+	defer cancel()
+	if err := a.leaveArchive(ctx); err != nil {
+		a.log.Warn("the standby may wait for its archive", "err", err)
+	}
+}
+
+// returnArchive takes that back on the running server, if it was done and no operation is under way.
 func (a *Agent) returnArchive(ctx context.Context) error {
+	a.restoreSetting.Lock()
+	defer a.restoreSetting.Unlock()
 	was, err := readJSON[archiveSetting](a.files.archiveFile())
-	if was == nil || err != nil {
+	if was == nil || err != nil || a.deps.State().Operation != nil {
 		return err
 	}
 	if was.Set {

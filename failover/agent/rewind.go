@@ -31,6 +31,9 @@ func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) er
 		}
 		return err
 	}
+	if err := a.checkChecksums(ctx, source); err != nil {
+		return err
+	}
 	if err := a.checkpointOn(ctx, source, t.state.Timeline); err != nil {
 		return err
 	}
@@ -60,6 +63,30 @@ func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) er
 		return errors.Join(err, a.files.unmark(dir))
 	}
 	return err
+}
+
+// checkChecksums refuses a rewind between servers of which only one has data checksums. pg_rewind would copy the source's control
+// file, so this server would verify pages that have no checksums, or stop keeping its own.
+func (a *Agent) checkChecksums(ctx context.Context, source *cluster.Backend) error {
+	c, err := a.readControl(ctx)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*connectTimeout)
+	defer cancel()
+	conn, err := a.connectTo(ctx, source, false)
+	if err != nil {
+		return err
+	}
+	defer closeConn(conn)
+	row, err := query(ctx, conn, "SHOW data_checksums")
+	if err != nil {
+		return fmt.Errorf("ask %s for data_checksums: %w", source.Name, err)
+	}
+	if c.checksums != (row[0] == "on") {
+		return final("data_checksums is %s on %s, and not on this server", row[0], source.Name)
+	}
+	return nil
 }
 
 func (a *Agent) rewindFiles(ctx context.Context, t *task, source *cluster.Backend) error {

@@ -74,7 +74,7 @@ func (a *Agent) followStarting(ctx context.Context, source *cluster.Backend) err
 		return err
 	}
 	a.log.Info("starting server follows another one", "source", source.Name)
-	if err := setReplication(a.dataDir(), conninfo, a.slotOn(source)); err != nil {
+	if err := a.setReplication(a.dataDir(), conninfo, a.slotOn(source)); err != nil {
 		return err
 	}
 	return signal(pid, syscall.SIGHUP)
@@ -122,21 +122,22 @@ func replaysFrom(dataDir string) (cluster.LSN, error) {
 // firstMissing returns the first position after from of which there is no file of the log, and its timeline. history is that of
 // timeline. Where a timeline was left the file of the next one is needed: that of the former goes on with what was discarded.
 func firstMissing(dataDir string, history []cluster.Fork, from cluster.LSN, timeline uint32, segment uint64) (cluster.LSN, uint32) {
-	timelineOf := func(at cluster.LSN) uint32 {
-		on := timeline
-		for _, f := range slices.Backward(history) {
-			if at >= f.End {
-				break
-			}
-			on = f.Timeline
-		}
-		return on
-	}
 	for {
 		next := from - from%cluster.LSN(segment) + cluster.LSN(segment)
-		if !exists(filepath.Join(dataDir, "pg_wal", walFileName(timelineOf(next-1), uint64(from)/segment, segment))) {
-			return from, timelineOf(from)
+		if !exists(filepath.Join(dataDir, "pg_wal", walFileName(timelineOf(history, timeline, next-1), uint64(from)/segment, segment))) {
+			return from, timelineOf(history, timeline, from)
 		}
 		from = next
 	}
+}
+
+// timelineOf returns the timeline that has a position, for a server on a timeline with that history.
+func timelineOf(history []cluster.Fork, timeline uint32, at cluster.LSN) uint32 {
+	for _, f := range slices.Backward(history) {
+		if at >= f.End {
+			break
+		}
+		timeline = f.Timeline
+	}
+	return timeline
 }

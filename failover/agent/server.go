@@ -70,7 +70,8 @@ func (a *Agent) start(ctx context.Context) error {
 	if err != nil {
 		return failed(err)
 	}
-	began, seen := time.Now(), false // it, or its end
+	defer func() { _ = forgetOwnOptions(dir) }() // upkeep tries again
+	began, seen := time.Now(), false             // it, or its end
 	return pollUntil(ctx, func() (bool, error) {
 		select {
 		case <-ended:
@@ -138,7 +139,7 @@ func (a *Agent) launch(ctx context.Context) (ended <-chan struct{}, err error) {
 		a.log.Warn("start as standby with more than its configuration has, because its primary does", "options", strings.Join(raised, " "))
 		options = slices.Concat(options, raised)
 	}
-	for _, o := range options { // pg_ctl puts them together, and gives them to a shell
+	for _, o := range slices.Concat(options, a.portOptions(ctx, options)) { // pg_ctl puts them together, and gives them to a shell
 		args = append(args, "-o", shellquote.Word(o))
 	}
 	// Not tied to ctx or this process: the server outlives both.
@@ -359,14 +360,25 @@ func (a *Agent) stopClean(ctx context.Context, target string) error {
 	})
 }
 
-// endSenders ends the processes that send log and that the shutdown waits for, without end.
+// endSenders ends the WAL senders, which a shutdown would wait for without end, except for one process.
 func (a *Agent) endSenders(but int) error {
+	return a.signalProcesses("walsender", func(pid int, title string) syscall.Signal {
+		if pid == but {
+			return 0
+		}
+		a.log.Warn("cut off, because the server is shutting down and waits for it", "process", title)
+		return syscall.SIGTERM
+	})
+}
+
+// signalProcesses sends a signal to each process of the server whose title has a word. Signal 0 has no effect.
+func (a *Agent) signalProcesses(word string, which func(pid int, title string) syscall.Signal) error {
 	pids, err := pgproc.In(a.dataDir())
 	for _, pid := range pids {
-		title, readErr := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		if pid != but && readErr == nil && bytes.Contains(title, []byte("walsender")) {
-			a.log.Warn("cut off, because the server is shutting down and waits for it", "process", strings.TrimRight(string(title), "\x00 "))
-			err = errors.Join(err, signal(pid, syscall.SIGTERM))
+		cmdline, readErr := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+		title := strings.TrimRight(string(cmdline), "\x00 ")
+		if readErr == nil && strings.HasPrefix(title, "postgres: ") && slices.Contains(strings.Fields(title), word) {
+			err = errors.Join(err, signal(pid, which(pid, title)))
 		}
 	}
 	return err
@@ -439,7 +451,7 @@ func (a *Agent) markStandby() error {
 	if a.deps.Disk != nil || !exists(filepath.Join(a.dataDir(), "PG_VERSION")) { // the next host starts it as a primary
 		return nil
 	}
-	return errors.Join(writeSettings(a.dataDir(), standbySettings), setSignal(a.dataDir(), true))
+	return errors.Join(writeStandbySettings(a.dataDir(), a.configFile()), setSignal(a.dataDir(), true))
 }
 
 // keepFromPrimary is markStandby before a step that takes long: the host may start the old server meanwhile. A full disk is no

@@ -56,7 +56,7 @@ func (a *Agent) updateSlots(ctx context.Context, last inspection) error {
 	r := reader{row: textRows(results[1])[0]}
 	v.checkpoint, v.redo, v.maxSlots = r.lsn(), r.lsn(), int(r.number())
 	if v.standby {
-		v.needed, a.standbyAt = r.lsn(), time.Now()
+		v.needed, v.unarchived, a.standbyAt = r.lsn(), a.archive.keepFrom(), time.Now()
 		for _, o := range a.deps.Observations() {
 			if o.Role == cluster.RoleStandby && o.Timeline == v.timeline && time.Since(o.At) < observedLately {
 				v.replays[o.Backend] = o.ReplayLSN

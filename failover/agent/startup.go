@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/libpq"
 )
 
@@ -48,6 +49,15 @@ func (a *Agent) programEnvironment() []string {
 	return append(env, "LC_ALL=C")
 }
 
+// archiveEnvironment returns the environment in which the server runs archive_command.
+func (a *Agent) archiveEnvironment() []string {
+	s, err := a.startup()
+	if err != nil {
+		s.Environment = ownEnvironment()
+	}
+	return append(slices.Clone(s.Environment), "PGDATA="+a.cfg.DataDirectory)
+}
+
 // ownEnvironment is that of this process without what is meant for it alone.
 func ownEnvironment() []string { return slices.DeleteFunc(os.Environ(), ofItsProcess) }
 
@@ -66,19 +76,26 @@ func ofItsProcess(e string) bool {
 	return false
 }
 
-// runsWith reads what a postmaster was started with; nil: it has ended.
-func (a *Agent) runsWith(pid int) *startup {
+// hostStartup returns what the agent is to remember of a postmaster's start, given what it knew. A server that is not up, or
+// has not been since the last upkeep, may have been started for some maintenance and changes nothing.
+func (a *Agent) hostStartup(pid int, known *startup) *startup {
 	environ, err1 := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))
 	command, err2 := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-	if err1 != nil || err2 != nil || len(command) == 0 {
-		return nil
+	b, before := a.deps.State().Backend(a.deps.Backend), a.upPostmaster
+	if a.upPostmaster = 0; b != nil && b.Status == cluster.StatusUp {
+		a.upPostmaster = pid
 	}
+	if err1 != nil || err2 != nil || len(command) == 0 || known != nil && (a.upPostmaster != pid || before != pid) {
+		return known
+	}
+	environment := splitNull(environ)
+	byService := slices.ContainsFunc(environment, func(e string) bool { return strings.HasPrefix(e, "INVOCATION_ID=") })
 	return &startup{
-		Environment: slices.DeleteFunc(splitNull(environ), func(e string) bool {
+		Environment: slices.DeleteFunc(environment, func(e string) bool {
 			// Earlier releases gave the file to the servers that they started.
 			return ofItsProcess(e) || e == "PGPASSFILE="+a.files.passfile()
 		}),
-		Options: serverOptions(splitNull(command)),
+		Options: hostOptions(known, serverOptions(splitNull(command)), byService),
 	}
 }
 
@@ -97,7 +114,7 @@ func serverOptions(args []string) []string {
 		switch {
 		case args[i] == "-D", args[i] == "-c" && i+1 < len(args) && strings.HasPrefix(args[i+1], "config_file="):
 			i++
-		case strings.HasPrefix(args[i], "-D"), strings.HasPrefix(args[i], "--config_file="), strings.HasPrefix(args[i], "--config-file="), isLimitOption(args[i]):
+		case strings.HasPrefix(args[i], "-D"), strings.HasPrefix(args[i], "--config_file="), strings.HasPrefix(args[i], "--config-file="), isOwnOption(args[i]):
 		default:
 			all = append(all, args[i])
 		}

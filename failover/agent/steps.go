@@ -36,12 +36,13 @@ var errMoved = errors.New("the cluster state has changed")
 
 // task is a step that is being carried out.
 type task struct {
-	step     Step
-	state    *cluster.State // that it follows from
-	timeline uint32         // of the server's log, as it was seen before
-	ctx      context.Context
-	cancel   context.CancelFunc
-	notes    notes
+	step         Step
+	state        *cluster.State // that it follows from
+	timeline     uint32         // of the server's log, as it was seen before
+	switchedOver bool           // the server was shut down as a primary
+	ctx          context.Context
+	cancel       context.CancelFunc
+	notes        notes
 }
 
 // runStep carries out a step.
@@ -57,6 +58,12 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 	case ActionStartPrimary:
 		return a.startPrimary(ctx)
 	case ActionStartStandby:
+		// Commits of the new primary may wait for the one that it has replaced, which needs nothing from the archive.
+		if t.switchedOver && a.known.Load().Version >= reloadsRestoreCommand {
+			if _, err := a.withoutArchive(ctx); err != nil {
+				a.log.Warn("the standby may wait for its archive", "err", err)
+			}
+		}
 		return a.startStandby(ctx, source)
 	case ActionRestartPrimary:
 		if err := a.stopHard(ctx); err != nil {
@@ -74,7 +81,7 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 		}
 		return nil
 	case ActionStopHard:
-		return errors.Join(a.stopHard(ctx), a.markStandby())
+		return errors.Join(a.stopReplaced(ctx), a.markStandby())
 	case ActionKill:
 		return errors.Join(a.kill(ctx), a.markStandby())
 	case ActionEndSenders:
@@ -173,7 +180,7 @@ func (a *Agent) startStandby(ctx context.Context, source *cluster.Backend) error
 		if err := a.reserveSlot(ctx, source); err != nil {
 			a.log.Warn("start as standby: the primary keeps no log for it yet", "err", err)
 		}
-		if err := setReplication(a.dataDir(), a.conninfo(source), a.slotOn(source)); err != nil {
+		if err := a.setReplication(a.dataDir(), a.conninfo(source), a.slotOn(source)); err != nil {
 			return err
 		}
 	}
@@ -208,10 +215,10 @@ func (a *Agent) restartStandby(ctx context.Context, source *cluster.Backend) err
 // written down first, so that it can be taken back.
 func (a *Agent) fence(ctx context.Context) error {
 	markErr := a.files.setFenced(true) // on a full disk it stays down until the quorum is back
-	if err := a.stopHard(ctx); err != nil || markErr != nil {
+	if err := a.stopReplaced(ctx); err != nil || markErr != nil {
 		return errors.Join(markErr, err)
 	}
-	if err := setReplication(a.dataDir(), "", ""); err != nil {
+	if err := a.setReplication(a.dataDir(), "", ""); err != nil {
 		return err
 	}
 	return a.startStandby(ctx, nil)

@@ -1,9 +1,7 @@
 package agent
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -66,9 +64,17 @@ var packageManagers = []string{"apt", "apt-get", "aptitude", "dpkg", "unattended
 
 // installs reports whether one of them is at work.
 func installs() bool {
-	names, _ := filepath.Glob("/proc/[0-9]*/comm")
-	return slices.ContainsFunc(names, func(path string) bool {
-		name, err := os.ReadFile(path)
-		return !errors.Is(err, fs.ErrNotExist) && slices.Contains(packageManagers, strings.TrimSpace(string(name)))
-	})
+	processes, _ := filepath.Glob("/proc/[0-9]*")
+	return slices.ContainsFunc(processes, isPackageManager)
+}
+
+// isPackageManager looks at a process's directory in /proc. The kernel truncates the name of unattended-upgrade-shutdown, which
+// runs all the time and installs nothing, to that of unattended-upgrade.
+func isPackageManager(process string) bool {
+	name, _ := os.ReadFile(filepath.Join(process, "comm")) // it may have ended
+	if !slices.Contains(packageManagers, strings.TrimSpace(string(name))) {
+		return false
+	}
+	command, _ := os.ReadFile(filepath.Join(process, "cmdline"))
+	return len(command) > 0 && !strings.Contains(string(command), "unattended-upgrade-shutdown") // a zombie has none
 }

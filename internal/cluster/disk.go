@@ -272,3 +272,25 @@ func (e *edit) disk(b *Backend, c Command) error {
 	e.addEvent(event)
 	return nil
 }
+
+const (
+	// CrashWindow is the time within which a second crash moves a server to the other host of its disk.
+	CrashWindow = time.Minute
+	// CrashedTwice is part of the reason for such a move.
+	CrashedTwice = "it has crashed twice within a minute"
+	// crashMoveRest is how long after such a move crashes cause no other: their cause has probably moved with the server.
+	crashMoveRest = time.Hour
+)
+
+// MovesAfterCrashes reports whether the primary would be moved to the other host of its disk if it crashed twice.
+func (s *State) MovesAfterCrashes(now time.Time) bool {
+	if s.Format < FourthRelease || s.FailoverOff || !s.OnDisk(s.Primary) {
+		return false
+	}
+	other := s.Backend(s.Disk.Other(s.Primary))
+	if other == nil || other.Status == StatusDetached || s.Disk.MayHold(other.Name) != "" {
+		return false
+	}
+	last := s.LastChange()
+	return last == nil || !strings.Contains(last.Reason, CrashedTwice) || now.Sub(last.At) >= crashMoveRest
+}

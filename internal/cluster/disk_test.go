@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/holding"
 )
 
 // oneServer is a State with a server that runs on h1 and whose disk h2 has, too.
@@ -281,6 +283,34 @@ func TestDiskHostsAreRenamed(t *testing.T) {
 		}})
 		if got := fmt.Sprint(s.Disk.Holder, " ", s.Disk.Term, " ", s.Disk.Current); got != c.want {
 			t.Errorf("names %v, agents %v: holder, term and current are %q, want %q", c.names, c.agents, got, c.want)
+		}
+	}
+}
+
+// TestMovesAfterCrashes checks that crashes move a server only to a disk that has every commit, and only once.
+func TestMovesAfterCrashes(t *testing.T) {
+	now := time.Unix(1e9, 0)
+	moved := func(ago time.Duration) func(*State) {
+		return func(s *State) { s.Changes = []Change{{At: now.Add(-ago), From: "h2", To: "h1", Reason: CrashedTwice}} }
+	}
+	for name, c := range map[string]struct {
+		change func(*State)
+		want   bool
+	}{
+		"both disks are current":     {func(*State) {}, true},
+		"the other disk is behind":   {func(s *State) { s.Disk.Current = []string{"h1"} }, false},
+		"the other host is out":      {func(s *State) { s.Backends[1].Status = StatusDetached }, false},
+		"failover is off":            {func(s *State) { s.FailoverOff = true }, false},
+		"an older member may lead":   {func(s *State) { s.Format = ThirdRelease }, false},
+		"crashes have just moved it": {moved(time.Minute), false},
+		"they did so long ago":       {moved(2 * time.Hour), true},
+	} {
+		s := State{
+			Format: Format, Primary: "h1", Backends: []Backend{{Name: "h1"}, {Name: "h2"}},
+			Disk: &holding.Disk{Hosts: []string{"h1", "h2"}, Holder: "h1", Term: 1, Current: []string{"h1", "h2"}},
+		}
+		if c.change(&s); s.MovesAfterCrashes(now) != c.want {
+			t.Errorf("%s: it moves: %t", name, !c.want)
 		}
 	}
 }

@@ -241,6 +241,8 @@ type Local struct {
 
 	// WALDirectory is the target of pg_wal if that is a symbolic link. A first copy of this server uses the same path.
 	WALDirectory string `json:"wal_directory,omitempty"`
+	// Archived says that this former primary has archived its WAL on that timeline, up to that position or to the fork.
+	Archived *Fork `json:"archived,omitempty"`
 	// CrashedAgain is set while a primary on a shared disk is left stopped after its second crash within CrashWindow.
 	CrashedAgain bool `json:"crashed_again,omitempty"`
 

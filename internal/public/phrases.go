@@ -126,6 +126,7 @@ not promoted within DURATION
 its promotion was given up
 it is promoted with its old data
 it has the disk
+it has crashed twice within a minute
 it has not taken over within DURATION
 NAME holds the disk
 only NAME gets it

@@ -1,0 +1,260 @@
+package agent
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+)
+
+// archiveWorld is a world whose servers archive into one directory, with a command that is as strict as PostgreSQL allows: it
+// needs the file in pg_wal, marked as ready, and refuses one that the archive has.
+type archiveWorld struct {
+	*world
+	dir string
+}
+
+func newArchiveWorld(t *testing.T) archiveWorld {
+	dir := t.TempDir()
+	command := fmt.Sprintf("test ! -e %[1]s/outage -a ! -e $PWD.outage -a %%p = pg_wal/%%f -a -e pg_wal/archive_status/%%f.ready -a ! -e %[1]s/%%f && cp %%p %[1]s/%%f", dir)
+	w := archiveWorld{newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"archive_mode": "on", "archive_command": command, "wal_keep_size": "0"}}), dir}
+	w.hosts["h2"].waitStreaming("h1")
+	w.exec("h1", "CREATE TABLE t (i int)")
+	w.hosts["h2"].wait("the archive's position is known", func(*cluster.Local) bool { return w.hosts["h2"].agent.archive.position.Load() != nil })
+	return w
+}
+
+// switchWAL finishes a segment that has a row, and returns its name.
+func (w archiveWorld) switchWAL(server string) string {
+	w.exec(server, "INSERT INTO t VALUES (1)")
+	return w.value(server, "SELECT pg_walfile_name(pg_switch_wal())")
+}
+
+// setFile creates or removes a file by which the archive fails.
+func (w archiveWorld) setFile(path string, there bool) {
+	err := remove(path)
+	if there {
+		err = os.WriteFile(path, nil, 0o600)
+	}
+	if err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+func (w archiveWorld) outage(on bool) { w.setFile(filepath.Join(w.dir, "outage"), on) }
+
+func (w archiveWorld) awaitArchived(h *host, names ...string) {
+	w.t.Helper()
+	h.wait(fmt.Sprint("the archive has ", names), func(*cluster.Local) bool {
+		return !slices.ContainsFunc(names, func(name string) bool { return !exists(filepath.Join(w.dir, name)) })
+	})
+}
+
+// loseH1 ends the primary and its agent, once the standby has all WAL and has removed what PostgreSQL itself does not need.
+func (w archiveWorld) loseH1() {
+	w.exec("h1", "CHECKPOINT")
+	if err := w.cluster.WaitForCatchup(w.t.Context()); err != nil {
+		w.t.Fatal(err)
+	}
+	h1, h2 := w.hosts["h1"], w.hosts["h2"]
+	for range 2 {
+		w.exec("h2", "CHECKPOINT")
+		h2.stop() // upkeep is the loop's, and moves the slots
+		h2.run()
+		h2.wait("its slots are kept up", func(*cluster.Local) bool { return h2.agent.problems.Load() != nil })
+	}
+	h1.stop()
+	h1.killServer(w.t)
+}
+
+// TestNewPrimaryArchivesTheRest loses a primary for good, with segments that it has archived unknown to the standby, and others
+// that it has not archived.
+func TestNewPrimaryArchivesTheRest(t *testing.T) {
+	w := newArchiveWorld(t)
+	h1, h2 := w.hosts["h1"], w.hosts["h2"]
+	w.outage(true)
+	names := []string{w.switchWAL("h1"), w.switchWAL("h1"), w.switchWAL("h1")}
+	w.loseH1()
+	if err := copyToDisk(filepath.Join(h1.cfg.DataDirectory, "pg_wal", names[0]), filepath.Join(w.dir, names[0])); err != nil {
+		t.Fatal(err)
+	}
+	w.outage(false)
+	w.failover("h2")
+	w.awaitArchived(h2, append(names, w.value("h2", "SELECT pg_walfile_name(pg_current_wal_lsn())"))...)
+	l := h2.wait("the duplicate is given up", func(*cluster.Local) bool {
+		return len(readyFiles(h2.cfg.DataDirectory)) == 0 && !exists(h2.agent.unarchived()) && h2.agent.archive.position.Load().To > forkOf(w.log.State())
+	})
+	if hole := problem(l, cluster.ProblemArchiveHole); hole != "" {
+		t.Errorf("the agent reports a hole: %s", hole)
+	}
+}
+
+// TestOldPrimaryFillsTheHole promotes a standby that lacks unarchived WAL. The hole is reported until the old primary has archived
+// that WAL, and nothing past the fork is archived.
+func TestOldPrimaryFillsTheHole(t *testing.T) {
+	pgtest.Long(t)
+	w := newArchiveWorld(t)
+	h1, h2 := w.hosts["h1"], w.hosts["h2"]
+	w.outage(true)
+	lacked := w.switchWAL("h1")
+	w.switchWAL("h1")
+	w.exec("h1", "CHECKPOINT")
+	if err := w.cluster.WaitForCatchup(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	h2.stop()
+	w.exec("h2", "CHECKPOINT")
+	w.exec("h2", "ALTER SYSTEM SET primary_conninfo = ''")
+	w.exec("h2", "SELECT pg_reload_conf()")
+	h2.until("SELECT NOT EXISTS (SELECT FROM pg_stat_wal_receiver)")
+	w.setFile(filepath.Join(h2.cfg.DataDirectory, "pg_wal", lacked), false)
+	discarded := []string{w.switchWAL("h1"), w.switchWAL("h1")}
+	w.do(cluster.Command{Kind: cluster.KindDetach, Backend: "h2"}) // so that it does not stream again
+	h1.stop()
+	h1.killServer(t)
+	w.do(cluster.Command{Kind: cluster.KindAttach, Backend: "h2"})
+	w.outage(false)
+	h2.run()
+	w.failover("h2")
+	h2.wait("the hole", func(l *cluster.Local) bool { return strings.Contains(problem(l, cluster.ProblemArchiveHole), lacked) })
+	h1.run()
+	w.awaitArchived(h1, lacked)
+	h2.wait("the hole is filled", func(l *cluster.Local) bool { return problem(l, cluster.ProblemArchiveHole) == "" })
+	h1.wait("no WAL is kept", func(*cluster.Local) bool { return !exists(h1.agent.unarchived()) })
+	for _, name := range discarded {
+		if exists(filepath.Join(w.dir, name)) {
+			t.Errorf("%s is past the fork, and is in the archive", name)
+		}
+	}
+}
+
+// TestFencedPrimaryArchivesLater checks that a fence does not archive the last segment, which may be past a fork, and that the
+// server archives it when it is the primary again.
+func TestFencedPrimaryArchivesLater(t *testing.T) {
+	pgtest.Long(t)
+	w := newArchiveWorld(t)
+	h1 := w.hosts["h1"]
+	h1.wait("archive_mode is known", func(*cluster.Local) bool { return h1.agent.archive.enabled.Load() })
+	h1.remembered()
+	w.exec("h1", "INSERT INTO t VALUES (1)")
+	last := w.value("h1", "SELECT pg_walfile_name(pg_current_wal_lsn())")
+	w.alone.Store(true)
+	h1.wait("fenced", func(l *cluster.Local) bool { return l.Fenced && l.Server == cluster.ServerStandby && l.Task == "" })
+	if exists(filepath.Join(w.dir, last)) {
+		t.Errorf("the fence has archived %s", last)
+	}
+	w.alone.Store(false)
+	h1.wait("the primary again", func(l *cluster.Local) bool { return l.Server == cluster.ServerPrimary && l.Task == "" })
+	w.awaitArchived(h1, last, w.switchWAL("h1"))
+}
+
+// TestUnarchivedBefore draws histories, and checks that the inherited files are exactly those that a restore reads between a
+// position and the last fork, and that the old primary would archive the same segments.
+func TestUnarchivedBefore(t *testing.T) {
+	const segment = 1 << 30 // four to a name's last part
+	rapid.Check(t, func(t *rapid.T) {
+		var history []cluster.Fork
+		var end cluster.LSN
+		for i := range rapid.IntRange(1, 4).Draw(t, "forks") {
+			end += cluster.LSN(rapid.IntRange(1, 12).Draw(t, "quarters")) * segment / 4
+			history = append(history, cluster.Fork{Timeline: uint32(i + 1), End: end})
+		}
+		next := cluster.LSN(rapid.IntRange(0, int(end/segment)).Draw(t, "from")) * segment
+		for _, name := range unarchivedBefore(next, history, uint32(len(history)+1), segment) {
+			f := parseWALFile(name, segment)
+			if !f.onHistory(history, segment) {
+				t.Fatalf("%s is not on %v", name, history)
+			}
+			if !f.segment {
+				continue
+			}
+			if older := (walFile{timeline: f.timeline - 1, segment: true, start: f.start}); f.start != next || older.onHistory(history, segment) {
+				t.Fatalf("%s follows %v in %v", name, next, history)
+			}
+			next += segment
+		}
+		if next != end-end%segment {
+			t.Fatalf("the files end at %v, and the last fork is at %v", next, end)
+		}
+	})
+}
+
+// TestRefusals checks that a file is given up only if the archive refuses it between two successes.
+func TestRefusals(t *testing.T) {
+	at := func(second int) time.Time { return time.Unix(int64(second), 0) }
+	kept, r := []string{"a", "b"}, refusals{failedAt: at(10)}
+	var got []string
+	step := func(archivedAt int) {
+		offer, drop := r.next(kept, at(archivedAt), false)
+		got = append(got, offer+"/"+drop)
+	}
+	step(5)  // the archive has taken nothing since
+	step(11) // it has: a is tried again
+	r.failedAt = at(12)
+	step(11)
+	step(500) // that was an outage, so it proves nothing
+	r.failedAt = at(501)
+	step(502)
+	kept = kept[1:]
+	step(502)
+	if want := "/ a/ / a/ /a b/"; strings.Join(got, " ") != want {
+		t.Errorf("offered/dropped: %q, want %q", got, want)
+	}
+}
+
+// TestSwitchoverNeedsNoArchive switches over while restore_command hangs.
+func TestSwitchoverNeedsNoArchive(t *testing.T) {
+	pgtest.Long(t)
+	if binaries(t).Major < 14 {
+		t.Log("restore_command needs a restart before version 14, so the switchover waits for it")
+		return
+	}
+	hangs := filepath.Join(t.TempDir(), "hangs")
+	command := fmt.Sprintf("test -e %[1]s && touch %[1]s.asked && sleep 600; false", hangs)
+	w := archiveWorld{world: newWorld(t, pgtest.Options{Standbys: 2, Settings: map[string]string{"restore_command": command}})}
+	w.hosts["h2"].waitStreaming("h1")
+	w.hosts["h3"].waitStreaming("h1")
+	w.setFile(hangs, true)
+	w.stopFor("h2")
+	w.do(cluster.Command{Kind: cluster.KindAdvance, Phase: cluster.PhasePromote, Backend: "h2"})
+	w.adopt("h2")
+	for _, h := range w.hosts {
+		if h.name != "h2" {
+			h.waitStreaming("h2")
+		}
+		h.until("SELECT current_setting('restore_command') <> ''")
+	}
+	if exists(hangs + ".asked") {
+		t.Error("a server has asked the archive")
+	}
+}
+
+// TestNeedlessOverridesAreRemoved gives both servers the empty recovery targets that earlier releases wrote.
+func TestNeedlessOverridesAreRemoved(t *testing.T) {
+	w := newWorld(t, pgtest.Options{Standbys: 1}, "none")
+	for _, h := range w.hosts {
+		conf, err := os.OpenFile(filepath.Join(h.cfg.DataDirectory, "postgresql.conf"), os.O_APPEND|os.O_WRONLY, 0)
+		if err == nil {
+			_, err = conf.WriteString("recovery_target_name = 'restored'\n")
+			conf.Close()
+		}
+		if err == nil {
+			err = writeSettings(h.cfg.DataDirectory, neutralTargets)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		h.run()
+	}
+	const overrides = "SELECT coalesce(string_agg(name, ' '), '') = '%s' FROM pg_file_settings WHERE name LIKE 'recovery_target%%' AND sourcefile LIKE '%%auto.conf'"
+	w.hosts["h1"].until(fmt.Sprintf(overrides, ""))
+	w.hosts["h2"].until(fmt.Sprintf(overrides, "recovery_target_name"))
+}
