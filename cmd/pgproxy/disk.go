@@ -53,7 +53,8 @@ func (c *diskCommand) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if lacks := storage.Lacks(ctx, drbd.Execute); len(lacks) > 0 {
+	// Wrong options in the kernel are no reason to refuse: only a Service that runs can have them recorded.
+	if lacks := storage.LacksInFiles(ctx, drbd.Execute); len(lacks) > 0 {
 		return fmt.Errorf("the disk is not safe yet:\n  %s", strings.Join(lacks, "\n  "))
 	}
 	log, _ := newLogger(f.Config.Log, os.Stderr)

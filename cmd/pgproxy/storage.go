@@ -14,13 +14,18 @@ import (
 // diskSocket names another socket than that of this host's pgproxy disk. It is for tests, whose hosts share their files.
 const diskSocket = "PGPROXY_TEST_DISK_SOCKET"
 
+// diskService returns the client of this host's pgproxy disk.
+func diskService() drbd.Client {
+	return drbd.Client{Socket: cmp.Or(os.Getenv(diskSocket), drbd.Socket)}
+}
+
 // newKeeper makes what keeps the disk that the server of this host has together with another host; nil: it has it to itself.
 func (m *member) newKeeper() *drbd.Keeper {
 	if m.cfg.Agent == nil || m.cfg.Agent.Storage == nil {
 		return nil
 	}
 	self, name := m.ownBackend(), m.cfg.Name
-	service := drbd.Client{Socket: cmp.Or(os.Getenv(diskSocket), drbd.Socket)}
+	service := diskService()
 	change := func(ctx context.Context, reason string, c cluster.DiskChange) error {
 		return m.propose(ctx, cluster.Command{Kind: cluster.KindDisk, Backend: self, Disk: &c, Reason: reason})
 	}
@@ -38,7 +43,7 @@ func (m *member) newKeeper() *drbd.Keeper {
 			return slices.ContainsFunc(m.caughtUp().Problems, func(p cluster.Problem) bool { return p.Kind == cluster.ProblemSplitBrain })
 		},
 		Rely: func(ctx context.Context, term uint64, on string) error {
-			return change(ctx, "only "+on+" gets it", cluster.DiskChange{Term: term, On: on})
+			return change(ctx, cmp.Or(m.keeper.Report().Unsafe, "only "+on+" gets it"), cluster.DiskChange{Term: term, On: on})
 		},
 		Rejoin: func(ctx context.Context, term, seen uint64) error {
 			return change(ctx, "", cluster.DiskChange{Term: term, Seen: seen})

@@ -3,9 +3,11 @@ package drbd
 import (
 	"context"
 	"encoding/xml"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -26,8 +28,9 @@ type dump struct {
 			Sections sections `xml:"section"`
 		} `xml:"volume"`
 	} `xml:"host"`
-	Connections sections `xml:"connection>section"` // DRBD 9
-	Sections    sections `xml:"section"`
+	Connections sections  `xml:"connection>section"` // DRBD 9
+	Sections    sections  `xml:"section"`
+	Template    *struct{} `xml:"template"` // DRBD 9: the resource has a template-file
 }
 
 type sections []struct {
@@ -62,53 +65,119 @@ func (d dump) values(section, name string) []string {
 	return append(all, d.Connections.values(section, name)...)
 }
 
-// Lacks returns what is wrong with DRBD's configuration of the resource, and what else on this host would start or mount
-// by itself. No acknowledged commit is safe before all of it is mended.
+// Lacks returns LacksInFiles, and the options that are wrong in the kernel if it has the resource. No acknowledged commit is safe
+// before all of them are corrected.
 func (c Config) Lacks(ctx context.Context, run Run) []string {
-	text, err := run(ctx, "drbdadm", "dump-xml", "all")
+	all := c.LacksInFiles(ctx, run)
+	if _, err := run(ctx, "cat", "/proc/drbd"); err != nil { // the module is not loaded yet
+		return all
+	}
+	device, wrong := NewDevice(c, run), ""
+	status, err := device.status(ctx)
+	if err == nil && status.Configured {
+		wrong, err = device.wrongInKernel(ctx, status.nine)
+	}
+	switch {
+	case err != nil:
+		return append(all, fmt.Sprintf("DRBD's options in the kernel cannot be read: %v", err))
+	case wrong != "":
+		return append(all, wrong)
+	}
+	return all
+}
+
+// LacksInFiles returns what is wrong with DRBD's configuration files for the resource, and what else on this host would start or
+// mount by itself.
+func (c Config) LacksInFiles(ctx context.Context, run Run) []string {
+	d, err := readResource(ctx, run, c.Resource)
 	if err != nil {
-		return []string{fmt.Sprintf("DRBD's configuration of %s cannot be read: %v", c.Resource, err)}
+		return []string{err.Error()}
 	}
-	var whole config
-	if err := xml.Unmarshal([]byte(text), &whole); err != nil {
-		return []string{fmt.Sprintf("DRBD's configuration of %s cannot be read: %v", c.Resource, err)}
-	}
-	i := slices.IndexFunc(whole.Resources, func(d dump) bool { return d.Name == c.Resource })
-	if i < 0 {
-		return []string{"DRBD's configuration has no resource " + c.Resource}
-	}
-	d := whole.Resources[i]
-	d.Sections = append(d.Sections, whole.Common...) // its own come first
 	version, _ := run(ctx, "drbdadm", "--version")
 	all := d.lacks(strings.Contains(version, "DRBD_KERNEL_VERSION_CODE=0x09"))
 	return append(all, c.startsByItself("/")...)
 }
 
+// readResource returns a resource of DRBD's configuration files, with the options that it inherits.
+func readResource(ctx context.Context, run Run, name string) (dump, error) {
+	d, common, err := dumpResource(ctx, run, name)
+	switch {
+	case err != nil:
+	case d.Template == nil:
+		d.Sections = append(d.Sections, common...) // its own come first
+	default:
+		// A template replaces `common`, and the dump lacks its options. With --dry-run, drbdadm merges them into the resource.
+		d, _, err = dumpResource(ctx, run, name, "--dry-run")
+	}
+	return d, err
+}
+
+// openTemplate matches the element that drbdadm prints for `template-file` and never closes.
+var openTemplate = regexp.MustCompile(`(<template file="[^"]*")>(\s*</template>)?`)
+
+func dumpResource(ctx context.Context, run Run, name string, flags ...string) (resource dump, common sections, err error) {
+	var whole config
+	text, err := run(ctx, "drbdadm", append(flags, "dump-xml", "all")...)
+	if err == nil {
+		err = xml.Unmarshal([]byte(openTemplate.ReplaceAllString(text, "$1/>")), &whole)
+	}
+	if err != nil {
+		return dump{}, nil, fmt.Errorf("DRBD's configuration of %s cannot be read: %w", name, err)
+	}
+	i := slices.IndexFunc(whole.Resources, func(d dump) bool { return d.Name == name })
+	if i < 0 {
+		return dump{}, nil, errors.New("DRBD's configuration has no resource " + name)
+	}
+	return whole.Resources[i], whole.Common, nil
+}
+
+// requirement is an option of DRBD that pgproxy depends on.
+type requirement struct {
+	section, name, value string
+	isDefault            bool // the files need not name it
+	why                  string
+}
+
+// requirements returns the options that both the files and the kernel must have.
+func requirements(nine bool) []requirement {
+	const fenced = "a host that has lost the other one must write nothing until pgproxy says so"
+	all := []requirement{
+		{"disk", "fencing", "resource-and-stonith", false, fenced},
+		{"net", "protocol", "C", true, "a commit must be on both disks before it is acknowledged"},
+		{"net", "allow-two-primaries", "no", true, "two hosts would write on one file system"},
+	}
+	for _, name := range []string{"after-sb-0pri", "after-sb-1pri", "after-sb-2pri", "rr-conflict"} {
+		all = append(all, requirement{"net", name, "disconnect", true, "DRBD would throw data away by itself"})
+	}
+	if nine {
+		all[0].section = "net"
+		all = append(all,
+			requirement{"options", "auto-promote", "no", false, "whoever mounts the disk would become its holder"},
+			requirement{"options", "quorum", "off", true, "fencing and quorum exclude each other"})
+	}
+	return all
+}
+
+// wrongHandler returns the line that the files need for a handler, or "" if they have it.
+func (d dump) wrongHandler(handler string) string {
+	is := d.values("handlers", handler)[0]
+	if strings.HasSuffix(is, "pgproxy "+handler) {
+		return ""
+	}
+	return fmt.Sprintf(`handlers { %[1]s "/usr/bin/pgproxy %[1]s"; }   # instead of %[2]q`, handler, is)
+}
+
 // lacks returns the lines that are missing in DRBD's configuration, or wrong.
 func (d dump) lacks(nine bool) (all []string) {
-	want := func(section, name, why string, good ...string) {
-		if slices.ContainsFunc(d.values(section, name), func(is string) bool { return !slices.Contains(good, is) }) {
-			all = append(all, fmt.Sprintf("%s { %s %s; }   # %s", section, name, good[0], why))
+	for _, r := range requirements(nine) {
+		if slices.ContainsFunc(d.values(r.section, r.name), func(is string) bool { return is != r.value && (is != "" || !r.isDefault) }) {
+			all = append(all, fmt.Sprintf("%s { %s %s; }   # %s", r.section, r.name, r.value, r.why))
 		}
 	}
-	fencing := "disk"
-	if nine {
-		fencing = "net"
-	}
-	want(fencing, "fencing", "a host that has lost the other one must write nothing until pgproxy says so", "resource-and-stonith")
 	for _, handler := range []string{"fence-peer", "unfence-peer"} {
-		if is := d.values("handlers", handler)[0]; !strings.HasSuffix(is, "pgproxy "+handler) {
-			all = append(all, fmt.Sprintf(`handlers { %[1]s "/usr/bin/pgproxy %[1]s"; }   # instead of %[2]q`, handler, is))
+		if line := d.wrongHandler(handler); line != "" {
+			all = append(all, line)
 		}
-	}
-	want("net", "protocol", "a commit must be on both disks before it is acknowledged", "C", "")
-	want("net", "allow-two-primaries", "two hosts would write on one file system", "no", "")
-	for _, name := range []string{"after-sb-0pri", "after-sb-1pri", "after-sb-2pri", "rr-conflict"} {
-		want("net", name, "DRBD would throw data away by itself", "disconnect", "")
-	}
-	if nine {
-		want("options", "auto-promote", "whoever mounts the disk would become its holder", "no")
-		want("options", "quorum", "fencing and quorum exclude each other", "off", "")
 	}
 	if len(d.Hosts) != 2 {
 		all = append(all, fmt.Sprintf("the resource has %d hosts, want 2", len(d.Hosts)))

@@ -35,7 +35,7 @@ func lacksOf(t *testing.T, xml, version string) []string {
 	}
 	c := testConfig
 	c.Mount = "/nowhere"
-	all := c.Lacks(t.Context(), run)
+	all := c.LacksInFiles(t.Context(), run)
 	return slices.DeleteFunc(all, func(s string) bool { return strings.Contains(s, "with the host") }) // of this machine
 }
 
@@ -81,6 +81,32 @@ func TestResourceOfNine(t *testing.T) {
 	for _, want := range []string{"net { fencing resource-and-stonith; }", "options { auto-promote no; }"} {
 		if !slices.ContainsFunc(all, func(s string) bool { return strings.HasPrefix(s, want) }) {
 			t.Errorf("got %q, want a line with %q", all, want)
+		}
+	}
+}
+
+// The two dumps are shortened from those of drbd-utils 9.22.
+func TestTemplateFile(t *testing.T) {
+	const (
+		template = `<template file="/etc/drbd.d/t.tpl">`
+		common   = `<common><section name="net"><option name="after-sb-0pri" value="discard-zero-changes"/></section></common>`
+	)
+	hosts, _, _ := strings.Cut(goodResource, "<section")
+	plain := strings.Replace(hosts, "<host", template+"<host", 1) + "</resource>"
+	merged := strings.Replace(goodResource, "<host", template+"<host", 1)
+	for name, c := range map[string]struct{ plain, merged, want string }{
+		"the template replaces common": {common + plain, common + merged, ""},
+		"the template is wrong":        {plain, strings.Replace(merged, `"C"`, `"A"`, 1), "net { protocol C; }"},
+		"of another resource":          {strings.Replace(plain, "r0", "r1", 1) + goodResource, "", ""},
+	} {
+		d, err := readResource(t.Context(), func(_ context.Context, _ string, args ...string) (string, error) {
+			if args[0] == "--dry-run" {
+				return "<config>" + c.merged + "</config>", nil
+			}
+			return "<config>" + c.plain + "</config>", nil
+		}, "r0")
+		if got, _, _ := strings.Cut(strings.Join(d.lacks(false), "\n"), "   #"); err != nil || got != c.want {
+			t.Errorf("%s: got %q, %v; want %q", name, got, err, c.want)
 		}
 	}
 }

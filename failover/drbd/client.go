@@ -61,6 +61,14 @@ func (c Client) AwaitUnfence(ctx context.Context) error {
 	return err
 }
 
+// ShuttingDown reports whether this host is shutting down.
+func (c Client) ShuttingDown(ctx context.Context) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, lookTimeout+time.Second)
+	defer cancel()
+	a, err := c.ask(ctx, request{Shutdown: true})
+	return a.Shutdown, err
+}
+
 func (c Client) ask(ctx context.Context, q request) (answer, error) {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", c.Socket)
 	if err != nil {

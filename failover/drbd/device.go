@@ -80,25 +80,31 @@ type Device struct {
 // NewDevice returns the disk of a configuration.
 func NewDevice(cfg Config, run Run) *Device { return &Device{cfg: cfg, run: run} }
 
-// Look tells how the disk stands. It touches no file system, which may be frozen.
-func (d *Device) Look(ctx context.Context) (Look, error) {
+// status returns the kernel's state of the resource, or a zero Status if the kernel does not have the resource.
+func (d *Device) status(ctx context.Context) (Status, error) {
 	text, err := d.run(ctx, "drbdsetup", "status", d.cfg.Resource, "--verbose")
 	if exitedWith(err, codeError) && strings.Contains(err.Error(), "No such resource") {
-		return Look{}, nil
+		return Status{}, nil
 	}
 	if err != nil {
+		return Status{}, err
+	}
+	return parseStatus(text)
+}
+
+// Look tells how the disk stands. It touches no file system, which may be frozen.
+func (d *Device) Look(ctx context.Context) (Look, error) {
+	status, err := d.status(ctx)
+	if err != nil || status.Resource == "" {
 		return Look{}, err
 	}
-	l := Look{}
-	if l.Status, err = parseStatus(text); err != nil {
-		return Look{}, err
-	}
+	l := Look{Status: status}
 	if l.Mounted, err = d.mounted(ctx); err != nil {
 		return Look{}, err
 	}
 	// Not while it takes over: there each program takes its time, and only an operator needs these.
 	if l.Mounted && !l.Frozen && l.Connection != Connected || l.Role == Secondary && l.Connection == StandAlone {
-		text, _ = d.run(ctx, "drbdadm", "get-gi", d.cfg.Resource)
+		text, _ := d.run(ctx, "drbdadm", "get-gi", d.cfg.Resource)
 		l.Generations = parseGenerations(text)
 		text, _ = d.run(ctx, "cat", "/proc/drbd")
 		l.Ahead = parseAhead(text, l.minor)
@@ -141,14 +147,11 @@ func (d *Device) Do(ctx context.Context, action Action) error {
 	case Cut:
 		return d.drbdadm(ctx, "disconnect", "--force")
 	case Resume:
-		return d.drbdadm(ctx, "resume-io")
+		return d.resume(ctx)
 	case Abandon:
 		return d.abandon(ctx)
 	case Renew:
-		if err := d.drbdadm(ctx, "down"); err != nil {
-			return err
-		}
-		return d.drbdadm(ctx, "adjust")
+		return d.renew(ctx)
 	case Mount:
 		return d.mount(ctx)
 	case Unmount:
@@ -163,10 +166,32 @@ func (d *Device) drbdadm(ctx context.Context, command string, options ...string)
 	return err
 }
 
+// resume lets frozen writes go on, unless an operator has suspended writes, too: resume-io would end both.
+func (d *Device) resume(ctx context.Context) error {
+	if now, err := d.status(ctx); err != nil || now.Suspended {
+		return err
+	}
+	return d.drbdadm(ctx, "resume-io")
+}
+
+// renew attaches the disk again. A connected host keeps the resource up, because a primary of DRBD 9 refuses to disconnect from a
+// host that has no disk.
+func (d *Device) renew(ctx context.Context) error {
+	now, err := d.status(ctx)
+	if err == nil && now.Connection != Connected {
+		err = d.drbdadm(ctx, "down")
+	}
+	if err != nil {
+		return err
+	}
+	return d.drbdadm(ctx, "adjust")
+}
+
 // abandon makes the writes fail that are frozen. The disk has to be away before they go on: otherwise they would be written, and
 // acknowledged.
 func (d *Device) abandon(ctx context.Context) error {
-	if err := d.drbdadm(ctx, "disconnect"); err != nil && !exitedWith(err, codeError) { // it may be disconnected
+	// Without --force a primary that is still connected would mark the disk of the next holder Outdated.
+	if err := d.drbdadm(ctx, "disconnect", "--force"); err != nil && !exitedWith(err, codeError) { // it may be disconnected
 		return err
 	}
 	if err := d.drbdadm(ctx, "detach", "--force"); err != nil {

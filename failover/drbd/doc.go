@@ -28,6 +28,17 @@
 //  7. An Outdated disk is promoted by `primary --force` only; `new-current-uuid` does not help. It begins a new generation, so that
 //     the other host is not overwritten when it comes back: both are StandAlone until one of them is told `connect --discard-my-data`.
 //
+// DRBD 9.3.2 differs in three ways that matter here:
+//
+//  8. A primary refuses an orderly disconnect, and so `down`, from a host whose disk it cannot mark Outdated. `adjust` alone attaches
+//     the disk of such a host again.
+//  9. Newer drbd-utils disconnect in order when the host shuts down. A primary that does so marks the other disk Outdated, as in 8.4.
+//     So the holder has to move the server before that (cmd/pgproxy/stop_disk.go).
+//  10. A frozen primary that meets a newer primary marks its own disk Outdated, and its writes fail.
+//
+// The record is only as good as the settings that DRBD runs with, so the Service checks them at each look. While those of the holder
+// are unsafe, the record says that only its disk counts.
+//
 // Goroutines:
 //
 //	name      owner of                fed by                  ends when

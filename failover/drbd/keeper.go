@@ -1,6 +1,7 @@
 package drbd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -54,7 +55,8 @@ type Report struct {
 // Usable reports whether the host that has seen this holds the disk, and has it mounted.
 func (r Report) Usable(record holding.Disk, host string) bool {
 	// With a failed disk it works on that of the other host, until the server is moved there.
-	return record.Holder == host && record.Term == r.Term && r.Role == Primary && r.Mounted && (r.Disk != Diskless || r.PeerDisk == UpToDate)
+	hasData := r.Disk != Diskless && r.Disk != Outdated || r.PeerDisk == UpToDate
+	return record.Holder == host && record.Term == r.Term && r.Role == Primary && r.Mounted && hasData
 }
 
 // Keeper brings the disk of its host in line with the record.
@@ -165,7 +167,7 @@ func (r *keeping) advance(ctx context.Context) {
 	}
 	v := r.view(record, look)
 	step := Next(v)
-	report := Report{Look: look, Term: record.Term, Trouble: step.Trouble}
+	report := Report{Look: look, Term: record.Term, Trouble: cmp.Or(step.Trouble, look.Unsafe, look.Unchecked)}
 	last, tried := r.tried[step.Action]
 	tried = tried && last.term == record.Term
 	if tried && last.err != "" {
@@ -230,7 +232,7 @@ func (r *keeping) ended(o outcome) {
 		t.err = o.err.Error()
 		wait = min(time.Second<<min(t.count, 6), maxWait)
 		t.count++
-	} else if t.count = 0; o.action != Adjust {
+	} else if t.count = 0; o.action != Adjust && o.action != Renew {
 		wait = 0
 	}
 	t.again = time.Now().Add(wait)

@@ -51,7 +51,7 @@ func newCluster(t *testing.T) *rig {
 				if c.mu.blind {
 					return Look{}, errors.New("it has not ended")
 				}
-				return s.device.Look(ctx)
+				return s.Look(ctx)
 			},
 			AwaitUnfence: func(ctx context.Context) error { s.answer(ctx, request{Await: true}); return nil },
 			Do: func(ctx context.Context, action Action, alone bool) error {

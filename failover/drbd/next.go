@@ -15,7 +15,7 @@ const (
 	Demote  Action = "demote"
 	Cut     Action = "cut"     // disconnect, so that the other host freezes
 	Abandon Action = "abandon" // take the disk from below frozen writes, so that they fail
-	Renew   Action = "renew"   // configure the resource again, with the disk that Abandon took away
+	Renew   Action = "renew"   // attach the disk again after an error or Abandon
 	Resume  Action = "resume"  // let frozen writes go on
 
 	GoAlone Action = "go alone" // have a majority record that the other disk gets nothing, then Resume or Promote
@@ -41,6 +41,10 @@ type Look struct {
 	// and this one has nothing better to do.
 	Generations []uint64 `json:"generations,omitempty"`
 	Ahead       uint64   `json:"ahead,omitempty"`
+	// Unsafe names the settings in effect with which this host could acknowledge a write that the other disk lacks, and how to
+	// correct them. Unchecked is the error of the last attempt to read the settings; Unsafe is then the result of an earlier one.
+	Unsafe    string `json:"unsafe,omitempty"`
+	Unchecked string `json:"unchecked,omitempty"`
 }
 
 // View is all that Next looks at.
@@ -76,7 +80,7 @@ func Next(v View) Step {
 		return holder(v)
 	case v.Order == Hold:
 		return candidate(v)
-	case v.Role == Primary && v.Frozen:
+	case v.Role == Primary && (v.Frozen || v.Suspended): // the disk could not be unmounted
 		return Step{Action: Abandon, Why: "it holds the disk no more: what was not acknowledged fails"}
 	case v.Role == Primary:
 		return leave(v, "it holds the disk no more")
@@ -99,14 +103,21 @@ func holder(v View) Step {
 		return leave(v, "every write fails since its disk was taken away") // when another host was to hold it, or by an error
 	case v.Frozen && v.Disk == Inconsistent: // whatever the record would let it do
 		return refuse("its disk is half a copy, and the other host, which has everything, is lost: bring that back")
-	case v.Frozen:
+	case v.Disk == Outdated && v.PeerDisk != UpToDate:
+		return refuse("DRBD has marked its disk Outdated because the other host has newer data: every write fails")
+	case v.Frozen && (!v.Suspended || v.Peer):
 		// Also where the record says so already: what was seen before the connection broke may still be on its way.
+		// During an operator's suspend-io only the record changes. It cannot wait, because resume-io ends DRBD's freeze, too.
 		return Step{Action: GoAlone, Why: "it has lost the other host, and writes stand still"}
 	case v.Disk == UpToDate && !v.together() && v.Peer:
 		return Step{Action: GoAlone, Why: "the other disk does not get what is written"}
+	case v.Unsafe != "" && v.Own && v.Peer && v.Disk == UpToDate:
+		return Step{Action: GoAlone, Why: "DRBD's settings do not guarantee that the other disk gets what is written"}
+	case v.Suspended:
+		return suspended(v)
 	case !v.Mounted:
 		return Step{Action: Mount, Why: "this host holds the disk"}
-	case v.together() && !(v.Own && v.Peer):
+	case v.together() && (!v.Own || !v.Peer && v.Unsafe == ""):
 		return Step{Action: Rejoin, Why: "both disks have everything again"}
 	case v.Connection == StandAlone:
 		return Step{Action: Adjust, Why: "it is not connected with the other host, and does not try"}
@@ -124,6 +135,8 @@ func candidate(v View) Step {
 		return refuse("DRBD refuses to use its disk, which is Outdated; to use it all the same run on that host: drbdadm primary --force %s", v.Resource)
 	case v.Disk != UpToDate && v.Disk != Consistent:
 		return refuse("its disk is %s", v.Disk)
+	case v.Suspended: // the mount would hang
+		return suspended(v)
 	case v.Connection == Connected && v.PeerRole == Primary && !v.Waited:
 		return wait("the other host is giving up the disk")
 	case v.Connection == Connected && v.PeerRole == Primary:
@@ -132,6 +145,10 @@ func candidate(v View) Step {
 		return Step{Action: GoAlone, Why: "it takes over without the other disk"}
 	}
 	return Step{Action: Promote, Why: "it takes over"}
+}
+
+func suspended(v View) Step {
+	return refuse("an operator has suspended writes to its disk; to end that, run on that host: drbdadm resume-io %s", v.Resource)
 }
 
 // leave makes a primary one no more. The agent stops the server meanwhile.

@@ -8,6 +8,8 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -47,6 +49,8 @@ type request struct {
 	// Unfence is the resource whose disks are both up to date again, as DRBD's handler reports.
 	Unfence string `json:"unfence,omitempty"`
 	Await   bool   `json:"await,omitempty"` // the answer comes at the next Unfence
+	// Shutdown asks whether the host is shutting down.
+	Shutdown bool `json:"shutdown,omitempty"`
 }
 
 type answer struct {
@@ -54,6 +58,8 @@ type answer struct {
 	Alone bool   `json:"alone,omitempty"` // of Fence: this host may go on without the other one
 	Error string `json:"error,omitempty"`
 	Later bool   `json:"later,omitempty"` // the step was refused by the state of the hosts, which may change
+
+	Shutdown bool `json:"shutdown,omitempty"` // of Shutdown: the host is shutting down
 }
 
 // Service carries out steps for the pgproxy of this host. It runs as root, and does nothing by itself.
@@ -63,6 +69,7 @@ type Service struct {
 	log    *slog.Logger
 
 	unfenced notify.Notifier
+	settings settingsWatch
 
 	mu struct {
 		sync.Mutex
@@ -147,9 +154,11 @@ func (s *Service) answer(ctx context.Context, q request) (a answer) {
 		ctx, cancel := context.WithTimeout(ctx, lookTimeout)
 		defer cancel()
 		var l Look
-		if l, err = s.device.Look(ctx); err == nil {
+		if l, err = s.Look(ctx); err == nil {
 			a.Look = &l
 		}
+	case q.Shutdown:
+		a.Shutdown = s.shuttingDown(ctx)
 	default:
 		err = s.Do(ctx, q.Action, q.Alone)
 	}
@@ -157,6 +166,24 @@ func (s *Service) answer(ctx context.Context, q request) (a answer) {
 		a.Error, a.Later = err.Error(), exitedWith(err, codeRefused)
 	}
 	return a
+}
+
+// Look returns the state of the disk, and checks the settings that DRBD runs with.
+func (s *Service) Look(ctx context.Context) (Look, error) {
+	l, err := s.device.Look(ctx)
+	if err == nil && l.Configured {
+		l.Unsafe, l.Unchecked = s.settings.check(ctx, s.device, l.nine)
+	}
+	return l, err
+}
+
+// shuttingDown reports whether systemd is shutting the host down. It returns false on a host without systemd. The question is the
+// Service's because other users than root reach systemd only through D-Bus, which may have stopped already.
+func (s *Service) shuttingDown(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	defer cancel()
+	state, _ := s.device.run(ctx, "systemctl", "is-system-running") // every state but "running" is an error
+	return slices.Contains(strings.Split(state, "\n"), "stopping")
 }
 
 // Do carries out a step, unless the same one has not ended yet: that may be for as long as the disk is frozen, and the way

@@ -45,13 +45,15 @@ type Status struct {
 	Resource   string     `json:"resource,omitempty"` // its name
 	Role       Role       `json:"role,omitempty"`
 	Disk       Disk       `json:"disk,omitempty"`
-	Frozen     bool       `json:"frozen,omitempty"` // no write ends, and its writers cannot be killed
+	Frozen     bool       `json:"frozen,omitempty"`    // DRBD itself holds all writes, and their writers cannot be killed
+	Suspended  bool       `json:"suspended,omitempty"` // an operator holds all writes, with `drbdadm suspend-io`
 	Connection Connection `json:"connection,omitempty"`
 	PeerRole   Role       `json:"peer_role,omitempty"`
 	PeerDisk   Disk       `json:"peer_disk,omitempty"`
 	Synced     float64    `json:"synced,omitempty"` // per cent, while one copy is made from the other
 
 	minor string // of the device
+	nine  bool   // the kernel runs DRBD 9
 }
 
 // parseStatus reads what `drbdsetup status RESOURCE --verbose` prints. Versions 8.4 and 9 use the same words; 8.4 has no JSON. The
@@ -68,6 +70,8 @@ func parseStatus(text string) (Status, error) {
 		switch key {
 		case "minor":
 			s.minor = value
+		case "node-id":
+			s.nine = true
 		case "connection":
 			peers++
 			s.Connection = Connection(value)
@@ -78,7 +82,10 @@ func parseStatus(text string) (Status, error) {
 				s.PeerRole = Role(value)
 			}
 		case "suspended":
-			s.Frozen = value != "no"
+			for reason := range strings.SplitSeq(value, ",") {
+				s.Suspended = s.Suspended || reason == "user"
+				s.Frozen = s.Frozen || reason != "user" && reason != "no"
+			}
 		case "disk":
 			disks++
 			s.Disk = Disk(value)

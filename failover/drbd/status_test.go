@@ -22,6 +22,14 @@ func TestParseStatus(t *testing.T) {
   peer connection:Connecting role:Unknown congested:no
     volume:0 replication:Off peer-disk:DUnknown resync-suspended:no
 `, Status{Role: Primary, Disk: UpToDate, Frozen: true, Connection: "Connecting", PeerRole: RoleUnknown, PeerDisk: DiskUnknown}},
+		"8.4, suspended by an operator": {
+			"r0 role:Primary suspended:user\n  volume:0 minor:0 disk:UpToDate blocked:upper\n",
+			Status{Role: Primary, Disk: UpToDate, Suspended: true, Connection: StandAlone, PeerRole: RoleUnknown, PeerDisk: DiskUnknown},
+		},
+		"8.4, suspended and frozen": {
+			"r0 role:Primary suspended:user,fencing\n  volume:0 minor:0 disk:UpToDate blocked:upper\n",
+			Status{Role: Primary, Disk: UpToDate, Suspended: true, Frozen: true, Connection: StandAlone, PeerRole: RoleUnknown, PeerDisk: DiskUnknown},
+		},
 		"8.4, disconnected": {`r0 role:Primary suspended:no
   volume:0 minor:0 disk:Diskless blocked:no
 
@@ -38,7 +46,7 @@ func TestParseStatus(t *testing.T) {
   h2 node-id:1 connection:Connecting role:Unknown tls:no
       congested:no ap-in-flight:0 rs-in-flight:0
     volume:0 replication:Off peer-disk:Outdated resync-suspended:no
-`, Status{Role: Secondary, Disk: UpToDate, Connection: "Connecting", PeerRole: RoleUnknown, PeerDisk: Outdated}},
+`, Status{Role: Secondary, Disk: UpToDate, Connection: "Connecting", PeerRole: RoleUnknown, PeerDisk: Outdated, nine: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c.want.Configured = c.want.Role != ""

@@ -24,6 +24,15 @@ func (h *Host) Run(program string, args ...string) (output string, code int) {
 			return Resource + ": No such resource\n", failed
 		}
 		return h.status(), done
+	case "drbdsetup show " + Resource + " --show-defaults":
+		return h.show(), done
+	case "drbdadm dump-xml all":
+		return h.files(), done
+	case "systemctl is-system-running":
+		if h.ShuttingDown {
+			return "stopping\n", 1
+		}
+		return "running\n", done
 	case "drbdadm sh-dev " + Resource:
 		return "/dev/drbd0\n", done
 	case "drbdadm adjust " + Resource:
@@ -77,7 +86,14 @@ func (h *Host) Run(program string, args ...string) (output string, code int) {
 		h.FailDisk()
 		return "", done
 	case "drbdadm resume-io " + Resource:
-		h.resume()
+		held := h.suspended && !h.frozen
+		h.suspended = false
+		if h.resume(); held && h.Writes() {
+			h.complete()
+		}
+		return "", done
+	case "drbdadm suspend-io " + Resource:
+		h.suspended = true
 		return "", done
 	}
 	switch program {
@@ -101,7 +117,7 @@ func (h *Host) status() string {
 	}
 	role := map[bool]string{false: "Secondary", true: "Primary"}
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s role:%s suspended:%s\n  volume:0 minor:0 disk:%s blocked:no\n", Resource, role[h.primary], map[bool]string{false: "no", true: "fencing"}[h.frozen], h.disk)
+	fmt.Fprintf(&b, "%s role:%s suspended:%s\n  volume:0 minor:0 disk:%s blocked:no\n", Resource, role[h.primary], h.suspension(), h.disk)
 	switch {
 	case h.connected:
 		peerRole := role[h.peer().primary]
@@ -113,6 +129,19 @@ func (h *Host) status() string {
 		return h.statusOfNine(b.String())
 	}
 	return b.String() + "\n"
+}
+
+// suspension returns the reasons why writes are held.
+func (h *Host) suspension() string {
+	switch {
+	case h.suspended && h.frozen:
+		return "user,fencing"
+	case h.suspended:
+		return "user"
+	case h.frozen:
+		return "fencing"
+	}
+	return "no"
 }
 
 // statusOfNine rewrites the status of 8.4. DRBD 9 has more words, and also lists a connection that it does not try.
@@ -141,6 +170,7 @@ func (h *Host) generations() string {
 }
 
 func (h *Host) adjust() {
+	h.Options = nil
 	if !h.configured {
 		h.configured, h.peerDisk, h.disk = true, "DUnknown", "Diskless"
 		if h.behind {
@@ -168,9 +198,11 @@ func (h *Host) down() (string, int) {
 		return Resource + ": State change failed: (-12) Device is held open by someone\n", refused
 	}
 	if h.connected {
-		h.disconnect(false)
+		if output, code := h.disconnect(false); code != done {
+			return output, code
+		}
 	}
-	h.behind = h.knowsBehind()
+	h.behind, h.suspended = h.knowsBehind(), false
 	h.configured, h.attached, h.primary, h.frozen, h.connecting, h.disk = false, false, false, false, false, ""
 	return "", done
 }
@@ -210,6 +242,10 @@ func (h *Host) disconnect(force bool) (string, int) {
 	if !h.connected && !h.connecting {
 		return "unknown connection\n", failed
 	}
+	if h.pair.Nine && !force && h.connected && !h.pair.cut &&
+		(h.disk == "Diskless" && h.peer().primary || h.primary && h.peer().disk == "Diskless") {
+		return Resource + ": State change failed: (-10) State change was refused by peer node\n", refused
+	}
 	was := h.connected
 	h.connected, h.connecting = false, false
 	if !was {
@@ -221,6 +257,7 @@ func (h *Host) disconnect(force bool) (string, int) {
 		if !h.pair.cut && peer.connected {
 			peer.lose()
 		}
+		h.frozen = h.frozen || force && h.primary && h.disk != "Diskless"
 		return "", done
 	}
 	peer.connected, peer.connecting = false, true
@@ -249,7 +286,7 @@ func (h *Host) unmount() (string, int) {
 	if !h.mounted {
 		return "umount: not mounted.\n", mountErr
 	}
-	if h.frozen {
+	if h.frozen || h.suspended {
 		return "", -1 // it does not end
 	}
 	h.mounted = false

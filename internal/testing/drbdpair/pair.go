@@ -7,9 +7,17 @@
 //   - A primary that then has no other host is frozen: its writes do not end, and nothing that uses the disk can be ended.
 //   - The fence-peer handler is called once for that, and its answer counts.
 //   - Two hosts that were primary without each other do not connect any more.
+//   - A primary that disconnects in order marks the other disk Outdated.
+//   - resume-io ends an operator's suspend-io and DRBD's own freeze together.
 //
-// Writes are numbers, and the test knows which of them were acknowledged. A model is driven by one goroutine. Its scripts are run on
-// a real pair, too, by test/storage.
+// Pair.Nine adds what DRBD 9.3.2 does differently:
+//
+//   - A primary refuses an orderly disconnect from a host that has no disk, and so that host cannot take the resource down.
+//   - The shutdown of a host disconnects in order (Host.Shutdown), as drbd-utils after 9.34 do.
+//   - A frozen primary that meets a newer primary marks its own disk Outdated, fails its writes, and calls pri-on-incon-degr.
+//
+// Writes are numbers, and the test knows which of them were acknowledged. A model is driven by one goroutine. Its script for 8.4 is
+// run on a real pair, too, by test/storage.
 package drbdpair
 
 import (
@@ -38,7 +46,7 @@ type Pair struct {
 	uuid         int
 	// Asynchronous is protocol A: a write ends although the link is cut.
 	Asynchronous bool
-	// Nine has the hosts print what DRBD 9 does. Their rules stay those of 8.4.
+	// Nine has the hosts print what DRBD 9 does, and follow its rules.
 	Nine bool
 }
 
@@ -50,6 +58,14 @@ type Host struct {
 	Handler func() int
 	// Unfence is DRBD's unfence-peer handler, which is called when this host has brought the other disk up to date.
 	Unfence func()
+	// Degraded counts the calls of DRBD's pri-on-incon-degr handler.
+	Degraded int
+	// Options are those of the kernel that differ from the files, by name. `drbdadm adjust` removes them. Only "fencing" has an effect.
+	Options map[string]string
+	// FencePeer is the fence-peer handler that the files name, or "" for pgproxy's. It has no effect.
+	FencePeer string
+	// ShuttingDown is true while systemd stops the services of the host.
+	ShuttingDown bool
 	// MountedAt is the directory where the disk was mounted last.
 	MountedAt string
 
@@ -64,6 +80,7 @@ type Host struct {
 
 	// In the kernel.
 	configured, primary, frozen, mounted, connecting, connected bool
+	suspended                                                   bool // by an operator
 	disk                                                        string
 	peerDisk                                                    string
 	pending                                                     []int
@@ -121,7 +138,7 @@ func (h *Host) lose() {
 	switch {
 	case h.primary && h.disk == "Diskless":
 		h.pending = nil // they fail
-	case h.primary && (known == "UpToDate" || known == "Diskless"):
+	case h.primary && h.Options["fencing"] == "" && (known == "UpToDate" || known == "Diskless"):
 		h.frozen = true
 		h.fence()
 	case h.primary:
@@ -153,7 +170,7 @@ func (h *Host) resume() {
 		return
 	}
 	h.frozen = false
-	if h.disk == "Diskless" {
+	if h.disk == "Diskless" || h.disk == "Outdated" {
 		h.pending = nil // they fail
 		return
 	}
@@ -167,7 +184,11 @@ func (h *Host) alone() {
 	h.came, h.uuid = append(slices.Clone(h.came), h.uuid), h.pair.uuid
 }
 
+// complete ends the pending writes, unless an operator holds them.
 func (h *Host) complete() {
+	if h.suspended {
+		return
+	}
 	for _, w := range h.pending {
 		h.writes[w] = true
 		if h.connected && h.peer().disk != "Diskless" {
@@ -192,6 +213,9 @@ func (p *Pair) connect() {
 	a.discards, b.discards = false, false
 	// A primary becomes the target of a synchronization only if its disk is half a copy already (drbd_receiver.c, drbd_sync_handshake).
 	if a.primary && b.primary || source == nil || source.peer().primary && source.peer().disk != "Inconsistent" {
+		if p.Nine && source != nil {
+			source.peer().meetNewer()
+		}
 		return // both are StandAlone
 	}
 	target := source.peer()
@@ -210,6 +234,14 @@ func (p *Pair) connect() {
 	source.peerDisk, target.peerDisk = "Inconsistent", "UpToDate"
 	source.resumeConnected()
 	target.resumeConnected()
+}
+
+// meetNewer is what a primary of DRBD 9 does when it finds that the other host has newer data.
+func (h *Host) meetNewer() {
+	if h.frozen && h.disk == "UpToDate" && h.uuid != h.peer().uuid {
+		h.disk, h.meta, h.pending = "Outdated", "Outdated", nil
+		h.Degraded++
+	}
 }
 
 // source returns the host whose disk the other one gets; nil where both have what the other has not.
@@ -270,6 +302,14 @@ func (h *Host) PowerOff() {
 	}
 }
 
+// Shutdown ends a host in order, after its services have stopped.
+func (h *Host) Shutdown() {
+	if h.pair.Nine && h.connected {
+		h.disconnect(false) // drbd-graceful-disconnect.service
+	}
+	h.PowerOff()
+}
+
 // knowsBehind is what a disk remembers of the other one.
 func (h *Host) knowsBehind() bool {
 	return h.configured && h.peerDisk == "Outdated" || !h.configured && h.behind
@@ -284,6 +324,11 @@ func (h *Host) Write() bool {
 	w := h.pair.last
 	local, other := h.disk != "Diskless", h.connected && h.peer().disk != "Diskless"
 	switch {
+	case h.disk == "Outdated" && !other:
+		return false // an error
+	case h.suspended:
+		h.pending = append(h.pending, w)
+		return false
 	case h.pair.Asynchronous && h.pair.cut && !h.frozen && local:
 		other = false
 	case h.frozen, h.connected && (h.pair.cut || !h.peer().connected):
@@ -351,7 +396,7 @@ func (h *Host) ahead() (all []int) {
 
 // Writes reports whether a write on this host would end now, on its own disk.
 func (h *Host) Writes() bool {
-	return h.mounted && !h.frozen && h.disk != "Diskless" && !(h.connected && (h.pair.cut || !h.peer().connected))
+	return h.mounted && !h.frozen && !h.suspended && h.disk != "Diskless" && h.disk != "Outdated" && !(h.connected && (h.pair.cut || !h.peer().connected))
 }
 
 func (h *Host) String() string {
