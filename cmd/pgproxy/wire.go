@@ -400,6 +400,7 @@ func (m *member) run(ctx context.Context) error {
 	parts.Go(func() error {
 		select {
 		case <-ctx.Done():
+			m.moveServerAtShutdown(under)
 			if m.leave(under) {
 				release()
 				<-released

@@ -1,0 +1,113 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/failover"
+	"github.com/pgproxy/pgproxy/failover/drbd"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/watchdog"
+)
+
+const (
+	// shutdownMoveLimit bounds how long the move of the server delays the shutdown of its host.
+	shutdownMoveLimit = 2 * time.Minute
+	// shutdownQuorumWait bounds the wait for a majority, which does not return when all hosts shut down together.
+	shutdownQuorumWait = 10 * time.Second
+	// afterMoveLimit is for the rest of the stop. It equals the unit's TimeoutStopSec.
+	afterMoveLimit = 30 * time.Second
+)
+
+// moveServerAtShutdown moves a server on a DRBD disk to the other host if this host is shutting down. Otherwise DRBD's own units would
+// disconnect it as the primary, which marks the other disk Outdated and so prevents a failover. A stop of pgproxy alone moves nothing.
+func (m *member) moveServerAtShutdown(ctx context.Context) {
+	if m.keeper == nil || m.running.Load().Failover.Mode != failover.ModeManaged {
+		return
+	}
+	self, s := m.ownBackend(), m.caughtUp()
+	if !s.OnDisk(self) || s.Disk.Holder != self && s.Operation == nil { // an operation may yet make this host the holder
+		return
+	}
+	shutdown, err := diskService().ShuttingDown(ctx)
+	if err != nil {
+		m.log.Warn("the server stays here: it is unknown whether the host is shutting down", "err", err)
+	}
+	if !shutdown {
+		return
+	}
+	m.log.Info("the host is shutting down: moving the server to the other host")
+	notifySystemd(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", (shutdownMoveLimit + afterMoveLimit).Microseconds()))
+	ctx, cancel := context.WithTimeout(ctx, shutdownMoveLimit)
+	defer cancel()
+	if err := m.moveServer(ctx, self); err != nil {
+		m.log.Error("the host is shutting down, and the server was not moved", "err", err)
+	}
+}
+
+// moveServer waits for an operation that is under way, orders one switchover if this host still has the server, and returns nil when
+// this host has given up the disk.
+func (m *member) moveServer(ctx context.Context, self string) error {
+	tick := time.NewTicker(100 * time.Millisecond)
+	defer tick.Stop()
+	ordered := false
+	for lastQuorum := time.Now(); ; {
+		members := m.watchdog.Status(ctx)
+		if members.Quorum {
+			lastQuorum = time.Now()
+		}
+		switch s := m.watchdog.State(); {
+		case time.Since(lastQuorum) >= shutdownQuorumWait:
+			return errors.New("there is no majority of the members")
+		case !s.OnDisk(self):
+			return nil
+		case s.Operation != nil:
+		case s.Disk.Holder != self:
+			if m.keeper.Report().Role != drbd.Primary {
+				return nil
+			}
+		case ordered:
+			return errors.New("the switchover has failed; pgproxy events says why")
+		default:
+			c, err := shutdownSwitchover(s, self, members)
+			if err != nil {
+				return err
+			}
+			proposing, cancel := context.WithTimeout(ctx, askTimeout)
+			_, err = m.watchdog.Propose(proposing, c)
+			cancel()
+			ordered = err == nil // otherwise the leader is changing: try again
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return fmt.Errorf("wait for the switchover: %w", ctx.Err())
+		}
+	}
+}
+
+// shutdownSwitchover returns the command that moves the server away from this host, or why the other host cannot or may not take it.
+func shutdownSwitchover(s *cluster.State, self string, members watchdog.Status) (cluster.Command, error) {
+	other := s.Backend(s.Disk.Other(self))
+	switch {
+	case s.FailoverOff:
+		return cluster.Command{}, errors.New("failover is off")
+	case other == nil:
+		return cluster.Command{}, errors.New("the disk has no other host")
+	case other.Status == cluster.StatusDetached:
+		return cluster.Command{}, fmt.Errorf("%s is detached", other.Name)
+	case !slices.ContainsFunc(members.Members, func(o watchdog.MemberStatus) bool {
+		return o.Name == other.Agent && (o.State == watchdog.StateLeader || o.State == watchdog.StateFollower)
+	}):
+		return cluster.Command{}, fmt.Errorf("the pgproxy of %s does not answer", other.Name)
+	}
+	c := cluster.Command{
+		Kind: cluster.KindBegin, At: time.Now(), Backend: self, Operation: cluster.Switchover, Target: other.Name,
+		Reason: "its host is shutting down",
+	}
+	_, err := cluster.Apply(*s, c)
+	return c, err
+}

@@ -1,0 +1,135 @@
+package storage
+
+import (
+	"context"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
+	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+)
+
+// stop stops pgproxy on a host, as systemd does for a restart of the service or for a shutdown of the host.
+func (s *standin) stop(n int, shutdown bool) {
+	s.t.Helper()
+	s.with(func(p *drbdpair.Pair) { p.Host(n).ShuttingDown = shutdown })
+	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
+	defer cancel()
+	s.must(s.Hosts[n].StopMember(ctx))
+}
+
+// stays checks that a host still has the disk and the server.
+func (s *standin) stays(n int) {
+	s.t.Helper()
+	s.with(func(p *drbdpair.Pair) {
+		if !p.Host(n).Mounted() || !s.Hosts[n].ServerRuns() {
+			s.t.Fatalf("the server has left %s", s.Hosts[n].Name)
+		}
+	})
+}
+
+// With DRBD 9 the shutdown of a primary marks the other disk Outdated, so the server must have moved by then.
+func TestHolderShutsDown(t *testing.T) {
+	s := startStandin(t, false)
+	s.with(func(p *drbdpair.Pair) { p.Nine = true })
+	s.await("h1")
+	w := write(t, s.connect)
+	s.both()
+
+	t.Log("a restart of pgproxy moves nothing")
+	s.stop(0, false)
+	s.stays(0)
+	s.must(s.Hosts[0].StartMember())
+	s.await("h1")
+	w.goesOn(t)
+
+	t.Log("a shutdown moves the server")
+	s.stop(0, true)
+	s.with(func(p *drbdpair.Pair) {
+		if p.Host(0).Mounted() {
+			t.Fatal("pgproxy has ended, and h1 still has the disk")
+		}
+		p.Host(0).Shutdown()
+	})
+	s.await("h2")
+	w.goesOn(t)
+	w.check(t)
+}
+
+// A shutdown goes on without delay when the server cannot or may not move.
+func TestHolderShutsDownAlone(t *testing.T) {
+	pgtest.Long(t)
+	s := startStandin(t, false)
+	s.await("h1")
+	s.both()
+	for _, c := range []struct{ before, after []string }{
+		{[]string{"failover", "off"}, []string{"failover", "on"}},
+		{[]string{"detach", "h2"}, []string{"attach", "h2"}},
+	} {
+		t.Log(c.before)
+		_, err := s.Hosts[0].PCP(t.Context(), c.before...) // on h1, so that h1 has applied it
+		s.must(err)
+		s.stop(0, true)
+		s.stays(0)
+		s.must(s.Hosts[0].StartMember())
+		s.await("h1")
+		s.order(c.after...)
+	}
+
+	t.Log("the other members are gone")
+	s.must(pgserver.Signal(append(s.Hosts[1].MemberProcesses(), s.Hosts[2].MemberProcesses()...), syscall.SIGKILL))
+	s.stop(0, true)
+	s.stays(0)
+}
+
+// What an operator does on a real pair: suspend-io, a change of options, a restart of pgproxy, and a shutdown.
+func TestRealMaintenance(t *testing.T) {
+	pgtest.Long(t)
+	c := startCluster(t, "/run/state")
+	c.holds("h1", true)
+	w := write(t, connect)
+	w.goesOn(t)
+
+	t.Log("writes stay suspended for longer than the timeouts of the health checks")
+	c.must("h1", "drbdadm suspend-io r0")
+	for began := time.Now(); time.Since(began) < 45*time.Second; {
+		c.must("h1", "drbdsetup status r0 | grep -q suspended:user && sleep 1")
+	}
+	t.Log(c.ask("status"))
+	if !c.same() || !strings.Contains(c.ask("health"), "drbdadm resume-io r0") {
+		t.Errorf("want two disks that count, and the command that ends the suspension:\n%s", c.ask("health"))
+	}
+	c.must("h1", "drbdadm resume-io r0")
+	w.goesOn(t)
+
+	t.Log("the kernel loses its fencing, and the files keep it")
+	c.must("h1", "drbdsetup disk-options 0 --fencing=dont-care")
+	c.awaits("the disk of h2 does not count", func() bool { return strings.Contains(c.ask("status"), "h2: its disk lacks") })
+	if events := c.ask("events"); !strings.Contains(events, "fencing dont-care") {
+		t.Errorf("no event names the option:\n%s", events)
+	}
+	if out, code := c.run("h1", `su postgres -c "GODEBUG=cpu.all=off pgproxy check -c /etc/pgproxy/pgproxy.yaml" 2>&1`); code == 0 || !strings.Contains(out, "fencing dont-care") {
+		t.Errorf("check ends with %d:\n%s", code, out)
+	}
+	c.must("h1", "drbdadm adjust r0")
+	c.holds("h1", true)
+
+	t.Log("the disk of the waiting host fails, and is attached again")
+	c.must("h2", "drbdadm detach --force r0")
+	c.until("h2", "grep -q action=renew /run/disk.log && drbdadm dstate r0 | grep -q UpToDate/UpToDate")
+	c.holds("h1", true)
+
+	t.Log("h1 shuts down; the machines have no systemd, so a script answers in its place")
+	c.must("h1", `mount -t tmpfs none /usr/sbin && printf '#!/bin/sh\necho stopping; exit 1\n' >/usr/sbin/systemctl && chmod 755 /usr/sbin/systemctl`)
+	w.paused()
+	c.must("h1", `kill $(cat /run/systemd) $(ps | awk '/[p]gproxy run/ && !/vmexec|sh -c/ {print $1}')`)
+	c.until("h1", "! ps | grep -v 'sh -c' | grep -q '[p]gproxy run'")
+	c.must("h1", "drbdadm role r0 | grep -q ^Secondary && drbdadm down r0")
+	c.lab("kill", "h1")
+	c.holds("h2", false)
+	w.goesOn(t)
+	w.check(t)
+}
