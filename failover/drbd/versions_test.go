@@ -192,3 +192,17 @@ func TestFrozenPrimaryOfNineMeetsANewerOne(t *testing.T) {
 		})
 	})
 }
+
+// The former holder may still be connected when it gives up its writes. The disk of the next holder must stay usable.
+func TestAbandonLeavesTheOtherDiskUpToDate(t *testing.T) {
+	onBothVersions(t, "connected", func(t *testing.T, c *rig) {
+		c.stop[0]()
+		c.stop[1]()
+		if err := c.services[0].Do(t.Context(), Abandon, false); err != nil {
+			t.Fatal(err)
+		}
+		if l, err := c.services[1].Look(t.Context()); err != nil || l.Disk != UpToDate {
+			t.Errorf("h2 has %+v, %v; want an UpToDate disk", l, err)
+		}
+	})
+}
