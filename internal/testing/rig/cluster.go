@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -21,10 +22,11 @@ import (
 
 // The addresses within the subnet: hosts are .11, .12, ...
 const (
-	rootNumber   = 1
-	clientNumber = 50
-	vipNumber    = 100
-	firstNumber  = 11
+	rootNumber     = 1
+	clientNumber   = 50
+	vipNumber      = 100
+	firstNumber    = 11
+	outsiderNumber = 60
 )
 
 // Ports on every host.
@@ -61,6 +63,7 @@ type Options struct {
 
 	SplitDisks bool // pgproxy's data_dir, PGDATA and pg_wal each have their own disk of that size
 	Gateway    bool // the clients' host is the gateway that members check for the virtual IP (vip.check)
+	Archive    bool // all servers archive their WAL into ArchiveDir
 }
 
 // Cluster is an installation. Hosts and Client are fixed; the methods are for one
@@ -70,6 +73,8 @@ type Cluster struct {
 	Hosts  []*Host // those with servers, then the witness
 	Client *netlab.Host
 	VIP    string // without its prefix
+
+	Outsiders []*Host // the hosts that AddOutsider has added
 
 	o         Options
 	bin       pgserver.Binaries
@@ -141,6 +146,11 @@ func (c *Cluster) prepare(ctx context.Context) (err error) {
 	}
 	if err := c.bin.WriteFile(c.identFile(), "rig root postgres\nrig postgres postgres\n"); err != nil {
 		return err
+	}
+	if c.o.Archive {
+		if err := c.makeArchive(); err != nil {
+			return err
+		}
 	}
 	for i := range c.o.Servers {
 		if err := c.addHost(fmt.Sprintf("h%d", i+1), firstNumber+i, true); err != nil {
@@ -331,7 +341,7 @@ func (c *Cluster) CutPower() error {
 // caller's.
 func (c *Cluster) Close() error {
 	err := c.Lab.Close()
-	for _, h := range c.Hosts {
+	for _, h := range slices.Concat(c.Hosts, c.Outsiders) {
 		// Processes that a server has left, should one not be of the host's namespace.
 		for _, pid := range h.ServerProcesses() {
 			_ = syscall.Kill(pid, syscall.SIGKILL) // it may have ended by itself

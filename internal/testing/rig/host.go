@@ -108,7 +108,7 @@ func (h *Host) ask(ctx context.Context, b *strings.Builder, verbs ...string) {
 // Logs returns the paths of the member's log, of the server log of the first start, and of the
 // server logs that the agent has written.
 func (h *Host) Logs() []string {
-	all := []string{h.MemberLog, h.serverLog()}
+	all := []string{h.MemberLog, h.ServerLog()}
 	for _, pattern := range []string{"*.log", "*/*.log"} {
 		found, err := filepath.Glob(filepath.Join(h.MemberDir, pattern))
 		if err == nil {

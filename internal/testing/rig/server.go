@@ -81,6 +81,9 @@ func (h *Host) serverConfDir() string {
 func (h *Host) writeServerConfig() error {
 	c := h.c
 	all := maps.Clone(settings)
+	if c.o.Archive {
+		all["archive_mode"], all["archive_command"] = "on", c.archiveCommand()
+	}
 	maps.Copy(all, c.o.Settings)
 	dir := h.serverConfDir()
 	maps.Copy(all, map[string]string{
@@ -111,8 +114,7 @@ host replication %[2]s %[1]s.0/24 scram-sha-256
 
 // MakeStandby writes what pg_basebackup -R writes.
 func (h *Host) MakeStandby(primary *Host) error {
-	conninfo := fmt.Sprintf("host=%s port=%d user=%s password=%s application_name=%s",
-		primary.IP, ServerPort, pgserver.ReplUser, h.c.passwords[pgserver.ReplUser], h.Name)
+	conninfo := primary.Conninfo(pgserver.ReplUser) + " application_name=" + h.Name
 	return errors.Join(
 		h.c.bin.WriteFile(filepath.Join(h.DataDir, "postgresql.auto.conf"), "primary_conninfo = '"+conninfo+"'\n"),
 		h.c.bin.WriteFile(filepath.Join(h.DataDir, "standby.signal"), ""),
@@ -140,28 +142,38 @@ func (h *Host) makeSpace(ctx context.Context) error {
 
 // copyFrom makes the data directory anew by pg_basebackup, as an operator does.
 func (h *Host) copyFrom(ctx context.Context, primary *Host) error {
-	if err := os.RemoveAll(h.DataDir); err != nil {
-		return fmt.Errorf("remove data directory: %w", err)
-	}
-	cmd := h.c.bin.Command(ctx, "pg_basebackup", "-D", h.DataDir, "--checkpoint=fast", "-h", primary.IP,
-		"-p", strconv.Itoa(ServerPort), "-U", pgserver.ReplUser, "-T", primary.space()+"="+h.space())
-	cmd.Env = append(cmd.Env, "PGPASSWORD="+h.c.passwords[pgserver.ReplUser])
-	cmd.SysProcAttr.Pdeathsig = 0
-	if err := h.runIn(cmd); err != nil {
-		return fmt.Errorf("copy server of %s to %s: %w", primary.Name, h.Name, err)
+	if err := h.baseBackup(ctx, primary, "-T", primary.space()+"="+h.space()); err != nil {
+		return err
 	}
 	return h.writeServerConfig()
 }
 
-func (h *Host) serverLog() string { return filepath.Join(h.dir, "postgresql.log") }
+// baseBackup replaces the data directory by a copy of another host's server. The arguments are further ones of pg_basebackup.
+func (h *Host) baseBackup(ctx context.Context, source *Host, args ...string) error {
+	if err := os.RemoveAll(h.DataDir); err != nil {
+		return fmt.Errorf("remove data directory: %w", err)
+	}
+	cmd := h.c.bin.Command(ctx, "pg_basebackup", append([]string{
+		"-D", h.DataDir, "--checkpoint=fast", "-h", source.IP, "-p", strconv.Itoa(ServerPort), "-U", pgserver.ReplUser,
+	}, args...)...)
+	cmd.Env = append(cmd.Env, "PGPASSWORD="+h.c.passwords[pgserver.ReplUser])
+	cmd.SysProcAttr.Pdeathsig = 0
+	if err := h.runIn(cmd); err != nil {
+		return fmt.Errorf("copy server of %s to %s: %w", source.Name, h.Name, err)
+	}
+	return nil
+}
+
+// ServerLog returns the log of the server when StartServer has started it.
+func (h *Host) ServerLog() string { return filepath.Join(h.dir, "postgresql.log") }
 
 // StartServer starts the server as an operator does, and waits until it accepts
 // connections.
 func (h *Host) StartServer(ctx context.Context) error {
-	cmd := h.c.bin.Command(ctx, "pg_ctl", "start", "-w", "-D", h.serverConfDir(), "-l", h.serverLog())
+	cmd := h.c.bin.Command(ctx, "pg_ctl", "start", "-w", "-D", h.serverConfDir(), "-l", h.ServerLog())
 	cmd.SysProcAttr.Pdeathsig = 0
 	if err := h.runIn(cmd); err != nil {
-		return fmt.Errorf("start server of %s: %w\n%s", h.Name, err, tail(h.serverLog(), 20))
+		return fmt.Errorf("start server of %s: %w\n%s", h.Name, err, tail(h.ServerLog(), 20))
 	}
 	return nil
 }

@@ -1,0 +1,125 @@
+package rig
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+
+	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
+)
+
+// AddOutsider adds a host to the cluster's network that runs no pgproxy and is no backend. It has no data directory until
+// InitServer, CopyServer or Restore makes one.
+func (c *Cluster) AddOutsider(name string) (*Host, error) {
+	dir := filepath.Join(c.o.Dir, name)
+	h := &Host{
+		Name: name, IP: ip(c.o.Subnet, outsiderNumber+len(c.Outsiders)), HasServer: true, c: c, dir: dir,
+		DataDir: filepath.Join(dir, "data"), SocketDir: dir,
+	}
+	var err error
+	if h.Net, err = c.Lab.Add(name, h.IP+"/24"); err != nil {
+		return nil, err
+	}
+	c.Outsiders = append(c.Outsiders, h)
+	return h, c.bin.Mkdir(dir)
+}
+
+// Conninfo returns the connection string with which a role logs in on the host's server from another host.
+func (h *Host) Conninfo(role string) string {
+	return fmt.Sprintf("host=%s port=%d user=%s password=%s", h.IP, ServerPort, role, h.c.passwords[role])
+}
+
+// InitServer starts a new server on an outsider. It has the settings and the superuser's password of the cluster, and archives no WAL.
+func (h *Host) InitServer(ctx context.Context) error {
+	if err := h.c.bin.MakeData(ctx, h.DataDir, false); err != nil {
+		return err
+	}
+	if err := errors.Join(h.writeServerConfig(), h.Configure(nil)); err != nil {
+		return err
+	}
+	if err := h.StartServer(ctx); err != nil {
+		return err
+	}
+	return h.Exec(ctx, fmt.Sprintf("ALTER ROLE %s PASSWORD '%s'", pgserver.Superuser, h.c.passwords[pgserver.Superuser]))
+}
+
+// CopyServer makes the data directory of an outsider by pg_basebackup. The configuration files stay those of the source.
+func (h *Host) CopyServer(ctx context.Context, source *Host) error {
+	return h.baseBackup(ctx, source, "--no-sync")
+}
+
+// Configure appends settings to the postgresql.conf of an outsider, with those that keep its server away from the socket, the
+// files and the archive of the server that it was copied from.
+func (h *Host) Configure(settings map[string]string) error {
+	all := map[string]string{
+		"unix_socket_directories": h.SocketDir,
+		"hba_file":                filepath.Join(h.DataDir, "pg_hba.conf"),
+		"archive_mode":            "off",
+		"fsync":                   "off",
+	}
+	maps.Copy(all, settings)
+	path := filepath.Join(h.DataDir, "postgresql.conf")
+	content, err := os.ReadFile(path)
+	if err != nil {
+		return fmt.Errorf("configure server of %s: %w", h.Name, err)
+	}
+	return h.c.bin.WriteFile(path, string(content)+pgserver.Conf(all))
+}
+
+// ReceiveWAL starts pg_receivewal --synchronous on an outsider, under an application_name. The caller must call stop.
+func (h *Host) ReceiveWAL(ctx context.Context, primary *Host, name string) (stop func() error, err error) {
+	dir := filepath.Join(h.dir, "received")
+	if err := h.c.bin.Mkdir(dir); err != nil {
+		return nil, err
+	}
+	cmd := h.c.bin.Command(ctx, "pg_receivewal", "--synchronous", "-D", dir, "-d", primary.Conninfo(pgserver.ReplUser)+" application_name="+name)
+	cmd.SysProcAttr.Pdeathsig = 0
+	if err := h.Net.Start(cmd); err != nil {
+		return nil, err
+	}
+	return func() error {
+		_ = cmd.Process.Kill() // it may have ended by itself
+		_ = cmd.Wait()         // reports the signal
+		return os.RemoveAll(dir)
+	}, nil
+}
+
+// Restore recovers the base backup on another outsider from the archive, by the steps of PostgreSQL's manual ("Recovering Using a
+// Continuous Archive Backup"). The target is a value of recovery_target_time. It returns when the server has been promoted.
+func (h *Host) Restore(ctx context.Context, backup *Host, target string) error {
+	if err := h.DeleteData(); err != nil {
+		return err
+	}
+	if err := pgserver.CopyData(ctx, backup.DataDir, h.DataDir); err != nil {
+		return err
+	}
+	wal := filepath.Join(h.DataDir, "pg_wal")
+	err := errors.Join(os.RemoveAll(wal), h.c.bin.Mkdir(wal), h.c.bin.WriteFile(filepath.Join(h.DataDir, "recovery.signal"), ""), h.Configure(map[string]string{
+		"restore_command":        "cp " + h.c.ArchiveDir() + "/%f %p",
+		"recovery_target_time":   target,
+		"recovery_target_action": "promote",
+		// A subscription in the backup must not add rows after the promotion.
+		"max_logical_replication_workers": "0",
+	}))
+	if err != nil {
+		return fmt.Errorf("prepare the restore: %w", err)
+	}
+	if err := h.StartServer(ctx); err != nil {
+		return err
+	}
+	var ended bool
+	err = Poll(ctx, "the restored server is promoted", func(ctx context.Context) error {
+		recovers, err := h.Query(ctx, "SELECT pg_is_in_recovery()")
+		if ended = err != nil && !h.ServerRuns(); ended || recovers == "f" {
+			return nil
+		}
+		return errors.Join(errors.New("it is in recovery"), err)
+	})
+	if ended {
+		return fmt.Errorf("the restored server has shut down:\n%s", tail(h.ServerLog(), 10))
+	}
+	return err
+}
