@@ -210,8 +210,8 @@ chaos-partial: ## every single partial failure and 100 drawn pairs: half an hour
 	$(MAKE) chaos CHAOS='-singles all -pairs 100 -parallel 8 -keep-going $(PARTIAL)'
 
 # DAY='-for 1h -seed 7' for others. It needs root.
-DAY ?= -for 10m
-day: build ## failovers, switchovers, copies and restarts while people work on the servers
+DAY ?= -rounds 30
+day: build ## failovers, switchovers, copies and restarts while people work on the servers, then a restore
 	@scripts/install-deps.sh failover
 	go run ./test/failover/chaos -bin bin -day -clocks=false $(DAY)
 

@@ -44,7 +44,7 @@ func (f *partialFlags) register() {
 	flag.BoolVar(&f.fresh, "fresh", false, "start a new installation for each partial failure")
 	flag.BoolVar(&f.dryRun, "n", false, "print the partial failures and their bounds, and run nothing")
 	flag.BoolVar(&f.allLogs, "all-logs", false, "also keep the logs of partial failures that pass")
-	flag.StringVar(&f.logs, "logs", "bin/chaos-logs", "the directory for the logs of partial failures that fail")
+	flag.StringVar(&f.logs, "logs", "bin/chaos-logs", "the directory for the logs of rounds that fail")
 }
 
 // selected returns the selected cases. The synchronous ones come first, so that an installation serves many in a row.
@@ -227,6 +227,15 @@ func (l *roundLog) save(ctx context.Context, dir string, in *installation.Instal
 				name = fmt.Sprintf("%s.server%d.log", h.Name, i)
 			}
 			content, err := os.ReadFile(path)
+			errs = append(errs, err, os.WriteFile(filepath.Join(dir, name), content, 0o644))
+		}
+	}
+	others := map[string]string{"archive.log": in.ArchiveLog()}
+	for _, h := range in.Outsiders {
+		others[h.Name+".server.log"] = h.ServerLog()
+	}
+	for name, path := range others {
+		if content, err := os.ReadFile(path); !errors.Is(err, os.ErrNotExist) { // only a day of work has them
 			errs = append(errs, err, os.WriteFile(filepath.Join(dir, name), content, 0o644))
 		}
 	}

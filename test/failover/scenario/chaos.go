@@ -29,6 +29,11 @@ import (
 //  6. A session reads what it has written, and never goes back in time, whichever server answers.
 //  7. A statement has an answer, or its connection is closed, within hold.timeout.
 //  8. No pgproxy panics, or keeps memory, descriptors or goroutines of clients that have gone.
+//
+// A day of work has three more rules:
+//  9. A stranger with a backend's name confirms no commit, and status reports whatever weakens the guarantee.
+//  10. The WAL archive has no hole, and no WAL that was archived after a failover had discarded it.
+//  11. The base backup from the start, restored to a point in time, has the rows that the cluster had then and has kept.
 type Chaos struct {
 	Log func(format string, args ...any)
 	// Asynchronous has commits wait for no standby. Then a failover may lose rows: only those of the primary that was
@@ -38,6 +43,8 @@ type Chaos struct {
 	Synchronous bool
 	// Day combines each fault with ordinary work on the servers, which have DaySettings.
 	Day bool
+	// DropSegment removes one segment from the archive at the end of a day, to show that rules 10 and 11 notice it.
+	DropSegment bool
 
 	source  *rand.PCG
 	random  *rand.Rand // of source
@@ -45,6 +52,9 @@ type Chaos struct {
 	idle    map[int]usage              // of each pgproxy when it was seen first without clients, by its process
 	writers []*Writer                  // of all rounds
 	lost    map[*Writer]map[int64]bool // rows that asynchronous replication has lost
+
+	outsiders outsiders // of a day
+	onlyWorks []fault   // the kinds of work that OnlyWorks has selected
 }
 
 // NewChaos returns the chaos of a seed. It draws from the faults of these names, or from all.
@@ -77,13 +87,16 @@ func (c *Chaos) Omit(name string) error {
 	return nil
 }
 
-// Prepare has commits wait for a standby, and for pgproxy to know that.
+// Prepare makes the cluster ready for the first round.
 func (c *Chaos) Prepare(ctx context.Context, cluster *rig.Cluster) error {
-	if c.Day {
-		if err := cluster.Hosts[0].Exec(ctx, "CREATE TABLE work AS SELECT generate_series(1, 1000) AS n"); err != nil {
-			return err
-		}
+	if err := c.prepareReplication(ctx, cluster); err != nil || !c.Day {
+		return err
 	}
+	return c.prepareDay(ctx, &Run{Cluster: cluster, Log: c.Log})
+}
+
+// prepareReplication has commits wait for a standby, and waits until pgproxy knows that.
+func (c *Chaos) prepareReplication(ctx context.Context, cluster *rig.Cluster) error {
 	if c.Asynchronous {
 		return nil
 	}
@@ -132,6 +145,10 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 	defer stop()
 	writers := r.writeEverywhere(writing, number)
 	c.writers = append(c.writers, writers...)
+	r.start = func(w *Writer) {
+		writers, c.writers = append(writers, w), append(c.writers, w)
+		r.wait.Go(func() { w.Run(writing) })
+	}
 	clients, err := c.useRegister(ctx, writing, r, number)
 	if err != nil {
 		return err
@@ -160,6 +177,9 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 		}
 	}
 	c.Log("  all is up after %.1f s", time.Since(mended).Seconds())
+	if err := afterwards(ctx, strikes); err != nil {
+		return err
+	}
 	stop()
 	r.wait.Wait()
 	errs := []error{missed, c.keepsRows(ctx, r, writers), oneServerEach(c.writers), r.replacedWithReason(ctx, before, strikes)}
@@ -229,9 +249,13 @@ func (r *Run) membersVote(ctx context.Context) error {
 	return nil
 }
 
-// End looks whether the rows of all rounds are there.
+// End checks that the rows of all rounds are there, and after a day of work that the backup restores.
 func (c *Chaos) End(ctx context.Context, cluster *rig.Cluster) error {
-	return c.keepsRows(ctx, &Run{Cluster: cluster, Log: c.Log, At: time.Now()}, c.writers)
+	r := &Run{Cluster: cluster, Log: c.Log, At: time.Now()}
+	if err := c.keepsRows(ctx, r, c.writers); err != nil || !c.Day {
+		return err
+	}
+	return c.checkBackup(ctx, r)
 }
 
 // everywhere returns how clients connect to the address, and on each host with a server to the pgproxy there.
@@ -306,7 +330,7 @@ func (c *Chaos) keepsRows(ctx context.Context, r *Run, writers []*Writer) error 
 			return err
 		}
 		a.Lost = slices.DeleteFunc(a.Lost, func(row Row) bool { return c.lost[w][row.ID] })
-		if c.Asynchronous && len(a.Lost) > 0 && lostWithReason(a.Lost, r.At, timelines(writers)) {
+		if (c.Asynchronous || w.commitsLocally) && len(a.Lost) > 0 && lostWithReason(a.Lost, r.At, timelines(writers)) {
 			c.Log("  %d rows of %s are lost, acknowledged within %.1f s", len(a.Lost), w.name, a.Lost[len(a.Lost)-1].Done.Sub(a.Lost[0].Done).Seconds())
 			if c.lost[w] == nil {
 				c.lost[w] = map[int64]bool{}

@@ -32,6 +32,7 @@ type target struct {
 	random      *rand.Rand
 	host, other *rig.Host
 	lasts       time.Duration
+	outsiders   outsiders // only in a day of work
 }
 
 // after returns the server's name if it is broken for so long that it may be replaced.

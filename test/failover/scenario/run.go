@@ -267,14 +267,16 @@ func (r *Run) settled(ctx context.Context) error {
 	if len(primaries) == 0 {
 		return errors.New("no server is a primary")
 	}
-	streaming, err := primaries[0].Query(ctx,
-		"SELECT string_agg(DISTINCT application_name, ' ' ORDER BY application_name) FROM pg_stat_replication WHERE state = 'streaming'")
-	if err != nil {
-		return err
-	}
 	for _, h := range r.Servers() {
-		if h != primaries[0] && !strings.Contains(" "+streaming+" ", " "+h.Name+" ") {
-			return fmt.Errorf("%s does not stream from %s; [%s] do", h.Name, primaries[0].Name, streaming)
+		if h == primaries[0] {
+			continue
+		}
+		n, err := primaries[0].Query(ctx, "SELECT count(*) FROM pg_stat_replication WHERE "+isStandby(h))
+		if err != nil {
+			return err
+		}
+		if n == "0" {
+			return fmt.Errorf("%s does not stream from %s", h.Name, primaries[0].Name)
 		}
 	}
 	holders, err := r.Holders()

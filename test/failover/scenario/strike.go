@@ -29,6 +29,11 @@ type strike struct {
 	excuses string                      // the server that may be replaced for it; "" none
 	forgets bool                        // a member loses its data_dir: of two, no majority would be left
 	needs   string                      // a part that must not be broken beside it, without being its own
+
+	// then are the strikes that a kind of work needs in place of a drawn fault.
+	then []strike
+	// afterwards runs when the cluster has recovered from all strikes of the round. It may be nil.
+	afterwards func(context.Context) error
 }
 
 // clashes tells whether two strikes break the same part, or one of them a part of what the other one breaks or needs.
@@ -40,8 +45,7 @@ func (s strike) clashes(other strike) bool {
 // draw returns one strike, or two at the same time. In a day of work each kind of work has its turn.
 func (c *Chaos) draw(r *Run, number int) []strike {
 	if c.Day {
-		turn := number % len(works)
-		return []strike{c.drawOne(r, works[turn:turn+1]), c.drawOne(r, c.faults)}
+		return c.drawDay(r, number)
 	}
 	one := c.drawOne(r, c.faults)
 	if c.random.IntN(3) > 0 {
@@ -61,7 +65,7 @@ func (c *Chaos) drawOne(r *Run, from []fault) strike {
 	if c.Day && c.random.IntN(2) == 0 {
 		i = slices.Index(servers, r.Primary)
 	}
-	d := target{Run: r, random: c.random, host: servers[i], other: servers[(i+1)%len(servers)]}
+	d := target{Run: r, random: c.random, outsiders: c.outsiders, host: servers[i], other: servers[(i+1)%len(servers)]}
 	// As many short ones as long ones: from 0.1 to 1 s, to 10 s, and so on.
 	d.lasts = time.Duration(float64(shortest) * math.Pow(float64(longest/shortest), c.random.Float64()))
 	if c.Day { // it goes on while the primary changes
@@ -122,6 +126,9 @@ func (c *Chaos) strike(ctx context.Context, r *Run, all []strike) error {
 		if err := s.begin(ctx); err != nil {
 			return fmt.Errorf("%s: %w", s.what, err)
 		}
+		if s.part == workPart { // work may take long to begin, which must not shorten the fault
+			began = time.Now()
+		}
 	}
 	for _, s := range slices.SortedFunc(slices.Values(all), func(a, b strike) int { return cmp.Compare(a.lasts, b.lasts) }) {
 		if s.end == nil {
@@ -139,6 +146,19 @@ func (c *Chaos) strike(ctx context.Context, r *Run, all []strike) error {
 			continue
 		}
 		if err := s.operate(ctx); err != nil {
+			return fmt.Errorf("after: %s: %w", s.what, err)
+		}
+	}
+	return nil
+}
+
+// afterwards ends the strikes that need a cluster that has recovered.
+func afterwards(ctx context.Context, all []strike) error {
+	for _, s := range all {
+		if s.afterwards == nil {
+			continue
+		}
+		if err := s.afterwards(ctx); err != nil {
 			return fmt.Errorf("after: %s: %w", s.what, err)
 		}
 	}

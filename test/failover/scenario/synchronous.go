@@ -35,14 +35,16 @@ func Synchronous() []Scenario {
 
 // synchronousStandby returns the standby that the primary's commits wait for.
 func (r *Run) synchronousStandby(ctx context.Context, primary *rig.Host) (*rig.Host, error) {
-	name, err := primary.Query(ctx, "SELECT application_name FROM pg_stat_replication WHERE sync_state = 'sync'")
+	address, err := primary.Query(ctx, "SELECT host(client_addr) FROM pg_stat_replication WHERE sync_state = 'sync'")
 	if err != nil {
 		return nil, err
 	}
-	if h := r.Host(name); h != nil {
-		return h, nil
+	for _, h := range r.Servers() {
+		if h.IP == address {
+			return h, nil
+		}
 	}
-	return nil, fmt.Errorf("%q is the synchronous standby of %s", name, primary.Name)
+	return nil, fmt.Errorf("the synchronous standby of %s is at %q", primary.Name, address)
 }
 
 // AwaitGuarantee waits until the cluster has recorded that another standby than one that is lost confirms the primary's commits.

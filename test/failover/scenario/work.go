@@ -15,21 +15,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// DaySettings are what the servers have for a day of work: reports are never cancelled by the replay, the log is archived into
-// the data directory, and there are consumers of changes and prepared transactions.
-var DaySettings = map[string]string{
-	"wal_level":                   "logical",
-	"max_prepared_transactions":   "10",
-	"max_standby_streaming_delay": "-1",
-	"archive_mode":                "on",
-	"archive_command":             "test ! -e outage && mkdir -p archive && cp %p archive/%f",
-}
-
-// Changes are the faults, and the orders of an operator, that a day of work is combined with.
-var Changes = []string{"server-killed", "promote", "recover", "server-restarted"}
-
-// works are what people do on the servers while the primary changes. They break nothing.
+// works are what people do on the servers while the primary changes.
 var works = []fault{
+	{"unarchived-wal", loseUnarchived},
 	{"report", func(t target) strike {
 		standby := t.standby()
 		return t.work("a report runs on "+standby.Name+", and its table is emptied", func(ctx context.Context) error {
@@ -39,30 +27,16 @@ var works = []fault{
 			return t.Primary.Exec(ctx, "SET lock_timeout = '5s'; SET synchronous_commit = local; TRUNCATE work")
 		}, nil)
 	}},
-	{"delayed standby", func(t target) strike {
+	{"delayed-standby", func(t target) strike {
 		standby := t.standby()
 		return t.work(standby.Name+" replays an hour late", set(standby, "recovery_min_apply_delay", "1h"), set(standby, "recovery_min_apply_delay", ""))
 	}},
-	{"replay paused", func(t target) strike {
+	{"replay-paused", func(t target) strike {
 		standby := t.standby()
 		return t.work("the replay of "+standby.Name+" is paused", func(ctx context.Context) error {
 			return standby.Exec(ctx, "SELECT CASE WHEN pg_is_in_recovery() THEN pg_wal_replay_pause()::text END")
 		}, func(ctx context.Context) error {
 			return standby.Exec(ctx, "SELECT CASE WHEN pg_is_in_recovery() THEN pg_wal_replay_resume()::text END")
-		})
-	}},
-	{"archive fails", func(t target) strike {
-		outage := filepath.Join(t.Primary.DataDir, "outage")
-		return t.work("the archive of "+t.Primary.Name+" fails", func(ctx context.Context) error {
-			if err := os.WriteFile(outage, nil, 0o644); err != nil {
-				return fmt.Errorf("break the archive: %w", err)
-			}
-			return t.Primary.Exec(ctx, "SELECT pg_switch_wal()")
-		}, func(context.Context) error {
-			for _, h := range t.Servers() { // it may have gone with a copy
-				_ = os.Remove(filepath.Join(h.DataDir, "outage"))
-			}
-			return nil
 		})
 	}},
 	{"migration", func(t target) strike {
@@ -75,7 +49,7 @@ var works = []fault{
 			return t.aside(ctx, t.Primary, "SELECT pg_backup_start('day', true); "+t.sleep())
 		}, nil)
 	}},
-	{"standby stopped", func(t target) strike {
+	{"standby-stopped", func(t target) strike {
 		standby := t.standby()
 		return t.work("an operator stops "+standby.Name+", and starts it again", func(ctx context.Context) error {
 			return standby.StopServer(ctx, "fast")
@@ -83,7 +57,7 @@ var works = []fault{
 			return startStopped(ctx, standby)
 		})
 	}},
-	{"sessions ended", func(t target) strike {
+	{"sessions-ended", func(t target) strike {
 		return t.work("all sessions on "+t.Primary.Name+" and "+t.standby().Name+" are ended", func(ctx context.Context) error {
 			for _, h := range []*rig.Host{t.standby(), t.Primary} {
 				if err := h.Exec(ctx, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid()"); err != nil {
@@ -93,7 +67,7 @@ var works = []fault{
 			return nil
 		}, nil)
 	}},
-	{"short sessions", func(t target) strike {
+	{"short-sessions", func(t target) strike {
 		return t.work("the superuser's sessions and statements are short", func(ctx context.Context) error {
 			return t.Primary.Exec(ctx, "SET synchronous_commit = local; ALTER ROLE postgres SET idle_session_timeout = '2s'; ALTER ROLE postgres SET statement_timeout = '5s'")
 		}, func(ctx context.Context) error {
@@ -109,7 +83,7 @@ var works = []fault{
 			return err
 		})
 	}},
-	{"prepared transaction", func(t target) strike {
+	{"prepared-transaction", func(t target) strike {
 		name := fmt.Sprintf("day-%d", t.random.Uint64())
 		return t.work("a transaction is prepared on "+t.Primary.Name, func(ctx context.Context) error {
 			return t.Primary.Exec(ctx, "BEGIN; INSERT INTO work VALUES (0); PREPARE TRANSACTION '"+name+"'")
@@ -117,7 +91,7 @@ var works = []fault{
 			return t.onPrimary(ctx, "COMMIT PREPARED '"+name+"'")
 		})
 	}},
-	{"slow consumer", func(t target) strike {
+	{"slow-consumer", func(t target) strike {
 		slot, on := fmt.Sprintf("day_%d", t.random.Uint64()), t.Primary
 		return t.work("a consumer of changes on "+on.Name+" reads nothing", func(ctx context.Context) error {
 			if err := on.Exec(ctx, "SELECT pg_create_logical_replication_slot('"+slot+"', 'test_decoding')"); err != nil {
@@ -128,16 +102,19 @@ var works = []fault{
 			return on.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = '"+slot+"'")
 		})
 	}},
-	{"recovery target", func(t target) strike {
+	{"recovery-target", func(t target) strike {
 		on := t.Primary
 		return t.work("a restore has left a recovery target on "+on.Name,
 			set(on, "recovery_target_time", "2020-01-01 00:00:00+00"), set(on, "recovery_target_time", ""))
 	}},
 }
 
+// workPart is the part of a strike that is work.
+const workPart = "work"
+
 // work is a strike that breaks no part.
 func (t target) work(what string, begin, end func(context.Context) error) strike {
-	s := strike{what: what, part: "work", begin: begin, end: func(context.Context) error { return nil }}
+	s := strike{what: what, part: workPart, begin: begin, end: func(context.Context) error { return nil }}
 	if end != nil { // when its server is there again
 		s.operate = func(ctx context.Context) error { return eventually(ctx, "the end of: "+what, end) }
 	}
@@ -177,11 +154,20 @@ func (t target) aside(ctx context.Context, on *rig.Host, sql string) error {
 
 // onPrimary runs statements on the server that is the primary now.
 func (t target) onPrimary(ctx context.Context, sql string) error {
-	primaries := t.Primaries(ctx)
-	if len(primaries) != 1 {
-		return fmt.Errorf("the primaries are %s", names(primaries))
+	primary, err := t.currentPrimary(ctx)
+	if err != nil {
+		return err
 	}
-	return primaries[0].Exec(ctx, sql)
+	return primary.Exec(ctx, sql)
+}
+
+// currentPrimary returns the only server that is a primary now.
+func (r *Run) currentPrimary(ctx context.Context) (*rig.Host, error) {
+	primaries := r.Primaries(ctx)
+	if len(primaries) != 1 {
+		return nil, fmt.Errorf("the primaries are [%s]", names(primaries))
+	}
+	return primaries[0], nil
 }
 
 // consume asks for the changes of a logical slot, and reads none of them while the work lasts.

@@ -64,6 +64,8 @@ type Writer struct {
 	giveUp atomic.Int64 // a Duration: of a statement
 	// sessionRows is the number of rows after which the writer logs in again, or 0 if it keeps its session.
 	sessionRows int64
+	// commitsLocally says that the writer's commits wait for no standby, so that a failover may lose its last rows.
+	commitsLocally bool
 
 	mu struct {
 		sync.Mutex

@@ -1,0 +1,136 @@
+package scenario
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+)
+
+// segmentSize is the size of the rig's WAL segments, PostgreSQL's default.
+const segmentSize = 16 << 20
+
+// segment is a WAL segment of a timeline. Its number counts from the start of WAL.
+type segment struct {
+	timeline uint32
+	number   uint64
+}
+
+const segmentsPerID = 1 << 32 / segmentSize
+
+// String returns the segment's file name.
+func (s segment) String() string {
+	return fmt.Sprintf("%08X%08X%08X", s.timeline, s.number/segmentsPerID, s.number%segmentsPerID)
+}
+
+var segmentName = regexp.MustCompile(`^[0-9A-F]{24}$`)
+
+// parseSegment reads the file name of a complete segment.
+func parseSegment(name string) (s segment, err error) {
+	var high, low uint64
+	if _, err := fmt.Sscanf(name, "%8X%8X%8X", &s.timeline, &high, &low); err != nil || !segmentName.MatchString(name) {
+		return s, fmt.Errorf("%q is not the name of a WAL segment", name)
+	}
+	s.number = high*segmentsPerID + low
+	return s, nil
+}
+
+// fork is a line of a timeline history file: the cluster has left the timeline at the WAL position.
+type fork struct {
+	timeline uint32
+	at       uint64
+}
+
+// walPath is the WAL that leads from a base backup to the final state of the cluster.
+type walPath struct {
+	first, last segment
+	forks       []fork // of the history of last.timeline, oldest first
+}
+
+// parseForks reads a timeline history file.
+func parseForks(history string) ([]fork, error) {
+	var all []fork
+	for line := range strings.Lines(history) {
+		if strings.TrimSpace(line) == "" {
+			continue
+		}
+		var f fork
+		var high, low uint64
+		if _, err := fmt.Sscanf(line, "%d %X/%X", &f.timeline, &high, &low); err != nil {
+			return nil, fmt.Errorf("read timeline history %q: %w", line, err)
+		}
+		f.at = high<<32 | low
+		all = append(all, f)
+	}
+	return all, nil
+}
+
+// reachesPast reports whether a segment has WAL at or after the fork.
+func (f fork) reachesPast(number uint64) bool { return (number+1)*segmentSize > f.at }
+
+// segments returns the segments that a restore reads. The segment with a fork is that of the newer timeline.
+func (p walPath) segments() []segment {
+	var all []segment
+	for number := p.first.number; number <= p.last.number; number++ {
+		s := segment{p.last.timeline, number}
+		if i := slices.IndexFunc(p.forks, func(f fork) bool { return !f.reachesPast(number) }); i >= 0 {
+			s.timeline = p.forks[i].timeline
+		}
+		all = append(all, s)
+	}
+	return all
+}
+
+// holes returns an error that names the segments and history files of the path that the archive lacks.
+func (p walPath) holes(archive fs.FS) error {
+	var needed []string
+	for _, f := range append(slices.Clip(p.forks), fork{timeline: p.last.timeline}) {
+		if f.timeline > p.first.timeline {
+			needed = append(needed, fmt.Sprintf("%08X.history", f.timeline))
+		}
+	}
+	for _, s := range p.segments() {
+		needed = append(needed, s.String())
+	}
+	missing := slices.DeleteFunc(needed, func(name string) bool {
+		_, err := fs.Stat(archive, name)
+		return err == nil
+	})
+	if len(missing) > 0 {
+		return fmt.Errorf("the archive lacks %s", strings.Join(missing, ", "))
+	}
+	return nil
+}
+
+// discarded returns an error for each segment that reaches past the fork of its timeline, and that was archived after a newer
+// timeline had acknowledged one of the rows. A primary archives such segments as long as it runs, which nothing can prevent.
+func (p walPath) discarded(archive fs.FS, rows []Row) error {
+	entries, err := fs.ReadDir(archive, ".")
+	if err != nil {
+		return fmt.Errorf("list the archive: %w", err)
+	}
+	var errs []error
+	for _, entry := range entries {
+		s, err := parseSegment(entry.Name())
+		if err != nil || !slices.ContainsFunc(p.forks, func(f fork) bool { return f.timeline == s.timeline && f.reachesPast(s.number) }) {
+			continue
+		}
+		info, err := entry.Info()
+		if err != nil {
+			return fmt.Errorf("list the archive: %w", err)
+		}
+		if hadNewerTimeline(rows, s.timeline, info.ModTime()) {
+			errs = append(errs, fmt.Errorf("%s has WAL past the fork of its timeline, and was archived at %s, after the next promotion", s, info.ModTime().Format(stamp)))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// hadNewerTimeline reports whether a row was acknowledged on a newer timeline before an instant.
+func hadNewerTimeline(rows []Row, timeline uint32, at time.Time) bool {
+	old := fmt.Sprintf("%08X", timeline)
+	return slices.ContainsFunc(rows, func(r Row) bool { return r.Outcome == Acked && r.timeline() > old && r.Done.Before(at) })
+}

@@ -1,0 +1,248 @@
+package scenario
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/late"
+	"github.com/pgproxy/pgproxy/internal/testing/netlab"
+	"github.com/pgproxy/pgproxy/internal/testing/rig"
+)
+
+// DaySettings are the servers' settings for a day of work: WAL replay never cancels a report, and logical decoding and prepared
+// transactions are possible. The day also needs rig.Options.Archive.
+var DaySettings = map[string]string{
+	"wal_level":                   "logical",
+	"max_prepared_transactions":   "10",
+	"max_standby_streaming_delay": "-1",
+}
+
+// Changes are the faults, and the orders of an operator, that a day of work is combined with.
+var Changes = []string{"server-killed", "promote", "recover", "server-restarted"}
+
+// outsiders are the hosts of a day that are not part of the cluster.
+type outsiders struct {
+	partner *rig.Host // runs a server that publishes to the cluster, or subscribes to it
+	backup  *rig.Host // keeps the base backup from the start
+	scratch *rig.Host // runs pg_receivewal, the copy of a standby, or the restored backup
+}
+
+// OnlyWorks limits a day to the kinds of work with these names.
+func (c *Chaos) OnlyWorks(only []string) error {
+	all := c.works()
+	for _, name := range only {
+		i := slices.IndexFunc(all, func(w fault) bool { return w.name == name })
+		if i < 0 {
+			var known []string
+			for _, w := range all {
+				known = append(known, w.name)
+			}
+			return fmt.Errorf("select the work %q: there are %s", name, strings.Join(known, ", "))
+		}
+		c.onlyWorks = append(c.onlyWorks, all[i])
+	}
+	return nil
+}
+
+// works returns the kinds of work in the order of their turns.
+func (c *Chaos) works() []fault {
+	switch {
+	case len(c.onlyWorks) > 0:
+		return c.onlyWorks
+	case c.Synchronous:
+		return slices.Concat(guaranteeWorks, works)
+	}
+	return works
+}
+
+// prepareDay makes the tables and the outsiders, and takes the base backup.
+func (c *Chaos) prepareDay(ctx context.Context, r *Run) (err error) {
+	first := r.Hosts[0]
+	if err := first.Exec(ctx, "CREATE TABLE work AS SELECT generate_series(1, 1000) AS n; CREATE PUBLICATION nothing"); err != nil {
+		return err
+	}
+	if _, err := first.QueryApp(ctx, feedTable); err != nil {
+		return err
+	}
+	if err := r.prepareTable(ctx); err != nil {
+		return err
+	}
+	if c.outsiders.partner, err = r.AddOutsider("partner"); err != nil {
+		return err
+	}
+	if c.outsiders.backup, err = r.AddOutsider("backup"); err != nil {
+		return err
+	}
+	if c.outsiders.scratch, err = r.AddOutsider("scratch"); err != nil {
+		return err
+	}
+	if err := c.outsiders.partner.InitServer(ctx); err != nil {
+		return err
+	}
+	if err := c.outsiders.partner.Exec(ctx, feedTable+"; CREATE PUBLICATION feed FOR TABLE feed"); err != nil {
+		return err
+	}
+	// The backup is taken after two switchovers, so that it has the settings that an agent leaves in a former standby.
+	for _, h := range []*rig.Host{r.Hosts[1], first} {
+		if _, err := h.PCP(ctx, "promote", h.Name); err != nil {
+			return err
+		}
+		if err := c.settle(ctx, r); err != nil {
+			return err
+		}
+	}
+	return c.outsiders.backup.CopyServer(ctx, first)
+}
+
+// drawDay returns the strikes of a round: the work whose turn it is, in every other round a trouble of the archive, and a fault.
+func (c *Chaos) drawDay(r *Run, number int) []strike {
+	works := c.works()
+	turn := (number - 1) % len(works)
+	all := []strike{c.drawOne(r, works[turn:turn+1])}
+	if c.random.IntN(2) == 0 {
+		all = append(all, c.drawOne(r, []fault{{on: archiveTrouble}}))
+	}
+	if then := all[0].then; then != nil {
+		return append(all, then...)
+	}
+	return append(all, c.drawOne(r, c.faults))
+}
+
+// archiveTrouble makes the archive lag or fail, for the primary or for all servers.
+func archiveTrouble(t target) strike {
+	state := []rig.ArchiveState{rig.ArchiveLags, rig.ArchiveFails}[t.random.IntN(2)]
+	if t.random.IntN(2) == 0 {
+		return t.troubleArchive(state, t.Servers()...)
+	}
+	return t.troubleArchive(state, t.Primary)
+}
+
+// troubleArchive puts the archive into a state for some hosts, and has the primary complete two segments.
+func (t target) troubleArchive(state rig.ArchiveState, hosts ...*rig.Host) strike {
+	set := func(state rig.ArchiveState) (err error) {
+		for _, h := range hosts {
+			err = errors.Join(err, h.SetArchive(state))
+		}
+		return err
+	}
+	s := t.work(fmt.Sprintf("the archive %s for %s", state, names(hosts)), func(ctx context.Context) error {
+		if err := set(state); err != nil {
+			return err
+		}
+		return eventually(ctx, "two segments are complete", func(ctx context.Context) error { // other work may end the session
+			return errors.Join(switchWAL(ctx, t.Primary), switchWAL(ctx, t.Primary))
+		})
+	}, func(context.Context) error { return set(rig.ArchiveWorks) })
+	s.lasts = t.lasts
+	return s
+}
+
+// switchWAL completes the current segment of a primary. It writes a record first, because PostgreSQL does not switch from an empty
+// segment. It waits for no lock and no standby.
+func switchWAL(ctx context.Context, primary *rig.Host) error {
+	return primary.Exec(ctx, "SELECT pg_create_restore_point('day'); SELECT pg_switch_wal()")
+}
+
+// aheadFor is how long a primary works on while its standbys receive nothing. It is too short for the cluster to react.
+const aheadFor = 500 * time.Millisecond
+
+// killAhead kills the primary when it has WAL that no standby has received, including a complete segment. A failover then loses
+// every commit that was acknowledged without a real standby.
+func (t target) killAhead() strike {
+	var blocks []*netlab.Block
+	return strike{
+		what: "the standbys receive nothing from " + t.Primary.Name + ", and then its server is killed", part: "network", excuses: t.Primary.Name, lasts: t.lasts,
+		begin: func(ctx context.Context) error {
+			for _, h := range t.Servers() {
+				if h == t.Primary {
+					continue
+				}
+				b, err := h.Net.BlockReplies(t.Primary.Net, rig.ServerPort)
+				if err != nil {
+					return err
+				}
+				blocks = append(blocks, b)
+			}
+			select {
+			case <-ctx.Done():
+			case <-time.After(aheadFor):
+			}
+			return errors.Join(switchWAL(ctx, t.Primary), t.Primary.KillServer())
+		},
+		end: func(context.Context) (err error) {
+			for _, b := range blocks {
+				err = errors.Join(err, b.Remove())
+			}
+			return err
+		},
+	}
+}
+
+// loseUnarchived destroys the primary's data directory while segments wait for the archive, so that only the standbys have them.
+func loseUnarchived(t target) strike {
+	lost := t.Primary
+	s := t.work("WAL waits for the archive on "+lost.Name, func(context.Context) error { return nil }, nil)
+	s.then = []strike{t.troubleArchive(rig.ArchiveFails, lost), {
+		what: "the server of " + lost.Name + " is killed, and its data directory is lost", part: "server of " + lost.Name, excuses: lost.Name,
+		begin: func(context.Context) error { // a frozen agent neither saves files nor adds any while they are removed
+			return errors.Join(lost.FreezeMember(), lost.DeleteData(), lost.ThawMember())
+		},
+		operate: func(ctx context.Context) error {
+			if err := t.awaitAcked(ctx, time.Now(), 1); err != nil {
+				return err
+			}
+			return eventually(ctx, lost.Name+" is copied anew", func(ctx context.Context) error {
+				_, err := t.standby().PCP(ctx, "recover", lost.Name)
+				return err
+			})
+		},
+	}}
+	return s
+}
+
+// statusLine is a problem or a note in the JSON of pgproxy status.
+type statusLine struct{ Kind, Reason string }
+
+// status is the part of pgproxy status that a day checks.
+type status struct{ Trouble, Notes []statusLine }
+
+// readStatus asks the member of a host.
+func readStatus(ctx context.Context, h *rig.Host) (s status, err error) {
+	text, err := h.PCP(ctx, "-o", "json", "status") // exits with 1 if there is a problem
+	if decodeErr := json.NewDecoder(strings.NewReader(text)).Decode(&s); decodeErr != nil {
+		return s, errors.Join(err, decodeErr)
+	}
+	return s, nil
+}
+
+// mentions reports whether one of the lines has all of the words.
+func mentions(lines []statusLine, words ...string) bool {
+	return slices.ContainsFunc(lines, func(l statusLine) bool {
+		return !slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(l.Reason, word) })
+	})
+}
+
+// awaitStatus is rule 9: it waits until pgproxy status on a standby's host fulfils a condition.
+func (t target) awaitStatus(ctx context.Context, what string, ok func(status) bool) error {
+	began := time.Now()
+	err := eventually(ctx, "status "+what, func(ctx context.Context) error {
+		s, err := readStatus(ctx, t.standby())
+		if err != nil {
+			return err
+		}
+		if !ok(s) {
+			return fmt.Errorf("it has the problems %q and the notes %q", s.Trouble, s.Notes)
+		}
+		return nil
+	})
+	if err != nil {
+		return late.Wrong(fmt.Errorf("rule 9: %w", err))
+	}
+	t.Log("  status %s after %.1f s", what, time.Since(began).Seconds())
+	return nil
+}

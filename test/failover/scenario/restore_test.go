@@ -1,0 +1,86 @@
+package scenario
+
+import (
+	"fmt"
+	"maps"
+	"testing"
+	"testing/fstest"
+	"time"
+)
+
+// testPath leaves timeline 1 within segment FE, timeline 2 within the same segment, and timeline 4 at the start of segment 101.
+func testPath(t *testing.T) (walPath, fstest.MapFS) {
+	t.Helper()
+	forks, err := parseForks("1\t0/FE0000A0\tno recovery target specified\n\n2\t0/FE100000\tno recovery target specified\n\n4\t1/1000000\tno recovery target specified\n")
+	if err != nil {
+		t.Fatal(err)
+	}
+	archive := fstest.MapFS{}
+	for _, name := range []string{
+		"00000002.history", "00000004.history", "00000005.history", "0000000100000000000000FD",
+		"0000000400000000000000FE", "0000000400000000000000FF", "000000040000000100000000", "000000050000000100000001",
+	} {
+		archive[name] = &fstest.MapFile{}
+	}
+	return walPath{first: segment{1, 0xFD}, last: segment{5, 0x101}, forks: forks}, archive
+}
+
+func TestArchiveHoles(t *testing.T) {
+	path, archive := testPath(t)
+	brokenRule(t, "a complete archive", path.holes(archive), "")
+	for name := range archive {
+		holed := maps.Clone(archive)
+		delete(holed, name)
+		holed[name+".partial"] = &fstest.MapFile{}
+		holed["0000000100000000000000FE"] = &fstest.MapFile{} // does not replace the segment of the newer timeline
+		brokenRule(t, "without "+name, path.holes(holed), "the archive lacks "+name)
+	}
+}
+
+func TestArchiveHasDiscardedWAL(t *testing.T) {
+	promoted := time.Now()
+	rows := []Row{{Outcome: Acked, Done: promoted, Server: "h2/00000005"}}
+	for _, c := range []struct {
+		name  string
+		after time.Duration
+		want  string
+	}{
+		{"0000000100000000000000FD", time.Second, ""},
+		{"0000000100000000000000FE", -time.Second, ""},
+		{"0000000100000000000000FE", time.Second, "0000000100000000000000FE has WAL past the fork"},
+		{"0000000100000000000000FE.partial", time.Second, ""},
+		{"000000040000000100000000", time.Second, ""},
+		{"000000040000000100000001", time.Second, "000000040000000100000001 has WAL past the fork"},
+	} {
+		path, archive := testPath(t)
+		archive[c.name] = &fstest.MapFile{ModTime: promoted.Add(c.after)}
+		brokenRule(t, fmt.Sprintf("%s, archived %v after the promotion", c.name, c.after), path.discarded(archive, rows), c.want)
+	}
+}
+
+func TestCompareRestore(t *testing.T) {
+	point := time.Now()
+	const before, during, after = -3 * time.Second, -time.Second, time.Second // when a row is sent that takes two seconds
+	for _, c := range []struct {
+		what                  string
+		sent                  time.Duration
+		outcome               Outcome
+		restored, final, lost bool
+		want                  string
+	}{
+		{"acknowledged and restored", before, Acked, true, true, false, ""},
+		{"acknowledged and not restored", before, Acked, false, true, false, "1 rows are missing"},
+		{"lost in a failover", before, Acked, false, false, true, ""},
+		{"lost in a failover and restored", before, Acked, true, false, true, "1 rows are there that the cluster has discarded"},
+		{"without a response, and not restored", before, Unknown, false, true, false, ""},
+		{"under way and restored", during, Acked, true, true, false, ""},
+		{"under way and not restored", during, Acked, false, true, false, ""},
+		{"later and not restored", after, Acked, false, true, false, ""},
+		{"later and restored", after, Acked, true, true, false, "1 rows are there that were sent later"},
+	} {
+		w, key := NewWriter("w", pace, nil), rowKey{"w", 1}
+		w.mu.rows = []Row{{ID: 1, Sent: point.Add(c.sent), Done: point.Add(c.sent + 2*time.Second), Outcome: c.outcome}}
+		chaos := &Chaos{writers: []*Writer{w}, lost: map[*Writer]map[int64]bool{w: {1: c.lost}}}
+		brokenRule(t, c.what, chaos.compareRestore(point, map[rowKey]bool{key: c.restored}, map[rowKey]bool{key: c.final}), c.want)
+	}
+}
