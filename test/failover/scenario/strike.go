@@ -71,7 +71,11 @@ func (c *Chaos) drawOne(r *Run, from []fault) strike {
 	if c.Day { // it goes on while the primary changes
 		d.lasts = max(d.lasts, 3*time.Second)
 	}
-	s := from[c.random.IntN(len(from))].on(d)
+	f := from[c.random.IntN(len(from))]
+	if c.Day && d.host == r.Primary && (f.name == "promote" || f.name == "recover") { // pgproxy refuses both for the primary
+		d.host, d.other = d.other, d.host
+	}
+	s := f.on(d)
 	s.lasts = d.lasts
 	return s
 }
