@@ -29,17 +29,20 @@ func (p *pass) specs() []cluster.Spec {
 	return all
 }
 
-// whyNotHold returns why a host cannot take the disk over now; "" it can.
-func (p *pass) whyNotHold(b *cluster.Backend) string {
-	switch {
-	case b.Status == cluster.StatusDetached:
+// ruledOut returns why the State does not let a host take over the disk, or "".
+func (p *pass) ruledOut(b *cluster.Backend) string {
+	if b.Status == cluster.StatusDetached {
 		return b.Name + " is detached"
-	case p.state.Disk.MayHold(b.Name) != "":
-		return p.state.Disk.MayHold(b.Name)
-	case p.local(b) == nil:
-		return "the pgproxy of " + b.Name + " does not answer"
 	}
-	return ""
+	return p.state.Disk.MayHold(b.Name)
+}
+
+// whyNotHold returns why a host cannot take over the disk now, or "".
+func (p *pass) whyNotHold(b *cluster.Backend) string {
+	if why := p.ruledOut(b); why != "" || p.local(b) != nil {
+		return why
+	}
+	return "the pgproxy of " + b.Name + " does not answer"
 }
 
 // whyNotMoved returns what stands against having the other host take over the disk of a server that is lost.
@@ -134,10 +137,10 @@ func (p *pass) cannotMove(o *cluster.Operation, agents time.Duration) string {
 	if p.views[o.Old].down {
 		return o.Old + " is lost"
 	}
-	if why := p.whyNotHold(p.state.Backend(o.Target)); why != "" && p.inPhase() >= agents {
+	if why := p.ruledOut(p.state.Backend(o.Target)); why != "" || p.inPhase() < agents {
 		return why
 	}
-	return ""
+	return p.whyNotHold(p.state.Backend(o.Target))
 }
 
 // diskReleased: the old server of a move has stopped, and its disk has all that it wrote.
@@ -147,6 +150,8 @@ func (p *pass) diskReleased(o *cluster.Operation) {
 	switch {
 	case mine && l.Failed != "":
 		p.advance(cluster.PhaseRestart, "", l.Failed)
+	case p.ruledOut(p.state.Backend(o.Target)) != "":
+		p.advance(cluster.PhaseRestart, "", p.ruledOut(p.state.Backend(o.Target)))
 	case mine && l.Stopped:
 		p.advance(cluster.PhasePromote, o.Target, "it has the disk")
 	case l == nil && p.views[o.Old].down:

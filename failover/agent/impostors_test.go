@@ -99,7 +99,11 @@ func TestCopyOfStandbyIsFoundOut(t *testing.T) {
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
 	h2.waitStreaming("h1")
 	w.do(cluster.Command{Kind: cluster.KindGuarantee, Chosen: &cluster.Chosen{Rule: cluster.SyncRule{Method: cluster.SyncFirst, Standbys: 1}, Num: 1, Names: []string{"h2"}}})
+	h2.stop()
 	w.do(cluster.Command{Kind: cluster.KindRenameStandbys, Token: "first"})
+	h1.until("SELECT current_setting('synchronous_standby_names') LIKE '%h2\\_%'")
+	h1.until("SELECT bool_or(sync_state = 'sync') FROM pg_stat_replication WHERE application_name = 'h2'") // so commits go on
+	h2.run()
 	h1.wait("the standby has its unique name", func(l *cluster.Local) bool { return l.Renamed })
 	g := w.do(cluster.Command{Kind: cluster.KindRenameStandbys}).Guarantee
 	h1.until(fmt.Sprintf(`SELECT current_setting('synchronous_standby_names') = 'FIRST 1 ("%s")'`, g.StandbyName("h2")))
@@ -125,8 +129,10 @@ func TestCopyOfStandbyIsFoundOut(t *testing.T) {
 	}
 	run("pg_ctl", "start", "-w", "-D", dir, "-l", dir+".log", "-o", "-h '' -c wal_retrieve_retry_interval=1s -k "+dir+".socket")
 	w.exec("h1", "CREATE TABLE confirmed_by_the_copy ()")
-	l = h1.wait("the impostor", func(l *cluster.Local) bool { return len(l.Impostors) == 1 && l.Impostors[0].Confirmed })
-	if l.Guaranteed != 0 || len(l.Followers) > 0 || !strings.Contains(problem(l, cluster.ProblemImpostor), "h2") {
+	l = h1.wait("the impostor is reported, and is no follower", func(l *cluster.Local) bool {
+		return len(l.Impostors) == 1 && l.Impostors[0].Confirmed && l.Guaranteed == 0 && len(l.Followers) == 0
+	})
+	if !strings.Contains(problem(l, cluster.ProblemImpostor), "h2") {
 		t.Errorf("the report is %+v", *l)
 	}
 

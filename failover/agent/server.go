@@ -306,6 +306,9 @@ func (a *Agent) shutDown(ctx context.Context, within time.Duration, done func() 
 	return nil
 }
 
+// stopCommandWait is how long agent.stop_command may run before a server on a shared disk is also told to stop by a signal.
+const stopCommandWait = 3 * time.Second
+
 // askToStop asks a postmaster for a fast shutdown. What the stop command does not know, such as a server that was started by hand
 // and not by its unit, is told by a signal.
 func (a *Agent) askToStop(ctx context.Context, pid int) error {
@@ -313,6 +316,9 @@ func (a *Agent) askToStop(ctx context.Context, pid int) error {
 		return nil
 	}
 	if a.cfg.StopCommand != "" {
+		if a.deps.Disk != nil { // when the host shuts down, systemctl waits until pgproxy has ended, and pgproxy waits for the move
+			defer time.AfterFunc(stopCommandWait, func() { _ = signal(pid, syscall.SIGINT) }).Stop()
+		}
 		if err := a.shell(ctx, a.cfg.StopCommand); err != nil {
 			return err
 		}

@@ -6,6 +6,8 @@ import (
 	"os"
 	"slices"
 	"testing"
+
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
 // TestFaultsIn: the reason for which a server has not started, and not what it answered meanwhile.
@@ -36,6 +38,20 @@ func TestStopOrphans(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	if err := a.stopHard(ctx); err != nil {
+		t.Error(err)
+	}
+}
+
+// TestStopCommandThatWaits stops a server on a shared disk although its stop command does not return, as systemctl does not during
+// a shutdown.
+func TestStopCommandThatWaits(t *testing.T) {
+	w := newWorld(t, pgtest.Options{}, "none")
+	a := idleAgent(t)
+	a.cfg.DataDirectory, a.cfg.StopCommand, a.deps.Disk = w.hosts["h1"].cfg.DataDirectory, "sleep 600", func() bool { return true }
+	if err := os.MkdirAll(a.files.dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := a.stopFast(t.Context(), patience); err != nil {
 		t.Error(err)
 	}
 }

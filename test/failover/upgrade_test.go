@@ -69,6 +69,21 @@ func upgrade(t *testing.T, commit string, options rig.Options) {
 			late.Fatal(t, fmt.Errorf("%d members are replaced, and the primary was killed: %w", i+1, err))
 		}
 	}
+	if options.Sections != "" {
+		err := late.Within(ctx, startTimeout, func(ctx context.Context) error {
+			const renamed = `SELECT current_setting('synchronous_standby_names') ~ '^FIRST 1 \("h._[0-9a-f]{8}"\)$'`
+			for ctx.Err() == nil {
+				if got, _ := in.Primaries(ctx)[0].Query(ctx, renamed); got == "t" {
+					return nil
+				}
+				w.await(t)
+			}
+			return ctx.Err()
+		})
+		if err != nil {
+			late.Fatal(t, fmt.Errorf("only the standby's unique name confirms commits: %w", err))
+		}
+	}
 	w.await(t)
 	w.check(ctx, t)
 }

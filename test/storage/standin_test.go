@@ -23,6 +23,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/drbd"
 	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
@@ -347,5 +348,24 @@ func TestOneServerOnTwoHosts(t *testing.T) {
 	s.must(s.Servers()[0].StartMember())
 	s.await("h1")
 	w.goesOn(t)
+	w.check(t)
+}
+
+// Two crashes within a minute move the server, and further crashes do not move it back.
+func TestCrashesMoveTheServerOnce(t *testing.T) {
+	pgtest.Long(t)
+	s := startStandin(t, false)
+	s.await("h1")
+	w := write(t, s.connect)
+	s.both()
+	for _, c := range []struct {
+		killed int
+		then   string
+	}{{0, "h1"}, {0, "h2"}, {1, "h2"}, {1, "h2"}, {1, "h2"}} {
+		s.must(s.Servers()[c.killed].KillServer())
+		w.goesOn(t)
+		s.await(c.then)
+		s.both()
+	}
 	w.check(t)
 }
