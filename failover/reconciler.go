@@ -273,12 +273,12 @@ func level(c cluster.Command) slog.Level {
 	case cluster.KindUnknown, cluster.KindConfigure, cluster.KindSetRole, cluster.KindAdoptPrimary,
 		cluster.KindDetach, cluster.KindAttach, cluster.KindAdvance, cluster.KindHold, cluster.KindSync,
 		cluster.KindRecover, cluster.KindRecovered, cluster.KindSetFailover, cluster.KindFormat, cluster.KindPause, cluster.KindLoss, cluster.KindFault,
-		cluster.KindSessionsEnded, cluster.KindInForce, cluster.KindDisk:
+		cluster.KindSessionsEnded, cluster.KindInForce, cluster.KindDisk, cluster.KindRenameStandbys:
 	case cluster.KindOutage:
 		if !c.Off {
 			return slog.LevelError
 		}
-	case cluster.KindAcceptLoss:
+	case cluster.KindAcceptLoss, cluster.KindImpostor:
 		return slog.LevelWarn
 	case cluster.KindGuarantee:
 		if c.Chosen != nil && len(c.Chosen.Names) == 0 {
