@@ -121,7 +121,7 @@ var eventForms = []struct{ word, text string }{
 	EventLossAccepted:     {"loss_accepted", "is to take over, whatever it lacks"},
 	EventDiskBehind:       {"disk_behind", "its disk does not get what is written"},
 	EventDiskCurrent:      {"disk_current", "its disk has everything"},
-	EventStandbyNames:     {"standby_names", "%s"},
+	EventStandbyNames:     {"standby_names", "application names: %s"},
 }
 
 var eventWords = func() (words []string) {

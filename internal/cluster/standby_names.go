@@ -62,10 +62,10 @@ func (e *edit) renameStandbys(c Command) error {
 	switch {
 	case c.Token != "" && g.Token == "":
 		next.Token, next.PlainNames = c.Token, true
-		e.addEvent(Event{Kind: EventStandbyNames, Backend: e.Primary, Detail: "standbys change to unique application names"})
+		e.addEvent(Event{Kind: EventStandbyNames, Backend: e.Primary, Detail: "the standbys change to unique ones"})
 	case c.Token == "" && g.PlainNames:
 		next.PlainNames = false
-		e.addEvent(Event{Kind: EventStandbyNames, Backend: e.Primary, Detail: "only the unique application names confirm commits"})
+		e.addEvent(Event{Kind: EventStandbyNames, Backend: e.Primary, Detail: "only the unique ones confirm commits"})
 	default:
 		return nil
 	}

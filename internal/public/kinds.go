@@ -141,7 +141,7 @@ var eventTexts = map[cluster.EventKind]eventRules{
 	cluster.EventProtected:        {oneOf("DURATION"), Text},
 	cluster.EventLossAccepted:     {reason: Text},
 	cluster.EventDiskBehind:       {reason: Text},
-	cluster.EventStandbyNames:     {detail: oneOf("standbys change to unique application names", "only the unique application names confirm commits")},
+	cluster.EventStandbyNames:     {detail: oneOf("the standbys change to unique ones", "only the unique ones confirm commits")},
 	cluster.EventDiskCurrent:      {reason: Text},
 }
 
