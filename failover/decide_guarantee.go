@@ -127,6 +127,9 @@ func (p *pass) byGuarantee() []*cluster.Backend {
 
 // mayConfirm reports whether a server could take over what it has confirmed.
 func (p *pass) mayConfirm(b *cluster.Backend) bool {
+	if l := p.in.Reports[b.Agent].Local; l != nil && l.Backend == b.Name && l.NoHotStandby {
+		return false
+	}
 	return b.Agent != "" && b.Name != p.state.Primary && !b.Rebuild && b.Status != cluster.StatusDetached && b.Status != cluster.StatusRecovering
 }
 

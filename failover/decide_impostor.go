@@ -20,10 +20,12 @@ func impostorSeen(p *pass) {
 			}
 			continue
 		}
-		// A connection that merely cannot be verified gets new names once: it may be the real standby, which would follow each time.
+		// A connection that merely cannot be verified may be the real standby, which would follow each new name.
+		b := p.state.Backend(found.Backend)
+		unreal := found.Certain || b != nil && b.Status == cluster.StatusDown
 		named := slices.ContainsFunc(g.AcceptedNames(found.Backend), func(name string) bool { return strings.EqualFold(name, found.Name) })
 		c := cluster.Command{Kind: cluster.KindImpostor, Backend: found.Backend}
-		if named && p.state.Operation == nil && (found.Certain || g.Suspended.IsZero()) {
+		if named && unreal && p.state.Operation == nil && (found.Certain || g.Suspended.IsZero()) {
 			c.Token = p.newToken()
 		}
 		if c.Known(&p.state) && (c.Token != "" || g.Suspended.IsZero()) {
@@ -42,7 +44,8 @@ func (p *pass) confirmingImpostors() []cluster.Impostor {
 	if l == nil || l.Backend != b.Name {
 		return nil
 	}
-	return slices.DeleteFunc(slices.Clone(l.Impostors), func(i cluster.Impostor) bool { return !i.Confirmed })
+	lost := p.views[b.Name].down || p.state.Operation != nil && p.state.Operation.Kind == cluster.Failover
+	return slices.DeleteFunc(slices.Clone(l.Impostors), func(i cluster.Impostor) bool { return !i.Confirmed || i.Pending && !lost })
 }
 
 // standbysRenamed moves the standbys to unique application_names, as soon as all members can follow.

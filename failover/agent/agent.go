@@ -68,13 +68,14 @@ type Agent struct {
 	postmaster atomic.Int64
 
 	// Of upkeep.
-	keptAs       string   // signature of the configuration that was kept last
-	lacked       []string // what was missing at lookedAt
-	lookedAt     time.Time
-	commitLevel  commitLevel
-	overrides    overrides
-	upPostmaster int                // the postmaster at the last upkeep, if its backend was up
-	unused       map[string]slotUse // by slot of a primary that nobody uses
+	keptAs        string   // signature of the configuration that was kept last
+	lacked        []string // what was missing at lookedAt
+	lookedAt      time.Time
+	commitLevel   commitLevel
+	overrides     overrides
+	settingsFound []cluster.Problem  // the last result of settingProblems
+	upPostmaster  int                // the postmaster at the last upkeep, if its backend was up
+	unused        map[string]slotUse // by slot of a primary that nobody uses
 	// received are the slots of others that were in use when the last primary was seen, without those that have been since on this server.
 	received []string
 	// unslotted are the same of receivers that have no slot. standbyAt is when this server was last seen as a standby.

@@ -97,7 +97,7 @@ func (k *archiveKeeper) markReady(name string) error {
 
 // wakeArchiver spares the archiver its pause of up to a minute.
 func (k *archiveKeeper) wakeArchiver() error {
-	return k.a.signalProcesses("archiver", func(int, string) syscall.Signal { return syscall.SIGUSR1 })
+	return k.a.eachProcess("archiver", func(pid int, _ string) error { return signal(pid, syscall.SIGUSR1) })
 }
 
 // switchSegment finishes the current segment, so that it is archived. It may take long, so it has a session of its own.

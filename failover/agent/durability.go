@@ -40,6 +40,11 @@ func waitsForFlush(value string) bool {
 	return slices.Contains([]string{"on", "true", "yes", "1", "remote_apply"}, strings.ToLower(value))
 }
 
+// flushesLocally reports whether a value of synchronous_commit makes a commit wait until the server has it on disk.
+func flushesLocally(value string) bool {
+	return !slices.Contains([]string{"off", "false", "no", "0"}, strings.ToLower(value))
+}
+
 // Weaknesses returns the settings that weaken synchronous replication on the local server, as lines for pgproxy check. It
 // returns nil if the server cannot be asked.
 func (a *Agent) Weaknesses(ctx context.Context) []string {
@@ -64,8 +69,12 @@ func (a *Agent) durability(ctx context.Context, conn asker, level *commitLevel, 
 		return nil, fmt.Errorf("look for settings that weaken synchronous replication: %w", err)
 	}
 	server, promised := textRows(results[0])[0], a.deps.Bounds().Synchronous
+	safe := waitsForFlush
 	if !promised && server[0] != "t" {
-		return nil, nil
+		if a.cfg.Storage == nil {
+			return nil, nil
+		}
+		safe = flushesLocally // DRBD replicates what the server flushes
 	}
 	if level.loaded != server[2] {
 		if *level, err = a.readCommitLevel(ctx); err != nil {
@@ -74,7 +83,7 @@ func (a *Agent) durability(ctx context.Context, conn asker, level *commitLevel, 
 		level.loaded = server[2]
 	}
 	var serverWide, others []string
-	if !waitsForFlush(level.value) {
+	if !safe(level.value) {
 		serverWide = append(serverWide, serverWeakness("synchronous_commit", level.value, level.source, "on"))
 	}
 	for _, row := range textRows(results[1]) {
@@ -82,7 +91,7 @@ func (a *Agent) durability(ctx context.Context, conn asker, level *commitLevel, 
 	}
 	for _, row := range textRows(results[2]) {
 		switch {
-		case waitsForFlush(row[1]), !catalogs && server[1] != "t":
+		case safe(row[1]), !catalogs && server[1] != "t":
 		case row[0] == "":
 			serverWide = append(serverWide, fmt.Sprintf("all roles have synchronous_commit = %s (%s)", row[1], row[2]))
 		default:

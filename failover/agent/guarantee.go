@@ -184,7 +184,8 @@ func (a *Agent) confirmGuarantee(ctx context.Context, seen *cluster.State) error
 // readSenders reads the setting and the WAL senders. It returns the end of a primary's flushed WAL.
 func (a *Agent) readSenders(ctx context.Context, v *GuaranteeView) (flushed cluster.LSN, err error) {
 	results, err := a.session.exec(ctx, `SELECT current_setting('synchronous_standby_names'), CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END;
-		SELECT application_name, slot_name, state = 'streaming', sync_priority, flush_lsn, replay_lsn, pid, coalesce(host(client_addr), 'a local socket')
+		SELECT application_name, slot_name, state = 'streaming', sync_priority, flush_lsn, replay_lsn, pid,
+			sync_state IN ('sync', 'quorum'), coalesce(host(client_addr), 'a local socket')
 		FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid`)
 	if err != nil {
 		return 0, fmt.Errorf("look at the synchronous standbys: %w", err)
@@ -194,7 +195,7 @@ func (a *Agent) readSenders(ctx context.Context, v *GuaranteeView) (flushed clus
 	for _, r.row = range textRows(results[1]) {
 		v.Senders = append(v.Senders, Sender{
 			Name: r.text(), Slot: r.text(), Streams: r.text() == "t", Priority: int(r.number()), Flush: r.lsn(), Replay: r.lsn(), PID: int(r.number()),
-			Address: r.text(),
+			Counts: r.text() == "t", Address: r.text(),
 		})
 	}
 	if r.err != nil {

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,22 +43,33 @@ func (s *Sender) impostor() bool {
 	return s.Identity == IdentityDoubted || s.Identity == IdentityRefuted
 }
 
-// claimed returns the backend that a sender appears to serve, or "". A name matters only if commits wait for it.
-func (v GuaranteeView) claimed(s *Sender) string {
+// claimed returns the backend that a sender appears to serve, or "". A name matters only if commits may wait for it.
+func (w *impostorWatch) claimed(v *GuaranteeView, s *Sender) string {
 	if s.Name == copyName { // a copy for a backend uses the slot of that backend
 		return ""
 	}
-	byName := ""
+	byName, byKeptName, ambiguous := "", "", false
 	for i := range v.State.Backends {
-		switch b := &v.State.Backends[i]; {
-		case b.Name == v.Backend || b.Agent == "":
-		case s.Slot == slotName(b.Name):
+		b := &v.State.Backends[i]
+		kept, seen := w.names[b.Name]
+		connected := slices.ContainsFunc(v.Senders, func(o Sender) bool { return o.Slot == slotName(b.Name) })
+		switch {
+		case b.Name == v.Backend || v.State.Shares(v.Backend, b.Name):
+		case b.Agent != "" && s.Slot == slotName(b.Name):
 			return b.Name
-		case s.Priority > 0 && (strings.EqualFold(s.Name, b.Name) || v.named(s, b.Name)):
+		case s.Priority == 0:
+		case b.Agent != "" && (strings.EqualFold(s.Name, b.Name) || v.named(s, b.Name)):
 			byName = b.Name
+		case seen && strings.EqualFold(s.Name, kept) && (byKeptName == "" || !connected):
+			byKeptName = b.Name
+		case !seen && b.Status != cluster.StatusDown: // standbys may share a name, and this one may not have its slot yet
+			ambiguous = true
 		}
 	}
-	return byName
+	if ambiguous {
+		return byName
+	}
+	return cmp.Or(byName, byKeptName)
 }
 
 // standbyAnswer is what is known about a backend after its sender was seen.
@@ -70,6 +82,7 @@ type standbyAnswer struct {
 
 // claim is the state of the verification of one WAL sender.
 type claim struct {
+	backend  string
 	identity Identity
 	walEnd   cluster.LSN // of the primary when the sender was first seen
 	// stale is the sender's flush position if it was connected before the agent began to look. The host of such a sender may be
@@ -79,6 +92,7 @@ type claim struct {
 	// backend's for as long as it lasts.
 	proven   bool
 	verified cluster.LSN // the flush position up to which the backend had the WAL
+	lacks    bool        // the last answer did not show the WAL that the sender has confirmed
 	against  int         // answers in a row that speak against the sender; a single one may be from a standby that just disconnects
 	silent   time.Time   // since when the backend has not answered
 	asked    time.Time
@@ -98,6 +112,8 @@ func (c claim) due(s *Sender, now time.Time) bool {
 // next returns the claim after an answer.
 func (c claim) next(s *Sender, answer standbyAnswer, now time.Time) claim {
 	c.asked = now
+	exclusive := s.Slot == slotName(c.backend)
+	c.lacks = answer.has < s.Flush && s.Flush > c.stale
 	switch refused := errors.Is(answer.err, syscall.ECONNREFUSED); {
 	case answer.err == nil && (!answer.receiver || answer.has < s.Flush):
 		c.silent = time.Time{}
@@ -106,8 +122,9 @@ func (c claim) next(s *Sender, answer standbyAnswer, now time.Time) claim {
 		} else if c.identity == IdentityVerified {
 			c.identity = IdentityPending
 		}
-	case answer.has >= s.Flush || answer.streamed > c.walEnd:
-		c.identity, c.verified, c.proven, c.against, c.silent = IdentityVerified, s.Flush, answer.streamed > c.walEnd, 0, time.Time{}
+	case answer.has >= s.Flush || answer.streamed > c.walEnd && exclusive:
+		c.identity, c.verified, c.proven = IdentityVerified, s.Flush, answer.streamed > c.walEnd && exclusive
+		c.lacks, c.against, c.silent = false, 0, time.Time{}
 	default:
 		if c.silent.IsZero() {
 			c.silent = now
@@ -119,7 +136,7 @@ func (c claim) next(s *Sender, answer standbyAnswer, now time.Time) claim {
 			c.identity = IdentityPending
 		}
 		overdue := refused && c.against > 1 || now.Sub(c.silent) >= unverifiedWait
-		if c.identity == IdentityPending && overdue && s.Priority > 0 && s.Streams && s.Flush > c.stale {
+		if c.identity == IdentityPending && overdue && s.Counts && s.Streams && c.lacks {
 			c.identity = IdentityDoubted
 		}
 	}
@@ -130,13 +147,16 @@ func (c claim) next(s *Sender, answer standbyAnswer, now time.Time) claim {
 type impostorWatch struct {
 	claims map[int]claim // by process ID; nil before the first look
 	found  map[string]foundImpostor
+	names  map[string]string      // the application_name with which each backend has last used its slot
+	has    map[string]cluster.LSN // the last verified flush position of each backend
 }
 
 // foundImpostor is the last impostor of one backend.
 type foundImpostor struct {
 	cluster.Impostor
+	pid        int // of its WAL sender
 	address    string
-	seen       time.Time
+	seen       time.Time   // as more than Pending
 	confirming bool        // commits waited for it at the last look
 	upTo       cluster.LSN // it has confirmed no more than this
 }
@@ -147,59 +167,90 @@ func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.T
 	var asking sync.WaitGroup
 	for i := range v.Senders {
 		s := &v.Senders[i]
-		backend := v.claimed(s)
-		c, known := w.claims[s.PID]
-		if !known {
-			c = claim{identity: IdentityPending, walEnd: flushed}
-			if w.claims == nil {
-				c.stale = s.Flush
-			}
-			if f := w.found[backend]; f.Certain && f.Name == s.Name && f.address == s.Address {
-				c.against = 1 // an impostor that reconnects at once would never leave the slot to the standby
-			}
-		}
+		c := w.claimOf(v, s, flushed)
 		claims[i] = c
-		switch {
-		case backend == "" || s.Flush == 0: // it has confirmed nothing yet
-		case s.Slot != slotName(backend) && slices.ContainsFunc(v.Senders, func(o Sender) bool { return o.Slot == slotName(backend) }):
+		switch slot := slotName(c.backend); {
+		case c.backend == "" || s.Flush == 0: // it has confirmed nothing yet
+		case s.Slot != slot && slices.ContainsFunc(v.Senders, func(o Sender) bool { return o.Slot == slot }):
 			claims[i] = c.next(s, standbyAnswer{}, now) // a standby has only one connection
 		case c.due(s, now):
-			asking.Go(func() { claims[i] = c.next(s, ask(backend), now) })
+			asking.Go(func() {
+				answer := ask(c.backend)
+				if answer.err != nil {
+					answer.has = max(answer.has, w.has[c.backend])
+				}
+				claims[i] = c.next(s, answer, now)
+			})
 		}
 	}
 	asking.Wait()
+	if w.names == nil {
+		w.names, w.has = make(map[string]string), make(map[string]cluster.LSN)
+	}
 	w.claims = make(map[int]claim, len(claims))
 	for i, c := range claims {
 		s := &v.Senders[i]
-		if w.claims[s.PID] = c; v.claimed(s) != "" {
-			s.Identity = c.identity
+		if w.claims[s.PID] = c; c.backend == "" {
+			continue
+		}
+		if s.Identity = c.identity; c.identity == IdentityVerified && s.Slot == slotName(c.backend) {
+			w.names[c.backend], w.has[c.backend] = s.Name, s.Flush
 		}
 	}
 	w.remember(v, flushed, now)
 }
 
-// remember keeps each impostor until enough real standbys have the commits that it has confirmed.
+// claimOf returns what is known about a sender, or begins its verification.
+func (w *impostorWatch) claimOf(v *GuaranteeView, s *Sender, flushed cluster.LSN) claim {
+	backend := w.claimed(v, s)
+	if c, known := w.claims[s.PID]; known && c.backend == backend {
+		return c
+	}
+	c := claim{backend: backend, identity: IdentityPending, walEnd: flushed}
+	if w.claims == nil {
+		c.stale = s.Flush
+	}
+	if f := w.found[backend]; f.Certain && f.Name == s.Name && f.address == s.Address {
+		c.against = 1 // an impostor that reconnects at once would never leave the slot to the standby
+	}
+	return c
+}
+
+// remember keeps each impostor until enough real standbys have the commits that it has confirmed. A connection that has confirmed
+// commits and ends before it is verified counts as one.
 func (w *impostorWatch) remember(v *GuaranteeView, flushed cluster.LSN, now time.Time) {
 	found := make(map[string]foundImpostor)
 	for backend, f := range w.found {
+		if c, there := w.claims[f.pid]; f.Pending && there && !c.lacks {
+			continue
+		}
 		if f.confirming {
 			f.upTo, f.confirming = flushed, false
 		}
+		_, there := w.claims[f.pid]
+		f.Pending = f.Pending && there
 		found[backend] = f
 	}
 	for i := range v.Senders {
 		s := &v.Senders[i]
-		if !s.impostor() {
+		c := w.claims[s.PID]
+		f := found[c.backend]
+		confirming := s.Counts || s.Priority > 0 && s.Identity == IdentityRefuted
+		pending := !s.impostor() && c.lacks && s.Counts && s.Streams && (!f.Confirmed || f.Pending)
+		if !s.impostor() && !pending {
 			continue
 		}
-		f := found[v.claimed(s)]
 		if !f.confirming {
-			f.Backend, f.Name, f.Certain, f.address, f.seen = v.claimed(s), s.Name, s.Identity == IdentityRefuted, s.Address, now
+			f.Backend, f.Name, f.Certain, f.Pending = c.backend, s.Name, s.Identity == IdentityRefuted, pending
+			f.pid, f.address = s.PID, s.Address
 		}
-		if s.Priority > 0 {
+		if !pending {
+			f.seen = now
+		}
+		if confirming {
 			f.Confirmed, f.confirming, f.upTo = true, true, flushed
 		}
-		found[f.Backend] = f
+		found[c.backend] = f
 	}
 	for backend, f := range found {
 		f.Confirmed = f.confirming || f.Confirmed && !v.replicated(f.upTo)
@@ -223,10 +274,10 @@ func (v GuaranteeView) replicated(to cluster.LSN) bool {
 func (f foundImpostor) text() string {
 	text := fmt.Sprintf("a replication client at %s streams with the slot or the name of %s, but is not that server; stop it, or change its primary_conninfo and primary_slot_name", f.address, f.Backend)
 	if !f.Certain {
-		text = fmt.Sprintf("a replication client at %s streams in the name of %s, and %[2]s cannot be asked whether that is its connection; stop the client, or make %[2]s reachable", f.address, f.Backend)
+		text = fmt.Sprintf("a replication client at %s has streamed in the name of %s, and %[2]s cannot be asked whether that was its connection; stop the client, or make %[2]s reachable", f.address, f.Backend)
 	}
 	if f.Confirmed {
-		text += ". It has confirmed commits, so no failover takes place until a real standby has them"
+		text += ". It may have confirmed commits, so no failover takes place until it confirms no more and a real standby has them"
 	}
 	return text
 }
@@ -269,9 +320,13 @@ func (a *Agent) addImpostors(l *cluster.Local) {
 	}
 	var texts []string
 	for _, f := range *found {
-		l.Impostors, texts = append(l.Impostors, f.Impostor), append(texts, f.text())
+		if l.Impostors = append(l.Impostors, f.Impostor); !f.Pending {
+			texts = append(texts, f.text())
+		}
 	}
-	l.Problems = append(slices.Clip(l.Problems), cluster.LocalProblem{Kind: cluster.ProblemImpostor.String(), Detail: strings.Join(texts, "; ")})
+	if len(texts) > 0 {
+		l.Problems = append(slices.Clip(l.Problems), cluster.LocalProblem{Kind: cluster.ProblemImpostor.String(), Detail: strings.Join(texts, "; ")})
+	}
 }
 
 // askStandby asks a backend how much WAL it has. If the backend does not answer, this member's last probe of it and the last
@@ -282,12 +337,13 @@ func (a *Agent) askStandby(ctx context.Context, state *cluster.State, backend st
 		return answer
 	}
 	if o := a.deps.Observations()[backend]; o.Ready && o.Role == cluster.RoleStandby && o.Timeline == state.Timeline {
-		answer.has = o.LSN
+		if answer.has = o.LSN; o.Streaming {
+			answer.streamed = o.LSN
+		}
 	}
-	if l := a.locals(ctx)[backend]; l != nil && l.Server == cluster.ServerStandby && l.Timeline == state.Timeline {
-		answer.has = max(answer.has, l.End)
+	if l := a.locals(ctx)[backend]; l != nil {
+		answer.has, answer.streamed = max(answer.has, l.Streamed), max(answer.streamed, l.Streamed)
 	}
-	answer.streamed = answer.has
 	return answer
 }
 

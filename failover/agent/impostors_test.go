@@ -17,9 +17,11 @@ import (
 // TestVerifySenders gives the watch a series of looks, a quarter of a second apart, and checks what it concludes.
 func TestVerifySenders(t *testing.T) {
 	state := &cluster.State{Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, {Name: "h2", Agent: "h2"}}}
-	onSlot := Sender{Name: "h2", Slot: "pgproxy_h2", Streams: true, Priority: 1, PID: 1}
+	onSlot := Sender{Name: "h2", Slot: "pgproxy_h2", Streams: true, Priority: 1, Counts: true, PID: 1}
 	async, copying, byName := onSlot, onSlot, onSlot
-	async.Priority, copying.Name, byName.Name, byName.Slot, byName.PID = 0, copyName, "H2", "", 2
+	async.Priority, async.Counts, copying.Name, byName.Name, byName.Slot, byName.PID = 0, false, copyName, "H2", "", 2
+	potential, byKeptName, kept := onSlot, byName, onSlot
+	potential.Counts, byKeptName.Name, kept.Name = false, "site_b", "site_b"
 	// Each function returns the answer of h2 when the senders have confirmed that much.
 	streaming := func(at cluster.LSN) standbyAnswer { return standbyAnswer{receiver: true, has: at, streamed: at} }
 	lockedOut := func(at cluster.LSN) standbyAnswer { return standbyAnswer{has: at} }
@@ -29,6 +31,7 @@ func TestVerifySenders(t *testing.T) {
 	probed := func(at cluster.LSN) standbyAnswer {
 		return standbyAnswer{err: context.DeadlineExceeded, has: at - 1, streamed: at - 1}
 	}
+	restoring := func(at cluster.LSN) standbyAnswer { return standbyAnswer{err: context.DeadlineExceeded, has: at - 1} }
 	for _, c := range []struct {
 		name    string
 		senders []Sender
@@ -39,15 +42,18 @@ func TestVerifySenders(t *testing.T) {
 	}{
 		{"the real standby is asked until it has received something", []Sender{onSlot}, streaming, 40, "[]", 2},
 		{"a standby that has just disconnected", []Sender{onSlot}, lockedOut, 1, "[]", 1},
-		{"a copy has the slot", []Sender{onSlot}, lockedOut, 2, "[{h2 h2 true true}]", 2},
-		{"a copy has the slot of an asynchronous standby", []Sender{async}, lockedOut, 2, "[{h2 h2 true false}]", 2},
-		{"the standby has not noticed that its link is dead", []Sender{onSlot}, deadLink, 3, "[{h2 h2 true true}]", 3},
-		{"the standby is stopped", []Sender{onSlot}, stopped, 2, "[{h2 h2 false true}]", 2},
-		{"the standby does not answer for a moment", []Sender{onSlot}, silent, 19, "[]", 5},
-		{"the standby does not answer for long", []Sender{onSlot}, silent, 21, "[{h2 h2 false true}]", 6},
+		{"a copy has the slot", []Sender{onSlot}, lockedOut, 2, "[{h2 h2 true true false}]", 2},
+		{"a copy has the slot of an asynchronous standby", []Sender{async}, lockedOut, 2, "[{h2 h2 true false false}]", 2},
+		{"the standby has not noticed that its link is dead", []Sender{onSlot}, deadLink, 3, "[{h2 h2 true true false}]", 3},
+		{"the standby is stopped", []Sender{onSlot}, stopped, 2, "[{h2 h2 false true false}]", 2},
+		{"the standby does not answer for a moment", []Sender{onSlot}, silent, 19, "[{h2 h2 false true true}]", 5},
+		{"the standby does not answer for long", []Sender{onSlot}, silent, 21, "[{h2 h2 false true false}]", 6},
 		{"an asynchronous standby need not answer", []Sender{async}, silent, 40, "[]", 10},
 		{"only probes reach the standby", []Sender{onSlot}, probed, 40, "[]", 2},
-		{"a second connection has the name", []Sender{onSlot, byName}, streaming, 2, "[{h2 H2 true true}]", 2},
+		{"a second connection has the name", []Sender{onSlot, byName}, streaming, 2, "[{h2 H2 true true false}]", 2},
+		{"a second connection has the name that the standby has kept", []Sender{kept, byKeptName}, streaming, 3, "[{h2 site_b true true false}]", 2},
+		{"the standby gets its WAL from the archive", []Sender{onSlot}, restoring, 21, "[{h2 h2 false true false}]", 6},
+		{"a potential standby need not answer", []Sender{potential}, silent, 40, "[]", 10},
 		{"a new copy is made", []Sender{copying}, stopped, 40, "[]", 0},
 	} {
 		w, now, asks := impostorWatch{claims: map[int]claim{}}, time.Now(), 0
@@ -80,6 +86,7 @@ func TestImpostorIsRememberedUntilReplicated(t *testing.T) {
 	now := time.Now()
 	look := func(flushed cluster.LSN, senders ...Sender) bool {
 		now = now.Add(time.Hour)
+		w.claims = map[int]claim{0: {backend: "h2"}}
 		w.remember(&GuaranteeView{Backend: "h1", State: state, Setting: "h2", Senders: senders}, flushed, now)
 		return w.found["h2"].Confirmed
 	}
@@ -89,6 +96,27 @@ func TestImpostorIsRememberedUntilReplicated(t *testing.T) {
 	got := []bool{look(100, h2(100, IdentityRefuted)), look(120), look(150, h2(110, IdentityVerified)), look(150, h2(150, IdentityPending)), look(150, h2(120, IdentityVerified))}
 	if fmt.Sprint(got) != "[true true true true false]" || len(w.found) > 0 {
 		t.Errorf("confirmed after each look: %v; left: %v", got, w.found)
+	}
+}
+
+// TestUnverifiedSenderIsNotForgotten lets a connection confirm commits while its backend does not answer. The report depends on
+// whether the backend answers after all, or the connection ends first.
+func TestUnverifiedSenderIsNotForgotten(t *testing.T) {
+	state := &cluster.State{Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, {Name: "h2", Agent: "h2"}}}
+	sender := Sender{Name: "h2", Slot: "pgproxy_h2", Streams: true, Priority: 1, Counts: true, PID: 1, Flush: 100}
+	for want, then := range map[string][]Sender{"{h2 h2 false true false}": nil, "{  false false false}": {sender}} {
+		w, now := impostorWatch{claims: map[int]claim{}}, time.Now()
+		look := func(senders []Sender, answer standbyAnswer) {
+			now = now.Add(askAgain)
+			w.verify(&GuaranteeView{Backend: "h1", State: state, Setting: "h2", Senders: senders}, 100, now, func(string) standbyAnswer { return answer })
+		}
+		look([]Sender{sender}, standbyAnswer{err: context.DeadlineExceeded})
+		for range 60 {
+			look(then, standbyAnswer{receiver: true, has: 100})
+		}
+		if got := fmt.Sprint(w.found["h2"].Impostor); got != want {
+			t.Errorf("with the senders %v the impostor is %s, want %s", then, got, want)
+		}
 	}
 }
 

@@ -113,7 +113,7 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 	return s
 }
 
-// inspectSettings reads from the files of a standby that refuses logins whether it always will, and whom it follows.
+// inspectSettings finds out from its files and processes whether a standby that refuses logins always will, and what it receives.
 func (a *Agent) inspectSettings(dir string, s *inspection) {
 	settings, err1 := readSettings(cmp.Or(a.configFile(), filepath.Join(dir, "postgresql.conf")))
 	altered, err2 := readSettings(filepath.Join(dir, "postgresql.auto.conf"))
@@ -121,8 +121,13 @@ func (a *Agent) inspectSettings(dir string, s *inspection) {
 		return
 	}
 	maps.Copy(settings, altered)
+	s.Follows = a.follows(settings["primary_conninfo"], settings["primary_slot_name"])
+	_ = a.eachProcess("walreceiver", func(_ int, title string) error { // without the list of processes, it is not known to stream
+		_, position, _ := strings.Cut(title, " streaming ")
+		s.Streamed, _ = cluster.ParseLSN(position)
+		return nil
+	})
 	if s.NoHotStandby = slices.Contains([]string{"off", "false", "no", "0"}, strings.ToLower(settings["hot_standby"])); s.NoHotStandby {
-		s.Follows = a.follows(settings["primary_conninfo"], settings["primary_slot_name"])
 		s.err = errors.New("it has hot_standby = off, so it follows the primary but serves no reads and is never promoted")
 	}
 }
@@ -252,7 +257,9 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 	} else {
 		s.State, s.End = cluster.ServerStandby, max(receivedTo, replayed)
 		s.Follows = a.follows(conninfo, slot)
-		s.Streaming = status == "streaming"
+		if s.Streaming = status == "streaming"; s.Streaming {
+			s.Streamed = receivedTo
+		}
 		s.quiet = conninfo == "" && !s.Receiver
 		// The startup process asks for a walreceiver when it has read all log that is there.
 		// If there was none yet, its wait event tells whether it has.

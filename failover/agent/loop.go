@@ -518,7 +518,7 @@ func (l *loop) upstreamStable() bool {
 func changesDecision(before, after *cluster.Local) bool {
 	x, y := *before, *after
 	for _, l := range []*cluster.Local{&x, &y} {
-		l.Age, l.Progress, l.Detail = 0, 0, ""
+		l.Age, l.Progress, l.Detail, l.Streamed = 0, 0, "", 0
 		if l.Operation == 0 && (l.Server == cluster.ServerPrimary || l.Server == cluster.ServerStandby) {
 			l.End = 0 // grows all the time
 		}

@@ -28,6 +28,7 @@ type Sender struct {
 	Flush, Replay cluster.LSN
 	PID           int    // of the WAL sender
 	Stalled       bool   // its receiver has stopped confirming WAL
+	Counts        bool   // its sync_state is sync or quorum
 	Address       string // of its client
 	Identity      Identity
 }

@@ -172,10 +172,13 @@ func Report(v View) cluster.Local {
 	l := cluster.Local{
 		Backend: v.Backend, Server: s.State, Clean: s.Clean, WasPrimary: s.State == cluster.ServerStopped && s.WasPrimary && !s.Backup,
 		SystemID: s.SystemID, Timeline: s.Timeline, End: s.End, History: s.History, Marker: v.Files.Marker, DiskSlow: s.DiskSlow,
-		Delayed: s.Delayed, Fenced: v.Files.Fenced,
+		Delayed: s.Delayed, Fenced: v.Files.Fenced, NoHotStandby: s.NoHotStandby,
 	}
 	if v.State == nil {
 		return l
+	}
+	if s.Follows != "" && s.Follows == v.State.Primary {
+		l.Streamed = s.Streamed
 	}
 	l.Trouble, l.CrashedAgain = Next(v).Trouble, v.awaitsMove()
 	if b := v.State.Backend(v.Backend); b != nil && b.Recovery != nil {

@@ -47,7 +47,7 @@ func TestWithoutHotStandby(t *testing.T) {
 	w.hosts["h1"].stop()
 	w.hosts["h1"].killServer(t)
 	w.failover("h2")
-	h3.wait("it follows", func(*cluster.Local) bool { return h3.streams("h2") })
+	h3.wait("it follows, and its agent can vouch for that", func(l *cluster.Local) bool { return h3.streams("h2") && l.NoHotStandby && l.Streamed > 0 })
 }
 
 // TestFirstCopyKeepsLinkedWAL makes the first copy on a host, from a source whose pg_wal is a link.

@@ -94,25 +94,31 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 	if row[0] != "" {
 		add(cluster.ProblemServerRestart, row[0])
 	}
-	overridden, err := a.overriddenSettings(ctx, &a.overrides)
-	if err != nil {
-		return err
+	found, err := a.settingProblems(ctx)
+	if err == nil { // otherwise the last result stands
+		a.settingsFound = found
 	}
-	if overridden != "" {
-		add(cluster.ProblemCommandLine, overridden)
-	}
-	weak, err := a.durability(ctx, &a.session, &a.commitLevel, false)
-	if err != nil {
-		return err
-	}
-	for _, p := range weak {
+	for _, p := range a.settingsFound {
 		add(p.Kind, p.Detail)
 	}
 	if len(a.lacked) > 0 {
 		add(cluster.ProblemUnprepared, strings.Join(a.lacked, "; "))
 	}
 	a.problems.Store(&all)
-	return nil
+	return err
+}
+
+// settingProblems finds the settings that weaken synchronous replication, and those that the command line overrides.
+func (a *Agent) settingProblems(ctx context.Context) ([]cluster.Problem, error) {
+	overridden, err := a.overriddenSettings(ctx, &a.overrides)
+	if err != nil {
+		return nil, err
+	}
+	found, err := a.durability(ctx, &a.session, &a.commitLevel, false)
+	if overridden != "" {
+		found = append(found, cluster.Problem{Kind: cluster.ProblemCommandLine, Detail: overridden})
+	}
+	return found, err
 }
 
 // tooFew reports whether commits wait for more synchronous standbys than there are.

@@ -368,23 +368,23 @@ func (a *Agent) stopClean(ctx context.Context, target string) error {
 
 // endSenders ends the WAL senders, which a shutdown would wait for without end, except for one process.
 func (a *Agent) endSenders(but int) error {
-	return a.signalProcesses("walsender", func(pid int, title string) syscall.Signal {
+	return a.eachProcess("walsender", func(pid int, title string) error {
 		if pid == but {
-			return 0
+			return nil
 		}
 		a.log.Warn("cut off, because the server is shutting down and waits for it", "process", title)
-		return syscall.SIGTERM
+		return signal(pid, syscall.SIGTERM)
 	})
 }
 
-// signalProcesses sends a signal to each process of the server whose title has a word. Signal 0 has no effect.
-func (a *Agent) signalProcesses(word string, which func(pid int, title string) syscall.Signal) error {
+// eachProcess calls visit for each process of the server whose title has a word.
+func (a *Agent) eachProcess(word string, visit func(pid int, title string) error) error {
 	pids, err := pgproc.In(a.dataDir())
 	for _, pid := range pids {
 		cmdline, readErr := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 		title := strings.TrimRight(string(cmdline), "\x00 ")
 		if readErr == nil && strings.HasPrefix(title, "postgres: ") && slices.Contains(strings.Fields(title), word) {
-			err = errors.Join(err, signal(pid, which(pid, title)))
+			err = errors.Join(err, visit(pid, title))
 		}
 	}
 	return err

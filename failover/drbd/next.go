@@ -117,7 +117,7 @@ func holder(v View) Step {
 		return suspended(v)
 	case !v.Mounted:
 		return Step{Action: Mount, Why: "this host holds the disk"}
-	case v.together() && (!v.Own || !v.Peer && v.Unsafe == ""):
+	case v.together() && (!v.Own || !v.Peer && v.Unsafe == "" && v.Unchecked == ""):
 		return Step{Action: Rejoin, Why: "both disks have everything again"}
 	case v.Connection == StandAlone:
 		return Step{Action: Adjust, Why: "it is not connected with the other host, and does not try"}

@@ -56,7 +56,7 @@ const (
 	KindDisk                // Backend, which holds the disk: which copies of it have everything, as Disk says
 	KindOutage              // Silent, SQLState: writes fail, and Reason is the cause if it is known; or Off: they succeed again
 	KindRenameStandbys      // Token: the standbys change to names made with it; "": their plain names no longer confirm commits
-	KindImpostor            // Backend: something else has confirmed commits in its name; Token: a new one, or ""
+	KindImpostor            // Backend: something else has confirmed commits in its name; Token: a new one for it, or ""
 )
 
 var kindWords = []string{
@@ -275,7 +275,7 @@ func (c Command) String() string {
 		}
 	case KindImpostor:
 		if c.Token != "" {
-			b.WriteString(", with new names")
+			b.WriteString(", which gets a new name")
 		}
 	case KindFault:
 		fmt.Fprintf(&b, " of %s", c.Member)

@@ -29,6 +29,8 @@ type Guarantee struct {
 	Accepted string `json:"accepted,omitempty"`
 	// Token makes the standbys' application_names unique (StandbyName). It is empty before FourthRelease.
 	Token string `json:"token,omitempty"`
+	// Tokens replace Token for the backends that have had an impostor.
+	Tokens map[string]string `json:"tokens,omitempty"`
 	// PlainNames is set while the standbys change to those names, and may still confirm under the names of their backends.
 	PlainNames bool `json:"plain_names,omitempty"`
 }
@@ -130,7 +132,8 @@ func (c *Chosen) follow(g *Guarantee, at time.Time) *Guarantee {
 		next.Standbys = append(next.Standbys, by)
 	}
 	if g != nil {
-		next.Suspended, next.Accepted, next.Token, next.PlainNames = g.Suspended, g.Accepted, g.Token, g.PlainNames
+		next.Suspended, next.Accepted = g.Suspended, g.Accepted
+		next.Token, next.Tokens, next.PlainNames = g.Token, g.Tokens, g.PlainNames
 		if next.Setting() == g.Setting() {
 			next.ID, next.InForce = g.ID, g.InForce
 		}
@@ -313,7 +316,7 @@ func (e *edit) guaranteeNext(again bool) {
 	}
 	e.Guarantee = chosen.follow(nil, e.at)
 	e.Guarantee.ID = e.Epoch + 1 // of this entry
-	e.Guarantee.Token, e.Guarantee.PlainNames = old.Token, old.PlainNames
+	e.Guarantee.Token, e.Guarantee.Tokens, e.Guarantee.PlainNames = old.Token, old.Tokens, old.PlainNames
 	if again && !old.Suspended.IsZero() {
 		e.Guarantee.Suspended = old.Suspended
 	}

@@ -236,6 +236,10 @@ type Local struct {
 	Renamed bool `json:"renamed,omitempty"`
 	// Impostors remain listed after the server has stopped, because a failover must heed them.
 	Impostors []Impostor `json:"impostors,omitempty"`
+	// Streamed is how far a standby that streams from the recorded primary has received WAL, also if it refuses logins.
+	Streamed LSN `json:"streamed,omitempty"`
+	// NoHotStandby is set for a standby that runs with hot_standby = off, and so can never be promoted.
+	NoHotStandby bool `json:"no_hot_standby,omitempty"`
 	// RemoteApply is set if the server, a database or a role has synchronous_commit = remote_apply.
 	RemoteApply bool `json:"remote_apply,omitempty"`
 

@@ -1,9 +1,11 @@
 package cluster
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"hash/fnv"
+	"maps"
 	"strings"
 )
 
@@ -19,15 +21,18 @@ type Impostor struct {
 	Certain bool `json:"certain,omitempty"`
 	// Confirmed is set if it has confirmed commits that no real synchronous standby has yet.
 	Confirmed bool `json:"confirmed,omitempty"`
+	// Pending is set while the backend still has time to show those commits. It matters only if the primary is lost meanwhile.
+	Pending bool `json:"pending,omitempty"`
 }
 
 // StandbyName returns the application_name under which a backend streams while this Guarantee exists.
 func (g *Guarantee) StandbyName(backend string) string {
-	if g.Token == "" {
+	token := cmp.Or(g.Tokens[backend], g.Token)
+	if token == "" {
 		return backend
 	}
 	h := fnv.New32a()
-	h.Write([]byte(g.Token + backend))
+	h.Write([]byte(token + backend))
 	return fmt.Sprintf("%s%08x", uniquePrefix(backend), h.Sum32())
 }
 
@@ -42,7 +47,7 @@ func IsUniqueName(name, backend string) bool {
 
 // AcceptedNames returns the application_names under which a backend may confirm commits.
 func (g *Guarantee) AcceptedNames(backend string) []string {
-	if g.PlainNames {
+	if g.PlainNames && g.Tokens[backend] == "" {
 		return []string{g.StandbyName(backend), backend}
 	}
 	return []string{g.StandbyName(backend)}
@@ -74,7 +79,7 @@ func (e *edit) renameStandbys(c Command) error {
 }
 
 // impostor suspends the Guarantee because commits were confirmed in the name of backend b. It comes into force again by the
-// usual rules. With a new token, the impostor's name no longer confirms commits.
+// usual rules. With a new token the backend gets another name, and the impostor's no longer confirms commits.
 func (e *edit) impostor(b *Backend, c Command) error {
 	if e.Guarantee == nil {
 		return errors.New("failover.synchronous is off")
@@ -82,7 +87,9 @@ func (e *edit) impostor(b *Backend, c Command) error {
 	e.addEvent(Event{Kind: EventUnprotected, Backend: e.LastPrimary(), Reason: "an unknown server has confirmed commits in the name of " + b.Name})
 	next := e.Guarantee.suspend(e.Epoch, e.at, e.Guarantee.Names()...)
 	if c.Token != "" {
-		next.Token, next.PlainNames = c.Token, false
+		next.Tokens = map[string]string{}
+		maps.Copy(next.Tokens, e.Guarantee.Tokens)
+		next.Tokens[b.Name] = c.Token
 	}
 	e.Guarantee = next
 	return nil

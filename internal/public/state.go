@@ -17,7 +17,7 @@ func State(s *cluster.State) *cluster.State {
 	}
 	if s.Guarantee != nil {
 		g := *s.Guarantee
-		g.Token, p.Guarantee = "", &g
+		g.Token, g.Tokens, p.Guarantee = "", nil, &g
 	}
 	if o := s.Operation; o != nil {
 		p.Operation = &cluster.Operation{
