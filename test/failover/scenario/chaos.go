@@ -32,7 +32,7 @@ import (
 //
 // A day of work has three more rules:
 //  9. A stranger with a backend's name confirms no commit, and status reports whatever weakens the guarantee.
-//  10. The WAL archive has no hole, and no WAL that was archived after a failover had discarded it.
+//  10. The WAL archive has no hole, and no WAL that was archived after a failover had discarded it, and status has no problem with it.
 //  11. The base backup from the start, restored to a point in time, has the rows that the cluster had then and has kept.
 type Chaos struct {
 	Log func(format string, args ...any)

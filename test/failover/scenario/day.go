@@ -208,6 +208,8 @@ func loseUnarchived(t target) strike {
 // statusLine is a problem or a note in the JSON of pgproxy status.
 type statusLine struct{ Kind, Reason string }
 
+func (l statusLine) ofArchive() bool { return strings.HasPrefix(l.Kind, "archive_") }
+
 // status is the part of pgproxy status that a day checks.
 type status struct{ Trouble, Notes []statusLine }
 

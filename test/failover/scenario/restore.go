@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -44,6 +45,10 @@ func (c *Chaos) checkBackup(ctx context.Context, r *Run) error {
 	_ = eventually(ctx, "the archive is complete", func(context.Context) error { return path.holes(archive) })
 	segments := path.segments()
 	c.Log("the restore needs %d segments of timelines %d to %d", len(segments), path.first.timeline, path.last.timeline)
+	var errs []error
+	if path.holes(archive) == nil {
+		errs = append(errs, archiveProblemsEnd(ctx, primary))
+	}
 	point := rows[c.random.IntN(len(rows))].Done
 	if c.DropSegment {
 		name := segments[c.random.IntN(len(segments))].String()
@@ -52,7 +57,6 @@ func (c *Chaos) checkBackup(ctx context.Context, r *Run) error {
 			return fmt.Errorf("remove a segment: %w", err)
 		}
 	}
-	var errs []error
 	if err := errors.Join(path.holes(archive), path.discarded(archive, rows)); err != nil {
 		errs = append(errs, fmt.Errorf("rule 10: %w", err))
 	}
@@ -62,6 +66,21 @@ func (c *Chaos) checkBackup(ctx context.Context, r *Run) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// archiveProblemsEnd waits until status has no problem with an archive that is complete.
+func archiveProblemsEnd(ctx context.Context, h *rig.Host) error {
+	err := eventually(ctx, "status has no problem with the complete archive", func(ctx context.Context) error {
+		s, err := readStatus(ctx, h)
+		if i := slices.IndexFunc(s.Trouble, statusLine.ofArchive); i >= 0 {
+			return errors.New(s.Trouble[i].Reason)
+		}
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("rule 10: %w", err)
+	}
+	return nil
 }
 
 var backupStart = regexp.MustCompile(`START WAL LOCATION: .* \(file (\w+)\)`)

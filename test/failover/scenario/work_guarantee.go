@@ -82,7 +82,7 @@ func (t target) awaitProtected(ctx context.Context) error {
 			return err
 		}
 		for _, line := range s.Trouble {
-			if line.Kind != "archive_fails" { // PostgreSQL tries again after a minute
+			if !line.ofArchive() { // those are checked at the end, by rule 10
 				return errors.New(line.Reason)
 			}
 		}
