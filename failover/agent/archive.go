@@ -99,7 +99,7 @@ func (k *archiveKeeper) look(ctx context.Context) (busy bool, err error) {
 		err = k.setPosition(nil)
 		k.lastError = "archive_mode is off"
 	case primary:
-		busy, err = k.asPrimary(bounded, &l, segment, mode == "on", kept)
+		busy, err = k.asPrimary(bounded, &l, state, segment, mode == "on", kept)
 	default:
 		err = errors.Join(k.followPrimary(bounded, &l, state, segment), k.archiveKept(ctx, state, segment, kept))
 	}
@@ -132,11 +132,24 @@ func (k *archiveKeeper) followPrimary(ctx context.Context, l *cluster.Local, sta
 		return fmt.Errorf("ask %s how far it has archived: %w", source.Name, err)
 	}
 	r := reader{row: textRows(results[0])[0]}
-	next := archivePosition{SystemID: state.SystemID, Timeline: state.Timeline, To: firstUnarchived(r.lsn(), slices.Concat(textRows(results[1])...), segment)}
-	if failing := r.text() == "t"; failing && known != nil && known.SystemID == next.SystemID && known.To < next.To && known.To < forkOf(state) {
-		next.To = known.To // its agent may have set older files aside
+	to := firstUnarchived(r.lsn(), slices.Concat(textRows(results[1])...), segment)
+	if failing := r.text() == "t"; failing && known != nil && known.SystemID == state.SystemID && known.To < forkOf(state) {
+		to = known.To // its agent may have set older files aside
 	}
-	return errors.Join(r.err, k.setPosition(&next))
+	return errors.Join(r.err, k.advance(state, to, segment))
+}
+
+// advance records a position on the recorded timeline. WAL that is known to be archived stays so, even if a server marks it as
+// ready again.
+func (k *archiveKeeper) advance(state *cluster.State, to cluster.LSN, segment uint64) error {
+	if known := k.position.Load(); known != nil && known.SystemID == state.SystemID {
+		if left, earlier := cluster.LeftAt(state.History, known.Timeline); earlier {
+			to = max(to, min(known.To, left-left%cluster.LSN(segment)))
+		} else if known.Timeline == state.Timeline {
+			to = max(to, known.To)
+		}
+	}
+	return k.setPosition(&archivePosition{SystemID: state.SystemID, Timeline: state.Timeline, To: to})
 }
 
 // forkOf returns where the recorded timeline begins, or 0 if that is not known.

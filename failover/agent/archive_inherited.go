@@ -21,7 +21,7 @@ const switchWait = 2 * time.Second
 
 // asPrimary gives the WAL of earlier timelines to the server's own archiver, so it works with every archive_command and
 // archive_library. inherits is false with archive_mode = always, where the server has archived as a standby too.
-func (k *archiveKeeper) asPrimary(ctx context.Context, l *cluster.Local, segment uint64, inherits bool, kept []string) (busy bool, err error) {
+func (k *archiveKeeper) asPrimary(ctx context.Context, l *cluster.Local, state *cluster.State, segment uint64, inherits bool, kept []string) (busy bool, err error) {
 	if known := k.position.Load(); known != nil && known.SystemID == l.SystemID && known.Timeline < l.Timeline {
 		if inherits {
 			if err := k.inherit(known.To, l, segment); err != nil {
@@ -31,7 +31,7 @@ func (k *archiveKeeper) asPrimary(ctx context.Context, l *cluster.Local, segment
 		k.switchDue = time.Now().Add(switchWait)
 	}
 	ready := readyFiles(k.a.dataDir())
-	err = k.setPosition(&archivePosition{SystemID: l.SystemID, Timeline: l.Timeline, To: firstUnarchived(l.End, slices.Concat(ready, kept), segment)})
+	err = k.advance(state, firstUnarchived(l.End, slices.Concat(ready, kept), segment), segment)
 	// Until the archive has a segment of the new timeline, a restore takes the old timeline's segment of the same number, which
 	// the old primary may have archived with commits that were discarded.
 	if !k.switchDue.IsZero() && time.Now().After(k.switchDue) {
@@ -81,6 +81,23 @@ func (k *archiveKeeper) inherit(from cluster.LSN, l *cluster.Local, segment uint
 		err = errors.Join(err, k.recordHole(missing[0], missing[len(missing)-1], segment))
 	}
 	return err
+}
+
+// markEarlierTimelinesDone gives a status to the segments of earlier timelines that have none, as pg_rewind leaves them. As the
+// primary, the server would archive them at its next checkpoint, including the one with WAL past the fork. inherit marks those as
+// ready that the archive needs. A failure is only logged, because it is no reason to go without a server.
+func (a *Agent) markEarlierTimelinesDone() {
+	entries, err := os.ReadDir(a.walDir())
+	timeline := a.deps.State().Timeline
+	for _, e := range entries {
+		name := e.Name()
+		if f := parseWALFile(name, 0); f.segment && f.timeline > 0 && f.timeline < timeline && !exists(a.statusFile(name, ".done")) && !exists(a.statusFile(name, ".ready")) {
+			err = errors.Join(err, os.WriteFile(a.statusFile(name, ".done"), nil, 0o600))
+		}
+	}
+	if err != nil {
+		a.log.Warn("WAL of earlier timelines may be archived again", "err", err)
+	}
 }
 
 // markReady has the archiver take a file in pg_wal, which PostgreSQL keeps until then.

@@ -129,6 +129,20 @@ func TestOldPrimaryFillsTheHole(t *testing.T) {
 	w.awaitArchived(h1, lacked)
 	h2.wait("the hole is filled", func(l *cluster.Local) bool { return problem(l, cluster.ProblemArchiveHole) == "" })
 	h1.wait("no WAL is kept", func(*cluster.Local) bool { return !exists(h1.agent.unarchived()) })
+
+	// pg_rewind has left the segment with the fork in pg_wal, where a checkpoint of a primary would find it.
+	h1.waitStreaming("h2")
+	w.do(cluster.Command{Kind: cluster.KindSetStatus, Backend: "h1", Status: cluster.StatusUp})
+	w.do(cluster.Command{Kind: cluster.KindSetRole, Backend: "h1", Role: cluster.RoleStandby})
+	w.stopFor("h1")
+	w.do(cluster.Command{Kind: cluster.KindAdvance, Phase: cluster.PhasePromote, Backend: "h1"})
+	w.adopt("h1")
+	h2.waitStreaming("h1")
+	h1.wait("the old segments are removed", func(*cluster.Local) bool {
+		w.switchWAL("h1")
+		w.exec("h1", "CHECKPOINT")
+		return !exists(filepath.Join(h1.cfg.DataDirectory, "pg_wal", discarded[0]))
+	})
 	for _, name := range discarded {
 		if exists(filepath.Join(w.dir, name)) {
 			t.Errorf("%s is past the fork, and is in the archive", name)
@@ -185,6 +199,20 @@ func TestUnarchivedBefore(t *testing.T) {
 			t.Fatalf("the files end at %v, and the last fork is at %v", next, end)
 		}
 	})
+}
+
+// TestPositionNeverGoesBack checks that WAL stays archived, except for what a fork has discarded.
+func TestPositionNeverGoesBack(t *testing.T) {
+	k := archiveKeeper{a: &Agent{files: files{dir: t.TempDir()}}}
+	first, second := &cluster.State{SystemID: 7, Timeline: 1}, &cluster.State{SystemID: 7, Timeline: 2, History: []cluster.Fork{{Timeline: 1, End: 45}}}
+	for _, step := range []struct {
+		state      *cluster.State
+		seen, want cluster.LSN
+	}{{first, 60, 60}, {first, 20, 60}, {second, 10, 40}, {second, 70, 70}, {&cluster.State{SystemID: 8, Timeline: 2}, 10, 10}} {
+		if err := k.advance(step.state, step.seen, 10); err != nil || k.position.Load().To != step.want {
+			t.Errorf("after %+v the position is %+v, %v", step, k.position.Load(), err)
+		}
+	}
 }
 
 // TestRefusals checks that a file is given up only if the archive refuses it between two successes.
