@@ -59,6 +59,7 @@ type Agent struct {
 	base                  context.Context                        // of Run, for them
 	stopped               atomic.Uint32                          // StopCause, as noteStopped writes it down
 	restoreSetting        sync.Mutex                             // held while restore_command of the running server is changed
+	suspending            sync.Mutex                             // held while archiving is suspended for a stop
 	noting                sync.Mutex
 	readOnly, remoteApply atomic.Bool // as in cluster.Local; upkeep sets them
 	readingFiles          atomic.Bool // an inspection reads the data directory, which may hang
@@ -234,9 +235,7 @@ func (a *Agent) begin() error {
 	if err := a.readNames(&known); err != nil {
 		return err
 	}
-	if err := a.replaceSuspension(""); err != nil {
-		a.log.Warn("archiving may still be suspended in postgresql.auto.conf", "err", err)
-	}
+	a.archive.load()
 	if err := a.resume(); err != nil { // its disk may be away, or read-only: no reason to end pgproxy
 		a.log.Warn("an interrupted rebuild is neither finished nor taken back yet", "err", err)
 	}

@@ -4,14 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
-
-	"github.com/jackc/pgerrcode"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -22,50 +22,63 @@ import (
 //  1. A standby's agent follows how far the primary has archived, and keeps the WAL from there on. After a promotion it gives that
 //     WAL to the server's archiver, or reports a hole (archive_inherited.go).
 //  2. The old primary's agent, if it returns, archives what its server had left (archive_kept.go).
+//
+// A file is given up only on evidence: another server has archived it, and says so in its report (cluster.Archived). That the archive
+// refuses a file proves nothing, because it may be full or have a truncated copy.
 
-// archivePosition says how far the cluster's WAL is archived.
+// archivePosition is how far the cluster's WAL is archived, as this server knows or the primary has told it. Timeline is 0 on a
+// standby that has not been told yet.
 type archivePosition struct {
-	SystemID uint64      `json:"system_id"`
-	Timeline uint32      `json:"timeline"` // of the primary that it was read from
-	To       cluster.LSN `json:"to"`       // every segment before it is archived
+	SystemID uint64 `json:"system_id"`
+	cluster.Archived
+	Own bool `json:"own,omitempty"` // this server is or was the primary of Timeline
+}
+
+// archiveReport is the part of the agent's report that is about the archive.
+type archiveReport struct {
+	archived *cluster.Archived
+	problems []cluster.LocalProblem
 }
 
 // archiveKeeper keeps the WAL archive whole across changes of the primary. Only its goroutine uses the fields that are not atomic.
 type archiveKeeper struct {
 	a *Agent
 
-	enabled  atomic.Bool                            // the server has an archive_mode other than off
-	position atomic.Pointer[archivePosition]        // nil if it is not known
-	problems atomic.Pointer[[]cluster.LocalProblem] // nil before the first look
-	// keptOf is the timeline of which this server was the primary, once all WAL that it had left is in the kept directory.
-	keptOf   atomic.Uint32
-	archived atomic.Pointer[cluster.Fork] // as cluster.Local.Archived
+	position atomic.Pointer[archivePosition] // nil while archive_mode is off or not known
+	left     atomic.Pointer[archivePosition] // of the last term as the primary, once all WAL that it left is in the kept directory
+	reported atomic.Pointer[archiveReport]
 
-	timeline      uint32 // the recorded one, as a standby has last seen it
-	timelineSince time.Time
-	switchDue     time.Time // when a new primary is to finish its first segment; zero if it has
-	refusals      refusals
-	failures      map[string]int // how often archive_command has failed for a kept file on a standby
-	triedAt       time.Time      // of the last run of archive_command on a standby
-	backlog       time.Time      // since when kept files wait
-	lastError     string         // why they do
+	promoted    time.Time            // when the server was first seen as the primary of a timeline for which it has yet to inherit
+	handingOver bool                 // the server has been replaced, and is about to know what it has left
+	wasPrimary  time.Time            // when it was last seen as the primary
+	switchDue   time.Time            // when a new primary is to finish its first segment; zero if it has
+	failedAt    map[string]time.Time // when the archive last refused each kept file
+	backlog     time.Time            // since when kept files wait
+	lastError   string               // why they do
+}
+
+// load reads what the agent of before has recorded. A record that cannot be read counts as missing.
+func (k *archiveKeeper) load() {
+	position, _ := readJSON[archivePosition](k.a.files.archivePosition())
+	left, _ := readJSON[archivePosition](k.a.files.archiveLeft())
+	k.position.Store(position)
+	k.left.Store(left)
+	k.failedAt = make(map[string]time.Time)
 }
 
 // run looks after the archive until ctx ends.
 func (k *archiveKeeper) run(ctx context.Context) {
-	position, _ := readJSON[archivePosition](k.a.files.archivePosition()) // one that cannot be read is asked for again
-	k.position.Store(position)
 	for said := ""; ; {
 		changed := k.a.deps.Changed()
-		busy, err := k.look(ctx)
+		err := k.look(ctx)
 		if text := fmt.Sprint(err); text != said && ctx.Err() == nil {
 			if said = text; err != nil {
 				k.a.log.Warn("keep the WAL archive whole", "err", err)
 			}
 		}
-		wait := upkeepEvery
-		if busy {
-			wait = lookEvery
+		wait := lookEvery
+		if !k.promoted.IsZero() || k.handingOver {
+			wait = lookInOperation
 		}
 		select {
 		case <-ctx.Done():
@@ -76,100 +89,115 @@ func (k *archiveKeeper) run(ctx context.Context) {
 	}
 }
 
-// look does what is due. It reports whether the next look should come soon.
-func (k *archiveKeeper) look(ctx context.Context) (busy bool, err error) {
-	l, state := k.a.local.Load().Local, k.a.deps.State()
-	primary := l.Server == cluster.ServerPrimary && state.Primary == l.Backend && l.Timeline == state.Timeline
-	if !primary && (l.Server != cluster.ServerStandby || l.Task != "" || state.Primary == "" || state.Primary == l.Backend) {
-		return true, nil
-	}
-	bounded, cancel := context.WithTimeout(ctx, 2*upkeepEvery)
-	defer cancel()
-	row, err := query(bounded, &k.a.session, "SELECT current_setting('archive_mode'), pg_size_bytes(current_setting('wal_segment_size'))")
-	if err != nil {
-		return false, err
-	}
-	r := reader{row: row}
-	mode, segment := r.text(), r.number()
-	k.enabled.Store(mode != "off")
-	kept, err := k.sortKept(state, segment, primary)
-	switch {
-	case err != nil:
-	case mode == "off" || !k.a.deps.Managed || k.a.deps.Disk != nil:
-		err = k.setPosition(nil)
-		k.lastError = "archive_mode is off"
-	case primary:
-		busy, err = k.asPrimary(bounded, &l, state, segment, mode == "on", kept)
-	default:
-		err = errors.Join(k.followPrimary(bounded, &l, state, segment), k.archiveKept(ctx, state, segment, kept))
-	}
-	return busy, errors.Join(err, k.findProblems(ctx, kept))
-}
-
-// followPrimary asks the primary how far it has archived, if that may have changed.
-func (k *archiveKeeper) followPrimary(ctx context.Context, l *cluster.Local, state *cluster.State, segment uint64) error {
-	known := k.position.Load()
-	current := known != nil && known.SystemID == state.SystemID && known.Timeline == state.Timeline && uint64(known.To) >= uint64(l.End)/segment*segment
-	source := state.Backend(state.Primary)
-	if k.timeline != state.Timeline {
-		k.timeline, k.timelineSince = state.Timeline, time.Now()
-	}
-	settled := known == nil || time.Since(k.timelineSince) >= switchWait // a new primary marks the WAL that it inherits first
-	if current || !settled || source.Status != cluster.StatusUp || state.Operation != nil || l.SystemID != state.SystemID {
+// look does what is due, and updates the report.
+func (k *archiveKeeper) look(ctx context.Context) error {
+	l, state, known := k.a.local.Load().Local, k.a.deps.State(), k.a.known.Load()
+	if state.Primary == "" || known.Segment == 0 {
 		return nil
 	}
-	conn, err := k.a.connectTo(ctx, source, false)
-	if err != nil {
-		return err
+	primary := l.Server == cluster.ServerPrimary && state.Primary == l.Backend && l.Timeline == state.Timeline
+	if !primary && state.Primary == l.Backend { // a fenced primary does not know yet whether there is a fork
+		return nil
 	}
-	defer closeConn(conn)
-	results, err := conn.exec(ctx, `SELECT pg_current_wal_flush_lsn(), last_failed_time > coalesce(last_archived_time, '-infinity') FROM pg_stat_archiver;
-		SELECT left(f, 24) FROM pg_ls_dir('pg_wal/archive_status', false, false) f WHERE f ~ '^[0-9A-F]{24}\.ready$' ORDER BY substr(f, 9) COLLATE "C" LIMIT 1`)
-	if pg, ok := asPgError(err); ok && pg.Code == pgerrcode.InsufficientPrivilege { // it would keep WAL for ever
-		err = errors.Join(err, k.setPosition(nil))
+	v := archiveView{state: state, segment: known.Segment, history: state.History}
+	var err error
+	if len(v.history) == 0 {
+		v.history, err = historyOf(k.a.dataDir(), state.Timeline)
 	}
-	if err != nil {
-		return fmt.Errorf("ask %s how far it has archived: %w", source.Name, err)
+	if err == nil {
+		v.kept, err = k.sortKept(v, primary)
 	}
-	r := reader{row: textRows(results[0])[0]}
-	to := firstUnarchived(r.lsn(), slices.Concat(textRows(results[1])...), segment)
-	if failing := r.text() == "t"; failing && known != nil && known.SystemID == state.SystemID && known.To < forkOf(state) {
-		to = known.To // its agent may have set older files aside
+	running := primary || l.Server == cluster.ServerStandby && l.Task == ""
+	if err == nil && running {
+		err = k.a.resumeArchiving(ctx)
 	}
-	return errors.Join(r.err, k.advance(state, to, segment))
+	switch {
+	case err != nil, !running:
+	case known.ArchiveMode == "off" || !k.a.deps.Managed:
+		err = k.setPosition(nil)
+		k.lastError = "archive_mode is off"
+	case known.ArchiveMode == "":
+	case primary:
+		err = k.asPrimary(ctx, v, &l, known.ArchiveMode == "on" && k.a.deps.Disk == nil)
+	default:
+		err = errors.Join(k.followPrimary(ctx, v, &l), k.archiveKept(ctx, v))
+	}
+	return errors.Join(err, k.publish(ctx, v, primary))
 }
 
-// advance records a position on the recorded timeline. WAL that is known to be archived stays so, even if a server marks it as
-// ready again.
-func (k *archiveKeeper) advance(state *cluster.State, to cluster.LSN, segment uint64) error {
-	if known := k.position.Load(); known != nil && known.SystemID == state.SystemID {
-		if left, earlier := cluster.LeftAt(state.History, known.Timeline); earlier {
-			to = max(to, min(known.To, left-left%cluster.LSN(segment)))
-		} else if known.Timeline == state.Timeline {
-			to = max(to, known.To)
-		}
-	}
-	return k.setPosition(&archivePosition{SystemID: state.SystemID, Timeline: state.Timeline, To: to})
+// archiveView is what one look at the archive goes by.
+type archiveView struct {
+	state   *cluster.State
+	history []cluster.Fork // of the recorded timeline
+	segment uint64         // the size of one
+	kept    []string       // the files that wait in the kept directory, oldest first
 }
 
-// forkOf returns where the recorded timeline begins, or 0 if that is not known.
-func forkOf(state *cluster.State) cluster.LSN {
-	if len(state.History) == 0 {
-		return 0
-	}
-	return state.History[len(state.History)-1].End
-}
+// floor returns the start of the segment that has a position.
+func (v archiveView) floor(at cluster.LSN) cluster.LSN { return at - at%cluster.LSN(v.segment) }
 
-// firstUnarchived returns the start of the oldest segment among the files that wait for the archive, or else of the one that is
-// being written.
-func firstUnarchived(flushed cluster.LSN, waiting []string, segment uint64) cluster.LSN {
-	first := flushed - flushed%cluster.LSN(segment)
+// firstUnarchived returns the start of the oldest segment among the files that wait for the archive, or else of the one with end.
+func (v archiveView) firstUnarchived(end cluster.LSN, waiting []string) cluster.LSN {
+	first := v.floor(end)
 	for _, name := range waiting {
-		if f := parseWALFile(name, segment); f.segment {
+		if f := parseWALFile(name, v.segment); f.segment {
 			first = min(first, f.start)
 		}
 	}
 	return first
+}
+
+// covers reports whether a server's record shows that the archive has a file. A history file is archived before the first segment
+// of its timeline. No restore needs a partial segment or a backup history file, so they count once a later primary has got past them.
+func (v archiveView) covers(a *cluster.Archived, name string) bool {
+	f := parseWALFile(name, v.segment)
+	if a == nil || a.Timeline < f.timeline {
+		return false
+	}
+	if strings.HasSuffix(name, ".history") {
+		for _, fork := range v.history {
+			if fork.Timeline < f.timeline {
+				f.start = v.floor(fork.End)
+			}
+		}
+	} else if !f.segment {
+		return a.Timeline > f.timeline && a.To > f.start
+	}
+	return a.To > f.start && (a.Timeline == f.timeline || a.From <= f.start)
+}
+
+// dropArchived removes the kept files that the archive has refused and that another server has archived. It returns the others.
+func (k *archiveKeeper) dropArchived(ctx context.Context, v archiveView) (kept []string, err error) {
+	if len(k.failedAt) == 0 {
+		return v.kept, nil
+	}
+	others := k.a.locals(ctx)
+	delete(others, k.a.deps.Backend)
+	for _, name := range v.kept {
+		_, refused := k.failedAt[name]
+		if !refused || !slices.ContainsFunc(slices.Collect(maps.Values(others)), func(l *cluster.Local) bool { return v.covers(l.Archived, name) }) {
+			kept = append(kept, name)
+			continue
+		}
+		k.a.log.Info("another server has archived a kept file", "file", name)
+		err = errors.Join(err, remove(filepath.Join(k.a.unarchived(), name)))
+	}
+	return kept, err
+}
+
+// followPrimary takes over how far the primary has archived, if that may have changed.
+func (k *archiveKeeper) followPrimary(ctx context.Context, v archiveView, l *cluster.Local) error {
+	known := k.position.Load()
+	next := archivePosition{SystemID: v.state.SystemID}
+	if known != nil && known.SystemID == next.SystemID {
+		if next = *known; known.Timeline == v.state.Timeline && known.To >= v.floor(l.End) {
+			return nil
+		}
+	}
+	if p := k.a.locals(ctx)[v.state.Primary]; p != nil && p.Archived != nil && p.Archived.Timeline == v.state.Timeline {
+		next = archivePosition{SystemID: v.state.SystemID, Archived: *p.Archived}
+	}
+	return k.setPosition(&next)
 }
 
 func (k *archiveKeeper) setPosition(p *archivePosition) error {
@@ -197,34 +225,50 @@ func (k *archiveKeeper) keepFrom() cluster.LSN {
 // backlogWait is how long kept WAL may wait before that is a problem.
 const backlogWait = 45 * time.Second
 
-// findProblems updates the problems in the agent's report.
-func (k *archiveKeeper) findProblems(ctx context.Context, kept []string) error {
-	var all []cluster.LocalProblem
+// publish updates the agent's report.
+func (k *archiveKeeper) publish(ctx context.Context, v archiveView, primary bool) error {
+	var r archiveReport
+	if primary {
+		k.wasPrimary = time.Now()
+	} else {
+		k.promoted = time.Time{}
+	}
+	p, left := k.position.Load(), k.left.Load()
+	own := p != nil && p.Own && p.SystemID == v.state.SystemID
+	k.handingOver = own && !primary && left == nil && time.Since(k.wasPrimary) < time.Minute
+	if own && (primary && p.Timeline == v.state.Timeline || !primary && left == nil) {
+		r.archived = &p.Archived
+	} else if !primary && left != nil && left.SystemID == v.state.SystemID && left.Timeline < v.state.Timeline {
+		// The directory is read again, because the record may be newer than the view.
+		kept, _ := k.sortKept(v, false)
+		end, _ := cluster.LeftAt(v.history, left.Timeline)
+		r.archived = &cluster.Archived{Timeline: left.Timeline, From: left.From, To: v.firstUnarchived(end, kept), Final: true}
+	}
 	switch {
-	case len(kept) == 0:
+	case len(v.kept) == 0:
 		k.backlog = time.Time{}
 	case k.backlog.IsZero():
 		k.backlog = time.Now()
 	case time.Since(k.backlog) >= backlogWait:
-		detail := fmt.Sprintf("files wait in %s: %s", k.a.unarchived(), k.lastError)
-		all = append(all, cluster.LocalProblem{Kind: cluster.ProblemArchiveBacklog.String(), Detail: detail})
+		detail := fmt.Sprintf("files wait in %s: %s. Remove a file there if the archive has an identical one", k.a.unarchived(), k.lastError)
+		r.problems = append(r.problems, cluster.LocalProblem{Kind: cluster.ProblemArchiveBacklog.String(), Detail: detail})
 	}
-	hole, err := k.openHole(ctx)
+	hole, err := k.openHole(ctx, v)
 	if hole != nil {
-		detail := fmt.Sprintf("this server did not have %s to %s when it had to archive them; after the backup, remove %s if this problem remains",
-			hole.First, hole.Last, k.a.files.archiveHole())
-		all = append(all, cluster.LocalProblem{Kind: cluster.ProblemArchiveHole.String(), Detail: detail})
+		detail := fmt.Sprintf("%s; after the backup, remove %s if this problem remains", hole.Text, k.a.files.archiveHole())
+		r.problems = append(r.problems, cluster.LocalProblem{Kind: cluster.ProblemArchiveHole.String(), Detail: detail})
 	}
-	k.problems.Store(&all)
+	if before := k.reported.Swap(&r); before != nil && !reflect.DeepEqual(*before, r) {
+		k.a.deps.Nudge()
+	}
 	return err
 }
 
-// report adds what the leader and other agents are to know.
+// report adds what the leader and the other agents are to know.
 func (k *archiveKeeper) report(l *cluster.Local) {
-	if found := k.problems.Load(); found != nil {
-		l.Problems = append(slices.Clip(l.Problems), *found...)
+	if r := k.reported.Load(); r != nil {
+		l.Archived, l.Problems = r.archived, append(slices.Clip(l.Problems), r.problems...)
 	}
-	l.Archived = k.archived.Load()
 }
 
 func (a *Agent) walDir() string { return filepath.Join(a.dataDir(), "pg_wal") }

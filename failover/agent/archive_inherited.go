@@ -2,10 +2,12 @@ package agent
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -16,33 +18,65 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// switchWait is how long after its promotion a primary finishes its first segment. Its standbys connect first.
-const switchWait = 2 * time.Second
+const (
+	// switchWait is how long after its promotion a primary finishes its first segment. Its standbys connect first.
+	switchWait = 2 * time.Second
+	// finalWait is how long a new primary waits to hear what exactly the old one has left. The old primary's slot keeps the WAL.
+	finalWait = 3 * time.Second
+)
 
 // asPrimary gives the WAL of earlier timelines to the server's own archiver, so it works with every archive_command and
-// archive_library. inherits is false with archive_mode = always, where the server has archived as a standby too.
-func (k *archiveKeeper) asPrimary(ctx context.Context, l *cluster.Local, state *cluster.State, segment uint64, inherits bool, kept []string) (busy bool, err error) {
-	if known := k.position.Load(); known != nil && known.SystemID == l.SystemID && known.Timeline < l.Timeline {
-		if inherits {
-			if err := k.inherit(known.To, l, segment); err != nil {
-				return false, err
-			}
+// archive_library. inherits is false with archive_mode = always, where the server has archived as a standby too, and on a shared disk,
+// which brings the status of the WAL with it.
+func (k *archiveKeeper) asPrimary(ctx context.Context, v archiveView, l *cluster.Local, inherits bool) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*upkeepEvery)
+	defer cancel()
+	next := archivePosition{SystemID: l.SystemID, Own: true, Archived: cluster.Archived{Timeline: l.Timeline, From: math.MaxUint64}}
+	switch known := k.position.Load(); {
+	case known == nil || known.SystemID != l.SystemID || known.Timeline > l.Timeline:
+	case known.Timeline == l.Timeline:
+		next.Archived = known.Archived
+	case inherits && len(v.history) > 0:
+		from, final := k.leftByLastPrimary(ctx, v, known.Archived)
+		if k.promoted = cmp.Or(k.promoted, time.Now()); !final && time.Since(k.promoted) < finalWait {
+			return nil
 		}
-		k.switchDue = time.Now().Add(switchWait)
+		if next.From, next.To, err = k.inherit(v, from); err != nil {
+			return err
+		}
+		k.promoted, k.switchDue = time.Time{}, time.Now().Add(switchWait)
+	}
+	if k.left.Swap(nil) != nil {
+		err = remove(k.a.files.archiveLeft())
 	}
 	ready := readyFiles(k.a.dataDir())
-	err = k.advance(state, firstUnarchived(l.End, slices.Concat(ready, kept), segment), segment)
+	next.To = max(next.To, v.firstUnarchived(l.End, slices.Concat(ready, v.kept))) // PostgreSQL may mark archived WAL again
+	err = errors.Join(err, k.setPosition(&next))
 	// Until the archive has a segment of the new timeline, a restore takes the old timeline's segment of the same number, which
 	// the old primary may have archived with commits that were discarded.
 	if !k.switchDue.IsZero() && time.Now().After(k.switchDue) {
 		k.switchDue, err = time.Time{}, errors.Join(err, k.switchSegment(ctx))
 	}
-	inherited := slices.DeleteFunc(ready, func(name string) bool { return parseWALFile(name, segment).timeline >= l.Timeline })
-	if len(inherited)+len(kept) == 0 {
-		k.refusals = refusals{}
-		return !k.switchDue.IsZero(), err
+	inherited := slices.DeleteFunc(ready, func(name string) bool { return parseWALFile(name, v.segment).timeline >= l.Timeline })
+	if len(inherited)+len(v.kept) == 0 {
+		clear(k.failedAt)
+		return err
 	}
-	return true, errors.Join(err, k.tendArchiver(ctx, inherited, kept))
+	return errors.Join(err, k.tendArchiver(ctx, v, inherited))
+}
+
+// leftByLastPrimary returns the best record of what earlier primaries have archived, and whether it is useless to wait for a better one.
+func (k *archiveKeeper) leftByLastPrimary(ctx context.Context, v archiveView, known cluster.Archived) (best cluster.Archived, final bool) {
+	best, final = known, true
+	last := v.history[len(v.history)-1].Timeline
+	for _, l := range k.a.locals(ctx) {
+		if a := l.Archived; a != nil && a.Timeline == last {
+			if final = a.Final; best.Timeline < last || a.To > best.To {
+				best = *a
+			}
+		}
+	}
+	return best, final
 }
 
 // unarchivedBefore returns the files that a restore needs to get from a position to the start of a timeline.
@@ -61,26 +95,39 @@ func unarchivedBefore(from cluster.LSN, history []cluster.Fork, timeline uint32,
 	}
 }
 
-// inherit marks the WAL as ready that the last primary may not have archived. It records a hole if some of it is gone.
-func (k *archiveKeeper) inherit(from cluster.LSN, l *cluster.Local, segment uint64) error {
+// inherit marks the WAL as ready that earlier primaries may not have archived, and records a hole if some of it is gone. It returns
+// from where on this server archives all WAL itself, and up to where it has nothing to archive.
+func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to cluster.LSN, err error) {
+	last := v.history[len(v.history)-1]
+	left, earlier := cluster.LeftAt(v.history, known.Timeline)
+	if !earlier {
+		if v.state.Format >= cluster.FourthRelease { // the agents of earlier releases never tell
+			err = k.recordHole("it is not known how far the last primary had archived", walFileName(last.Timeline, uint64(last.End)/v.segment-1, v.segment))
+		}
+		return v.floor(last.End), v.floor(last.End), err
+	}
+	to = min(known.To, v.floor(left))
+	from = to
 	var missing []string
-	names := unarchivedBefore(from, l.History, l.Timeline, segment)
+	names := unarchivedBefore(to, v.history, v.state.Timeline, v.segment)
 	for _, name := range names {
-		if !exists(filepath.Join(k.a.walDir(), name)) {
-			missing = append(missing, name)
-		} else if err := k.markReady(name); err != nil {
-			return err
+		switch {
+		case slices.Contains(v.kept, name):
+		case exists(filepath.Join(k.a.walDir(), name)):
+			err = errors.Join(err, k.markReady(name))
+		default:
+			missing, from = append(missing, name), max(from, parseWALFile(name, v.segment).start+cluster.LSN(v.segment))
 		}
 	}
-	if len(names) == 0 {
-		return nil
+	if len(names) > 0 {
+		k.a.log.Info("archive the WAL that the last primary may not have archived", "first", names[0], "files", len(names), "missing", len(missing))
+		err = errors.Join(err, syncDir(filepath.Dir(k.a.statusFile("", ".ready"))), k.wakeArchiver())
 	}
-	k.a.log.Info("archive the WAL that the last primary may not have archived", "first", names[0], "files", len(names), "missing", len(missing))
-	err := errors.Join(syncDir(filepath.Dir(k.a.statusFile("", ".ready"))), k.wakeArchiver())
 	if len(missing) > 0 {
-		err = errors.Join(err, k.recordHole(missing[0], missing[len(missing)-1], segment))
+		text := fmt.Sprintf("this server did not have %s to %s when it had to archive them", missing[0], missing[len(missing)-1])
+		err = errors.Join(err, k.recordHole(text, missing[0], missing[len(missing)-1]))
 	}
-	return err
+	return from, to, err
 }
 
 // markEarlierTimelinesDone gives a status to the segments of earlier timelines that have none, as pg_rewind leaves them. As the
@@ -124,70 +171,38 @@ func (k *archiveKeeper) switchSegment(ctx context.Context) error {
 		return err
 	}
 	defer closeConn(conn)
-	_, err = queryRows(ctx, conn, "SELECT pg_logical_emit_message(false, 'pgproxy', ''); SELECT pg_switch_wal()") // an empty segment is not switched
+	_, err = queryRows(ctx, conn, "SELECT pg_switch_wal()")
 	return err
 }
 
-// refusals tells a file that the archive has already from an archive that fails. The last primary may have archived an inherited
-// file, and many commands then fail for ever, including the example in PostgreSQL's manual. So a file that fails is set aside, and
-// tried once more right after another file has succeeded. If it fails again, and another file succeeds right after that, the
-// archive has it.
-type refusals struct {
-	failedAt time.Time // when a file was last set aside; zero if none waits for a success
-	trial    string    // the file that is being tried once more
-}
-
-// confirmWait bounds how long after a file's second failure the success of another file must come.
-const confirmWait = 20 * time.Second
-
-// next returns the kept file to give to the archiver now, and the one that the archive has already. Either may be "".
-func (r *refusals) next(kept []string, archivedAt time.Time, inheritedWait bool) (offer, drop string) {
-	switch {
-	case len(kept) == 0, !r.failedAt.IsZero() && !archivedAt.After(r.failedAt):
-		return "", ""
-	case slices.Contains(kept, r.trial) && archivedAt.Sub(r.failedAt) < confirmWait:
-		drop, r.trial = r.trial, ""
-		return "", drop
-	case inheritedWait:
-		return "", ""
-	}
-	r.failedAt, r.trial = time.Time{}, kept[0]
-	return kept[0], ""
-}
-
-// tendArchiver keeps inherited files from blocking the archiver, and gives it the kept files, one at a time.
-func (k *archiveKeeper) tendArchiver(ctx context.Context, inherited, kept []string) error {
-	row, err := query(ctx, &k.a.session, `SELECT last_failed_wal, (extract(epoch FROM last_failed_time) * 1e6)::bigint,
-		(extract(epoch FROM last_archived_time) * 1e6)::bigint FROM pg_stat_archiver`)
+// tendArchiver sets an inherited file aside when the archive refuses it, and gives the archiver the kept files, one at a time. The
+// last primary may have archived such a file, and many commands then fail for ever, which would block all later WAL.
+func (k *archiveKeeper) tendArchiver(ctx context.Context, v archiveView, inherited []string) error {
+	row, err := query(ctx, &k.a.session, `SELECT last_failed_wal, (extract(epoch FROM last_failed_time) * 1e6)::bigint FROM pg_stat_archiver`)
 	if err != nil {
 		return fmt.Errorf("look at the archiver: %w", err)
 	}
 	r := reader{row: row}
-	failed, failedAt, archivedAt := r.text(), time.UnixMicro(int64(r.number())), time.UnixMicro(int64(r.number()))
-	if marked, err := os.Stat(k.a.statusFile(failed, ".ready")); err == nil && slices.Contains(inherited, failed) && failedAt.After(marked.ModTime()) {
-		k.refusals.failedAt, k.lastError = failedAt, "the archiver fails, and the server log says why"
-		return k.setAside(ctx, failed)
+	failed, failedAt := r.text(), time.UnixMicro(int64(r.number()))
+	marked, err := os.Stat(k.a.statusFile(failed, ".ready"))
+	failing := err == nil && failedAt.After(marked.ModTime())
+	if failing {
+		k.lastError = "the archiver fails, and the server log says why"
 	}
-	offer, drop := k.refusals.next(kept, archivedAt, len(inherited) > 0)
-	switch {
-	case drop != "":
-		k.a.log.Info("the archive refuses a file and takes others, so it has that file already", "file", drop)
-		return remove(filepath.Join(k.a.unarchived(), drop))
-	case offer != "":
-		return k.offer(offer)
+	if failing && slices.Contains(inherited, failed) {
+		k.failedAt[failed] = time.Now()
+		return errors.Join(k.a.keep([]string{failed}, v.segment), k.wakeArchiver())
 	}
-	return r.err
+	kept, err := k.dropArchived(ctx, v)
+	if i := k.nextDue(kept); i >= 0 && !failing && len(inherited) == 0 {
+		err = errors.Join(err, k.offer(kept[i]))
+	}
+	return errors.Join(err, r.err)
 }
 
-// setAside moves a file out of the archiver's way, and makes sure that the archiver has another one to try.
-func (k *archiveKeeper) setAside(ctx context.Context, name string) error {
-	if err := k.a.keep([]string{name}, uint64(fileSize(filepath.Join(k.a.walDir(), name)))); err != nil {
-		return err
-	}
-	if len(readyFiles(k.a.dataDir())) == 0 {
-		return k.switchSegment(ctx)
-	}
-	return k.wakeArchiver()
+// nextDue returns the index of the first kept file that the archive has not refused lately, or -1.
+func (k *archiveKeeper) nextDue(kept []string) int {
+	return slices.IndexFunc(kept, func(name string) bool { return time.Since(k.failedAt[name]) >= archiveEvery })
 }
 
 // offer moves a kept file into pg_wal for the archiver. It is marked first, so that no checkpoint removes it.
@@ -208,31 +223,29 @@ func (k *archiveKeeper) offer(name string) error {
 
 // archiveHole is WAL that may be missing from the archive.
 type archiveHole struct {
-	First string       `json:"first"`
-	Last  string       `json:"last"`
-	End   cluster.Fork `json:"end"` // of Last
-	At    time.Time    `json:"at"`
+	Text  string    `json:"text"`
+	Files []string  `json:"files"` // the first and last of each gap
+	At    time.Time `json:"at"`
 }
 
-func (k *archiveKeeper) recordHole(first, last string, segment uint64) error {
-	f := parseWALFile(last, segment)
-	hole := archiveHole{First: first, Last: last, End: cluster.Fork{Timeline: f.timeline, End: f.start + cluster.LSN(segment)}, At: time.Now()}
+func (k *archiveKeeper) recordHole(text string, files ...string) error {
+	hole := archiveHole{Text: text, Files: files, At: time.Now()}
 	if earlier, _ := readJSON[archiveHole](k.a.files.archiveHole()); earlier != nil {
-		hole.First, hole.End = earlier.First, cluster.Fork{} // no single server can fill both
+		hole.Files = slices.Concat(earlier.Files, files)
 	}
 	return writeJSON(k.a.files.archiveHole(), hole)
 }
 
-// openHole returns the recorded hole, or nil. The record is removed when the primary of that time has returned and archived the
-// WAL, or when this server has had a base backup since.
-func (k *archiveKeeper) openHole(ctx context.Context) (*archiveHole, error) {
+// openHole returns the recorded hole, or nil. The record is removed when an earlier primary has returned and archived the WAL, or
+// when this server has had a base backup since.
+func (k *archiveKeeper) openHole(ctx context.Context, v archiveView) (*archiveHole, error) {
 	hole, err := readJSON[archiveHole](k.a.files.archiveHole())
 	if hole == nil {
 		return nil, err
 	}
 	closed := k.backedUpSince(hole.At)
-	for _, l := range k.a.locals(ctx) {
-		closed = closed || l.Archived != nil && l.Archived.Timeline == hole.End.Timeline && l.Archived.End >= hole.End.End
+	for backend, l := range k.a.locals(ctx) {
+		closed = closed || backend != k.a.deps.Backend && !slices.ContainsFunc(hole.Files, func(name string) bool { return !v.covers(l.Archived, name) })
 	}
 	if closed {
 		return nil, remove(k.a.files.archiveHole())

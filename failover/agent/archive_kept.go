@@ -26,8 +26,8 @@ const unarchivedSuffix = ".pgproxy-archive"
 const (
 	// archiveTimeout bounds one run of archive_command.
 	archiveTimeout = 5 * time.Minute
-	// archiveEvery is the pause after a failure.
-	archiveEvery = 10 * time.Second
+	// archiveEvery is the pause before a file that the archive has refused is tried again.
+	archiveEvery = 15 * time.Second
 )
 
 // keepUnarchived copies the WAL that a stopped former primary has yet to archive. A failure is only logged, so that a full disk
@@ -35,7 +35,7 @@ const (
 func (a *Agent) keepUnarchived(ctx context.Context) {
 	dir := a.dataDir()
 	ready := readyFiles(dir)
-	if a.files.marked(dir) || isCopy(dir) || len(ready) == 0 && !a.archive.enabled.Load() { // the files may be its source's
+	if a.files.marked(dir) || isCopy(dir) || len(ready) == 0 && a.archive.position.Load() == nil { // the files may be its source's
 		return
 	}
 	c, err := a.readControl(ctx)
@@ -49,7 +49,14 @@ func (a *Agent) keepUnarchived(ctx context.Context) {
 		a.log.Error("log that is not archived yet is lost to the archive", "first", ready[0], "files", len(ready), "err", err)
 		return
 	}
-	a.archive.keptOf.Store(c.timeline)
+	left := archivePosition{SystemID: c.systemID, Archived: cluster.Archived{Timeline: c.timeline, From: math.MaxUint64}}
+	if p := a.archive.position.Load(); p != nil && p.Own && p.SystemID == c.systemID && p.Timeline == c.timeline {
+		left.From = p.From
+	}
+	a.archive.left.Store(&left)
+	if err := writeJSON(a.files.archiveLeft(), left); err != nil {
+		a.log.Warn("what this server has archived is forgotten when pgproxy is restarted", "err", err)
+	}
 	if len(ready) > 0 {
 		a.log.Info("log that is not archived yet is kept", "in", a.unarchived(), "files", len(ready))
 	}
@@ -115,89 +122,73 @@ func (f walFile) onHistory(history []cluster.Fork, segment uint64) bool {
 }
 
 // sortKept returns the kept files that are to be archived, oldest first, and removes those that the cluster has discarded. The
-// State must have a primary. While the fork is not known, no file is returned.
-func (k *archiveKeeper) sortKept(state *cluster.State, segment uint64, primary bool) (kept []string, err error) {
-	keptOf, dir := k.keptOf.Load(), k.a.unarchived() // in this order: the timeline is set when the files are there
+// State must have a primary.
+func (k *archiveKeeper) sortKept(v archiveView, primary bool) (kept []string, err error) {
+	dir := k.a.unarchived()
 	entries, err := os.ReadDir(dir)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
 		return nil, fmt.Errorf("list the WAL that is kept for the archive: %w", err)
 	}
-	history, err := historyOf(k.a.dataDir(), state.Timeline)
-	if len(state.History) > 0 {
-		history = state.History
-	}
-	if err != nil || len(history) == 0 && state.Timeline > 1 {
-		return nil, err
+	if len(v.history) == 0 && v.state.Timeline > 1 {
+		return nil, errors.New("the kept WAL waits, because it is not known where its timeline was left")
 	}
 	for _, e := range entries {
-		switch f := parseWALFile(e.Name(), segment); {
+		switch f := parseWALFile(e.Name(), v.segment); {
 		case strings.HasSuffix(e.Name(), ".tmp") || f.timeline == 0:
-		case f.onHistory(history, segment), primary && f.timeline == state.Timeline:
+		case f.onHistory(v.history, v.segment), primary && f.timeline == v.state.Timeline:
 			kept = append(kept, e.Name())
 		default:
 			k.a.log.Info("WAL past the fork is not archived", "file", e.Name())
 			err = errors.Join(err, remove(filepath.Join(dir, e.Name())))
 		}
 	}
-	if keptOf != 0 && keptOf < state.Timeline {
-		k.archived.Store(&cluster.Fork{Timeline: keptOf, End: firstUnarchived(math.MaxUint64, kept, segment)})
-	} else if primary {
-		k.keptOf.Store(0)
-	}
-	if len(kept) == 0 {
-		_ = os.Remove(dir) // it may not be there, or have files of others
+	if len(entries) == 0 && k.a.local.Load().Task == "" { // a step may be about to fill it
+		_ = os.Remove(dir)
 	}
 	return kept, err
 }
 
-// archiveKept runs archive_command on a standby. A file that it refuses twice is given up if the primary has archived it.
-func (k *archiveKeeper) archiveKept(ctx context.Context, state *cluster.State, segment uint64, kept []string) error {
-	if len(kept) == 0 || time.Since(k.triedAt) < archiveEvery {
-		return nil
+// archiveKept runs archive_command on a standby for the kept files that are due.
+func (k *archiveKeeper) archiveKept(ctx context.Context, v archiveView) error {
+	kept, err := k.dropArchived(ctx, v)
+	if len(kept) == 0 {
+		clear(k.failedAt)
 	}
-	defer func() { k.triedAt = time.Now() }()
-	row, err := query(ctx, &k.a.session, "SHOW archive_command")
+	i := k.nextDue(kept)
+	if i < 0 || err != nil {
+		return err
+	}
+	bounded, cancel := context.WithTimeout(ctx, upkeepEvery)
+	defer cancel()
+	row, err := query(bounded, &k.a.session, "SHOW archive_command")
 	if err != nil {
 		return fmt.Errorf("archive kept WAL: %w", err)
 	}
-	failures, first := make(map[string]int), error(nil)
-	for _, name := range kept {
-		if l := k.a.local.Load(); l.Server != cluster.ServerStandby || l.Task != "" {
-			break
-		}
-		path := filepath.Join(k.a.unarchived(), name)
-		switch err = k.runCommand(ctx, row[0], name, segment); {
-		case err == nil:
-			k.a.log.Info("kept WAL is archived", "file", name)
-		case k.failures[name] > 0 && k.primaryHasArchived(state, segment):
-			k.a.log.Info("the archive refuses a kept file that the primary has archived", "file", name)
-		default:
-			if failures[name] = k.failures[name] + 1; first == nil {
-				first, k.lastError = fmt.Errorf("%s is not archived yet: %w", path, err), err.Error()
+	// The report has to follow, because the new primary goes by it.
+	for began := time.Now(); i >= 0 && time.Since(began) < lookEvery; i = k.nextDue(kept) {
+		name := kept[i]
+		if err := k.runCommand(ctx, row[0], name); err != nil {
+			if k.failedAt[name] = time.Now(); err.Error() != k.lastError && i == 0 {
+				k.lastError = err.Error()
+				k.a.log.Warn("kept WAL is not archived yet", "file", name, "err", err)
 			}
 			continue
 		}
-		if err := remove(path); err != nil {
+		k.a.log.Info("kept WAL is archived", "file", name)
+		if err := remove(filepath.Join(k.a.unarchived(), name)); err != nil {
 			return err
 		}
+		kept = slices.Delete(kept, i, i+1)
 	}
-	k.failures = failures
-	return first
-}
-
-// primaryHasArchived reports whether the primary has archived all WAL of earlier timelines. Only from FourthRelease on does its
-// agent see to that, or report a hole.
-func (k *archiveKeeper) primaryHasArchived(state *cluster.State, segment uint64) bool {
-	p := k.position.Load()
-	return state.Format >= cluster.FourthRelease && p != nil && p.Timeline == state.Timeline && forkOf(state) > 0 && p.To >= forkOf(state)-forkOf(state)%cluster.LSN(segment) &&
-		!slices.ContainsFunc(state.Problems, func(p cluster.Problem) bool {
-			return p.Kind == cluster.ProblemArchiveHole || p.Kind == cluster.ProblemArchiveBacklog && p.Backend == state.Primary
-		})
+	return nil
 }
 
 // runCommand runs archive_command as PostgreSQL would: in the data directory, with the file in pg_wal and marked as ready
 // (PostgreSQL manual, "Continuous Archiving").
-func (k *archiveKeeper) runCommand(ctx context.Context, command, name string, segment uint64) (err error) {
+func (k *archiveKeeper) runCommand(ctx context.Context, command, name string) (err error) {
 	if command == "" || command == "(disabled)" {
 		return errors.New("there is no archive_command, and the agent cannot use an archive_library")
 	}
@@ -222,7 +213,7 @@ func (k *archiveKeeper) runCommand(ctx context.Context, command, name string, se
 		return err
 	}
 	if !bytes.Equal(before, pageHeaderOf(file)) { // a standby recycles old segments whatever their status
-		return k.recordHole(name, name, segment)
+		return k.recordHole(name+" was overwritten while it was being archived", name)
 	}
 	return nil
 }

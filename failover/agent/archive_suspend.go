@@ -2,64 +2,94 @@ package agent
 
 import (
 	"context"
-	"errors"
-	"io/fs"
-	"os"
+	"fmt"
 	"path/filepath"
-	"strings"
-	"syscall"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// suspendMark ends the lines of postgresql.auto.conf that suspend archiving.
-const suspendMark = " # by pgproxy, until the server has stopped\n"
-
-// suspendWait bounds how long a server may take to load those lines.
+// suspendWait bounds how long a server may take to suspend archiving.
 const suspendWait = 500 * time.Millisecond
+
+// suspension is what postgresql.auto.conf had for the settings that the agent has emptied.
+type suspension map[string]archiveSetting
 
 // stopReplaced stops a primary that has been replaced, or may be. PostgreSQL archives its last segment when it shuts down, and
 // that may have WAL past the fork. So archiving is suspended first, if the server can be told; keepUnarchived takes care of the rest.
 func (a *Agent) stopReplaced(ctx context.Context) error {
-	pid, err := postmaster(a.dataDir())
-	if err != nil || pid == 0 || !a.archive.enabled.Load() {
+	if a.archive.position.Load() == nil || a.deps.Disk != nil || a.local.Load().Server != cluster.ServerPrimary {
 		return a.stopHard(ctx)
 	}
-	lines := "archive_command = ''" + suspendMark
-	if a.known.Load().Version >= 150000 {
-		lines += "archive_library = ''" + suspendMark
-	}
-	bounded, cancel := context.WithTimeout(ctx, suspendWait)
-	defer cancel()
-	if err = a.replaceSuspension(lines); err == nil {
-		err = pollUntil(bounded, func() (bool, error) {
-			row, err := query(bounded, &a.session, "SHOW archive_command")
-			return err == nil && row[0] == "", err
-		})
-	}
-	if err != nil {
+	a.suspending.Lock()
+	defer a.suspending.Unlock()
+	if err := a.suspendArchiving(ctx); err != nil {
 		a.log.Warn("the server may archive WAL past the fork while it shuts down", "err", err)
 	}
-	return errors.Join(a.stopHard(ctx), a.replaceSuspension(""))
+	if err := a.stopHard(ctx); err != nil {
+		return err
+	}
+	return a.endSuspension(func(set []setting, reset ...string) error { return writeSettings(a.dataDir(), set, reset...) })
 }
 
-// replaceSuspension replaces the marked lines of postgresql.auto.conf, and has a running server reload it if that was a change.
-func (a *Agent) replaceSuspension(lines string) error {
-	path := filepath.Join(a.dataDir(), "postgresql.auto.conf")
-	content, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) || err == nil && lines == "" && !strings.Contains(string(content), suspendMark) {
-		return nil
+func (a *Agent) suspendArchiving(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, suspendWait)
+	defer cancel()
+	empty := []setting{{"archive_command", ""}}
+	if a.known.Load().Version >= 150000 {
+		empty = append(empty, setting{"archive_library", ""})
 	}
-	var next strings.Builder
-	for line := range strings.Lines(string(content)) {
-		if !strings.HasSuffix(line, suspendMark) {
-			next.WriteString(strings.TrimSuffix(line, "\n") + "\n")
+	if !exists(a.files.suspension()) {
+		altered, err := readSettings(filepath.Join(a.dataDir(), "postgresql.auto.conf"))
+		if err != nil {
+			return err
+		}
+		was := make(suspension)
+		for _, s := range empty {
+			value, set := altered[s.name]
+			was[s.name] = archiveSetting{set, value}
+		}
+		if err := writeJSON(a.files.suspension(), was); err != nil {
+			return err
 		}
 	}
-	if err == nil {
-		err = writeFile(path, []byte(next.String()+lines))
+	if err := a.alterSystem(ctx, empty); err != nil {
+		return err
 	}
-	if pid, _ := postmaster(a.dataDir()); err == nil && pid != 0 {
-		err = signal(pid, syscall.SIGHUP)
+	return pollUntil(ctx, func() (bool, error) {
+		row, err := query(ctx, &a.session, "SHOW archive_command")
+		return err == nil && row[0] == "", err
+	})
+}
+
+// resumeArchiving ends a suspension that has outlasted its stop, on the running server.
+func (a *Agent) resumeArchiving(ctx context.Context) error {
+	if !a.suspending.TryLock() {
+		return nil
 	}
-	return err
+	defer a.suspending.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, settingWait)
+	defer cancel()
+	return a.endSuspension(func(set []setting, reset ...string) error { return a.alterSystem(ctx, set, reset...) })
+}
+
+// endSuspension has change restore the settings, if they were emptied.
+func (a *Agent) endSuspension(change func(set []setting, reset ...string) error) error {
+	was, err := readJSON[suspension](a.files.suspension())
+	if was == nil {
+		return err
+	}
+	var set []setting
+	var reset []string
+	for name, s := range *was {
+		if s.Set {
+			set = append(set, setting{name, s.Value})
+		} else {
+			reset = append(reset, name)
+		}
+	}
+	if err := change(set, reset...); err != nil {
+		return fmt.Errorf("restore archive_command: %w", err)
+	}
+	return remove(a.files.suspension())
 }

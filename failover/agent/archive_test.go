@@ -1,13 +1,13 @@
 package agent
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"pgregory.net/rapid"
 
@@ -28,7 +28,10 @@ func newArchiveWorld(t *testing.T) archiveWorld {
 	w := archiveWorld{newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"archive_mode": "on", "archive_command": command, "wal_keep_size": "0"}}), dir}
 	w.hosts["h2"].waitStreaming("h1")
 	w.exec("h1", "CREATE TABLE t (i int)")
-	w.hosts["h2"].wait("the archive's position is known", func(*cluster.Local) bool { return w.hosts["h2"].agent.archive.position.Load() != nil })
+	w.hosts["h2"].wait("the archive's position is known", func(*cluster.Local) bool {
+		p := w.hosts["h2"].agent.archive.position.Load()
+		return p != nil && p.Timeline == 1
+	})
 	return w
 }
 
@@ -75,25 +78,30 @@ func (w archiveWorld) loseH1() {
 	h1.killServer(w.t)
 }
 
-// TestNewPrimaryArchivesTheRest loses a primary for good, with segments that it has archived unknown to the standby, and others
-// that it has not archived.
+// TestNewPrimaryArchivesTheRest loses a primary that has left segments unarchived, and has archived one at the last moment. The
+// archive refuses that one, which blocks no other file. It is kept until the old primary returns and says that it is archived.
 func TestNewPrimaryArchivesTheRest(t *testing.T) {
 	w := newArchiveWorld(t)
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
 	w.outage(true)
 	names := []string{w.switchWAL("h1"), w.switchWAL("h1"), w.switchWAL("h1")}
 	w.loseH1()
-	if err := copyToDisk(filepath.Join(h1.cfg.DataDirectory, "pg_wal", names[0]), filepath.Join(w.dir, names[0])); err != nil {
+	err := copyToDisk(filepath.Join(h1.agent.walDir(), names[0]), filepath.Join(w.dir, names[0]))
+	if err = errors.Join(err, os.Rename(h1.agent.statusFile(names[0], ".ready"), h1.agent.statusFile(names[0], ".done"))); err != nil {
 		t.Fatal(err)
 	}
 	w.outage(false)
 	w.failover("h2")
 	w.awaitArchived(h2, append(names, w.value("h2", "SELECT pg_walfile_name(pg_current_wal_lsn())"))...)
-	l := h2.wait("the duplicate is given up", func(*cluster.Local) bool {
-		return len(readyFiles(h2.cfg.DataDirectory)) == 0 && !exists(h2.agent.unarchived()) && h2.agent.archive.position.Load().To > forkOf(w.log.State())
-	})
-	if hole := problem(l, cluster.ProblemArchiveHole); hole != "" {
-		t.Errorf("the agent reports a hole: %s", hole)
+	l := h2.wait("the refused file is kept", func(*cluster.Local) bool { return exists(filepath.Join(h2.agent.unarchived(), names[0])) })
+	if refused := parseWALFile(names[0], h2.agent.known.Load().Segment).start; l.Archived.To > refused || len(l.Problems) > 0 {
+		t.Errorf("%s is not known to be archived, and the agent reports %+v and %+v", names[0], *l.Archived, l.Problems)
+	}
+	h1.run()
+	for _, h := range w.hosts {
+		h.wait("no WAL is kept", func(l *cluster.Local) bool {
+			return l.Archived != nil && l.Archived.To >= w.log.State().History[0].End&^(1<<24-1) && !exists(h.agent.unarchived())
+		})
 	}
 }
 
@@ -156,7 +164,7 @@ func TestFencedPrimaryArchivesLater(t *testing.T) {
 	pgtest.Long(t)
 	w := newArchiveWorld(t)
 	h1 := w.hosts["h1"]
-	h1.wait("archive_mode is known", func(*cluster.Local) bool { return h1.agent.archive.enabled.Load() })
+	h1.wait("archive_mode is known", func(*cluster.Local) bool { return h1.agent.archive.position.Load() != nil })
 	h1.remembered()
 	w.exec("h1", "INSERT INTO t VALUES (1)")
 	last := w.value("h1", "SELECT pg_walfile_name(pg_current_wal_lsn())")
@@ -201,40 +209,43 @@ func TestUnarchivedBefore(t *testing.T) {
 	})
 }
 
-// TestPositionNeverGoesBack checks that WAL stays archived, except for what a fork has discarded.
-func TestPositionNeverGoesBack(t *testing.T) {
-	k := archiveKeeper{a: &Agent{files: files{dir: t.TempDir()}}}
-	first, second := &cluster.State{SystemID: 7, Timeline: 1}, &cluster.State{SystemID: 7, Timeline: 2, History: []cluster.Fork{{Timeline: 1, End: 45}}}
-	for _, step := range []struct {
-		state      *cluster.State
-		seen, want cluster.LSN
-	}{{first, 60, 60}, {first, 20, 60}, {second, 10, 40}, {second, 70, 70}, {&cluster.State{SystemID: 8, Timeline: 2}, 10, 10}} {
-		if err := k.advance(step.state, step.seen, 10); err != nil || k.position.Load().To != step.want {
-			t.Errorf("after %+v the position is %+v, %v", step, k.position.Load(), err)
+// TestCovers checks which files a server's record proves to be archived.
+func TestCovers(t *testing.T) {
+	const segment = 1 << 24
+	v := archiveView{segment: segment, history: []cluster.Fork{{Timeline: 1, End: 5*segment + 9}, {Timeline: 2, End: 9*segment + 9}}}
+	second := &cluster.Archived{Timeline: 2, From: 4 * segment, To: 7 * segment}
+	for name, want := range map[string]bool{
+		walFileName(1, 3, segment):              false, // before what it has inherited
+		walFileName(1, 4, segment):              true,
+		walFileName(2, 6, segment):              true,
+		walFileName(2, 7, segment):              false,
+		walFileName(3, 6, segment):              false,
+		"00000002.history":                      true,
+		"00000003.history":                      false,
+		walFileName(1, 5, segment) + ".partial": true,
+		walFileName(2, 5, segment) + ".partial": false,
+	} {
+		if got := v.covers(second, name); got != want || v.covers(nil, name) {
+			t.Errorf("%s is covered: %t", name, got)
 		}
 	}
 }
 
-// TestRefusals checks that a file is given up only if the archive refuses it between two successes.
-func TestRefusals(t *testing.T) {
-	at := func(second int) time.Time { return time.Unix(int64(second), 0) }
-	kept, r := []string{"a", "b"}, refusals{failedAt: at(10)}
-	var got []string
-	step := func(archivedAt int) {
-		offer, drop := r.next(kept, at(archivedAt), false)
-		got = append(got, offer+"/"+drop)
-	}
-	step(5)  // the archive has taken nothing since
-	step(11) // it has: a is tried again
-	r.failedAt = at(12)
-	step(11)
-	step(500) // that was an outage, so it proves nothing
-	r.failedAt = at(501)
-	step(502)
-	kept = kept[1:]
-	step(502)
-	if want := "/ a/ / a/ /a b/"; strings.Join(got, " ") != want {
-		t.Errorf("offered/dropped: %q, want %q", got, want)
+// TestSwitchoverArchivesNothingTwice switches over while the primary has just archived several segments.
+func TestSwitchoverArchivesNothingTwice(t *testing.T) {
+	pgtest.Long(t)
+	w := newArchiveWorld(t)
+	h1, h2 := w.hosts["h1"], w.hosts["h2"]
+	names := []string{w.switchWAL("h1"), w.switchWAL("h1"), w.switchWAL("h1")}
+	end := w.stopFor("h2").End
+	h2.wait("it has all WAL", func(l *cluster.Local) bool { return l.End >= end })
+	h1.wait("its archiver has ended", func(*cluster.Local) bool { return !h1.hasProcesses() })
+	w.do(cluster.Command{Kind: cluster.KindAdvance, Phase: cluster.PhasePromote, Backend: "h2"})
+	w.adopt("h2")
+	h2.wait("it has taken over the archive", func(l *cluster.Local) bool { return l.Archived != nil && l.Archived.Timeline == 2 })
+	w.awaitArchived(h2, append(names, w.switchWAL("h2"))...)
+	if n := w.value("h2", "SELECT failed_count FROM pg_stat_archiver"); n != "0" {
+		t.Errorf("the archive has refused %s files", n)
 	}
 }
 

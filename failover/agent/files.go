@@ -23,8 +23,9 @@ type layout struct {
 	ConfigFile    string            `json:"config_file"`
 	HBAFile       string            `json:"hba_file"`
 	IdentFile     string            `json:"ident_file"`
-	Version       int               `json:"version"`                // server_version_num
-	Segment       uint64            `json:"segment"`                // bytes of a log file
+	Version       int               `json:"version"` // server_version_num
+	Segment       uint64            `json:"segment"` // bytes of a log file
+	ArchiveMode   string            `json:"archive_mode,omitempty"`
 	WALDirectory  string            `json:"wal_directory"`          // that pg_wal is a link to; "" it is none
 	Tablespaces   map[string]string `json:"tablespaces,omitempty"`  // OID to directory
 	Startup       *startup          `json:"startup,omitempty"`      // nil: it was not seen
@@ -47,6 +48,8 @@ func (f files) keptName() string          { return f.path("application_name") }
 func (f files) syncNames() string         { return f.path("synchronous_standby_names") } // it is there while the setting is pgproxy's
 func (f files) ownsSyncNames() bool       { return exists(f.syncNames()) }
 func (f files) archivePosition() string   { return f.path("archive_position.json") }
+func (f files) archiveLeft() string       { return f.path("archive_left.json") }
+func (f files) suspension() string        { return f.path("archive_command.json") }
 func (f files) archiveHole() string       { return f.path("archive_hole.json") }
 func (f files) configurationCopy() string { return f.path("configuration") }
 

@@ -194,7 +194,7 @@ func (a *Agent) inspectHistory(dir string, timeline uint32, s *inspection) (err 
 // streams for some milliseconds, too.
 const inspectQuery = `SELECT
 	current_setting('data_directory'), current_setting('config_file'), current_setting('hba_file'), current_setting('ident_file'),
-	current_setting('server_version_num'), pg_size_bytes(current_setting('wal_segment_size')),
+	current_setting('server_version_num'), pg_size_bytes(current_setting('wal_segment_size')), current_setting('archive_mode'),
 	current_setting('primary_conninfo'), current_setting('primary_slot_name'),
 	(SELECT conninfo FROM pg_stat_wal_receiver), current_setting('cluster_name'),
 	current_setting('wal_log_hints') = 'on' OR current_setting('data_checksums') = 'on',
@@ -221,7 +221,7 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 	r := reader{row: textRows(results[0])[0]}
 	s.layout.DataDirectory, s.layout.ConfigFile = r.text(), r.text()
 	s.layout.HBAFile, s.layout.IdentFile = r.text(), r.text()
-	s.layout.Version, s.layout.Segment = int(r.number()), r.number()
+	s.layout.Version, s.layout.Segment, s.layout.ArchiveMode = int(r.number()), r.number(), r.text()
 	conninfo, slot := r.text(), r.text()
 	a.noteOwnName(r.text(), conninfo, r.text())
 	s.Rewindable = r.text() == "t"

@@ -20,7 +20,7 @@ import (
 // reloadsRestoreCommand is the first version of PostgreSQL in which a reload changes restore_command.
 const reloadsRestoreCommand = 140000
 
-// archiveSetting is the restore_command that postgresql.auto.conf had.
+// archiveSetting is the value that postgresql.auto.conf had for a setting, before the agent emptied it.
 type archiveSetting struct {
 	Set   bool   `json:"set"` // else the setting stands elsewhere
 	Value string `json:"value,omitempty"`

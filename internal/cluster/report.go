@@ -245,13 +245,22 @@ type Local struct {
 
 	// WALDirectory is the target of pg_wal if that is a symbolic link. A first copy of this server uses the same path.
 	WALDirectory string `json:"wal_directory,omitempty"`
-	// Archived says that this former primary has archived its WAL on that timeline, up to that position or to the fork.
-	Archived *Fork `json:"archived,omitempty"`
+	// Archived is of the primary, or of a former primary, if it archives its WAL.
+	Archived *Archived `json:"archived,omitempty"`
 	// CrashedAgain is set while a primary on a shared disk is left stopped after its second crash within CrashWindow.
 	CrashedAgain bool `json:"crashed_again,omitempty"`
 
 	Problems []LocalProblem `json:"problems,omitempty"` // that last and are no reason for a step
 	Disk     *LocalDisk     `json:"disk,omitempty"`     // that another host has, too; nil: it has its disk to itself
+}
+
+// Archived says which WAL the primary of a timeline has put into the archive: the segments of its own timeline before To, and those
+// of earlier timelines between From and To.
+type Archived struct {
+	Timeline uint32 `json:"timeline"`
+	From     LSN    `json:"from"`
+	To       LSN    `json:"to"`
+	Final    bool   `json:"final,omitempty"` // the server is no longer the primary, so only its agent archives more
 }
 
 // ProcessEvidence is what the processes of a server do while their agent waits for an answer.
