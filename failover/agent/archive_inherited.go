@@ -130,20 +130,22 @@ func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to
 	return from, to, err
 }
 
-// markEarlierTimelinesDone gives a status to the segments of earlier timelines that have none, as pg_rewind leaves them. As the
-// primary, the server would archive them at its next checkpoint, including the one with WAL past the fork. inherit marks those as
-// ready that the archive needs. A failure is only logged, because it is no reason to go without a server.
-func (a *Agent) markEarlierTimelinesDone() {
+// markOldSegmentsDone gives a status to the segments that pg_rewind or pg_basebackup have left without one, if they are of earlier
+// timelines or known to be archived. As the primary, the server would archive them at its next checkpoint, including the one with WAL
+// past the fork. inherit marks those as ready that the archive needs. A failure is only logged: it is no reason to go without a server.
+func (a *Agent) markOldSegmentsDone() {
 	entries, err := os.ReadDir(a.walDir())
-	timeline := a.deps.State().Timeline
+	timeline, segment, archived := a.deps.State().Timeline, a.known.Load().Segment, a.archive.position.Load()
 	for _, e := range entries {
 		name := e.Name()
-		if f := parseWALFile(name, 0); f.segment && f.timeline > 0 && f.timeline < timeline && !exists(a.statusFile(name, ".done")) && !exists(a.statusFile(name, ".ready")) {
+		f := parseWALFile(name, segment)
+		old := f.timeline < timeline || archived != nil && archived.Timeline == f.timeline && f.start < archived.To
+		if f.segment && f.timeline > 0 && old && !exists(a.statusFile(name, ".done")) && !exists(a.statusFile(name, ".ready")) {
 			err = errors.Join(err, os.WriteFile(a.statusFile(name, ".done"), nil, 0o600))
 		}
 	}
 	if err != nil {
-		a.log.Warn("WAL of earlier timelines may be archived again", "err", err)
+		a.log.Warn("old WAL may be archived again", "err", err)
 	}
 }
 

@@ -35,7 +35,7 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 	if err := a.skipRecorded(); err != nil {
 		return err
 	}
-	a.markEarlierTimelinesDone()
+	a.markOldSegmentsDone()
 	if chosen := t.state.Operation.Chosen; chosen != nil {
 		if err := a.setSyncNames(ctx, chosen.Setting(t.state.Guarantee)); errors.Is(err, errCommandLine) { // better a primary than none
 			a.log.Warn("commits do not wait for the standbys that pgproxy has chosen", "err", err)

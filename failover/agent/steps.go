@@ -176,7 +176,7 @@ func (a *Agent) startStandby(ctx context.Context, source *cluster.Backend) error
 		return err
 	}
 	a.keepUnarchived(ctx)
-	a.markEarlierTimelinesDone()
+	a.markOldSegmentsDone()
 	if source != nil {
 		if err := a.reserveSlot(ctx, source); err != nil {
 			a.log.Warn("start as standby: the primary keeps no log for it yet", "err", err)
