@@ -92,7 +92,7 @@ func (k *archiveKeeper) run(ctx context.Context) {
 // look does what is due, and updates the report.
 func (k *archiveKeeper) look(ctx context.Context) error {
 	l, state, known := k.a.local.Load().Local, k.a.deps.State(), k.a.known.Load()
-	if state.Primary == "" || known.Segment == 0 {
+	if state.Primary == "" || known.Segment == 0 || l.Server == cluster.ServerHung || l.DiskSlow || state.Passive(l.Backend) { // a read may not return
 		return nil
 	}
 	primary := l.Server == cluster.ServerPrimary && state.Primary == l.Backend && l.Timeline == state.Timeline
