@@ -289,11 +289,24 @@ func flushed(p *pass) {
 		p.end("%s lags by more than %d MB", o.Target, maxLag>>20)
 	case far:
 		p.wait("%s: %s lags by more than %d MB", o.Kind, o.Target, maxLag>>20)
+	case p.inPhase() < restoreCommandWait && p.standbyRestores():
+		p.wait("%s: the standbys suspend their restore_command", o.Kind)
 	case p.bothAnswer(o) && (l.Operation == o.ID && (l.Flushed || l.Failed != "") || p.state.Outage != nil || p.storageFails(o)):
 		p.advance(cluster.PhaseDrain, "", "")
 	default:
 		p.wait("%s: %s writes a checkpoint", o.Kind, o.Old)
 	}
+}
+
+// restoreCommandWait is how long a switchover waits for the standbys to suspend their restore_command, before any client has to wait.
+const restoreCommandWait = 2 * time.Second
+
+// standbyRestores reports whether a standby would still ask the WAL archive when its primary stops.
+func (p *pass) standbyRestores() bool {
+	return slices.ContainsFunc(p.backends(), func(b *cluster.Backend) bool {
+		l := p.local(b)
+		return l != nil && l.Restores
+	})
 }
 
 // drained: nothing runs on the primary of a switchover any more, or what runs has

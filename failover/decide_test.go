@@ -495,6 +495,8 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 				s.impostor = g.StandbyName(value)
 			}
 			l.Impostors = []cluster.Impostor{{Backend: value, Name: s.impostor, Certain: true, Confirmed: true}}
+		case "restores":
+			l.Restores = true
 		case "unverified":
 			l.Impostors = []cluster.Impostor{{Backend: value, Confirmed: true, Pending: true}}
 		case "no-hot-standby":

@@ -35,6 +35,7 @@ type inspection struct {
 	err      error  // why not all could be seen; nil else
 	// asksForLog: a standby has replayed all that it has. One that does not may get the rest from its archive, and be held by a query.
 	asksForLog bool
+	connected  bool // a standby's WAL receiver has connected, however recently
 
 	postmaster cluster.Postmaster
 	made       time.Time // that the data directory has a server's first file
@@ -203,7 +204,7 @@ const inspectQuery = `SELECT
 	(SELECT status FROM pg_stat_wal_receiver JOIN pg_stat_activity USING (pid) WHERE backend_start < clock_timestamp() - interval '200 ms'),
 	(SELECT received_tli FROM pg_stat_wal_receiver),
 	(SELECT coalesce(wait_event, '') FROM pg_stat_activity WHERE backend_type = 'startup'),
-	current_setting('recovery_min_apply_delay') <> '0';
+	current_setting('recovery_min_apply_delay') <> '0', current_setting('restore_command') <> '';
 SELECT
 	CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END,
 	CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_insert_lsn() END,
@@ -235,6 +236,7 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 	status, received := r.text(), uint32(r.number())
 	waits := r.text()
 	s.Delayed = r.text() == "t"
+	restores := r.text() == "t" && s.layout.Version >= reloadsRestoreCommand
 
 	if resolved, err := filepath.EvalSymlinks(s.layout.DataDirectory); err != nil || resolved != a.dataDir() {
 		s.State, s.err = cluster.ServerUnknown, fmt.Errorf("agent.connect reaches a server whose data directory is %s", s.layout.DataDirectory)
@@ -260,7 +262,8 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 		if s.Streaming = status == "streaming"; s.Streaming {
 			s.Streamed = receivedTo
 		}
-		s.quiet = conninfo == "" && !s.Receiver
+		s.Restores = restores
+		s.quiet, s.connected = conninfo == "" && !s.Receiver, received != 0
 		// The startup process asks for a walreceiver when it has read all log that is there.
 		// If there was none yet, its wait event tells whether it has.
 		s.Replays = receivedTo == 0 && !waitsForLog[waits]

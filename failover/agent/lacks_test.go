@@ -83,7 +83,7 @@ func TestLacksOfOneServerOnTwoHosts(t *testing.T) {
 		t.Errorf("without programs: %q", got)
 	}
 	backends := []cluster.Backend{{Name: "h1", Address: own, Storage: "drbd"}, {Name: "h2", Address: own, Storage: "drbd"}}
-	if got, err := Missing(t.Context(), cfg, "h1", "", backends, Bounds{}); err != nil || len(got) != 0 {
+	if got, err := Missing(t.Context(), cfg, "h1", "", backends, Bounds{}); err != nil || len(got) != 1 || !strings.Contains(got[0], "fsync = off") {
 		t.Errorf("without a standby: %q, %v", got, err)
 	}
 	backends = append(backends, cluster.Backend{Name: "h3", Address: own})

@@ -294,7 +294,7 @@ func (l *loop) advance(ctx context.Context) {
 	if l.last.ended.IsZero() || l.last.filesErr != nil {
 		return
 	}
-	if o := v.State.Operation; o != nil && o.Kind == cluster.Switchover && o.ID != l.leftArchiveFor && l.last.Streaming && l.last.layout.Version >= reloadsRestoreCommand {
+	if o := v.State.Operation; o != nil && o.Kind == cluster.Switchover && o.ID != l.leftArchiveFor && l.last.connected && l.last.Restores {
 		l.leftArchiveFor = o.ID
 		l.a.extras.Go(func() { l.a.leaveArchiveForSwitchover(ctx) })
 	}

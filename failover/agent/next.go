@@ -45,6 +45,7 @@ type Server struct {
 	// NoHotStandby is set for a standby that runs with hot_standby = off. It refuses all logins, so its State is ServerStarting, and
 	// Follows is read from its files.
 	NoHotStandby bool
+	Restores     bool // as in cluster.Local
 	// Streamed is how far the WAL receiver has got, or 0 if the server does not stream.
 	Streamed cluster.LSN
 

@@ -352,6 +352,11 @@ func (w *world) orderStop(to string) *host {
 	old := w.log.State().Primary
 	w.do(cluster.Command{Kind: cluster.KindBegin, Operation: cluster.Switchover, Backend: old, Target: to})
 	w.hosts[old].wait("checkpoint written", func(l *cluster.Local) bool { return l.Flushed })
+	for _, h := range w.hosts {
+		if h.agent != nil && h.agent.Local().Restores {
+			h.wait("restore_command suspended", func(l *cluster.Local) bool { return !l.Restores })
+		}
+	}
 	for _, phase := range []cluster.Phase{cluster.PhaseDrain, cluster.PhaseBarrier, cluster.PhaseStop} {
 		w.do(cluster.Command{Kind: cluster.KindAdvance, Phase: phase})
 	}

@@ -238,6 +238,8 @@ type Local struct {
 	Impostors []Impostor `json:"impostors,omitempty"`
 	// Streamed is how far a standby that streams from the recorded primary has received WAL, also if it refuses logins.
 	Streamed LSN `json:"streamed,omitempty"`
+	// Restores is set for a standby with a restore_command that its agent can suspend for a switchover.
+	Restores bool `json:"restores,omitempty"`
 	// NoHotStandby is set for a standby that runs with hot_standby = off, and so can never be promoted.
 	NoHotStandby bool `json:"no_hot_standby,omitempty"`
 	// RemoteApply is set if the server, a database or a role has synchronous_commit = remote_apply.
