@@ -57,7 +57,7 @@ type archiveKeeper struct {
 	lastError   string               // why they do
 }
 
-// load reads what the agent of before has recorded. A record that cannot be read counts as missing.
+// load reads the records of pgproxy's previous run. A record that cannot be read counts as missing.
 func (k *archiveKeeper) load() {
 	position, _ := readJSON[archivePosition](k.a.files.archivePosition())
 	left, _ := readJSON[archivePosition](k.a.files.archiveLeft())

@@ -20,7 +20,7 @@ import (
 // A primary that becomes a standby removes the WAL that it has yet to archive. So the agent copies those files first, and archives
 // them while the server runs as a standby. A hard link would not do, because PostgreSQL recycles its WAL files.
 
-// unarchivedSuffix is that of the directory beside a data directory in which they wait.
+// unarchivedSuffix is appended to the data directory's path to name the directory for the copied files.
 const unarchivedSuffix = ".pgproxy-archive"
 
 const (

@@ -15,7 +15,7 @@ import (
 // An option on the command line of postgres overrides every file. There are three kinds:
 //   - The host's, such as those of a service unit. The agent remembers them, and gives them too.
 //   - Those of a start by hand, for some maintenance. The agent does not give them again.
-//   - The agent's own: raised limits (limits.go) and the port. They are worked out anew at each start.
+//   - The agent's own: raised limits (limits.go) and the port. The agent computes them at each start.
 
 // portOption begins the option with which the agent sets the port. PostgreSQL ignores the case, by which the agent knows its own.
 const portOption = "--PORT="
