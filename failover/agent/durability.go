@@ -41,9 +41,7 @@ func waitsForFlush(value string) bool {
 }
 
 // flushesLocally reports whether a value of synchronous_commit makes a commit wait until the server has it on disk.
-func flushesLocally(value string) bool {
-	return !slices.Contains([]string{"off", "false", "no", "0"}, strings.ToLower(value))
-}
+func flushesLocally(value string) bool { return !isOff(value) }
 
 // Weaknesses returns the settings that weaken synchronous replication on the local server, as lines for pgproxy check. It
 // returns nil if the server cannot be asked.

@@ -9,7 +9,6 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -128,7 +127,7 @@ func (a *Agent) inspectSettings(dir string, s *inspection) {
 		s.Streamed, _ = cluster.ParseLSN(position)
 		return nil
 	})
-	if s.NoHotStandby = slices.Contains([]string{"off", "false", "no", "0"}, strings.ToLower(settings["hot_standby"])); s.NoHotStandby {
+	if s.NoHotStandby = isOff(settings["hot_standby"]); s.NoHotStandby {
 		s.err = errors.New("it has hot_standby = off, so it follows the primary but serves no reads and is never promoted")
 	}
 }
