@@ -76,7 +76,7 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 			waited = longestReady(status)
 		}
 		a.archiveLate = lateFor(a.archiveLate, waited)
-		inherited := parseWALFile(file, 0).timeline < s.Timeline // the archiveKeeper sets it aside, and reports it if it stays
+		inherited := a.deps.Managed && parseWALFile(file, 0).timeline < s.Timeline // the archiveKeeper sets it aside, and reports it if it stays
 		if !inherited && exists(filepath.Join(status, file+".ready")) {
 			add(cluster.ProblemArchiveFails, file)
 		} else if a.archiveLate > 0 {
