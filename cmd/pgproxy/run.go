@@ -10,7 +10,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgproxy/pgproxy/internal/collector"
 )
 
 // runCommand runs one member until its context ends.
@@ -31,7 +30,6 @@ func newRunCobraCommand() *cobra.Command {
 			signal.Notify(hangup, syscall.SIGHUP)
 			defer signal.Stop(hangup)
 			c.Hangup = hangup
-			collector.Pace()
 			err := c.Run(cmd.Context())
 			if err != nil { // systemctl status may lack the last lines of a process that has ended at once
 				first, _, _ := strings.Cut(err.Error(), "\n")

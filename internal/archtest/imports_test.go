@@ -76,7 +76,7 @@ var imports = map[string]struct {
 // shared are small packages for one purpose each that know no other one, unless the table above says so. Everybody may
 // import them.
 var shared = []string{
-	"internal/certfile", "internal/cleantext", "internal/collector", "internal/exhaustion", "internal/halfopen", "internal/holding", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
+	"internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/holding", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
 	"internal/inputlimit", "internal/version",
 }
 

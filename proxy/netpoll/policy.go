@@ -2,7 +2,6 @@ package netpoll
 
 import (
 	"runtime"
-	"sync/atomic"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -41,7 +40,6 @@ func (p *policy) note(now int64, events int) {
 // releaseThread, but for yield.
 func (p *policy) takeThread() {
 	runtime.LockOSThread()
-	running.Add(1)
 	// Another policy than the usual one was chosen by whoever runs the process.
 	now, _, e := unix.RawSyscall(unix.SYS_SCHED_GETSCHEDULER, 0, 0, 0)
 	p.own = e == 0 && now == unix.SCHED_NORMAL
@@ -49,7 +47,6 @@ func (p *policy) takeThread() {
 
 func (p *policy) releaseThread() {
 	p.set(false)
-	running.Add(-1)
 	runtime.UnlockOSThread()
 }
 
@@ -69,23 +66,10 @@ func (p *policy) yield() {
 	busy := p.busy
 	p.set(false)
 	runtime.UnlockOSThread()
-	if int(running.Load()) < runtime.GOMAXPROCS(0) {
-		goyield()
-	} else {
-		runtime.Gosched()
-	}
+	runtime.Gosched()
 	runtime.LockOSThread()
 	p.set(busy)
 }
-
-// running counts the loops of this process that have a thread.
-var running atomic.Int32
-
-// goyield gives way to the goroutines of this processor only, so another processor must be left for the rest. Gosched
-// wakes a thread for each call. The runtime keeps this function for other modules (go.dev/issue/67401).
-//
-//go:linkname goyield runtime.goyield
-func goyield()
 
 // set makes the thread one of a busy loop, or not. Where that is not permitted it stays as
 // it is.
