@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/holding"
+	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
 // otherHost returns the backend that has the disk of b, too; nil: b has its disk to itself.
@@ -228,7 +228,7 @@ func (p *pass) splitBrain(b *cluster.Backend) string {
 	switch {
 	case (unseen(own) || unseen(its)) && known >= 0:
 		return p.state.Problems[known].Detail // until both are seen again
-	case !holding.Split(own.Generations, its.Generations):
+	case !diskowner.Split(own.Generations, its.Generations):
 		return ""
 	}
 	return fmt.Sprintf("%[1]s and %[2]s have written without each other, up to %[3]s on %[1]s and %[4]s on %[2]s. Look at both. "+

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/holding"
+	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
 // A server that has just taken the disk over may be found hung as it becomes the primary.
@@ -18,7 +18,7 @@ func TestPrimaryIsLostAsItTakesTheDisk(t *testing.T) {
 			{Name: "h1", Address: "h1:5432", Agent: "m1", Storage: "drbd", Status: cluster.StatusDown},
 			{Name: "h2", Address: "h2:5432", Agent: "m2", Storage: "drbd", Status: cluster.StatusWaiting},
 		},
-		Disk:      &holding.Disk{Hosts: []string{"h1", "h2"}, Holder: "h2", Term: 2, Current: []string{"h2"}},
+		Disk:      &diskowner.Disk{Hosts: []string{"h1", "h2"}, Holder: "h2", Term: 2, Current: []string{"h2"}},
 		Operation: &cluster.Operation{ID: 5, Kind: cluster.Failover, Old: "h1", Phase: cluster.PhasePromote, Candidate: "h2"},
 	}
 	d := Decide(Input{

@@ -13,7 +13,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/holding"
+	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
 var testStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -637,12 +637,12 @@ func parseState(t *testing.T, d *datadriven.TestData) cluster.State {
 	}
 	var holder string
 	if d.MaybeScanArgs(t, "disk", &holder); holder != "" { // h1 and h2 have one disk; this one holds it, or nobody
-		s.Disk = &holding.Disk{Hosts: []string{"h1", "h2"}, Holder: holder, Term: 1, Current: []string{"h1", "h2"}}
+		s.Disk = &diskowner.Disk{Hosts: []string{"h1", "h2"}, Holder: holder, Term: 1, Current: []string{"h1", "h2"}}
 		if d.HasArg("behind") { // the other disk lacks commits
 			s.Disk.Current = []string{holder}
 		}
 		if holder == "nobody" {
-			s.Disk = &holding.Disk{Hosts: s.Disk.Hosts}
+			s.Disk = &diskowner.Disk{Hosts: s.Disk.Hosts}
 		}
 		s.Backend("h1").Storage, s.Backend("h2").Storage = "drbd", "drbd"
 	}

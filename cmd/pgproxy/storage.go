@@ -8,7 +8,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/drbd"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/holding"
+	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
 // diskSocket names another socket than that of this host's pgproxy disk. It is for tests, whose hosts share their files.
@@ -31,10 +31,10 @@ func (m *member) newKeeper() *drbd.Keeper {
 	}
 	return drbd.NewKeeper(drbd.Deps{
 		Self: self,
-		Record: func() (holding.Disk, uint64) {
+		Record: func() (diskowner.Disk, uint64) {
 			s := m.caughtUp()
 			if !s.OnDisk(self) || s.Backend(self).Agent != name { // the leader's file has other names than this one
-				return holding.Disk{}, s.Epoch
+				return diskowner.Disk{}, s.Epoch
 			}
 			return *s.Disk, s.Epoch
 		},

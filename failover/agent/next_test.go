@@ -10,7 +10,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/holding"
+	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
 var scriptStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -87,7 +87,7 @@ func scriptState(t *testing.T, d *datadriven.TestData) *cluster.State {
 		case "new":
 			s.SystemID = 0
 		case "disk": // that h1 and h2 have; who holds it
-			s.Disk = &holding.Disk{Hosts: []string{"h1", "h2"}, Holder: a.Vals[0], Term: 1, Current: []string{"h1", "h2"}}
+			s.Disk = &diskowner.Disk{Hosts: []string{"h1", "h2"}, Holder: a.Vals[0], Term: 1, Current: []string{"h1", "h2"}}
 		case "me":
 		default:
 			d.Fatalf(t, "unknown argument %s", a.Key)

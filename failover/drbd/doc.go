@@ -8,7 +8,7 @@
 //	pgproxy fence-peer   is what DRBD calls when a host is about to go on without the other (Client.MayGoAlone)
 //	pgproxy unfence-peer is what DRBD calls when both disks are up to date again: the Keeper looks at once (Client.Unfence)
 //
-// What counts is the cluster's record (internal/holding) and not what a disk says of itself. With the policy
+// What counts is the cluster's record (internal/diskowner) and not what a disk says of itself. With the policy
 // `fencing resource-and-stonith` a host that has lost the other one writes nothing until it is told to go on, and pgproxy
 // tells it so when a majority has recorded that the other disk is out of date. So the handler never waits for anybody.
 //

@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/holding"
+	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
 const (
@@ -28,7 +28,7 @@ const (
 type Deps struct {
 	Self string // this host, as the record names it
 	// Record returns the record as this member has applied it, and the epoch of the state that it is from.
-	Record  func() (holding.Disk, uint64)
+	Record  func() (diskowner.Disk, uint64)
 	Changed func() <-chan struct{} // closed at the next change of the record
 	Split   func() bool            // both disks have what the other one lacks, as the leader has found
 
@@ -53,7 +53,7 @@ type Report struct {
 }
 
 // Usable reports whether the host that has seen this holds the disk, and has it mounted.
-func (r Report) Usable(record holding.Disk, host string) bool {
+func (r Report) Usable(record diskowner.Disk, host string) bool {
 	// With a failed disk it works on that of the other host, until the server is moved there.
 	hasData := r.Disk != Diskless && r.Disk != Outdated || r.PeerDisk == UpToDate
 	return record.Holder == host && record.Term == r.Term && r.Role == Primary && r.Mounted && hasData
@@ -186,7 +186,7 @@ func (r *keeping) advance(ctx context.Context) {
 	}()
 }
 
-func (r *keeping) view(record holding.Disk, look Look) View {
+func (r *keeping) view(record diskowner.Disk, look Look) View {
 	v := ViewOf(record, r.deps.Self, look)
 	v.Split = r.deps.Split()
 	if r.term != record.Term {
@@ -197,7 +197,7 @@ func (r *keeping) view(record holding.Disk, look Look) View {
 }
 
 // ViewOf returns what follows for a host from the record and a look.
-func ViewOf(record holding.Disk, host string, look Look) View {
+func ViewOf(record diskowner.Disk, host string, look Look) View {
 	return View{
 		Look: look, Order: orderOf(record, host), Accepted: record.Accepted == host,
 		Own: slices.Contains(record.Current, host), Peer: slices.Contains(record.Current, record.Other(host)),
@@ -205,7 +205,7 @@ func ViewOf(record holding.Disk, host string, look Look) View {
 }
 
 // orderOf returns what the record wants of a host.
-func orderOf(record holding.Disk, host string) Order {
+func orderOf(record diskowner.Disk, host string) Order {
 	switch {
 	case record.Holder == host:
 		return Hold
@@ -240,7 +240,7 @@ func (r *keeping) ended(o outcome) {
 }
 
 // Take carries out a step that follows from a look, and from the record as it was in epoch seen.
-func (d Deps) Take(ctx context.Context, l Look, action Action, record holding.Disk, seen uint64) error {
+func (d Deps) Take(ctx context.Context, l Look, action Action, record diskowner.Disk, seen uint64) error {
 	term := record.Term
 	switch action {
 	case GoAlone:

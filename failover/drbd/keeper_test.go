@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/holding"
+	"github.com/pgproxy/pgproxy/internal/diskowner"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
 )
@@ -22,7 +22,7 @@ var hosts = [2]string{"h1", "h2"}
 type rig struct {
 	mu struct {
 		sync.Mutex // also of the pair, which is driven by one goroutine at a time
-		record     holding.Disk
+		record     diskowner.Disk
 		epoch      uint64
 		split      bool   // as the leader would find
 		steps      [2]int // that each host has taken
@@ -44,7 +44,7 @@ func newCluster(t *testing.T) *rig {
 		c.keepers[n] = NewKeeper(Deps{
 			Self: hosts[n], Logger: slog.New(slog.DiscardHandler), Changed: c.changed.Next,
 			Split:  func() bool { c.mu.Lock(); defer c.mu.Unlock(); return c.mu.split },
-			Record: func() (holding.Disk, uint64) { c.mu.Lock(); defer c.mu.Unlock(); return c.mu.record, c.mu.epoch },
+			Record: func() (diskowner.Disk, uint64) { c.mu.Lock(); defer c.mu.Unlock(); return c.mu.record, c.mu.epoch },
 			Look: func(ctx context.Context) (Look, error) {
 				c.mu.Lock()
 				defer c.mu.Unlock()
@@ -61,10 +61,10 @@ func newCluster(t *testing.T) *rig {
 				return s.Do(ctx, action, alone)
 			},
 			Rely: func(_ context.Context, term uint64, on string) error {
-				return c.change(func(d holding.Disk, epoch uint64) (holding.Disk, error) { return d.Rely(hosts[n], term, on, epoch) })
+				return c.change(func(d diskowner.Disk, epoch uint64) (diskowner.Disk, error) { return d.Rely(hosts[n], term, on, epoch) })
 			},
 			Rejoin: func(_ context.Context, term, seen uint64) error {
-				return c.change(func(d holding.Disk, _ uint64) (holding.Disk, error) {
+				return c.change(func(d diskowner.Disk, _ uint64) (diskowner.Disk, error) {
 					return d.Rejoin(hosts[n], term, d.Other(hosts[n]), seen)
 				})
 			},
@@ -82,7 +82,7 @@ func (c *rig) start(t *testing.T, n int) {
 	t.Cleanup(c.stop[n])
 }
 
-func (c *rig) change(f func(holding.Disk, uint64) (holding.Disk, error)) error {
+func (c *rig) change(f func(diskowner.Disk, uint64) (diskowner.Disk, error)) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	next, err := f(c.mu.record, c.mu.epoch+1)
@@ -96,7 +96,7 @@ func (c *rig) change(f func(holding.Disk, uint64) (holding.Disk, error)) error {
 
 func (c *rig) give(t *testing.T, host string) {
 	t.Helper()
-	if err := c.change(func(d holding.Disk, _ uint64) (holding.Disk, error) { return d.Give(host) }); err != nil {
+	if err := c.change(func(d diskowner.Disk, _ uint64) (diskowner.Disk, error) { return d.Give(host) }); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -226,7 +226,7 @@ func TestLinkIsCut(t *testing.T) {
 		if !c.writes(0) {
 			t.Error("writes do not go on")
 		}
-		err := c.change(func(d holding.Disk, _ uint64) (holding.Disk, error) { return d.Give("h2") })
+		err := c.change(func(d diskowner.Disk, _ uint64) (diskowner.Disk, error) { return d.Give("h2") })
 		if err == nil || !strings.Contains(err.Error(), "lacks commits") {
 			t.Errorf("h2 was given the disk that it lacks commits of: %v", err)
 		}
@@ -263,7 +263,7 @@ func TestHostsAreRenamed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		rename := func(one, two string) {
-			_ = c.change(func(d holding.Disk, _ uint64) (holding.Disk, error) {
+			_ = c.change(func(d diskowner.Disk, _ uint64) (diskowner.Disk, error) {
 				return d.Rename([]string{one, two}, map[string]string{d.Hosts[0]: one, d.Hosts[1]: two}), nil
 			})
 			time.Sleep(3 * time.Second)
@@ -290,7 +290,7 @@ func TestDiskIsSetAside(t *testing.T) {
 		c.give(t, "h1")
 		time.Sleep(3 * time.Second)
 		c.with(func(p *drbdpair.Pair) { p.Host(0).Write() })
-		_ = c.change(func(d holding.Disk, _ uint64) (holding.Disk, error) { return d.SetAside(), nil })
+		_ = c.change(func(d diskowner.Disk, _ uint64) (diskowner.Disk, error) { return d.SetAside(), nil })
 		c.with(func(p *drbdpair.Pair) { p.Cut(); p.Notice() })
 		time.Sleep(10 * time.Second)
 		if r := c.keepers[0].Report(); r.Mounted || r.Role == Primary {
@@ -310,7 +310,7 @@ func TestDiskIsSetAside(t *testing.T) {
 // lossAccepted has h2 take over, which lacks what only h1 has.
 func (c *rig) lossAccepted(t *testing.T) {
 	t.Helper()
-	if err := c.change(func(d holding.Disk, _ uint64) (holding.Disk, error) { return d.Accept("h2") }); err != nil {
+	if err := c.change(func(d diskowner.Disk, _ uint64) (diskowner.Disk, error) { return d.Accept("h2") }); err != nil {
 		t.Fatal(err)
 	}
 	c.give(t, "h2")

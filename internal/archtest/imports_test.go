@@ -76,7 +76,7 @@ var imports = map[string]struct {
 // shared are small packages for one purpose each that know no other one, unless the table above says so. Everybody may
 // import them.
 var shared = []string{
-	"internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/holding", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
+	"internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/diskowner", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
 	"internal/inputlimit", "internal/version",
 }
 
@@ -99,7 +99,7 @@ var pure = map[string]string{
 	"proxy/session/*.go":      "the session core never blocks; drivers move its bytes",
 	"failover/decide*.go":     "a decision must be repeatable from its inputs",
 	"failover/decide/*.go":    "a decision must be repeatable from its inputs",
-	"internal/holding/*.go":   "the record must be the same on every member",
+	"internal/diskowner/*.go": "the record must be the same on every member",
 	"failover/drbd/next.go":   "what is missing must follow from what is seen",
 	"failover/agent/next*.go": "what an agent does next must be repeatable from what it sees",
 	"watchdog/lease/*.go":     "the simulation gives it the instants",

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/holding"
+	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
 // DiskChange is what the host that holds a disk says of the copies.
@@ -125,7 +125,7 @@ func (e *edit) configureDisk(old []Backend) {
 	case len(hosts) == 0:
 		e.Disk = nil
 	case e.Disk == nil:
-		e.Disk = &holding.Disk{Hosts: hosts}
+		e.Disk = &diskowner.Disk{Hosts: hosts}
 	default:
 		next := e.Disk.Rename(hosts, e.hostNames(old, hosts))
 		e.Disk = &next
@@ -251,7 +251,7 @@ func (e *edit) disk(b *Backend, c Command) error {
 	if peer == "" {
 		return errors.New("the disk has one host")
 	}
-	var next holding.Disk
+	var next diskowner.Disk
 	var err error
 	event := Event{Kind: EventDiskCurrent, Backend: peer, Reason: c.Reason}
 	if c.Disk.On == "" {

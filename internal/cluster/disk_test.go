@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/holding"
+	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
 // oneServer is a State with a server that runs on h1 and whose disk h2 has, too.
@@ -307,7 +307,7 @@ func TestMovesAfterCrashes(t *testing.T) {
 	} {
 		s := State{
 			Format: Format, Primary: "h1", Backends: []Backend{{Name: "h1"}, {Name: "h2"}},
-			Disk: &holding.Disk{Hosts: []string{"h1", "h2"}, Holder: "h1", Term: 1, Current: []string{"h1", "h2"}},
+			Disk: &diskowner.Disk{Hosts: []string{"h1", "h2"}, Holder: "h1", Term: 1, Current: []string{"h1", "h2"}},
 		}
 		if c.change(&s); s.MovesAfterCrashes(now) != c.want {
 			t.Errorf("%s: it moves: %t", name, !c.want)

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/holding"
+	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
 // Backend is one PostgreSQL server of the cluster.
@@ -49,22 +49,22 @@ type State struct {
 	Former   string `json:"former,omitempty"`
 	Timeline uint32 `json:"timeline,omitempty"` // of Primary or Former; never goes back
 	// History is that of Timeline, oldest first; nil where nobody could read it.
-	History      []Fork        `json:"history,omitempty"`
-	PrimaryTerms []PrimaryTerm `json:"reigns,omitempty"`    // the last maxPrimaryTerms, oldest first
-	SystemID     uint64        `json:"system_id,omitempty"` // of all backends; 0 until a primary was adopted
-	Replaced     uint64        `json:"replaced,omitempty"`  // system identifier before an operator has adopted another one
-	Sync         Sync          `json:"sync,omitzero"`
-	Guarantee    *Guarantee    `json:"guarantee,omitempty"` // nil: synchronous_standby_names is the operator's
-	Disk         *holding.Disk `json:"disk,omitempty"`      // of the two backends that are one server; never changed in place
-	Operation    *Operation    `json:"operation,omitempty"` // under way; never changed in place
-	Addresses    []Address     `json:"addresses,omitempty"`
-	FailoverOff  bool          `json:"failover_off,omitempty"` // an operator wants no failover
-	Paused       *Pause        `json:"paused,omitempty"`       // an operator has the primary rest; never changed in place
-	Problems     []Problem     `json:"problems,omitempty"`     // of now, oldest first
-	Events       []Event       `json:"events,omitempty"`       // the last MaxEvents, oldest first
-	Changes      []Change      `json:"changes,omitempty"`      // of the primary: the last MaxChanges, oldest first
-	Interruption *Interruption `json:"interruption,omitempty"` // nil: writes go on; never changed in place
-	Outage       *Outage       `json:"outage,omitempty"`       // nil while clients can write
+	History      []Fork          `json:"history,omitempty"`
+	PrimaryTerms []PrimaryTerm   `json:"reigns,omitempty"`    // the last maxPrimaryTerms, oldest first
+	SystemID     uint64          `json:"system_id,omitempty"` // of all backends; 0 until a primary was adopted
+	Replaced     uint64          `json:"replaced,omitempty"`  // system identifier before an operator has adopted another one
+	Sync         Sync            `json:"sync,omitzero"`
+	Guarantee    *Guarantee      `json:"guarantee,omitempty"` // nil: synchronous_standby_names is the operator's
+	Disk         *diskowner.Disk `json:"disk,omitempty"`      // of the two backends that are one server; never changed in place
+	Operation    *Operation      `json:"operation,omitempty"` // under way; never changed in place
+	Addresses    []Address       `json:"addresses,omitempty"`
+	FailoverOff  bool            `json:"failover_off,omitempty"` // an operator wants no failover
+	Paused       *Pause          `json:"paused,omitempty"`       // an operator has the primary rest; never changed in place
+	Problems     []Problem       `json:"problems,omitempty"`     // of now, oldest first
+	Events       []Event         `json:"events,omitempty"`       // the last MaxEvents, oldest first
+	Changes      []Change        `json:"changes,omitempty"`      // of the primary: the last MaxChanges, oldest first
+	Interruption *Interruption   `json:"interruption,omitempty"` // nil: writes go on; never changed in place
+	Outage       *Outage         `json:"outage,omitempty"`       // nil while clients can write
 	// Logs are of the failovers since there was a primary. A new leader has heard nothing from a server that is lost, and
 	// that may alone have what was acknowledged.
 	Logs []KnownLog `json:"logs,omitempty"`

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/holding"
+	"github.com/pgproxy/pgproxy/internal/diskowner"
 	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
 )
 
@@ -55,9 +55,9 @@ func newDisks(s *sim) *disks {
 }
 
 // diskOf returns what a state says of the disk.
-func diskOf(state *cluster.State) holding.Disk {
+func diskOf(state *cluster.State) diskowner.Disk {
 	if state.Disk == nil {
-		return holding.Disk{}
+		return diskowner.Disk{}
 	}
 	return *state.Disk
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/drbd"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/holding"
+	"github.com/pgproxy/pgproxy/internal/diskowner"
 	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
 )
 
@@ -43,7 +43,7 @@ type keeper struct {
 type diskTask struct {
 	action   drbd.Action
 	look     drbd.Look
-	record   holding.Disk
+	record   diskowner.Disk
 	epoch    uint64
 	recorded bool // a majority has the order
 }

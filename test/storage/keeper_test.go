@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/drbd"
-	"github.com/pgproxy/pgproxy/internal/holding"
+	"github.com/pgproxy/pgproxy/internal/diskowner"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -22,7 +22,7 @@ type kept struct {
 	*machines
 	mu struct {
 		sync.Mutex
-		record holding.Disk
+		record diskowner.Disk
 		epoch  uint64
 		away   map[string]bool
 	}
@@ -60,7 +60,7 @@ func (k *kept) keep(host string) {
 	keeper := drbd.NewKeeper(drbd.Deps{
 		Self: host, Logger: slog.New(slog.NewTextHandler(k.t.Output(), nil)).With("host", host), Changed: k.changed.Next, Look: device.Look,
 		Split:        func() bool { return false },
-		Record:       func() (holding.Disk, uint64) { k.mu.Lock(); defer k.mu.Unlock(); return k.mu.record, k.mu.epoch },
+		Record:       func() (diskowner.Disk, uint64) { k.mu.Lock(); defer k.mu.Unlock(); return k.mu.record, k.mu.epoch },
 		AwaitUnfence: func(context.Context) error { return errors.New("these machines have no pgproxy disk") },
 		Do: func(ctx context.Context, action drbd.Action, alone bool) error {
 			if alone {
@@ -70,10 +70,10 @@ func (k *kept) keep(host string) {
 			return device.Do(ctx, action)
 		},
 		Rely: func(_ context.Context, term uint64, on string) error {
-			return k.change(host, func(d holding.Disk, epoch uint64) (holding.Disk, error) { return d.Rely(host, term, on, epoch) })
+			return k.change(host, func(d diskowner.Disk, epoch uint64) (diskowner.Disk, error) { return d.Rely(host, term, on, epoch) })
 		},
 		Rejoin: func(_ context.Context, term, seen uint64) error {
-			return k.change(host, func(d holding.Disk, _ uint64) (holding.Disk, error) { return d.Rejoin(host, term, peer, seen) })
+			return k.change(host, func(d diskowner.Disk, _ uint64) (diskowner.Disk, error) { return d.Rejoin(host, term, peer, seen) })
 		},
 	})
 	ctx, cancel := context.WithCancel(context.Background())
@@ -84,7 +84,7 @@ func (k *kept) keep(host string) {
 }
 
 // change changes the record by order of a host, or of a majority: "".
-func (k *kept) change(by string, f func(holding.Disk, uint64) (holding.Disk, error)) error {
+func (k *kept) change(by string, f func(diskowner.Disk, uint64) (diskowner.Disk, error)) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.mu.away[by] {
@@ -103,7 +103,7 @@ func (k *kept) change(by string, f func(holding.Disk, uint64) (holding.Disk, err
 func (k *kept) give(host string, current ...string) {
 	k.t.Helper()
 	began := time.Now()
-	if err := k.change("", func(d holding.Disk, _ uint64) (holding.Disk, error) { return d.Give(host) }); err != nil {
+	if err := k.change("", func(d diskowner.Disk, _ uint64) (diskowner.Disk, error) { return d.Give(host) }); err != nil {
 		k.t.Fatal(err)
 	}
 	k.await(host, "holds the disk", k.keepers[host].Usable)

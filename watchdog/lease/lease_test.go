@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/holding"
+	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
 const length = time.Second
@@ -268,7 +268,7 @@ func TestApplyTakesThePrimaryAway(t *testing.T) {
 func TestLeaseIsOfOneHolding(t *testing.T) {
 	held := func(epoch, term uint64) *cluster.State {
 		s := state(epoch, "a")
-		s.Disk = &holding.Disk{Hosts: []string{"a", "b"}, Holder: "a", Term: term}
+		s.Disk = &diskowner.Disk{Hosts: []string{"a", "b"}, Holder: "a", Term: term}
 		return s
 	}
 	g, err := NewGrantor(length, 3, at(-time.Hour)).Grant("m", held(5, 1), start, start)

@@ -1,4 +1,4 @@
-// Package holding records who holds a data directory that two hosts have: replicated storage such as DRBD, where one
+// Package diskowner records who holds a data directory that two hosts have: replicated storage such as DRBD, where one
 // of them has PostgreSQL running and the other one a copy of the disk below it.
 //
 // The record is part of the cluster's state, and so a majority has each change on disk before it counts. It rests on
@@ -6,7 +6,7 @@
 // disk says of itself is no test: one that was cut off calls itself up to date.
 //
 // Everything here is pure. The caller numbers the changes by the epochs of the state.
-package holding
+package diskowner
 
 import (
 	"fmt"

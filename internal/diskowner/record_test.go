@@ -1,15 +1,15 @@
-package holding_test
+package diskowner_test
 
 import (
 	"slices"
 	"strings"
 	"testing"
 
-	"github.com/pgproxy/pgproxy/internal/holding"
+	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
-func must(t *testing.T) func(holding.Disk, error) holding.Disk {
-	return func(d holding.Disk, err error) holding.Disk {
+func must(t *testing.T) func(diskowner.Disk, error) diskowner.Disk {
+	return func(d diskowner.Disk, err error) diskowner.Disk {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
@@ -26,9 +26,9 @@ func refused(t *testing.T, err error, want string) {
 }
 
 // pair is a disk on h1 and h2 that h1 holds, and that both have.
-func pair(t *testing.T) holding.Disk {
+func pair(t *testing.T) diskowner.Disk {
 	t.Helper()
-	d := must(t)(holding.Disk{Hosts: []string{"h1", "h2"}}.Give("h1"))
+	d := must(t)(diskowner.Disk{Hosts: []string{"h1", "h2"}}.Give("h1"))
 	return must(t)(d.Rejoin("h1", 1, "h2", 5))
 }
 
@@ -71,7 +71,7 @@ func TestALateLookDoesNotRejoin(t *testing.T) {
 }
 
 func TestChangesShareNothing(t *testing.T) {
-	a := must(t)(holding.Disk{Hosts: []string{"h1", "h2", "h3"}}.Give("h1"))
+	a := must(t)(diskowner.Disk{Hosts: []string{"h1", "h2", "h3"}}.Give("h1"))
 	a.Current = slices.Grow(a.Current, 4)
 	b, c := must(t)(a.Rejoin("h1", 1, "h2", 1)), must(t)(a.Rejoin("h1", 1, "h3", 1))
 	if !slices.Equal(b.Current, []string{"h1", "h2"}) || !slices.Equal(c.Current, []string{"h1", "h3"}) {
