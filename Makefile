@@ -139,7 +139,7 @@ packages-deps: $(TOOLS)/nfpm
 	@scripts/install-deps.sh packages
 	scripts/clean-debian.sh bin/debian
 
-# Where docs/pacemaker.md is followed.
+# Where docs/migrate-pacemaker.md is followed.
 pacemaker-deps:
 	scripts/clean-debian.sh bin/debian-pacemaker iproute2 procps corosync resource-agents pacemaker pacemaker-cli-utils pacemaker-resource-agents
 

@@ -115,7 +115,7 @@ auth:
 #                    default 0: no bound
 #   agent            the member on that server's host; default: none
 #   storage          drbd: the server has two hosts, and DRBD replicates its disk
-#                    (docs/storage.md); default: it has its disk to itself
+#                    (docs/drbd.md); default: it has its disk to itself
 #   hosts            with storage, in place of address and agent: those two keys for each host.
 #                    Commands and metrics name a host by its agent
 backends:
@@ -340,7 +340,7 @@ hold:
   #timeout: 1s
   # Of a fast shutdown; then it has failed, or is made harder where that is allowed. 1s to 1h.
   #stop_timeout: 30s
-  # The disk below data_directory, if DRBD replicates it to another host (docs/storage.md): the
+  # The disk below data_directory, if DRBD replicates it to another host (docs/drbd.md): the
   # resource, where it is mounted, and the type of its file system. Left out: the server has its
   # disk to itself.
   #storage: {kind: drbd, resource: r0, mount: /var/lib/postgresql, filesystem: ext4}

@@ -71,7 +71,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.backend }} and the other host of its disk have written without each other"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/storage.md#split-brain
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/drbd.md#split-brain
       - alert: PgproxyDiskBehind
         expr: max by (job, backend) (pgproxy_problem{kind="disk_behind"}) == 1
         for: 5m
@@ -85,7 +85,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "a standby has taken the place of the server on two hosts, and the disk of {{ $labels.backend }} is not used"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/storage.md#back-to-the-two-hosts
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/drbd.md#back-to-the-two-hosts
       - alert: PgproxyUnprotected
         expr: max by (job, backend) (pgproxy_problem{kind="unprotected"}) == 1
         for: 1m
