@@ -158,7 +158,7 @@ func TestDocumentedRestarts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, table, _ := strings.Cut(string(page), "\n| key | why |\n|---|---|\n")
+	_, table, _ := strings.Cut(string(page), "\n| key | reason |\n|---|---|\n")
 	var documented []string
 	for line := range strings.Lines(table) {
 		if !strings.HasPrefix(line, "| ") {

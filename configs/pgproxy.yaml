@@ -1,422 +1,484 @@
-# pgproxy.yaml: the reference. It has every key with its default, meaning, unit and range.
+# This file lists every configuration key with its default, meaning and range. Lines that begin
+# with "# " are explanations. Lines that begin with "#" and no space are settings that are
+# commented out: examples, or sections that are off by default.
 #
-# A # before a space begins an explanation. A # before anything else is a setting that is
-# commented out: an example, or a section that is off unless it is written. All that a
-# file leaves out has its default; only `backends` has none. The smallest useful file is
+# Only `backends` is required. The smallest useful file is:
 #
 #     backends:
 #       - {name: h1, address: "10.77.0.11:5432"}
 #     monitor: {password_file: /etc/pgproxy/monitor.password}
 #
-# The file is strict: an unknown key, a wrong type or a value out of range is an error.
-# `pgproxy check -c FILE` shows all of them, each with its line.
+# An unknown key, a wrong type or a value out of range is an error. `pgproxy check -c FILE`
+# reports the errors with their line numbers.
 #
-# Durations are numbers with a unit: 500ms, 10s, 1m30s, 1h. Paths that are relative
-# begin at the directory of this file. Addresses are host:port; [::1]:5432 for IPv6;
-# *:9999 listens on all addresses of this host. Put them in quotes: YAML has a meaning
-# of its own for an unquoted *.
+# Durations have a unit, as in `500ms`, `10s` or `1m30s`. Relative paths start at the directory of
+# the configuration file. Addresses have the form `host:port`, or `[::1]:5432` for IPv6. The host
+# `*` means all local addresses. Put addresses in quotes, because `*` has a special meaning in
+# YAML.
 #
-# Secrets never stand here: every one is a file with one line, readable by its owner
-# only (mode 0600; a file of root's may have 0640).
+# Secrets are stored in separate files. A secret file contains one line and has mode 0600, or 0640
+# if root owns it.
 
-# The name of this member: letters, digits, dots, dashes and underscores, at most 63.
-# Default: the host name.
+# The name of this member: up to 63 letters, digits, dots, dashes and underscores. The default is
+# the host name.
 #name: h2
 
-# Where pgproxy keeps the log of the cluster, its own state and the agent's files.
+# The directory in which pgproxy stores the Raft log, the cluster state and the agent's files.
+# This is not PostgreSQL's data directory.
 data_dir: /var/lib/pgproxy
 
-# Clients connect here.
+# Client connections.
 listen:
-  # host:port. Empty: no TCP, then unix_socket_dir must be set. Port 0: the system chooses.
+  # The TCP address for clients. If it is empty, `unix_socket_dir` must be set. With port 0, the
+  # system chooses a free port.
   address: "*:9999"
-  # host:port for sessions that only read, such as "*:9998". They run on the standbys. Empty: none.
+  # A second TCP address, such as `"*:9998"`, for read-only sessions, which run on the standbys.
+  # Empty disables it.
   read_only: ""
-  # While no standby is within balance.max_lag: primary: those sessions run on the primary, which
-  # refuses what is not proven to stay read-only | none: they wait for a standby, for hold.timeout.
+  # What read-only sessions do while no standby is within `balance.max_lag`.
+  # - `primary`: They run on the primary, where pgproxy rejects every statement that it cannot
+  #   prove to be read-only.
+  # - `none`: They wait up to `hold.timeout` for a standby.
   read_only_fallback: primary
-  # The directory of the Unix socket, which is called .s.PGSQL.<port> as PostgreSQL's is;
-  # the port is 9999 where address is empty. Empty: none.
+  # The directory of a Unix socket for clients. The socket is named `.s.PGSQL.PORT`, with the port
+  # of `address`, or 9999 if that is empty. Empty disables the socket.
   unix_socket_dir: ""
-  # Client connections at the same time; more are refused with 53300, and so are those for which
-  # the limit of open files (LimitNOFILE) leaves too few file descriptors. 1 to 1000000.
+  # The maximum number of concurrent client connections. Further clients are refused with SQLSTATE
+  # 53300. A low limit on open files (`LimitNOFILE`) lowers this maximum. Range: 1 to 1000000.
   max_clients: 10000
+  # TLS between clients and pgproxy.
   tls:
-    # Certificate chain and private key, PEM. Both or neither; without them TLS is not
-    # offered. They are read again when they change.
+    # The certificate chain in PEM format. TLS is offered only if both `cert_file` and `key_file`
+    # are set. pgproxy reloads both files when they change.
     cert_file: ""
+    # The private key in PEM format.
     key_file: ""
-    # Authorities, PEM, that client certificates are checked against (HBA method cert,
-    # option clientcert). Empty: client certificates are not asked for.
+    # The certificate authorities, in PEM format, for verifying client certificates (HBA method
+    # `cert` and option `clientcert`). If it is empty, pgproxy does not request client
+    # certificates.
     client_ca_file: ""
-    # disable: never | allow: the client chooses | require: TCP without TLS is refused.
+    # Whether clients use TLS.
+    # - `disable`: TLS is not offered.
+    # - `allow`: The client chooses.
+    # - `require`: TCP connections without TLS are refused.
     mode: allow
-  # What a connection may cost before it has authenticated.
+  # Limits on connections that have not authenticated yet.
   startup:
-    # From accept to the end of authentication. 100ms to 10m.
+    # The time that a client has to complete authentication. Range: 100ms to 10m.
     timeout: 1m
-    # Connections that have not authenticated yet. Then new ones wait, and the oldest of the
-    # address with the most of them is closed. 1 to 1000000.
+    # The maximum number of unauthenticated connections. At this limit, new connections wait, and
+    # pgproxy closes the oldest one from the IP address that has the most. Range: 1 to 1000000.
     max_half_open: 1000
-  # TCP keepalive of client and server connections: silence before the first probe,
-  # time between probes (both 1s to 9h, whole seconds), and the number of lost probes
-  # that end the connection (1 to 127).
+  # TCP keepalives on client and server connections.
   keepalive:
+    # The idle time before the first keepalive packet, in whole seconds. Range: 1s to 9h.
     idle: 1m
+    # The time between keepalive packets, in whole seconds. Range: 1s to 9h.
     interval: 10s
+    # The number of unanswered keepalive packets after which the connection is closed. Range: 1 to
+    # 127.
     count: 3
-  # A session that LISTENs when its server is lost: close: it ends, so that the client
-  # knows that notifications may be lost | keep: it listens again on the new primary.
+  # What happens to a session that has run LISTEN when its server fails.
+  # - `close`: The session is closed, so the client knows that it may have missed notifications.
+  # - `keep`: pgproxy repeats the LISTEN on the new primary.
   on_failover: close
-  # How event loops receive from many connections, and send to them. io_uring: by one system call
-  # for all (Linux 5.19) | epoll: by one for each | auto: io_uring unless the kernel lacks or
-  # forbids it, as in most containers. The log says which. goroutine means auto.
+  # The kernel interface for network I/O. The pgproxy log shows which one is in use.
+  # - `io_uring`: One system call serves many connections. It needs Linux 5.19.
+  # - `epoll`: Each read and write is a separate system call.
+  # - `auto`: Use io_uring if the kernel allows it, and epoll otherwise. Most containers forbid
+  #   io_uring. `goroutine` is an old name for `auto`.
   driver: auto
-  # Event loops. 0 to 64; 0: one for each two processors. Each keeps one processor busy at
-  # most; more of them than the load needs wait more often, and a transaction costs more.
+  # The number of event loops. Each loop uses at most one CPU. Unneeded loops increase the CPU
+  # time per transaction. Range: 0 to 64; 0 means one loop for every two CPUs.
   loops: 0
-  # How long a client in the middle of something may go on after pgproxy was told to stop;
-  # then it is closed. 0 to 24h.
+  # The time that busy sessions get to finish when pgproxy shuts down. Range: 0 to 24h.
   drain: 10s
 
-# How clients prove who they are.
+# Client authentication.
 auth:
-  # Rules in the syntax of pg_hba.conf (PostgreSQL 16). Empty: everyone by scram-sha-256, but
-  # no physical replication, none of pgproxy's own roles, and superusers and roles that may
-  # replicate or look up passwords only from this host (Unix socket, 127.0.0.1).
+  # A file with rules in the syntax of PostgreSQL 16's `pg_hba.conf`. If it is empty, built-in
+  # rules apply. They require scram-sha-256, and reject physical replication and pgproxy's own
+  # roles. They admit superusers, replication roles and roles that can look up passwords only from
+  # the local host.
   hba_file: ""
-  # User name maps in the syntax of pg_ident.conf, for the option map of hba_file. Empty: none.
+  # A file with user name maps in the syntax of `pg_ident.conf`, for the HBA option `map`.
   ident_file: ""
-  # The query that fetches a password verifier, run as the monitor role: one parameter
-  # $1, the user name; columns name, verifier, may log in, valid until. Empty: the
-  # function that `pgproxy setup-sql` makes.
+  # The query that looks up a password verifier. It runs as the monitor role, with the user name
+  # as `$1`. It must return the name, the verifier, whether the role can log in, and the expiry
+  # time of the password. If it is empty, pgproxy calls the function that `pgproxy setup-sql`
+  # creates.
   query: ""
-  # How long a fetched verifier is trusted when the primary cannot be asked. Otherwise logins use
-  # one of the last 200 ms, with whose it is and whether that role may connect. 0 to 24h; 0: each
-  # login asks.
+  # How long a cached verifier may be used while the primary is unreachable. While the primary is
+  # reachable, logins use role data that is at most 200 ms old. Range: 0 to 24h; with 0, every
+  # login queries the server.
   cache: 10s
-  # Backend passwords, in the syntax of .pgpass, for users whose HBA method gives
-  # pgproxy no key: trust, cert, peer; ldap, where the servers have other passwords.
-  # A secret file, but of many lines.
+  # A secret file in the syntax of `.pgpass`, with passwords for logging in to the servers. It is
+  # needed for clients that authenticate with `trust`, `cert` or `peer`, and with `ldap` if the
+  # servers use different passwords.
   password_file: ""
-  # Roles that may connect to the database pgbouncer, which answers PgBouncer's SHOW commands
-  # (docs/moving.md). It is not there where the servers have a database of that name.
+  # The roles that may run PgBouncer's SHOW commands in the virtual database `pgbouncer`. If the
+  # servers have a real database of that name, clients reach that one instead.
   stats_users: []
 
-# The PostgreSQL servers. At least one; the entry here is an example.
-#   name             unique; letters, digits, dots, dashes and underscores, at most 63. Two names
-#                    that differ only in case are an error with failover.synchronous, and a
-#                    warning without it
-#   address          unique; host:port, or the directory of a Unix socket followed by :port
-#   weight           share of the sessions whose reads it gets, relative to the others:
-#                    0 to 1000000, default 1; a server of weight 0 gets no reads but those
-#                    that only it can answer
-#   max_connections  of this pgproxy on that server, all pools together: 0 to 262143,
-#                    default 0: no bound
-#   agent            the member on that server's host; default: none
-#   storage          drbd: the server has two hosts, and DRBD replicates its disk
-#                    (docs/drbd.md); default: it has its disk to itself
-#   hosts            with storage, in place of address and agent: those two keys for each host.
-#                    Commands and metrics name a host by its agent
+# The PostgreSQL servers. At least one is required. Each entry has these keys:
+# - `name`: A unique name of up to 63 letters, digits, dots, dashes and underscores. Names that
+#   differ only in case are an error with `failover.synchronous`, and a warning otherwise.
+# - `address`: A unique `host:port`. The host can be the directory of a Unix socket.
+# - `weight`: This server's share of the reads, relative to the other servers. A server with
+#   weight 0 gets only the reads that no other server can answer. Range: 0 to 1000000; default 1.
+# - `max_connections`: The maximum number of connections from this member to the server, for all
+#   pools together. Range: 0 to 262143; the default, 0, means no limit.
+# - `agent`: The name of the member on the server's host. Without it, pgproxy does not manage the
+#   server.
+# - `storage`: Set it to `drbd` if the server can run on either of two hosts that share a DRBD
+#   disk.
+# - `hosts`: With `storage`, the `address` and `agent` of each of the two hosts. Commands and
+#   metrics refer to such a host by the name of its agent.
 backends:
   - {name: h1, address: "127.0.0.1:5432", weight: 1}
   #- {name: h3, address: "10.77.0.13:5432", weight: 1, max_connections: 200, agent: h3}
-  # One server on two hosts:
   #- name: db
     #storage: drbd
     #hosts:
       #- {agent: h2, address: "10.77.0.12:5432"}
       #- {agent: h4, address: "10.77.0.14:5432"}
 
-# TLS to the servers.
+# TLS between pgproxy and the servers.
 backend_tls:
-  # disable | allow | prefer | require | verify-ca | verify-full, as sslmode of libpq.
+  # `disable`, `allow`, `prefer`, `require`, `verify-ca` or `verify-full`, with the same meaning
+  # as libpq's `sslmode`.
   mode: prefer
-  # Authorities of the servers' certificates, PEM. verify-ca and verify-full need it. The other
-  # modes check by it where it is given; prefer then connects without TLS if the check fails.
+  # The certificate authorities, in PEM format, for verifying the servers' certificates.
+  # `verify-ca` and `verify-full` require it. The other modes also verify if it is set, and
+  # `prefer` then connects without TLS if verification fails.
   ca_file: ""
-  # Certificate and private key, PEM, for servers that ask for one. Both or neither.
+  # A client certificate in PEM format, for servers that request one. It requires `key_file`.
   cert_file: ""
+  # The private key of the client certificate in PEM format.
   key_file: ""
 
-# The role that pgproxy's own queries run as: probes, catalog, schema changes, verifiers.
-# `pgproxy setup-sql` prints what makes it.
+# The PostgreSQL role that pgproxy uses for health checks, catalog queries and password lookups.
+# `pgproxy setup-sql` prints the SQL that creates it.
 monitor:
+  # The name of the role.
   user: pgproxy
-  # A secret file. Empty: the role needs no password (trust, peer, cert).
+  # A secret file with the role's password. Leave it empty if the role logs in with `trust`,
+  # `peer` or `cert`.
   password_file: ""
-  # The database where setup-sql was run.
+  # The database in which you ran the output of `pgproxy setup-sql`.
   database: postgres
-  # What a server may ask for that has not proved who it is, by a certificate that backend_tls
-  # checks or a Unix socket: scram-sha-256 | md5, from which the password can be found |
-  # password, in the clear. Who took a server's address would have it, and all verifiers.
-  # Empty: scram-sha-256, and md5 on a member that the first release has set up.
+  # The weakest authentication method that pgproxy accepts from an unverified server:
+  # `scram-sha-256`, `md5` or `password`. A server is verified if `backend_tls` checks its
+  # certificate or if it is reached by a Unix socket. With `md5` or `password`, a host that takes
+  # over a server's address can obtain the monitor password, and then all password verifiers.
+  # Empty means `scram-sha-256`; docs/upgrades.md describes an exception for old installations.
   require_auth: ""
 
-# The probes of the servers: questions on a connection that is kept. Every ten seconds one of
-# the members logs in, in turn, and each does after a fault.
+# Health checks. Each member probes every server over a persistent connection. To test logins too,
+# the members take turns opening a new connection every ten seconds, and each member reconnects
+# after a failure.
 health:
-  # Between two probes of one server. 10ms to 1h.
+  # The time between two probes of a server. Range: 10ms to 1h.
   interval: 1s
-  # Of one probe, connect and login included. 10ms to 1h.
+  # The timeout of one probe, including any connection and login. Range: 10ms to 1h.
   timeout: 1s
-  # Probes that must fail after the first failed one before failures alone make a server down.
-  # Other evidence does so at once (docs/failover.md, S4). 0 to 100.
+  # The number of additional probes that must fail after the first before a server is marked down.
+  # Stronger evidence, such as a crash, marks it down immediately (docs/failover.md, S4). Range: 0
+  # to 100.
   retries: 1
 
-# The server connections.
+# Connection pooling. There is one pool for each combination of server, database and user.
 pool:
-  # session: a client keeps its server connections until it leaves | transaction: until
-  # its transaction ends; what a session has set and prepared follows it.
+  # When a client releases its server connection.
+  # - `session`: When the client disconnects.
+  # - `transaction`: When its transaction ends. pgproxy recreates the session's settings and
+  #   prepared statements on the next connection.
   mode: session
-  # Per server, database and user: in transaction mode the connections that there may
-  # be, in session mode the idle ones that are kept. 0 to 100000; in transaction mode
-  # not 0. Those that a client keeps between its transactions come on top, as many again
-  # at most.
+  # In transaction mode, the maximum number of connections in a pool. Pinned sessions can use the
+  # same number again. In session mode, the maximum number of idle connections that a pool keeps.
+  # Range: 0 to 100000; at least 1 in transaction mode.
   size: 50
-  # Idle ones that are kept ready for each database and user in use. 0 to size.
+  # The number of idle connections to keep ready for each database and user that is in use. Range:
+  # 0 to `size`.
   min: 0
-  # How long a client waits for a server connection, in the order of arrival; then 53300,
-  # which names the bound that was met. 0 to 24h.
+  # How long a client waits for a server connection before it gets SQLSTATE 53300. Clients are
+  # served in order of arrival. Range: 0 to 24h.
   wait: 10s
-  # An idle server connection older than this is closed. 1ms to 24h.
+  # A server connection is closed after it has been idle for this long. Range: 1ms to 24h.
   idle: 10m
-  # A server connection that is older than this, or up to a tenth less, is closed when it
-  # comes back. 0 (no bound) to 8760h.
+  # The maximum age of a server connection. An older connection is closed when it returns to the
+  # pool. Each connection gets a lifetime that is up to 10 % shorter. Range: 0 to 8760h; 0 means
+  # no limit.
   lifetime: 1h
-  # How many connections are being opened to one server at once. 1 to 1000.
+  # The maximum number of concurrent connection attempts to one server. Range: 1 to 1000.
   connects: 16
-  # Prepared statements kept in one server connection in transaction mode. 1 to 100000.
+  # The maximum number of prepared statements on one server connection in transaction mode. Range:
+  # 1 to 100000.
   statements: 500
-  # application_name on the servers ends with the client's address ("billing - 10.1.2.3"), for their
-  # logs and pg_stat_activity. In session mode only clients of one host share connections then.
-  # true | false.
+  # If true, pgproxy appends the client's IP address to `application_name`, as in `billing -
+  # 10.1.2.3`. The address then appears in the server log and in `pg_stat_activity`. In session
+  # mode, a server connection is then reused only by clients from the same host.
   application_name_add_host: false
 
-# Which reads go to a standby.
+# Load balancing of reads.
 balance:
-  # statement: the server is chosen anew for each | session: once, when the session
-  # starts | off: everything goes to the primary.
+  # When pgproxy chooses the server for reads.
+  # - `statement`: For each statement.
+  # - `session`: Once for each session.
+  # - `off`: Never. All statements go to the primary.
   mode: statement
-  # user: read what your application has written, on whatever connection, and never back in
-  # time | session: what this connection has written | eventual: whatever the standby has
-  # replayed | primary: reads go to the primary.
+  # Which writes a read on a standby must see.
+  # - `user`: All writes by the same application, on any of its connections. A later read never
+  #   sees older data than an earlier one.
+  # - `session`: All writes by the same session.
+  # - `eventual`: Only those that the standby has already replayed.
+  # - `primary`: All writes, because reads go to the primary.
   consistency: user
-  # A standby further behind gets no reads. 0 to 720h; 0: no limit.
+  # A standby whose replication lag exceeds this time gets no reads. Range: 0 to 720h; 0 means no
+  # limit.
   max_lag: 10s
-  # The reads of a read-write transaction: primary | until_write: until its first write,
-  # in READ COMMITTED, they may go to a standby (not in this version: as primary).
+  # Where the reads inside a read-write transaction run. Only `primary` is implemented.
   transactions: primary
-  # Functions, by name without schema, that only read, with all that they call, although the
-  # catalog calls them volatile; and such that write although the catalog does not.
+  # Functions to treat as read-only even though they are declared volatile. Give the names without
+  # a schema. Everything that such a function calls must also be read-only.
   read_functions: []
+  # Functions to treat as writing even though they are declared stable or immutable.
   write_functions: []
-  # Functions and procedures that leave the session as it was although that is not proven:
-  # no reset follows them, and they bind no client to a server connection.
+  # Functions and procedures that you know do not change session state, although pgproxy cannot
+  # prove it. Calling them neither pins the session nor causes a reset of the server connection.
   session_functions: []
-  # Statements that one of these regular expressions (RE2) matches go to the primary.
+  # Regular expressions (RE2). A statement that matches one of them goes to the primary.
   primary_patterns: []
-  # Where the reads of some sessions go; the first entry that matches holds. user,
-  # database and application (application_name at the start of the session) are regular
-  # expressions (RE2) that must match the whole value; one left out matches all. to is
-  # primary, standby or the name of a backend.
-  # Default: none.
+  # Rules that send the reads of certain sessions to a certain place. The first matching rule
+  # applies. `user`, `database` and `application` are regular expressions (RE2) that must match
+  # the whole value; an omitted one matches everything. `application` is the session's initial
+  # `application_name`. `to` is `primary`, `standby` or the name of a server. By default there are
+  # no rules.
   #redirects:
     #- {user: "report_.*", database: "", application: "", to: standby}
-  # How often the functions and relations of a database are read again; a schema change does
-  # it at once. Where no event trigger tells of those that others make (pgproxy setup-sql),
-  # it is every 10s at the latest. 100ms to 24h.
+  # How often pgproxy reloads a database's functions and relations. A schema change triggers a
+  # reload immediately. In a database without pgproxy's event trigger, the interval is at most
+  # 10s. Range: 100ms to 24h.
   catalog_refresh: 1m
-  # Memory for what is known about statements, in bytes. 65536 to 1073741824.
+  # The memory for cached statement classifications, in bytes. Range: 65536 to 1073741824.
   cache_size: 16777216
-  # Memory for the catalogs of all databases, in bytes. Above it, the least recently used ones are
-  # dropped, except those used in the last 10s. 0 to 1099511627776; 0: no limit.
+  # The memory for the cached catalogs of all databases, in bytes. Above this limit, pgproxy drops
+  # the least recently used catalogs, except those used in the last 10s. Range: 0 to
+  # 1099511627776; 0 means no limit.
   catalog_memory: 268435456
 
-# What happens when the primary is lost.
+# Automatic failover and synchronous replication.
 failover:
-  # managed: pgproxy promotes the best standby (where no backend has an agent: as
-  # external) | external: others promote, pgproxy follows | off: the primary is never
-  # changed.
+  # Who replaces a failed primary.
+  # - `managed`: pgproxy promotes the best standby. If no server has an agent, this mode behaves
+  #   like `external`.
+  # - `external`: Another tool promotes a standby, and pgproxy follows the new primary.
+  # - `off`: pgproxy never changes its primary.
   mode: managed
-  # Without the quorum, before the agent restarts its primary as a standby. 1s to 24h. When
-  # pgproxy was just started: start_wait, if that is longer.
+  # How long a member can be without a majority before its agent restarts the local primary as a
+  # standby. Right after pgproxy starts, `start_wait` applies if it is longer. Range: 1s to 24h.
   fence_after: 10s
-  # How long a primary that was shut down cleanly may take to come back. 0 to 24h.
+  # How long pgproxy waits for a primary that was shut down cleanly before it fails over. Range: 0
+  # to 24h.
   restart_wait: 5s
-  # How long the recorded primary may take to come up when everything starts, or when the
-  # standbys are far behind, and a server that is starting up before the first primary is
-  # chosen without it. 0 to 24h.
+  # How long pgproxy waits for the last primary when the whole cluster starts, or when all
+  # standbys are far behind. In a new cluster, it is also the time that a starting server gets
+  # before pgproxy chooses the first primary without it. Range: 0 to 24h.
   start_wait: 1m
-  # How long a promotion may take before another candidate that has as much of the log is
-  # tried. The one given up must be rebuilt. 1s to 24h.
+  # The timeout of a promotion. After it, pgproxy tries another standby that has as much WAL, and
+  # the first standby must be rebuilt. Range: 1s to 24h.
   promote_wait: 30s
-  # How long the old primary of a switchover may take to stop, and the new one to receive
-  # the last of its log; then the switchover has failed. 1s to 1h.
+  # In a switchover, the time that the old primary has to stop and the new primary has to receive
+  # the remaining WAL. After it, the switchover is abandoned. Range: 1s to 1h.
   stop_wait: 10s
-  # How long the primary may be unable to write before it is replaced: its disk hangs, is
-  # full or is read-only. 0 to 24h; 0: for ever.
+  # How long the primary's disk can be full, read-only or hung before pgproxy fails over. Range: 0
+  # to 24h; 0 disables this kind of failover.
   disk_wait: 10s
-  # How long a server may answer nobody, while its processes do nothing, before it is lost.
-  # One whose processes work, or wait for the disk or a processor, is slow and never lost.
-  # 1s to 1h.
+  # How long a server can be unresponsive, with idle processes, before it counts as failed. A
+  # server whose processes are running or waiting for the disk or CPU is only slow, and is not
+  # replaced. Range: 1s to 1h.
   hung_after: 3s
-  # How much log, in bytes, is kept for a server that does not stream. One that needs more is
-  # copied again when it is back. One that is starting up, as after a copy, has no bound. 0: no
-  # bound. Your own replication slots on the primary keep what they need; copies of them on
-  # other servers have this bound until they are used.
+  # The maximum amount of WAL, in bytes, to retain for a standby that is not streaming. A standby
+  # that needs more is rebuilt when it returns. The limit does not apply to a standby that is
+  # starting up, or to your own slots on the primary. It does apply to the copies of your slots on
+  # other servers until they are used. 0 means no limit.
   slot_keep: 17179869184
-  # Whether a commit waits until a standby has it, so that no failover loses it. off: as
-  # synchronous_standby_names says, which is yours | on: pgproxy keeps that setting, and while
-  # there is no standby writes go on without the guarantee | strict: they wait instead. All
-  # members must have the same value, and the same two below.
+  # Whether commits wait for a standby, so that a failover cannot lose them. This key and the next
+  # two must be the same on all members.
+  # - `off`: pgproxy leaves `synchronous_standby_names` to you.
+  # - `on`: pgproxy manages that setting. If no standby is available, writes continue unprotected.
+  # - `strict`: Like `on`, but commits wait if no standby is available.
   synchronous: off
-  # How many standbys have to confirm a commit. 1 to the number of backends with an agent
-  # less one.
+  # The number of standbys that must confirm each commit. It must be at least 1, and less than the
+  # number of servers that have an agent.
   synchronous_standbys: 1
-  # first: as many standbys as have to confirm are chosen, and replaced when they are lost |
-  # any: all take part, and the quickest confirm.
+  # Which standbys confirm commits.
+  # - `first`: pgproxy chooses exactly the required number of standbys, and replaces one that
+  #   fails.
+  # - `any`: All standbys are candidates, and the fastest ones confirm.
   synchronous_method: first
 
-# Statements while there is no primary.
+# Queuing of statements while there is no primary.
 hold:
-  # How long they wait for one; then 57P03. 0 to 24h; 0: they are refused at once.
+  # How long a statement waits for a primary before it fails with SQLSTATE 57P03. Range: 0 to 24h;
+  # with 0, it fails immediately.
   timeout: 30s
-  # How long a switchover waits for what runs on the old primary; then it is cut off:
-  # 40001, or 08007 where the outcome is unknown. 0 to 1m.
+  # How long a switchover waits for transactions on the old primary. After that they fail with
+  # SQLSTATE 40001, or with 08007 if their outcome is unknown. Range: 0 to 1m.
   drain: 1s
-  # Clients whose statement waits at the same time; the next one gets 57P03 at once.
-  # 1 to 1000000.
+  # The maximum number of clients that wait for a primary. Further statements fail immediately
+  # with SQLSTATE 57P03. Range: 1 to 1000000.
   max_clients: 10000
 
-# Bounds by user and database; the first entry that matches holds. 0 is no bound. What goes
-# beyond a time is found within a tenth of the shortest one, but within 100ms to 1s.
+# A list of limits for users and databases. Only the first matching entry applies. In every key, 0
+# means no limit. Time limits are checked at intervals of a tenth of the shortest limit, but at
+# least 100ms and at most 1s.
 #limits:
-  # Empty: every user, every database.
+  # The user that the entry applies to. Empty matches every user.
   #- user: ""
+    # The database that the entry applies to. Empty matches every database.
     #database: ""
-    # Clients at the same time, of all that match this entry together; more get 53300. 0 to
-    # 1000000.
+    # The maximum number of concurrent clients that match the entry. Further clients are refused
+    # with SQLSTATE 53300. Range: 0 to 1000000.
     #max_clients: 0
-    # Their server connections to one server; more wait for one. 0 to 100000.
+    # The maximum number of connections that these clients use on one server. Further clients wait
+    # for a connection. Range: 0 to 100000.
     #max_connections: 0
-    # From the sending of a statement to its answer; then it is cancelled, with 57014. When
-    # the server does not react within 5s the session is ended. 0 to 8760h.
+    # The maximum duration of a statement. A longer one is canceled with SQLSTATE 57014. If the
+    # server does not react within 5s, the session is closed. Range: 0 to 8760h.
     #query: 0s
-    # From BEGIN to the end of the transaction; then what runs is cancelled and the session
-    # ended, with 25P04. 0 to 8760h.
+    # The maximum duration of a transaction. After it, any running statement is canceled and the
+    # session is closed with SQLSTATE 25P04. Range: 0 to 8760h.
     #transaction: 0s
-    # Between two statements of a transaction; then the session is ended, with 25P03. 0 to
-    # 8760h.
+    # The maximum idle time inside a transaction. After it, the session is closed with SQLSTATE
+    # 25P03. Range: 0 to 8760h.
     #idle_in_transaction: 0s
-    # Between two transactions; then the session is ended, with 57P05. 0 to 8760h.
+    # The maximum idle time between transactions. After it, the session is closed with SQLSTATE
+    # 57P05. Range: 0 to 8760h.
     #idle: 0s
-    # In which a client takes nothing of an answer that waits for it; then its connection is
-    # closed. Mind those that pause in a result for good reasons. 0 to 8760h.
+    # The maximum time for which a client may read nothing of a pending result. After it, the
+    # connection is closed. Allow for clients that legitimately pause while they process a result.
+    # Range: 0 to 8760h.
     #stalled: 0s
 
-# The PostgreSQL server on this host, where there is one; pgproxy must run as its OS user.
+# The PostgreSQL server on this host. pgproxy must run as the same operating system user as the
+# server. Without this section, the member manages no server.
 #agent:
+  # PostgreSQL's data directory.
   #data_directory: /var/lib/postgresql/15/main
-  # Where postgresql.conf is not in the data directory. Empty: as the running server says.
+  # The path of `postgresql.conf`, if it is outside the data directory. If it is empty, the agent
+  # asks the running server.
   #config_file: ""
-  # Where pg_ctl and pg_rewind are. Empty: found by PATH.
+  # The directory that contains pg_ctl and pg_rewind. If it is empty, the agent searches `PATH`.
   #bin_directory: ""
-  # How to reach it, in libpq's keyword=value form, without a password.
+  # The connection string for the local server, in libpq's keyword=value form, without a password.
   #connect: "host=/var/run/postgresql port=5432 user=postgres"
-  # The role that standbys connect to their primary with. password_file is a secret file;
-  # options are further ones of libpq, such as "sslmode=require keepalives_idle=30".
+  # How standbys connect to the primary. `user` is the replication role, and `password_file` is a
+  # secret file with its password. `options` are additional libpq options, such as
+  # `sslmode=require keepalives_idle=30`.
   #replication: {user: repl, password_file: "", options: ""}
-  # Commands for the shell that start and stop it, such as systemctl. Both or neither;
-  # empty: pg_ctl and a signal.
+  # A shell command that starts the server, such as a call to systemctl. It requires
+  # `stop_command`. If it is empty, the agent uses pg_ctl.
   #start_command: ""
+  # A shell command that stops the server. If it is empty, the agent sends a signal.
   #stop_command: ""
-  # The log of a server that pg_ctl starts. Empty: where Debian's pg_ctlcluster has it, else
-  # agent/postgresql.log in data_dir.
+  # The server log of a server that the agent starts with pg_ctl. If it is empty, the agent uses
+  # the same file as Debian's pg_ctlcluster, or else `agent/postgresql.log` in `data_dir`.
   #log_file: ""
-  # Where the tablespaces of other servers lie here, old path: new path. Default: the same.
+  # A map from tablespace paths on other servers to the paths on this host. By default the paths
+  # are the same.
   #tablespaces: {}
-  # Of one look at the server, a small write to its disk included. 100ms to 1m.
+  # The timeout of one inspection of the server, including a small test write to its disk. Range:
+  # 100ms to 1m.
   #timeout: 1s
-  # Of a fast shutdown; then it has failed, or is made harder where that is allowed. 1s to 1h.
+  # The timeout of a fast shutdown. After it, the shutdown counts as failed, or the agent forces
+  # the server to stop if the situation allows that. Range: 1s to 1h.
   #stop_timeout: 30s
-  # The disk below data_directory, if DRBD replicates it to another host (docs/drbd.md): the
-  # resource, where it is mounted, and the type of its file system. Left out: the server has its
-  # disk to itself.
+  # The DRBD disk that contains `data_directory`: the DRBD resource, its mount point and its file
+  # system type (docs/drbd.md). Omit this key if the server has an ordinary disk.
   #storage: {kind: drbd, resource: r0, mount: /var/lib/postgresql, filesystem: ext4}
 
-# The other pgproxies. Left out: this one is alone.
+# The members of the cluster. Without this section, pgproxy runs as a single member.
 #watchdog:
-  # Where this member listens for the others.
+  # The address on which this member accepts connections from the other members.
   #listen: "10.77.0.12:9000"
-  # Made by `pgproxy keygen`, the same on every member. A secret file; while it is replaced, the
-  # other secret is on a second line.
+  # A secret file with the output of `pgproxy keygen`. It must be the same on all members. While
+  # you rotate the secret, put the other secret on a second line.
   #secret_file: /etc/pgproxy/secret
-  # All members with unique names and addresses, this one included. They are those of the
-  # first start; later ones are added and removed with pgproxy watchdog. A witness
-  # votes and probes; it has no clients and no server and never holds an address.
+  # All members, including this one, with unique names and addresses. The list determines the
+  # voters only at the first start; later, also run `pgproxy watchdog add` or `remove`. A member
+  # with `witness: true` votes and runs health checks, but has no server, clients or virtual IP.
   #members:
     #- {name: h1, address: "10.77.0.11:9000"}
     #- {name: h2, address: "10.77.0.12:9000"}
     #- {name: h3, address: "10.77.0.13:9000", witness: false}
-  # Without a leader's word a member waits one to three of these. 50ms to 10s. With
-  # a lease of less than five of them, clients may get errors when the leader is lost.
+  # The Raft heartbeat timeout. A member starts an election after it has not heard from the leader
+  # for one to three times this value. If `lease` is less than five times this value, clients may
+  # get errors when the leader fails. Range: 50ms to 10s.
   #heartbeat: 200ms
-  # A leader that hears no majority for this long stands back. 20ms to heartbeat; 0: heartbeat.
+  # The leader steps down if it cannot reach a majority for this long. Range: 20ms to `heartbeat`;
+  # 0 means the same as `heartbeat`.
   #leader_lease: 0s
-  # How long a routing lease lasts: no promotion before it has run out. 200ms to 1m. With
-  # a longer one a lost member is noticed later: it is asked for four times in it.
+  # The duration of a member's permission to use the primary. Members renew it four times in this
+  # period. A failover waits until an unreachable member's lease has expired, so a longer lease
+  # makes such failovers slower. Range: 200ms to 1m.
   #lease: 1s
 
-# The addresses that one member at a time holds, with the length of the prefix.
-#   mode      layer2: announced on the interface | layer3: added without an announcement,
-#             for networks that route by it | hooks: only the commands. Default: layer2.
-#   role      primary: for all clients | standby: for those that only read, as listen.read_only;
-#             held where a standby is within balance.max_lag | replication: for standbys and
-#             backup tools outside of the cluster, which connect to PostgreSQL's own port; held
-#             where the primary is. Default: primary.
-#   fallback  with role standby, while there is no such standby: primary: held where the primary
-#             is | none: by nobody. Default: primary.
-#   check     gateways; an address is held by a member that reaches one, if any does
-#   up, down  commands with arguments, run when the address was taken and given up
-# Default: none.
+# Virtual IPs, each held by one member at a time. By default there are none. Each entry has these
+# keys:
+# - `address`: The IP address with its prefix length.
+# - `interface`: The network interface that gets the address.
+# - `mode`: `layer2`, the default, adds the address and announces it on the network. `layer3` adds
+#   it without an announcement, for routed networks. `hooks` only runs the commands `up` and
+#   `down`.
+# - `role`: `primary`, the default, serves all clients. `standby` serves read-only sessions, like
+#   `listen.read_only`, from a host whose standby is within `balance.max_lag`. `replication` stays
+#   on the primary's host, for external standbys and backup tools that connect to PostgreSQL's own
+#   port.
+# - `fallback`: Where an address with role `standby` goes if no standby qualifies. `primary`, the
+#   default, moves it to the primary's host. With `none`, no host holds it.
+# - `check`: A list of gateway addresses. If any member can reach a gateway, only such a member
+#   holds the virtual IP.
+# - `up`, `down`: A command with its arguments, to run after the member has acquired or released
+#   the address.
 #vip:
   #- {address: 10.77.0.100/24, interface: eth0, mode: "", role: "", fallback: "",
      #check: [], up: [], down: []}
 
-# The operator's interface, for `pgproxy status` and its kin.
+# The administration API, which `pgproxy status` and the other commands use.
 pcp:
-  # host:port, TLS. Open only with watchdog.secret_file or token_file. Empty: none.
+  # The TCP address of the API, which uses TLS. The port is opened only if `watchdog.secret_file`
+  # or `token_file` is set. Empty disables it.
   listen: "127.0.0.1:9898"
-  # For the same user and root. Empty: none.
+  # A Unix socket for root and for the service's own user. Empty disables it.
   unix_socket: /run/pgproxy/pcp.sock
-  # A secret file for operators who have not got the members' secret, made by `pgproxy keygen`. The
-  # status page shows sessions and pools to who enters it.
-  # Empty: none.
+  # A secret file with a token from `pgproxy keygen`, for operators who do not have the members'
+  # secret. The token also unlocks sessions and pools on the status page.
   token_file: ""
-  # For the pcp_ programs of pgpool-II (docs/moving.md).
+  # Support for pgpool-II's `pcp_` programs (docs/migrate-pgpool.md).
   pgpool:
-    # host:port, another one than pcp.listen. Nothing is encrypted, as in pgpool-II: use it on this
-    # host or in a network that you trust. Empty: none.
+    # The TCP address for these programs. It must differ from `pcp.listen`. The protocol is not
+    # encrypted, so use it only on the local host or in a trusted network. Empty disables it.
     listen: ""
-    # Who may, in the syntax of pcp.conf: a line name:md5 for each, as pg_md5 prints it. A secret
-    # file, but of many lines. A change counts at once.
+    # A secret file in the syntax of `pcp.conf`, with one line `name:md5` for each user. Changes
+    # take effect immediately.
     users_file: ""
-    # Of the programs: "4.3" | "4.4", for later ones too. With the wrong one the last columns of
-    # pcp_node_info are wrong.
+    # The version of the `pcp_` programs: `"4.3"`, or `"4.4"` for 4.4 and later. With the wrong
+    # value, `pcp_node_info` prints wrong values in its last columns.
     version: "4.3"
 
-# The status page, Prometheus /metrics, /healthz and /readyz.
+# The status page and the endpoints `/metrics`, `/healthz` and `/readyz`.
 metrics:
-  # host:port, HTTP and HTTPS. Empty: none.
+  # The TCP address, which accepts both HTTP and HTTPS. Empty disables it.
   listen: "*:9719"
 
-# The log goes to standard error.
+# The pgproxy log, which goes to standard error.
 log:
-  # debug | info | warn | error.
+  # The lowest level to log: `debug`, `info`, `warn` or `error`.
   level: info
-  # text: key=value | json: one object per line.
+  # `text` writes key=value pairs, and `json` writes one JSON object per line.
   format: text
-  # A line when a client has logged in and one when it leaves, with role, database, address,
-  # method and server process: the servers' logs have pgproxy's address. true | false.
+  # If true, pgproxy logs each login and logout with the role, database, client address,
+  # authentication method and server process. The server log shows only pgproxy's address, not the
+  # client's.
   connections: true

@@ -1,22 +1,20 @@
 package importer
 
 import (
-	"flag"
 	"fmt"
-	"os"
 	"strings"
 	"testing"
+
+	"github.com/pgproxy/pgproxy/test/document"
 )
 
-var update = flag.Bool("update", false, "write docs/parameters.md anew")
-
-// TestPageOfParameters holds docs/parameters.md against the tables.
-func TestPageOfParameters(t *testing.T) {
-	const page = "../../docs/parameters.md"
+// TestParameterReferencePage checks that the manual's list of parameters is generated from the importer's rules.
+func TestParameterReferencePage(t *testing.T) {
 	var b strings.Builder
 	b.WriteString("# Parameters of pgpool-II and PgBouncer\n\n" +
-		"What becomes of each when you [move here](moving.md). `pgproxy import` does what this page says. The keys are explained in\n" +
-		"[configs/pgproxy.yaml](../configs/pgproxy.yaml). `N` stands for the number of a server or member.\n")
+		"<!-- Generated from configs/importer by `make docs`. -->\n\n" +
+		"This page lists how [`pgproxy import`](migrate-import.md) converts each parameter. `N` stands for the number of a\n" +
+		"server or member. The [configuration reference](configuration-reference.md) explains pgproxy's keys.\n")
 	for _, product := range []struct {
 		title string
 		rules []rule
@@ -54,12 +52,7 @@ func TestPageOfParameters(t *testing.T) {
 			}
 		}
 	}
-	if *update {
-		if err := os.WriteFile(page, []byte(b.String()), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if got, err := os.ReadFile(page); err != nil || string(got) != b.String() {
-		t.Errorf("docs/parameters.md is not what the tables say (%v): go test ./configs/importer -update", err)
+	if err := document.Check("../../docs/migrate-parameters.md", b.String()); err != nil {
+		t.Error(err)
 	}
 }

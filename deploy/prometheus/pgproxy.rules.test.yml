@@ -14,8 +14,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: pg, backend: h1, severity: critical}
             exp_annotations:
-              summary: no client can write on h1
-              runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+              summary: Writes fail on h1
+              runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
 
   - name: an order is one when it is older than expected
     interval: 1m
@@ -28,8 +28,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: pg, backend: h3, severity: warning}
             exp_annotations:
-              summary: "h3 is detached: that may have been forgotten"
-              runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+              summary: "h3 is detached for longer than expected"
+              runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
 
   - name: a note that stays
     interval: 1m
@@ -42,8 +42,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: pg, backend: h2, severity: info}
             exp_annotations:
-              summary: h2 lacks something that a failover needs
-              runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+              summary: h2 is missing a prerequisite for failover
+              runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
 
   - name: each kind has an alert
     interval: 1m
@@ -143,8 +143,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: pg, address: 10.77.0.100, severity: critical}
             exp_annotations:
-              summary: 10.77.0.100 is not held by one member
-              runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#events-alarms-metrics
+              summary: 10.77.0.100 is not held by exactly one member
+              runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#metrics
 
   - name: a healthy cluster
     interval: 1m

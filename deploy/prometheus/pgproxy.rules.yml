@@ -1,5 +1,5 @@
-# Alerts for a cluster of pgproxy: for rule_files of prometheus.yml. All members say the same of the cluster, so one that answers is
-# enough. `pgproxy status` says more, and what to do is in the manual.
+# Prometheus alerts for a pgproxy cluster. List this file under rule_files in prometheus.yml. All members report the same
+# cluster-wide problems, so the alerts work as long as one member can be scraped.
 groups:
   - name: pgproxy
     rules:
@@ -8,287 +8,287 @@ groups:
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "clients cannot write; the first line of pgproxy status says why"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "Clients cannot write; pgproxy status shows the cause"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyNotReplaced
         expr: max by (job, backend) (pgproxy_problem{kind="not_replaced"}) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.backend }} is lost, and nobody takes its place"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "The primary {{ $labels.backend }} has failed and no standby was promoted"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyWritesFail
         expr: max by (job, backend) (pgproxy_problem{kind="writes_fail"}) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "no client can write on {{ $labels.backend }}"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "Writes fail on {{ $labels.backend }}"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyCommitsWait
         expr: max by (job, backend) (pgproxy_problem{kind="commits_wait"}) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "commits on {{ $labels.backend }} wait for a synchronous standby that is not there"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "Commits on {{ $labels.backend }} wait for a missing synchronous standby"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyAddressUnavailable
         expr: max by (job) (pgproxy_problem{kind="address_unavailable"}) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "clients cannot connect to a virtual IP"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "Clients cannot connect to a virtual IP"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyCannotServe
         expr: max by (job, member) (pgproxy_problem{kind="cannot_serve"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.member }} cannot serve clients through a fault of its own"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "{{ $labels.member }} cannot serve clients"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxySynchronousNotInEffect
         expr: max by (job, backend) (pgproxy_problem{kind="synchronous_not_in_effect"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "failover.synchronous is configured, and commits on {{ $labels.backend }} wait for no standby"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "failover.synchronous is configured but not in effect on {{ $labels.backend }}"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyLoopStalled
         expr: max by (job, member) (pgproxy_problem{kind="loop_stalled"}) == 1
         labels: {severity: warning}
         annotations:
-          summary: "an event loop of {{ $labels.member }} has kept its clients waiting"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "An event loop of {{ $labels.member }} stalled and delayed its clients"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyNeedsAttention
         expr: max by (job, kind, backend, member) (pgproxy_problem{kind=~"no_primary|operation_late|node_down|node_quarantined|agent|member_lost|configuration"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "pgproxy status has a problem of the kind {{ $labels.kind }}"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "pgproxy status reports a problem of the kind {{ $labels.kind }}"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxySplitBrain
         expr: max by (job, backend) (pgproxy_problem{kind="split_brain"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.backend }} and the other host of its disk have written without each other"
+          summary: "The DRBD disk of {{ $labels.backend }} has a split brain"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/drbd.md#split-brain
       - alert: PgproxyDiskBehind
         expr: max by (job, backend) (pgproxy_problem{kind="disk_behind"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "the disk of {{ $labels.backend }} lacks what was written, and the server cannot do without the other host"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "The DRBD disk of {{ $labels.backend }} is out of date, so the server cannot move there"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyDiskAside
         expr: max by (job, backend) (pgproxy_problem{kind="disk_aside"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "a standby has taken the place of the server on two hosts, and the disk of {{ $labels.backend }} is not used"
+          summary: "A standby has replaced the DRBD server, and the disk of {{ $labels.backend }} is unused"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/drbd.md#back-to-the-two-hosts
       - alert: PgproxyUnprotected
         expr: max by (job, backend) (pgproxy_problem{kind="unprotected"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "writes on {{ $labels.backend }} are on no synchronous standby"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "No synchronous standby protects the writes on {{ $labels.backend }}"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyRecoveryWaits
         expr: max by (job, backend) (pgproxy_problem{kind="recovery_waits"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.backend }} cannot be copied anew"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "{{ $labels.backend }} cannot be rebuilt"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyFileFaulty
         expr: max by (job, member) (pgproxy_problem{kind="file_faulty"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "the configuration file of {{ $labels.member }} has a fault, the old one is in force"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "The configuration file of {{ $labels.member }} has an error and was not loaded"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyLoginRefused
         expr: max by (job, backend) (pgproxy_problem{kind="login_refused"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.backend }} refuses pgproxy's monitor"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "{{ $labels.backend }} rejects the monitor role"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyAgentLockedOut
         expr: max by (job, backend) (pgproxy_problem{kind="agent_locked_out"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.backend }} does not let the pgproxy of its own host in"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "{{ $labels.backend }} rejects the login of its own agent"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyNotStreaming
         expr: max by (job, backend) (pgproxy_problem{kind="not_streaming"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.backend }} does not stream from the primary"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyNotReplaying
         expr: max by (job, backend) (pgproxy_problem{kind="not_replaying"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.backend }} does not replay its log"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "{{ $labels.backend }} does not replay WAL"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyReceiverLost
         expr: max by (job, backend) (pgproxy_problem{kind="receiver_lost"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "a receiver outside of the cluster does not follow {{ $labels.backend }}"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "An external WAL receiver does not follow {{ $labels.backend }}"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyDiskFilling
         expr: max by (job, backend, member) (pgproxy_problem{kind="disk_filling"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "the disk of {{ $labels.backend }}{{ $labels.member }} is nearly full"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "The disk of {{ $labels.backend }}{{ $labels.member }} is nearly full"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyImpostor
         expr: max by (job, backend) (pgproxy_problem{kind="impostor"}) == 1
         labels: {severity: warning}
         annotations:
-          summary: "an unknown server streams from {{ $labels.backend }} with the slot or the name of a standby"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "An unknown server streams from {{ $labels.backend }} with the slot or the name of a standby"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyGuaranteeVoid
         expr: max by (job, backend) (pgproxy_problem{kind="guarantee_void"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "commits on {{ $labels.backend }} do not wait for a standby although failover.synchronous is on"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "Commits on {{ $labels.backend }} do not wait for a standby although failover.synchronous is on"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyDurability
         expr: max by (job, backend) (pgproxy_problem{kind="durability"}) >= 0
         for: 1h
         labels: {severity: info}
         annotations:
-          summary: "settings on {{ $labels.backend }} exempt some commits from synchronous replication"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "Settings on {{ $labels.backend }} exempt some commits from synchronous replication"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyArchiveHole
         expr: max by (job, backend) (pgproxy_problem{kind="archive_hole"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "the WAL archive may have a hole: take a new base backup"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "The WAL archive may have a gap: take a new base backup"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyArchiveBacklog
         expr: max by (job, backend) (pgproxy_problem{kind="archive_backlog"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.backend }} has WAL of an earlier timeline that is not archived"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyCommandLine
         expr: max by (job, backend) (pgproxy_problem{kind="command_line"}) >= 0
         for: 1h
         labels: {severity: info}
         annotations:
-          summary: "the command line of {{ $labels.backend }} overrides its configuration files"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "The command line of {{ $labels.backend }} overrides its configuration files"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyArchiveFails
         expr: max by (job, backend) (pgproxy_problem{kind="archive_fails"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "the log of {{ $labels.backend }} is not archived"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "WAL archiving fails on {{ $labels.backend }}"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyArchiveLate
         expr: max by (job, backend) (pgproxy_problem{kind="archive_late"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "the archive of {{ $labels.backend }} is too slow for its log"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "WAL archiving on {{ $labels.backend }} is falling behind"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyCertificateExpires
         expr: max by (job, member) (pgproxy_problem{kind="certificate_expires"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "a certificate of {{ $labels.member }} is about to expire"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "A certificate of {{ $labels.member }} is about to expire"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyUnprepared
         expr: max by (job, backend) (pgproxy_problem{kind="unprepared"}) >= 0
         for: 1h
         labels: {severity: info}
         annotations:
-          summary: "{{ $labels.backend }} lacks something that a failover needs"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "{{ $labels.backend }} is missing a prerequisite for failover"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyNeedsRestart
         expr: max by (job, member) (pgproxy_problem{kind="needs_restart"}) >= 0
         for: 1h
         labels: {severity: info}
         annotations:
-          summary: "pgproxy on {{ $labels.member }} has to be restarted for a part of its configuration"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "pgproxy on {{ $labels.member }} needs a restart to apply its configuration"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyServerNeedsRestart
         expr: max by (job, backend) (pgproxy_problem{kind="server_needs_restart"}) >= 0
         for: 15m
         labels: {severity: info}
         annotations:
-          summary: "PostgreSQL on {{ $labels.backend }} has to be restarted for a part of its settings"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "PostgreSQL on {{ $labels.backend }} needs a restart to apply its settings"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyNoReaders
         expr: max by (job, backend) (pgproxy_problem{kind="no_readers"}) >= 0
         for: 15m
         labels: {severity: info}
         annotations:
-          summary: "no standby takes reads from {{ $labels.backend }}"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "All reads go to the primary {{ $labels.backend }} because no standby is available"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxySynchronousChanged
         expr: max by (job, backend) (pgproxy_problem{kind="synchronous_changed"}) >= 0
         for: 15m
         labels: {severity: info}
         annotations:
-          summary: "somebody else sets synchronous_standby_names on {{ $labels.backend }}"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "synchronous_standby_names on {{ $labels.backend }} was changed outside pgproxy"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxySlow
         expr: max by (job, backend) (pgproxy_problem{kind="slow"}) >= 0
         for: 15m
         labels: {severity: info}
         annotations:
-          summary: "{{ $labels.backend }} answers late"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "{{ $labels.backend }} responds slowly"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyPaused
         expr: max by (job) (pgproxy_problem{kind="paused"}) == 1
         labels: {severity: critical}
         annotations:
-          summary: "nobody can write: the pause may have been forgotten"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "Writes are paused for longer than expected"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyFailoverOff
         expr: max by (job) (pgproxy_problem{kind="failover_off"}) == 1
         labels: {severity: warning}
         annotations:
-          summary: "failover is off: that may have been forgotten"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "Automatic failover is off for longer than expected"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyDetached
         expr: max by (job, backend) (pgproxy_problem{kind="detached"}) == 1
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.backend }} is detached: that may have been forgotten"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#what-is-wrong
+          summary: "{{ $labels.backend }} is detached for longer than expected"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyNoQuorum
         expr: pgproxy_watchdog_quorum == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} is cut off, or the majority of the members is gone"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#events-alarms-metrics
+          summary: "{{ $labels.instance }} cannot reach a majority of the members"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#metrics
       - alert: PgproxyAddressNotHeld
         expr: sum by (job, address) (pgproxy_vip_held) != 1
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.address }} is not held by one member"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#events-alarms-metrics
+          summary: "{{ $labels.address }} is not held by exactly one member"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#metrics
       - alert: PgproxyServerLost
         expr: min by (job, backend) (pgproxy_backend_up) == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.backend }} is lost"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/operations.md#events-alarms-metrics
+          summary: "{{ $labels.backend }} is down"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#metrics

@@ -88,7 +88,7 @@ var testOnly = []string{"internal/cluster/clustertest", "internal/exhaustion/exh
 const laboratory = "cmd/pgproxy-demo"
 
 // testImports may be imported by every _test.go file besides what its package may.
-var testImports = append([]string{"internal/pgwire"}, testOnly...)
+var testImports = append([]string{"internal/pgwire", "test/document"}, testOnly...)
 
 // pure says which files do no I/O, read no clock and start no goroutine. What they
 // know of the world is handed in; so scripts and fuzzing can drive them.

@@ -3,7 +3,7 @@ package differential
 import "regexp"
 
 // documented tells whether an answer through pgproxy may differ from PostgreSQL's as
-// docs/pooling.md and docs/transparency.md say.
+// docs/pooling.md and docs/compatibility.md say.
 func (r *row) documented(m mode, got answer) bool {
 	switch got.code {
 	case "55000":

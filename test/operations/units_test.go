@@ -47,13 +47,13 @@ func verify(t *testing.T, text string) string {
 	return string(out)
 }
 
-// TestUnitAndDocumentationAgree: whoever follows docs/operations.md has the binary
+// TestUnitAndDocumentationAgree: whoever follows docs/installation.md has the binary
 // where the unit looks for it, and the capabilities that it says.
 func TestUnitAndDocumentationAgree(t *testing.T) {
-	text, doc := readFile(t, unit), readFile(t, root+"/docs/operations.md")
+	text, doc := readFile(t, unit), readFile(t, root+"/docs/installation.md")
 	dir := filepath.Dir(installed(t))
 	if !regexp.MustCompile(`(?m)^ +sudo install .*bin/pgproxy bin/pgproxy-pcp ` + regexp.QuoteMeta(dir) + `/?$`).MatchString(doc) {
-		t.Errorf("docs/operations.md does not install pgproxy and pgproxy-pcp in %s, where the unit looks for them", dir)
+		t.Errorf("docs/installation.md does not install pgproxy and pgproxy-pcp in %s, where the unit looks for them", dir)
 	}
 	for _, key := range []string{"AmbientCapabilities", "CapabilityBoundingSet"} {
 		if got := setting(text, key); !slices.Equal(strings.Fields(got), []string{"CAP_NET_ADMIN", "CAP_NET_RAW"}) {
@@ -62,17 +62,17 @@ func TestUnitAndDocumentationAgree(t *testing.T) {
 	}
 	for _, word := range []string{"CAP_NET_ADMIN", "CAP_NET_RAW"} {
 		if !strings.Contains(doc, word) {
-			t.Errorf("docs/operations.md does not name %s", word)
+			t.Errorf("docs/installation.md does not name %s", word)
 		}
 	}
 	for _, word := range regexp.MustCompile(`CAP_[A-Z_]+`).FindAllString(doc, -1) {
 		if word != "CAP_NET_ADMIN" && word != "CAP_NET_RAW" {
-			t.Errorf("docs/operations.md names %s, which the unit does not have", word)
+			t.Errorf("docs/installation.md names %s, which the unit does not have", word)
 		}
 	}
 	config := regexp.MustCompile(`-c (\S+)`).FindAllStringSubmatch(setting(text, "ExecStart")+" "+setting(text, "ExecReload"), -1)
 	if len(config) != 2 || config[0][1] != config[1][1] || !strings.Contains(doc, config[0][1]) {
-		t.Errorf("the configuration file of the unit %v is not that of docs/operations.md", config)
+		t.Errorf("the configuration file of the unit %v is not that of docs/installation.md", config)
 	}
 	for _, kept := range []string{setting(text, "RuntimeDirectory"), setting(text, "StateDirectory"), setting(text, "User")} {
 		if kept == "" {

@@ -8,12 +8,12 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestFromPacemaker: a real cluster of Pacemaker's agent pgsql comes to pgproxy by what docs/pacemaker.md says, word for word,
+// TestFromPacemaker: a real cluster of Pacemaker's agent pgsql comes to pgproxy by what docs/migrate-pacemaker.md says, word for word,
 // while a client writes through its address. Then pgproxy replaces a lost primary.
 func TestFromPacemaker(t *testing.T) {
 	pgtest.Long(t)
 	deb, _ := newDeb(t)
-	steps := readSteps(t, "pacemaker.md", "Ten steps")
+	steps := readSteps(t, "migrate-pacemaker.md", "Ten steps")
 	lab := network(t)
 	client, err := lab.Add("client", "10.77.0.50/24")
 	if err != nil {

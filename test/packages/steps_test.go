@@ -116,7 +116,7 @@ func (m *machine) configure(s step, name string) {
 	m.answer(config, "cat >/etc/pgproxy/pgproxy.yaml")
 }
 
-// TestTenSteps: three hosts become a cluster by what docs/operations.md says, word for word, and it loses its primary.
+// TestTenSteps: three hosts become a cluster by what docs/installation.md says, word for word, and it loses its primary.
 func TestTenSteps(t *testing.T) {
 	pgtest.Long(t)
 	deb, _ := newDeb(t)
@@ -125,10 +125,10 @@ func TestTenSteps(t *testing.T) {
 	c.losePrimary()
 }
 
-// threeHosts returns the steps of docs/operations.md.
+// threeHosts returns the steps of docs/installation.md.
 func threeHosts(t *testing.T) []step {
 	t.Helper()
-	return readSteps(t, "operations.md", "Three hosts in ten steps")
+	return readSteps(t, "installation.md", "Three hosts in ten steps")
 }
 
 // tenSteps follows them with a package, until h1 is the primary of two standbys.

@@ -8,5 +8,5 @@
 // one that refused it. Statements are found again by a number in a comment, which
 // classification does not see.
 //
-// What is promised is written down in docs/balancing.md.
+// What is promised is written down in docs/load-balancing.md.
 package routing

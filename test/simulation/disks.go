@@ -19,7 +19,7 @@ const (
 	takeoverBound = 30 * time.Second
 )
 
-// disks are those of h1 and h2. Their rules are those of docs/storage.md:
+// disks are those of h1 and h2. Their rules are those of docs/drbd.md:
 //
 //	D1  never do two disks both complete writes, and one that completes any has all that were acknowledged
 //	D2  a disk that the record calls current has every acknowledged write

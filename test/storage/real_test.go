@@ -22,7 +22,7 @@ func TestRealTakeover(t *testing.T) {
 	w.check(t)
 }
 
-// fromPacemaker carries out the steps of docs/storage.md up to the ninth. The machines have no Pacemaker and no systemd: what is left of
+// fromPacemaker carries out the steps of docs/drbd.md up to the ninth. The machines have no Pacemaker and no systemd: what is left of
 // those is a server that runs, and DRBD's configuration.
 func fromPacemaker(t *testing.T) *cluster {
 	c := startServer(t, "/run/state")

@@ -66,7 +66,7 @@ func (s *standin) reconfigure(storage bool) {
 	})
 }
 
-// A streaming standby follows the server from host to host, and takes its place by order. The way back is that of docs/storage.md.
+// A streaming standby follows the server from host to host, and takes its place by order. The way back is that of docs/drbd.md.
 func TestStandbyTakesOverByOrder(t *testing.T) {
 	pgtest.Long(t)
 	s := startStandin(t, true)

@@ -126,7 +126,7 @@ func (s *standin) must(errs ...error) {
 // hosts returns the two that have the disk.
 func (s *standin) hosts() []*rig.Host { return s.Hosts[:2] }
 
-// configure writes the file of a member: with what docs/storage.md asks for, or with h1 and h2 as ordinary backends.
+// configure writes the file of a member: with what docs/drbd.md asks for, or with h1 and h2 as ordinary backends.
 func (s *standin) configure(h *rig.Host, storage bool) {
 	file := s.files[h.Name]
 	if storage {

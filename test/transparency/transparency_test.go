@@ -11,7 +11,7 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// bySession are the scripts that show what docs/transparency.md says of transaction
+// bySession are the scripts that show what docs/compatibility.md says of transaction
 // mode, and why they cannot be the same.
 var bySession = map[string]string{
 	"backend-pid":                   "the session has no server process of its own",
@@ -37,7 +37,7 @@ var undisturbed = map[string]string{
 const usesLast = "currval and lastval are 55000 once another session has used the connection"
 
 // TestTransparency runs every script against PostgreSQL and through pgproxy; all
-// bytes of the answers must be equal but for what docs/transparency.md lists. In
+// bytes of the answers must be equal but for what docs/compatibility.md lists. In
 // transaction mode other clients use the same few connections between any two messages,
 // unless the session is alone and so meets its last connection again.
 func TestTransparency(t *testing.T) {

@@ -20,7 +20,7 @@ import (
 // suiteVariable names the environment variable with the directory of the suite.
 const suiteVariable = "PGPROXY_REGRESSION_SUITE"
 
-// known are the lines that may differ, by script, as diff prints them. docs/transparency.md
+// known are the lines that may differ, by script, as diff prints them. docs/compatibility.md
 // says why.
 var known = map[string][]string{
 	"guc.out": { // a custom setting stays on the server connection that had it

@@ -131,7 +131,7 @@ func TestDemandOfPairs(t *testing.T) {
 }
 
 func TestManualListsEachException(t *testing.T) {
-	manual, err := os.ReadFile("../../../../docs/testing.md")
+	manual, err := os.ReadFile("../../../../docs/dev/testing.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -142,7 +142,7 @@ func TestManualListsEachException(t *testing.T) {
 		}
 		row := "| " + strings.Join([]string{"`" + e.Name + "`", e.When, bound, e.Rule + ": " + e.Reason}, " | ") + " |"
 		if !strings.Contains(string(manual), row) {
-			t.Errorf("docs/testing.md lacks the row\n%s", row)
+			t.Errorf("docs/dev/testing.md lacks the row\n%s", row)
 		}
 	}
 }

@@ -13,7 +13,7 @@ type Exception struct {
 	Name  string
 	Rule  string
 	Extra time.Duration // added to the bound; 0 means that pgproxy may wait until the repair
-	// When and Reason are the exception's row in docs/testing.md.
+	// When and Reason are the exception's row in docs/dev/testing.md.
 	When, Reason string
 
 	applies func(Case) bool

@@ -1,0 +1,60 @@
+package operations
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// TestDocumentedLinksResolve checks that each link in the manual leads to an existing file and heading. It also
+// checks the pages that the source code, the units and the alert rules name.
+func TestDocumentedLinksResolve(t *testing.T) {
+	anchored := 0
+	check := func(from, file, anchor string) {
+		if _, err := os.Stat(filepath.Join(root, file)); err != nil {
+			t.Errorf("%s: link to %s: %v", from, file, err)
+		} else if anchor != "" {
+			anchored++
+			if !anchors(readFile(t, filepath.Join(root, file)))[anchor] {
+				t.Errorf("%s: %s has no heading #%s", from, file, anchor)
+			}
+		}
+	}
+	for _, page := range pages(t) {
+		for _, m := range regexp.MustCompile(`\]\(([^)#:]*)(?:#([^)]*))?\)`).FindAllStringSubmatch(readFile(t, filepath.Join(root, page)), -1) {
+			file := page
+			if m[1] != "" {
+				file = filepath.Join(filepath.Dir(page), m[1])
+			}
+			check(page, file, m[2])
+		}
+	}
+	others := map[string]string{"the source code": sources(t)}
+	for _, file := range []string{"Makefile", "configs/pgproxy.yaml", "deploy/prometheus/pgproxy.rules.yml", "systemd/pgproxy.service"} {
+		others[file] = readFile(t, filepath.Join(root, file))
+	}
+	for from, text := range others {
+		for _, m := range regexp.MustCompile(`(docs/[a-z/-]+\.md)(?:#([a-z0-9_-]+))?`).FindAllStringSubmatch(text, -1) {
+			check(from, m[1], m[2])
+		}
+	}
+	if anchored < 100 {
+		t.Errorf("found only %d links to headings: the pattern misses them", anchored)
+	}
+}
+
+var (
+	heading       = regexp.MustCompile(`(?m)^#+ (.+)$`)
+	notInAnAnchor = regexp.MustCompile(`[^a-z0-9_ -]`)
+)
+
+// anchors returns the anchors that GitHub derives from the headings of a Markdown page.
+func anchors(page string) map[string]bool {
+	all := make(map[string]bool)
+	for _, m := range heading.FindAllStringSubmatch(page, -1) {
+		all[strings.ReplaceAll(notInAnAnchor.ReplaceAllString(strings.ToLower(m[1]), ""), " ", "-")] = true
+	}
+	return all
+}
