@@ -9,7 +9,6 @@ import (
 	"syscall"
 
 	"github.com/spf13/cobra"
-
 )
 
 // runCommand runs one member until its context ends.
