@@ -85,7 +85,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A standby has replaced the DRBD server, and the disk of {{ $labels.backend }} is unused"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/drbd.md#back-to-the-two-hosts
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/drbd.md#returning-to-drbd
       - alert: PgproxyUnprotected
         expr: max by (job, backend) (pgproxy_problem{kind="unprotected"}) == 1
         for: 1m
