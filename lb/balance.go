@@ -9,16 +9,17 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Candidate is a backend that reads could go to.
+// Candidate is a backend that can serve reads.
 type Candidate struct {
 	Name     string
-	Weight   int // share of the reads; 0: none
+	Weight   int // relative share of the reads; a backend with weight 0 receives none
 	Primary  bool
-	ClockOff bool // its clock is not known to agree with the primary's
+	ClockOff bool // true if the server's clock is not known to agree with the primary's
 }
 
-// UsableStandbys returns the standbys that may serve reads of a session that is also served by the primary. While a
-// commit waits there for a synchronous standby there are none: each may show what the primary does not.
+// UsableStandbys returns the standbys that may serve reads for a session that also uses the primary. It
+// returns nil while a commit on the primary is waiting for a synchronous standby, because any standby may
+// then show data that is not yet visible on the primary.
 func UsableStandbys(state *cluster.State, observations map[string]cluster.Observation, maxLag time.Duration) []Candidate {
 	if o := observations[state.Primary]; o.Ready && o.CommitWaits {
 		return nil
@@ -26,10 +27,10 @@ func UsableStandbys(state *cluster.State, observations map[string]cluster.Observ
 	return CurrentStandbys(state, observations, maxLag)
 }
 
-// CurrentStandbys returns the standbys that may serve reads: agreed to be up and
-// standbys, seen ready and as such by this member, compatible with the primary, and
-// not behind by more than maxLag (0: no limit). A standby on a timeline newer than
-// the recorded one has left the cluster's history and gets none. The order is that of the state.
+// CurrentStandbys returns the standbys that may serve reads, in the order of state.Backends. A standby
+// qualifies if the cluster state records it as a standby that is up, this member sees it as a ready standby,
+// it is compatible with the primary, and its lag is at most maxLag. A maxLag of 0 means no limit. A standby
+// on a newer timeline than the recorded one has diverged from the cluster and is excluded.
 func CurrentStandbys(state *cluster.State, observations map[string]cluster.Observation, maxLag time.Duration) []Candidate {
 	var out []Candidate
 	for i := range state.Backends {
@@ -41,7 +42,7 @@ func CurrentStandbys(state *cluster.State, observations map[string]cluster.Obser
 	return out
 }
 
-// unusable says why a backend may serve no reads as a standby; "" it may.
+// whyUnusable returns the reason why b cannot serve reads as a standby, or "" if it can.
 func unusable(state *cluster.State, b *cluster.Backend, o *cluster.Observation, maxLag time.Duration) string {
 	switch {
 	case b.Status != cluster.StatusUp:
@@ -52,13 +53,14 @@ func unusable(state *cluster.State, b *cluster.Backend, o *cluster.Observation, 
 		return o.Incompatible
 	case state.Timeline != 0 && o.Timeline > state.Timeline, state.SystemID != 0 && o.SystemID != 0 && o.SystemID != state.SystemID:
 		return "has other data"
-	case maxLag > 0 && !(o.LagSeconds <= maxLag.Seconds()): // so that NaN is too much
+	case maxLag > 0 && !(o.LagSeconds <= maxLag.Seconds()): // negated so that a lag of NaN exceeds the limit
 		return "is further behind than balance.max_lag"
 	}
 	return ""
 }
 
-// WhyNoReaders says why all reads go to the primary although standbys are to have some; "" one takes them.
+// WhyNoReaders explains why all reads go to the primary although the configuration assigns some to standbys.
+// It returns "" if a standby can serve reads, or if no standby is expected to.
 func WhyNoReaders(state *cluster.State, observations map[string]cluster.Observation, cfg *Config) string {
 	if cfg.Mode == ModeOff || cfg.Consistency == ConsistencyPrimary || state.Primary == "" || state.Operation != nil {
 		return ""
@@ -79,25 +81,25 @@ func WhyNoReaders(state *cluster.State, observations map[string]cluster.Observat
 	return strings.Join(all, ", ")
 }
 
-// WeightedRoundRobin gives sessions to backends by weight: in any run of sessions as long as
-// the sum of the weights, each backend gets its weight exactly; the first goes to the
-// first backend that has a weight. One value serves all sessions; it is safe for
-// concurrent use, and equal calls in equal order give equal choices.
+// WeightedRoundRobin assigns sessions to backends by weight. If the weights add up to n, each backend is
+// chosen exactly as often as its weight in any n consecutive calls. The first call chooses the first backend
+// with a nonzero weight. One value is shared by all sessions. It is deterministic and safe for concurrent
+// use.
 type WeightedRoundRobin struct {
-	_     [128]byte // all sessions write turns, and read what lies beside it
+	_     [128]byte // padding against false sharing, because all sessions write the counter
 	turns atomic.Uint64
 	_     [120]byte
 }
 
-// Next returns the index of the next backend, or -1 when none has a weight.
+// Next returns the index of the next backend, or -1 if all weights are zero.
 func (w *WeightedRoundRobin) Next(candidates []Candidate) int {
 	total := uint64(TotalWeight(candidates))
 	if total == 0 {
 		return -1
 	}
-	// The weights lie side by side on a circle of that circumference. Steps that have no
-	// divisor in common with it meet each place once in a round, and steps near the golden
-	// section spread the places of one backend over it.
+	// Each backend owns as many adjacent positions on a circle as its weight. A step size that is coprime
+	// with the number of positions visits each position once per cycle. A step size near the golden ratio
+	// spreads the visits to one backend evenly over the cycle.
 	at := int((w.turns.Add(1) - 1) % total * step(total) % total)
 	for i := range candidates {
 		if at < candidates[i].Weight {
@@ -108,7 +110,8 @@ func (w *WeightedRoundRobin) Next(candidates []Candidate) int {
 	panic("BUG: a place on the circle that belongs to no backend")
 }
 
-// step returns the step on a circle with that many places.
+// coprimeStep returns a step size that is coprime with places and as close as possible to places divided by
+// the golden ratio.
 func step(places uint64) uint64 {
 	best := uint64(math.Round(float64(places) * (math.Phi - 1)))
 	for off := uint64(0); ; off++ {
@@ -128,23 +131,22 @@ func gcd(a, b uint64) uint64 {
 	return a
 }
 
-// Turn decides for each read of a session between the primary and the session's
-// standby, so that after any number of reads the primary's share differs from its
-// weight by less than one read (error diffusion). It belongs to one session.
+// Turn chooses between the primary and the session's standby for each read of one session. It uses error
+// diffusion: after any number of reads, the primary's share differs from its weight by less than one read.
 type Turn struct {
 	phase uint32
 }
 
-// NewTurn returns the Turn of the session with that number. Sessions that follow
-// each other start at phases far apart, so that they do not go to the primary in
-// lockstep (multiples of the golden ratio are spread evenly).
+// NewTurn returns the Turn for the session with the given number. Consecutive sessions start at phases that
+// are far apart, so that they do not all use the primary at the same time. Multiples of the golden ratio are
+// evenly distributed.
 func NewTurn(session uint64) Turn {
 	const golden = 0x9E3779B9 // 2^32 / golden ratio
 	return Turn{phase: uint32(session) * golden}
 }
 
-// Primary tells whether the next read goes to the primary. standbys is the total
-// weight of the usable standbys. When nobody has a weight the primary takes it.
+// Primary reports whether the next read goes to the primary. The arguments are the weight of the primary and
+// the total weight of the usable standbys. If both are zero, it returns true.
 func (t *Turn) Primary(primary, standbys int) bool {
 	if primary <= 0 {
 		return standbys <= 0
@@ -158,7 +160,7 @@ func (t *Turn) Primary(primary, standbys int) bool {
 	return t.phase < before
 }
 
-// TotalWeight sums the weights.
+// TotalWeight returns the sum of the candidates' weights.
 func TotalWeight(candidates []Candidate) int {
 	total := 0
 	for _, c := range candidates {

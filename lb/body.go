@@ -2,9 +2,10 @@ package lb
 
 import "strings"
 
-// readBody reads the source of a routine in SQL or PL/pgSQL, or of DO: what it does by itself and
-// what it names. What it does to its session counts only beyond its transaction. What is in
-// strings counts where EXECUTE runs them (dynamic.go). A source that exceeds the budget may do anything.
+// readBody analyzes the source code of a routine in SQL or PL/pgSQL, or of a DO block. It returns the facts
+// of the code itself and the names that it refers to. Changes to the session are recorded as such only if
+// they outlast the transaction. String constants are analyzed only if EXECUTE or DO runs them (dynamic.go).
+// Source code that exceeds the budget is assumed to do anything.
 func readBody(source, language string, budget *budget) uses {
 	ts, clock, ok := bodyTokens(source, budget)
 	if !ok {
@@ -18,8 +19,9 @@ func readBody(source, language string, budget *budget) uses {
 	return b.u
 }
 
-// bodyTokens are the tokens of a source, with the values of strings. clock is factClock when a string
-// may be a time by the clock. ok is false when the tokens may not be what they seem.
+// bodyTokens returns the tokens of a routine's source code, including the values of strings. clock is
+// factClock if a string may be a relative time such as 'now'. ok is false if the code cannot be tokenized
+// reliably or exceeds the budget.
 func bodyTokens(source string, budget *budget) (ts statement, clock facts, ok bool) {
 	l := lexer{s: []byte(source), scs: true, verbatim: true, allVerbatim: true}
 	l.run()
@@ -33,16 +35,18 @@ func bodyTokens(source string, budget *budget) (ts statement, clock facts, ok bo
 	return ts, clock, !budget.exceeded
 }
 
-// body is a source that is being read.
+// body holds the state of the analysis of one routine's source code.
 type body struct {
 	ts       statement
 	language string // "sql" or "plpgsql"
-	// assigns: an UPDATE, ALTER or CREATE is open, whose SET is none of a setting.
+	// inSetClauseCommand is true inside a command such as UPDATE, ALTER or CREATE, in which SET starts a
+	// clause and does not change a session setting.
 	assigns bool
 	u       uses
-	depth   int // how many DO and EXECUTE are around it
+	depth   int // number of enclosing DO and EXECUTE statements
 	budget  *budget
-	// mentions has the places of each name that has not been followed yet. It is nil until EXECUTE runs a variable.
+	// mentions maps each name that readAssignments has not yet handled to its positions in ts. It is nil
+	// until EXECUTE runs a string held in a variable.
 	mentions map[string][]mention
 }
 
@@ -66,14 +70,14 @@ func (b *body) read() {
 	b.u.collect(b.ts, true, b.budget)
 }
 
-// starts tells whether a statement may start at i.
+// startsStatement reports whether a statement may start at token i.
 func (b *body) starts(i int) bool {
 	prev := b.ts.at(i - 1)
-	return i == 0 || prev.self(';') || prev.self('>') || // behind a label
+	return i == 0 || prev.self(';') || prev.self('>') || // '>' ends a <<label>>
 		prev.is("then") || prev.is("else") || prev.is("loop") || prev.is("begin") || prev.is("atomic")
 }
 
-// keyword reads a word that may be a keyword.
+// keyword records the facts implied by the word at i, if it is a keyword.
 func (b *body) keyword(i int) {
 	prev, next := b.ts.at(i-1), b.ts.at(i+1)
 	if b.starts(i) {
@@ -84,7 +88,7 @@ func (b *body) keyword(i int) {
 	case "insert", "merge", "delete", "truncate", "copy", "lock", "notify":
 		b.u.facts |= factSideEffects | factPrimary
 	case "into":
-		if b.language == "sql" && !prev.is("insert") && !prev.is("merge") { // it creates a table
+		if b.language == "sql" && !prev.is("insert") && !prev.is("merge") { // SELECT INTO creates a table
 			b.u.facts |= factsUnknown | factDefines
 		}
 	case "update":
@@ -98,7 +102,7 @@ func (b *body) keyword(i int) {
 		if !b.assigns && !prev.is("delete") {
 			b.sets(i)
 		}
-	case "explain": // FOR, OPEN and RETURN QUERY run it too, and with ANALYZE it can create a table
+	case "explain": // EXPLAIN can also follow FOR, OPEN and RETURN QUERY. With ANALYZE it can create a table.
 		if next.is("analyze") || next.is("analyse") || next.self('(') {
 			b.u.facts |= factEscapes
 		}
@@ -130,21 +134,21 @@ func (b *body) keyword(i int) {
 	}
 }
 
-// command reads the first word of a statement.
+// command records the facts implied by the first keyword of the statement that starts at i.
 func (b *body) command(i int) {
 	next := b.ts.at(i + 1)
 	switch b.ts[i].text {
 	case "alter", "create", "drop", "grant", "revoke", "comment", "refresh", "reindex", "cluster", "analyze", "analyse", "import", "security",
 		"reassign", "vacuum", "checkpoint":
 		if next.self(':') || next.self('=') {
-			return // a variable
+			return // an assignment to a variable with this name
 		}
 		b.assigns = true
 		b.u.facts |= factsUnknown | factDefines
 		if b.ts[i:b.end(i)].definesShared() {
 			b.u.facts |= factShared
 		}
-	case "lock", "notify", "copy": // a read-only transaction allows too much of these
+	case "lock", "notify", "copy": // a read-only transaction does not reject all forms of these commands
 		if !next.self(':') && !next.self('=') {
 			b.u.facts |= factEscapes
 		}
@@ -161,18 +165,18 @@ func (b *body) command(i int) {
 	}
 }
 
-// end returns the index of the semicolon behind i, or that behind the last token.
+// statementEnd returns the index of the first semicolon at or after i, or len(b.ts) if there is none.
 func (b *body) end(i int) int {
 	start := i
 	for i < len(b.ts) && !b.ts[i].self(';') {
 		i++
 	}
-	const passes = 4 // that the callers make over these tokens
+	const passes = 4 // number of passes that the callers make over these tokens
 	b.budget.spend(passes * (i - start))
 	return i
 }
 
-// sets reads SET or RESET at i.
+// readSet analyzes the SET or RESET statement at i.
 func (b *body) sets(i int) {
 	end := b.end(i)
 	b.u.facts |= factSideEffects | factPrimary
@@ -193,7 +197,7 @@ func (b *body) sets(i int) {
 	}
 }
 
-// do reads the source of DO inside another source.
+// do analyzes the code of a nested DO statement at i.
 func (b *body) do(i int) {
 	for i++; i < len(b.ts) && !b.ts[i].self(';') && b.budget.spend(1); i++ {
 		switch {
@@ -208,10 +212,10 @@ func (b *body) do(i int) {
 	b.u.facts |= factsAnything
 }
 
-// maxDepth bounds the texts inside texts that are read.
+// maxDepth limits the nesting of DO and EXECUTE. Code that is nested more deeply is assumed to do anything.
 const maxDepth = 4
 
-// inner reads a text that the source runs.
+// readNested analyzes a string that the routine runs with DO or EXECUTE.
 func (b *body) inner(text, language string) {
 	ts, clock, ok := bodyTokens(text, b.budget)
 	if !ok || b.depth == maxDepth {
@@ -223,10 +227,12 @@ func (b *body) inner(text, language string) {
 	b.u.union(&inner.u)
 }
 
-// call reads a call whose name is not known, or whose arguments decide what it does.
+// call handles the two kinds of function call that cannot be looked up by name: calls whose name is not known
+// exactly, and calls of set_config, whose effect depends on the arguments.
 func (b *body) call(i int) {
 	name := b.ts[i].text
-	if len(name) > maxName || strings.Contains(name, placeholder) { // cut by the server, or not known
+	// The server would truncate the name, or the name is computed at run time.
+	if len(name) > maxName || strings.Contains(name, placeholder) {
 		if calls(b.ts, i) && !b.hasColumns(i) {
 			b.u.facts |= factsAnything
 		}
@@ -241,7 +247,8 @@ func (b *body) call(i int) {
 	}
 	b.budget.spend(b.ts[i+1].match - i)
 	args := b.ts[i+1 : b.ts[i+1].match].arguments()
-	if len(args) == 3 && len(args[2]) == 1 && args[2][0].is("true") { // it ends with the transaction
+	// is_local is true, so the change ends with the transaction
+	if len(args) == 3 && len(args[2]) == 1 && args[2][0].is("true") {
 		if len(args[0]) == 0 || args[0][0].kind != kindText {
 			b.u.facts |= factMovesPath | factMovesMeaning
 		} else {
@@ -259,15 +266,15 @@ func (b *body) call(i int) {
 	b.u.computes()
 }
 
-// hasColumns tells whether the parenthesis behind the name at i has the columns of a table of that
-// name, and no arguments.
+// hasColumns reports whether the name at i is a table followed by a column list, and not a function followed
+// by arguments.
 func (b *body) hasColumns(i int) bool {
 	prev := b.ts.at(b.ts.nameStart(i) - 1)
 	return prev.is("into") || prev.is("copy") || prev.is("references") || prev.is("table") || prev.is("exists") ||
 		(prev.is("on") || prev.is("only")) && b.budget.spend(len(b.ts)) && b.ts.has("index")
 }
 
-// arguments splits the tokens behind an opening parenthesis, which s starts with, at its commas.
+// arguments splits an argument list at its top-level commas. s must start with the opening parenthesis.
 func (s statement) arguments() []statement {
 	var out []statement
 	depth, from := 0, 1

@@ -5,40 +5,42 @@ import (
 	"slices"
 )
 
-// Texts are classified on an event loop, while other clients wait. A budget therefore bounds the work for one text.
-// Most passes look at each token a fixed number of times, so the limit on tokens bounds them. A search that may pass
-// the same tokens again and again must call spend. test/work checks that the total is linear.
+// Classification runs on an event loop while other clients wait, so a budget limits the work for one query
+// string. Most passes visit each token a fixed number of times and are covered by the limit on tokens. A
+// search that may visit the same tokens repeatedly must call spend. test/work checks that the total work is
+// linear.
 const (
-	// maxTokens bounds the tokens of a text, including those of the texts that it runs by DO and EXECUTE. A list of
-	// constants counts as one token.
+	// maxTokens limits the tokens in a query string, including the code that it runs with DO and EXECUTE. A
+	// list of constants counts as one token.
 	maxTokens = 1 << 17
-	// Searches may take baseSteps, and stepsPerByte for each byte of the fingerprint.
+	// Searches may use baseSteps steps, plus stepsPerByte for each byte of the fingerprint.
 	baseSteps    = 1 << 10
 	stepsPerByte = 8
-	// maxVisits bounds the nodes of the catalog that the statements of one text visit. It is checked between
-	// statements, so that a single statement is classified however large the catalog is.
+	// maxVisits limits the catalog nodes visited for all statements of one query string. It is checked
+	// between statements, so a single statement is always classified, however large the catalog is.
 	maxVisits = 1 << 19
 )
 
-// budget is the work that is left for one text.
+// budget is the amount of work that may still be spent on one query string.
 type budget struct {
 	tokens, steps, visits int
 	exceeded              bool
 }
 
-// newBudget returns the budget for a fingerprint or a source of that many bytes.
+// newBudget returns the budget for a fingerprint or routine source of size bytes.
 func newBudget(size int) *budget {
 	return &budget{tokens: maxTokens, steps: baseSteps + stepsPerByte*size, visits: maxVisits}
 }
 
-// spend counts the steps of a search. It returns false if the budget is exceeded.
+// spend deducts the steps of a search from the budget. It returns false if the budget is exceeded.
 func (b *budget) spend(steps int) bool {
 	b.steps -= steps
 	b.exceeded = b.exceeded || b.steps < 0
 	return !b.exceeded
 }
 
-// decode returns the tokens of a fingerprint without its flags. It returns nil if they exceed the budget.
+// decode returns the tokens of a fingerprint whose flags byte has been removed. It returns nil if they exceed
+// the budget.
 func (b *budget) decode(fingerprint []byte) []token {
 	n := countTokens(fingerprint)
 	b.tokens -= n
@@ -48,7 +50,7 @@ func (b *budget) decode(fingerprint []byte) []token {
 	return tokens(string(fingerprint), n)
 }
 
-// unread returns the verdict on a text that has exceeded its budget.
+// unclassifiedVerdict returns a conservative verdict for a query string that has exceeded its budget.
 func unread(cat *Catalog, fingerprint []byte, flags byte) Verdict {
 	v := Verdict{Why: "too complex to classify", Statements: 2, Unread: true, Asks: true}
 	if cat != nil {
@@ -57,8 +59,8 @@ func unread(cat *Catalog, fingerprint []byte, flags byte) Verdict {
 	word := func(w string) []byte { return append([]byte{tagWord}, w...) }
 	starts := func(w string) bool { return bytes.HasPrefix(fingerprint, word(w)) }
 	has := func(w string) bool { return bytes.Contains(fingerprint, word(w)) }
-	// The server can be asked what a large INSERT and the like has left in the session. It cannot be asked about
-	// other statements, such as PREPARE.
+	// After a single query or DML statement, such as a large INSERT, the server can be queried for the
+	// session state that it left. This does not work for other statements, such as PREPARE.
 	plain := flags&unsure == 0 && cat != nil && !bytes.Contains(bytes.TrimRight(fingerprint, ";"), []byte(";")) &&
 		!bytes.Contains(fingerprint, []byte("set_config")) &&
 		slices.ContainsFunc([]string{"select", "with", "values", "insert", "update", "delete", "merge"}, starts)

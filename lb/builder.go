@@ -6,21 +6,23 @@ import (
 	"strings"
 )
 
-// graphBuilder makes a graph from the objects of a catalog.
+// graphBuilder builds a graph from the objects of a catalog.
 type graphBuilder struct {
 	*graph
-	function  map[uint32]int32 // by OID
+	function  map[uint32]int32 // node of each function, by OID
 	relation  map[uint32]int32
 	typ       map[uint32]int32
-	operator  map[uint32]uint32  // its function
-	volatile  map[int32]bool     // whether a node is a volatile function
-	extension map[uint32]string  // of a function
-	names     map[uint32]*object // relations
-	key       map[uint32]int32   // what tables are partitioned by, with what those above them are
-	typed     map[*object]bool   // see findTypes
+	operator  map[uint32]uint32  // OID of the function that implements each operator, by operator OID
+	volatile  map[int32]bool     // set of the nodes that are volatile functions
+	extension map[uint32]string  // name of the extension that owns each function, by function OID
+	names     map[uint32]*object // relations by OID
+	// partitionKey maps the OID of a partitioned table to the node for its partition key and those of its
+	// ancestors.
+	key   map[uint32]int32
+	typed map[*object]bool // result of pathDependentFunctions
 }
 
-// buildGraph connects each object with what it names.
+// buildGraph creates the nodes for all objects and connects each object with the objects that it refers to.
 func buildGraph(builtins *builtinFunctions, objects []*object, typed map[*object]bool) *graph {
 	b := &graphBuilder{
 		graph: &graph{
@@ -45,7 +47,7 @@ func buildGraph(builtins *builtinFunctions, objects []*object, typed map[*object
 			b.extension[o.oid] = extensions[o.to]
 		case objectRelation:
 			b.names[o.oid] = o
-		default: // found by no OID
+		default: // other kinds need no index by OID
 		}
 		for _, name := range o.transient {
 			b.transient[name] = true
@@ -54,7 +56,7 @@ func buildGraph(builtins *builtinFunctions, objects []*object, typed map[*object
 	for _, o := range objects {
 		b.declare(o)
 	}
-	delete(b.typ, 0) // of what has no such type
+	delete(b.typ, 0) // added by objects that have no row type or array type
 	for _, o := range objects {
 		b.connect(o)
 	}
@@ -64,21 +66,21 @@ func buildGraph(builtins *builtinFunctions, objects []*object, typed map[*object
 	return b.graph
 }
 
-// node adds one.
+// addNode appends a node to the graph and returns its number.
 func (b *graphBuilder) node(name string) int32 {
 	b.nodes = append(b.nodes, node{name: name, read: -1, written: -1})
 	return int32(len(b.nodes) - 1)
 }
 
-// tableBucket is the bucket of the tables of a name. It is the same in each process, unlike one of hash/maphash: two tables
-// that share one do so on all hosts.
+// tableBucket hashes a table name to its bucket. Unlike hash/maphash, it gives the same result in every
+// process, so two tables that collide do so on all hosts.
 func tableBucket(name string) int32 {
 	h := fnv.New32a()
-	_, _ = h.Write([]byte(name)) // a hash never fails
+	_, _ = h.Write([]byte(name)) // writing to a hash never fails
 	return int32(h.Sum32() % TableBuckets)
 }
 
-// declare makes the nodes of an object.
+// declare creates the nodes for o and registers them by OID and name.
 func (b *graphBuilder) declare(o *object) {
 	switch o.kind {
 	case objectFunction:
@@ -133,11 +135,12 @@ func (b *graphBuilder) declare(o *object) {
 		if len(o.uses.functions) > 0 {
 			b.operator[o.oid] = o.uses.functions[0]
 		}
-	default: // they add to the others
+	default: // other kinds are attached to existing nodes by connect
 	}
 }
 
-// fact notes facts of a node, with the reason when only the primary will do.
+// addFacts adds f to node n. If f includes factPrimary and the node has no reason yet, why becomes its
+// reason.
 func (b *graphBuilder) fact(n int32, f facts, why string) {
 	b.nodes[n].facts |= f
 	if f&factPrimary != 0 && b.nodes[n].why == "" {
@@ -151,7 +154,7 @@ func (b *graphBuilder) edge(from, to int32) {
 	}
 }
 
-// connect makes the edges of an object.
+// connect adds the edges and facts that o contributes to the graph.
 func (b *graphBuilder) connect(o *object) {
 	switch o.kind {
 	case objectFunction:
@@ -165,7 +168,7 @@ func (b *graphBuilder) connect(o *object) {
 			b.edge(read+1, b.key[o.oid])
 			b.edge(read+2, b.key[o.oid])
 		}
-		if o.why == aForeignTable { // what its wrapper does is not known
+		if o.why == aForeignTable { // the foreign-data wrapper may change the session
 			for n := read; n < read+perRelation; n++ {
 				b.nodes[n].facts |= factUnproven
 			}
@@ -178,7 +181,8 @@ func (b *graphBuilder) connect(o *object) {
 		for _, f := range o.uses.functions {
 			b.edge(b.operatorNode(o.name), b.functionNode(f))
 		}
-	case objectCast, objectSupport: // no text need show them, only that the type is there
+	case objectCast, objectSupport:
+		// These can run without being named in a statement, whenever one of their types is used.
 		users := false
 		for _, oid := range o.about {
 			if n, ok := b.typ[oid]; ok {
@@ -226,7 +230,7 @@ func (b *graphBuilder) connect(o *object) {
 	}
 }
 
-// operatorNode returns the node of the operators of a name.
+// operatorNode returns the node shared by all operators with the given name, creating it if necessary.
 func (b *graphBuilder) operatorNode(name string) int32 {
 	i, ok := slices.BinarySearchFunc(b.operators, name, func(o operator, name string) int { return strings.Compare(o.name, name) })
 	if !ok {
@@ -235,7 +239,8 @@ func (b *graphBuilder) operatorNode(name string) int32 {
 	return b.operators[i].node
 }
 
-// functionNode returns the node of a function, one of which nothing is known when it is not there.
+// functionNode returns the node of the function with the given OID. If the catalog has no such function, it
+// creates a node with factsUnknown.
 func (b *graphBuilder) functionNode(oid uint32) int32 {
 	if n, ok := b.builtins.byOID[oid]; ok {
 		return n
@@ -276,7 +281,8 @@ func (b *graphBuilder) connectFunction(o *object) {
 	}
 }
 
-// connectPart adds what is evaluated when something is done to a relation.
+// connectPart connects a default, constraint, index, policy, trigger or rule to the commands on its relation
+// that evaluate it.
 func (b *graphBuilder) connectPart(o *object) {
 	read, ok := b.relation[o.of]
 	if !ok {
@@ -300,8 +306,8 @@ func (b *graphBuilder) connectPart(o *object) {
 			b.edge(read+i, n)
 		}
 	}
-	if o.when == onRead && o.view { // writing to a view writes to what it shows
-		if o.uses.facts&factPrimary != 0 { // which may be pg_settings
+	if o.when == onRead && o.view { // a write to a view is a write to its underlying tables
+		if o.uses.facts&factPrimary != 0 { // the underlying relation may be pg_settings
 			b.fact(read+2, changesSettings, why)
 		}
 		for _, oid := range o.uses.relations {
@@ -314,8 +320,9 @@ func (b *graphBuilder) connectPart(o *object) {
 	}
 }
 
-// evaluated has the functions that the expression n of a relation calls answer on the primary, where
-// each reading calls them anew or they tell of the server.
+// requirePrimaryForCalls marks the volatile and server-dependent functions that node n calls directly as
+// requiring the primary. n is an expression that is evaluated whenever its relation is read, such as the
+// query of a view.
 func (b *graphBuilder) evaluated(n int32, why string) {
 	for i, f := range b.nodes[n].next {
 		function, volatile := *b.at(f), b.volatile[f] || b.builtins.volatile[f]
@@ -332,8 +339,8 @@ func (b *graphBuilder) evaluated(n int32, why string) {
 	}
 }
 
-// connectInheritance adds what a command on the parent does to the child, and what a partition checks
-// when it is written to by its own name.
+// connectInheritance propagates commands on a parent table to its child. For a partition, it also adds the
+// partition key, which is evaluated even if the partition is written to directly.
 func (b *graphBuilder) connectInheritance(o *object) {
 	parent, ok := b.relation[o.to]
 	child, there := b.relation[o.of]
@@ -347,7 +354,7 @@ func (b *graphBuilder) connectInheritance(o *object) {
 	if !divided {
 		return
 	}
-	b.edge(parent+2, child+1) // UPDATE deletes a row here and inserts it there
+	b.edge(parent+2, child+1) // an UPDATE may move a row between partitions, as a DELETE and an INSERT
 	b.edge(parent+2, child+3)
 	b.edge(child+1, key)
 	b.edge(child+2, key)
@@ -356,14 +363,15 @@ func (b *graphBuilder) connectInheritance(o *object) {
 	}
 }
 
-// connectForeignKey adds what a change of the parent does to the child.
+// connectForeignKey adds edges for the referential actions that a change of the referenced table causes in
+// the referencing table.
 func (b *graphBuilder) connectForeignKey(o *object) {
 	parent, ok := b.relation[o.to]
 	child, there := b.relation[o.of]
 	if !ok || !there {
 		return
 	}
-	b.edge(parent+4, child+4) // TRUNCATE needs CASCADE, or names the child too
+	b.edge(parent+4, child+4) // TRUNCATE succeeds only if it also truncates the referencing table
 	for offset, action := range map[int32]byte{2: o.onUpdate, 3: o.onDelete} {
 		switch action {
 		case 'c':
@@ -377,7 +385,7 @@ func (b *graphBuilder) connectForeignKey(o *object) {
 	}
 }
 
-// use adds to a node what a text or a tree uses.
+// addUses adds the facts in u to node n, and edges to all objects that u refers to.
 func (b *graphBuilder) use(n int32, u *uses, why string) {
 	next, f := b.start(u)
 	for _, name := range u.calls {
@@ -423,7 +431,7 @@ func (b *graphBuilder) use(n int32, u *uses, why string) {
 	for _, oid := range u.relations {
 		r, ok := b.relation[oid]
 		if !ok {
-			continue // the trees of a temporary view
+			continue // not in the catalog, for example a temporary view
 		}
 		b.edge(n, r)
 		for i := int32(1); u.modifies && i < perRelation; i++ {
@@ -432,7 +440,8 @@ func (b *graphBuilder) use(n int32, u *uses, why string) {
 	}
 }
 
-// prune drops the edges to nodes that lead to nothing.
+// prune removes the edges to nodes from which no fact, table or user-defined function is reachable. It also
+// computes anyAsks and unknownNameFacts.
 func (b *graphBuilder) prune() {
 	callers := make([][]int32, len(b.nodes))
 	var effective, lasting []int32
@@ -440,7 +449,7 @@ func (b *graphBuilder) prune() {
 		n := &b.nodes[i]
 		slices.Sort(n.next)
 		n.next = slices.Compact(n.next)
-		reached := n.facts // with those of the built-in functions that it calls
+		reached := n.facts // facts of the node and of the built-in functions that it calls
 		for _, to := range n.next {
 			if to < 0 {
 				reached |= b.at(to).facts
@@ -475,7 +484,8 @@ func (b *graphBuilder) prune() {
 	b.operators = slices.DeleteFunc(b.operators, func(o operator) bool { return idle(o.node) })
 }
 
-// leadingTo tells of each node whether it leads to one of some nodes.
+// leadingTo reports, for each node of the graph, whether one of the given nodes is reachable from it. callers
+// lists the incoming edges of each node.
 func leadingTo(nodes []int32, callers [][]int32) []bool {
 	leads := make([]bool, len(callers))
 	for _, n := range nodes {

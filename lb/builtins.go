@@ -2,21 +2,23 @@ package lb
 
 import "math"
 
-// builtinFunctions is the part of a catalog that describes PostgreSQL's own functions. They are most of an ordinary
-// database's catalog, and no edge of the graph starts at them, so the catalogs of all databases can share one copy.
-// It is immutable.
+// builtinFunctions is the part of a catalog that describes PostgreSQL's built-in functions. They make up most
+// of a typical catalog and have no outgoing edges in the graph, so the catalogs of all databases can share
+// one copy. It is immutable.
 type builtinFunctions struct {
-	id       [16]byte // digest of the rows
+	id       [16]byte // digest of the pg_proc rows
 	nodes    []node   // nodes[i] has the number firstBuiltinNode + i in each graph
 	byOID    map[uint32]int32
 	volatile map[int32]bool
 	kinds    map[string]function
 
-	// These correspond to own, attributes and triggers of graph. They omit the nodes of functions without facts.
+	// These maps correspond to userFunctions, attributes and triggers in graph. They omit the nodes of
+	// functions that have no facts.
 	functions, attributes, triggers map[string][]int32
 }
 
-// firstBuiltinNode is the number of the first built-in function's node. A database's own nodes count from 0.
+// firstBuiltinNode is the number of the first built-in function's node. The nodes of user-defined objects are
+// numbered from 0.
 const firstBuiltinNode int32 = math.MinInt32
 
 func newBuiltinFunctions(id [16]byte, objects []*object) *builtinFunctions {

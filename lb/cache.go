@@ -6,14 +6,13 @@ import (
 	"sync/atomic"
 )
 
-// cache maps keys to verdicts. A hit takes no lock and allocates nothing: the table
-// has sets of a fixed number of slots, each slot an atomic pointer to an immutable
-// entry. The bytes of all entries are bounded; a hand that sweeps the slots evicts
-// those that were not hit since it last passed (CLOCK).
+// cache is a set-associative cache of verdicts. Each slot is an atomic pointer to an immutable entry, so a
+// hit takes no lock and allocates nothing. The total size of the entries is limited. Eviction uses the CLOCK
+// algorithm: a hand sweeps over the slots and removes the entries that have had no hit since its last pass.
 type cache struct {
-	slots []atomic.Pointer[entry] // sets of ways slots, one after the other
+	slots []atomic.Pointer[entry] // all sets in sequence; the constant ways is the number of slots in a set
 	mask  uint64                  // number of sets - 1
-	limit int                     // bytes of all entries
+	limit int                     // maximum total size of the entries, in bytes
 
 	mu struct {
 		sync.Mutex
@@ -24,21 +23,21 @@ type cache struct {
 
 const (
 	ways = 4
-	// typicalEntry is what an entry costs on average, in bytes; it gives the number
-	// of slots.
+	// typicalEntry is the assumed average size of an entry in bytes. It determines the number of slots.
 	typicalEntry = 512
-	// entryOverhead is what an entry costs beside its key and its strings, in bytes.
+	// entryOverhead is the size of an entry in bytes, excluding its key and strings.
 	entryOverhead = 512
 	stringHeader  = 16
 )
 
-// entry is one cached verdict. What each hit looks at comes first, on one line.
+// entry is one cached verdict. The fields that every lookup reads come first, so that they share a CPU cache
+// line.
 type entry struct {
 	hash    uint64
 	key     []byte
 	hit     atomic.Bool
 	verdict Verdict
-	matched Verdict // verdict for a text that a pattern sends to the primary
+	matched Verdict // verdict to use if the query string matches primary_patterns
 }
 
 func newEntry(hash uint64, key []byte, v Verdict) *entry {
@@ -58,7 +57,7 @@ func (e *entry) size() int {
 	return n + 2*(len(v.Reads.Buckets)+len(v.Writes.Buckets))
 }
 
-// newCache returns a cache of at most size bytes; with size 0 it keeps nothing.
+// newCache returns a cache of at most size bytes. If size is 0, the cache stores nothing.
 func newCache(size int) *cache {
 	sets := 1
 	for sets*2*ways*typicalEntry <= size {
@@ -77,7 +76,7 @@ func (c *cache) set(hash uint64) []atomic.Pointer[entry] {
 	return c.slots[first : first+ways]
 }
 
-// get returns the entry of key, or nil.
+// get returns the entry for key, or nil.
 func (c *cache) get(hash uint64, key []byte) *entry {
 	set := c.set(hash)
 	for i := range set {
@@ -85,7 +84,7 @@ func (c *cache) get(hash uint64, key []byte) *entry {
 		if e == nil || e.hash != hash || !bytes.Equal(e.key, key) {
 			continue
 		}
-		if !e.hit.Load() { // written once, so that hits on many cores share the line
+		if !e.hit.Load() { // avoid needless writes, so that CPU cores can share the cache line
 			e.hit.Store(true)
 		}
 		return e
@@ -93,7 +92,7 @@ func (c *cache) get(hash uint64, key []byte) *entry {
 	return nil
 }
 
-// put adds an entry unless it would take too large a part of the cache.
+// put adds e to the cache, unless e is larger than a sixteenth of the size limit.
 func (c *cache) put(e *entry) {
 	if e.size() > c.limit/16 {
 		return
@@ -110,7 +109,7 @@ func (c *cache) put(e *entry) {
 				victim = i
 			}
 		case old.hash == e.hash && bytes.Equal(old.key, e.key):
-			return // another session was faster
+			return // another session has already added this entry
 		case victim < 0 && !old.hit.Load():
 			victim = i
 		}
@@ -131,7 +130,7 @@ func (c *cache) put(e *entry) {
 	}
 }
 
-// replace changes a slot and the count of bytes. The caller holds mu.
+// replace stores e in slot and updates the byte count. The caller must hold c.mu.
 func (c *cache) replace(slot *atomic.Pointer[entry], e *entry) {
 	if old := slot.Load(); old != nil {
 		c.mu.bytes -= old.size()

@@ -2,32 +2,32 @@ package lb
 
 import "strings"
 
-// Catalog is what one database says about its functions and relations. It is
-// immutable. Names are compared without their schemas, so that search_path does not
-// matter: a name that is doubtful in one schema is doubtful in all.
+// Catalog describes the functions and relations of one database. It is immutable. Names are compared without
+// their schemas, so search_path does not matter. If an object in one schema prevents a read, so does the same
+// name in every other schema.
 type Catalog struct {
-	id        [16]byte            // of the contents: equal catalogs share the cache's verdicts
-	functions map[string]function // of the names that the database's own functions have; see function
+	id        [16]byte            // digest of the contents, so that equal catalogs share cached verdicts
+	functions map[string]function // only names that have a user-defined function; see Catalog.function
 	closure   *graph
 	traits    Traits
-	foreign   bool // a doubtful name has bytes above 127
+	foreign   bool // true if a volatile function has a non-ASCII name
 	size      int
 }
 
-// Traits are what one database has that concerns those who share its connections one after the
-// other.
+// Traits are the properties of a database that matter when sessions reuse each other's server connections.
 type Traits struct {
-	// FoldsSettings: a function declared IMMUTABLE reads a setting, so that a plan may have the
-	// setting of who made it. Plans must be dropped between two sessions.
+	// FoldsSettings is true if a function declared IMMUTABLE reads a setting. A cached plan may then contain
+	// the value from the session that created it, so plans must be discarded between sessions.
 	FoldsSettings bool
-	// TypesByPath: a function in PL/pgSQL declares variables of types that search_path finds. It
-	// stays compiled, so that a connection serves one search_path only.
+	// TypesByPath is true if a PL/pgSQL function declares a variable whose type depends on search_path. The
+	// compiled function stays cached, so a server connection can serve only one search_path.
 	TypesByPath bool
-	// TypesEscape: some type has a check or a cast that is not proven to stay read-only (Verdict.StaysReadOnly).
+	// TypesEscape is true if some type has a check constraint or cast that is not proven to stay read-only.
+	// See [Verdict.StaysReadOnly].
 	TypesEscape bool
 }
 
-// Traits returns those of the database. Without a catalog all are to be assumed.
+// Traits returns the traits of the database. For a nil catalog, all traits are true.
 func (c *Catalog) Traits() Traits {
 	if c == nil {
 		return Traits{FoldsSettings: true, TypesByPath: true, TypesEscape: true}
@@ -35,8 +35,8 @@ func (c *Catalog) Traits() Traits {
 	return c.traits
 }
 
-// ChangedSettings returns the folded names of all settings that something in the database changes.
-// The caller must not write to them. A nil catalog has none.
+// ChangedSettings returns the lower-case names of all settings that any object in the database changes. The
+// caller must not modify the slice. It returns nil for a nil catalog.
 func (c *Catalog) ChangedSettings() []string {
 	if c == nil {
 		return nil
@@ -44,18 +44,19 @@ func (c *Catalog) ChangedSettings() []string {
 	return c.closure.settings
 }
 
-// function is what holds for any of the functions of one name, in whatever schema.
+// function summarizes all functions with the same name, in any schema. A field is true if it is true for at
+// least one of them.
 type function struct {
 	volatile bool
-	argument bool // a volatile one takes an argument, so that t.f may call it
+	argument bool // a volatile overload takes arguments, so t.f may be a call of f(t)
 }
 
-// with adds another function of the same name.
+// with returns f extended by o, another function with the same name.
 func (f function) with(o *object) function {
 	return function{volatile: f.volatile || o.volatile, argument: f.argument || o.volatile && o.argument}
 }
 
-// function returns what holds for the functions of a name, and whether there are any.
+// function returns the summary of the functions with the given name, and whether any exist.
 func (c *Catalog) function(name string) (f function, ok bool) {
 	if f, ok = c.functions[name]; !ok {
 		f, ok = c.closure.builtins.kinds[name]
@@ -63,7 +64,7 @@ func (c *Catalog) function(name string) (f function, ok bool) {
 	return f, ok
 }
 
-// newCatalog builds a catalog from the built-in functions and the database's own objects.
+// newCatalog builds a catalog from the built-in functions and the user-defined objects.
 func newCatalog(id [16]byte, builtins *builtinFunctions, objects []*object) *Catalog {
 	typed := findTypes(objects)
 	c := &Catalog{id: id, functions: make(map[string]function), closure: buildGraph(builtins, objects, typed)}

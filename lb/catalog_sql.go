@@ -2,16 +2,16 @@ package lb
 
 import "fmt"
 
-// The queries that fill a Snapshot. They run on PostgreSQL 13 to 18 as any role, read only what
-// PUBLIC may read, and must be run with search_path = pg_catalog, so that no object of the database
-// can stand in for one of the system's.
+// This file has the queries that fill a Snapshot. They work on PostgreSQL 13 to 18 for any role, because they
+// read only catalogs that PUBLIC may read. They must run with search_path = pg_catalog, so that no
+// user-defined object can shadow a system object.
 //
-// ListQuery names the rows of the system catalogs that the closure needs, with their versions. What
-// is new among them is read by the queries of RowsQuery. Stored trees come as they are: the
-// dependencies that PostgreSQL records leave out everything built-in. What belongs to temporary
-// tables is listed, since leaving it out would cost more than its rows, and dropped by Missing.
+// ListQuery lists the system catalog rows that the graph needs, with their versions. The queries from
+// RowsQuery then fetch the new and changed rows. Stored expression trees are fetched whole, because pg_depend
+// omits dependencies on built-in objects. Rows that belong to temporary tables are listed too, since
+// filtering them in SQL would cost more than transferring them. Snapshot.List drops them.
 
-// ListQuery returns the columns of ListedRow.
+// ListQuery lists the relevant system catalog rows. Its columns are the fields of ListedRow.
 const ListQuery = `
 SELECT 'p', oid, 0::int2, xmin, 0::oid, 0::oid FROM pg_proc
 UNION ALL SELECT 'r', oid, 0, xmin, 0, 0 FROM pg_class
@@ -40,17 +40,19 @@ UNION ALL SELECT 'e', d.objid, 0, d.xmin, 0, d.refobjid
     WHERE d.classid = 'pg_proc'::regclass AND d.deptype = 'e'
 UNION ALL SELECT 'x', oid, 0, xmin, 0, 0 FROM pg_extension`
 
-// ListedRow is one row of ListQuery. Some have all that there is to know of them.
+// ListedRow is one result row of ListQuery. For inheritance, columns and extension membership it is complete,
+// and no RowsQuery is needed.
 type ListedRow struct {
-	Kind    string // a letter for the system catalog
+	Kind    string // letter that identifies the system catalog
 	OID     uint32
 	Sub     int16
-	Version uint32 // xmin
-	Of      uint32 // the relation that it belongs to, or 0
+	Version uint32 // xmin of the catalog row
+	Of      uint32 // OID of the relation that the row belongs to, or 0
 	To      uint32
 }
 
-// Row is one row of a system catalog. What Refs and Texts have is in the query of its kind.
+// Row is one row of a system catalog. The meaning of Refs and Texts depends on the kind of row and is
+// documented in rowsQueries.
 type Row struct {
 	OID   uint32
 	Of    uint32
@@ -59,12 +61,13 @@ type Row struct {
 	Texts []string
 }
 
-// rowsQueries return the columns of Row. An argument limits them to some OIDs.
+// rowsQueries holds the query for each kind of row. The result columns are the fields of Row. Each query ends
+// with an OID column, to which RowsQuery appends a comparison.
 var rowsQueries = map[byte]string{
-	// Refs: its result and the types of its columns and arguments, then of an aggregate its functions,
-	// aggregateFunctions of them. Texts: prokind, provolatile, language, result, whether it takes
-	// arguments, takes internal ones or has a search_path of its own, source, stored body, defaults of
-	// its arguments.
+	// Refs holds the result type and the types of the arguments and output columns. For an aggregate, its
+	// support functions follow; their number is aggregateFunctions. Texts holds prokind, provolatile, the
+	// language, the result type, three markers (has arguments, has an argument of type internal, sets
+	// search_path), the source code, the stored SQL body and the argument defaults.
 	'p': `SELECT p.oid, p.pronamespace, p.proname::text,
     p.prorettype || coalesce(p.proallargtypes, p.proargtypes::oid[]) || CASE WHEN p.prokind = 'a' THEN
         (SELECT ARRAY[a.aggtransfn, a.aggfinalfn, a.aggcombinefn, a.aggserialfn, a.aggdeserialfn,
@@ -79,14 +82,14 @@ var rowsQueries = map[byte]string{
           coalesce(p.proargdefaults::text, '')]
 FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang JOIN pg_type t ON t.oid = p.prorettype WHERE p.oid`,
 
-	// Refs: the type of its rows and that of their arrays. Texts: relkind, relpersistence, whether its
-	// policies hold.
+	// Refs holds the row type and its array type. Texts holds relkind, relpersistence and relrowsecurity.
 	'r': `SELECT oid, relnamespace, relname::text, ARRAY[reltype, coalesce((SELECT t.typarray FROM pg_type t WHERE t.oid = reltype), 0)],
     ARRAY[relkind::text, relpersistence::text, relrowsecurity::text]
 FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S', 'c') AND oid >= 16384 AND oid`,
 
-	// Refs: the type of its arrays, base type, element (of a range its subtype, of a multirange its
-	// range), functions. Texts: typtype, the default. Version 13 has no multiranges.
+	// Refs holds the array type, the base type, the element type and the I/O functions. The element type of a
+	// range is its subtype, and that of a multirange is its range type. Texts holds typtype and the default
+	// expression. The query avoids naming rngmultitypid as a column because PostgreSQL 13 has no multiranges.
 	't': `SELECT oid, typnamespace, typname::text,
     ARRAY[typarray, typbasetype, CASE typtype
               WHEN 'r' THEN (SELECT r.rngsubtype FROM pg_range r WHERE r.rngtypid = t.oid)
@@ -98,14 +101,15 @@ FROM pg_type t WHERE typtype <> 'c' AND (typcategory <> 'A' OR typtype = 'd') AN
 
 	'o': `SELECT oid, 0::oid, oprname::text, ARRAY[oprcode]::oid[], ARRAY[]::text[] FROM pg_operator WHERE oid`,
 
-	// Refs: function, source, target.
+	// Refs holds the cast function, the source type and the target type.
 	'c': `SELECT oid, 0::oid, '', ARRAY[castfunc, castsource, casttarget], ARRAY[]::text[] FROM pg_cast WHERE oid`,
 
-	// Texts: attgenerated, the expression.
+	// Texts holds attgenerated and the default expression.
 	'd': `SELECT d.oid, d.adrelid, '', ARRAY[]::oid[], ARRAY[a.attgenerated::text, d.adbin::text]
 FROM pg_attrdef d JOIN pg_attribute a ON a.attrelid = d.adrelid AND a.attnum = d.adnum WHERE d.oid`,
 
-	// Refs: domain, parent, operators of an exclusion. Texts: contype, actions, the expression.
+	// Refs holds the domain, the referenced table and the operators of an exclusion constraint. Texts holds
+	// contype, the ON UPDATE and ON DELETE actions and the check expression.
 	'k': `SELECT oid, conrelid, '', ARRAY[contypid, confrelid] || coalesce(conexclop, '{}'),
     ARRAY[contype::text, confupdtype::text, confdeltype::text, coalesce(conbin::text, '')]
 FROM pg_constraint WHERE contype IN ('c', 'f', 'x') AND oid`,
@@ -115,31 +119,32 @@ FROM pg_index WHERE (indexprs IS NOT NULL OR indpred IS NOT NULL) AND indexrelid
 
 	'l': `SELECT partrelid, partrelid, '', ARRAY[]::oid[], ARRAY[partexprs::text] FROM pg_partitioned_table WHERE partrelid`,
 
-	// Texts: ev_type, condition, action.
+	// Texts holds ev_type and the rule's condition and action.
 	'w': `SELECT oid, ev_class, '', ARRAY[]::oid[], ARRAY[ev_type::text, coalesce(ev_qual::text, ''), coalesce(ev_action::text, '')]
 FROM pg_rewrite WHERE ev_class >= 16384 AND oid`,
 
 	'y': `SELECT oid, polrelid, '', ARRAY[]::oid[], ARRAY[polcmd::text, coalesce(polqual::text, ''), coalesce(polwithcheck::text, '')]
 FROM pg_policy WHERE oid`,
 
-	// Refs: function. Texts: tgtype, tgenabled, condition, transition tables.
+	// Refs holds the trigger function. Texts holds tgtype, tgenabled, the WHEN condition and the names of the
+	// transition tables.
 	'g': `SELECT oid, tgrelid, '', ARRAY[tgfoid], ARRAY[tgtype::text, tgenabled::text, coalesce(tgqual::text, ''),
     coalesce(tgoldtable::text, ''), coalesce(tgnewtable::text, '')]
 FROM pg_trigger WHERE (tgfoid >= 16384 OR NOT tgisinternal) AND oid`,
 
-	// Refs: the table of which it numbers an identity column.
+	// Refs holds the owning table if the sequence belongs to an identity column. Texts holds seqcache.
 	's': `SELECT s.seqrelid, s.seqrelid, '', ARRAY(SELECT d.refobjid FROM pg_depend d WHERE d.classid = 'pg_class'::regclass
     AND d.objid = s.seqrelid AND d.refclassid = 'pg_class'::regclass AND d.deptype = 'i'), ARRAY[s.seqcache::text]
 FROM pg_sequence s WHERE s.seqrelid`,
 
-	// Refs: function, types.
+	// Refs holds the support function and its left and right input types.
 	'm': `SELECT oid, 0::oid, '', ARRAY[amproc, amproclefttype, amprocrighttype]::oid[], ARRAY[]::text[] FROM pg_amproc WHERE oid`,
 
 	'x': `SELECT oid, 0::oid, extname::text, ARRAY[]::oid[], ARRAY[]::text[] FROM pg_extension WHERE oid`,
 }
 
-// RowsQuery returns the query for the rows of a kind: with one argument, an array of OIDs, or
-// with none for all.
+// RowsQuery returns the query that fetches rows of the given kind. If all is true, the query fetches all rows
+// and has no parameters. Otherwise its only parameter is an array of OIDs.
 func RowsQuery(kind byte, all bool) string {
 	if all {
 		return fmt.Sprintf("%s >= 0", rowsQueries[kind])
@@ -147,8 +152,8 @@ func RowsQuery(kind byte, all bool) string {
 	return fmt.Sprintf("%s = ANY ($1)", rowsQueries[kind])
 }
 
-// ServerQuery returns a text that is another one on each server, after each start and after a
-// promotion. Rows that were read under another one are to be read again: after a failover the same
-// version of a row may say something else.
+// ServerQuery returns a string that differs between servers and changes with every restart and promotion.
+// When it changes, cached rows must be fetched again, because after a failover a row with the same xmin may
+// have different contents.
 const ServerQuery = `SELECT concat_ws(' ', pg_postmaster_start_time(), pg_is_in_recovery(),
     (SELECT oid FROM pg_database WHERE datname = current_database()), version())`

@@ -9,18 +9,18 @@ import (
 	"strings"
 )
 
-// Classifier tells reads from everything else. It is safe for concurrent use.
+// Classifier distinguishes reads from all other statements. It is safe for concurrent use.
 type Classifier struct {
 	reads, writes map[string]bool
-	harmless      map[string]bool // they leave the session as it was
+	harmless      map[string]bool // functions that are configured as leaving the session unchanged
 	patterns      []*regexp.Regexp
 	seed          maphash.Seed
 	cache         *cache
 	denylist      denylist
 }
 
-// NewClassifier returns a classifier for the lists, patterns and cache size of cfg.
-// Its error names every pattern that is not a regular expression.
+// NewClassifier returns a classifier that uses the function lists, patterns and cache size in cfg. The error
+// lists every pattern that is not a valid regular expression.
 func NewClassifier(cfg Config) (*Classifier, error) {
 	c := &Classifier{
 		reads:    make(map[string]bool),
@@ -53,24 +53,24 @@ func NewClassifier(cfg Config) (*Classifier, error) {
 	return c, nil
 }
 
-// vouchedFor tells whether the operator says that a function or procedure leaves the
-// session as it was.
+// declaredSessionNeutral reports whether the configuration declares that the named function or procedure
+// leaves the session unchanged.
 func (c *Classifier) vouchedFor(name string) bool { return c.harmless[name] || c.reads[name] }
 
-// Scratch is a buffer that is reused between calls, by one goroutine at a time. The zero value is
-// ready. Denied reads the fingerprint that the last Classify left in it.
+// Scratch is a buffer that is reused between calls. Only one goroutine may use it at a time. The zero value
+// is ready to use. Denied reads the fingerprint that the last call of Classify stored in it.
 type Scratch struct {
-	key         []byte // fingerprint, its flags, the catalog's identity
-	fingerprint int    // length of the fingerprint with its flags
+	key         []byte // cache key: the fingerprint, its flags byte and the catalog ID
+	fingerprint int    // length of the fingerprint in key, including the flags byte
 }
 
-// noCatalog is the identity of a catalog that is not loaded.
+// noCatalog is the catalog ID that is used while no catalog is loaded.
 var noCatalog [16]byte
 
-// maxScratch is the size above which a buffer is not kept.
+// maxScratch is the capacity in bytes above which a Scratch buffer is not reused.
 const maxScratch = 64 << 10
 
-// fill computes the key of a text.
+// fill computes the cache key for sql.
 func (s *Scratch) fill(cat *Catalog, settings LexSettings, sql []byte) {
 	if cap(s.key) > maxScratch {
 		s.key = nil
@@ -84,9 +84,9 @@ func (s *Scratch) fill(cat *Catalog, settings LexSettings, sql []byte) {
 	}
 }
 
-// Classify classifies sql, the text of a simple query or of a Parse message without its
-// trailing NUL. cat is nil while the catalog of the session's database is not
-// loaded. The verdict is shared and must not be changed.
+// Classify returns the verdict for sql, which is the query string of a Query or Parse message without the
+// trailing NUL. cat is nil if the catalog of the session's database is not loaded. The verdict is shared and
+// must not be modified.
 func (c *Classifier) Classify(cat *Catalog, settings LexSettings, sql []byte, scratch *Scratch) *Verdict {
 	scratch.fill(cat, settings, sql)
 	hash := maphash.Bytes(c.seed, scratch.key)
@@ -95,7 +95,8 @@ func (c *Classifier) Classify(cat *Catalog, settings LexSettings, sql []byte, sc
 		e = newEntry(hash, scratch.key, c.verdict(cat, scratch.key[:scratch.fingerprint]))
 		c.cache.put(e)
 	}
-	// A pattern may look at literals and comments, which the fingerprint lacks.
+	// Patterns are matched on every call, because they may depend on literals and comments, which the
+	// fingerprint omits.
 	if e.verdict.Read {
 		for _, p := range c.patterns {
 			if p.Match(sql) {
@@ -106,11 +107,11 @@ func (c *Classifier) Classify(cat *Catalog, settings LexSettings, sql []byte, sc
 	return &e.verdict
 }
 
-// inSession are the effects after which a session that cannot tell which statement
-// of several had them has lost track of its names and settings.
+// trackedStateEffects are the effects that change prepared statements or settings. In a query string with
+// several statements, the session can track these changes only if it knows which statement made them.
 const inSession = EffectPrepare | EffectDeallocate | EffectSet | EffectResetAll | EffectDiscardAll
 
-// verdict classifies the statements of a fingerprint.
+// verdict classifies all statements in a fingerprint and combines the results.
 func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 	flags := fingerprint[len(fingerprint)-1]
 	fingerprint = fingerprint[:len(fingerprint)-1]
@@ -148,7 +149,7 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 		v.Executes = append(v.Executes, p.executes...)
 		v.Settings = append(v.Settings, p.settings...)
 		settings = settings && p.effects&EffectSet != 0
-		certain := v.Quiet // that the text was understood
+		certain := v.Quiet // true unless the query string is invalid or ambiguous
 		v.Quiet = v.Quiet && p.quiet
 		v.Unknown = v.Unknown || p.unknown
 		v.Evaluates = v.Evaluates || p.evaluates
@@ -188,7 +189,8 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 	v.conclude(&proven)
 	switch {
 	case !settings || len(v.Settings) == 0 || v.Effects&EffectUnknownInSession != 0,
-		len(statements) > 1 && v.Effects&EffectToDefault != 0: // which of them it is about only Steps tells
+		// only Steps can determine which settings return to their defaults
+		len(statements) > 1 && v.Effects&EffectToDefault != 0:
 		v.Settings = nil
 		v.Steps = v.steps(statements, flags)
 		if len(statements) > 1 && v.Effects&inSession != 0 && !v.Steps {
@@ -200,20 +202,21 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 	return v
 }
 
-// deny makes the text no read.
+// deny marks the verdict as not being a read, for the given reason.
 func (v *Verdict) deny(why string) {
 	v.Read, v.Inner = false, false
 	v.Why = why
 }
 
-// classification is the verdict on one statement in the making.
+// classification collects the verdict for a single statement.
 type classification struct {
 	c       *Classifier
 	cat     *Catalog
 	budget  *budget
-	nested  bool // it is the statement inside of EXPLAIN or PREPARE
-	vouched bool // by the hint for a standby
-	// parameters are the types that PREPARE gives them: their checks run with the statement.
+	nested  bool // true for the statement inside EXPLAIN or PREPARE
+	vouched bool // true if the query string has the comment hint pgproxy:standby
+	// parameters lists the parameter types declared by PREPARE. Their domain constraints run when the
+	// statement is executed.
 	parameters []string
 
 	read, unknown, inner bool
@@ -229,10 +232,10 @@ type classification struct {
 	proof
 }
 
-// no says why the statement is not a read.
+// markNotRead records that the statement is not a read, for the given reason.
 func (p *classification) no(why string) { p.read, p.reason = false, why }
 
-// scan scans st and adds its effects. A call of a function that the catalog lacks may
+// scan scans st and adds its effects to p. A call of a function that is not in the catalog is assumed to
 // change the session.
 func (p *classification) scan(st statement, queries bool) scan {
 	s := scan{c: p.c, cat: p.cat, queries: queries}
@@ -255,7 +258,7 @@ func (p *classification) scan(st statement, queries bool) scan {
 	return s
 }
 
-// query classifies a SELECT, VALUES, TABLE or WITH, parenthesised or not, or a list of
+// query classifies a SELECT, VALUES, TABLE or WITH statement, possibly in parentheses, or a list of
 // expressions.
 func (p *classification) query(st statement) {
 	s := p.scan(st, true)
@@ -278,9 +281,10 @@ func (p *classification) query(st statement) {
 	}
 }
 
-// into finds what SELECT INTO creates. After SELECT, the words insert and merge before INTO are names of columns.
+// into records whether SELECT INTO creates a temporary or a permanent table. Inside a SELECT, the words
+// insert and merge before INTO are column names.
 func (p *classification) into(st statement) {
-	depth, selectAt := 0, -1 // selectAt is the depth of the outermost open SELECT
+	depth, selectAt := 0, -1 // selectAt is the parenthesis depth of the outermost open SELECT, or -1
 	for i, t := range st {
 		switch {
 		case t.self('('):

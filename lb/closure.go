@@ -5,47 +5,52 @@ import (
 	"strings"
 )
 
-// node is something that a statement may set in motion: a call of a function, reading a table,
-// writing to it. What it leads to are its edges.
+// node is an action that a statement can cause, such as calling a function, reading a table or writing to a
+// table. Its edges lead to the actions that it causes in turn.
 type node struct {
-	name     string // of a function; else ""
-	why      string // with factPrimary, in words
+	name     string // function name, or "" if the node is not a function
+	why      string // human-readable reason for factPrimary
 	builtin  bool
-	own      bool // a function of users: the operator may say something about it
+	own      bool // true for a user-defined function, whose facts the configuration may override
 	facts    facts
 	settings []string
 	next     []int32
-	read     int32 // the bucket of the table that it reads, or -1
+	read     int32 // bucket of the table that the node reads, or -1
 	written  int32
 }
 
-// perRelation is how many nodes a relation has, one for each of the commands in their order.
+// nodesPerRelation is the number of consecutive nodes for each relation. They stand for reading, INSERT,
+// UPDATE, DELETE and TRUNCATE, in this order.
 const perRelation = 5
 
-// changesSettings is what an UPDATE of pg_settings does: a rule makes a call of set_config of it.
+// changesSettings holds the facts of an UPDATE of pg_settings, which a rule rewrites into a call of
+// set_config.
 const changesSettings = factEscapes | factComputes | factLeaves | factUnproven | factPrimary | factSideEffects
 
-// graph is the closure over a catalog. Edges to what neither does anything nor reads or writes a
-// table are left out. Its nodes and maps have the database's own objects; PostgreSQL's functions are in builtins.
+// graph records which actions cause which others in one database. It omits edges to nodes that have no facts
+// and lead to no table. Its nodes and maps hold user-defined objects only. The built-in functions are in
+// builtins.
 type graph struct {
 	builtins   *builtinFunctions
 	nodes      []node
-	own        map[string][]int32 // functions of users; functionsOf has the built-in ones too
+	own        map[string][]int32 // user-defined functions by name; functionsOf also returns built-in ones
 	triggers   map[string][]int32
 	procs      map[string][]int32
-	relations  map[string][]int32 // the node for reading; behind it those for the other commands
+	relations  map[string][]int32 // read nodes by relation name; the nodes for the other commands follow each read node
 	types      map[string][]int32
-	operators  []operator         // by name
-	attributes map[string][]int32 // functions that t.f may call
-	everything int32              // what any expression may call without naming it
-	settings   []string           // all that are changed by anything
-	asking     bool               // there is something, not of PostgreSQL's own, after which the server must be asked
-	caching    bool               // there is a sequence that caches numbers
-	anyName    facts              // what the use of a table, type or operator that is not known may do beside changing settings for the session
-	transient  map[string]bool    // transition tables of triggers
+	operators  []operator         // sorted by name
+	attributes map[string][]int32 // functions that the notation t.f may call, by name
+	everything int32              // node for the casts and support functions that any expression may call without naming them
+	settings   []string           // names of all settings that any node changes
+	asking     bool               // true if any user-defined object has factAsks
+	caching    bool               // true if any sequence has a CACHE greater than 1
+	// unknownNameFacts holds the facts, in addition to changes of session settings, that must be assumed for
+	// a table, type or operator whose name is not known.
+	anyName   facts
+	transient map[string]bool // names of the transition tables of all triggers
 }
 
-// at returns the node with that number.
+// at returns node number n. Negative numbers refer to built-in functions.
 func (g *graph) at(n int32) *node {
 	if n < 0 {
 		return &g.builtins.nodes[n-firstBuiltinNode]
@@ -53,7 +58,8 @@ func (g *graph) at(n int32) *node {
 	return &g.nodes[n]
 }
 
-// functionsOf returns the nodes of the functions of a name, and whether there are any: one that does nothing has no node.
+// functionsOf returns the nodes of the functions with the given name, and whether any such function exists.
+// Functions without any effect are omitted from nodes.
 func (g *graph) functionsOf(name string) (nodes []int32, ok bool) {
 	builtin, isBuiltin := g.builtins.functions[name]
 	own, isOwn := g.own[name]
@@ -63,28 +69,28 @@ func (g *graph) functionsOf(name string) (nodes []int32, ok bool) {
 	return builtin, isBuiltin || isOwn
 }
 
-// operator is the node of all operators of users of one name.
+// operator is the node shared by all user-defined operators with the same name.
 type operator struct {
 	name string
 	node int32
 }
 
-// outcome is what a walk through the graph has found.
+// walkResult is the union of the facts, settings and tables found by a walk through the graph.
 type outcome struct {
 	facts         facts
 	why           string
 	settings      []string
 	reads, writes []uint16
-	visits        int // the length of the walk
+	visits        int // number of nodes visited
 }
 
-// follow collects all that is reached from the nodes. vouched: what the operator says about a
-// function, by its name.
+// follow walks the graph from the given nodes and collects everything that is reachable. overrideOf returns
+// the configured override for a function name.
 func (g *graph) follow(from []int32, vouched func(name string) vouch) outcome {
 	var out outcome
 	type visit struct {
 		node int32
-		mask facts // what counts
+		mask facts // facts that no override on the path to this node has removed
 	}
 	seen := make(map[int32]facts)
 	todo := make([]visit, 0, len(from))
@@ -103,7 +109,7 @@ func (g *graph) follow(from []int32, vouched func(name string) vouch) outcome {
 		f := n.facts
 		if n.name != "" {
 			switch vouched(n.name) {
-			case vouchedRead: // it may still read any table, at any time
+			case vouchedRead: // The function may still read any table or the clock, so those facts remain.
 				v.mask &^= factsNotOfRead
 			case vouchedSession:
 				v.mask &^= factsOfSession
@@ -134,7 +140,8 @@ func (g *graph) follow(from []int32, vouched func(name string) vouch) outcome {
 	return out
 }
 
-// complete adds what the facts mean in this database, and returns the settings that may change.
+// expandFacts adds to f the facts that follow from it in this database. It returns the settings that may
+// change: all known settings if f has factAsksAll, and otherwise the given ones.
 func (g *graph) complete(f *facts, settings []string) []string {
 	if *f&factAsksAll != 0 {
 		*f |= g.anyName
@@ -146,7 +153,8 @@ func (g *graph) complete(f *facts, settings []string) []string {
 	return settings
 }
 
-// vouch is what the operator says about a function.
+// override is what the configuration declares about a function in read_functions, session_functions or
+// write_functions.
 type vouch byte
 
 const (
@@ -158,8 +166,8 @@ const (
 
 func nobody(string) vouch { return vouchedNothing }
 
-// start returns the nodes that a text sets in motion by the names in it, but for the functions
-// that it surely calls, and the facts of names that the catalog lacks.
+// startNodes returns the nodes for the names in u, except for u.calls, which the caller resolves with
+// resolveCall. It also returns the facts to assume for names that are not in the catalog.
 func (g *graph) start(u *uses) (nodes []int32, f facts) {
 	nodes = append(nodes, g.everything)
 	for _, name := range u.perhaps {
@@ -187,10 +195,10 @@ func (g *graph) start(u *uses) (nodes []int32, f facts) {
 	}
 	for _, name := range u.tables {
 		if g.relations[name] == nil && !strings.HasPrefix(name, "pg_") && !g.transient[name] {
-			// It may be a view made a moment ago. Reads of it stay on the standbys, which have to serve
-			// while there is no primary.
+			// The unknown table may be a view that was just created. Reads of it are not forced to the
+			// primary, because standbys must keep serving while there is no primary.
 			f |= factUnproven | factReadsAny | factWritesAny
-			if !ascii(name) { // the catalog may have the name in another encoding
+			if !ascii(name) { // the catalog may hold the name in a different encoding
 				f |= factEscapes
 			}
 		}
@@ -213,8 +221,9 @@ func (g *graph) start(u *uses) (nodes []int32, f facts) {
 	return nodes, f
 }
 
-// typesOf returns the nodes of the types of users of a name, and whether there are any: one that does nothing has no
-// node. The array of a type has its name behind a _, or several.
+// typesOf returns the nodes of the user-defined types with the given name, and whether any such type exists.
+// Types without any effect are omitted from nodes. An array type is named after its element type, with one or
+// more leading underscores.
 func (g *graph) typesOf(name string) (nodes []int32, ok bool) {
 	if nodes, ok = g.types[name]; !ok {
 		nodes, ok = g.types[strings.TrimLeft(name, "_")]
@@ -222,21 +231,22 @@ func (g *graph) typesOf(name string) (nodes []int32, ok bool) {
 	return nodes, ok
 }
 
-// hasType reports that users have made a type of that name.
+// hasType reports whether a user-defined type with the given name exists.
 func (g *graph) hasType(name string) bool {
 	_, ok := g.typesOf(name)
 	return ok
 }
 
-// called returns the nodes of the functions of a name. Of one that is PostgreSQL's and is not
-// there, what a later or earlier version does counts.
+// resolveCall returns the nodes of the functions with the given name. If the name looks like a built-in
+// function but is not in the catalog, it returns the facts that the function has in other PostgreSQL
+// versions.
 func (g *graph) called(name string) (nodes []int32, f facts) {
 	nodes, ok := g.functionsOf(name)
 	if _, differing := differs(name); !ok && differing {
 		f = builtin(name, !quiet[name])
 	}
 	if !ok && !ascii(name) && g.relations[name] == nil && g.types[name] == nil {
-		f |= factsAnything // the server may fold it otherwise
+		f |= factsAnything // the server may convert the non-ASCII name to lower case differently
 	}
 	return nodes, f
 }

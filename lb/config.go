@@ -2,28 +2,28 @@ package lb
 
 import "time"
 
-// Mode says how often the server of a session's reads is chosen.
+// Mode determines how often a server is chosen for the reads of a session.
 type Mode string
 
 // The balancing modes.
 const (
-	ModeStatement Mode = "statement" // anew for each statement
-	ModeSession   Mode = "session"   // once, when the session starts
-	ModeOff       Mode = "off"       // every read goes to the primary
+	ModeStatement Mode = "statement" // choose a server for each statement
+	ModeSession   Mode = "session"   // choose a server once, when the session starts
+	ModeOff       Mode = "off"       // send every read to the primary
 )
 
-// Consistency says what a session's reads on standbys may miss.
+// Consistency determines how stale a read on a standby may be.
 type Consistency string
 
 // The consistency levels.
 const (
-	ConsistencyUser     Consistency = "user"     // what was written through this pgproxy, never back in time
-	ConsistencySession  Consistency = "session"  // read your writes, never back in time
-	ConsistencyEventual Consistency = "eventual" // whatever the standby has replayed
-	ConsistencyPrimary  Consistency = "primary"  // reads go to the primary
+	ConsistencyUser     Consistency = "user"     // Reads see the writes made through this pgproxy and never go back in time.
+	ConsistencySession  Consistency = "session"  // Reads see the session's own writes and never go back in time.
+	ConsistencyEventual Consistency = "eventual" // Reads see whatever the standby has replayed.
+	ConsistencyPrimary  Consistency = "primary"  // All reads go to the primary.
 )
 
-// Transactions says where the reads of an explicit read-write transaction go.
+// Transactions determines where the reads of an explicit read-write transaction run.
 type Transactions string
 
 // The values of balance.transactions.
@@ -32,46 +32,46 @@ const (
 	TransactionsUntilWrite Transactions = "until_write"
 )
 
-// Config is the section `balance` of the configuration.
+// Config is the `balance` section of the configuration.
 type Config struct {
 	Mode         Mode          `yaml:"mode"`
 	Consistency  Consistency   `yaml:"consistency"`
-	MaxLag       time.Duration `yaml:"max_lag"` // a standby further behind gets no reads; 0: no limit
+	MaxLag       time.Duration `yaml:"max_lag"` // a standby with more lag receives no reads; 0 means no limit
 	Transactions Transactions  `yaml:"transactions"`
 
-	// ReadFunctions are functions that the operator vouches for although the catalog
-	// calls them volatile; WriteFunctions write although the catalog says otherwise.
-	// Names as in the catalog (lower case unless quoted when created), without schema.
+	// ReadFunctions lists functions that are treated as reads even if they are declared VOLATILE.
+	// WriteFunctions lists functions that are treated as writes regardless of their declaration. Names have
+	// no schema and are spelled as in pg_proc, which means lower case unless they were created with quotes.
 	ReadFunctions  []string `yaml:"read_functions"`
 	WriteFunctions []string `yaml:"write_functions"`
-	// SessionFunctions are names of functions and procedures that leave the session as
-	// it was although their source, or that it cannot be read, says otherwise.
+	// SessionFunctions lists functions and procedures that are assumed to leave the session unchanged, even
+	// if their source code suggests otherwise or cannot be analyzed.
 	SessionFunctions []string `yaml:"session_functions"`
-	// PrimaryPatterns are regular expressions (RE2); a statement that one of them
-	// matches goes to the primary.
+	// PrimaryPatterns lists regular expressions (RE2). A query string that matches one of them goes to the
+	// primary.
 	PrimaryPatterns []string `yaml:"primary_patterns"`
-	// Redirects apply at session start; the first that matches wins.
+	// Redirects are evaluated when a session starts. The first matching rule applies.
 	Redirects []Redirect `yaml:"redirects"`
-	// CatalogRefresh is how often the functions and relations of a database that is
-	// in use are read again; DDL that passes through here does it at once.
+	// CatalogRefresh is the interval at which the catalog of a database in use is reloaded. DDL that passes
+	// through this pgproxy triggers a reload immediately.
 	CatalogRefresh time.Duration `yaml:"catalog_refresh"`
-	// CacheSize bounds the fingerprint cache, in bytes.
+	// CacheSize limits the size of the verdict cache, in bytes.
 	CacheSize int `yaml:"cache_size"`
-	// CatalogMemory bounds the sum of Catalog.Size over all databases, in bytes. 0 means no limit.
+	// CatalogMemory limits the sum of Catalog.Size over all databases, in bytes. 0 means no limit.
 	CatalogMemory int `yaml:"catalog_memory"`
 }
 
-// Redirect sends the reads of some sessions elsewhere than the weights would.
-// Empty fields match everything; the others are regular expressions (RE2) that
-// must match the whole value.
+// Redirect is a rule that sends the reads of matching sessions to a fixed target, regardless of the weights.
+// User, Database and Application are regular expressions (RE2) that must match the whole value. An empty one
+// matches everything.
 type Redirect struct {
 	User        string `yaml:"user"`
 	Database    string `yaml:"database"`
-	Application string `yaml:"application"` // application_name of the startup packet
+	Application string `yaml:"application"` // application_name in the startup packet
 	To          string `yaml:"to"`          // "primary", "standby" or the name of a backend
 }
 
-// Default returns the values that hold where the file is silent.
+// Default returns the default configuration.
 func Default() Config {
 	return Config{
 		Mode:           ModeStatement,

@@ -6,26 +6,27 @@ import (
 	"sync/atomic"
 )
 
-// maxDenied bounds the denylist. One entry too few costs a round trip to a standby, never a wrong
-// answer.
+// maxDenied limits the number of denylist entries. A dropped entry costs an extra round trip to a standby,
+// but never causes a wrong result.
 const maxDenied = 1024
 
-// denylist has the fingerprints that a standby has refused, with the time until which they go to the
-// primary. Every read is looked up, and a change is rare: it makes a new map.
+// denylist holds the fingerprints of statements that failed on a standby, each with the time until which it
+// is sent to the primary. Lookups happen for every read and changes are rare, so each change copies the map.
 type denylist struct {
-	current atomic.Pointer[map[denied]int64] // nil: there was never one
-	change  sync.Mutex                       // held by who makes the next current
+	current atomic.Pointer[map[denied]int64] // nil until the first call of Deny
+	change  sync.Mutex                       // serializes replacements of current
 }
 
-// denied names a fingerprint by its hash: a collision sends one more statement to the primary.
+// denylistKey identifies a fingerprint in a database by its hash. A collision only sends an extra statement
+// to the primary.
 type denied struct {
 	database string
 	hash     uint64
 }
 
-// Deny sends statements of the fingerprint of sql in that database to the primary
-// until the given time, because one has failed on a standby by an error that may come
-// from its being one. Times are the caller's monotonic nanoseconds; now lets expired entries go.
+// Deny sends all statements in database that have the same fingerprint as sql to the primary, until the given
+// time. Call it when sql has failed on a standby with an error that may be specific to standbys. Times are
+// nanoseconds on the caller's monotonic clock. Entries that have expired by now are removed.
 func (c *Classifier) Deny(database string, settings LexSettings, sql []byte, now, until int64) {
 	var s Scratch
 	s.fill(nil, settings, sql)
@@ -47,8 +48,8 @@ func (l *denylist) all() map[denied]int64 {
 	return nil
 }
 
-// Denied tells whether the text that scratch was last used for must go to the
-// primary at the time now although it is a read.
+// Denied reports whether the query string that was last classified with scratch is on the denylist at time
+// now. If so, it must go to the primary even if it is a read.
 func (c *Classifier) Denied(database string, scratch *Scratch, now int64) bool {
 	all := c.denylist.all()
 	if len(all) == 0 {

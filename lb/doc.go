@@ -1,55 +1,65 @@
-// Package lb classifies statements and chooses backends for them.
+// Package lb classifies SQL statements and chooses backends for them.
 //
-// It is pure: no I/O, no clock, no goroutine. Its user hands in immutable
-// snapshots (the catalog of a database, the backends with their lag) and gets
-// verdicts. A statement is a read only when nothing in it can write, lock, or
-// change the session, and when its answer is the same on every server. The
-// lexical rules are PostgreSQL's (manual, "Lexical Structure"; scan.l).
+// The package does no I/O, reads no clock and starts no goroutines. The caller passes in immutable snapshots
+// (the catalog of a database, the backends with their lag) and receives verdicts. The lexical rules are those
+// of PostgreSQL (manual, "Lexical Structure"; scan.l).
 //
-// # From a text to a verdict
+// # Terms
 //
-// The lexer (fingerprint.go) writes the fingerprint of a text: its tokens without the values of
-// literals. The fingerprint and the identity of the catalog are the key of the cache
-// (cache.go). On a miss the fingerprint is decoded (token.go), each statement is classified by
-// its first word (statement.go, setting.go), and what may be a read is scanned for
-// everything that keeps it from being one (scan.go, words.go, catalog.go). What a
-// statement does to its session is found on the way, whatever it is. There is
-// no grammar: the scan looks at every token of the statement, wherever it stands, so
-// that a text that it does not understand is no read. Names are compared without
-// their schemas, so that search_path does not matter.
+//   - A read is a statement that cannot write, take locks or change the session, and that returns the same
+//     result on every server.
+//   - A [Verdict] is the result of classifying a query string.
+//   - A [Catalog] is the cached and analyzed system catalog of one database.
+//   - A fingerprint is the token sequence of a query string without the values of its literals.
+//   - A fact is one thing that a statement or database object may do, such as writing or reading the clock
+//     (facts.go).
 //
-// # What the catalog proves
+// # Classifying a query string
 //
-// A Snapshot has the rows of a database's system catalogs, and a further reading transfers
-// only what is new (snapshot.go, catalog_sql.go). Sources in SQL and PL/pgSQL (body.go,
-// dynamic.go) and stored trees (tree.go) are read for what they do and name. builder.go makes
-// one graph of it: a function, a table that is read, a table that is written are nodes, and
-// what they call, fire, check or cascade to are their edges. A statement is classified by all
-// that is reached from the names, operators and types in it (names.go, closure.go,
-// proof.go). What cannot be told is not proven: then a connection is reset, the server
-// asked, or the primary answers.
+// The lexer computes the fingerprint (fingerprint.go). The fingerprint and the ID of the catalog form the key
+// of the verdict cache (cache.go). On a cache miss, the fingerprint is decoded into tokens (token.go) and
+// each statement is classified by its first keyword (statement.go, setting.go). A statement that may be a
+// read is then scanned for anything that disqualifies it (scan.go, keywords.go, catalog.go). The effects on
+// the session are collected for all statements, whether or not they are reads.
 //
-// The catalogs of all databases share the nodes of PostgreSQL's own functions (builtins.go), and equal
-// copies of a template share one catalog (shared.go).
+// There is no parser. The scan examines every token regardless of its position, so that a statement that it
+// does not understand is not classified as a read. Names are compared without their schemas, which makes the
+// verdict independent of search_path.
 //
-// # Bounds
+// # Using the catalog
 //
-// The work for a text is linear in its length and has an upper limit (budget.go). A text that exceeds the limit is
-// Unread: it may do anything.
+// A [Snapshot] holds the rows of a database's system catalogs. A reload transfers only new and changed rows
+// (snapshot.go, catalog_sql.go). Function bodies in SQL and PL/pgSQL (body.go, dynamic.go) and stored
+// expression trees (tree.go) are analyzed to find their facts and the objects that they refer to.
 //
-// # What is not guaranteed
+// builder.go turns the result into a graph. A node is a call of a function, a read of a table or a write to a
+// table. Edges lead to the functions, triggers, constraints and cascades that run as a consequence. A
+// statement has the facts of all nodes that are reachable from its names, operators and types (names.go,
+// closure.go, proof.go). If the graph cannot prove a statement harmless, the caller must be conservative: it
+// resets the connection, queries the server for the session state, or uses the primary.
 //
-// A function in C, or in another language, is known by its name only (functions.go). One of an
-// extension that is not on that list, and is declared stable or immutable, is believed to write
-// nothing and to leave nothing that no reset reaches; a stable one is taken to read any table.
+// The catalogs of all databases share the nodes of the built-in functions (builtins.go). Unmodified copies of
+// a template database share one catalog (shared.go).
 //
-// A text that PL/pgSQL puts together is read with places that are not known. It is believed that
-// such a place holds a value or a name, and not a statement or a call of its own.
+// # Limits
 //
-// Names are compared without their schemas, and a table's bucket is a hash of its name: a
-// statement may be taken to do more than it does. A name that search_path finds in a
-// temporary schema first is taken for the one of the catalog.
+// The work for a query string is linear in its length and has an upper limit (budget.go). If a query string
+// exceeds the limit, its verdict has Unread set and the caller must assume that it may do anything.
 //
-// A catalog is as old as its last reading: what was defined since counts when its user says
-// so.
+// # Assumptions
+//
+// A function in C, or in any language other than SQL and PL/pgSQL, is known only by its name (functions.go).
+// If it belongs to an extension that is not listed there and is declared STABLE or IMMUTABLE, it is assumed
+// to write nothing and to leave no state that survives a reset. If it is STABLE, it is assumed to read any
+// table.
+//
+// Dynamic SQL in PL/pgSQL is analyzed with placeholders for the parts that are computed at run time. A
+// placeholder is assumed to stand for a value or a name, and not for a statement or a function call.
+//
+// Names are compared without their schemas, and tables are identified by a hash of their name. A verdict may
+// therefore overestimate what a statement does. If search_path resolves a name to a temporary object, the
+// name is still treated as the permanent object in the catalog.
+//
+// A catalog reflects the database at the time when it was last loaded. The caller is responsible for
+// reloading it after schema changes.
 package lb

@@ -2,11 +2,11 @@ package lb
 
 import "strings"
 
-// placeholder stands in a text that a source puts together for a part that is not known. It is a
-// byte of a name that no encoding of a server has.
+// placeholder replaces the parts of a dynamic SQL string that are computed at run time. The lexer accepts
+// this byte in an identifier, but it is not expected in real names.
 const placeholder = "\xff"
 
-// executes reads EXECUTE in a source, whose text is the expression at i.
+// readExecute analyzes a PL/pgSQL EXECUTE whose string expression starts at token i.
 func (b *body) executes(i int) {
 	end := i
 	for depth := 0; end < len(b.ts); end++ {
@@ -23,8 +23,8 @@ func (b *body) executes(i int) {
 	b.runs(b.ts[i:end], 0)
 }
 
-// runs reads what is run by an expression that gives a text. followed is the number of variables
-// that have led to it.
+// readDynamicSQL analyzes the SQL that the string expression e produces. followed is the number of variables
+// that were traced to reach e.
 func (b *body) runs(e statement, followed int) {
 	for b.budget.spend(len(e)) && len(e) > 1 && e[0].self('(') && e[0].match >= 0 && e[len(e)-1].self(')') && b.ts[e[0].match].self(')') && len(e.first()) == len(e)-1 {
 		e = e[1 : len(e)-1]
@@ -38,7 +38,7 @@ func (b *body) runs(e statement, followed int) {
 		return
 	}
 	if first := strings.TrimSpace(text); first == "" || strings.HasPrefix(first, placeholder) {
-		if len(e) > 2 && e[0].ident() && e[1].self('|') { // sql || ' more'
+		if len(e) > 2 && e[0].ident() && e[1].self('|') { // a variable with something appended, as in: sql || ' more'
 			b.u.facts |= factsAnyTable
 			b.variable(e[0].text, followed)
 			return
@@ -52,11 +52,11 @@ func (b *body) runs(e statement, followed int) {
 	b.inner(text, "sql")
 }
 
-// variable reads what is run when a variable has the text: all that is assigned to it. A parameter
-// has no assignment, so that nothing is known.
+// readAssignments handles EXECUTE of a variable by analyzing every expression that is assigned to the
+// variable. If there is no assignment, as for a parameter, the routine is assumed to do anything.
 func (b *body) variable(name string, followed int) {
-	const maxFollowed = 100 // bounds the stack
-	// The variable may be a parameter that only some paths assign to.
+	const maxFollowed = 100 // limits the recursion depth
+	// The variable may be a parameter that is assigned on only some code paths.
 	b.u.facts |= factEscapes
 	if followed == maxFollowed {
 		b.u.facts |= factsAnything
@@ -66,7 +66,7 @@ func (b *body) variable(name string, followed int) {
 		b.mentions = mentionsIn(b.ts)
 	}
 	mentions := b.mentions[name]
-	if mentions == nil { // it has been followed already
+	if mentions == nil { // this variable has already been analyzed
 		return
 	}
 	delete(b.mentions, name)
@@ -77,7 +77,7 @@ func (b *body) variable(name string, followed int) {
 		}
 		i, from, declared := m.at, m.at+1, m.declares
 		for declared && from < len(b.ts) && !b.ts[from].is("default") && !b.ts[from].self(':') && !b.ts[from].self('=') && !b.ts[from].self(';') {
-			from++ // its type
+			from++ // skip the variable's type
 		}
 		b.budget.spend(from - i)
 		switch {
@@ -99,16 +99,16 @@ func (b *body) variable(name string, followed int) {
 	}
 }
 
-// mention is a place where a name stands in a source.
+// mention is one occurrence of a name in a routine's source code.
 type mention struct {
 	at       int
-	declares bool // it is the name in a declaration
+	declares bool // true if this occurrence declares the variable
 }
 
-// mentionsIn returns the places of the unqualified names in a source.
+// mentionsIn returns the occurrences of all unqualified names in ts.
 func mentionsIn(ts statement) map[string][]mention {
 	all := make(map[string][]mention)
-	declaring := false // between DECLARE and BEGIN
+	declaring := false // true between DECLARE and BEGIN
 	for i, t := range ts {
 		if prev := ts.at(i - 1); t.ident() && !prev.self('.') {
 			all[t.text] = append(all[t.text], mention{at: i, declares: prev.is("declare") || declaring && prev.self(';')})
@@ -118,7 +118,8 @@ func mentionsIn(ts statement) map[string][]mention {
 	return all
 }
 
-// given tells whether the variable at i gets its value from a query: INTO a, b, or FOR a IN.
+// assignedByQuery reports whether the variable at i receives its value from a query or loop, as in INTO a, b
+// or FOR a IN.
 func (b *body) given(i int) bool {
 	if b.ts.at(i-1).is("for") || b.ts.at(i-1).is("foreach") {
 		return true
@@ -131,7 +132,8 @@ func (b *body) given(i int) bool {
 	return b.ts.at(i).is("into") || b.ts.at(i).is("strict") && b.ts.at(i-1).is("into")
 }
 
-// text puts the text of an expression together, with placeholders for what is not known.
+// buildString returns the string that the expression e produces, with a placeholder for each part that is not
+// a constant.
 func (b *body) text(e statement) string {
 	var out strings.Builder
 	unknown := func() {
@@ -152,7 +154,7 @@ func (b *body) text(e statement) string {
 				out.WriteString(formatted(args[0][0].value))
 			}
 			i += len(e[i+1:].first())
-		case t.ident() && e.at(i+1).self('('): // a function's answer
+		case t.ident() && e.at(i+1).self('('): // the result of a function call
 			unknown()
 			i += len(e[i+1:].first())
 		default:
@@ -162,7 +164,8 @@ func (b *body) text(e statement) string {
 	return out.String()
 }
 
-// first returns the tokens of the parenthesis that s starts with, without its end.
+// parenthesized returns the tokens from the opening parenthesis at the start of s up to, but not including,
+// the matching closing parenthesis.
 func (s statement) first() statement {
 	depth := 0
 	for i, t := range s {
@@ -178,7 +181,8 @@ func (s statement) first() statement {
 	return s
 }
 
-// formatted fills the places of a format string: %L with a string, others with a placeholder.
+// expandFormat expands a format string of the SQL function format. It replaces %L with an empty string
+// literal and other specifiers with a placeholder.
 func formatted(f string) string {
 	var out strings.Builder
 	for i := 0; i < len(f); i++ {

@@ -5,105 +5,112 @@ import (
 	"strings"
 )
 
-// facts are what an object of the database may do, read or leave behind.
+// facts is a bit set that describes what a statement or database object may do, read or leave in the session.
 type facts uint32
 
 const (
-	// factUnproven: nothing proves that it leaves the session as it was.
+	// factUnproven means that the code is not proven to leave the session unchanged.
 	factUnproven facts = 1 << iota
-	// factPrimary: only the primary can do or answer it.
+	// factPrimary means that the code must run on the primary.
 	factPrimary
-	// factSideEffects: it may write, lock or leave something behind, so that it must not run twice.
+	// factSideEffects means that the code may write, take locks or leave state behind, so it must not be run
+	// twice.
 	factSideEffects
-	// factAsks: it may change a setting or make something that lasts beyond the transaction, and
-	// the server can tell when it is asked.
+	// factAsks means that the code may change a setting or create session state that outlasts the
+	// transaction, and that the server can be queried for this state afterwards.
 	factAsks
-	// factBinds: with factAsks, it may be something else than a setting.
+	// factPins accompanies factAsks if the state may be something other than a setting, such as a temporary
+	// table or an advisory lock.
 	factBinds
-	// factAsksAll: so may everything else in the database, as it runs a text that is not known.
+	// factAsksAll means that the code runs SQL that is not fully known, so it may change any setting that
+	// some object in the database changes.
 	factAsksAll
-	// factComputes: it may change what the server cannot be asked for.
+	// factUnqueryable means that the code may change session state that the server cannot be queried for.
 	factComputes
-	// factLeaves: it may leave something that no reset reaches.
+	// factSurvivesReset means that the code may leave session state that DISCARD ALL does not remove.
 	factLeaves
-	// factDraws: it calls nextval or setval.
+	// factNextval means that the code calls nextval or setval.
 	factDraws
-	// factDrawsAny: it is not known of which sequence.
+	// factAnySequence accompanies factNextval if the sequence is not known.
 	factDrawsAny
-	// factCaches: it takes numbers of a sequence that caches some in the session.
+	// factCachedSequence means that the code uses a sequence that caches values in the session.
 	factCaches
-	// factRecalls: it calls currval or lastval.
+	// factCurrval means that the code calls currval or lastval.
 	factRecalls
-	// factClock: it reads the clock.
+	// factClock means that the code reads the clock.
 	factClock
-	// factSetting: it reads a setting or who the user is.
+	// factSetting means that the code reads a setting or the current user.
 	factSetting
-	// factReadsAny and factWritesAny: it is not known which tables.
+	// factReadsAny and factWritesAny mean that the code may read or write any table.
 	factReadsAny
 	factWritesAny
-	// factUnknown: nothing is known of it, so that it may have any of the others.
+	// factUnknown means that the code could not be analyzed, so it may have any other fact.
 	factUnknown
-	// factDefines: it may create or change an object.
+	// factDDL means that the code may create or alter a database object.
 	factDefines
-	// factTypes: it has variables of types without a schema, of which there are several.
+	// factPathDependentTypes means that the code declares a variable with an unqualified type name that
+	// exists in several schemas.
 	factTypes
-	// factPath: it runs with a search_path of its own; factMovesPath: it gives one to its transaction.
+	// factOwnPath means that a function has its own SET search_path clause. factMovesPath means that the code
+	// may change the search path for the rest of the transaction.
 	factPath
 	factMovesPath
-	// factMovesMeaning: it may change a setting that DecidesMeaning, at least for its transaction.
+	// factMovesMeaning means that the code may change a setting that affects parsing (see DecidesMeaning), at
+	// least until the end of the transaction.
 	factMovesMeaning
-	// factPlans: it keeps the plans of its statements in the session.
+	// factPlans means that a function caches the plans of its statements in the session.
 	factPlans
-	// factShared: it may change what all databases share (Tables.Shared).
+	// factShared means that the code may change objects that all databases share (see Tables.Shared).
 	factShared
-	// factEscapes: it may leave a read-only transaction, or write in spite of it (read_only.go).
+	// factEscapesReadOnly means that the code may make a read-only transaction read-write, or may write in
+	// spite of it (read_only.go).
 	factEscapes
 )
 
-// factsOfSession are those that concern the session beyond the transaction. The operator may say
-// of a function that it has none.
+// factsOfSession are the facts about session state that outlasts the transaction. They are ignored for
+// functions listed in session_functions.
 const factsOfSession = factUnproven | factAsks | factBinds | factAsksAll | factComputes | factLeaves
 
-// factsNotOfRead are those that a function does not have if the operator says that it is a read.
+// factsNotOfRead are the facts that are ignored for functions listed in read_functions.
 const factsNotOfRead = factsOfSession | factPrimary | factSideEffects | factEscapes
 
-// factsUnknown are those of something of which nothing is known but that it runs.
+// factsUnknown are the facts assumed for code that could not be analyzed.
 const factsUnknown = factUnproven | factPrimary | factSideEffects | factReadsAny | factWritesAny | factUnknown | factEscapes
 
-// factsAnything are those of what may run any function or text.
+// factsAnything are the facts assumed for code that may call any function or run any SQL.
 const factsAnything = factsUnknown | factComputes | factLeaves | factDefines
 
-// factsAnyTable are those of what uses a table, type or operator whose name is not known.
+// factsAnyTable are the facts assumed for code that uses a table, type or operator whose name is not known.
 const factsAnyTable = factsUnknown | factAsks | factBinds | factAsksAll
 
-// uses are what a source in SQL or PL/pgSQL, or a stored expression, does by itself and the
-// names or OIDs of what it calls, reads and writes.
+// uses is the result of analyzing a statement, a routine's source code or a stored expression tree. It holds
+// the facts of the code itself, and the names or OIDs of the objects that the code calls, reads and writes.
 type uses struct {
 	facts    facts
-	settings []string // the names of those that it changes
+	settings []string // names of the settings that the code changes
 
-	// By name, from a text.
-	calls      []string // functions, with an argument list
-	perhaps    []string // functions if they are users'
-	attributes []string // t.f may call f(t)
-	triggers   []string // functions that are called as such
+	// The following fields hold names found in SQL or PL/pgSQL code.
+	calls      []string // functions that are called with an argument list
+	perhaps    []string // names before a parenthesis that are calls only if such a user-defined function exists
+	attributes []string // names after a dot, since t.f may call f(t)
+	triggers   []string // trigger functions
 	procedures []string
-	names      []string // all, each of which may be a relation's
-	typeNames  []string // each of which may be a type's
-	tables     []string // where a relation must stand
+	names      []string // all identifiers, since any of them may name a relation
+	typeNames  []string // identifiers that may name a type
+	tables     []string // identifiers in positions that require a relation
 	inserts    []string
 	updates    []string
 	deletes    []string
 	truncates  []string
-	operators  []string // runs of their characters
+	operators  []string // sequences of adjacent operator characters
 
-	// By OID, from a stored tree.
+	// The following fields hold OIDs found in a stored expression tree.
 	functions, operatorOIDs, types, relations, sequences []uint32
-	// modifies: what the tree names as a relation may be written to.
+	// modifies is true if the stored tree may write to the relations that it refers to.
 	modifies bool
 }
 
-// compact drops what is there twice.
+// compact sorts all lists in u and removes duplicates.
 func (u *uses) compact() {
 	for _, l := range u.lists() {
 		slices.Sort(*l)
@@ -126,7 +133,7 @@ func (u *uses) oids() []*[]uint32 {
 	return []*[]uint32{&u.functions, &u.operatorOIDs, &u.types, &u.relations, &u.sequences}
 }
 
-// union adds what another text uses.
+// union adds the contents of o to u.
 func (u *uses) union(o *uses) {
 	u.facts |= o.facts
 	u.modifies = u.modifies || o.modifies
@@ -140,7 +147,8 @@ func (u *uses) union(o *uses) {
 	}
 }
 
-// asks notes that a setting is changed in a way that the server can be asked for.
+// addSessionSettings records that the named settings are changed for the session, so that the server can be
+// queried for their values.
 func (u *uses) asks(names ...string) {
 	u.facts |= factAsks | factUnproven
 	u.moves(names...)
@@ -148,17 +156,19 @@ func (u *uses) asks(names ...string) {
 		switch name {
 		case "seed":
 			u.facts |= factComputes | factLeaves
-		case "transaction_isolation", "transaction_read_only", "transaction_deferrable": // they end with the transaction
+		case "transaction_isolation", "transaction_read_only", "transaction_deferrable":
+			// these settings end with the transaction
 		default:
 			u.settings = append(u.settings, name)
 		}
 	}
 }
 
-// moves notes that a setting is changed at least for the transaction.
+// addLocalSettings records that the named settings are changed at least until the end of the transaction.
 func (u *uses) moves(names ...string) {
 	for _, name := range names {
-		if name == "search_path" || name == "role" || name == "session_authorization" { // "$user"
+		// the role determines "$user" in search_path
+		if name == "search_path" || name == "role" || name == "session_authorization" {
 			u.facts |= factMovesPath
 		}
 		if decidesReadOnly(name) {
@@ -170,11 +180,11 @@ func (u *uses) moves(names ...string) {
 	}
 }
 
-// computes notes that a setting is changed whose name is not known.
+// addUnknownSetting records a change of a setting whose name is not known.
 func (u *uses) computes() { u.facts |= factComputes | factLeaves | factUnproven | factEscapes }
 
-// settingsOf names what a statement that sets something changes beyond its transaction, and returns the
-// statement's effects; ok is false for what is not known.
+// settingsOf returns the settings that a SET or RESET statement changes beyond its transaction, and the
+// effects of the statement. ok is false if the changes cannot be determined.
 func settingsOf(st statement) (names []string, effects Effect, ok bool) {
 	p := classification{c: &Classifier{}}
 	if st.at(0).is("reset") {

@@ -2,18 +2,22 @@ package lb
 
 import "bytes"
 
-// The fingerprint of a statement list is its text by PostgreSQL's lexical rules (scan.l)
-// without what a verdict cannot depend on: white space, comments, the values of
-// literals and the length of lists of literals. Verdicts are computed from the
-// fingerprint alone, never from the text, so that one fingerprint has one verdict by
-// construction.
+// A fingerprint is the token sequence of a query string under PostgreSQL's lexical rules (scan.l). It omits
+// everything that must not affect the verdict: white space, comments, the values of literals and the length
+// of lists of literals. Verdicts are computed from the fingerprint alone, so query strings with the same
+// fingerprint always have the same verdict.
 //
-// The strings of DO are part of its fingerprint: the verdict depends on what they say.
+// The string constants of a DO statement are kept, because the verdict depends on the code in them.
 //
-// Encoding: tagWord and the folded bytes of an unquoted identifier or keyword;
-// tagQuoted, the bytes of a quoted identifier and a NUL; tagLiteral for a constant
-// or a parameter; tagText, the value of a string, where it counts, and a NUL; every other
-// character as itself. A byte of flags ends it.
+// Tokens are encoded as follows:
+//
+//   - An unquoted identifier or keyword is tagWord followed by its bytes in lower case.
+//   - A quoted identifier is tagQuoted followed by its bytes and a NUL.
+//   - A constant or parameter is tagLiteral.
+//   - A string whose value is kept is tagText followed by the value and a NUL.
+//   - Any other character stands for itself.
+//
+// The last byte of a fingerprint holds the flags.
 const (
 	tagWord    = 0x01
 	tagQuoted  = 0x02
@@ -21,31 +25,31 @@ const (
 	tagText    = 0x04
 )
 
-// The flags that end a fingerprint.
+// These flags are stored in the last byte of a fingerprint.
 const (
 	flagHintPrimary byte = 1 << iota
 	flagHintStandby
-	flagBroken // PostgreSQL's lexer does not accept the text
-	// flagDoubtful: where a string ends depends on standard_conforming_strings.
+	flagBroken // PostgreSQL's lexer would reject the query string
+	// flagAmbiguousString means that the end of a string constant depends on standard_conforming_strings.
 	flagDoubtful
-	// flagEncoding: bytes above 127 under an encoding that hides ASCII in them.
+	// flagUnsafeBytes means that flagUnsafeEncoding is set and the query string contains non-ASCII bytes.
 	flagEncoding
-	flagUnsafe // client_encoding is one that hides ASCII
-	flagNames  // a name is not what the bytes say: U&"..."
-	flagMoment // a string may be one that is a time by the clock: 'now', 'today'
+	flagUnsafe // client_encoding allows ASCII bytes inside multibyte characters
+	flagNames  // an identifier uses Unicode escapes (U&"..."), which are not decoded
+	flagMoment // a string may be a relative time such as 'now' or 'today'
 )
 
-// LexSettings are the session's settings that decide how its text is read.
+// LexSettings are the session settings that affect how a query string is tokenized.
 type LexSettings struct {
-	// StandardConformingStrings is the server parameter of that name.
+	// StandardConformingStrings is the value of standard_conforming_strings.
 	StandardConformingStrings bool
-	// SafeEncoding tells that client_encoding never uses a byte below 128 as part of
-	// a longer character (false: SJIS, BIG5, GBK, GB18030, UHC, JOHAB,
-	// SHIFT_JIS_2004). Without it nothing is a read.
+	// SafeEncoding is true if client_encoding never uses a byte below 128 inside a multibyte character. It is
+	// false for SJIS, BIG5, GBK, GB18030, UHC, JOHAB and SHIFT_JIS_2004. If it is false, no statement is
+	// classified as a read.
 	SafeEncoding bool
 }
 
-// The classes of a byte, by scan.l.
+// These are the character classes of scan.l.
 const (
 	classSpace byte = 1 << iota
 	classIdentStart
@@ -73,8 +77,8 @@ var class = func() (t [256]byte) {
 	return t
 }()
 
-// fold is downcase_identifier for ASCII. PostgreSQL folds bytes above 127 too in
-// databases of a single-byte encoding; names with such bytes are never trusted.
+// fold maps ASCII letters to lower case, like PostgreSQL's downcase_identifier. In a database with a
+// single-byte encoding, PostgreSQL also converts bytes above 127, so names with such bytes are never trusted.
 var fold = func() (t [256]byte) {
 	for c := range t {
 		t[c] = byte(c)
@@ -85,18 +89,19 @@ var fold = func() (t [256]byte) {
 	return t
 }()
 
-// lexer reads one text into a fingerprint.
+// lexer converts one query string into a fingerprint.
 type lexer struct {
 	s     []byte
 	out   []byte
 	flags byte
-	scs   bool // standard_conforming_strings
-	// verbatim: the fingerprint has the values of strings, true, false and null as words, and lists
-	// in full, as it does for DO. allVerbatim: behind a semicolon, too.
+	scs   bool // value of standard_conforming_strings
+	// While verbatim is true, the fingerprint keeps the values of strings, the words true, false and null,
+	// and all elements of lists. This is needed for DO. A semicolon clears verbatim unless allVerbatim is
+	// true.
 	verbatim, allVerbatim bool
 
 	splits     bool
-	semicolons []int // where they stand, with splits
+	semicolons []int // offsets of the semicolons in s, if recordSemicolons is true
 }
 
 // appendFingerprint appends the fingerprint of sql to dst, which must be empty.
@@ -134,14 +139,15 @@ func (l *lexer) run() {
 			i = l.quotedIdent(i + 1)
 		case c == '$':
 			i = l.dollar(i)
-		default: // no token of SQL starts with it
+		default: // no SQL token starts with this byte
 			l.flags |= flagBroken
 			i++
 		}
 	}
 }
 
-// word reads an identifier, a keyword, or a constant with a letter before its quote.
+// word reads an identifier, a keyword, or a string constant with a prefix such as E or B. It returns the
+// offset after the token.
 func (l *lexer) word(i int) int {
 	s := l.s
 	if i+1 < len(s) {
@@ -159,7 +165,7 @@ func (l *lexer) word(i int) int {
 			switch s[i+2] {
 			case '\'':
 				return l.quoted(i+3, false)
-			case '"': // its name is not what the bytes say
+			case '"': // Unicode escapes are not decoded, so the real name is unknown
 				l.flags |= flagNames
 				return l.quotedIdent(i + 3)
 			}
@@ -176,7 +182,7 @@ func (l *lexer) word(i int) int {
 		l.verbatim = l.verbatim || start == 0 || out[start-1] == ';'
 	case (n == 5 || n == 6) && !l.verbatim:
 		switch string(out[start+1:]) {
-		case "null", "true", "false": // reserved, hence constants unless they name a field
+		case "null", "true", "false": // These reserved words are constants, except as a field name after a dot.
 			if start == 0 || out[start-1] != '.' {
 				l.out = out[:start]
 				l.literal()
@@ -186,8 +192,8 @@ func (l *lexer) word(i int) int {
 	return i
 }
 
-// number reads a numeric constant. What follows it without a space is left for the
-// next token, as PostgreSQL did before version 15; later versions raise an error.
+// number reads a numeric constant. Any characters that follow it without a space start the next token, as in
+// PostgreSQL before version 15. Later versions report an error.
 func (l *lexer) number(i int) int {
 	s := l.s
 	if s[i] == '0' && i+2 < len(s) {
@@ -225,8 +231,7 @@ func (l *lexer) number(i int) int {
 	return i
 }
 
-// digits returns the end of the digits that start at i; an underscore may stand
-// between two of them.
+// digits returns the offset after the run of digits that starts at i. Underscores between digits are allowed.
 func digits(s []byte, i int, isDigit func(byte) bool) int {
 	for i < len(s) {
 		switch {
@@ -241,7 +246,7 @@ func digits(s []byte, i int, isDigit func(byte) bool) int {
 	return i
 }
 
-// self reads a comment, a number that starts with its point, or one character.
+// self reads a comment, a number that starts with a decimal point, or a one-character token.
 func (l *lexer) self(i int) int {
 	s := l.s
 	c := s[i]
@@ -260,7 +265,7 @@ func (l *lexer) self(i int) int {
 	if l.verbatim {
 		l.verbatim = l.allVerbatim || c != ';'
 	} else if c == ')' {
-		// (?),(?) is (?): the rows of VALUES count as one.
+		// Collapse (?),(?) to (?), so that the number of rows in VALUES does not affect the fingerprint.
 		if b := l.out; bytes.HasSuffix(b, []byte{'(', tagLiteral, ')', ',', '(', tagLiteral}) {
 			l.out = b[:len(b)-4]
 		}
@@ -272,7 +277,8 @@ func (l *lexer) self(i int) int {
 	return i + 1
 }
 
-// literal writes a constant; the constants of a list, with their signs, count as one.
+// literal appends a constant to the fingerprint. A comma-separated list of constants, including their signs,
+// collapses into a single one.
 func (l *lexer) literal() {
 	b := l.out
 	n := len(b)
@@ -290,7 +296,8 @@ func (l *lexer) literal() {
 	l.out = append(b[:n], tagLiteral)
 }
 
-// text replaces the literal that ends the fingerprint by its value in verbatim texts.
+// text replaces the literal at the end of the fingerprint with its string value, if the lexer is in verbatim
+// mode.
 func (l *lexer) text(value []byte) {
 	if !l.verbatim || l.flags&flagBroken != 0 {
 		return
@@ -300,7 +307,7 @@ func (l *lexer) text(value []byte) {
 	l.out = append(l.out, 0)
 }
 
-// comment skips a comment, which nests, from behind its start.
+// comment skips a block comment, including nested ones. i is the offset after the opening delimiter.
 func (l *lexer) comment(i int) int {
 	s := l.s
 	start := i
@@ -323,7 +330,7 @@ func (l *lexer) comment(i int) int {
 	return len(s)
 }
 
-// hint looks for a hint in the text of a comment.
+// hint sets a flag if the text of a comment is pgproxy:primary or pgproxy:standby.
 func (l *lexer) hint(text []byte) {
 	const prefix = "pgproxy:"
 	text = bytes.TrimSpace(text)
@@ -346,9 +353,9 @@ func lineEnd(s []byte, i int) int {
 	return len(s)
 }
 
-// plainString reads a constant without a letter, from behind its quote. One with a
-// backslash that would escape its closing quote is doubtful whatever the setting
-// says: the server may have changed the setting since it told us.
+// plainString reads a string constant without the E prefix. i is the offset after the opening quote. If a
+// backslash could escape a quote, the string is flagged as ambiguous regardless of
+// standard_conforming_strings, because the setting may have changed since the server last reported it.
 func (l *lexer) plainString(i int) int {
 	end := l.quoted(i, !l.scs)
 	escaped := false
@@ -367,10 +374,10 @@ func (l *lexer) plainString(i int) int {
 	return end
 }
 
-// maxMoment is the longest string that PostgreSQL reads as a time (MAXDATELEN).
+// maxTimeLength is the length of the longest string that PostgreSQL parses as a date or time (MAXDATELEN).
 const maxMoment = 128
 
-// moment notes a string that may be a time by the clock.
+// noteRelativeTime sets flagRelativeTime if value may be a relative time such as 'now'.
 func (l *lexer) moment(value []byte) {
 	if len(value) > maxMoment {
 		value = bytes.TrimSpace(value)
@@ -380,14 +387,14 @@ func (l *lexer) moment(value []byte) {
 	}
 }
 
-// namesMoment tells whether a word for a time by the clock stands anywhere in a value (manual,
-// "Special Values"). Each string of each text comes here.
+// containsRelativeTime reports whether a word in value starts with now, today, tomorrow or yesterday (manual,
+// "Special Values"). It must be fast, because it runs for the string constants of every query.
 func namesMoment(value []byte) bool {
 	for i, c := range value {
 		switch c | 0x20 {
 		case 'n', 't', 'y':
 			if i > 0 && value[i-1]|0x20 >= 'a' {
-				continue // inside a word
+				continue // not at the start of a word
 			}
 			rest := value[i:]
 			if startsLike(rest, "now") || startsLike(rest, "today") || startsLike(rest, "tomorrow") || startsLike(rest, "yesterday") {
@@ -398,7 +405,7 @@ func namesMoment(value []byte) bool {
 	return false
 }
 
-// startsLike tells whether s starts with a word of lower-case letters, in whatever case.
+// hasPrefixFold reports whether s starts with word, ignoring case. word must consist of lower-case letters.
 func startsLike(s []byte, word string) bool {
 	if len(s) < len(word) {
 		return false
@@ -411,8 +418,8 @@ func startsLike(s []byte, word string) bool {
 	return true
 }
 
-// plain tells whether the inside of a string has nothing but its value and doubled
-// quotes: no backslash, and no segments.
+// isSimpleString reports whether the contents of a string constant need no decoding other than doubled
+// quotes. Such a constant has no backslash and is not continued on another line.
 func plain(inside []byte) bool {
 	for i := 0; i < len(inside); i++ {
 		switch inside[i] {
@@ -428,8 +435,8 @@ func plain(inside []byte) bool {
 	return true
 }
 
-// quoted reads a string constant from behind its quote, with all the segments that
-// line breaks separate (manual, 4.1.2.1).
+// quoted reads a string constant, including any segments that continue it on later lines (manual, 4.1.2.1). i
+// is the offset after the opening quote.
 func (l *lexer) quoted(i int, backslash bool) int {
 	s, start := l.s, i
 	for i < len(s) {
@@ -454,7 +461,8 @@ func (l *lexer) quoted(i int, backslash bool) int {
 	return len(s)
 }
 
-// bitString reads B'..' or X'..' from behind its quote; a quote in it ends it.
+// bitString reads a constant of the form B'..' or X'..', in which quotes cannot be escaped. i is the offset
+// after the opening quote.
 func (l *lexer) bitString(i int) int {
 	s := l.s
 	for ; i < len(s); i++ {
@@ -472,9 +480,9 @@ func (l *lexer) bitString(i int) int {
 	return len(s)
 }
 
-// continuation returns the index behind the quote that continues the string that
-// ended before i, or -1: white space with at least one line break and line comments
-// may stand between (whitespace_with_newline in scan.l).
+// continuation checks whether the string constant that ended before i is continued. The segments must be
+// separated by white space that includes a line break and may include line comments (whitespace_with_newline
+// in scan.l). It returns the offset after the opening quote of the next segment, or -1.
 func (l *lexer) continuation(i int) int {
 	s := l.s
 	newline := false
@@ -491,7 +499,8 @@ func (l *lexer) continuation(i int) int {
 		case class[c]&classSpace != 0:
 			i++
 		case c == '-' && i+1 < len(s) && s[i+1] == '-':
-			// A hint in it counts, and is met a second time when nothing continues.
+			// A hint in this comment counts. If the string is not continued, the comment is read a second
+			// time, which is harmless.
 			end := lineEnd(s, i+2)
 			l.hint(s[i+2 : end])
 			i = end
@@ -502,7 +511,7 @@ func (l *lexer) continuation(i int) int {
 	return -1
 }
 
-// quotedIdent reads a quoted identifier from behind its quote.
+// quotedIdent reads a quoted identifier. i is the offset after the opening quote.
 func (l *lexer) quotedIdent(i int) int {
 	s := l.s
 	out := append(l.out, tagQuoted)

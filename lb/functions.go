@@ -2,10 +2,11 @@ package lb
 
 import "strings"
 
-// What functions do that have no source in SQL or PL/pgSQL: those of PostgreSQL and of extensions.
+// This file describes the built-in and extension functions that have no SQL or PL/pgSQL source code to
+// analyze.
 
-// leavesNothing are the volatile functions of PostgreSQL (pg_proc.provolatile, versions 13 to 18)
-// after which the session is as it was, but for what their facts say.
+// sessionNeutralFunctions lists the volatile built-in functions (pg_proc.provolatile, PostgreSQL 13 to 18)
+// that leave the session unchanged, apart from effects that are tracked separately.
 var leavesNothing = set(`
 	random random_normal gen_random_uuid uuidv4 uuidv7 clock_timestamp timeofday
 	nextval setval currval lastval current_query currtid currtid2
@@ -23,13 +24,14 @@ var leavesNothing = set(`
 	lo_close lo_creat lo_create lo_export lo_from_bytea lo_get lo_import lo_lseek lo_lseek64 lo_open lo_put
 	lo_tell lo_tell64 lo_truncate lo_truncate64 lo_unlink loread lowrite`)
 
-// clockFunctions are those of PostgreSQL whose answer depends on the clock.
+// clockFunctions lists the built-in functions whose result depends on the clock.
 var clockFunctions = set(`now transaction_timestamp statement_timestamp clock_timestamp timeofday age`)
 
-// settingFunctions are those that read a setting.
+// settingFunctions lists the built-in functions that read a setting.
 var settingFunctions = set(`current_setting current_schema current_schemas`)
 
-// builtin tells what a function of PostgreSQL does. Those that are not volatile do nothing.
+// builtinFacts returns the facts of a built-in function. A function that is not volatile and is on none of
+// the lists has no facts.
 func builtin(name string, volatile bool) facts {
 	var f facts
 	effects, differing := differs(name)
@@ -75,25 +77,25 @@ func builtin(name string, volatile bool) facts {
 	return f
 }
 
-// extension says what the functions of one extension do.
+// extension describes the behavior of the functions of one extension.
 type extension struct {
-	listed   bool // all but the exceptions leave nothing
-	harmful  bool // each may leave what no reset reaches
-	named    bool // they are given the names of tables
+	listed   bool // the functions leave no session state, apart from the exceptions
+	harmful  bool // any function may leave state that DISCARD ALL does not remove
+	named    bool // the functions take table names as arguments
 	function map[string]extensionFunction
 }
 
-// extensionFunction is an exception.
+// extensionFunction describes one function of an extension.
 type extensionFunction struct {
 	facts   facts
-	setting string // that it changes
-	table   string // that it reads
+	setting string // name of the setting that the function changes, if any
+	table   string // name of the table that the function reads, if any
 }
 
-// factsVolatile are those of a volatile function that leaves the session alone.
+// factsVolatile are the facts of a volatile function that leaves the session unchanged.
 const factsVolatile = factPrimary | factSideEffects
 
-// extensions are those of contrib and common others.
+// extensions describes the contrib modules and other common extensions, by name.
 var extensions = func() map[string]extension {
 	m := make(map[string]extension)
 	for name := range set(`plpgsql pgcrypto uuid-ossp citext hstore ltree cube seg earthdistance intarray intagg btree_gin
@@ -124,19 +126,21 @@ var extensions = func() map[string]extension {
 		"hll_set_max_sparse": {facts: variable},
 	})
 	special("temporal_tables", map[string]extensionFunction{
-		"set_system_time": {facts: variable}, "versioning": {facts: factsAnyTable}, // it writes to the table of its argument
+		// versioning writes to the table named by its argument
+		"set_system_time": {facts: variable}, "versioning": {facts: factsAnyTable},
 	})
 	special("autoinc", map[string]extensionFunction{"autoinc": {facts: factDraws | factDrawsAny | factsVolatile}})
-	special("refint", map[string]extensionFunction{ // they are given the names of tables
+	special("refint", map[string]extensionFunction{ // these functions take table names as arguments
 		"check_foreign_key": {facts: factsAnyTable}, "check_primary_key": {facts: factUnproven | factReadsAny},
 	})
-	special("address_standardizer", map[string]extensionFunction{ // IMMUTABLE, but they are given the names of tables
+	// these functions are IMMUTABLE, but read the tables named by their arguments
+	special("address_standardizer", map[string]extensionFunction{
 		"standardize_address": {facts: factUnproven | factReadsAny}, "debug_standardize_address": {facts: factUnproven | factReadsAny},
 	})
 	special("postgis", map[string]extensionFunction{
 		"st_transform": {table: "spatial_ref_sys"}, "postgis_transform_geometry": {table: "spatial_ref_sys"},
 	})
-	runs := extensionFunction{facts: factsAnything} // a text that it is given
+	runs := extensionFunction{facts: factsAnything} // a function that runs SQL passed as an argument
 	special("postgis_raster", map[string]extensionFunction{"st_mapalgebra": runs, "_st_mapalgebra": runs})
 	special("tablefunc", map[string]extensionFunction{
 		"crosstab": runs, "crosstab2": runs, "crosstab3": runs, "crosstab4": runs, "crosstab_hash": runs, "connectby": runs,
@@ -145,13 +149,13 @@ var extensions = func() map[string]extension {
 	return m
 }()
 
-// extended tells what a function of an extension does that is not written in SQL or PL/pgSQL. Of
-// an extension that is not listed, only the volatile ones are taken to leave something:
-// a type's operators would keep each session on its connection.
+// extensionFacts describes a function of extension ext that is not written in SQL or PL/pgSQL. If the
+// extension is not listed, only its volatile functions are assumed to leave lasting session state. Otherwise
+// the operators of an extension's data type would pin every session to its connection.
 func extended(ext string, o *object) extensionFunction {
 	e, ok := extensions[ext]
 	if strings.HasPrefix(ext, "pl") && ext != "plpgsql" && !ok {
-		e.harmful = true // a language
+		e.harmful = true // probably a procedural language
 	}
 	f := e.function[o.name]
 	if o.volatile {
@@ -159,7 +163,7 @@ func extended(ext string, o *object) extensionFunction {
 	}
 	switch _, exception := e.function[o.name]; {
 	case exception:
-	case e.harmful && o.immutable: // such as an operator, which any query with that symbol may call
+	case e.harmful && o.immutable: // for example the function of an operator, which any query with that symbol may call
 		f.facts |= factsAnything &^ factEscapes
 	case e.harmful, !e.listed && o.volatile:
 		f.facts |= factsAnything

@@ -2,187 +2,247 @@ package lb
 
 import "strings"
 
-// Verdict is what the session must know about one statement (or one simple
-// query's list of statements, of which it is the union).
+// Verdict is the result of classifying a query string. If the string contains several statements, the verdict
+// combines them all.
 type Verdict struct {
-	// Read: every server gives the same answer and nothing is changed.
-	// Everything else goes to the primary.
+	// Read is true if the query changes nothing and returns the same result on every server. All other
+	// queries go to the primary.
 	Read bool
-	// Quiet: nothing is changed, locked or kept, so that it may run twice. The answer may
-	// still depend on the server; then Read is false.
+	// Quiet is true if the query writes nothing, locks nothing and leaves no state, so that it is safe to run
+	// twice. Its result may still depend on the server, in which case Read is false.
 	Quiet bool
-	// Unknown: the catalog or a function is not known yet, so that Read is false and
-	// Effects may lack some; the driver should have the catalog loaded in the background.
+	// Unknown is true if the catalog is not loaded or does not contain a function that the query calls. Read
+	// is then false and Effects may be incomplete. The caller should reload the catalog in the background.
 	Unknown bool
-	// Missing: the text itself names a function or a table that the catalog lacks.
+	// Missing is true if the query string itself names a function or table that is not in the catalog.
 	Missing bool
-	// Unread: the text was not classified, because it is too long or has exceeded its budget. It may do anything.
+	// Unread is true if the query string was not classified, because it is too long or exceeded its budget.
+	// The query may do anything.
 	Unread bool
-	// Evaluates: functions may be called, so that the verdict depends on the catalog.
+	// Evaluates is true if the query may call functions, so that the verdict depends on the catalog.
 	Evaluates bool
-	// Why says why Read is false, for logs and operators; "" when it is true.
+	// Why is a human-readable reason why Read is false. It is "" if Read is true.
 	Why string
 	// Statements is the number of statements (0 for an empty query).
 	Statements int
 	Effects    Effect
-	// Hint is the comment hint, ToAny when there is none.
+	// Hint is the target requested by a pgproxy: comment in the query string, or ToAny if there is none.
 	Hint Target
-	// Show is the name of a SHOW command that pgproxy answers ("pool_nodes"), else "".
-	// Set only when it is the only statement.
+	// Show is the argument of a SHOW command that pgproxy handles itself, such as "pool_nodes". It is set
+	// only if SHOW is the only statement.
 	Show string
-	// Name is the statement's name for EffectPrepare, EffectExecute, EffectDeallocate
-	// (folded like PostgreSQL does; "" with EffectDeallocate: ALL), or the savepoint's
-	// for Savepoint, or the channel's for LISTEN and UNLISTEN ("*": all; "": not known),
-	// set only when it is the only statement. Identifiers are cut to 63 bytes.
+	// Name is the name that the statement refers to. It is set only if the query string has a single
+	// statement. It is converted to lower case and truncated to 63 bytes as PostgreSQL would do.
+	//
+	//   - For PREPARE, EXECUTE and DEALLOCATE, it is the prepared statement, or "" for DEALLOCATE ALL.
+	//   - If Savepoint is set, it is the savepoint.
+	//   - For LISTEN and UNLISTEN, it is the channel, "*" for all channels, or "" if the channel is not
+	//     known.
 	Name string
-	// Executes are the names, folded like that one, sorted and each once, of the prepared statements that EXECUTE runs
-	// anywhere in the text. What they do is not in the verdict: see Executing.
+	// Executes lists the prepared statements that EXECUTE runs anywhere in the query string. The names are
+	// normalized like Name, sorted and unique. The verdict does not include the effects of these statements;
+	// see [Verdict.Executing].
 	Executes []string
-	// Named are the names that PREPARE, EXECUTE and DEALLOCATE use anywhere in the text, sorted and each once.
+	// Named lists the names that PREPARE, EXECUTE and DEALLOCATE use anywhere in the query string, sorted and
+	// unique.
 	Named []string
-	// Inner tells whether the statement inside PREPARE is a read; for EXECUTE,
-	// whether its arguments are free of anything that is not. What the statement
-	// inside PREPARE does to the session is among the Effects of PREPARE.
+	// Inner is true for PREPARE if the statement being prepared is a read. It is true for EXECUTE if the
+	// arguments qualify as a read. The session effects of the statement being prepared are included in the
+	// Effects of PREPARE.
 	Inner bool
-	// InnerQuiet tells of the same whether it is Quiet.
+	// InnerQuiet is like Inner, but for Quiet instead of Read.
 	InnerQuiet bool
-	// Setting is the folded name of the setting that a single SET or RESET changes
-	// (EffectSet), "" otherwise.
+	// Setting is the lower-case name of the setting that a single SET or RESET changes (EffectSet). Otherwise
+	// it is "".
 	Setting string
-	// Settings are the folded names, in the order of the text, when not one but several
-	// settings change: by several statements that are all a plain SET, and none to a default
-	// (EffectSet, not EffectUnknownInSession), or by one SET SESSION CHARACTERISTICS.
+	// Settings lists the lower-case names, in order, if the query string changes more than one setting. It is
+	// set for SET SESSION CHARACTERISTICS, and for several statements that are all a plain SET to a value
+	// other than the default. Effects then has EffectSet but not EffectUnknownInSession.
 	Settings []string
-	// Steps: there are several statements, of which some change settings or what the session listens to,
-	// and that are not all Settings. The function Steps tells, for each text, what they do.
+	// Steps is true if the query string has several statements, some of which change settings or LISTEN
+	// channels in a way that Settings cannot describe. Call the function [Steps] on each such query string to
+	// get the changes.
 	Steps bool
-	// Custom are the folded names of custom settings ("a.b") that SET, SET LOCAL or
-	// RESET names, or that CREATE and ALTER attach to something (EffectCustom).
+	// Custom lists the lower-case names of the custom settings ("a.b") that appear in SET, SET LOCAL or
+	// RESET, or in a SET clause of CREATE or ALTER (EffectCustom).
 	Custom []string
-	// Savepoint is what a single statement does to the savepoint of that Name. It is
-	// NoSavepoint, with EffectSavepoint, where the name that the server will take is not
-	// known: one with bytes above 127.
+	// Savepoint is the operation that a single statement performs on the savepoint called Name. If the name
+	// has non-ASCII bytes, the server's spelling of it is unknown. Savepoint is then NoSavepoint, although
+	// Effects has EffectSavepoint.
 	Savepoint Savepoint
-	// Rollback: the single statement with EffectEnd undoes the transaction.
+	// Rollback is true if the only statement has EffectEnd and rolls the transaction back.
 	Rollback bool
-	// ReadWrite: a statement asks for a read-write transaction.
+	// ReadWrite is true if a statement may request a read-write transaction.
 	ReadWrite bool
-	// ReadWriteDefault: a SET may turn default_transaction_read_only off.
+	// ReadWriteDefault is true if a SET may turn default_transaction_read_only off.
 	ReadWriteDefault bool
-	// TwoPhase: the single statement is PREPARE TRANSACTION.
+	// TwoPhase is true if the only statement is PREPARE TRANSACTION.
 	TwoPhase bool
 
-	// confined and namesSetConfig are the part of StaysReadOnly that the fingerprint decides.
+	// confined is true if the query cannot escape from a read-only transaction, except through a direct call
+	// of set_config. namesSetConfig is true if the query string mentions set_config. StaysReadOnly uses both.
 	confined, namesSetConfig bool
 
-	// What follows is proven from the catalog; the zero values claim nothing.
+	// The remaining fields are derived from the catalog. A zero value means that nothing is proven.
 
-	// Clean: it leaves nothing in the server's session but what the Effects name and, unless
-	// NoNextval, the values of sequences.
+	// Clean is true if the query leaves no state in the server session, except for its Effects and, unless
+	// NoNextval is true, the current values of sequences.
 	Clean bool
-	// NoNextval: nothing calls nextval or setval, so that it leaves no values of sequences.
+	// NoNextval is true if the query never calls nextval or setval, so that it leaves no sequence values in
+	// the session.
 	NoNextval bool
-	// NoCurrval: nothing needs the values of sequences that are in the session: no currval, no
-	// lastval, no number of a sequence that caches some.
+	// NoCurrval is true if the query does not depend on the sequence state of the session. It does not call
+	// currval or lastval, and uses no sequence that caches values.
 	NoCurrval bool
-	// Asks: what it calls may change settings, or make what DISCARD ALL removes, out of sight and
-	// beyond its transaction. The server can tell, when it is asked for the AskedSettings by their
-	// names. What it cannot be asked for is EffectMayChangeState.
+	// Asks is true if code that the query calls may change settings beyond the transaction, or create state
+	// that DISCARD ALL removes. The caller can find these changes by querying the server, using the names in
+	// AskedSettings. Changes that cannot be queried are reported as EffectMayChangeState instead.
 	Asks bool
-	// OnlySettings: with Asks, there is nothing else to ask for.
+	// OnlySettings is true if Asks is true and settings are the only state that must be queried.
 	OnlySettings bool
-	// AskedSettings are the folded names of those settings.
+	// AskedSettings lists the lower-case names of the settings to query if Asks is true.
 	AskedSettings []string
-	// AsksLater: with Asks, there may be more of them, whose names the next reading of the catalog
-	// tells.
+	// AsksLater is true if AskedSettings may be incomplete until the catalog has been reloaded. The caller
+	// sets it, on a copy of the verdict.
 	AsksLater bool
-	// Untyped: it runs no function that has variables of types that search_path finds (Traits,
-	// TypesByPath).
+	// Untyped is true if the query runs no function that has a variable whose type depends on search_path
+	// (see Traits.TypesByPath).
 	Untyped bool
-	// NoPlans: it runs no function that keeps the plans of its statements in the session, as those in PL/pgSQL
+	// NoPlans is true if the query runs no function that caches plans in the session, as PL/pgSQL functions
 	// do.
 	NoPlans bool
-	// OtherPath: what it runs may have a search_path of its own. MovesPath: so may the rest of its
-	// transaction.
+	// OtherPath is true if the query may run a function that has its own search_path. MovesPath is true if
+	// the query may change the search path for the rest of the transaction.
 	OtherPath, MovesPath bool
-	// MovesMeaning: what it runs may change a setting that DecidesMeaning, for the rest of its transaction
-	// or longer.
+	// MovesMeaning is true if code that the query calls may change a setting that affects parsing (see
+	// [DecidesMeaning]), for the rest of the transaction or longer.
 	MovesMeaning bool
-	// Clock: its answer depends on the clock of the server.
+	// Clock is true if the result may depend on the server's clock.
 	Clock bool
-	// Reads and Writes are the tables that it reads and writes, through all that it calls.
+	// Reads and Writes are the tables that the query reads and writes, directly or indirectly.
 	Reads, Writes Tables
 }
 
-// TableBuckets is how many buckets the tables of a database fall into.
+// TableBuckets is the number of buckets into which table names are hashed.
 const TableBuckets = 1024
 
-// Tables is a set of tables of one database, by buckets below TableBuckets. Two tables may have one
-// bucket: then each stands for both. The zero value is a set of which nothing is known.
+// Tables is a set of tables in one database, represented by the hash buckets of their names. If two tables
+// share a bucket, a set that contains one also contains the other. The zero value means that the set is
+// unknown.
 type Tables struct {
 	Known   bool
-	Buckets []uint16 // ascending, each once
-	// Schema, of what is read: the answer depends on what is defined, though perhaps on no table. Another body of a
-	// function changes it, a new value of an enum, or a new relation for to_regclass.
+	Buckets []uint16 // sorted and unique; each is less than TableBuckets
+	// Schema applies to Verdict.Reads. It is true if the result depends on the schema, even if the query
+	// reads no table. For example, the result may change with a new function body, a new enum value, or a new
+	// relation that to_regclass finds.
 	Schema bool
-	// Shared, of what is written and not known: it may be what all databases share, such as roles and who is a
-	// member of them.
+	// Shared applies to Verdict.Writes if Known is false. It is true if the query may change objects that all
+	// databases share, such as roles and role memberships.
 	Shared bool
 }
 
-// Savepoint is what a statement does to the savepoints of its transaction.
+// Savepoint is an operation on a savepoint.
 type Savepoint uint8
 
-// The statements about savepoints.
+// The savepoint operations.
 const (
 	NoSavepoint Savepoint = iota
 	SavepointSet
 	SavepointRelease
-	SavepointRollback // ROLLBACK TO
+	SavepointRollback // ROLLBACK TO SAVEPOINT
 )
 
-// Effect is a set of things a statement does to its session.
+// Effect is a bit set of the effects that a statement has on its session.
 type Effect uint32
 
-// The effects.
+// The effects of a statement.
 const (
-	EffectBegin            Effect = 1 << iota // BEGIN, START TRANSACTION
-	EffectReadOnly                            // with EffectBegin: READ ONLY and neither SERIALIZABLE nor anything unusual
-	EffectEnd                                 // COMMIT, ROLLBACK, END, ABORT, PREPARE TRANSACTION (not ROLLBACK TO)
-	EffectChain                               // with EffectEnd: AND CHAIN
-	EffectSavepoint                           // SAVEPOINT, RELEASE, ROLLBACK TO
-	EffectSet                                 // a plain SET/RESET of one setting by a single statement, replayable as text on another server
-	EffectSetLocal                            // SET LOCAL, SET TRANSACTION, SET CONSTRAINTS: ends with the transaction
-	EffectResetAll                            // RESET ALL
-	EffectDiscardAll                          // DISCARD ALL
-	EffectMayChangeState                      // may change settings or other session state in a way that cannot be told from the text (set_config in a query, DO, CALL, LOAD, functions)
-	EffectSurvivesReset                       // may leave something that DISCARD ALL does not remove (LOAD, dblink, setseed)
-	EffectTemp                                // creates a temporary object
-	EffectListen                              // LISTEN
-	EffectPrepare                             // SQL PREPARE
-	EffectExecute                             // SQL EXECUTE
-	EffectDeallocate                          // SQL DEALLOCATE
-	EffectDDL                                 // may change functions, views or tables: the catalog must be read again
-	EffectWithHold                            // DECLARE ... WITH HOLD
-	EffectSessionLock                         // advisory locks of the session
-	EffectCopyIn                              // COPY ... FROM STDIN
-	EffectIsolation                           // with EffectBegin or EffectSetLocal: an isolation level other than READ COMMITTED may hold
-	EffectDatabase                            // CREATE, ALTER or DROP DATABASE: some forms need that nobody else is connected
-	EffectUnknownInSession                    // several statements of which one has EffectPrepare, EffectDeallocate, EffectSet, ... and for which neither Settings nor Steps tell what they do: names and settings are not known any more
-	EffectCustom                              // defines a custom setting "a.b", whatever its outcome: DISCARD ALL empties it and does not remove it
-	EffectSetConfig                           // calls set_config; without EffectMayChangeState SetConfig may tell, for each text, what it sets
-	EffectCall                                // CALL or DO, also inside EXPLAIN ANALYZE and the like: may commit by itself
-	EffectLastValue                           // calls currval or lastval: the answer is that of this server connection
-	EffectUnpin                               // may end what binds a session to its server connection: UNLISTEN, CLOSE, unlock functions, DROP, DISCARD, the end of a transaction, ROLLBACK TO
-	EffectToDefault                           // with EffectSet: RESET or SET ... TO DEFAULT: the value that the connection has had since its login
-	EffectLockTable                           // LOCK TABLE: takes no snapshot, so that what follows sees what the lock was waited for
-	EffectMeaning                             // with EffectSet or EffectSetLocal: what a text means may depend on the setting when it is parsed (TimeZone: the constants; search_path: the names)
+	// EffectBegin marks BEGIN and START TRANSACTION.
+	EffectBegin Effect = 1 << iota
+	// EffectReadOnly accompanies EffectBegin if the transaction is READ ONLY and is not SERIALIZABLE,
+	// DEFERRABLE or in an unrecognized mode.
+	EffectReadOnly
+	// EffectEnd marks COMMIT, ROLLBACK, END, ABORT and PREPARE TRANSACTION, but not ROLLBACK TO.
+	EffectEnd
+	// EffectChain accompanies EffectEnd if the statement has AND CHAIN.
+	EffectChain
+	// EffectSavepoint marks SAVEPOINT, RELEASE and ROLLBACK TO.
+	EffectSavepoint
+	// EffectSet marks a plain SET or RESET of a session setting, which can be replayed verbatim on another
+	// server.
+	EffectSet
+	// EffectSetLocal marks SET LOCAL, SET TRANSACTION and SET CONSTRAINTS, whose effect ends with the
+	// transaction.
+	EffectSetLocal
+	// EffectResetAll marks RESET ALL.
+	EffectResetAll
+	// EffectDiscardAll marks DISCARD ALL.
+	EffectDiscardAll
+	// EffectMayChangeState marks a statement that may change settings or other session state in a way that
+	// the query string does not reveal. Possible causes are set_config, DO, CALL, LOAD and function calls.
+	EffectMayChangeState
+	// EffectSurvivesReset marks a statement that may leave state that DISCARD ALL does not remove, as LOAD,
+	// dblink and setseed do.
+	EffectSurvivesReset
+	// EffectTemp marks a statement that creates a temporary object.
+	EffectTemp
+	// EffectListen marks LISTEN.
+	EffectListen
+	// EffectPrepare marks the SQL command PREPARE.
+	EffectPrepare
+	// EffectExecute marks the SQL command EXECUTE.
+	EffectExecute
+	// EffectDeallocate marks the SQL command DEALLOCATE.
+	EffectDeallocate
+	// EffectDDL marks a statement that may change functions, views or tables, so that the catalog must be
+	// reloaded.
+	EffectDDL
+	// EffectWithHold marks DECLARE ... WITH HOLD.
+	EffectWithHold
+	// EffectSessionLock marks a statement that takes a session-level advisory lock.
+	EffectSessionLock
+	// EffectCopyIn marks COPY ... FROM STDIN.
+	EffectCopyIn
+	// EffectIsolation accompanies EffectBegin or EffectSetLocal if the isolation level may be other than READ
+	// COMMITTED.
+	EffectIsolation
+	// EffectDatabase marks CREATE, ALTER and DROP DATABASE. Some forms of these fail if other sessions are
+	// connected to the database.
+	EffectDatabase
+	// EffectUnknownInSession means that the session's prepared statements and settings are unknown after the
+	// query. Typically the query string has several statements, one of which changes them in a way that
+	// neither Settings nor Steps can describe.
+	EffectUnknownInSession
+	// EffectCustom marks a statement that defines a custom setting ("a.b"), even if the statement fails.
+	// DISCARD ALL empties such a setting but does not remove it.
+	EffectCustom
+	// EffectSetConfig marks a statement that calls set_config. If EffectMayChangeState is not set, the
+	// function SetConfig may be able to extract the changes from the query string.
+	EffectSetConfig
+	// EffectCall marks CALL and DO, even inside a command such as EXPLAIN ANALYZE. They may commit
+	// transactions internally.
+	EffectCall
+	// EffectLastValue marks a statement that calls currval or lastval, whose result depends on the server
+	// connection.
+	EffectLastValue
+	// EffectUnpin marks a statement that may remove the state that pins a session to its server connection:
+	// UNLISTEN, CLOSE, advisory unlock functions, DROP, DISCARD, ROLLBACK TO and the end of a transaction.
+	EffectUnpin
+	// EffectToDefault accompanies EffectSet for RESET and SET ... TO DEFAULT, which restore the value that
+	// the server connection had at login.
+	EffectToDefault
+	// EffectLockTable marks LOCK TABLE. It takes no snapshot, so later statements see the changes that were
+	// committed while it waited.
+	EffectLockTable
+	// EffectMeaning accompanies EffectSet or EffectSetLocal if the setting can affect how later statements
+	// are parsed. For example, TimeZone affects constants and search_path affects names.
+	EffectMeaning
 )
 
-// Target is where a statement may run.
+// Target is the kind of server on which a statement should run.
 type Target uint8
 
-// The targets.
+// The targets that a comment hint can request. ToAny means that there is no hint.
 const (
 	ToAny Target = iota
 	ToPrimary
@@ -207,7 +267,7 @@ func (e Effect) String() string {
 	return strings.Join(names, " ")
 }
 
-// String returns the word of the comment hint.
+// String returns "primary", "standby" or "any".
 func (t Target) String() string {
 	switch t {
 	case ToPrimary:
@@ -219,7 +279,7 @@ func (t Target) String() string {
 	return "any"
 }
 
-// String returns the verb.
+// String returns "set", "release", "rollback" or "none".
 func (s Savepoint) String() string {
 	switch s {
 	case SavepointSet:

@@ -2,10 +2,10 @@ package lb
 
 import "strings"
 
-// A text names what it uses. Which of its names are functions, tables or types is for the catalog
-// to say (builder.go); here they are collected by where they stand.
+// This file collects the names in SQL code and groups them by their syntactic position. The catalog later
+// determines which of them are really functions, tables or types (builder.go).
 
-// operatorsOf are the operators behind the words that mean some.
+// operatorsOf maps keywords to the operators that they call implicitly.
 var operatorsOf = map[string]string{
 	"in": "=", "case": "=", "when": "=", "distinct": "=", "nullif": "=", "using": "=", "natural": "=", "any": "=", "some": "=",
 	"by": "=", "union": "=", "intersect": "=", "except": "=",
@@ -14,8 +14,8 @@ var operatorsOf = map[string]string{
 
 const operatorCharacters = "+-*/<>=~!@#%^&|`?"
 
-// collect notes the names in a text and what stands before them. procedural: it is the source of
-// a routine, where more than SQL may stand.
+// collect adds the names and operators in ts to u, grouped by their position. procedural is true if ts is the
+// source code of a routine, which may contain PL/pgSQL as well as SQL.
 func (u *uses) collect(ts statement, procedural bool, b *budget) {
 	for i := 0; i < len(ts); i++ {
 		t := ts[i]
@@ -24,7 +24,7 @@ func (u *uses) collect(ts statement, procedural bool, b *budget) {
 			i = u.operator(ts, i)
 			continue
 		case !procedural && t.literal() && (ts.at(i-1).self('(') || ts.at(i-1).self(',')):
-			u.operators = append(u.operators, "+-") // the fingerprint may have lost its sign
+			u.operators = append(u.operators, "+-") // the fingerprint may have dropped the constant's sign
 			continue
 		case !t.ident():
 			continue
@@ -50,7 +50,7 @@ func (u *uses) collect(ts statement, procedural bool, b *budget) {
 		}
 		switch {
 		case ts.at(i + 1).self('('):
-			if procedural && ts.at(ts.nameStart(i)-1).is("call") { // a procedure
+			if procedural && ts.at(ts.nameStart(i)-1).is("call") { // a procedure, which body.keyword records
 				continue
 			}
 			if procedural || calls(ts, i) {
@@ -65,8 +65,8 @@ func (u *uses) collect(ts statement, procedural bool, b *budget) {
 	u.collectTables(ts, procedural, b)
 }
 
-// typed tells whether the name at i may be that of a type: a::t, CAST(a AS t), t 'a', t(a),
-// JSON_VALUE(a, b RETURNING t), or the column list of a function, AS x (a t).
+// mayBeTypeName reports whether the name at i may be a type, like t in a::t, CAST(a AS t), t 'a', t(a),
+// JSON_VALUE(a, b RETURNING t) or the column definition list AS x (a t).
 func typed(ts statement, i int) bool {
 	next := ts.at(i + 1)
 	prev := ts.at(ts.nameStart(i) - 1)
@@ -74,7 +74,7 @@ func typed(ts statement, i int) bool {
 		prev.ident() && !(prev.kind == kindWord && (notFunction[prev.text] || listEnds[prev.text] || prev.is("by")))
 }
 
-// operator notes the run of operator characters that starts at i and returns its end.
+// operator records the run of operator characters that starts at i and returns the index of its last token.
 func (u *uses) operator(ts statement, i int) int {
 	start := i
 	var run []byte
@@ -87,36 +87,37 @@ func (u *uses) operator(ts statement, i int) int {
 	return i - 1
 }
 
-// clockWords and sessionWords are functions without parentheses. current_catalog is none of them: no database is renamed
-// while it has sessions.
+// clockKeywords and sessionKeywords list the SQL functions that are called without parentheses and return the
+// time or session state. current_catalog is omitted, because a database cannot be renamed while it has
+// sessions.
 var (
 	clockWords   = set(`current_timestamp current_date current_time localtime localtimestamp`)
 	sessionWords = set(`current_user current_role session_user system_user user current_schema`)
 )
 
-// tableScan finds the places where a table must stand.
+// tableScan finds the names that must be tables because of their position.
 type tableScan struct {
 	u          *uses
 	ts         statement
 	procedural bool
-	local      map[string]bool // common table expressions
+	local      map[string]bool // names of common table expressions
 	budget     *budget
-	levels     []level // the statement, and each open parenthesis
-	executes   bool    // the statement has EXECUTE or RAISE, whose USING is followed by arguments
-	upserts    int     // u.inserts[:upserts] were added to u.updates
+	levels     []level // one entry for the statement and one for each open parenthesis
+	executes   bool    // true after EXECUTE or RAISE, where USING introduces arguments and not tables
+	upserts    int     // u.inserts[:upserts] have already been added to u.updates
 }
 
 // level is the state of the scan inside one pair of parentheses.
 type level struct {
-	list       bool // a comma is followed by a table
-	expression bool // FROM belongs to a function such as extract
+	list       bool // true inside a FROM or USING list, where a table follows each comma
+	expression bool // true if FROM is part of a function call such as extract
 }
 
-// listEnds are the words that end the list behind FROM.
+// listEnds lists the keywords that end a FROM list.
 var listEnds = set(`select where group having order limit offset fetch union except intersect window for returning
 	set values into when loop`)
 
-// notTables are openers whose FROM is that of an expression.
+// functionsWithFrom lists the functions in whose arguments FROM does not introduce a table.
 var notTables = set(`extract substring trim overlay position`)
 
 func (u *uses) collectTables(ts statement, procedural bool, b *budget) {
@@ -149,12 +150,12 @@ func (u *uses) collectTables(ts statement, procedural bool, b *budget) {
 			s.word(i)
 		}
 	}
-	if ts.has("default") { // UPDATE t SET a = DEFAULT
+	if ts.has("default") { // UPDATE t SET a = DEFAULT evaluates column defaults, as INSERT does
 		u.inserts = append(u.inserts, u.updates...)
 	}
 }
 
-// word reads a keyword that a table may follow.
+// keyword records the table that follows the keyword at i, if the keyword introduces one.
 func (s *tableScan) word(i int) {
 	ts, prev, next := s.ts, s.ts.at(i-1), s.ts.at(i+1)
 	here := &s.levels[len(s.levels)-1]
@@ -191,8 +192,8 @@ func (s *tableScan) word(i int) {
 		}
 	case "update":
 		switch {
-		case prev.is("for"), prev.is("key") && ts.at(i-2).is("no"): // a locking clause
-		case prev.is("do"): // ON CONFLICT DO UPDATE: the target of its INSERT
+		case prev.is("for"), prev.is("key") && ts.at(i-2).is("no"): // FOR UPDATE or FOR NO KEY UPDATE
+		case prev.is("do"): // ON CONFLICT DO UPDATE updates the target of the INSERT
 			s.u.updates, s.upserts = append(s.u.updates, s.u.inserts[s.upserts:]...), len(s.u.inserts)
 		case next.is("set") && !ts.at(i+2).is("set"), next.self(','), next.self(')'), next.self('.'), next.is("of"), next.is("or"), next.is("on"):
 		default:
@@ -211,7 +212,7 @@ func (s *tableScan) word(i int) {
 	}
 }
 
-// truncate reads the list of tables behind the TRUNCATE at i.
+// truncate records the tables listed after the TRUNCATE at i.
 func (s *tableScan) truncate(i int) {
 	const stepsPerTable = 8
 	if s.ts.at(i + 1).is("table") {
@@ -227,7 +228,7 @@ func (s *tableScan) truncate(i int) {
 	}
 }
 
-// fetches tells whether the FROM at i is that of FETCH or MOVE.
+// isCursorFrom reports whether the FROM at i belongs to FETCH or MOVE.
 func (s *tableScan) fetches(i int) bool {
 	for n := 0; n < 4 && i > 0; n++ {
 		i--
@@ -238,7 +239,7 @@ func (s *tableScan) fetches(i int) bool {
 	return false
 }
 
-// table notes the name of the table at i, unless something else stands there.
+// table records the table name at i. It ignores subqueries, function calls and common table expressions.
 func (s *tableScan) table(i int) {
 	for s.ts.at(i).is("only") || s.ts.at(i).is("lateral") || s.ts.at(i).self('(') {
 		i++
@@ -251,7 +252,7 @@ func (s *tableScan) table(i int) {
 	}
 }
 
-// target notes the name of the table at i as written to.
+// target records the table at i and appends it to written. It reports whether it found a name.
 func (s *tableScan) target(i int, written *[]string) bool {
 	for s.ts.at(i).is("only") || s.ts.at(i).self('(') {
 		i++
@@ -265,8 +266,8 @@ func (s *tableScan) target(i int, written *[]string) bool {
 	return true
 }
 
-// name reads a name with its schema and returns its last part and the index behind it. What
-// belongs to the system is "".
+// name reads a possibly qualified name at i. It returns the last component and the index after the name. It
+// returns "" if there is no name or the name is in information_schema.
 func (s *tableScan) name(i int) (string, int) {
 	if !s.ts.at(i).ident() || s.ts[i].text == "information_schema" {
 		return "", i
@@ -278,17 +279,19 @@ func (s *tableScan) name(i int) (string, int) {
 	return name, i
 }
 
-// ownTypes are PostgreSQL's types of which no value depends on the schema, by their names in pg_type.
+// builtinTypes lists, by their names in pg_type, the built-in types whose values do not depend on any
+// user-defined object.
 var ownTypes = set(`bool int2 int4 int8 float4 float8 numeric money text varchar bpchar name bytea uuid json jsonb jsonpath xml bit varbit
 	date time timetz timestamp timestamptz interval inet cidr macaddr macaddr8 point line lseg box path polygon circle
 	tsvector tsquery oid xid xid8 cid tid int4range int8range numrange daterange tsrange tstzrange`)
 
-// ownWords are keywords that no type of users can have as its name, and the names of types among them.
+// builtinTypeKeywords lists keywords that cannot be the name of a user-defined type, including the SQL names
+// of built-in types.
 var ownWords = set(`select values as cast array row null true false
 	boolean smallint int integer bigint real float decimal dec char character nchar national precision`)
 
-// ownNamesOnly reports a query that names nothing but the time and PostgreSQL's own types, so that no change of the schema
-// changes its answer.
+// schemaIndependent reports whether st uses only constants, the current time and built-in types, so that no
+// schema change can affect its result.
 func ownNamesOnly(st statement) bool {
 	casts := st.has("cast")
 	for i, t := range st {
@@ -297,10 +300,11 @@ func ownNamesOnly(st statement) bool {
 		case t.literal():
 			own = true
 		case !t.ident():
-			own = strings.IndexByte("(),.:[]", t.text[0]) >= 0 // and no operator
+			// punctuation only, since an operator may be user-defined
+			own = strings.IndexByte("(),.:[]", t.text[0]) >= 0
 		case calls(st, i):
 			own = clockFunctions[t.text]
-		case prev.is("as") && !casts: // the name of a column
+		case prev.is("as") && !casts: // a column alias
 			own = true
 		case t.kind == kindWord && (ownWords[t.text] || clockWords[t.text]), t.is("pg_catalog"):
 			own = true

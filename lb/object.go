@@ -1,81 +1,85 @@
 package lb
 
-// What a function is called as.
+// These are the ways in which a routine can be invoked.
 const (
 	routineFunction  = "function"
 	routineProcedure = "procedure"
 	routineTrigger   = "trigger"
 )
 
-// object is a row of the system catalogs as far as the closure needs it. Which fields count
-// depends on its kind. It is immutable: several catalogs can share it.
+// object is a system catalog row, reduced to the data that the graph needs. Its kind determines which fields
+// are used. It is immutable, so several catalogs can share it.
 type object struct {
 	kind   objectKind
-	oid    uint32 // PostgreSQL's, unique within the kind
-	of     uint32 // of a part: the relation or type that it belongs to
+	oid    uint32 // PostgreSQL's OID, unique within the kind
+	of     uint32 // OID of the relation that the object belongs to, if it belongs to one
 	schema uint32
 	name   string
 	uses   uses
 
-	// Of a function.
-	routine   string // one of those above; "" may not be called by a statement
+	// The following fields describe functions.
+	routine   string // routineFunction, routineProcedure or routineTrigger; "" if SQL cannot call the function
 	builtin   bool
 	volatile  bool
 	immutable bool
-	argument  bool     // it takes one, so that t.f may call it
-	source    bool     // uses has what its source says
-	declared  []string // names of types without a schema, of variables
-	opaque    bool     // what it does cannot be read
+	argument  bool     // the function takes arguments, so t.f may be a call of f(t)
+	source    bool     // the function's definition was analyzed, and the result is in uses
+	declared  []string // unqualified type names in the function's variable declarations and casts
+	opaque    bool     // the function's definition cannot be analyzed
 
-	// Of a relation.
-	why       string // why only the primary can read it, or ""; of a part the same
-	secured   bool   // its policies hold
-	stored    bool   // a materialized view: reading it does not run its query
-	divided   bool   // it has partitions
+	// The following fields describe relations.
+	why       string // reason why only the primary can read the relation, or ""
+	secured   bool   // row-level security is enabled
+	stored    bool   // the relation is a materialized view, so reading it does not run its query
+	divided   bool   // the relation is a partitioned table
 	rowType   uint32
-	arrayType uint32 // of a type too
-	composite bool   // it is a type only
+	arrayType uint32 // also set for objectType
+	composite bool   // the relation is only a composite type
 
-	when      commands // of a part: when it is evaluated
-	view      bool     // of a part: it is the query of a view
-	policy    bool     // of a part: it holds only while the relation is secured
-	transient []string // of a trigger: the names of its transition tables
+	when      commands // for objectPart, the commands that evaluate it
+	view      bool     // for objectPart, true if it is the query of a view
+	policy    bool     // for objectPart, true if it is a row-level security policy
+	transient []string // for a trigger, the names of its transition tables
 
-	to       uint32 // of a foreign key: the parent; of inheritance: too; of a column: its type; of a sequence: the table of its identity column
-	onUpdate byte   // of a foreign key, as in pg_constraint
+	// to is the OID of a related object: the table that a foreign key references, the parent in an
+	// inheritance, the type of a column, the domain of a check, the extension of a member, or the table that
+	// owns an identity sequence.
+	to       uint32
+	onUpdate byte // for a foreign key, confupdtype from pg_constraint
 	onDelete byte
-	caches   bool     // of a sequence
-	about    []uint32 // of a cast or an operator class: the types
+	caches   bool     // for a sequence, true if CACHE is greater than 1
+	about    []uint32 // for a cast or an operator class support function, the two types involved
 }
 
-// objectKind is the catalog that an object is from.
+// objectKind identifies what an object describes.
 type objectKind byte
 
 const (
-	objectFunction    objectKind = 'p'
-	objectRelation    objectKind = 'r'
-	objectPart        objectKind = 'x' // default, check, index, policy, trigger, rule: it is evaluated with its relation
+	objectFunction objectKind = 'p'
+	objectRelation objectKind = 'r'
+	// a default, check, index, policy, trigger or rule, which commands on its relation evaluate
+	objectPart        objectKind = 'x'
 	objectType        objectKind = 't'
 	objectOperator    objectKind = 'o'
 	objectCast        objectKind = 'c'
 	objectInheritance objectKind = 'h'
 	objectForeignKey  objectKind = 'f'
 	objectSequence    objectKind = 's'
-	objectColumn      objectKind = 'a' // of a type of users
-	objectMember      objectKind = 'e' // the extension of a function
+	objectColumn      objectKind = 'a' // a column of a user-defined type
+	objectMember      objectKind = 'e' // the membership of a function in an extension
 	objectSupport     objectKind = 'm' // a support function of an operator class
 	objectDomainCheck objectKind = 'k'
-	objectKey         objectKind = 'l' // the expressions that a table is partitioned by
+	objectKey         objectKind = 'l' // the expressions in a partition key
 	objectExtension   objectKind = 'y'
 )
 
-// Why only the primary can read a relation.
+// These are reasons why only the primary can read a relation.
 const (
 	aSequence     = "a sequence"
 	aForeignTable = "a foreign table"
 )
 
-// commands are what is done to a relation.
+// commands is a bit set of the operations on a relation.
 type commands byte
 
 const (

@@ -2,7 +2,7 @@ package lb
 
 import "slices"
 
-// vouch tells what the operator says about a function.
+// override returns the configured override for the named function.
 func (c *Classifier) vouch(name string) vouch {
 	switch {
 	case c.writes[name]:
@@ -15,19 +15,20 @@ func (c *Classifier) vouch(name string) vouch {
 	return vouchedNothing
 }
 
-// proof is what the catalog proves of a statement.
+// proof collects the facts, settings and tables that the catalog yields for a statement.
 type proof struct {
-	// covers: all that the statement runs was scanned. Else nothing is proven.
+	// complete is true if all code that the statement runs was analyzed. If it is false, the absence of a
+	// fact proves nothing.
 	covers        bool
 	facts         facts
 	why           string
 	settings      []string
 	reads, writes []uint16
-	schema        bool // Tables.Schema
-	missing       bool // the text names a table that the catalog lacks
+	schema        bool // becomes Tables.Schema
+	missing       bool // the statement names a table that is not in the catalog
 }
 
-// add adds what another part of the statement does.
+// add merges o, the proof for another statement or part of a statement, into p.
 func (p *proof) add(o *proof) {
 	p.facts |= o.facts
 	if p.why == "" {
@@ -44,8 +45,9 @@ func (p *proof) add(o *proof) {
 // name may stand for a table in each of thousands of schemas.
 const manyNames = 256
 
-// follow finds out what a text leads to by what it uses. direct: it is the client's own, so that
-// the effects of PostgreSQL's functions in it are among the verdict's.
+// follow walks the graph from the names in u and returns what it finds. direct is true if u comes from the
+// client's statement itself and not from a routine. The scan has then already recorded the session effects of
+// the built-in functions in u.
 func (p *classification) follow(u *uses, direct bool) proof {
 	out := proof{facts: u.facts, settings: u.settings}
 	if p.cat == nil {
@@ -59,12 +61,12 @@ func (p *classification) follow(u *uses, direct bool) proof {
 	nodes, f := g.start(u)
 	out.facts |= f
 	out.missing = f&factReadsAny != 0
-	for _, name := range u.perhaps { // start has taken them for functions of users only
+	for _, name := range u.perhaps { // startNodes looked these names up only among user-defined functions
 		for _, n := range g.builtins.functions[name] {
 			out.facts |= g.at(n).facts & factEscapes
 		}
 	}
-	out.schema = slices.ContainsFunc(u.typeNames, g.hasType) // which may hide one of PostgreSQL's own
+	out.schema = slices.ContainsFunc(u.typeNames, g.hasType) // a user-defined type may shadow a built-in one
 	for _, name := range u.calls {
 		effects, _ := differs(name)
 		called, unseen := g.called(name)
@@ -93,7 +95,7 @@ func (p *classification) follow(u *uses, direct bool) proof {
 	return out
 }
 
-// effects are those of the session that the facts mean.
+// effects returns the session effects that f implies.
 func (f facts) effects() (e Effect) {
 	if f&factComputes != 0 {
 		e |= EffectMayChangeState
@@ -107,7 +109,8 @@ func (f facts) effects() (e Effect) {
 	return e
 }
 
-// conclude writes what is proven of all statements of a text into its verdict.
+// conclude fills in the fields of v that are derived from the catalog. p is the combined proof for all
+// statements.
 func (v *Verdict) conclude(p *proof) {
 	const state = EffectMayChangeState | EffectSurvivesReset
 	f := p.facts
@@ -136,7 +139,7 @@ func (v *Verdict) conclude(p *proof) {
 	}
 }
 
-// sorted returns a sorted copy with each value once, nil when there is none.
+// sorted returns a sorted copy of values without duplicates, or nil if values is empty.
 func sorted[T string | uint16](values []T) []T {
 	if len(values) == 0 {
 		return nil

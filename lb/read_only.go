@@ -2,8 +2,9 @@ package lb
 
 import "strings"
 
-// readWrite reports a statement that asks for a read-write transaction, or may: the names in it are not what the bytes
-// say. One that only changes the default of later transactions does not.
+// readWrite reports whether s may request a read-write transaction. If escaped is true, the query string has
+// Unicode escapes, so any quoted name might be transaction_read_only. It returns false for a statement that
+// only changes the default for later transactions.
 func (s statement) readWrite(escaped bool) bool {
 	if len(s) == 0 || !s[0].is("begin") && !s[0].is("start") && !s[0].is("set") && !s[0].is("reset") {
 		return false
@@ -20,14 +21,14 @@ func (s statement) readWrite(escaped bool) bool {
 	return false
 }
 
-// A read-only transaction on a primary is a weaker guard than a standby. A client can leave it by changing
-// transaction_read_only, before PostgreSQL 16 even in the middle of a query, and some commands and functions write in
-// spite of it. factEscapes marks everything that is not proven to do neither. INSERT and the like do not have that
-// fact: the server refuses them.
+// A read-only transaction on a primary gives less protection than a standby. A client can leave read-only
+// mode by changing transaction_read_only, before PostgreSQL 16 even in the middle of a query. Some commands
+// and functions also write in spite of it. factEscapesReadOnly marks all code that might do either. Commands
+// such as INSERT do not have that fact, because the server rejects them.
 
-// StaysReadOnly reports that the text sql, on which v is the verdict, is proven unable to leave a read-only transaction
-// or to write in one. The proof assumes that a function or table which the catalog lacks does not exist: see Missing.
-// It also assumes that the server reads the text under these settings.
+// StaysReadOnly reports whether sql is proven unable to leave a read-only transaction or to write in one. v
+// must be the verdict for sql. The proof assumes that functions and tables that are not in the catalog do not
+// exist (see Missing), and that the server parses sql with the given settings.
 func (v *Verdict) StaysReadOnly(sql []byte, settings LexSettings) bool {
 	if !v.confined || !v.namesSetConfig {
 		return v.confined
@@ -44,18 +45,21 @@ func (v *Verdict) StaysReadOnly(sql []byte, settings LexSettings) bool {
 	return !b.exceeded
 }
 
-// SurelyReadOnly is StaysReadOnly for a caller that does not look at the text or wait for the catalog.
+// SurelyReadOnly is a stricter form of StaysReadOnly for callers that cannot examine the query string or wait
+// for the catalog.
 func (v *Verdict) SurelyReadOnly() bool {
 	return v.confined && !v.namesSetConfig && !v.Unknown && v.Effects&EffectExecute == 0
 }
 
-// decidesReadOnly reports whether a setting is one of the two that make transactions read-only. name must be folded.
+// decidesReadOnly reports whether name is one of the two settings that make transactions read-only. name must
+// be in lower case.
 func decidesReadOnly(name string) bool {
 	return name == "transaction_read_only" || name == "default_transaction_read_only"
 }
 
-// configuresOther reports that the set_config at i cannot turn one of those off: either its first argument is a constant
-// that names another setting, or its second one is a string that is no spelling of false. pg_dump needs the latter.
+// keepsReadOnly reports whether the call of set_config at i is unable to turn read-only mode off. That is the
+// case if its first argument is a constant that names a different setting, or if its second argument is a
+// string that cannot mean false. pg_dump needs the second case.
 func (s statement) configuresOther(i int) bool {
 	name, comma := s.at(i+2), i+3
 	if s.at(comma).self(':') && s.at(comma+1).self(':') && s.at(comma+2).is("text") {
@@ -71,8 +75,9 @@ func (s statement) configuresOther(i int) bool {
 	return value.kind == kindText && s.at(comma+2).self(',') && strings.IndexAny(strings.TrimSpace(value.value), "fFnNoO0") != 0
 }
 
-// allowedReadOnly reports a kind of statement that cannot escape by itself, whatever it calls. The statement inside
-// of EXPLAIN or PREPARE is checked separately.
+// allowedReadOnly reports whether s is a kind of command that cannot itself escape from a read-only
+// transaction. The functions that it calls, and the statement inside EXPLAIN or PREPARE, are checked
+// separately.
 func (s statement) allowedReadOnly() bool {
 	if s[0].kind != kindWord {
 		return isQuery(s)
@@ -84,13 +89,14 @@ func (s statement) allowedReadOnly() bool {
 	case "copy": // classification.copy checks where the data goes
 		return true
 	case "begin", "start", "set", "reset":
-		// The server folds a name beyond ASCII by its locale, which may turn it into an ASCII name.
+		// The server converts a non-ASCII name to lower case using its locale, which may produce an ASCII
+		// name.
 		return !s.readWrite(false) && (s.at(2).self('.') || ascii(s.at(1).text)) && (!s.at(1).is("local") && !s.at(1).is("session") || ascii(s.at(2).text))
 	case "commit", "rollback":
 		return !s.at(1).is("prepared")
 	case "prepare":
 		return !s.at(1).is("transaction") || !s.at(2).literal()
-	case "lock": // the modes that a standby allows; pg_dump takes ACCESS SHARE
+	case "lock": // allow the lock modes that a standby allows; pg_dump uses ACCESS SHARE
 		mode := len(s) - 4
 		if s.at(len(s) - 1).is("nowait") {
 			mode--
@@ -100,7 +106,7 @@ func (s statement) allowedReadOnly() bool {
 	return false
 }
 
-// setsReadWriteDefault reports a statement that may turn default_transaction_read_only off.
+// setsReadWriteDefault reports whether s may turn default_transaction_read_only off.
 func (s statement) setsReadWriteDefault() bool {
 	if !s[0].is("set") || s.at(len(s)-1).is("on") {
 		return false
@@ -113,12 +119,13 @@ func (s statement) setsReadWriteDefault() bool {
 	return false
 }
 
-// writesInReadOnly are the functions of PostgreSQL that look harmless, and that a read-only transaction does not keep from writing.
+// writesInReadOnly lists built-in functions that look harmless but can write even in a read-only transaction.
 var writesInReadOnly = set(`pg_notify txid_current pg_current_xact_id
 	lo_creat lo_create lo_export lo_from_bytea lo_import lo_put lo_truncate lo_truncate64 lo_unlink lowrite`)
 
-// harmlessInReadOnly reports a volatile function of PostgreSQL that writes nothing, or that a read-only transaction refuses,
-// unless it is among writesInReadOnly. The arguments of set_config are checked where it is called.
+// harmlessInReadOnly reports whether a volatile built-in function writes nothing or is rejected in a
+// read-only transaction. The caller must also check writesInReadOnly, which takes precedence. The arguments
+// of set_config are checked at each call.
 func harmlessInReadOnly(name string) bool {
 	for _, prefix := range []string{
 		"pg_get_", "pg_stat_get_", "pg_control_", "pg_ls_", "pg_show_", "pg_read_", "pg_stat_file", "pg_current_logfile", "pg_hba_file_rules",

@@ -6,18 +6,17 @@ import (
 	"regexp"
 )
 
-// Redirects are the compiled redirect rules. They are immutable.
+// Redirects is an immutable list of compiled redirect rules.
 type Redirects struct {
 	rules []redirectRule
 }
 
 type redirectRule struct {
-	user, database, application *regexp.Regexp // nil: anything
+	user, database, application *regexp.Regexp // nil matches everything
 	to                          string
 }
 
-// NewRedirects compiles the rules. Its error names every pattern that is not a
-// regular expression.
+// NewRedirects compiles the rules. The error lists every pattern that is not a valid regular expression.
 func NewRedirects(rules []Redirect) (*Redirects, error) {
 	r := &Redirects{}
 	var errs []error
@@ -25,7 +24,8 @@ func NewRedirects(rules []Redirect) (*Redirects, error) {
 		if pattern == "" {
 			return nil
 		}
-		if _, err := regexp.Compile(pattern); err != nil { // alone: "a)(b" would pass below
+		// Check the bare pattern, because "a)(b" would compile inside the group below.
+		if _, err := regexp.Compile(pattern); err != nil {
 			errs = append(errs, fmt.Errorf("compile redirects[%d].%s %q: %w", i, field, pattern, err))
 			return nil
 		}
@@ -45,8 +45,8 @@ func NewRedirects(rules []Redirect) (*Redirects, error) {
 	return r, nil
 }
 
-// Match returns where the reads of a session go: "primary", "standby" or the name of
-// a backend. ok is false when no rule matches. The first rule that does wins.
+// Match returns the target of the first rule that matches a session: "primary", "standby" or the name of a
+// backend. ok is false if no rule matches.
 func (r *Redirects) Match(user, database, application string) (to string, ok bool) {
 	for _, rule := range r.rules {
 		if matches(rule.user, user) && matches(rule.database, database) && matches(rule.application, application) {

@@ -2,7 +2,7 @@ package lb
 
 import "strings"
 
-// parse makes objects of a row. The queries of its kinds say what its fields are.
+// parse converts a catalog row into objects. rowsQueries documents the fields of each kind of row.
 func parse(kind byte, row *Row) []*object {
 	o := &object{oid: row.OID, of: row.Of, name: row.Name}
 	ref := func(i int) uint32 {
@@ -52,7 +52,7 @@ func parse(kind byte, row *Row) []*object {
 		o.uses.function(ref(0))
 	case 'd':
 		o.kind, o.when = objectPart, onInsert
-		if text(0) != "" { // a generated column, in 18 also when it is read
+		if text(0) != "" { // A generated column is computed on writes, and since PostgreSQL 18 possibly on reads.
 			o.when = onInsert | onUpdate | onRead
 		}
 		trees(text(1))
@@ -89,7 +89,7 @@ func parse(kind byte, row *Row) []*object {
 	return []*object{o}
 }
 
-// aggregateFunctions is how many functions a row of pg_aggregate has.
+// aggregateFunctions is the number of support functions in a row of pg_aggregate.
 const aggregateFunctions = 8
 
 func (o *object) parseFunction(row *Row, text func(int) string) {
@@ -99,7 +99,7 @@ func (o *object) parseFunction(row *Row, text func(int) string) {
 	o.volatile, o.immutable = volatility == "v", volatility == "i"
 	o.argument = text(4) != ""
 	if row.Refs[0] >= firstUserOID {
-		result = "" // a type of users may be called like one of PostgreSQL's
+		result = "" // a user-defined type may have the same name as a built-in one, such as trigger
 	}
 	switch {
 	case kind == "p":
@@ -122,7 +122,8 @@ func (o *object) parseFunction(row *Row, text func(int) string) {
 			o.uses.function(f)
 		}
 	case language == "internal":
-		// The constructors of ranges and multiranges, which CREATE TYPE makes.
+		// The only known internal functions are the range and multirange constructors that CREATE TYPE
+		// generates.
 		o.source = strings.Contains(source, "range_constructor")
 		o.opaque = !o.source
 	case source != "":
@@ -189,7 +190,7 @@ func (o *object) parseTrigger(text func(int) string) {
 	if kind&triggerTruncate != 0 {
 		o.when |= onTruncate
 	}
-	if text(1) == "D" { // disabled
+	if text(1) == "D" { // the trigger is disabled
 		o.when = 0
 	}
 	for _, name := range []string{text(3), text(4)} {

@@ -1,6 +1,6 @@
 package lb
 
-// call classifies CALL by the name of the procedure.
+// call classifies a CALL statement by looking up the procedure in the catalog.
 func (p *classification) call(st statement) {
 	p.effects |= EffectCall
 	p.evaluates = true
@@ -22,7 +22,7 @@ func (p *classification) call(st statement) {
 	}
 }
 
-// do classifies DO by its source, which the fingerprint has in full.
+// do classifies a DO statement by analyzing its code, which the fingerprint contains in full.
 func (p *classification) do(st statement) {
 	p.effects |= EffectCall
 	p.evaluates = true
@@ -38,7 +38,7 @@ func (p *classification) do(st statement) {
 		case st[i].is("language") && st.at(i+1).kind == kindText:
 			i++
 			language = st[i].value
-		default: // an escape string, or a syntax error
+		default: // a string with escapes, or a syntax error
 			plain = false
 		}
 	}
@@ -58,7 +58,7 @@ func (p *classification) do(st statement) {
 	}
 }
 
-// runs adds what a routine that the statement runs does.
+// addRoutine adds the facts and effects of a procedure or DO block that the statement runs.
 func (p *classification) runs(u *uses) {
 	done := p.follow(u, false)
 	p.effects |= done.facts.effects()

@@ -2,24 +2,24 @@ package lb
 
 import "cmp"
 
-// scan looks for everything in a statement that keeps it from being a read.
-// Its three reasons are kept apart because a hint lifts only the last two.
+// scan searches a statement for anything that prevents it from being a read. It keeps three kinds of reason
+// apart, because the pgproxy:standby hint overrides softReason and unknown, but not hardReason.
 type scan struct {
 	c   *Classifier
-	cat *Catalog // nil: not loaded yet
-	// queries: the statement evaluates expressions, so that a name before a
-	// parenthesis is a call. False for utility statements.
+	cat *Catalog // nil if the catalog is not loaded
+	// queries is true if the statement evaluates expressions, so that a name before a parenthesis is a
+	// function call. It is false for utility statements.
 	queries bool
-	sampled bool // TABLESAMPLE was seen
+	sampled bool // true if TABLESAMPLE has been seen
 
-	structure   string // it writes or locks, by its keywords or by what it calls
-	doubt       string // the catalog or the fixed list says that its answer may differ
-	unknown     string // the catalog does not say
-	sideEffects bool   // a doubt is about something that it may write, lock or leave behind
+	structure   string // why the statement may write, lock or change the session
+	doubt       string // why the result may differ between servers
+	unknown     string // a called function that is not in the catalog
+	sideEffects bool   // true if a function found for softReason may write, lock or leave state behind
 	effects     Effect
 }
 
-// run scans a whole statement.
+// run scans all tokens of st.
 func (s *scan) run(st statement) {
 	label(st)
 	for i, t := range st {
@@ -32,7 +32,7 @@ func (s *scan) run(st statement) {
 	}
 }
 
-// keyword checks a word that may be a keyword.
+// keyword checks whether the word at i is a keyword that prevents a read.
 func (s *scan) keyword(st statement, i int) {
 	switch next := st.at(i + 1); st[i].text {
 	case "into":
@@ -51,7 +51,7 @@ func (s *scan) keyword(st statement, i int) {
 	}
 }
 
-// name checks a word or a quoted identifier as the name of something.
+// name checks whether the identifier at i names a function or system object that prevents a read.
 func (s *scan) name(st statement, i int) {
 	t := st[i]
 	call, parenthesis := calls(st, i), st.at(i+1).self('(')
@@ -91,7 +91,7 @@ func (s *scan) name(st statement, i int) {
 	s.call(t.text)
 }
 
-// call checks a call of a function that is not on the fixed list.
+// call checks a call of a function that is not known to be server-dependent by its name.
 func (s *scan) call(name string) {
 	if s.cat == nil {
 		if s.queries {
@@ -121,7 +121,7 @@ func (s *scan) function(name string) function {
 	return f
 }
 
-// addProof adds what the catalog proves of the names in the statement.
+// addProof adds the effects and reasons that follow from the facts found in the catalog.
 func (s *scan) addProof(proven *proof) {
 	s.effects |= proven.facts.effects()
 	s.sideEffects = s.sideEffects || proven.facts&factSideEffects != 0
@@ -129,16 +129,16 @@ func (s *scan) addProof(proven *proof) {
 	if proven.facts&(factPrimary|session) != 0 && s.doubt == "" {
 		s.doubt = cmp.Or(proven.why, "what it reads or calls is not known")
 	}
-	if proven.facts&session != 0 && s.structure == "" { // no hint makes that a read
+	if proven.facts&session != 0 && s.structure == "" { // a hint cannot turn a session change into a read
 		s.structure = s.doubt
 	}
 }
 
-// calls tells whether the identifier at i is the name of a function that is called,
-// as far as that can be told from the text: when in doubt it is.
+// isCall reports whether the identifier at i is the name in a function call. If the tokens are ambiguous, it
+// returns true.
 func calls(st statement, i int) bool {
-	// A name that follows a call is an alias: f(1) t (a). The answer therefore alternates along a chain of such names.
-	// Valid SQL has no long chains.
+	// A name that follows a call is an alias, like t in f(1) t (a). The result therefore alternates along a
+	// chain of such names. Valid SQL has no long chains.
 	const maxChain = 8
 	for n := range maxChain {
 		call, before := callsUnlessAlias(st, i)
@@ -150,8 +150,8 @@ func calls(st statement, i int) bool {
 	return true
 }
 
-// callsUnlessAlias is calls for one name. If the answer depends on whether the name directly before is a call, it returns the
-// index of that name, else -1.
+// isCallUnlessAlias performs one step of isCall. If the result depends on whether the preceding name is a
+// call, before is the index of that name. Otherwise before is -1.
 func callsUnlessAlias(st statement, i int) (call bool, before int) {
 	t, prev := st[i], st.at(i-1)
 	if !st.at(i+1).self('(') || t.label {
@@ -172,13 +172,13 @@ func callsUnlessAlias(st statement, i int) (call bool, before int) {
 		}
 	}
 	switch {
-	case prev.is("as"), prev.is("tablesample"): // t AS a (x), TABLESAMPLE method (1)
+	case prev.is("as"), prev.is("tablesample"): // as in t AS a (x) or TABLESAMPLE method (1)
 		return false, -1
-	case prev.is("ordinality"): // f() WITH ORDINALITY t (a, b)
+	case prev.is("ordinality"): // an alias, as in f() WITH ORDINALITY t (a, b)
 		return !st.at(i - 2).is("with"), -1
-	case prev.self(':') && st.at(i-2).self(':'): // x::type (2)
+	case prev.self(':') && st.at(i-2).self(':'): // a type modifier, as in x::type (2)
 		return false, -1
-	case prev.self(')') && prev.match >= 0: // (SELECT 1) t (a), f(1) t (a)
+	case prev.self(')') && prev.match >= 0: // possibly an alias, as in (SELECT 1) t (a) or f(1) t (a)
 		j := prev.match
 		first := st.at(j + 1)
 		if first.is("select") || first.is("values") || first.is("with") || first.is("table") {
@@ -191,8 +191,8 @@ func callsUnlessAlias(st statement, i int) (call bool, before int) {
 	return true, -1
 }
 
-// label marks the names of common table expressions, which their columns may follow,
-// and the target of INSERT.
+// label marks the names of common table expressions and the targets of INTO. A parenthesis after such a name
+// is a column list and not a function call.
 func label(st statement) {
 	for i, t := range st {
 		switch {
@@ -208,8 +208,8 @@ func label(st statement) {
 	}
 }
 
-// labelWith marks the names of the list behind WITH. Where the text is not such a
-// list it stops: what is not marked is taken for a call.
+// labelWith marks the names of the common table expressions in the WITH list that starts at i. It stops at
+// unexpected syntax. An unmarked name before a parenthesis is treated as a function call.
 func labelWith(st statement, i int) {
 	if st.at(i).is("recursive") && st.at(i+1).ident() && !st.at(i+1).is("as") {
 		i++

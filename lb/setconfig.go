@@ -2,19 +2,19 @@ package lb
 
 import "strings"
 
-// ConfigChange is what one call of set_config does.
+// ConfigChange describes one call of set_config.
 type ConfigChange struct {
-	Name  string // of the setting, folded
-	Local bool   // until the end of the transaction; a custom setting stays defined
-	Cast  bool   // what it answers is not the text of the new value
+	Name  string // lower-case name of the setting
+	Local bool   // the change ends with the transaction, although a custom setting remains defined
+	Cast  bool   // the result is cast to another type, so it is not the text of the new value
 }
 
-// SetConfig tells what the calls of set_config in a statement set, in their order. ok
-// is false where that cannot be told: then the statement may change anything. It can
-// be told when the text is one SELECT of nothing but calls of set_config whose first
-// argument is a plain string and whose third is true or false. It must be asked for
-// each text whose verdict has EffectSetConfig, since texts that share a verdict set
-// different things.
+// SetConfig returns the changes made by the calls of set_config in sql, in order. sql must be a single SELECT
+// that consists only of such calls, each with a plain string as its first argument and true or false as its
+// third. Otherwise ok is false, and the statement may change anything.
+//
+// Call SetConfig for every query string whose verdict has EffectSetConfig, because query strings that share a
+// verdict can change different settings.
 func SetConfig(sql []byte, settings LexSettings) (changes []ConfigChange, ok bool) {
 	if !settings.SafeEncoding {
 		return nil, false
@@ -31,12 +31,12 @@ func SetConfig(sql []byte, settings LexSettings) (changes []ConfigChange, ok boo
 	return statements[0].setConfig(true)
 }
 
-// unsure are the flags of a text whose tokens may not be what they seem.
+// unreliableTokenFlags are the fingerprint flags which indicate that the server may tokenize the query string
+// differently.
 const unsure = flagBroken | flagDoubtful | flagEncoding | flagUnsafe | flagNames
 
-// setConfig parses a SELECT of nothing but calls of set_config.
-// valued: the tokens have the values of strings. Without them it tells which fingerprints
-// can be taken apart at all.
+// setConfig parses a SELECT that consists only of calls of set_config. valued is true if the tokens include
+// the values of strings. If it is false, setConfig checks only the shape of the statement.
 func (s statement) setConfig(valued bool) (changes []ConfigChange, ok bool) {
 	if !s.at(0).is("select") {
 		return nil, false
@@ -71,7 +71,7 @@ func (s statement) setConfig(valued bool) (changes []ConfigChange, ok bool) {
 	}
 }
 
-// configChange reads the arguments of set_config.
+// configChange parses the arguments of one call of set_config.
 func configChange(args statement, valued bool) (ConfigChange, bool) {
 	var values []token
 	var types []string
@@ -99,7 +99,8 @@ func configChange(args statement, valued bool) (ConfigChange, bool) {
 	return ConfigChange{Name: name, Local: local.is("true")}, true
 }
 
-// cast skips casts and returns the last one's type, "?" for one with more than a name.
+// cast skips any :: casts at i. It returns the index after them and the type of the last cast. The type is
+// "?" if it is qualified or has a modifier, and "" if there is no cast.
 func (s statement) cast(i int) (next int, typ string) {
 	for s.at(i).self(':') && s.at(i+1).self(':') && s.at(i+2).ident() {
 		typ = s[i+2].text
@@ -114,8 +115,8 @@ func (s statement) cast(i int) (next int, typ string) {
 	return i, typ
 }
 
-// plainSetting tells whether a name is that of a setting that keeps what it is given,
-// for the session or the transaction.
+// plainSetting reports whether name is a valid ASCII name of an ordinary setting, which simply stores its
+// value. The seed and the characteristics of the current transaction are not ordinary settings.
 func plainSetting(name string) bool {
 	switch name {
 	case "", "seed", "transaction_isolation", "transaction_read_only", "transaction_deferrable":

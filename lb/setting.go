@@ -35,11 +35,11 @@ func (p *classification) set(st statement) {
 		name, next := settingName(st, i)
 		for _, t := range st[min(next, len(st)):] {
 			if name == "search_path" && t.ident() && strings.HasPrefix(t.text, "pg_temp") {
-				p.effects |= EffectTemp // what is created from now on is temporary
+				p.effects |= EffectTemp // objects created from now on may be temporary
 			}
 		}
 		if name == "" || !(st.at(next).is("to") || st.at(next).self('=') || name == "role") {
-			return // a syntax error
+			return // syntax error
 		}
 		p.change(name)
 	}
@@ -56,7 +56,7 @@ func (p *classification) set(st statement) {
 func (p *classification) reset(st statement) {
 	switch {
 	case st.at(1).is("all"):
-		// Custom settings get the value they had before, never their absence.
+		// RESET ALL restores the values of custom settings, but does not undefine them.
 		p.effects |= EffectResetAll
 		return
 	case st.words(1, "time", "zone"):
@@ -73,8 +73,9 @@ func (p *classification) reset(st statement) {
 	p.effects |= EffectToDefault
 }
 
-// discard classifies DISCARD. What SEQUENCES and PLANS drop exists only on the primary
-// or has no meaning for answers. TEMP drops what binds a session, and leaves nothing.
+// discard classifies DISCARD. SEQUENCES and PLANS need no effect, because the state that they drop exists
+// only on the primary or does not affect results. TEMP drops objects that pin a session and creates no new
+// state.
 func (p *classification) discard(st statement) {
 	switch {
 	case st.at(1).is("all"):
@@ -84,20 +85,21 @@ func (p *classification) discard(st statement) {
 	}
 }
 
-// meaningless are settings, of those that are often changed for one transaction, on
-// which nothing depends that the server settles when it parses a statement.
+// parseNeutralSettings lists settings that are often changed for one transaction and do not affect how the
+// server parses a statement.
 var meaningless = set(`role session_authorization application_name statement_timeout lock_timeout
 	idle_in_transaction_session_timeout idle_session_timeout transaction_timeout client_min_messages synchronous_commit work_mem maintenance_work_mem jit
 	default_transaction_isolation default_transaction_read_only default_transaction_deferrable
 	transaction_isolation transaction_read_only transaction_deferrable`)
 
-// DecidesMeaning reports a setting on which it may depend what a text means when it is parsed: TimeZone
-// decides constants, search_path names. The name must be folded.
+// DecidesMeaning reports whether a setting may affect how a statement is parsed. For example, TimeZone
+// affects constants and search_path affects names. name must be in lower case.
 func DecidesMeaning(name string) bool {
-	return !strings.Contains(name, ".") && !meaningless[name] && !strings.HasPrefix(name, "enable_") // of the planner
+	// the enable_ settings affect only the planner
+	return !strings.Contains(name, ".") && !meaningless[name] && !strings.HasPrefix(name, "enable_")
 }
 
-// change notes that the session's value of one setting changes.
+// noteSettingChange records that the statement changes the named setting.
 func (p *classification) change(name string) {
 	p.effects |= EffectSet
 	if DecidesMeaning(name) {
@@ -108,27 +110,27 @@ func (p *classification) change(name string) {
 	case "transaction_isolation", "transaction_read_only", "transaction_deferrable":
 		p.effects |= EffectIsolation
 		p.local()
-	case "seed": // setseed under another name: nothing takes it back
+	case "seed": // equivalent to setseed, which cannot be undone
 		p.effects |= EffectMayChangeState | EffectSurvivesReset
 	}
 	p.defines(name)
 }
 
-// defines notes a custom setting, which the server keeps under that name once it was
-// named, also where nothing was changed.
+// noteCustomSetting records name if it is a custom setting. After a custom setting has been mentioned, it
+// stays defined in the server session even if its value was not changed.
 func (p *classification) defines(name string) {
 	if !strings.Contains(name, ".") {
 		return
 	}
 	p.effects |= EffectCustom
-	if !ascii(name) { // folded or cut by the server in a way that depends on its encoding
+	if !ascii(name) { // the server's case conversion and truncation of this name depend on its encoding
 		p.effects |= EffectMayChangeState | EffectSurvivesReset
 	}
 	p.custom = append(p.custom, name)
 }
 
-// attached notes the custom settings of ALTER ROLE ... SET and CREATE FUNCTION ... SET:
-// the server checks their values and so defines them.
+// noteAttachedSettings records the custom settings in clauses such as ALTER ROLE ... SET and CREATE FUNCTION
+// ... SET. The server validates their values, which defines them in the session.
 func (p *classification) attached(st statement) {
 	for i, t := range st {
 		if t.is("set") && !st.at(i-1).self('.') {
@@ -138,8 +140,8 @@ func (p *classification) attached(st statement) {
 	}
 }
 
-// local turns a change into one that ends with the transaction. A custom setting
-// leaves its name behind all the same.
+// makeLocal converts the recorded change into one that ends with the transaction. A custom setting still
+// remains defined afterwards.
 func (p *classification) local() {
 	p.effects = p.effects&^EffectSet | EffectSetLocal
 	p.settings = nil
@@ -166,16 +168,16 @@ func (p *classification) characteristics(modes statement) {
 			i += 2
 		case modes[i].self(','):
 			i++
-		default: // a mode of a later version
+		default: // an unknown mode, perhaps from a later PostgreSQL version
 			p.effects |= EffectMayChangeState
 			return
 		}
 	}
 }
 
-// settingName reads the name of a setting, with its class, and returns the index
-// behind it. Each part is cut to 63 bytes, and names of settings are folded even when
-// quoted, in ASCII only (guc_name_compare).
+// settingName reads the possibly qualified name of a setting at i and returns it with the index after it.
+// Each component is truncated to 63 bytes. ASCII letters are converted to lower case even if the name is
+// quoted, as in guc_name_compare.
 func settingName(st statement, i int) (string, int) {
 	if !st.at(i).ident() {
 		return "", i

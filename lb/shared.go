@@ -6,37 +6,38 @@ import (
 	"weak"
 )
 
-// Builtins lets the snapshots of several databases share memory: PostgreSQL's own functions, and the whole catalog of
-// databases that are still equal copies of one template. It keeps nothing alive that no snapshot uses. The zero value is
-// ready, and safe for concurrent use.
+// Builtins lets the snapshots of several databases share memory. They share the built-in functions, and
+// unmodified copies of a template database share their whole catalog. Builtins holds only weak references.
+// The zero value is ready to use and safe for concurrent use.
 type Builtins struct {
-	byListing sharedValues[builtinFunctions] // by the server and the versions of the rows
+	byListing sharedValues[builtinFunctions] // keyed by a digest of the server and the row versions
 	byContent sharedValues[builtinFunctions]
 	readings  sharedValues[reading]
 }
 
-// sharedValues finds immutable values by a digest, for as long as they are in use elsewhere.
+// sharedValues maps digests to immutable values. An entry lasts only as long as its value is referenced
+// elsewhere.
 type sharedValues[T any] struct {
 	mu struct {
 		sync.Mutex
 		values map[[16]byte]weak.Pointer[T]
-		live   int // entries after the last purge
+		live   int // number of entries after the last purge
 	}
 }
 
-// get returns the value with that digest, or nil.
+// get returns the value for key, or nil.
 func (s *sharedValues[T]) get(key [16]byte) *T {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.mu.values[key].Value()
 }
 
-// share returns the value with that digest. If there is none, it adds the result of build.
+// share returns the value for key. If there is none, it stores and returns the result of build.
 func (s *sharedValues[T]) share(key [16]byte, build func() *T) *T {
 	if v := s.get(key); v != nil {
 		return v
 	}
-	built := build() // it can take seconds, so the lock is not held
+	built := build() // build can take seconds, so the lock is not held
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if v := s.mu.values[key].Value(); v != nil {

@@ -9,28 +9,29 @@ import (
 	"strconv"
 )
 
-// Snapshot caches the system catalogs of one database, so that a further reading
-// transfers and parses only what is new. The zero value is ready. It is used by one goroutine at a
-// time:
+// Snapshot caches the system catalogs of one database, so that a reload transfers and parses only new and
+// changed rows. The zero value is ready to use. It is not safe for concurrent use. A reload has three steps:
 //
 //	missing := s.List(rows of ListQuery)
-//	s.Add(kind, rows of RowsQuery) for each kind that is missing
+//	s.Add(kind, row) for each row of RowsQuery, for each kind in missing
 //	s.Catalog()
 type Snapshot struct {
 	// Builtins is shared with the snapshots of other databases. If it is nil, nothing is shared.
 	Builtins *Builtins
-	// Server identifies one run of one server. Databases that list the same versions of PostgreSQL's own functions on
-	// the same Server have the same functions, which are therefore transferred only once.
+	// Server identifies one server between two restarts. Databases with the same Server and the same row
+	// versions of the built-in functions have identical built-in functions, which are therefore transferred
+	// only once.
 	Server string
 
-	rows    map[rowKey]*snapshotRow // without the built-in functions, once those are in builtins
-	listing [16]byte                // digest of the built-in functions in the last list
-	// builtins is nil from a List that has found unknown built-in functions until the next Catalog.
+	rows    map[rowKey]*snapshotRow // excludes the built-in functions after they have moved to builtins
+	listing [16]byte                // digest of the built-in functions in the last call of List
+	// builtins holds the shared built-in functions. If List finds no shared copy, it is nil until the next
+	// call of Catalog.
 	builtins *builtinFunctions
 	last     *reading
 }
 
-// reading is a catalog with the rows that it was made from. It is immutable.
+// loadedCatalog is a catalog together with the rows from which it was built. It is immutable.
 type reading struct {
 	rows    map[rowKey]*snapshotRow
 	catalog *Catalog
@@ -42,10 +43,10 @@ type rowKey struct {
 	sub  int16
 }
 
-// builtin reports whether the row describes one of PostgreSQL's own functions.
+// builtin reports whether the row describes a built-in function.
 func (k rowKey) builtin() bool { return k.kind == 'p' && k.oid < firstUserOID }
 
-// snapshotRow is immutable once it has been read.
+// snapshotRow is one cached catalog row. It is immutable after its contents have been fetched.
 type snapshotRow struct {
 	version uint32
 	digest  [16]byte
@@ -53,15 +54,15 @@ type snapshotRow struct {
 	read    bool
 }
 
-// Missing are rows of one kind that are to be read.
+// Missing lists the rows of one kind that must be fetched.
 type Missing struct {
 	Kind byte
 	OIDs []uint32
-	All  bool // it costs less to read all rows of the kind
+	All  bool // true if it is cheaper to fetch all rows of this kind
 }
 
-// List compares what ListQuery has returned with the cached rows, drops those that are gone, and
-// returns what is to be read.
+// List compares the result of ListQuery with the cached rows. It drops the rows that no longer exist and
+// returns those that must be fetched.
 func (s *Snapshot) List(listed []ListedRow) []Missing {
 	if s.Builtins == nil {
 		s.Builtins = new(Builtins)
@@ -80,7 +81,7 @@ func (s *Snapshot) List(listed []ListedRow) []Missing {
 	for i := range listed {
 		l := &listed[i]
 		if l.Kind == "" || l.Of != 0 && !relations[l.Of] {
-			continue // of a temporary table
+			continue // the row belongs to an unlisted relation, such as a temporary table
 		}
 		k := rowKey{l.Kind[0], l.OID, l.Sub}
 		count[k.kind]++
@@ -117,7 +118,8 @@ func (s *Snapshot) List(listed []ListedRow) []Missing {
 	return missing
 }
 
-// builtinListing returns a digest of the server and the versions of the built-in functions, in any order.
+// builtinListing returns a digest of the server and the row versions of the built-in functions. The order of
+// listed does not matter.
 func (s *Snapshot) builtinListing(listed []ListedRow) [16]byte {
 	var versions []uint64
 	for i := range listed {
@@ -134,7 +136,7 @@ func (s *Snapshot) builtinListing(listed []ListedRow) [16]byte {
 	return [16]byte(sum[:16])
 }
 
-// Add caches a row. One that was not listed is left out.
+// Add caches a fetched row. It ignores rows that List did not report as missing.
 func (s *Snapshot) Add(kind byte, row *Row) {
 	k := rowKey{kind: kind, oid: row.OID}
 	r := s.rows[k]
@@ -162,12 +164,13 @@ func digest(k rowKey, of uint32, name string, refs []uint32, texts []string) (d 
 		b = binary.BigEndian.AppendUint32(b, uint32(len(text)))
 		b = append(b, text...)
 	}
-	_, _ = h.Write(b) // a hash never fails
+	_, _ = h.Write(b) // writing to a hash never fails
 	copy(d[:], h.Sum(nil))
 	return d
 }
 
-// Catalog returns the catalog of the rows. It is the last one when they say the same.
+// Catalog returns the catalog for the cached rows. If their contents have not changed, it returns the same
+// pointer as before.
 func (s *Snapshot) Catalog() *Catalog {
 	if s.Builtins == nil {
 		s.List(nil)
@@ -183,7 +186,7 @@ func (s *Snapshot) Catalog() *Catalog {
 	}
 	sum := sha256.Sum256(versions)
 	if s.last != nil && s.last.catalog.id == id {
-		if !maps.Equal(s.rows, s.last.rows) { // only the versions have changed
+		if !maps.Equal(s.rows, s.last.rows) { // only the row versions have changed
 			s.last = &reading{rows: s.rows, catalog: s.last.catalog}
 		}
 	} else {
@@ -195,7 +198,8 @@ func (s *Snapshot) Catalog() *Catalog {
 	return s.last.catalog
 }
 
-// separateBuiltins moves the built-in functions from the rows to where other snapshots find them.
+// separateBuiltins moves the built-in functions from s.rows to s.Builtins, where other snapshots can share
+// them.
 func (s *Snapshot) separateBuiltins() {
 	all := s.rows
 	s.rows = make(map[rowKey]*snapshotRow)
@@ -224,7 +228,7 @@ func sortedKeys(rows map[rowKey]*snapshotRow) []rowKey {
 // contentID returns a digest of base and the contents of the rows with these keys.
 func contentID(base [16]byte, rows map[rowKey]*snapshotRow, keys []rowKey) [16]byte {
 	h := sha256.New()
-	_, _ = h.Write(base[:]) // a hash never fails
+	_, _ = h.Write(base[:]) // writing to a hash never fails
 	for _, k := range keys {
 		_, _ = h.Write(rows[k].digest[:])
 	}

@@ -5,35 +5,36 @@ import (
 	"strings"
 )
 
-// covered are the first words of statements that run only what is scanned. Others may run
-// anything: what creates something fires event triggers.
+// analyzedCommands lists the commands for which the classifier can find all code that they run. Other
+// commands may run anything; for example, DDL fires event triggers.
 var covered = set(`select values table with insert update delete merge copy begin start commit end rollback abort
 	prepare savepoint release set reset discard show deallocate declare fetch move close listen unlisten notify
 	lock truncate explain do call`)
 
-// shared are the words of statements that define what all databases share.
+// sharedObjectKeywords lists the keywords which indicate that DDL affects objects shared by all databases.
 var shared = set(`role user group owned database tablespace parameter`)
 
-// definesShared reports a statement, of those that define something, that may do so for all databases. That it names a
-// column "role" is reason enough.
+// definesShared reports whether the DDL statement s may affect objects shared by all databases. The test is
+// conservative: even a column named role makes it return true.
 func (s statement) definesShared() bool {
-	return (s[0].is("grant") || s[0].is("revoke")) && !s.has("on") || // a membership
+	return (s[0].is("grant") || s[0].is("revoke")) && !s.has("on") || // GRANT or REVOKE of a role membership
 		slices.ContainsFunc(s, func(t token) bool { return t.kind == kindWord && shared[t.text] })
 }
 
-// statement classifies one statement by its first word.
+// statement classifies one statement, dispatching on its first keyword.
 func (p *classification) statement(st statement) {
 	if !st.allowedReadOnly() {
 		p.facts |= factEscapes
 	}
-	if p.nested && (st[0].is("explain") || st[0].is("prepare")) { // a syntax error, however deep it goes
+	// EXPLAIN and PREPARE cannot be nested, so do not recurse
+	if p.nested && (st[0].is("explain") || st[0].is("prepare")) {
 		p.no("not a query")
 		p.facts |= factEscapes
 		return
 	}
 	if !st.balanced() {
 		p.no("unbalanced parentheses")
-		p.facts |= factEscapes // its semicolons were not seen
+		p.facts |= factEscapes // split may have missed semicolons, so st may contain further statements
 		p.scan(st, true)
 		return
 	}
@@ -122,7 +123,7 @@ func (p *classification) statement(st statement) {
 	}
 }
 
-// copy classifies COPY: only COPY TO STDOUT, of a query or a table, is a read.
+// copy classifies COPY. Only COPY TO STDOUT, from a query or a table, can be a read.
 func (p *classification) copy(st statement) {
 	to := 1
 	if st.at(to).is("binary") { // the syntax of PostgreSQL before 7.3
@@ -137,7 +138,7 @@ func (p *classification) copy(st statement) {
 		to++
 	}
 	target := st.at(to + 1)
-	// The grammar takes either word for either direction.
+	// PostgreSQL's grammar accepts STDIN and STDOUT for either direction.
 	client := target.is("stdin") || target.is("stdout")
 	switch {
 	case st.at(to).is("from") && client:
@@ -162,15 +163,15 @@ func (p *classification) copy(st statement) {
 	}
 }
 
-// table classifies reading a table that is named without a query around it.
+// table classifies the table name and column list of COPY ... TO as a read of that table.
 func (p *classification) table(st statement) {
 	for i := range st {
-		st[i].label = true // t (a, b) are columns
+		st[i].label = true // t (a, b) is a column list, not a function call
 	}
 	p.query(st)
 }
 
-// isQuery tells whether a statement starts like one that can be a read.
+// isQuery reports whether st starts with SELECT, VALUES, TABLE or WITH, possibly after opening parentheses.
 func isQuery(st statement) bool {
 	i := 0
 	for st.at(i).self('(') {
@@ -179,8 +180,8 @@ func isQuery(st statement) bool {
 	return st.at(i).is("select") || st.at(i).is("values") || st.at(i).is("table") || st.at(i).is("with")
 }
 
-// prepare classifies PREPARE and PREPARE TRANSACTION. What the statement inside does to
-// the session counts from here on: EXECUTE shows only its name.
+// prepare classifies PREPARE and PREPARE TRANSACTION. The session effects of the statement being prepared are
+// attributed to PREPARE, because a later EXECUTE contains only its name.
 func (p *classification) prepare(st statement) {
 	if st.at(1).is("transaction") && st.at(2).literal() {
 		p.effects |= EffectEnd | EffectUnpin
@@ -217,9 +218,10 @@ func (p *classification) execute(st statement) {
 	p.effects |= EffectExecute
 	p.name = st.at(1).name()
 	p.executes = []string{p.name}
-	p.facts |= factClock // perhaps
+	p.facts |= factClock // the prepared statement may read the clock
 	if p.cat != nil && p.cat.closure.asking {
-		p.facts |= factAsks | factBinds | factAsksAll // what PREPARE has named
+		// the prepared statement may call any function that changes the session
+		p.facts |= factAsks | factBinds | factAsksAll
 		p.proof.settings = append(p.proof.settings, p.cat.closure.settings...)
 	}
 	if len(st) <= 2 {
@@ -258,7 +260,7 @@ func (p *classification) declare(st statement) {
 	p.scan(st, true)
 }
 
-// carried are the effects of a statement inside another that runs it.
+// nestedEffects are the effects that a statement passes on to an enclosing PREPARE, EXPLAIN or EXECUTE.
 const carried = EffectTemp | EffectDDL | EffectMayChangeState | EffectSurvivesReset | EffectSessionLock |
 	EffectCustom | EffectCall | EffectLastValue | EffectUnpin
 
@@ -283,10 +285,12 @@ func (p *classification) explain(st statement) {
 	p.custom, p.executes = inner.custom, inner.executes
 }
 
-// MaxCustom is the number of custom settings that a session can follow. Executing adds no names to a longer list.
+// MaxCustom is the number of custom settings that a session can track. Executing adds no names to a list that
+// is already longer.
 const MaxCustom = 256
 
-// Executing returns the verdict on a text with EXECUTE that runs a statement of which inner is the verdict.
+// Executing combines v, the verdict for a query string that contains EXECUTE, with inner, the verdict for the
+// prepared statement that it runs. It does not modify v.
 func (v *Verdict) Executing(inner *Verdict) *Verdict {
 	if inner.Effects == 0 && !inner.OtherPath && !inner.MovesPath && !inner.MovesMeaning {
 		return v
@@ -296,7 +300,7 @@ func (v *Verdict) Executing(inner *Verdict) *Verdict {
 	if len(inner.Custom) > 0 && len(v.Custom) <= MaxCustom {
 		w.Custom = slices.Concat(v.Custom, inner.Custom)
 	}
-	if inner.Effects&^carried != 0 { // the protocol can prepare what PREPARE cannot: SET, BEGIN
+	if inner.Effects&^carried != 0 { // A Parse message can prepare commands that PREPARE cannot, such as SET and BEGIN.
 		w.Effects |= EffectMayChangeState | EffectSurvivesReset | EffectUnknownInSession | EffectCall
 	}
 	w.OtherPath, w.MovesPath = v.OtherPath || inner.OtherPath, v.MovesPath || inner.MovesPath
@@ -304,8 +308,7 @@ func (v *Verdict) Executing(inner *Verdict) *Verdict {
 	return &w
 }
 
-// unrelated are the objects whose creation changes nothing that the catalog queries
-// look at.
+// createdWithoutReload lists the object types for which CREATE does not trigger a reload of the catalog.
 var unrelated = set(`index unique role user group database tablespace publication subscription statistics`)
 
 // create classifies CREATE.
@@ -327,7 +330,7 @@ func (p *classification) create(st statement) {
 	switch {
 	case temporary:
 		p.effects |= EffectTemp
-		if st.has("drop") { // ON COMMIT DROP, outside of a transaction block
+		if st.has("drop") { // outside a transaction block, ON COMMIT DROP removes the table immediately
 			p.effects |= EffectUnpin
 		}
 	case !unrelated[st.at(i).text] || st.words(i, "user", "mapping"):

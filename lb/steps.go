@@ -6,20 +6,20 @@ import (
 	"slices"
 )
 
-// Step is one statement of a text of several that changes what follows the session to its other
-// connections.
+// Step is a statement, within a multi-statement query string, that changes the session's settings or LISTEN
+// channels. These changes must be carried over to the session's other server connections.
 type Step struct {
-	// Effects is EffectSet, perhaps with EffectToDefault, EffectResetAll, EffectListen for LISTEN, or
-	// EffectUnpin for UNLISTEN.
+	// Effects is one of EffectSet (possibly with EffectToDefault), EffectResetAll, EffectListen for LISTEN,
+	// and EffectUnpin for UNLISTEN.
 	Effects  Effect
-	Settings []string // the folded names of those that an EffectSet changes
-	Name     string   // of the channel, as in Verdict
-	SQL      []byte   // the statement alone, a part of the text
+	Settings []string // lower-case names of the changed settings, for EffectSet
+	Name     string   // channel name, as in Verdict.Name
+	SQL      []byte   // the part of the query string that holds this statement
 }
 
-// Steps returns those statements in their order. It is for texts whose verdict has Steps, and must be
-// called for each of them, since texts that share a verdict set different values. Such a text is cut in
-// the same places whatever the session's LexSettings are.
+// Steps returns the statements in sql that change settings or LISTEN channels, in order. Call it for every
+// query string whose verdict has Steps set, because query strings that share a verdict can set different
+// values. Such a query string splits in the same way under all LexSettings.
 func Steps(sql []byte) (steps []Step) {
 	for st, text := range cut(sql) {
 		if step, ok := stepOf(st); ok {
@@ -30,13 +30,13 @@ func Steps(sql []byte) (steps []Step) {
 	return steps
 }
 
-// cut yields the statements of a text, each with its part of the text.
+// splitQuery yields the tokens and the source text of each statement in sql.
 func cut(sql []byte) iter.Seq2[statement, []byte] {
 	return func(yield func(statement, []byte) bool) {
 		l := lexer{s: sql, scs: true, splits: true}
 		l.run()
 		ts := tokens(string(l.out)+";", countTokens(l.out)+1)
-		from := 0 // where the statement starts in sql
+		from := 0 // offset of the current statement in sql
 		for _, end := range append(l.semicolons, len(sql)) {
 			n := slices.IndexFunc(ts, func(t token) bool { return t.self(';') })
 			if !yield(paired(ts[:n]), bytes.TrimSpace(sql[from:end])) {
@@ -47,11 +47,12 @@ func cut(sql []byte) iter.Seq2[statement, []byte] {
 	}
 }
 
-// stepOf returns false for a statement that is none of these.
+// stepOf returns the Step for st. It returns false if st changes neither a session setting nor a LISTEN
+// channel.
 func stepOf(st statement) (Step, bool) {
 	p := classification{c: &Classifier{}}
 	switch first := st.at(0); {
-	case !st.balanced(): // a syntax error
+	case !st.balanced(): // syntax error
 	case first.is("set"):
 		p.set(st)
 	case first.is("reset"):
@@ -65,8 +66,9 @@ func stepOf(st statement) (Step, bool) {
 	return Step{Effects: p.effects & (changes | EffectToDefault), Settings: p.settings}, p.effects&changes != 0
 }
 
-// channel returns the name in a LISTEN or UNLISTEN, "*" for all; "" where the server may take another one: it folds a
-// word beyond ASCII by the rules of its encoding.
+// channel returns the channel name in a LISTEN or UNLISTEN statement, or "*" for all channels. It returns ""
+// if the name is uncertain. For example, the server converts an unquoted non-ASCII name to lower case
+// according to its encoding.
 func channel(st statement) string {
 	switch t := st.at(1); {
 	case len(st) != 2:
@@ -78,18 +80,20 @@ func channel(st statement) string {
 	return ""
 }
 
-// apart are the effects that keep Steps from telling what a text of several statements does to its
-// session. Without them the statements succeed or fail together, in a transaction of their own or in the
+// effectsPreventingSteps are the effects that prevent Steps from describing a multi-statement query string.
+// Without them, the statements succeed or fail together, either in an implicit transaction or in the
 // client's.
-const apart = EffectBegin | EffectEnd | EffectSavepoint | // a part of them may be undone
-	EffectPrepare | EffectDeallocate | EffectExecute | // names stay as they are when the others are undone
+const apart = EffectBegin | EffectEnd | EffectSavepoint | // only some of the statements may be rolled back
+	EffectPrepare | EffectDeallocate | EffectExecute | // prepared statements are not affected by a rollback
 	EffectDiscardAll | EffectSetConfig | EffectUnknownInSession
 
-// steps tells whether Steps tells what the statements do.
+// hasSteps reports whether the query string has several statements and Steps can extract all their session
+// changes.
 func (v *Verdict) steps(statements []statement, flags byte) bool {
 	const told = EffectSet | EffectResetAll | EffectListen | EffectUnpin
 	return len(statements) > 1 && flags&unsure == 0 && v.Effects&told != 0 && v.Effects&apart == 0 &&
-		!slices.ContainsFunc(statements, func(st statement) bool { // whose semicolons do not end it
+		// Steps would wrongly split a statement that contains a semicolon.
+		!slices.ContainsFunc(statements, func(st statement) bool {
 			return slices.ContainsFunc(st, func(t token) bool { return t.self(';') })
 		})
 }

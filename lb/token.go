@@ -1,24 +1,24 @@
 package lb
 
-// kind is what a token of a fingerprint is.
+// kind is the type of a token.
 type kind uint8
 
 const (
 	kindUnknown kind = iota
-	kindWord         // unquoted identifier or keyword, folded
+	kindWord         // unquoted identifier or keyword, in lower case
 	kindQuoted       // quoted identifier
 	kindLiteral      // constant or parameter
 	kindText         // string constant whose value is known
-	kindSelf         // one character
+	kindSelf         // single punctuation or operator character
 )
 
 // token is one token of a fingerprint.
 type token struct {
 	text  string
-	value string // of a string constant, in a verbatim fingerprint
+	value string // value of a string constant, for kindText
 	kind  kind
-	label bool // a name that is being defined here: a parenthesis behind it is no call
-	match int  // of "(" and ")": the index of its partner in the statement, -1 none
+	label bool // true for a name after which a parenthesis starts a column list and not a call
+	match int  // for a parenthesis, the index of the matching one in the statement, or -1
 }
 
 func (t token) is(word string) bool { return t.kind == kindWord && t.text == word }
@@ -26,10 +26,10 @@ func (t token) self(c byte) bool    { return t.kind == kindSelf && t.text[0] == 
 func (t token) ident() bool         { return t.kind == kindWord || t.kind == kindQuoted }
 func (t token) literal() bool       { return t.kind == kindLiteral || t.kind == kindText }
 
-// statement is the tokens of one statement without its semicolon.
+// statement holds the tokens of one statement, without the terminating semicolon.
 type statement []token
 
-// at returns the token at i, the zero token where there is none.
+// at returns the token at i, or the zero token if i is out of range.
 func (s statement) at(i int) token {
 	if i < 0 || i >= len(s) {
 		return token{}
@@ -37,7 +37,7 @@ func (s statement) at(i int) token {
 	return s[i]
 }
 
-// words tells whether the tokens from i on are these keywords.
+// words reports whether the tokens starting at i are the given keywords.
 func (s statement) words(i int, words ...string) bool {
 	for n, w := range words {
 		if !s.at(i + n).is(w) {
@@ -47,7 +47,7 @@ func (s statement) words(i int, words ...string) bool {
 	return true
 }
 
-// part returns a copy of the tokens from i up to j as a statement of its own.
+// part returns a copy of s[i:j], with its parentheses matched again.
 func (s statement) part(i, j int) statement {
 	if i >= j {
 		return nil
@@ -55,8 +55,8 @@ func (s statement) part(i, j int) statement {
 	return paired(append(statement(nil), s[i:j]...))
 }
 
-// nameStart returns the index of the first part of the qualified name whose last part is at i. No table, function or
-// type has more than three parts, so it looks no further.
+// nameStart returns the index of the first component of the qualified name that ends at i. It considers at
+// most three components, since no table, function or type name has more.
 func (s statement) nameStart(i int) int {
 	for range 2 {
 		if s.at(i-1).self('.') && s.at(i-2).ident() {
@@ -66,7 +66,7 @@ func (s statement) nameStart(i int) int {
 	return i
 }
 
-// has tells whether the word occurs anywhere.
+// has reports whether s contains the given keyword.
 func (s statement) has(word string) bool {
 	for _, t := range s {
 		if t.is(word) {
@@ -76,7 +76,7 @@ func (s statement) has(word string) bool {
 	return false
 }
 
-// tokenEnd returns the index behind the token that starts at i in a fingerprint.
+// tokenEnd returns the offset after the token that starts at offset i in a fingerprint.
 func tokenEnd[T string | []byte](fingerprint T, i int) int {
 	switch fingerprint[i] {
 	case tagWord:
@@ -90,7 +90,7 @@ func tokenEnd[T string | []byte](fingerprint T, i int) int {
 	return i + 1
 }
 
-// countTokens returns the number of tokens in a fingerprint without its flags.
+// countTokens returns the number of tokens in a fingerprint whose flags byte has been removed.
 func countTokens(fingerprint []byte) (n int) {
 	for i := 0; i < len(fingerprint); i = tokenEnd(fingerprint, i) {
 		n++
@@ -98,7 +98,7 @@ func countTokens(fingerprint []byte) (n int) {
 	return n
 }
 
-// tokens decodes a fingerprint without its flags, which has n tokens.
+// tokens decodes a fingerprint whose flags byte has been removed. n is the number of tokens in it.
 func tokens(fingerprint string, n int) []token {
 	out := make([]token, 0, n)
 	for i := 0; i < len(fingerprint); {
@@ -120,9 +120,9 @@ func tokens(fingerprint string, n int) []token {
 	return out
 }
 
-// split cuts at the semicolons that end statements and drops empty ones, as the
-// grammar does: not inside parentheses (CREATE RULE) and not inside the body of a
-// function in standard SQL (CREATE FUNCTION ... BEGIN ATOMIC ... END).
+// split divides ts into statements at semicolons and drops empty statements. Like PostgreSQL's grammar, it
+// does not split inside parentheses (CREATE RULE) or inside an SQL-standard function body (BEGIN ATOMIC ...
+// END).
 func split(ts []token) []statement {
 	var out []statement
 	start, depth, body := 0, 0, false
@@ -135,7 +135,7 @@ func split(ts []token) []statement {
 		case t.is("atomic") && i > start && ts[i-1].is("begin") && createsRoutine(ts[start:i]):
 			body = true
 		case body && depth == 0 && t.is("end") && (ts[i-1].self(';') || ts[i-1].is("atomic")):
-			body = false // every statement of the body has its semicolon
+			body = false // this END closes the body, because every statement in the body ends with a semicolon
 		case t.self(';') && depth <= 0 && !body:
 			if i > start {
 				out = append(out, paired(ts[start:i]))
@@ -149,7 +149,7 @@ func split(ts []token) []statement {
 	return out
 }
 
-// createsRoutine tells whether a statement starts like CREATE FUNCTION or PROCEDURE.
+// createsRoutine reports whether s starts with CREATE [OR REPLACE] FUNCTION or PROCEDURE.
 func createsRoutine(s statement) bool {
 	i := 1
 	if s.words(1, "or", "replace") {
@@ -158,7 +158,7 @@ func createsRoutine(s statement) bool {
 	return s.at(0).is("create") && (s.at(i).is("function") || s.at(i).is("procedure"))
 }
 
-// paired fills in the partners of the parentheses of a statement.
+// paired sets the match field of every parenthesis in s and returns s.
 func paired(s statement) statement {
 	var open []int
 	for i := range s {
@@ -175,8 +175,8 @@ func paired(s statement) statement {
 	return s
 }
 
-// balanced tells whether every parenthesis has its partner. A statement where one
-// has none is an error, and a semicolon in it did not end it.
+// balanced reports whether every parenthesis in s has a match. An unbalanced statement is a syntax error, and
+// split may not have ended it at its semicolon.
 func (s statement) balanced() bool {
 	for _, t := range s {
 		if (t.self('(') || t.self(')')) && t.match < 0 {
@@ -186,11 +186,11 @@ func (s statement) balanced() bool {
 	return true
 }
 
-// maxName is NAMEDATALEN - 1: PostgreSQL cuts longer identifiers.
+// maxName is NAMEDATALEN - 1. PostgreSQL truncates longer identifiers.
 const maxName = 63
 
-// name returns an identifier as PostgreSQL stores it: cut to 63 bytes, not inside a
-// UTF-8 character.
+// name returns the identifier as PostgreSQL stores it, truncated to at most 63 bytes at a UTF-8 character
+// boundary.
 func (t token) name() string {
 	if len(t.text) <= maxName {
 		return t.text

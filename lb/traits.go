@@ -2,7 +2,7 @@ package lb
 
 import "slices"
 
-// traits finds those of the database.
+// traits computes the Traits of the database.
 func (g *graph) traits(objects []*object, typed map[*object]bool) Traits {
 	var t Traits
 	var types []int32
@@ -23,9 +23,10 @@ func (g *graph) traits(objects []*object, typed map[*object]bool) Traits {
 	return t
 }
 
-// findTypes returns the functions that declare variables of types of which several schemas have one.
+// pathDependentFunctions returns the functions that declare a variable with an unqualified type name that
+// exists in several schemas.
 func findTypes(objects []*object) map[*object]bool {
-	schemas := make(map[string]uint32) // of the relations and types of each name
+	schemas := make(map[string]uint32) // last schema in which each relation or type name was seen
 	several := make(map[string]bool)
 	for _, o := range objects {
 		if o.kind != objectRelation && o.kind != objectType {
@@ -45,7 +46,8 @@ func findTypes(objects []*object) map[*object]bool {
 	return typed
 }
 
-// declaredTypes are the types without a schema that a source in PL/pgSQL gives to its variables.
+// declaredTypes returns the unqualified names that may be types in the declarations and casts of PL/pgSQL
+// source code.
 func declaredTypes(source string) []string {
 	ts, _, ok := bodyTokens(source, newBudget(len(source)))
 	if !ok {
@@ -69,7 +71,7 @@ func declaredTypes(source string) []string {
 	return names
 }
 
-// copiesType tells whether t%ROWTYPE or t.a%TYPE stands at i.
+// copiesType reports whether the tokens at i have the form t%ROWTYPE or t.a%TYPE.
 func (s statement) copiesType(i int) bool {
 	if s.at(i+1).self('.') && s.at(i+2).ident() {
 		i += 2

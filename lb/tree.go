@@ -5,7 +5,8 @@ import (
 	"strings"
 )
 
-// The functions of PostgreSQL whose arguments count in a stored tree. Their OIDs never change.
+// These are the OIDs of the built-in functions whose arguments are analyzed in a stored tree, and of their
+// argument types. The OIDs never change.
 const (
 	oidNextval   = 1574
 	oidSetval    = 1576
@@ -15,11 +16,12 @@ const (
 	oidRegclass  = 2205
 )
 
-// firstUserOID is the first OID of what was not there after initdb (FirstNormalObjectId).
+// firstUserOID is the lowest OID of objects created after initdb (FirstNormalObjectId).
 const firstUserOID = 16384
 
-// readTree reads a stored tree (pg_node_tree): a default, a check, a rule, a policy. It looks for
-// the fields that name something by its OID; outfuncs.c has written the same ones since 13.
+// readTree analyzes a stored expression tree (pg_node_tree), such as a default, check constraint, rule or
+// policy. It searches for the fields that refer to objects by OID. outfuncs.c has used the same names for
+// them since PostgreSQL 13.
 func readTree(text string) uses {
 	var u uses
 	for i := strings.IndexByte(text, ':'); i >= 0; {
@@ -37,7 +39,7 @@ func readTree(text string) uses {
 	return u
 }
 
-// field reads one field of a tree, which stands in text at i.
+// field analyzes one field of a stored tree. The field's name starts at text[i].
 func (u *uses) field(name, value, text string, i int) {
 	switch name {
 	case "funcid":
@@ -50,19 +52,21 @@ func (u *uses) field(name, value, text string, i int) {
 		}
 	case "opnos":
 		u.operatorOIDs = appendList(u.operatorOIDs, text[i:])
-	case "funccoltypes", "coltypes": // of a column list: AS x (a t)
+	case "funccoltypes", "coltypes": // the types in a column definition list, as in AS x (a t)
 		u.types = appendList(u.types, text[i:])
 	case "relid":
 		if oid := number(value); oid >= firstUserOID {
 			u.relations = append(u.relations, oid)
 		} else if oid != 0 {
-			u.facts |= factPrimary // a system catalog
+			u.facts |= factPrimary // the relation is a system catalog
 		}
-	case "resulttype", "consttype": // of a coercion: through the type's functions, or a domain's checks; NULL::t may say what is to be made
+	case "resulttype", "consttype":
+		// A coercion runs the type's functions or a domain's checks. A constant such as NULL::t may select
+		// the type that a function creates.
 		if oid := number(value); oid >= firstUserOID {
 			u.types = append(u.types, oid)
 		}
-	case "constvalue": // perhaps a text that is cast to a time when it is evaluated
+	case "constvalue": // the constant may be a string such as 'now' that is cast to a time at run time
 		if strings.HasPrefix(value, "<>") {
 			return
 		}
@@ -70,7 +74,7 @@ func (u *uses) field(name, value, text string, i int) {
 		if _, list, _ = strings.Cut(list, "["); namesMoment(octets(list)) {
 			u.facts |= factClock
 		}
-	case "seqid": // an identity column
+	case "seqid": // the sequence of an identity column
 		u.facts |= factDraws | factSideEffects | factPrimary
 		u.sequences = append(u.sequences, number(value))
 	case "commandType":
@@ -83,12 +87,12 @@ func (u *uses) field(name, value, text string, i int) {
 			u.facts |= factSideEffects | factPrimary
 		}
 	case "repeatable":
-		if strings.HasPrefix(value, "<>") { // TABLESAMPLE is another one each time
+		if strings.HasPrefix(value, "<>") { // without REPEATABLE, TABLESAMPLE returns different rows each time
 			u.facts |= factPrimary
 		}
 	case "op":
 		if strings.HasSuffix(text[:i-1], "{SQLVALUEFUNCTION ") {
-			const localTimestamp = 8 // the last of those that read the clock
+			const localTimestamp = 8 // last SQLValueFunctionOp that reads the clock
 			if number(value) <= localTimestamp {
 				u.facts |= factClock
 			} else {
@@ -98,7 +102,7 @@ func (u *uses) field(name, value, text string, i int) {
 	}
 }
 
-// appendList appends the OIDs of users' objects in the list that text starts with.
+// appendList appends to oids the OIDs of user-defined objects in the list at the start of text.
 func appendList(oids []uint32, text string) []uint32 {
 	list, _, _ := strings.Cut(text, ")")
 	for _, word := range strings.Fields(list) {
@@ -110,7 +114,8 @@ func appendList(oids []uint32, text string) []uint32 {
 }
 
 func (u *uses) function(oid uint32) {
-	if oid == oidSetConfig { // as the function of an aggregate, its arguments are not known
+	// set_config is called indirectly, for example by an aggregate, so its arguments are unknown
+	if oid == oidSetConfig {
 		u.computes()
 	}
 	if oid != 0 {
@@ -118,7 +123,8 @@ func (u *uses) function(oid uint32) {
 	}
 }
 
-// call reads a call, whose arguments follow in rest.
+// call analyzes a call of the function with the given OID. rest is the remainder of the tree, which contains
+// the arguments.
 func (u *uses) call(oid uint32, rest string) {
 	switch oid {
 	case oidNextval, oidSetval, oidSetvalTo:
@@ -150,7 +156,7 @@ func (u *uses) call(oid uint32, rest string) {
 	}
 }
 
-// arguments returns the nodes behind the first ":args (" of a call.
+// arguments returns the nodes in the first ":args" list in s.
 func arguments(s string) []string {
 	const field = ":args ("
 	start := strings.Index(s, field)
@@ -180,7 +186,9 @@ func arguments(s string) []string {
 	return out
 }
 
-// constant returns the bytes of a constant among arguments, as the tree has them. typ 0: any.
+// constant returns the value of args[i] if it is a non-null constant of type typ. A typ of 0 matches any
+// type. The value is the list of bytes as written in the tree, except that a regclass is returned as a
+// decimal OID.
 func constant(args []string, i int, typ uint32) (string, bool) {
 	if i >= len(args) || !strings.HasPrefix(args[i], "{CONST :consttype ") {
 		return "", false
@@ -198,7 +206,7 @@ func constant(args []string, i int, typ uint32) (string, bool) {
 		return value, ok
 	}
 	oid := uint32(0)
-	for i, b := range octets(value) { // as a little-endian server writes it
+	for i, b := range octets(value) { // assumes a little-endian server
 		if i < 4 {
 			oid |= uint32(b) << (8 * i)
 		}
@@ -206,7 +214,7 @@ func constant(args []string, i int, typ uint32) (string, bool) {
 	return strconv.FormatUint(uint64(oid), 10), ok
 }
 
-// decode returns the text of a constant of type text: four bytes of length come first.
+// decodeText returns the string in a constant of type text, skipping the four-byte length header.
 func decode(value string) string {
 	b := octets(value)
 	return string(b[min(4, len(b)):])
@@ -215,7 +223,7 @@ func decode(value string) string {
 func octets(value string) []byte {
 	var out []byte
 	for _, word := range strings.Fields(value) {
-		n, err := strconv.Atoi(word) // of a signed char
+		n, err := strconv.Atoi(word) // may be negative, since bytes are written as signed char
 		if err != nil {
 			return nil
 		}
@@ -224,7 +232,7 @@ func octets(value string) []byte {
 	return out
 }
 
-// number reads the digits that s starts with.
+// number parses the decimal digits at the start of s.
 func number(s string) uint32 {
 	n := uint32(0)
 	for i := 0; i < len(s) && s[i] >= '0' && s[i] <= '9'; i++ {

@@ -2,11 +2,11 @@ package lb
 
 import "strings"
 
-// notFunction are the keywords that cannot name a function when they stand before a
-// parenthesis: the reserved ones and those of gram.y's col_name_keyword, whose
-// constructs call nothing volatile, and of type_func_name_keyword those that are
-// operators (kwlist.h of PostgreSQL 13 to 18). Behind a dot they can, and those of
-// later versions can in earlier ones: the catalog is asked all the same.
+// notFunction lists the keywords that are not a function name when they precede a parenthesis (kwlist.h of
+// PostgreSQL 13 to 18). These are the reserved keywords, the col_name_keyword entries of gram.y, whose
+// constructs call nothing volatile, and the type_func_name_keyword entries that are operators. The catalog is
+// still consulted for them, because they can name a function after a dot, or in a version that predates the
+// keyword.
 var notFunction = set(`
 	all analyse analyze and any array as asc asymmetric both case cast check collate
 	column constraint create current_catalog current_date current_role current_time
@@ -27,8 +27,8 @@ var notFunction = set(`
 
 	ilike join like overlaps`)
 
-// notFunctionAfter are the keywords that can name a function, except behind the given
-// tokens (nil any).
+// notFunctionAfter lists keywords that can be function names, each with the preceding tokens after which it
+// is not. A nil set matches any preceding token.
 var notFunctionAfter = map[string]map[string]bool{
 	"over":         set(")"),
 	"filter":       set(")"),
@@ -44,13 +44,12 @@ var notFunctionAfter = map[string]map[string]bool{
 	"conflict":     set("on"),
 	"insert":       set("then"),
 	"varying":      set("character char nchar bit"),
-	"second":       set("to interval ?"), // interval '1' second (3)
+	"second":       set("to interval ?"), // as in interval '1' second (3)
 }
 
-// differing are the functions of PostgreSQL and its contrib modules whose answer
-// depends on the server that gives it, that write, or that take SQL text, with what
-// they do to the session beyond that. Most of them are volatile in the catalog too.
-// Zero: nothing.
+// serverDependentFunctions lists the built-in and contrib functions that write or whose result depends on the
+// server. The value holds any additional effects on the session. Most of these functions are also declared
+// VOLATILE.
 var differing = map[string]Effect{
 	"version": 0, "current_setting": 0,
 	"inet_server_addr": 0, "inet_server_port": 0, "inet_client_addr": 0, "inet_client_port": 0,
@@ -68,7 +67,8 @@ var differing = map[string]Effect{
 	"pg_advisory_unlock": EffectUnpin, "pg_advisory_unlock_shared": EffectUnpin, "pg_advisory_unlock_all": EffectUnpin,
 	"pg_replication_origin_session_setup": EffectMayChangeState | EffectSurvivesReset,
 	"pg_replication_origin_session_reset": EffectMayChangeState | EffectSurvivesReset,
-	"pg_create_physical_replication_slot": EffectMayChangeState | EffectSurvivesReset, // they may be temporary
+	// a replication slot may be temporary and belong to the session
+	"pg_create_physical_replication_slot": EffectMayChangeState | EffectSurvivesReset,
 	"pg_create_logical_replication_slot":  EffectMayChangeState | EffectSurvivesReset,
 	"pg_copy_physical_replication_slot":   EffectMayChangeState | EffectSurvivesReset,
 	"pg_copy_logical_replication_slot":    EffectMayChangeState | EffectSurvivesReset,
@@ -78,15 +78,15 @@ var differing = map[string]Effect{
 	"pg_backup_stop":                      EffectMayChangeState | EffectSurvivesReset,
 }
 
-// quiet are those of them that only tell something.
+// sideEffectFreeFunctions lists the server-dependent functions that only return a value.
 var quiet = map[string]bool{
 	"version": true, "current_setting": true, "pg_is_in_recovery": true, "pg_backend_pid": true,
 	"inet_server_addr": true, "inet_server_port": true, "inet_client_addr": true, "inet_client_port": true,
 	"clock_timestamp": true, "timeofday": true, "random": true, "gen_random_uuid": true,
 }
 
-// runsText tells whether a function of PostgreSQL or its contrib modules is given a text of SQL, or the
-// name of a table that may be a view: it may do anything.
+// runsSQL reports whether a built-in or contrib function takes an SQL string, or the name of a table that may
+// be a view. Such a function may do anything.
 func runsText(name string) bool {
 	for _, prefix := range []string{
 		"query_to_xml", "cursor_to_xml", "table_to_xml", "schema_to_xml", "database_to_xml", "ts_stat", "ts_rewrite",
@@ -99,7 +99,8 @@ func runsText(name string) bool {
 	return false
 }
 
-// differs tells whether a function is on the fixed list, and its effects.
+// serverDependent returns the session effects of the named function, and reports whether its name alone shows
+// that it must run on the primary.
 func differs(name string) (Effect, bool) {
 	if alike[name] {
 		return 0, false
@@ -113,13 +114,13 @@ func differs(name string) (Effect, bool) {
 	return 0, strings.HasPrefix(name, "pg_") || strings.HasPrefix(name, "txid_")
 }
 
-// alike are the names with PostgreSQL's own prefix that answer alike everywhere.
+// serverIndependentNames lists the names with the prefix pg_ that give the same result on every server.
 var alike = set(`pg_catalog pg_typeof pg_size_pretty pg_size_bytes pg_input_is_valid
 	pg_char_to_encoding pg_encoding_to_char`)
 
-// systemName tells whether an identifier, called or not, names something of the
-// system whose answer may depend on the server: what starts with pg_, the
-// information schema, and the system columns that hold transaction ids.
+// systemName reports whether name refers to a system object whose contents may differ between servers. These
+// are most names with the prefix pg_, information_schema, and the system columns that hold transaction and
+// command IDs.
 func systemName(name string) bool {
 	switch name {
 	case "information_schema", "xmin", "xmax", "cmin", "cmax":
@@ -128,7 +129,7 @@ func systemName(name string) bool {
 	return strings.HasPrefix(name, "pg_") && !alike[name]
 }
 
-// shows are the commands that pgproxy answers itself.
+// proxyShowNames lists the arguments of SHOW that pgproxy handles itself.
 var shows = set(`pool_nodes pool_version pool_backend_stats pool_pools pool_processes
 	pool_health_check_stats pool_status pool_cache pgproxy_route
 	pools clients servers stats`)

@@ -1,27 +1,28 @@
-// Package lbtest makes catalogs for tests that have no server, from rows as a server would send them.
+// Package lbtest builds catalogs for tests that run without a server. It generates the rows that a server
+// would return.
 package lbtest
 
 import "github.com/pgproxy/pgproxy/lb"
 
-// Schema is what a database has.
+// Schema lists the objects in a test database.
 type Schema struct {
 	Functions []Function
 	Tables    []string
 	Sequences []string
 }
 
-// Function is one of PostgreSQL's own, unless it is Opaque.
+// Function describes a function. It is treated as built-in unless Opaque is true.
 type Function struct {
 	Name     string
 	Volatile bool
-	Argument bool // it takes one
-	Opaque   bool // a user's, in C
+	Argument bool // the function takes an argument
+	Opaque   bool // the function is user-defined and written in C
 }
 
-// firstUserOID is the OID from which on objects are not PostgreSQL's own.
+// firstUserOID is the lowest OID of user-defined objects.
 const firstUserOID = 16384
 
-// Catalog returns the catalog of a database.
+// Catalog returns the catalog of a database that contains the objects in schema.
 func Catalog(schema Schema) *lb.Catalog {
 	rows := make(map[byte][]lb.Row)
 	var listed []lb.ListedRow

@@ -1,5 +1,5 @@
-// Package pgquerytest holds the classifier against PostgreSQL's own parser.
+// Package pgquerytest compares the classifier with PostgreSQL's own parser.
 //
-// It is a module of its own because the parser (pg_query_go) needs cgo, which
-// pgproxy itself is built without.
+// It is a separate module because the parser (pg_query_go) needs cgo, and pgproxy itself is built without
+// cgo.
 package pgquerytest

@@ -16,51 +16,53 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// accountQueries asks what the role and the database of each login are now, on a connection
-// that the monitor keeps: pg_authid, pg_database and pg_db_role_setting are shared catalogs, of
-// whose changes no trigger tells. get returns the answer to a query that was sent after
-// the call; calls while one is under way share the next. recent returns the answer of a moment ago. It is safe for
-// concurrent use.
+// accountQueries looks up the current state of the role and database of each login, on a persistent monitor
+// connection. Lookups are needed because pg_authid, pg_database and pg_db_role_setting are shared catalogs,
+// whose changes fire no event trigger.
+//
+// get returns the result of a query that was sent after get was called. Calls that arrive while a query is
+// running share the next query. recent returns a cached result. accountQueries is safe for concurrent use.
 type accountQueries struct {
 	monitor *monitor
-	work    sync.WaitGroup // run
+	work    sync.WaitGroup // tracks the goroutine that executes run
 
 	mu struct {
 		sync.Mutex
 		waiting []*accountQuery
 		running bool
-		last    map[auth.AccountName]*auth.Access // the answers of a primary, for when it cannot be asked
-		silent  time.Time                         // when a primary was last given up that had not answered in time
-		changed time.Time                         // when a client has changed what earlier answers may be about
+		last    map[auth.AccountName]*auth.Access // latest results from the primary; also used while it is unreachable
+		silent  time.Time                         // when a query to the primary last timed out
+		changed time.Time                         // when a client last ran a command that may have changed a role or database
 	}
-	// Of who runs the queries:
-	conn       *monitorSession // nil: none is open
-	unanswered struct {        // the auth query has failed by these rules
+	// The following fields belong to the goroutine that executes run.
+	conn       *monitorSession // nil if no connection is open
+	unanswered struct {        // the rules with which the auth query last failed, and when
 		rules *Rules
 		at    time.Time
 	}
 }
 
-// monitorSession is a kept connection, and as whom it was logged in.
+// monitorSession is a persistent monitor connection, with the role and database names that it first reported.
 type monitorSession struct {
 	*MonitorConn
 	user, database string
 }
 
-// accountQuery is one query for several logins.
+// accountQuery is one query that looks up the accounts of several logins.
 type accountQuery struct {
 	names []auth.AccountName
 	index map[auth.AccountName]int
 	done  chan struct{}
-	found []*auth.Access // written before done is closed; in the order of names; nil: not known
+	found []*auth.Access // results in the order of names, nil if unknown; written before done is closed
 }
 
 const (
-	// maxAccounts bounds the answers that are remembered; with more, all are forgotten.
+	// maxAccounts limits the number of cached results. The cache is cleared when it is full.
 	maxAccounts = 10_000
-	// authQueryRetry is for how long the auth query is left to auth.Store after it has failed here.
+	// authQueryRetry is how long account lookups omit the auth query after it has failed. auth.Store runs it
+	// separately during that time.
 	authQueryRetry = 10 * time.Second
-	// maxAccountNames bounds the names in one query.
+	// maxAccountNames limits the number of accounts in one query.
 	maxAccountNames = 1000
 )
 
@@ -70,9 +72,9 @@ func newAccountQueries(m *monitor) *accountQueries {
 	return a
 }
 
-// get returns what a role and a database are now, or were when the primary could be asked
-// last; nil: nobody knows. While the primary is silent only the first login waits for it: the
-// others have it asked again, and go on by what is known.
+// get returns the current state of a role and database. If the primary is unreachable, it returns the last
+// known state, or nil if there is none. After the primary has timed out, logins with a cached result do not
+// wait: they queue a new query and use the cached result.
 func (a *accountQueries) get(ctx context.Context, name auth.AccountName) *auth.Access {
 	a.mu.Lock()
 	known, silent := a.mu.last[name], time.Since(a.mu.silent) < a.monitor.to.Patience
@@ -93,8 +95,8 @@ func (a *accountQueries) get(ctx context.Context, name auth.AccountName) *auth.A
 	}
 }
 
-// recent returns what the primary has answered within that time, if it lets the role in, and so does the auth query;
-// otherwise nil.
+// recent returns the cached result for name if it is younger than age and permits the login, also according
+// to the auth query. Otherwise it returns nil.
 func (a *accountQueries) recent(name auth.AccountName, age time.Duration) *auth.Access {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -106,23 +108,25 @@ func (a *accountQueries) recent(name auth.AccountName, age time.Duration) *auth.
 	return nil
 }
 
-// noteChange has recent return no answer of before.
+// noteChange prevents recent from returning any result that was requested before now.
 func (a *accountQueries) noteChange() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.mu.changed = time.Now()
 }
 
-// known returns what the primary has answered last, or nil.
+// cached returns the latest result from the primary for name, or nil.
 func (a *accountQueries) known(name auth.AccountName) *auth.Access {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.mu.last[name]
 }
 
-// enqueue puts a name into the query that is sent next, or one behind it. The lock is held.
+// enqueue adds name to a query that has not been sent yet, and returns that query and the index of name in
+// it. The caller must hold a.mu.
 func (a *accountQueries) enqueue(name auth.AccountName) (q *accountQuery, i int) {
-	// A name that the server's encoding does not have fails its query, which is then its own.
+	// A non-ASCII name gets its own query, because the whole query fails if the name is invalid in the
+	// server's encoding.
 	if n := len(a.mu.waiting); n > 0 && isASCII(name.User) && isASCII(name.Database) {
 		q = a.mu.waiting[n-1]
 	}
@@ -142,7 +146,7 @@ func isASCII(s string) bool {
 	return !strings.ContainsFunc(s, func(r rune) bool { return r == 0 || r >= utf8.RuneSelf })
 }
 
-// run runs the queries for which somebody waits, one after the other.
+// run executes the pending queries in order and returns when none is left.
 func (a *accountQueries) run() {
 	for {
 		a.mu.Lock()
@@ -159,8 +163,9 @@ func (a *accountQueries) run() {
 	}
 }
 
-// answer asks the primary. Without one, or where that fails, what a primary said last counts; else
-// what a standby knows: it may be behind, so that it refuses nobody.
+// resolve fills in q.found from the primary. If there is no primary or the query fails, it uses cached
+// results, and queries a standby for the rest. A standby may lag, so its results are used only if they permit
+// the login.
 func (a *accountQueries) answer(q *accountQuery) {
 	q.found = make([]*auth.Access, len(q.names))
 	state := a.monitor.to.deps.State()
@@ -184,7 +189,8 @@ func (a *accountQueries) answer(q *accountQuery) {
 	a.recall(q)
 }
 
-// deliver gives out what a server has answered; a standby only fills the gaps.
+// deliver stores a server's results in q. Results from the primary are also cached. Results from a standby
+// only fill in missing entries.
 func (a *accountQueries) deliver(q *accountQuery, found []*auth.Access, primary bool, asked time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -203,7 +209,7 @@ func (a *accountQueries) deliver(q *accountQuery, found []*auth.Access, primary 
 	}
 }
 
-// recall gives out what was known last; true: that is enough for all.
+// fillFromCache sets q.found to the cached results and reports whether every name had one.
 func (a *accountQueries) recall(q *accountQuery) (all bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -215,8 +221,8 @@ func (a *accountQueries) recall(q *accountQuery) (all bool) {
 	return all
 }
 
-// ask asks one server, for Connector.Patience at most: on the kept connection, and when that is broken
-// or belongs to another role or database by now, on a new one.
+// queryServer looks up names on b, waiting at most Connector.Patience. It uses the persistent connection, and
+// reconnects if that is broken or its role or database has been renamed.
 func (a *accountQueries) ask(b cluster.Backend, names []auth.AccountName) ([]*auth.Access, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), a.monitor.to.Patience)
 	defer cancel()
@@ -243,8 +249,8 @@ func (a *accountQueries) ask(b cluster.Backend, names []auth.AccountName) ([]*au
 	}
 }
 
-// accountSQL asks for each pair of names. search_path is pg_catalog. The subqueries find rows
-// by their index, however many roles there are.
+// accountSQL looks up pairs of role and database names. It requires search_path = pg_catalog. The subqueries
+// use index scans, so their cost does not depend on the number of roles.
 var accountSQL = `SELECT SESSION_USER::text, current_database()::text, r.oid, r.rolcanlogin, r.rolsuper, r.rolreplication, ` + readsVerifiersSQL + `,` +
 	` d.oid, d.datallowconn, d.datconnlimit = -2, has_database_privilege(r.oid, d.oid, 'CONNECT'), ` + settingsSQL("r.oid", "d.oid") +
 	` FROM unnest($1::text[], $2::text[]) WITH ORDINALITY AS q (u, d, n)` +
@@ -252,15 +258,16 @@ var accountSQL = `SELECT SESSION_USER::text, current_database()::text, r.oid, r.
 	` LEFT JOIN LATERAL (SELECT oid, datallowconn, datconnlimit FROM pg_database WHERE datname = q.d::name OFFSET 0) AS d ON true` +
 	` ORDER BY q.n`
 
-// readsVerifiersSQL tells if a role itself was given the right to call the lookup function. What everybody may do
-// is no reason to keep one out.
+// readsVerifiersSQL tests whether the role was directly granted EXECUTE on pgproxy.user_lookup. A grant to
+// PUBLIC does not count, because it is no reason to reject one particular role.
 const readsVerifiersSQL = `EXISTS (SELECT FROM pg_proc AS p, aclexplode(p.proacl) AS a` +
 	` WHERE p.proname = 'user_lookup' AND p.pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = 'pgproxy') AND a.grantee = r.oid)`
 
 var errRenamed = errors.New("the monitor's role or database is another one now")
 
-// query asks on the kept connection, which it closes where that is of no use any more. The auth query goes with
-// it where that works, so that a password counts as soon as it was changed.
+// query looks up names on the persistent connection, and closes the connection if it has become unusable. It
+// sends the auth query in the same batch, unless that failed recently, so that a password change takes effect
+// immediately.
 func (a *accountQueries) query(ctx context.Context, names []auth.AccountName) ([]*auth.Access, error) {
 	if a.conn.rules == a.unanswered.rules && time.Since(a.unanswered.at) < authQueryRetry {
 		return a.queryWith(ctx, names, nil)
@@ -278,14 +285,14 @@ func (a *accountQueries) query(ctx context.Context, names []auth.AccountName) ([
 	if err == nil || errors.Is(err, errRenamed) {
 		return found, err
 	}
-	a.unanswered.rules, a.unanswered.at = rules, time.Now() // an operator's own query may take its time
+	a.unanswered.rules, a.unanswered.at = rules, time.Now() // a custom auth.query may be too slow for this batch
 	if a.conn == nil || ctx.Err() != nil {
 		return nil, err
 	}
 	return a.queryWith(ctx, names, nil)
 }
 
-// queryWith asks for accounts, and runs the auth query for these users.
+// queryWith looks up names and, in the same batch, runs the auth query for users.
 func (a *accountQueries) queryWith(ctx context.Context, names []auth.AccountName, users []string) ([]*auth.Access, error) {
 	all, databases := make([]string, len(names)), make([]string, len(names))
 	for i, n := range names {
@@ -324,7 +331,8 @@ func (a *accountQueries) queryWith(ctx context.Context, names []auth.AccountName
 	return found, err
 }
 
-// noteRole notes what the auth query says in the accounts of that role. OIDs are from the same snapshot.
+// noteRole attaches the result of the auth query to every account of that role. The OID comes from the
+// account lookup, which ran in the same snapshot.
 func noteRole(role *auth.Role, names []auth.AccountName, found []*auth.Access) {
 	for i, n := range names {
 		if n.User == role.Name {
@@ -336,7 +344,7 @@ func noteRole(role *auth.Role, names []auth.AccountName, found []*auth.Access) {
 	}
 }
 
-// read reads the answer to accountSQL.
+// read parses the result of accountSQL.
 func (a *accountQueries) read(rows pgx.Rows, names []auth.AccountName) ([]*auth.Access, error) {
 	defer rows.Close()
 	found := make([]*auth.Access, 0, len(names))
@@ -380,7 +388,8 @@ func (a *accountQueries) read(rows pgx.Rows, names []auth.AccountName) ([]*auth.
 
 func is(b *bool) bool { return b != nil && *b }
 
-// entryOf returns what PostgreSQL says first, of all that may keep a role out of a database.
+// entryOf returns the first reason that PostgreSQL would give for rejecting a connection to a database, or
+// auth.EntryAllowed.
 func entryOf(exists, invalid, allowsConnections, mayConnect bool) auth.Entry {
 	switch {
 	case !exists:
@@ -395,7 +404,7 @@ func entryOf(exists, invalid, allowsConnections, mayConnect bool) auth.Entry {
 	return auth.EntryAllowed
 }
 
-// failed closes a connection that is broken.
+// handleError drops the persistent connection if it is broken, and returns err with context.
 func (a *accountQueries) failed(err error) error {
 	if a.conn.IsClosed() {
 		a.conn = nil
@@ -408,7 +417,7 @@ func (a *accountQueries) closeConn() {
 	a.conn = nil
 }
 
-// close waits for the query under way and closes the connection. Nobody asks any more.
+// close waits for the running query and closes the connection. No lookups may be started afterwards.
 func (a *accountQueries) close() {
 	a.work.Wait()
 	if a.conn != nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// Role runs the auth query for a role on the primary, or without one on a standby.
+// Role runs the auth query for user on the primary or, if the primary is unavailable, on a standby.
 func (c *Connector) Role(ctx context.Context, user string) (role auth.Role, err error) {
 	err = c.monitor.onAny(ctx, func(ctx context.Context, conn *MonitorConn) error {
 		role, err = queryRole(ctx, conn.Conn, conn.rules.authQuery, user)
@@ -24,12 +24,11 @@ func (c *Connector) Role(ctx context.Context, user string) (role auth.Role, err 
 	return role, nil
 }
 
-// oidSQL asks for the role's OID, which the auth query does not tell.
+// oidSQL selects a role's OID, which the auth query does not return.
 const oidSQL = "SELECT oid FROM pg_catalog.pg_roles WHERE rolname = $1::text::name"
 
-// queryRole reads the one row that the query gives for a role, or none. Both queries are sent
-// together and are one transaction, whose snapshot they share: the OID is that of the role
-// whose verifier it is.
+// queryRole runs the auth query and oidSQL for user. Both run in one transaction with one snapshot, so the
+// OID and the verifier belong to the same role.
 func queryRole(ctx context.Context, conn *pgx.Conn, query, user string) (role auth.Role, err error) {
 	var batch pgx.Batch
 	batch.Queue(query, user)
@@ -61,7 +60,7 @@ func readRole(row pgx.Row, user string) (auth.Role, error) {
 		return auth.Role{}, err
 	}
 	role := auth.Role{Name: user, Exists: true, CanLogin: canLogin.Bool}
-	// A verifier of an unknown kind lets nobody in, as in PostgreSQL.
+	// A verifier of an unknown kind rejects every password, as in PostgreSQL.
 	role.Verifier, _ = auth.ParseVerifier(verifier.String)
 	switch {
 	case !until.Valid || until.InfinityModifier == pgtype.Infinity:

@@ -12,27 +12,27 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// CatalogTimeout bounds the reading of one catalog.
+// CatalogTimeout limits the time for loading one catalog.
 const CatalogTimeout = 30 * time.Second
 
-// keptCatalogs has what databases have said about their functions and relations, so that a further reading costs the
-// server little.
+// catalogCache keeps the last catalog snapshot of each database, so that a reload is cheap for the server.
 type keptCatalogs struct {
 	builtins lb.Builtins
-	kept     sync.Map // database -> *keptCatalog
+	kept     sync.Map // maps a database name to its *cachedCatalog
 }
 
-// keptCatalog is the last reading of one database. It belongs to whoever reads that, one at a time.
+// cachedCatalog is the last catalog snapshot of one database. Only one goroutine may use it at a time.
 type keptCatalog struct {
-	server   string // another one, or one that was promoted, may have other rows of the same version
+	server   string // result of lb.ServerQuery; the snapshot is discarded when it changes
 	snapshot lb.Snapshot
 }
 
-// ForgetCatalog drops what Catalog has kept of a database.
+// ForgetCatalog drops the cached catalog snapshot of a database.
 func (c *Connector) ForgetCatalog(database string) { c.catalogs.kept.Delete(database) }
 
-// Catalog reads the catalog of a database from the primary, or without one from a standby: behind. It
-// is the one of before when nothing has changed. It is called once at a time for a database.
+// Catalog loads the catalog of a database from the primary or, if that fails, from a standby. behind is true
+// if it came from a standby. If nothing has changed, Catalog returns the same pointer as before. It must not
+// be called concurrently for the same database.
 func (c *Connector) Catalog(ctx context.Context, database string) (cat *lb.Catalog, behind bool, err error) {
 	found, _ := c.catalogs.kept.LoadOrStore(database, new(keptCatalog))
 	k, _ := found.(*keptCatalog)
@@ -66,16 +66,18 @@ func (c *Connector) catalogOn(ctx context.Context, b cluster.Backend, database s
 	return cat, nil
 }
 
-// sendSoon commits without waiting, where there is WAL that no commit has flushed. Reading may tidy
-// pages, and no commit waits for the WAL of that: the primary would send it up to 15 s later, and
-// until then all standbys would be behind.
+// flushWALSQL forces a commit if the primary has unflushed WAL. Reading the catalog may prune pages, which
+// writes WAL that no commit flushes. The primary would send that WAL up to 15 seconds later, and all standbys
+// would appear to lag until then.
 const sendSoon = `SELECT CASE WHEN pg_is_in_recovery() THEN NULL WHEN pg_current_wal_insert_lsn() > pg_current_wal_flush_lsn() THEN txid_current() END`
 
-// serverQuery returns the result of lb.ServerQuery, and a text that identifies the server's run in all its databases.
+// serverQuery returns the result of lb.ServerQuery, and the server's start time, which is the same in all its
+// databases.
 const serverQuery = "SELECT (" + lb.ServerQuery + "), extract(epoch FROM pg_postmaster_start_time())::text"
 
-// readBy brings the snapshot up to date. While the server holds a snapshot for the reading, VACUUM cannot mark newer rows
-// all-visible. So the transaction only transfers rows, and the catalog is built after it has ended.
+// reload updates k.snapshot from the server and returns its catalog. An open transaction prevents VACUUM from
+// marking newer rows all-visible. The transaction therefore only transfers rows, and the catalog is built
+// after it has ended.
 func (r *keptCatalogs) readBy(ctx context.Context, conn *pgx.Conn, k *keptCatalog) (*lb.Catalog, error) {
 	var server, run string
 	if err := conn.QueryRow(ctx, serverQuery).Scan(&server, &run); err != nil {
@@ -84,7 +86,8 @@ func (r *keptCatalogs) readBy(ctx context.Context, conn *pgx.Conn, k *keptCatalo
 	if server != k.server {
 		k.server, k.snapshot = server, lb.Snapshot{Builtins: &r.builtins, Server: run}
 	}
-	// Parsing the query fills the new server process's caches, which takes longer than running it.
+	// Prepare the query outside the transaction. Parsing it fills the caches of the new server process, which
+	// takes longer than running it.
 	if _, err := conn.Prepare(ctx, lb.ListQuery, lb.ListQuery); err != nil {
 		return nil, fmt.Errorf("list catalog: %w", err)
 	}
@@ -101,13 +104,14 @@ func (r *keptCatalogs) readBy(ctx context.Context, conn *pgx.Conn, k *keptCatalo
 	return k.snapshot.Catalog(), nil
 }
 
-// transfer returns the rows that the snapshot lacks, by kind. It reads them in one transaction, so that they are consistent.
+// transfer fetches the rows that are missing from the snapshot and returns them by kind. It uses one
+// transaction, so that the rows are consistent.
 func (k *keptCatalog) transfer(ctx context.Context, conn *pgx.Conn) (map[byte][]lb.Row, error) {
 	tx, err := conn.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly})
 	if err != nil {
 		return nil, fmt.Errorf("begin: %w", err)
 	}
-	defer func() { _ = tx.Rollback(ctx) }() // nothing was changed
+	defer func() { _ = tx.Rollback(ctx) }() // the transaction is read-only
 	listed, err := collect(ctx, tx, lb.ListQuery, nil, func(l *lb.ListedRow) []any {
 		return []any{&l.Kind, &l.OID, &l.Sub, &l.Version, &l.Of, &l.To}
 	})
@@ -130,7 +134,8 @@ func (k *keptCatalog) transfer(ctx context.Context, conn *pgx.Conn) (map[byte][]
 	return found, nil
 }
 
-// collect returns the rows of a query. fields returns the destinations of a row's columns.
+// collect runs a query and returns all its rows. fields returns the scan destinations for the columns of one
+// row.
 func collect[T any](ctx context.Context, tx pgx.Tx, sql string, args []any, fields func(*T) []any) (all []T, err error) {
 	rows, err := tx.Query(ctx, sql, args...)
 	if err != nil {

@@ -6,7 +6,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// SSLMode says how pgproxy connects to backends (libpq, "SSL Mode Descriptions").
+// SSLMode determines whether pgproxy uses TLS to connect to servers and how it verifies them. The modes are
+// those of libpq (manual, "SSL Mode Descriptions").
 type SSLMode string
 
 // The values of backend_tls.mode.
@@ -19,7 +20,7 @@ const (
 	SSLVerifyFull SSLMode = "verify-full"
 )
 
-// TLSConfig is the section `backend_tls`.
+// TLSConfig is the `backend_tls` section of the configuration.
 type TLSConfig struct {
 	Mode     SSLMode `yaml:"mode"`
 	CAFile   string  `yaml:"ca_file"`
@@ -27,20 +28,22 @@ type TLSConfig struct {
 	KeyFile  string  `yaml:"key_file"`
 }
 
-// DefaultTLS returns the values that hold where the file is silent.
+// DefaultTLS returns the default `backend_tls` configuration.
 func DefaultTLS() TLSConfig { return TLSConfig{Mode: SSLPrefer} }
 
-// MonitorConfig is the section `monitor`: the role of the probes, the catalog
-// and the auth query.
+// MonitorConfig is the `monitor` section of the configuration. It names the role that runs health probes,
+// catalog queries and the auth query.
 type MonitorConfig struct {
 	User         string `yaml:"user"`
 	PasswordFile string `yaml:"password_file"`
 	Database     string `yaml:"database"`
-	// RequireAuth is how a server has to ask for the password that has not proved who it is; "": RequireSCRAM.
+	// RequireAuth is the weakest authentication method that an unverified server may request. The default,
+	// "", means RequireSCRAM.
 	RequireAuth RequireAuth `yaml:"require_auth"`
 }
 
-// RequireAuth is the weakest method by which the monitor's password is shown to a server that may be anybody.
+// RequireAuth is the weakest authentication method with which the monitor's password is used on a server
+// whose identity has not been verified.
 type RequireAuth string
 
 // The values of monitor.require_auth.
@@ -61,25 +64,25 @@ func (r RequireAuth) trust() auth.Trust {
 	return auth.TrustProofs
 }
 
-// Config is what connections to backends follow.
+// Config holds the settings for connections to servers.
 type Config struct {
 	TLS             TLSConfig
-	PasswordFile    string // auth.password_file; "": none
+	PasswordFile    string // value of auth.password_file, or "" if there is none
 	Monitor         MonitorConfig
 	MonitorPassword string
-	AuthQuery       string // auth.query; "": auth.DefaultAuthQuery
+	AuthQuery       string // value of auth.query; "" means auth.DefaultAuthQuery
 }
 
-// Rules are a Config whose files were read. They are immutable.
+// Rules is a Config together with the contents of the files that it names. It is immutable.
 type Rules struct {
 	tls        *serverTLS
-	passfile   *auth.Passfile // nil: none
+	passfile   *auth.Passfile // nil if no password file is configured
 	monitor    MonitorConfig
-	credential *auth.Credential // of the monitor; remembers its keys
+	credential *auth.Credential // the monitor's password; caches the derived SCRAM keys
 	authQuery  string
 }
 
-// NewRules reads the files that the configuration names.
+// NewRules reads the files named in cfg and returns the resulting Rules.
 func NewRules(cfg Config) (*Rules, error) {
 	r := &Rules{
 		monitor: cfg.Monitor, credential: auth.NewPasswordCredential(cfg.MonitorPassword), authQuery: cfg.AuthQuery,
@@ -99,12 +102,13 @@ func NewRules(cfg Config) (*Rules, error) {
 	return r, nil
 }
 
-// monitorLogin begins the monitor's login on a connection.
+// monitorLogin starts the authentication of the monitor role on d.
 func (r *Rules) monitorLogin(d *dialed) *auth.Login {
 	return d.login(r.credential, r.monitor.User, r.monitor.RequireAuth.trust())
 }
 
-// sameAnswers reports that the auth query gives the same by both.
+// sameAuthQuery reports whether r and o run the same auth query with the same monitor settings, so that its
+// results are the same.
 func (r *Rules) sameAnswers(o *Rules) bool {
 	return r.monitor == o.monitor && r.authQuery == o.authQuery && r.credential.Equal(o.credential)
 }

@@ -11,44 +11,46 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// Term is a time in which this member may use one server as the primary. Two are equal when they
-// are the same time.
+// Term is a period in which this member may use one server as the primary. Two Term values compare equal if
+// they denote the same period.
 type Term interface {
-	// Within returns a context that ends with the term, too, and what releases it.
+	// Within returns a child of ctx that is canceled when the term ends, and a function that releases its
+	// resources.
 	Within(ctx context.Context) (context.Context, func())
-	// Guard makes a new connection one of the term: it is closed with it, and carries nothing
-	// outside of it. After an error raw is closed.
+	// Guard ties a new connection to the term. The returned connection transfers data only during the term
+	// and is closed when the term ends. On error, Guard closes raw.
 	Guard(raw net.Conn) (net.Conn, error)
 }
 
-// Deps is what a Connector needs of its user.
+// Deps holds the dependencies of a Connector.
 type Deps struct {
-	// State returns the cluster's latest state.
+	// State returns the latest cluster state.
 	State func() *cluster.State
-	// Term returns the term for a connection to the primary; nil and no error: b is a standby.
+	// Term returns the term for a connection to the primary. It returns nil and no error if b is a standby.
 	Term func(b cluster.Backend) (Term, error)
-	// PasswordRefused is called when a server did not take what a role had authenticated with here.
+	// PasswordRefused is called when a server rejects the credentials with which a client authenticated to
+	// pgproxy.
 	PasswordRefused func(user string)
-	// MakeRoom is called when a server has refused the monitor with that SQLSTATE, in that routine; true: it
-	// may have a free slot now.
+	// MakeRoom is called when a server has refused a monitor login with the given SQLSTATE and routine. It
+	// reports whether it has freed a connection slot, so that a retry may succeed.
 	MakeRoom func(backend string, as auth.AccountName, code, routine string) bool
-	// BelowTLS returns what TLS to a server runs above. Who gets the connection finds it by
+	// BelowTLS wraps raw before the TLS handshake. The owner of the connection can retrieve the wrapper with
 	// tls.Conn.NetConn.
 	BelowTLS func(raw net.Conn) net.Conn
-	// Dial opens the connection itself.
+	// Dial opens a TCP or Unix connection.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	Log  *slog.Logger
 }
 
 // Connector connects to the servers. It is safe for concurrent use.
 type Connector struct {
-	// Patience is how long a client waits for a server that does not answer when another one, or
-	// what is known, could do: a primary may be frozen, and is not known to be lost yet. It may be
-	// changed before the first use.
+	// Patience is how long a client waits for an unresponsive server if another server or a cached result
+	// could be used instead. This covers a primary that is frozen but has not been declared down yet.
+	// Patience may be changed only before the Connector is first used.
 	Patience time.Duration
 
 	deps     Deps
-	rules    atomic.Pointer[Rules] // taken anew for each connection
+	rules    atomic.Pointer[Rules] // loaded again for each new connection
 	monitor  *monitor
 	accounts *accountQueries
 	defaults *defaultsQueries
@@ -56,7 +58,7 @@ type Connector struct {
 	groups   groupQueries
 }
 
-// New makes a Connector. It opens no connection.
+// New returns a Connector. It does not open any connections.
 func New(r *Rules, deps Deps) *Connector {
 	c := &Connector{Patience: time.Second, deps: deps}
 	c.rules.Store(r)
@@ -66,32 +68,33 @@ func New(r *Rules, deps Deps) *Connector {
 	return c
 }
 
-// Use puts other rules in force, for connections that are opened later. It reports whether the auth
-// query gives the same as before.
+// Use replaces the rules for connections that are opened from now on. It reports whether the auth query and
+// the monitor settings are unchanged, so that earlier results remain valid.
 func (c *Connector) Use(r *Rules) (sameAnswers bool) {
 	before := c.rules.Swap(r)
 	c.monitor.closeKept()
 	return before.sameAnswers(r)
 }
 
-// Access tells what a role and a database are now, or were when the primary could be asked last;
-// nil: nobody knows.
+// Access returns the current state of a role and database. If the primary is unreachable, it returns the last
+// known state, or nil if there is none.
 func (c *Connector) Access(ctx context.Context, name auth.AccountName) *auth.Access {
 	return c.accounts.get(ctx, name)
 }
 
-// RecentAccess returns an answer of Access that is younger than age, if it lets the role in; otherwise nil. It
-// does not wait.
+// RecentAccess returns a cached result of Access if it is younger than age and permits the login. Otherwise
+// it returns nil. It does not block.
 func (c *Connector) RecentAccess(name auth.AccountName, age time.Duration) *auth.Access {
 	return c.accounts.recent(name, age)
 }
 
-// AccountsChanged notes that a client may have changed a role or a database: RecentAccess returns nothing of before. A
-// test suite that drops its database, makes it again and connects gets the new one.
+// AccountsChanged records that a client may have changed a role or database, so RecentAccess ignores all
+// earlier results. For example, a test suite that drops and recreates its database then connects to the new
+// one.
 func (c *Connector) AccountsChanged() { c.accounts.noteChange() }
 
-// Close waits for the questions under way and closes the connections that are kept. Nobody may ask
-// any more.
+// Close waits for running queries and closes the persistent connections. No queries may be started
+// afterwards.
 func (c *Connector) Close() {
 	c.accounts.close()
 	c.monitor.close()

@@ -14,7 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// defaultsQueries reads what settings are where neither role nor database has one. It is safe for concurrent use.
+// defaultsQueries reads and caches the server's default values of settings, which apply if neither the role
+// nor the database overrides them. It is safe for concurrent use.
 type defaultsQueries struct {
 	monitor *monitor
 
@@ -25,11 +26,11 @@ type defaultsQueries struct {
 	}
 }
 
-// defaultsAge is how old the defaults may be: they change with the server's configuration.
+// defaultsAge is how long the defaults are cached. They can change with the server's configuration.
 const defaultsAge = time.Minute
 
-// of returns the defaults of at least the settings that an account has; nil: it has none, or
-// nobody can say.
+// of returns the server's defaults for at least the settings that a overrides. It returns nil if a overrides
+// none. If no server responds, it returns the cached defaults, which may be incomplete or nil.
 func (d *defaultsQueries) of(ctx context.Context, a *auth.Account) auth.SettingDefaults {
 	settings := a.SettingList()
 	if len(settings) == 0 {
@@ -63,12 +64,14 @@ func (d *defaultsQueries) of(ctx context.Context, a *auth.Account) auth.SettingD
 	return read
 }
 
-// defaultsSQL reads what a connection has that was opened without settings of its own. Where the
-// monitor's role or database has one, or all roles, what is compiled in has to do.
+// defaultsSQL reads the values that settings have in a connection without overrides. If the monitor's own
+// value comes from ALTER ROLE or ALTER DATABASE, the configured value is not visible, and the compiled-in
+// default is used instead.
 const defaultsSQL = `SELECT n, CASE WHEN s.source OPERATOR(pg_catalog.~) 'global|database|^user' THEN s.boot_val ELSE s.reset_val END,` +
 	` s.context OPERATOR(pg_catalog.<>) 'user' FROM pg_catalog.unnest($1::pg_catalog.text[]) AS n LEFT JOIN pg_catalog.pg_settings AS s ON pg_catalog.lower(s.name) OPERATOR(pg_catalog.=) n`
 
-// settingDefaults asks the primary, or without one a standby, on a connection of its own.
+// settingDefaults reads the defaults from the primary or, if that fails, from a standby. It opens a separate
+// connection.
 func (m *monitor) settingDefaults(ctx context.Context, names []string) (auth.SettingDefaults, error) {
 	state := m.to.deps.State()
 	err := noServer(state)

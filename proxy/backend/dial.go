@@ -14,16 +14,17 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// dialed is a connection to a server before the startup.
+// dialed is a connection to a server on which no startup message has been sent yet.
 type dialed struct {
 	net.Conn
 	raw       net.Conn
-	binding   auth.ChannelBinding // of the server's certificate; nil without TLS
-	proven    bool                // the server is who it should be: a Unix socket, or a certificate that was checked
+	binding   auth.ChannelBinding // channel binding of the server's certificate; nil without TLS
+	proven    bool                // true if the server's identity is trusted, because of a Unix socket or a verified certificate
 	encrypted bool
 }
 
-// login begins a login there, which trusts a server with that where it is not proven.
+// login starts the authentication of user on d. If the server is not verified, unproven restricts the
+// authentication methods that it may request.
 func (d *dialed) login(c *auth.Credential, user string, unproven auth.Trust) *auth.Login {
 	if d.proven {
 		unproven = auth.TrustAll
@@ -31,7 +32,7 @@ func (d *dialed) login(c *auth.Credential, user string, unproven auth.Trust) *au
 	return c.Login(user, d.binding, unproven)
 }
 
-// open connects to a server, without TLS. The connection belongs to the term, unless that is nil.
+// open connects to a server without TLS. If t is not nil, the connection is tied to that term.
 func (c *Connector) open(ctx context.Context, address string, t Term) (net.Conn, error) {
 	to, err := pgaddr.Parse(address)
 	if err != nil {
@@ -46,7 +47,7 @@ func (c *Connector) open(ctx context.Context, address string, t Term) (net.Conn,
 	return t.Guard(raw)
 }
 
-// within bounds ctx by the term. A nil term has no end.
+// within returns a child of ctx that is canceled when t ends. If t is nil, it returns ctx.
 func within(ctx context.Context, t Term) (context.Context, func()) {
 	if t == nil {
 		return ctx, func() {}
@@ -54,8 +55,8 @@ func within(ctx context.Context, t Term) (context.Context, func()) {
 	return t.Within(ctx)
 }
 
-// errNoLogin tells of a server that says something else before the login can begin. It passes, as a
-// net.Error does that is one of the network.
+// errNoLogin means that the server sent an error message instead of responding to the TLS request. It is a
+// net.Error so that callers treat it as temporary, like a network failure.
 var errNoLogin net.Error = noLogin{}
 
 type noLogin struct{}
@@ -69,16 +70,16 @@ var (
 	errHandshake = errors.New("TLS handshake")
 )
 
-// secure asks the server for TLS. Only in mode prefer may it say no.
+// secure sends an SSLRequest and performs the TLS handshake. The server may decline TLS only in mode prefer.
 func (s *serverTLS) secure(ctx context.Context, raw net.Conn, below func(net.Conn) net.Conn, address, host string) (*dialed, error) {
 	config, err := s.config(address, host)
 	if err != nil {
 		return nil, err
 	}
 	release := bound(ctx, raw)
-	// One byte is the answer. A second one was sent before the handshake, by a man in
-	// the middle who hopes that it is taken for encrypted (CVE-2021-23222); it must
-	// not even be left for the handshake to read.
+	// The response is a single byte. Any further byte was sent before the handshake, possibly by a man in the
+	// middle who wants it to pass for encrypted data (CVE-2021-23222). Read two bytes to detect this, so that
+	// nothing is left for the handshake to read.
 	var answer [2]byte
 	n := 0
 	_, err = raw.Write(pgwire.AppendSSLRequest(nil))
@@ -94,8 +95,9 @@ func (s *serverTLS) secure(ctx context.Context, raw net.Conn, below func(net.Con
 	case answer[0] == 'S' && n > 1:
 		return nil, errors.New("request TLS: received unencrypted data after the answer")
 	case answer[0] != 'S' && n > 1:
-		// The message of a process that cannot go on, as when the postmaster has just died.
-		// It is not authenticated; libpq ignores it too (CVE-2024-10977).
+		// This is the error message of a server process that cannot continue, for example because the
+		// postmaster has just died. The text is not authenticated, so it is ignored, as in libpq
+		// (CVE-2024-10977).
 		return nil, fmt.Errorf("request TLS: %w, answer %q", errNoLogin, answer[0])
 	case answer[0] == 'N' && s.mode == SSLPrefer:
 		return &dialed{Conn: raw, raw: raw}, nil
@@ -107,7 +109,7 @@ func (s *serverTLS) secure(ctx context.Context, raw net.Conn, below func(net.Con
 	conn := tls.Client(below(raw), config)
 	if err := conn.HandshakeContext(ctx); err != nil {
 		if ctx.Err() != nil {
-			err = context.Cause(ctx) // the handshake says only that it was cancelled
+			err = context.Cause(ctx) // the handshake error does not include the cause of the cancellation
 		}
 		return nil, fmt.Errorf("%w: %w", errHandshake, err)
 	}
@@ -115,8 +117,8 @@ func (s *serverTLS) secure(ctx context.Context, raw net.Conn, below func(net.Con
 	return &dialed{Conn: conn, raw: raw, binding: auth.EndpointBinding(leaf), proven: config.RootCAs != nil, encrypted: true}, nil
 }
 
-// bound interrupts reads and writes of conn when ctx ends. release undoes it and
-// returns ctx's error if it struck; then the connection is of no use any more.
+// interruptOnDone makes reads and writes on conn fail when ctx is done. The function release stops watching
+// ctx. If ctx was already done, release returns its cause, and the connection is no longer usable.
 func bound(ctx context.Context, conn net.Conn) (release func() error) {
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	return func() error {
@@ -127,8 +129,8 @@ func bound(ctx context.Context, conn net.Conn) (release func() error) {
 	}
 }
 
-// Cancel sends a CancelRequest to a server and waits until it closes the
-// connection: by then it has signalled the process. lost: it may still do so.
+// Cancel sends a CancelRequest to a server and waits until the server closes the connection, which it does
+// after signaling the process. lost is true if ctx ended first, so that the signal may still be sent later.
 func (c *Connector) Cancel(ctx context.Context, address string, pid uint32, secret []byte) (lost bool, err error) {
 	conn, err := c.route(address, nil).dial(ctx)
 	if err != nil {

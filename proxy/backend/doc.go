@@ -1,31 +1,29 @@
-// Package backend connects to the PostgreSQL servers. It logs clients in on them, carries
-// CancelRequests, and asks as the monitor what the proxy has to know of roles, databases and
-// schemas.
+// Package backend connects to the PostgreSQL servers. It logs in on behalf of clients, sends CancelRequests,
+// and queries roles, databases and schemas as the monitor role (monitor.user).
 //
-// A [Connector] does all of it:
+// These are the main methods of [Connector]:
 //
-//	LogIn                 logs a client in, by the names that its role and its database have now
-//	Cancel                sends a CancelRequest
-//	Role                  runs the auth query
-//	Access                tells who a role and a database are now, and whether they let each other in
-//	Catalog               reads what lb has to know of a database
-//	OpenMonitor           opens a connection of the monitor for somebody else's questions
-//	ProbeConfig           says how health checks connect
+//	LogIn        logs a client in, even if its role or database has been renamed
+//	Cancel       sends a CancelRequest
+//	Role         runs the auth query
+//	Access       looks up a role and a database, and whether the role may connect to it
+//	Catalog      loads the catalog of a database for package lb
+//	OpenMonitor  opens a connection as the monitor role, for the caller's own queries
+//	ProbeConfig  returns the connection settings for health checks
 //
-// It keeps no connection that a client was logged in on: that is its caller's. It knows no pool, no
-// client, no session and no event loop. Which server is the primary is for the cluster's State to
-// say, and whether this member may use it is for a [Term], by which each connection to it is made.
+// A connection opened for a client belongs to the caller. The package does not deal with pools, sessions or
+// event loops. The cluster state determines which server is the primary. A [Term] determines whether this
+// member may use that server, and guards the connections to it.
 //
-// Specifications: PostgreSQL manual, "Message Flow" and "SSL Session Encryption"; where they are
-// silent, libpq's fe-connect.c. What a server says before it has proved who it is, is not trusted
-// (CVE-2021-23222, CVE-2024-10977).
+// The package follows the sections "Message Flow" and "SSL Session Encryption" of the PostgreSQL manual, and
+// libpq's fe-connect.c for anything that they do not specify. Data that a server sends before it has been
+// authenticated is not trusted (CVE-2021-23222, CVE-2024-10977).
 //
 // # Goroutines
 //
-//	name                owner of                      fed by                       ends when
-//	accountQueries.run  the monitor's connection for  logins that want to know     nobody waits for an answer; Close
-//	                    questions about accounts      their account                waits for it
+// accountQueries.run owns the monitor connection that looks up the role and database of each login. It runs
+// only while lookups are pending, and Close waits for it.
 //
-// All else runs in the goroutine of the caller. Rules are immutable; what is kept is behind mutexes
-// that are not held across I/O.
+// All other code runs in the caller's goroutine. Rules are immutable. Cached data is protected by mutexes,
+// which are never held during I/O.
 package backend

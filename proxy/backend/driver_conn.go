@@ -15,19 +15,20 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// driverConn is a connection for pgconn on which the authentication has already taken place. pgconn itself would derive the
-// keys of SCRAM, 4096 rounds, for each connection, and has other rules for TLS than libpq. It sends its startup packet,
-// which is dropped, and reads AuthenticationOk or the server's refusal.
+// driverConn presents an already authenticated connection to pgconn. This package authenticates by itself
+// because pgconn would repeat the 4096 rounds of SCRAM key derivation for every connection, and because its
+// TLS rules differ from libpq's. driverConn discards pgconn's startup packet and replays AuthenticationOk or
+// the server's error.
 type driverConn struct {
 	net.Conn
 	in      io.Reader
-	started bool // the driver has written its startup packet
+	started bool // true after pgconn has written its startup packet
 }
 
-// Read returns the end of the authentication, and then what the server sends.
+// Read returns the replayed result of the authentication, followed by the data from the server.
 func (c *driverConn) Read(b []byte) (int, error) { return c.in.Read(b) }
 
-// Write drops the driver's first write, which is the startup packet.
+// Write discards pgconn's first write, which is the startup packet, and forwards all later ones.
 func (c *driverConn) Write(b []byte) (int, error) {
 	if !c.started {
 		c.started = true
@@ -36,7 +37,7 @@ func (c *driverConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// drive makes pgconn connect by this route, for its cancel requests too, and authenticate with login.
+// configureDriver makes pgconn connect through r, also for cancel requests, and authenticate using login.
 func (r *route) drive(config *pgconn.Config, login func(*dialed) *auth.Login) {
 	config.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		d, err := r.dial(ctx)
@@ -50,8 +51,8 @@ func (r *route) drive(config *pgconn.Config, login func(*dialed) *auth.Login) {
 	}
 }
 
-// logInDriver authenticates the user of config on d. Its results are those of pgconn's AfterNetConnect: the connection is
-// never nil.
+// logInDriver authenticates config.User on d. It implements pgconn's AfterNetConnect, so it returns a non-nil
+// connection even on error.
 func (r *route) logInDriver(ctx context.Context, d *dialed, config *pgconn.Config, login func(*dialed) *auth.Login) (net.Conn, error) {
 	params := []pgwire.Parameter{{Name: "user", Value: config.User}}
 	if config.Database != "" {
@@ -66,7 +67,8 @@ func (r *route) logInDriver(ctx context.Context, d *dialed, config *pgconn.Confi
 		in = bufio.NewReaderSize(d, 1024)
 		return authenticate(d, in, startup, login(d))
 	})
-	if refused, ok := errors.AsType[*pgwire.ServerError](err); ok { // callers expect the driver's error type
+	// Replay the error to pgconn, because callers expect a *pgconn.PgError.
+	if refused, ok := errors.AsType[*pgwire.ServerError](err); ok {
 		return &driverConn{Conn: d.Conn, in: bytes.NewReader(refused.Raw)}, nil
 	}
 	if err != nil {
@@ -75,7 +77,7 @@ func (r *route) logInDriver(ctx context.Context, d *dialed, config *pgconn.Confi
 	return &driverConn{Conn: conn.Conn, in: io.MultiReader(bytes.NewReader(pgwire.AppendAuthentication(nil, pgwire.AuthOK, nil)), in)}, nil
 }
 
-// authenticate sends a startup packet and reads up to AuthenticationOk.
+// authenticate sends a startup packet and runs the authentication exchange until AuthenticationOk.
 func authenticate(out io.Writer, in io.Reader, startup []byte, login *auth.Login) error {
 	var buf []byte
 	for send, done := startup, false; !done; {

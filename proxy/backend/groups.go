@@ -8,20 +8,20 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// groupsSQL returns the roles that a role is a member of, itself included. A superuser is a member only where it was
-// made one (PostgreSQL, is_member_of_role_nosuper). search_path is pg_catalog.
+// groupsSQL selects a role and all roles of which it is a member. A superuser counts as a member only through
+// explicit grants, as in PostgreSQL's is_member_of_role_nosuper. It requires search_path = pg_catalog.
 const groupsSQL = `WITH RECURSIVE g (oid) AS (SELECT oid FROM pg_roles WHERE rolname = $1::text::name` +
 	` UNION SELECT m.roleid FROM pg_auth_members AS m JOIN g ON m.member = g.oid)` +
 	` SELECT r.rolname::text FROM g JOIN pg_roles AS r USING (oid)`
 
-// groupQueries asks which groups roles are members of. It remembers the answers for when no server can be asked.
+// groupQueries caches role memberships, for use while no server is reachable.
 type groupQueries struct {
 	mu   sync.Mutex
-	last map[string][]string // by role; maxAccounts at most
+	last map[string][]string // memberships by role name; at most maxAccounts entries
 }
 
-// Groups returns the names of all roles that a role is a member of, directly or not, and its own. While no server
-// can be asked that is what was true last.
+// Groups returns user and the names of all roles of which it is a direct or indirect member. If no server
+// responds, it returns the last known result.
 func (c *Connector) Groups(ctx context.Context, user string) ([]string, error) {
 	var groups []string
 	err := c.monitor.onAny(ctx, func(ctx context.Context, conn *MonitorConn) error {

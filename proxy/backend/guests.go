@@ -14,27 +14,28 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// guest is a client as which the catalog of a database is read where the monitor role may not
-// connect (REVOKE CONNECT ... FROM PUBLIC): any role can read it. It is immutable but for refused.
+// fallbackLogin holds a client's credentials for reading the catalog of a database to which the monitor role
+// may not connect, for example after REVOKE CONNECT ... FROM PUBLIC. Any role can read the catalog. Only the
+// field refused is mutable.
 type guest struct {
 	who     *Identity
-	refused atomic.Pointer[time.Time] // when the monitor was last refused; nil: never
+	refused atomic.Pointer[time.Time] // when the monitor was last refused, or nil if it never was
 }
 
-// monitorRetry is how long a monitor that was refused does not try again to read that catalog:
-// each try is a line in the server's log.
+// monitorRetry is how long to wait before trying the monitor role again on a database that refused it. Each
+// failed attempt writes a line to the server log.
 const monitorRetry = time.Minute
 
-// OfferGuest notes a client of a database as one by whom its catalog can be read where the monitor may
-// not connect, unless there is one.
+// OfferGuest registers a client's credentials as the fallback for reading the catalog of a database if the
+// monitor role may not connect. It does nothing if the database already has a fallback.
 func (c *Connector) OfferGuest(user, database string, cred *auth.Credential) {
 	if _, ok := c.monitor.guests.Load(database); !ok {
 		c.monitor.guests.Store(database, &guest{who: &Identity{User: user, Database: database, Credential: cred}})
 	}
 }
 
-// connectToRead opens a connection to read a database's catalog: the monitor's, or where the
-// server refuses that, one of a client of the database.
+// connectToRead opens a connection for reading the catalog of a database. It logs in as the monitor role or,
+// if the server refuses that role, with the credentials of a client of the database.
 func (m *monitor) connectToRead(ctx context.Context, b cluster.Backend, t Term, database string) (*MonitorConn, error) {
 	found, _ := m.guests.Load(database)
 	g, _ := found.(*guest)
@@ -49,7 +50,7 @@ func (m *monitor) connectToRead(ctx context.Context, b cluster.Backend, t Term, 
 	}
 	conn, err := m.connectAs(ctx, g.who, b, t, database, CatalogTimeout)
 	if err != nil {
-		m.guests.CompareAndDelete(database, g) // its password may have changed: the next client is asked
+		m.guests.CompareAndDelete(database, g) // the password may have changed, so let the next client replace it
 		return nil, errors.Join(refused, fmt.Errorf("connect as a client: %w", err))
 	}
 	return conn, nil
@@ -60,14 +61,14 @@ func (g *guest) asksMonitor() bool {
 	return refused == nil || time.Since(*refused) > monitorRetry
 }
 
-// RefusesRole reports that a server does not let a role connect to a database: it lacks the right,
-// or pg_hba.conf or its password says so.
+// RefusesRole reports whether err means that a role may not connect to a database, because of a missing
+// privilege, pg_hba.conf or a wrong password.
 func RefusesRole(err error) bool {
 	refused, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && (refused.Code == pgerrcode.InsufficientPrivilege || refused.Code == pgerrcode.InvalidAuthorizationSpecification || refused.Code == pgerrcode.InvalidPassword)
 }
 
-// NoDatabase reports that a server has no database of that name.
+// NoDatabase reports whether err means that the database does not exist.
 func NoDatabase(err error) bool {
 	refused, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && refused.Code == pgerrcode.InvalidCatalogName

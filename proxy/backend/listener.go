@@ -11,9 +11,10 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// OpenListener opens a connection on which somebody can LISTEN in a database, to the primary of that term: the
-// monitor's, or where the server refuses that, one of a client of the database. oid is the database's, 0 if it is not
-// known: by now it may have another name. The caller ends the connection.
+// OpenListener opens a connection for LISTEN to a database on the primary of term t. It logs in as the
+// monitor role or, if the server refuses that role, as a client of the database. oid is the OID of the
+// database, or 0 if unknown. It is used to find the database if it has been renamed. The caller must close
+// the connection.
 func (c *Connector) OpenListener(ctx context.Context, b cluster.Backend, t Term, database string, oid uint32) (*MonitorConn, error) {
 	conn, err := c.monitor.connectTo(ctx, b, t, database, oid)
 	if oid == 0 || !NoDatabase(err) {
@@ -29,7 +30,8 @@ func (c *Connector) OpenListener(ctx context.Context, b cluster.Backend, t Term,
 	return c.monitor.connectTo(ctx, b, t, now.Database, oid)
 }
 
-// connectTo calls connectToRead. If the database of that name is another one than oid, there is none.
+// connectTo is like connectToRead, but reports that the database does not exist if oid is nonzero and the
+// named database has a different OID.
 func (m *monitor) connectTo(ctx context.Context, b cluster.Backend, t Term, database string, oid uint32) (*MonitorConn, error) {
 	conn, err := m.connectToRead(ctx, b, t, database)
 	if err != nil || oid == 0 {

@@ -17,52 +17,53 @@ import (
 )
 
 const (
-	// loginTimeout bounds connecting to a backend and logging in.
+	// loginTimeout limits the time for connecting to a server and logging in.
 	loginTimeout = 15 * time.Second
-	// maxLoginMessage and maxLoginNotices bound what a server may send outside a
-	// session, in bytes: one message, and all notices of a login.
+	// maxLoginMessage limits the size of a single server message during a login, and maxLoginNotices the
+	// total size of the notices that are kept. Both are in bytes.
 	maxLoginMessage = 1 << 20
 	maxLoginNotices = 64 << 10
 )
 
-// Identity is as whom a client is logged in on a server, and how its session there begins.
+// Identity holds the user, database, credentials and startup parameters with which a client is logged in on a
+// server.
 type Identity struct {
 	User, Database string // Database is "" for physical replication
 	Params         []pgwire.Parameter
 	Replication    pgwire.Replication
 	Credential     *auth.Credential
-	// Account is who the role and the database were when the client came. They may have other
-	// names now.
+	// Account identifies the role and database as they were when the client connected. They may have been
+	// renamed since.
 	Account auth.Account
 }
 
-// Conn is a connection that is logged in on a server, which waits for a query.
+// Conn is an authenticated connection to a server that is ready for a query.
 type Conn struct {
-	net.Conn          // plain or *tls.Conn; nothing is buffered beside it
-	Raw      net.Conn // the TCP or Unix connection itself
+	net.Conn          // a plain connection or a *tls.Conn; no data is buffered outside of it
+	Raw      net.Conn // underlying TCP or Unix connection
 
 	PID      uint32
-	Secret   []byte // the server's own cancel key
+	Secret   []byte // cancel key issued by the server
 	Protocol uint32
-	Params   []pgwire.Parameter // reported at the login, in order of arrival
-	Notices  []byte             // whole NoticeResponses of the login
-	Later    []pgwire.Parameter // reported behind the login
+	Params   []pgwire.Parameter // parameters that the server reported at login, in order
+	Notices  []byte             // complete NoticeResponse messages received during the login
+	Later    []pgwire.Parameter // parameters that the server reported during the queries that follow the login
 
-	Started  uint64 // when the server was started, in microseconds since 1970; 0: not known
+	Started  uint64 // server start time in microseconds since 1970, or 0 if unknown
 	Account  auth.Account
-	Defaults auth.SettingDefaults // of the settings that Account has
+	Defaults auth.SettingDefaults // server defaults of the settings that Account overrides
 }
 
-// terminate closes the connection.
+// terminate sends a Terminate message and closes the connection.
 func (c *Conn) terminate() { pgwire.CloseSession(c, time.Now().Add(time.Second)) }
 
-// logInOnce connects to a backend and logs a client in there by these names. The error is a
-// *pgwire.ServerError when the server refused.
+// logInOnce connects to b and logs a client in with the names in as and the credential cred. If the server
+// refuses, the error is a *pgwire.ServerError.
 func (c *Connector) logInOnce(ctx context.Context, b cluster.Backend, t Term, who *Identity, as auth.AccountName, cred *auth.Credential) (*Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
 	var before *auth.Access
-	if t != nil { // a standby may be behind
+	if t != nil { // the cache comes from the primary, and a standby may lag behind it
 		before = c.accounts.known(as)
 	}
 	way := c.route(b.Address, t)
@@ -89,8 +90,8 @@ func (c *Connector) logInOnce(ctx context.Context, b cluster.Backend, t Term, wh
 	return conn, nil
 }
 
-// credential returns what a client is logged in with on that server: what the authentication gave, else
-// an entry of the password file.
+// credential returns the credential for logging a client in on the server at address. It uses the one from
+// the client's authentication, with an entry of the password file as the fallback.
 func (c *Connector) credential(address string, who *Identity, cred *auth.Credential) *auth.Credential {
 	to, err := pgaddr.Parse(address)
 	if err != nil {
@@ -103,7 +104,7 @@ func (c *Connector) credential(address string, who *Identity, cred *auth.Credent
 	return cred.WithPassfile(c.rules.Load().passfile, to.Host, to.Port, database, who.User)
 }
 
-// startup sends the startup message and reads up to the first ReadyForQuery.
+// startup sends the startup message and reads until the first ReadyForQuery.
 func (c *Conn) startup(params []pgwire.Parameter, login *auth.Login) error {
 	if _, err := c.Write(pgwire.AppendStartup(nil, c.Protocol, params)); err != nil {
 		return fmt.Errorf("send startup: %w", err)
@@ -152,7 +153,7 @@ func (c *Conn) startup(params []pgwire.Parameter, login *auth.Login) error {
 	}
 }
 
-// refusal returns the error for the body of an ErrorResponse to a login.
+// refusal converts the body of an ErrorResponse received during a login into an error.
 func refusal(body []byte) *pgwire.ServerError {
 	return &pgwire.ServerError{
 		Raw:     pgwire.AppendMessage(nil, pgwire.ErrorResponse, body),
@@ -161,9 +162,12 @@ func refusal(body []byte) *pgwire.ServerError {
 	}
 }
 
-// identify finds out which run of the server it is connected to, and as whom. What a server
-// does not want to say stays unknown. before is what the primary has told of the account before
-// the login, if it is to the primary: when that is still so, the login has found it, too.
+// identify sets conn.Started and conn.Account by querying the server. They remain zero if the server rejects
+// the query.
+//
+// For a connection to the primary, before is the cached account from before the login, or nil. If a fresh
+// lookup returns the same account, the login must have seen it too, and the more expensive loginSQL is
+// skipped.
 func (c *Connector) identify(ctx context.Context, conn *Conn, as auth.AccountName, before *auth.Access) error {
 	if before != nil {
 		began := time.Now()
@@ -177,13 +181,14 @@ func (c *Connector) identify(ctx context.Context, conn *Conn, as auth.AccountNam
 		}
 	}
 	failed, err := conn.ask(loginSQL)
-	if err == nil && failed == pgerrcode.QueryCanceled { // the role has a statement_timeout
+	if err == nil && failed == pgerrcode.QueryCanceled { // the role's statement_timeout was too short for the query
 		_, err = conn.ask("SET LOCAL statement_timeout = 0; " + loginSQL)
 	}
 	return err
 }
 
-// ask sends a query whose row noteLogin takes. failed is the SQLSTATE of an error.
+// queryIdentity runs sql and passes its result row to noteLogin. If the server reports an error, failed is
+// its SQLSTATE.
 func (c *Conn) ask(sql string) (failed string, err error) {
 	if _, err := c.Write(pgwire.AppendQuery(nil, sql)); err != nil {
 		return "", fmt.Errorf("ask what the login has found: %w", err)
@@ -209,7 +214,7 @@ func (c *Conn) ask(sql string) (failed string, err error) {
 	}
 }
 
-// noteStartup takes what a server tells between AuthenticationOk and ReadyForQuery.
+// noteStartup handles a message that the server sends between AuthenticationOk and ReadyForQuery.
 func (c *Conn) noteStartup(typ byte, body []byte) error {
 	switch typ {
 	case pgwire.ParameterStatus:
@@ -230,8 +235,8 @@ func (c *Conn) noteStartup(typ byte, body []byte) error {
 	return fmt.Errorf("unexpected message %q during startup", typ)
 }
 
-// negotiate takes the version of a server that does not speak the newest one. It
-// must know all our options, for we send none.
+// negotiate handles NegotiateProtocolVersion from a server that does not support the newest protocol version.
+// The message must list no unrecognized options, because pgproxy sends none.
 func (c *Conn) negotiate(body []byte) error {
 	version, unknown, ok := pgwire.ReadNegotiateProtocolVersion(body)
 	if !ok || unknown != 0 || version>>16 != c.Protocol>>16 || version >= c.Protocol {
@@ -241,8 +246,8 @@ func (c *Conn) negotiate(body []byte) error {
 	return nil
 }
 
-// startupParams returns the startup parameters with user and database, in the order
-// of libpq.
+// startupParams returns the parameters of the startup message, including user and database, in the same order
+// as libpq.
 func startupParams(who *Identity, as auth.AccountName) []pgwire.Parameter {
 	params := []pgwire.Parameter{{Name: "user", Value: as.User}}
 	switch who.Replication {

@@ -7,10 +7,10 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// settingsSQL is the expression for auth.Account.Settings of a role and a database, whose OIDs are
-// given as SQL. Nothing in it depends on search_path, on the client's settings, or on an
-// encoding: the catalog is shared by databases of several. With the setting "role" goes the
-// OID of the role that it means, if it may be set.
+// settingsSQL returns an SQL expression that computes auth.Account.Settings. role and database are SQL
+// expressions for their OIDs. The result does not depend on search_path, on the client's settings, or on the
+// encoding, because databases with different encodings share pg_db_role_setting. For the setting "role", it
+// appends the OID of the target role if SET ROLE to it is permitted.
 func settingsSQL(role, database string) string {
 	return "(SELECT pg_catalog.encode(pg_catalog.replace(pg_catalog.array_agg(" +
 		"CASE WHEN pg_catalog.left(e.c, 5)" + equals + "'role=' THEN pg_catalog.concat(e.c, '=', (SELECT m.oid FROM pg_catalog.pg_roles AS m" +
@@ -23,26 +23,27 @@ func settingsSQL(role, database string) string {
 
 const equals = " OPERATOR(pg_catalog.=) "
 
-// startedSQL is when the server was started, in microseconds since 1970.
+// startedSQL selects the server's start time in microseconds since 1970.
 const startedSQL = "SELECT (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) OPERATOR(pg_catalog.*) 1000000)::pg_catalog.int8"
 
-// whoSQL is what a server is asked on a connection of a client behind its login: which run of the
-// server it is, which role and which database. It reads no table: a new server process has
-// nothing of the catalogs in its memory yet.
+// identitySQL selects the server's start time and the OIDs of the session's role and database. It runs on a
+// client's connection right after the login. It reads no table, because a new server process has empty
+// catalog caches.
 const whoSQL = startedSQL + ", a.usesysid, a.datid, NULL, NULL FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid()) AS a"
 
-// loginSQL asks for the settings, too. Behind a login it costs three times as much as whoSQL.
+// loginSQL is like identitySQL, but also selects the superuser flag and the settings of the role and
+// database. Right after a login it takes three times as long.
 var loginSQL = startedSQL + ", r.oid, d.oid, r.rolsuper, " + settingsSQL("r.oid", "d.oid") +
 	" FROM pg_catalog.pg_roles AS r, pg_catalog.pg_database AS d" +
 	" WHERE r.rolname" + equals + "SESSION_USER AND d.datname" + equals + "pg_catalog.current_database()"
 
-// noteLogin takes the row that answers whoSQL or loginSQL.
+// noteLogin parses the result row of identitySQL or loginSQL.
 func (c *Conn) noteLogin(row []byte) {
 	columns, _ := pgwire.ReadDataRow(row)
 	if len(columns) != 5 {
 		return
 	}
-	c.Started, _ = strconv.ParseUint(string(columns[0]), 10, 64) // of microseconds since 1970
+	c.Started, _ = strconv.ParseUint(string(columns[0]), 10, 64) // microseconds since 1970; 0 if malformed
 	c.Account = auth.Account{Role: parseOID(columns[1]), Database: parseOID(columns[2]), Super: string(columns[3]) == "t", Settings: string(columns[4])}
 }
 

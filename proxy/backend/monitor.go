@@ -23,46 +23,48 @@ import (
 )
 
 const (
-	// MaxAuthQueries bounds the auth queries that are under way, and so the monitor's connections for them.
+	// MaxAuthQueries limits the number of concurrent auth queries, and therefore the monitor connections that
+	// they use.
 	MaxAuthQueries = 4
-	// maxKept is for how long a connection is kept while other servers are asked.
+	// maxIdleTime is how long an idle monitor connection is kept while queries go to other servers.
 	maxKept = time.Minute
-	// authQueryTimeout bounds one auth query on the server.
+	// authQueryTimeout is the statement_timeout of an auth query.
 	authQueryTimeout = 5 * time.Second
 )
 
-// monitor asks servers as the monitor role, on connections that it keeps. It is safe for
+// monitor runs queries on the servers as the monitor role and keeps its connections for reuse. It is safe for
 // concurrent use.
 type monitor struct {
 	to       *Connector
 	slots    chan struct{}
-	defaults func() (*pgx.ConnConfig, error) // read once: the files that libpq knows are looked for
-	guests   sync.Map                        // database -> *guest
-	refusal  atomic.Pointer[string]          // see MonitorRefusal
-	major    atomic.Int64                    // see ServerMajor
+	defaults func() (*pgx.ConnConfig, error) // computed once, because pgx.ParseConfig searches for libpq's files
+	guests   sync.Map                        // maps a database name to its *fallbackLogin
+	refusal  atomic.Pointer[string]          // server's message if the last monitor login was refused, or nil
+	major    atomic.Int64                    // major version of the server at the last login
 
 	mu struct {
 		sync.Mutex
-		kept []*MonitorConn // the one used last at the end
+		kept []*MonitorConn // idle connections, most recently used last
 	}
 }
 
-// MonitorConn is a connection that the monitor was logged in on, or a client in its place.
+// MonitorConn is a connection for pgproxy's own queries. It is logged in as the monitor role or, as a
+// fallback, as a client.
 type MonitorConn struct {
 	*pgx.Conn
 	to      *Connector
 	address string
-	term    Term // of the primary that it was made to; nil: of a standby
+	term    Term // term of the primary; nil for a connection to a standby
 	rules   *Rules
-	used    time.Time // when the monitor has kept it
+	used    time.Time // when the connection last became idle
 }
 
-// Current reports that the connection is open, of that term, and made by the rules in force.
+// Current reports whether the connection is open, belongs to term t, and was opened with the current rules.
 func (conn *MonitorConn) Current(t Term) bool {
 	return !conn.IsClosed() && conn.term == t && conn.rules == conn.to.rules.Load()
 }
 
-// Close closes the connection. It waits for a second at most.
+// Close closes the connection, waiting at most one second.
 func (conn *MonitorConn) Close() { closeAll(conn) }
 
 func newMonitor(to *Connector) *monitor {
@@ -72,7 +74,8 @@ func newMonitor(to *Connector) *monitor {
 	}
 }
 
-// onAny runs a query on the primary, or without one on a standby.
+// onAny runs query on the primary or, if there is none or it fails, on each usable standby in turn until one
+// succeeds.
 func (m *monitor) onAny(ctx context.Context, query func(context.Context, *MonitorConn) error) error {
 	select {
 	case m.slots <- struct{}{}:
@@ -90,18 +93,18 @@ func (m *monitor) onAny(ctx context.Context, query func(context.Context, *Monito
 	return err
 }
 
-// noServer is the error where no backend may be asked.
+// noServer returns the error to report if no server is usable.
 func noServer(s *cluster.State) error {
 	for _, p := range s.Problems {
 		if p.Kind == cluster.ProblemLoginRefused {
-			_, why, _ := strings.Cut(p.Detail, ": ") // behind the members
+			_, why, _ := strings.Cut(p.Detail, ": ") // strip the list of members from the start
 			return &auth.MonitorRefusedError{Why: why}
 		}
 	}
 	return auth.ErrNoServer
 }
 
-// usable returns the backends that may be asked, the primary first.
+// usable returns the backends that the monitor may query, with the primary first.
 func usable(s *cluster.State) []cluster.Backend {
 	var servers []cluster.Backend
 	if b := s.Backend(s.Primary); b != nil {
@@ -115,7 +118,8 @@ func usable(s *cluster.State) []cluster.Backend {
 	return servers
 }
 
-// askWithin is ask; where there is another server to ask, this one has Connector.Patience only.
+// runOnWithTimeout is like runOn. If another server remains to be tried, it gives this one only
+// Connector.Patience.
 func (m *monitor) askWithin(ctx context.Context, b cluster.Backend, query func(context.Context, *MonitorConn) error, another bool) error {
 	if another {
 		within, cancel := context.WithTimeout(ctx, m.to.Patience)
@@ -125,8 +129,8 @@ func (m *monitor) askWithin(ctx context.Context, b cluster.Backend, query func(c
 	return m.ask(ctx, b, query)
 }
 
-// ask runs the query on one server: on a kept connection, and when that turns out
-// to be broken on a new one.
+// runOn runs query on b. It uses an idle connection if there is one, and retries on a new connection if that
+// one is broken.
 func (m *monitor) ask(ctx context.Context, b cluster.Backend, query func(context.Context, *MonitorConn) error) error {
 	t, err := m.to.deps.Term(b)
 	if err != nil {
@@ -145,7 +149,7 @@ func (m *monitor) ask(ctx context.Context, b cluster.Backend, query func(context
 	return m.run(ctx, conn, query)
 }
 
-// run runs the query and keeps the connection unless it broke.
+// run runs query on conn and then keeps conn for reuse, unless it is broken.
 func (m *monitor) run(ctx context.Context, conn *MonitorConn, query func(context.Context, *MonitorConn) error) error {
 	err := query(ctx, conn)
 	if conn.IsClosed() {
@@ -158,9 +162,10 @@ func (m *monitor) run(ctx context.Context, conn *MonitorConn, query func(context
 	return err
 }
 
-// takeKept returns a kept connection to that server in that term, made by the rules in force. It closes those that are of
-// no use any more: the primary has changed, or a standby has become it (S1). Those to other servers stay, since
-// questions to several standbys take turns.
+// takeIdle removes and returns an idle connection to address that belongs to term t and uses the current
+// rules, or nil. It closes connections that have become stale, for example because the primary has changed
+// (rule S1 in docs/failover.md). Recently used connections to other servers are kept, since queries alternate
+// between standbys.
 func (m *monitor) takeKept(address string, t Term) *MonitorConn {
 	m.mu.Lock()
 	var found *MonitorConn
@@ -186,8 +191,8 @@ func (m *monitor) takeKept(address string, t Term) *MonitorConn {
 	return found
 }
 
-// Ask runs a query on a backend as the monitor and returns the rows, which have one column. The caller bounds the time,
-// and how many are under way.
+// Ask runs sql on b as the monitor role and returns the first column of each row. The caller must limit the
+// duration and the number of concurrent calls.
 func (c *Connector) Ask(ctx context.Context, b cluster.Backend, sql string) (rows []string, err error) {
 	err = c.monitor.ask(ctx, b, func(ctx context.Context, conn *MonitorConn) error {
 		results, err := conn.PgConn().Exec(ctx, sql).ReadAll()
@@ -203,8 +208,9 @@ func (c *Connector) Ask(ctx context.Context, b cluster.Backend, sql string) (row
 	return rows, err
 }
 
-// OpenMonitor logs the monitor in on a backend, as the primary of that term unless that is nil, for
-// questions that take so long at most; database "": the monitor's own. The caller ends the connection.
+// OpenMonitor opens a connection to b as the monitor role, with timeout as its statement_timeout. t is the
+// primary's term, or nil for a standby. If database is "", monitor.database is used. The caller must close
+// the connection.
 func (c *Connector) OpenMonitor(ctx context.Context, b cluster.Backend, t Term, database string, timeout time.Duration) (*MonitorConn, error) {
 	if database == "" {
 		database = c.rules.Load().monitor.Database
@@ -212,16 +218,16 @@ func (c *Connector) OpenMonitor(ctx context.Context, b cluster.Backend, t Term, 
 	return c.monitor.connect(ctx, b, t, database, timeout)
 }
 
-// MonitorUser is the monitor role.
+// MonitorUser returns the name of the monitor role.
 func (c *Connector) MonitorUser() string { return c.rules.Load().monitor.User }
 
-// connect logs the monitor in. The search_path is fixed, so that no object that
-// somebody made is taken for one of the query's.
+// connect logs in as the monitor role. It sets search_path to pg_catalog, so that no user-defined object can
+// shadow one that a query uses.
 func (m *monitor) connect(ctx context.Context, b cluster.Backend, t Term, database string, timeout time.Duration) (*MonitorConn, error) {
 	return m.connectAs(ctx, nil, b, t, database, timeout)
 }
 
-// connectAs does so with a client's role and credential. If who is nil, they are the monitor's.
+// connectAs is like connect, but uses the role and credential of the client who, unless who is nil.
 func (m *monitor) connectAs(ctx context.Context, who *Identity, b cluster.Backend, t Term, database string, timeout time.Duration) (*MonitorConn, error) {
 	rules := m.to.rules.Load()
 	config, err := m.config(b.Address, database, t)
@@ -236,8 +242,9 @@ func (m *monitor) connectAs(ctx context.Context, who *Identity, b cluster.Backen
 	}
 	config.ConnectTimeout = authQueryTimeout
 	config.RuntimeParams["search_path"] = "pg_catalog"
-	config.RuntimeParams["jit"] = "off" // it costs seconds where the planner guesses wrong
-	// A question with a parameter is planned once, and asked in one snapshot with its role's OID.
+	config.RuntimeParams["jit"] = "off" // JIT compilation takes seconds if the planner overestimates a query's cost
+	// Plan each parameterized query only once, and run the auth query in the same snapshot as the lookup of
+	// the role's OID.
 	config.RuntimeParams["plan_cache_mode"] = "force_generic_plan"
 	config.RuntimeParams["default_transaction_isolation"] = "repeatable read"
 	config.RuntimeParams["statement_timeout"] = strconv.FormatInt(timeout.Milliseconds(), 10)
@@ -277,13 +284,16 @@ func (m *monitor) noteVersion(version string) {
 	}
 }
 
-// ServerMajor returns the major version of the server that the monitor has last logged in on, or 0.
+// ServerMajor returns the major version of the server on which the monitor last logged in, or 0 if it has not
+// logged in yet.
 func (c *Connector) ServerMajor() int { return int(c.monitor.major.Load()) }
 
-// maxRooms bounds how often room is made for one login: others may be faster.
+// maxEvictions limits how many idle client connections are closed for one monitor login. More than one may be
+// needed, because another login can take the freed slot first.
 const maxRooms = 3
 
-// logIn connects to a server. Where that has no slot left, an idle connection of clients makes room.
+// logIn connects to a server. If the server has no free connection slot, logIn has an idle client connection
+// closed and tries again.
 func (m *monitor) logIn(ctx context.Context, backend string, config *pgx.ConnConfig) (*pgx.Conn, error) {
 	for rooms := 0; ; rooms++ {
 		conn, err := pgx.ConnectConfig(ctx, config)
@@ -295,9 +305,8 @@ func (m *monitor) logIn(ctx context.Context, backend string, config *pgx.ConnCon
 	}
 }
 
-// config is how the monitor connects to a server, as the primary of that term
-// unless it is nil: by the rules of backend_tls, and by nothing that stands in the
-// environment.
+// config returns the settings for a monitor connection to address. t is the primary's term, or nil. TLS
+// follows backend_tls and not libpq's environment variables.
 func (m *monitor) config(address, database string, t Term) (*pgx.ConnConfig, error) {
 	defaults, err := m.defaults()
 	if err != nil {
@@ -315,22 +324,25 @@ func (m *monitor) config(address, database string, t Term) (*pgx.ConnConfig, err
 	config.Host, config.Port = to.Host, uint16(n)
 	r := m.to.rules.Load()
 	config.User, config.Database = r.monitor.User, database
-	config.Password, config.RequireAuth, config.ChannelBinding = "", "", "disable" // see driverConn
+	// pgconn does not authenticate; see driverConn
+	config.Password, config.RequireAuth, config.ChannelBinding = "", "", "disable"
 	config.Fallbacks = nil
 	config.RuntimeParams = map[string]string{
-		"application_name":              "pgproxy",
-		"default_transaction_isolation": "read committed", // a standby refuses serializable, which an operator may have set for all
+		"application_name": "pgproxy",
+		// the configured default may be serializable, which a standby rejects
+		"default_transaction_isolation": "read committed",
 	}
 	config.LookupFunc = func(context.Context, string) ([]string, error) { return []string{to.Host}, nil }
-	config.MinProtocolVersion, config.MaxProtocolVersion = "3.0", "3.0" // see logInDriver
+	// logInDriver sends a version 3.0 startup message
+	config.MinProtocolVersion, config.MaxProtocolVersion = "3.0", "3.0"
 	pgprobe.CleanFatalErrors(&config.Config)
 	m.to.route(address, t).drive(&config.Config, r.monitorLogin)
 	return config, nil
 }
 
-// ProbeConfig is how the monitor connects for health checks: DialFunc opens a connection on which
-// nothing has been said, and TLS comes afterwards by AfterNetConnect. pgconn would send cancel requests
-// without it. Who connects bounds the time that this takes.
+// ProbeConfig returns the settings with which health checks connect as the monitor role. DialFunc opens a
+// plain connection and sends nothing. AfterNetConnect negotiates TLS and authenticates, so a cancel request
+// from pgconn would not use TLS. The caller must apply a timeout.
 func (c *Connector) ProbeConfig(address string) (*pgconn.Config, error) {
 	r := c.rules.Load()
 	config, err := c.monitor.config(address, r.monitor.Database, nil)
@@ -342,7 +354,8 @@ func (c *Connector) ProbeConfig(address string) (*pgconn.Config, error) {
 	}
 	config.AfterNetConnect = func(ctx context.Context, config *pgconn.Config, raw net.Conn) (net.Conn, error) {
 		way := c.route(address, nil)
-		way.open = func(ctx context.Context) (net.Conn, error) { return config.DialFunc(ctx, "", "") } // the caller may have wrapped it
+		// the caller may have wrapped DialFunc
+		way.open = func(ctx context.Context) (net.Conn, error) { return config.DialFunc(ctx, "", "") }
 		d, err := way.secure(ctx, raw)
 		if err != nil {
 			return raw, err // pgconn needs a connection to close
@@ -352,7 +365,7 @@ func (c *Connector) ProbeConfig(address string) (*pgconn.Config, error) {
 	return &config.Config, nil
 }
 
-// closeKept closes the kept connections.
+// closeIdle closes all idle connections.
 func (m *monitor) closeKept() {
 	m.mu.Lock()
 	old := m.mu.kept
@@ -361,8 +374,7 @@ func (m *monitor) closeKept() {
 	closeAll(old...)
 }
 
-// close waits for the queries under way, lets no other one begin, and closes the
-// kept connections.
+// close waits for the running calls of onAny, blocks further ones, and closes the idle connections.
 func (m *monitor) close() {
 	for range MaxAuthQueries {
 		m.slots <- struct{}{}
@@ -370,7 +382,7 @@ func (m *monitor) close() {
 	m.closeKept()
 }
 
-// closeAll closes connections within a second.
+// closeAll closes the connections, waiting at most one second in total.
 func closeAll(conns ...*MonitorConn) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()

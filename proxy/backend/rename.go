@@ -13,13 +13,14 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// ErrOtherAccount tells that the role or the database of that name is another one on a server than the
-// client's. Waiting may help: the server may be behind.
+// ErrOtherAccount means that, on some server, the name of the client's role or database refers to a different
+// object. A retry may succeed, because the server may be lagging.
 var ErrOtherAccount = errors.New("has another role or database of that name")
 
-// LogIn logs a client in on a backend, as the primary of that term unless that is nil: as the role and
-// on the database that it had at first, and where those have got other names since, by these. The
-// error is a *pgwire.ServerError when the server refused, or a *pgwire.Error for the client.
+// LogIn opens a connection to b for a client. t is the primary's term, or nil for a standby. It logs in to
+// the role and database that the client originally connected to, using their new names if they have been
+// renamed. If the server refuses, the error is a *pgwire.ServerError. Other errors meant for the client are
+// of type *pgwire.Error.
 func (c *Connector) LogIn(ctx context.Context, b cluster.Backend, t Term, who *Identity) (*Conn, error) {
 	as := auth.AccountName{User: who.User, Database: who.Database}
 	conn, err := c.logInAs(ctx, b, t, who, as)
@@ -39,7 +40,7 @@ func (c *Connector) LogIn(ctx context.Context, b cluster.Backend, t Term, who *I
 		return nil, &pgwire.Error{Code: pgerrcode.InvalidCatalogName, Message: fmt.Sprintf("database %d does not exist", who.Account.Database)}
 	case now == as && err != nil:
 		return nil, err
-	case now == as: // it has changed again, or a standby is behind
+	case now == as: // the names have changed again, or b is a lagging standby
 		return nil, fmt.Errorf("backend %q %w", b.Name, ErrOtherAccount)
 	}
 	if conn, err = c.logInAs(ctx, b, t, who, now); err == nil && !conn.Account.Same(&who.Account) {
@@ -49,8 +50,8 @@ func (c *Connector) LogIn(ctx context.Context, b cluster.Backend, t Term, who *I
 	return conn, err
 }
 
-// astray reports that a login has led to another role or database than the one that was meant, or
-// may have failed because the names are others' now.
+// mayBeRenamed reports whether the result of a login suggests that the client's role or database was renamed.
+// Either the login reached a different role or database, or it failed with an error that a rename can cause.
 func (who *Identity) astray(conn *Conn, err error) bool {
 	if conn != nil {
 		return !conn.Account.Same(&who.Account)
@@ -61,8 +62,9 @@ func (who *Identity) astray(conn *Conn, err error) bool {
 	return pgwire.RefusesPassword(err)
 }
 
-// logInAs logs a client in by these names. A credential that the backend does not take any more is
-// reported: the password was changed. Then one that somebody else of the role has proved since may do.
+// logInAs logs a client in with the names in as. If the server rejects the client's credential, the password
+// has probably changed, so it also tries a credential that another client of the role has presented since. If
+// all are rejected, it calls Deps.PasswordRefused.
 func (c *Connector) logInAs(ctx context.Context, b cluster.Backend, t Term, who *Identity, as auth.AccountName) (conn *Conn, err error) {
 	for _, cred := range who.Credential.Candidates() {
 		conn, err = c.logInOnce(ctx, b, t, who, as, cred)
@@ -88,13 +90,14 @@ func (c *Connector) logInAs(ctx context.Context, b cluster.Backend, t Term, who 
 	}
 }
 
-// refusesKey reports that a server did not take what a client has authenticated with here.
+// refusesCredential reports whether err means that the server did not accept the credential with which the
+// client authenticated to pgproxy.
 func refusesKey(err error) bool {
 	return pgwire.RefusesPassword(err) || errors.Is(err, auth.ErrKeyMismatch) || errors.Is(err, auth.ErrOtherVerifier)
 }
 
-// names returns what the role and the database of an account are called now; "": they are gone. Only the
-// primary can say that: a standby may not have them yet.
+// currentNames returns the current names of the role and database in a. A name is "" if the object has been
+// dropped. Only the primary can confirm that, so an object that is missing on a standby causes an error.
 func (m *monitor) names(ctx context.Context, a *auth.Account) (now auth.AccountName, err error) {
 	err = m.onAny(ctx, func(ctx context.Context, conn *MonitorConn) error {
 		var role, database pgtype.Text

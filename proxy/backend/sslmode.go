@@ -12,8 +12,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// route is the way to one server. It decides whether a connection uses TLS, as libpq's sslmode does (PQconnectPoll):
-// the modes allow and prefer try again the other way, on a new connection. A Unix socket never uses TLS.
+// route opens connections to one server and decides whether they use TLS, following libpq's sslmode
+// (PQconnectPoll). After a failure, mode allow retries with TLS and mode prefer retries without it, on a new
+// connection. A Unix socket never uses TLS.
 type route struct {
 	to      *Connector
 	tls     *serverTLS
@@ -29,7 +30,7 @@ func (c *Connector) route(address string, t Term) *route {
 	}
 }
 
-// dial opens a connection in the way that the mode tries first.
+// dial opens a connection, with or without TLS according to the first choice of the mode.
 func (r *route) dial(ctx context.Context) (*dialed, error) {
 	raw, err := r.open(ctx)
 	if err != nil {
@@ -38,7 +39,7 @@ func (r *route) dial(ctx context.Context) (*dialed, error) {
 	return r.secure(ctx, raw)
 }
 
-// secure is dial for a connection that is already open. It takes over raw.
+// secure is like dial for a connection that is already open. It takes ownership of raw.
 func (r *route) secure(ctx context.Context, raw net.Conn) (*dialed, error) {
 	d, err := r.negotiate(ctx, raw, r.tls.mode != SSLDisable && r.tls.mode != SSLAllow)
 	if r.tls.mode != SSLPrefer || !errors.Is(err, errHandshake) || ctx.Err() != nil {
@@ -54,7 +55,7 @@ func (r *route) secure(ctx context.Context, raw net.Conn) (*dialed, error) {
 	return d, nil
 }
 
-// redial opens another connection, with TLS or without.
+// redial opens a new connection, using TLS if encrypt is true.
 func (r *route) redial(ctx context.Context, encrypt bool) (*dialed, error) {
 	raw, err := r.open(ctx)
 	if err != nil {
@@ -63,7 +64,7 @@ func (r *route) redial(ctx context.Context, encrypt bool) (*dialed, error) {
 	return r.negotiate(ctx, raw, encrypt)
 }
 
-// negotiate requests TLS on raw if encrypt is set. It closes raw after an error.
+// negotiate requests TLS on raw if encrypt is true. On error it closes raw.
 func (r *route) negotiate(ctx context.Context, raw net.Conn, encrypt bool) (d *dialed, err error) {
 	defer func() {
 		if err != nil {
@@ -82,15 +83,17 @@ func (r *route) negotiate(ctx context.Context, raw net.Conn, encrypt bool) (d *d
 	return r.tls.secure(ctx, raw, r.to.deps.BelowTLS, r.address, to.Host)
 }
 
-// logIn calls try, which logs in on a connection, and takes over d. If the server refuses the authentication and the mode
-// has a second way, logIn calls try again. It returns the connection that is logged in.
+// logIn calls try to authenticate on d, and takes ownership of d. If the server rejects the authentication
+// and the mode permits a second attempt, logIn reconnects with the opposite TLS choice and calls try again.
+// It returns the authenticated connection.
 func (r *route) logIn(ctx context.Context, d *dialed, try func(*dialed) error) (*dialed, error) {
 	first := attempt(ctx, d, try)
 	if first == nil {
 		return d, nil
 	}
-	encrypt := r.tls.mode == SSLAllow && !d.proven // without TLS, only a Unix socket is proven
-	// Unlike libpq, prefer does not repeat a wrong password without TLS.
+	// a verified connection without TLS is a Unix socket, which never uses TLS
+	encrypt := r.tls.mode == SSLAllow && !d.proven
+	// Unlike libpq, mode prefer does not resend a rejected password without TLS.
 	decrypt := r.tls.mode == SSLPrefer && d.encrypted && refusalCode(first) != pgerrcode.InvalidPassword
 	if !pgerrcode.IsInvalidAuthorizationSpecification(refusalCode(first)) || !encrypt && !decrypt {
 		return nil, first
@@ -105,14 +108,15 @@ func (r *route) logIn(ctx context.Context, d *dialed, try func(*dialed) error) (
 	switch err := attempt(ctx, d, try); {
 	case err == nil:
 		return d, nil
-	case refusalCode(err) == pgerrcode.InvalidAuthorizationSpecification: // pg_hba.conf has no second way, so the first error says more
+	case refusalCode(err) == pgerrcode.InvalidAuthorizationSpecification:
+		// pg_hba.conf rejects the second attempt too, so the first error is more informative
 		return nil, first
 	default:
 		return nil, err
 	}
 }
 
-// attempt calls try within ctx. It closes d after an error.
+// attempt calls try and interrupts it if ctx is done. On error it closes d.
 func attempt(ctx context.Context, d *dialed, try func(*dialed) error) error {
 	release := bound(ctx, d.raw)
 	err := try(d)
@@ -125,7 +129,7 @@ func attempt(ctx context.Context, d *dialed, try func(*dialed) error) error {
 	return err
 }
 
-// refusalCode returns the SQLSTATE with which a server has refused a login, or "" for another error.
+// refusalCode returns the SQLSTATE if err is a server's refusal of a login, and "" otherwise.
 func refusalCode(err error) string {
 	if refused, ok := errors.AsType[*pgwire.ServerError](err); ok {
 		return refused.Code

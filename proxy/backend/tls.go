@@ -10,22 +10,23 @@ import (
 	"github.com/pgproxy/pgproxy/internal/certfile"
 )
 
-// maxTickets bounds the servers whose session tickets are kept.
+// maxTickets limits the number of servers for which TLS session tickets are cached.
 const maxTickets = 100
 
-// serverTLS is TLS towards the backends. New files are taken for the next handshake.
+// serverTLS holds the TLS settings for connections to servers. Changed certificate files take effect at the
+// next handshake.
 type serverTLS struct {
 	mode    SSLMode
 	cfg     TLSConfig
 	current atomic.Pointer[trust]
-	warned  sync.Map // the addresses of which the log has said that TLS failed
+	warned  sync.Map // set of the addresses for which a TLS failure has been logged
 }
 
-// trust is what is shown to servers, what is demanded of them, and the sessions with them
-// that can be resumed. It is immutable but for those.
+// tlsFiles holds the loaded client certificate and CA certificates, and the resumable TLS sessions that were
+// established with them. Only the session cache is mutable.
 type trust struct {
 	certs    []tls.Certificate
-	roots    *x509.CertPool // nil: the chain is not looked at
+	roots    *x509.CertPool // nil if server certificates are not verified
 	sessions tls.ClientSessionCache
 	read     certfile.Stamps
 }
@@ -47,7 +48,7 @@ func newServerTLS(cfg TLSConfig) (*serverTLS, error) {
 	return s, err
 }
 
-// trust returns what the files hold, and reads them where they are not those of before.
+// loadFiles returns the contents of the certificate files, reading them again if they have changed.
 func (s *serverTLS) trust() (*trust, error) {
 	now, err := certfile.StampsOf(s.cfg.CertFile, s.cfg.KeyFile, s.cfg.CAFile)
 	if err != nil {
@@ -73,25 +74,25 @@ func (s *serverTLS) trust() (*trust, error) {
 	return t, nil
 }
 
-// sessionsOf are the sessions with one server. Without it all servers of a host would
-// have one, whatever their ports.
+// serverSessionCache is a TLS session cache keyed by server address. The default key is the host name, so
+// servers on different ports of one host would share an entry.
 type sessionsOf struct {
 	tls.ClientSessionCache
 	address string
 }
 
-// Get returns the last session with the server.
+// Get returns the cached TLS session for the server.
 func (s sessionsOf) Get(string) (*tls.ClientSessionState, bool) {
 	return s.ClientSessionCache.Get(s.address)
 }
 
-// Put keeps a session with the server.
+// Put caches a TLS session for the server.
 func (s sessionsOf) Put(_ string, state *tls.ClientSessionState) {
 	s.ClientSessionCache.Put(s.address, state)
 }
 
-// config returns what a handshake with that host demands, where the server is known by
-// address. As in libpq, every mode checks the chain if there is a CA file.
+// config returns the TLS configuration for a handshake with the server at address, whose host name is host.
+// As in libpq, every mode verifies the certificate chain if a CA file is configured.
 func (s *serverTLS) config(address, host string) (*tls.Config, error) {
 	t, err := s.trust()
 	if err != nil {

@@ -11,7 +11,8 @@ import (
 	"strings"
 )
 
-// verifyServer checks the chain of a server's certificate and, unless host is empty, that it is for that host.
+// verifyServer verifies the server's certificate chain and, unless host is empty, that the certificate is
+// valid for host.
 func verifyServer(certs []*x509.Certificate, roots *x509.CertPool, host string) error {
 	if len(certs) == 0 {
 		return errors.New("the server has no certificate")
@@ -24,7 +25,7 @@ func verifyServer(certs []*x509.Certificate, roots *x509.CertPool, host string) 
 	if err == nil && host != "" {
 		err = verifyHost(certs[0], host)
 	}
-	if err != nil { // health checks recognize this type as the answer of a running server
+	if err != nil { // Health checks recognize this error type as a response from a running server.
 		return &tls.CertificateVerificationError{UnverifiedCertificates: certs, Err: err}
 	}
 	return nil
@@ -32,9 +33,9 @@ func verifyServer(certs []*x509.Certificate, roots *x509.CertPool, host string) 
 
 var commonNameOID = asn1.ObjectIdentifier{2, 5, 4, 3}
 
-// verifyHost follows libpq, which accepts more than package x509 (manual, "Client Verification of Server Certificates").
-// DNS names are compared with an IP address, too. The first common name counts if the certificate has no alternative
-// name of the host's kind.
+// verifyHost checks that cert is valid for host by the rules of libpq, which accepts more than package x509
+// (manual, "Client Verification of Server Certificates"). An IP address is also compared with the DNS names.
+// The first common name is used if the certificate has no subject alternative name of the same type as host.
 func verifyHost(cert *x509.Certificate, host string) error {
 	ip, names := net.ParseIP(host), slices.Clone(cert.DNSNames)
 	if ip != nil && len(cert.IPAddresses) == 0 || ip == nil && len(cert.DNSNames) == 0 {
@@ -54,9 +55,10 @@ func verifyHost(cert *x509.Certificate, host string) error {
 	return fmt.Errorf("the certificate is for %q, not for %q", names, host)
 }
 
-// matchesHost compares a name of a certificate with a host, ignoring case. A leading asterisk stands for one label.
+// matchesHost reports whether a name in a certificate matches host, ignoring case. A leading asterisk matches
+// one label.
 func matchesHost(name, host string) bool {
-	if !isASCII(name) { // Unicode folds some other letters to ASCII ones
+	if !isASCII(name) { // Unicode case folding would match some non-ASCII letters with ASCII ones
 		return name == host
 	}
 	if domain, wildcard := strings.CutPrefix(name, "*."); wildcard && domain != "" {

@@ -11,25 +11,27 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// beginProbeSQL begins the probe's transaction. It returns whether the server's configuration makes transactions read-only
-// by default, and whether the role may write a logical decoding message. A default that applies to the monitor role alone
-// says nothing about clients. The commit waits as a client's does, but at least for the local flush.
+// beginProbeSQL begins the transaction of a write probe. It selects whether the server's configuration makes
+// transactions read-only by default, and whether the role may emit a logical decoding message. A read-only
+// default for the monitor role alone is ignored, because it does not affect clients. The commit uses the
+// configured synchronous_commit, but waits at least for the local flush.
 const beginProbeSQL = `BEGIN READ WRITE; SET application_name = 'pgproxy write probe';
 SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = '2s';
 SELECT set_config('synchronous_commit', 'local', true) WHERE current_setting('synchronous_commit') = 'off';
 SELECT (SELECT setting::boolean AND source IN ('configuration file', 'command line', 'global') FROM pg_settings WHERE name = 'default_transaction_read_only'),
 	(SELECT bool_and(has_function_privilege(oid, 'EXECUTE')) FROM pg_proc WHERE proname = 'pg_logical_emit_message')`
 
-// The probe needs no table. A logical decoding message goes into the WAL, and subscribers ignore it. That alone would succeed
-// on a full disk, because WAL segments are allocated in advance, so the probe also has the server write a temporary file.
+// The write probe needs no table. It writes a logical decoding message to the WAL, which subscribers ignore.
+// That alone would succeed on a full disk, because WAL segments are allocated in advance, so the probe also
+// makes the server write a temporary file.
 const (
 	writeWALSQL  = "SELECT pg_logical_emit_message(true, 'pgproxy', '')"
 	writeFileSQL = "SET LOCAL work_mem = '64kB'; SET LOCAL temp_tablespaces = ''; SELECT count(*) FROM generate_series(1, 3000)"
 )
 
-// ProbeWrite logs in on the primary as the monitor role, makes a small write and commits it. It calls reached when it begins
-// the write and the commit. The connection is subject to the lease, like a client's. When ctx ends, the driver cancels
-// a commit that waits.
+// ProbeWrite logs in on the primary as the monitor role, makes a small write and commits it. It calls reached
+// before the write and before the commit. The connection requires the lease, like a client's. If ctx ends
+// while the commit is waiting, the driver cancels it.
 func (c *Connector) ProbeWrite(ctx context.Context, primary cluster.Backend, reached func(cluster.WriteStep, cluster.LSN)) error {
 	t, err := c.deps.Term(primary)
 	if err != nil {
@@ -53,7 +55,8 @@ func (c *Connector) ProbeWrite(ctx context.Context, primary cluster.Backend, rea
 	return err
 }
 
-// writeSomething begins a transaction and writes in it. It returns the position of its WAL record, or 0 if it may not write one.
+// probeWrite begins a transaction and writes in it. It returns the LSN of its WAL record, or 0 if the role
+// may not emit one.
 func writeSomething(ctx context.Context, conn *pgconn.PgConn) (lsn cluster.LSN, err error) {
 	row, err := lastRow(ctx, conn, beginProbeSQL)
 	if err != nil {
@@ -71,13 +74,14 @@ func writeSomething(ctx context.Context, conn *pgconn.PgConn) (lsn cluster.LSN, 
 		}
 	}
 	_, err = lastRow(ctx, conn, "SAVEPOINT file; "+writeFileSQL)
-	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == pgerrcode.ConfigurationLimitExceeded { // temp_file_limit
+	// exceeding temp_file_limit does not mean that writes fail
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == pgerrcode.ConfigurationLimitExceeded {
 		_, err = conn.Exec(ctx, "ROLLBACK TO file").ReadAll()
 	}
 	return lsn, err
 }
 
-// lastRow runs statements and returns the only row of the last one.
+// lastRow runs the statements in sql and returns the single row of the last one.
 func lastRow(ctx context.Context, conn *pgconn.PgConn, sql string) ([][]byte, error) {
 	results, err := conn.Exec(ctx, sql).ReadAll()
 	if err != nil {
@@ -95,7 +99,7 @@ func refusesRole(err error) bool {
 	return ok && (pgerrcode.IsInvalidAuthorizationSpecification(e.Code) || e.Routine == "InitializeSessionUserId" || e.Routine == "CheckMyDatabase")
 }
 
-// looksUpRoles reports whether the auth query can still run, on a connection that was opened earlier or on a standby.
+// canLookUpRoles reports whether the auth query can still run, on an existing connection or on a standby.
 func (c *Connector) looksUpRoles(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()

@@ -8,9 +8,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Abandon closes a connection to a server, and takes back what that has not acknowledged. Behind a cut link the
-// kernel would go on sending it for minutes: a write would run long after its client was told that nobody knows, has
-// looked, and has written it again.
+// Abandon closes a connection to a server and discards any data that the server has not acknowledged. During
+// a network partition the kernel would otherwise keep retransmitting it for minutes. A write could then run
+// long after its client was told that the outcome is unknown, checked the data and repeated the write.
 func Abandon(c io.Closer) error {
 	if conn, ok := c.(net.Conn); ok && takeBack(conn) {
 		return drop(conn)
@@ -18,8 +18,8 @@ func Abandon(c io.Closer) error {
 	return c.Close()
 }
 
-// takeBack has the close of a socket drop what was not acknowledged, and reports that there is something. Else the
-// server sees an ordinary end, which it does not log.
+// discardUnacked reports whether c has unacknowledged data, and if so sets SO_LINGER so that closing c
+// discards it. Other sockets are left to close normally, because the server would log a reset.
 func takeBack(c net.Conn) (dropped bool) {
 	sc, ok := c.(syscall.Conn)
 	if !ok {
@@ -29,7 +29,7 @@ func takeBack(c net.Conn) (dropped bool) {
 	if err != nil {
 		return false
 	}
-	_ = raw.Control(func(fd uintptr) { // fails on a closed one only
+	_ = raw.Control(func(fd uintptr) { // Control fails only if the socket is closed
 		left, err := unix.IoctlGetInt(int(fd), unix.TIOCOUTQ)
 		dropped = err == nil && left > 0 &&
 			unix.SetsockoptLinger(int(fd), unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1}) == nil
@@ -37,10 +37,13 @@ func takeBack(c net.Conn) (dropped bool) {
 	return dropped
 }
 
-// drop closes a connection from which takeBack has taken something. Such a close sends one reset, which a cut link
-// loses, and the server would keep the session with its locks until its own keepalive, for two hours. So it connects
-// from the same port for as long as the kernel tries, two minutes. A server that still has the old connection answers
-// for that one, and gets another reset (RFC 9293, 3.5.1, "Half-Open Connections").
+// closeWithReset closes a connection for which discardUnacked returned true. Closing sends a single TCP
+// reset, which is lost during a network partition. The server would then keep the session and its locks until
+// its own keepalive expires, after two hours.
+//
+// To prevent this, closeWithReset dials the server from the same local port in the background, which the
+// kernel retries for two minutes. A server that still has the old connection responds on behalf of that
+// connection and receives another reset (RFC 9293, 3.5.1, "Half-Open Connections").
 func drop(c net.Conn) error {
 	local, remote := c.LocalAddr(), c.RemoteAddr()
 	err := c.Close()
@@ -55,10 +58,10 @@ func drop(c net.Conn) error {
 	return err
 }
 
-// KeepPort is net.Dialer.Control for connections to servers: Abandon may have to use their port again, which a
-// connection to another server may share.
+// KeepPort is the net.Dialer.Control function for connections to servers. It sets SO_REUSEADDR, because
+// Abandon may need to bind the same local port again while a connection to another server is using it.
 func KeepPort(_, _ string, c syscall.RawConn) error {
 	return c.Control(func(fd uintptr) {
-		_ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEADDR, 1) // fails on a closed one only
+		_ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEADDR, 1) // fails only if the socket is closed
 	})
 }

@@ -14,26 +14,26 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// AcquirePrimary is Acquire on whichever server is the primary. All who wait for one wait in
-// one queue, which outlives each primary: they are served in the order in which they began to
-// wait. An error is a *pgwire.Error, a *pgwire.ServerError to be forwarded, or ctx's;
-// one for which waiting may help is not returned within hold.timeout.
+// AcquirePrimary is like Acquire, but connects to the current primary and waits for one if there is none.
+// Callers are served in order of arrival, even across a failover. The error is a *pgwire.Error, a
+// *pgwire.ServerError to forward to the client, or the error of ctx. Temporary errors are retried until
+// hold.timeout expires.
 func (p *Pool) AcquirePrimary(ctx context.Context, r *Request) (*LeasedConn, error) {
 	w := p.waiterFor(cluster.Backend{}, r)
 	w.primary = true
 	return w.Wait(ctx)
 }
 
-// AcquirePrimaryFirst is AcquirePrimary for a client whose session has not begun: a pause by an operator
-// does not make it wait.
+// AcquirePrimaryFirst is like AcquirePrimary, but for a client that is still logging in. It does not wait
+// while an operator has paused the primary.
 func (p *Pool) AcquirePrimaryFirst(ctx context.Context, r *Request) (*LeasedConn, error) {
 	w := p.waiterFor(cluster.Backend{}, r)
 	w.primary, w.starting = true, true
 	return w.Wait(ctx)
 }
 
-// blockedBy reports that a waiter may get no connection to the primary while that much is kept from it. A
-// login only finds out who somebody is.
+// blockedBy reports whether h prevents w from getting a connection to the primary. A block on statements does
+// not apply to a client that is still logging in, because a login only establishes the client's identity.
 func (w *Waiter) blockedBy(h cluster.PrimaryBlock) bool {
 	switch h {
 	case cluster.BlockNothing:
@@ -45,8 +45,8 @@ func (w *Waiter) blockedBy(h cluster.PrimaryBlock) bool {
 	return true
 }
 
-// lacksPrimary reports that a waiter waits for a primary, not for a connection: there is none, or none that can be
-// reached.
+// waitsForPrimary reports whether w is waiting because there is no reachable primary, as opposed to waiting
+// for a free connection.
 func (w *Waiter) lacksPrimary() bool {
 	switch w.state {
 	case awaitsPrimary:
@@ -58,14 +58,15 @@ func (w *Waiter) lacksPrimary() bool {
 	return false
 }
 
-// noteNoPrimary notes that there was no primary for a waiter, or none that could be reached.
+// noteNoPrimary records the first time at which w found no reachable primary.
 func (w *Waiter) noteNoPrimary(now time.Time) {
 	if w.noPrimarySince.IsZero() {
 		w.noPrimarySince = now
 	}
 }
 
-// boundLogin bounds the login of one who waits for a primary.
+// withHoldTimeout limits a login on the primary to the time that remains of w's hold.timeout. It returns ctx
+// unchanged if w is waiting for a specific backend.
 func (p *Pool) boundLogin(ctx context.Context, w *Waiter) (context.Context, context.CancelFunc) {
 	if !w.primary {
 		return ctx, func() {}
@@ -79,12 +80,12 @@ func (p *Pool) boundLogin(ctx context.Context, w *Waiter) (context.Context, cont
 	return context.WithTimeout(ctx, limit)
 }
 
-// primary returns the pool of the primary if that may be used, by those whom the state does not block.
-// reconcile has just been called.
+// primaryPool returns the backend pool of the primary, or an error if the primary cannot be used. It does not
+// check PrimaryBlock. The caller must have just called reconcile.
 func (p *Pool) primary() (*backendPool, error) {
 	state := p.mu.state
 	if state == nil {
-		return nil, errNoPrimary // shut down before the first use
+		return nil, errNoPrimary // the pool was shut down before its first use
 	}
 	b := state.Backend(state.Primary)
 	if b == nil {
@@ -93,7 +94,8 @@ func (p *Pool) primary() (*backendPool, error) {
 	return p.enter(*b)
 }
 
-// joinPrimary puts a waiter into the queue of the primary's pool, or has it wait until there is a primary.
+// joinPrimary adds w to the queue of the primary's pool or, if no primary can be used, to the list of waiters
+// for a primary.
 func (p *Pool) joinPrimary(w *Waiter) ([]*BackendConn, error) {
 	bp, err := p.primary()
 	if err == nil && w.blockedBy(p.mu.state.PrimaryBlock()) {
@@ -112,13 +114,13 @@ func (p *Pool) joinPrimary(w *Waiter) ([]*BackendConn, error) {
 	return bp.dispatch(), nil
 }
 
-// awaitPrimary has a waiter wait until there is a primary.
+// awaitPrimary adds w to the list of waiters for a primary.
 func (p *Pool) awaitPrimary(w *Waiter) {
 	w.noteNoPrimary(time.Now())
 	w.state, w.pool, w.at = awaitsPrimary, nil, insert(p.awaitingList(w), w)
 }
 
-// awaitingList returns the list in which a waiter waits for a primary.
+// awaitingList returns the list in which w waits for a primary.
 func (p *Pool) awaitingList(w *Waiter) *list.List {
 	if w.starting {
 		return &p.mu.loginsAwaitingPrimary
@@ -126,7 +128,7 @@ func (p *Pool) awaitingList(w *Waiter) *list.List {
 	return &p.mu.awaitingPrimary
 }
 
-// firstUnblocked returns who came first of those who wait for a primary and whom the state does not block, or nil.
+// firstUnblocked returns the earliest waiter for a primary that the cluster state does not block, or nil.
 func (p *Pool) firstUnblocked() (first *Waiter) {
 	for _, waiters := range []*list.List{&p.mu.awaitingPrimary, &p.mu.loginsAwaitingPrimary} {
 		at := waiters.Front()
@@ -140,8 +142,8 @@ func (p *Pool) firstUnblocked() (first *Waiter) {
 	return first
 }
 
-// resume moves those who wait for a primary to the queue of its pool, which wakes nobody before
-// his turn.
+// requeueForPrimary moves the unblocked waiters for a primary to the queue of the primary's pool, if that can
+// be used. Each waiter is woken only when it is served.
 func (p *Pool) resume() []*BackendConn {
 	w := p.firstUnblocked()
 	if w == nil {
@@ -158,11 +160,12 @@ func (p *Pool) resume() []*BackendConn {
 	return bp.dispatch()
 }
 
-// suspend has those in the queue of the primary's pool wait until the state blocks it no more.
+// suspendPrimaryWaiters moves the waiters for the primary out of bp's queues. They wait until the cluster
+// state no longer blocks the primary.
 func (bp *backendPool) suspend() { bp.clearQueues(nil) }
 
-// clearQueues ends all waiting on a backend with an error; who waits for
-// whichever is the primary waits for the next one. With nil the others stay.
+// clearQueues moves the waiters that asked for the current primary back to the list of waiters for a primary.
+// It fails all other waiters on this backend with err, or leaves them queued if err is nil.
 func (bp *backendPool) clearQueues(err error) {
 	var again []*Waiter
 	bp.eachWaiter(func(w *Waiter) {
@@ -175,21 +178,21 @@ func (bp *backendPool) clearQueues(err error) {
 			w.deliver(grant{err: err})
 		}
 	})
-	// Sorted, each finds its place at the end: there may be thousands.
+	// There may be thousands of waiters. Sorting them first lets each insertion stop at the end of the list.
 	slices.SortFunc(again, func(a, b *Waiter) int { return cmp.Compare(a.seq, b.seq) })
 	for _, w := range again {
 		bp.parent.awaitPrimary(w)
 	}
 }
 
-// AwaitingPrimary counts those who wait for a primary, because there is none or none that takes logins.
+// AwaitingPrimary returns the number of requests that are waiting for a usable primary.
 func (p *Pool) AwaitingPrimary() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.countAwaitingPrimary()
 }
 
-// countAwaitingPrimary is AwaitingPrimary. The pool's lock is held.
+// countAwaitingPrimary implements AwaitingPrimary. The caller must hold p.mu.
 func (p *Pool) countAwaitingPrimary() int {
 	n := p.mu.awaitingPrimary.Len() + p.mu.loginsAwaitingPrimary.Len()
 	for _, bp := range p.mu.byName {
@@ -200,11 +203,12 @@ func (p *Pool) countAwaitingPrimary() int {
 	return n
 }
 
-// Refuse counts a statement that has waited for a primary for timeout, and returns the error for its client.
+// Refuse counts a statement whose wait for a primary has timed out, and returns the error to send to its
+// client.
 func (p *Pool) Refuse(timeout time.Duration) *pgwire.Error {
 	p.refused.Add(1)
 	return NoPrimary(p.deps.Cluster.State(), timeout)
 }
 
-// Refused counts the logins and statements that have failed for want of a primary.
+// Refused returns the number of logins and statements that have failed because no primary was available.
 func (p *Pool) Refused() uint64 { return p.refused.Load() }

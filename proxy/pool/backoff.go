@@ -2,18 +2,18 @@ package pool
 
 import "time"
 
-// RetryPrimary is for Settings.Retry. Tests have other values.
+// RetryPrimary is the value of Settings.Retry outside of tests.
 const RetryPrimary = 250 * time.Millisecond
 
-// backoff is a time in which the primary takes no logins though the State names it:
-// nobody answers, or it is starting or stopping. One login at a time finds out.
+// backoff paces the logins on a primary that does not accept them because it is unreachable, starting or
+// stopping. While the backoff is active, only one login is started per retry interval.
 type backoff struct {
 	on    bool
-	ended time.Time // of the last one
-	next  time.Time // when the next login may be tried
+	ended time.Time // when the last backoff ended
+	next  time.Time // earliest time for the next login attempt
 }
 
-// probe reports that a login may be tried now, which is then under way.
+// allowAttempt reports whether a login may be attempted now. If so, it delays the next attempt by every.
 func (b *backoff) probe(every time.Duration) bool {
 	now := time.Now()
 	if now.Before(b.next) {
@@ -23,7 +23,7 @@ func (b *backoff) probe(every time.Duration) bool {
 	return true
 }
 
-// backOff begins or prolongs a backoff: a login on the primary has failed.
+// backOff starts or extends the backoff after a failed login on the primary.
 func (bp *backendPool) backOff() {
 	now := time.Now()
 	if !bp.backoff.on {
@@ -34,14 +34,15 @@ func (bp *backendPool) backOff() {
 	bp.parent.wake.Set()
 }
 
-// recover ends a backoff: a login has succeeded.
+// endBackoff ends the backoff after a successful login.
 func (bp *backendPool) recover() {
 	if bp.backoff.on {
 		bp.backoff = backoff{ended: time.Now()}
 	}
 }
 
-// retryNow has a login tried at once where there is a backoff: something has changed.
+// retryNow allows an immediate login attempt on every backend that is in backoff. It is called when the
+// cluster state or the lease changes.
 func (p *Pool) retryNow() (out []*BackendConn) {
 	for _, bp := range p.mu.byName {
 		if bp.backoff.on {
@@ -52,7 +53,7 @@ func (p *Pool) retryNow() (out []*BackendConn) {
 	return out
 }
 
-// retryDue does the same where it is time, also where the server gives no further connection.
+// retryDue starts the login attempts that are due, after a backoff or after a server has refused a login.
 func (p *Pool) retryDue() (out []*BackendConn) {
 	now := time.Now()
 	for _, bp := range p.mu.byName {

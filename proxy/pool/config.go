@@ -2,43 +2,44 @@ package pool
 
 import "time"
 
-// Mode says for how long a session keeps its server connections.
+// Mode determines how long a session keeps its server connections.
 type Mode string
 
 // The values of pool.mode.
 const (
 	Session     Mode = "session"
-	Transaction Mode = "transaction" // until the end of the transaction
+	Transaction Mode = "transaction" // a session releases its connection at the end of each transaction
 )
 
-// Config is the section `pool`.
+// Config is the `pool` section of the configuration.
 type Config struct {
 	Mode Mode `yaml:"mode"`
-	// Size is, per backend, database and user, in transaction mode how many server
-	// connections there may be, in session mode how many idle ones are kept.
+	// Size applies to each combination of backend, database and user. In transaction mode it limits the
+	// number of server connections. In session mode it limits the number of idle ones.
 	Size     int           `yaml:"size"`
-	Min      int           `yaml:"min"`      // idle ones that are kept ready, of users and databases in use
-	Wait     time.Duration `yaml:"wait"`     // for a server connection; then 53300
-	Idle     time.Duration `yaml:"idle"`     // an idle server connection older than this is closed
-	Lifetime time.Duration `yaml:"lifetime"` // one that is older than this is closed when it comes back; 0: no bound
-	Connects int           `yaml:"connects"` // logins under way at once on one backend
-	// Statements is how many prepared statements a server connection keeps in
-	// transaction mode; the one that was not used for longest goes first.
+	Min      int           `yaml:"min"`      // idle connections to keep open for each active user and database
+	Wait     time.Duration `yaml:"wait"`     // maximum wait for a server connection before SQLSTATE 53300
+	Idle     time.Duration `yaml:"idle"`     // idle time after which a server connection is closed
+	Lifetime time.Duration `yaml:"lifetime"` // age after which a connection is no longer reused; 0 means no limit
+	Connects int           `yaml:"connects"` // maximum number of concurrent logins on one backend
+	// Statements limits the prepared statements that a server connection keeps in transaction mode. The least
+	// recently used one is evicted first.
 	Statements int `yaml:"statements"`
-	// AddHost has the servers see a client's address behind its application_name.
+	// AddHost appends the client's address to the application_name that the server sees.
 	AddHost bool `yaml:"application_name_add_host"`
 }
 
-// HoldConfig is the section `hold`.
+// HoldConfig is the `hold` section of the configuration.
 type HoldConfig struct {
-	Timeout time.Duration `yaml:"timeout"` // how long a statement waits for a primary; then 57P03
-	// Drain is how long a switchover waits for the statements and transactions that
-	// run on the old primary; then they are cut off.
-	Drain      time.Duration `yaml:"drain"`
-	MaxClients int           `yaml:"max_clients"` // with a statement that waits; the next one gets 57P03 at once
+	Timeout time.Duration `yaml:"timeout"` // maximum wait for a primary before SQLSTATE 57P03
+	// Drain is how long a switchover waits for running statements and transactions on the old primary before
+	// it aborts them.
+	Drain time.Duration `yaml:"drain"`
+	// maximum number of clients waiting for a primary; further ones get 57P03 immediately
+	MaxClients int `yaml:"max_clients"`
 }
 
-// Default returns the values that hold where the file is silent.
+// Default returns the default `pool` configuration.
 func Default() Config {
 	return Config{
 		Mode: Session, Size: 50, Wait: 10 * time.Second, Idle: 10 * time.Minute, Lifetime: time.Hour,
@@ -46,7 +47,7 @@ func Default() Config {
 	}
 }
 
-// DefaultHold returns the values that hold where the file is silent.
+// DefaultHold returns the default `hold` configuration.
 func DefaultHold() HoldConfig {
 	return HoldConfig{Timeout: 30 * time.Second, Drain: time.Second, MaxClients: 10000}
 }

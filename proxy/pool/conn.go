@@ -10,71 +10,72 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// BackendConn is a connection that is logged in on a backend. Between two uses the pool
-// owns it; a LeasedConn is the right to use it.
+// BackendConn is an authenticated connection to a server. The pool owns it while it is not checked out. A
+// caller uses it through a LeasedConn.
 type BackendConn struct {
-	// Deps.Connect sets these, and nobody changes them afterwards:
+	// Deps.Connect sets the following fields.
 
-	net.Conn                    // a Socket, unless nobody may get it a second time; nothing is buffered beside it
-	Raw      net.Conn           // the TCP or Unix connection itself, which ends Conn when it is closed
-	Owner    any                // for whoever uses the connection; the pool leaves it alone
-	Backend  string             // its name
-	Address  string             // of the backend
-	User     string             // as the client calls them
-	Database string             //
-	Key      Key                // of the requests that it suits
-	Basis    Key                // Key without the settings that the server keeps for role and database
-	Account  any                // who the client is to the server, as its login has found it; can be compared
-	PID      uint32             // of the server process
-	Secret   []byte             // the server's own cancel key
-	Params   []pgwire.Parameter // reported at login, in order of arrival
-	Notices  []byte             // whole NoticeResponses of the login
-	// Started stands for one run of the server between two restarts: its start time in
-	// microseconds since 1970; 0: not known.
+	net.Conn                    // must implement Socket if the connection is reusable; no data is buffered outside of it
+	Raw      net.Conn           // underlying TCP or Unix connection; closing it also ends Conn
+	Owner    any                // arbitrary data for the holder; the pool does not touch it
+	Backend  string             // name of the backend
+	Address  string             // network address of the backend
+	User     string             // user name as given by the client
+	Database string             // database name as given by the client
+	Key      Key                // key of the requests that this connection matches
+	Basis    Key                // Key without the server-side settings of the role and database
+	Account  any                // comparable identity of the role and database at the time of the login
+	PID      uint32             // process ID of the server process
+	Secret   []byte             // cancel key issued by the server
+	Params   []pgwire.Parameter // parameters that the server reported at login, in order
+	Notices  []byte             // complete NoticeResponse messages received during the login
+	// Started is the server's start time in microseconds since 1970, or 0 if unknown. It changes with every
+	// restart.
 	Started uint64
 
-	// The pool sets these when the connection is new:
+	// The pool sets the following fields when the connection is opened.
 
-	ID      uint64       // unique in the process
-	Term    *PrimaryTerm // of the primary that it is to; nil: to a standby
+	ID      uint64       // unique within this process
+	Term    *PrimaryTerm // term of the primary; nil for a connection to a standby
 	Created time.Time
-	gen     uint64  // of the backend's pool when it was opened
-	jitter  float64 // by what part of it pool.lifetime is shorter for this one
-	sock    Socket  // Conn again; nil: it is for one holder
+	gen     uint64  // generation of the backend pool when the connection was opened
+	jitter  float64 // random fraction by which pool.lifetime is shortened for this connection
+	sock    Socket  // Conn as a Socket; nil if the connection is not reusable
 
-	// Its holder sets these:
+	// The holder maintains the following fields.
 
-	// State is what is known of what its holders have left in it, and the next one may meet.
+	// State describes the session state that earlier holders have left in the connection.
 	State *session.ConnState
-	// changed are the reported settings that differ from Params.
+	// changedParams holds the reported settings whose values differ from Params.
 	changed map[string]string
 
-	// Guarded by Pool.mu, but Uses does not change while the connection is lent:
+	// The following fields are guarded by Pool.mu. The holder may read Uses, which does not change while the
+	// connection is checked out.
 
-	Uses      uint64 // loans so far
+	Uses      uint64 // number of times the connection has been checked out
 	userPool  *userPool
 	use       connUse
-	loan      *LeasedConn // sole; nil: it is not lent
-	sole      LeasedConn  // of each loan, one after the other
+	loan      *LeasedConn // points to checkoutStorage while the connection is checked out; otherwise nil
+	sole      LeasedConn  // reused for every checkout to avoid an allocation
 	idleSince time.Time
-	kept      bool // it counts in userPool.kept
+	kept      bool // true if the connection is counted in userPool.pinned
 
-	closedFor atomic.Uint32 // a LoginReason; LoginDemand: its holder has not said
+	closedFor atomic.Uint32 // a LoginReason; LoginDemand means that no reason was given
 }
 
-// Socket is what the Conn of a connection must be that can be lent again.
+// Socket is the interface that the Conn of a reusable connection must implement.
 type Socket interface {
-	// Quiet tells whether it is open and its server has said nothing. It does not block, and
-	// consumes only what makes it answer no.
+	// Quiet reports whether the socket is open and has received nothing from the server. It does not block,
+	// and consumes data only if it returns false.
 	Quiet() bool
-	// ServedBy tells whether it is that worker who reads it.
+	// ServedBy reports whether the given worker reads from this socket.
 	ServedBy(worker any) bool
 }
 
-// quiet tells whether an idle connection is open and its server has said nothing.
+// quiet reports whether an idle connection is open and has received nothing from the server.
 func (c *BackendConn) quiet() bool { return c.sock.Quiet() }
 
-// NoteParameter takes a ParameterStatus that came after the login.
+// NoteParameter records a ParameterStatus message received after the login.
 func (c *BackendConn) NoteParameter(name, value string) {
 	for _, p := range c.Params {
 		if p.Name == name && p.Value == value {
@@ -88,11 +89,12 @@ func (c *BackendConn) NoteParameter(name, value string) {
 	c.changed[name] = value
 }
 
-// Terminate closes a connection that nobody else uses, with Terminate first so that
-// the server does not report a lost client.
+// Terminate sends a Terminate message, so that the server does not log a lost client, and closes the
+// connection. No other goroutine may be using the connection.
 func (c *BackendConn) Terminate() { pgwire.CloseSession(c, time.Now().Add(time.Second)) }
 
-// Abandon is Terminate for a connection on which something may be under way that must not run later.
+// Abandon is like Terminate, but discards any data that the server has not acknowledged, so that it cannot be
+// executed later.
 func (c *BackendConn) Abandon() {
 	if takeBack(c.Raw) {
 		_ = drop(c.Raw)
@@ -101,39 +103,40 @@ func (c *BackendConn) Abandon() {
 	c.Terminate()
 }
 
-// LeasedConn is one loan of a connection. Its holder reads and writes it, hands every
-// ParameterStatus to NoteParameter, and ends the loan by Pool.Release or Close,
-// after which it must not touch it.
+// LeasedConn is a checked-out connection. The holder reads and writes it and passes every ParameterStatus
+// message to NoteParameter. It ends the checkout with Pool.Release or Close and must not use the LeasedConn
+// afterwards.
 type LeasedConn struct {
 	*BackendConn
-	Fresh bool // nobody used the connection before
-	// Defaults is what each login with its key is told by now, as far as that is known; nil: it is not.
+	Fresh bool // true if the connection was opened for this checkout
+	// Defaults holds the parameters that a new login with this connection's key would receive, or nil if they
+	// are unknown.
 	Defaults *InitialParams
-	// Tx is the transaction status of the last ReadyForQuery, which the holder keeps
-	// up to date until the release.
+	// Tx is the transaction status of the last ReadyForQuery message. The holder must keep it up to date
+	// until it releases the connection.
 	Tx byte
 
 	pool *backendPool
 	mu   struct {
 		sync.Mutex
 		ended       bool
-		cancels     int           // CancelRequests for it under way
-		signal      signal        // of them and of those before
-		cancelsDone chan struct{} // made by end when there were some, closed when they are done
+		cancels     int           // number of CancelRequests in progress for this connection
+		signal      signal        // combined result of all CancelRequests during this checkout
+		cancelsDone chan struct{} // created by end if there were CancelRequests; closed when all have finished
 	}
 }
 
-// signal is what may come to a server process because of CancelRequests.
+// cancelSignal describes whether a CancelRequest may still interrupt a server process.
 type signal uint8
 
 const (
 	signalNone  signal = iota
-	signalSent         // by the end of the request the process has been sent it, and takes it with its next query
-	signalStray        // it may be sent at any time
+	signalSent         // The signal has been sent by the time the CancelRequest finishes. The next query consumes it.
+	signalStray        // the signal may arrive at any later time
 )
 
-// begin begins a loan. Nobody knows the one before any more: whoever had begun to cancel
-// it has ended that, or the connection would not be idle.
+// begin initializes lc for a new checkout. Reusing lc is safe, because a connection becomes idle only after
+// all CancelRequests of the previous checkout have finished.
 func (lc *LeasedConn) begin(c *BackendConn, pool *backendPool, fresh bool) {
 	lc.BackendConn, lc.pool, lc.Fresh, lc.Tx = c, pool, fresh, pgwire.TxIdle
 	lc.mu.Lock()
@@ -141,8 +144,8 @@ func (lc *LeasedConn) begin(c *BackendConn, pool *backendPool, fresh bool) {
 	lc.mu.ended, lc.mu.signal, lc.mu.cancelsDone = false, signalNone, nil
 }
 
-// BeginCancel keeps the connection from being lent to somebody else until
-// EndCancel. It returns false if the loan has ended.
+// BeginCancel registers a CancelRequest for this connection. The connection is not given to another holder
+// until EndCancel is called. BeginCancel returns false if the checkout has already ended.
 func (lc *LeasedConn) BeginCancel() bool {
 	lc.mu.Lock()
 	defer lc.mu.Unlock()
@@ -154,8 +157,8 @@ func (lc *LeasedConn) BeginCancel() bool {
 	return true
 }
 
-// EndCancel ends what BeginCancel began. lost: the server may get the request later, so
-// nobody else is to get the connection.
+// EndCancel completes a CancelRequest registered with BeginCancel. lost is true if the request may still
+// reach the server later. The connection is then closed instead of being reused.
 func (lc *LeasedConn) EndCancel(lost bool) {
 	lc.mu.Lock()
 	lc.mu.cancels--
@@ -174,9 +177,9 @@ func (lc *LeasedConn) EndCancel(lost bool) {
 	}
 }
 
-// end ends the loan; ok is false when it had ended before. cancelsDone is not nil when there
-// were cancels, and closed when they are done. Then the connection still has to take the
-// signal, or is closed.
+// end ends the checkout. ok is false if it had already ended. If there were CancelRequests, cancelsDone is a
+// channel that is closed when they have finished. By then the connection has either been closed or must still
+// consume the cancel signal. Otherwise cancelsDone is nil.
 func (lc *LeasedConn) end() (cancelsDone <-chan struct{}, ok bool) {
 	lc.mu.Lock()
 	if lc.mu.ended {
@@ -199,8 +202,7 @@ func (lc *LeasedConn) end() (cancelsDone <-chan struct{}, ok bool) {
 	return cancelsDone, true
 }
 
-// Close closes the connection and ends the loan. It may be called more than once
-// and by any goroutine.
+// Close closes the connection and ends the checkout. It may be called more than once and from any goroutine.
 func (lc *LeasedConn) Close() error {
 	err := lc.Conn.Close()
 	if _, ok := lc.end(); ok {

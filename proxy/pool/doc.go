@@ -1,58 +1,70 @@
-// Package pool keeps connections to the PostgreSQL servers that are logged in, and lends them to
-// one holder at a time.
+// Package pool keeps authenticated connections to the PostgreSQL servers and hands each out to one caller at
+// a time.
 //
-// These functions of a [Pool] lend connections and take them back; the others configure it and tell what it has:
+// These methods of [Pool] acquire and release connections. The others configure the pool or report
+// statistics.
 //
-//	Acquire, AcquirePrimary  lend a connection to one server, or to whichever is the primary
-//	TryAcquire               lends one that nobody uses, without waiting
-//	AcquireExact             lends the connection that somebody had before
-//	NewWaiter                makes a Waiter, which waits in the queue without a goroutine
-//	Exchange                 lends another connection in the place of one that does not suit
-//	Release                  takes a connection back; LeasedConn.Close ends it
-//	Run                      keeps the pool in step with the cluster, and closes what is too old
+//	Acquire, AcquirePrimary  acquire a connection to a given server, or to the current primary
+//	TryAcquire               acquires an idle connection without waiting
+//	AcquireExact             acquires the connection that the caller used before
+//	NewWaiter                creates a Waiter, which waits in the queue without a goroutine
+//	Exchange                 replaces an unsuitable connection with another one
+//	Release                  returns a connection to the pool; LeasedConn.Close closes it instead
+//	Run                      follows changes of the cluster state and closes expired connections
 //
-// What is wanted, and for whom, is a [Request]. The pool opens connections by the function that it is
-// given when it is made. It knows no client, no session and no event loop; it does not choose a
-// server; and it understands no statement. Of package session it has only the values that say what is
-// left in a connection, and whom that suits. It resets a connection whose holder does not say that it is
-// clean.
+// A [Request] describes the connection that a client needs. The pool opens connections by calling
+// Deps.Connect. It does not deal with clients, sessions or event loops, does not choose servers, and does not
+// parse statements. From package session it uses only the types that describe the state left in a connection
+// and match it to a session. It resets a released connection unless the caller declares it clean.
+//
+// # Terms
+//
+//   - A connection is checked out from the time it is acquired until it is released or closed. The caller
+//     that acquired it is its holder.
+//   - A backend pool holds the connections to one server. A user pool is the part of it for one database and
+//     user.
+//   - A reservation counts against the pool's limits. Every open connection has one, and so does every login
+//     that is running or about to start.
+//   - A slot is a unit of the server's own connection limit, such as max_connections.
+//   - A generation is a period in the life of a backend pool. Connections of an earlier generation are not
+//     reused.
 //
 // # Waiting
 //
-// Bounds: pool.size for each backend, database and user in transaction mode, max_connections of the
-// first entry of `limits` that matches on each backend, and max_connections of the backend. Waiters
-// are served in the order of arrival, but for those that a bound of their own blocks, whom others
-// pass. An idle connection of another key is closed where that makes room. Who waits for a primary
-// keeps his place in one queue through every change of it (await_primary.go). The server has limits,
-// too, which are found out (server_refusal.go), and other users, for whom idle connections make room
-// (slots.go).
+// Three limits apply on each backend: pool.size for each database and user in transaction mode,
+// max_connections of the first matching entry of `limits`, and max_connections of the backend. Waiters are
+// served in order of arrival, except that a waiter blocked by a limit does not hold up waiters to which that
+// limit does not apply. The pool closes an idle connection with a different key if that frees capacity. A
+// waiter for the primary keeps its position in the queue across failovers (await_primary.go).
 //
-// # The primary's lease
+// The pool discovers the server's own limits from refused logins (server_refusal.go). When the server is
+// short of slots, the pool closes idle connections for the benefit of the server's other clients (slots.go).
 //
-// Every connection to the primary is one of a [PrimaryTerm]: the time in which the State names that
-// server, on that timeline, and this member holds a lease (S1). The connection itself compares the
-// lease with the clock before each write and after each read, whoever uses it. Guaranteed: no byte is
-// written and none that came is given out without a lease, also by a process that was paused; and
-// when BarrierAcknowledged names an operation no connection of an earlier term is open.
+// # The lease on the primary
+//
+// Every connection to the primary belongs to a [PrimaryTerm]. A term is a period in which the cluster state
+// names that server as the primary, on the same timeline, and this member holds a lease (rule S1 in
+// docs/failover.md). The connection itself checks the lease against the clock before each write and after
+// each read. This gives two guarantees:
+//
+//   - Without a lease, no data is written and no received data is returned, even if the process was paused.
+//   - When BarrierAcknowledged returns the ID of an operation, no connection of an earlier term is open.
 //
 // # Goroutines
 //
-//	name                     owner of                       fed by                       ends when
-//	Pool.Run                 the upkeep, the end of the     Cluster.Changed, the lease,  its context ends, and all
-//	                         primary's term                 tickers, Pool.wake           others here have ended
-//	Pool.clean               one connection that is reset,  its release                  it is idle or closed
-//	                         or has a cancel request to take
-//	backendPool.suspectIdle  one check of a server that     a connection that has ended  the check is over
-//	                         has ended a connection         by itself
-//	backendPool              an idle connection that makes  a login that the server has  the server has let go of it
-//	.closeAndWait            room for another one           refused for lack of a slot
-//	Pool.warmOne             one login that nobody waits    Run (pool.min)               it is idle or closed
-//	                         for
-//	drop                     one dial that resets a lost    Abandon                      the server answers, or the kernel
-//	                         connection on its server                                    gives up after two minutes; Run
-//	                                                                                     does not wait for it
+//   - Pool.Run expires connections and ends the primary's term. It wakes up on changes of the cluster state
+//     or the lease, on timers and on Pool.wake. It returns when its context is done and the goroutines below,
+//     except the last, have ended.
+//   - Pool.clean resets one released connection or waits out a cancel request for it. It ends when the
+//     connection is idle or closed.
+//   - backendPool.suspectIdle checks a server once after that server has closed a connection.
+//   - backendPool.closeAndWait closes an idle connection after the server has refused a login for lack of
+//     slots. It ends when the server has freed the slot.
+//   - Pool.warmOne opens one connection for pool.min. It ends when the connection is idle or closed.
+//   - closeWithReset, called by Abandon, dials the server once to reset a lost connection. It ends when the
+//     server responds or the kernel gives up after two minutes. Run does not wait for it.
 //
-// A connection belongs to the pool while it is idle or reset, and to its holder while it is lent;
-// then only the pool may close it besides, when its backend is lost. What several goroutines use is
-// behind the pool's mutex, which is not held across I/O that blocks.
+// The pool owns a connection while it is idle or being reset. The holder owns it while it is checked out, but
+// the pool may still close it if its backend is lost. Shared state is protected by the pool's mutex, which is
+// never held during blocking I/O.
 package pool

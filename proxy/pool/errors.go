@@ -13,23 +13,23 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// ErrRetryable is in every error that ends when the cluster or the lease changes. By itself it
-// tells that a backend left the cluster, went down or changed its role while a connection to it
-// was awaited or opened.
+// ErrRetryable is wrapped by every error that a change of the cluster state or the lease can resolve. On its
+// own, it means that the backend was removed, went down or changed its role while a connection to it was
+// being acquired.
 var ErrRetryable = errors.New("backend is not in use any more")
 
 var (
-	// errNoPrimary tells that the state has no primary.
+	// errNoPrimary means that the cluster state has no primary.
 	errNoPrimary = fmt.Errorf("there is no primary: %w", ErrRetryable)
-	// errDraining tells that nothing new may begin on the primary.
+	// errDraining means that the primary is paused or being replaced, so no new work may start on it.
 	errDraining = fmt.Errorf("the primary is paused or being replaced: %w", ErrRetryable)
-	// errBackoff tells that the primary takes no logins now.
+	// errBackoff means that the primary is currently not accepting logins.
 	errBackoff = fmt.Errorf("the primary could not be reached a moment ago: %w", ErrRetryable)
-	// ErrNoLease tells that this member may not use the primary now.
+	// ErrNoLease means that this member holds no lease and so may not use the primary.
 	ErrNoLease = fmt.Errorf("this member has no lease of the primary: %w", ErrRetryable)
 )
 
-// NoPrimary is what a client is told whose statement has waited for hold.timeout.
+// NoPrimary returns the error for a client whose statement has waited longer than hold.timeout for a primary.
 func NoPrimary(state *cluster.State, timeout time.Duration) *pgwire.Error {
 	why := "no primary"
 	if state.Paused != nil {
@@ -38,8 +38,9 @@ func NoPrimary(state *cluster.State, timeout time.Duration) *pgwire.Error {
 	return &pgwire.Error{Code: pgerrcode.CannotConnectNow, Message: fmt.Sprintf("pgproxy: %s within %v", why, timeout)}
 }
 
-// MayRetry reports that a server could not be reached, ended the connection before the login was
-// complete, or answers that it is starting, stopping or has crashed: waiting may help.
+// MayRetry reports whether err is temporary. That is the case if err wraps ErrRetryable, or if the server was
+// unreachable, closed the connection during the login, or reported that it is starting, stopping or has
+// crashed.
 func MayRetry(err error) bool {
 	if errors.Is(err, ErrRetryable) {
 		return true

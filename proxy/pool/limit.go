@@ -6,19 +6,20 @@ import (
 	"strings"
 )
 
-// Limit bounds the connections to each backend for a role, a database, or a role in a
-// database. Of several the first one that matches holds.
+// Limit restricts the number of connections to each backend for a role, a database, or a role in a database.
+// If several limits match, the first one applies.
 type Limit struct {
-	User, Database string // "": every one
-	MaxConnections int    // 0: no bound
+	User, Database string // "" matches all names
+	MaxConnections int    // 0 means no limit
 }
 
-// Matches reports that the limit is for that user in that database.
+// Matches reports whether l applies to the given user and database.
 func (l Limit) Matches(user, database string) bool {
 	return (l.User == "" || l.User == user) && (l.Database == "" || l.Database == database)
 }
 
-// Scope says to whom the limit applies, for a message: nothing where it is everybody.
+// Scope returns a phrase for error messages that names the database and user to which l applies. It returns
+// "" if l applies to all.
 func (l Limit) Scope() string {
 	var of []string
 	if l.Database != "" {
@@ -33,7 +34,8 @@ func (l Limit) Scope() string {
 	return " for " + strings.Join(of, ", ")
 }
 
-// limitOf returns the index of the limit that holds, if it bounds connections, else -1.
+// limitIndex returns the index of the first limit that matches key. It returns -1 if none matches or the
+// matching one allows any number of connections.
 func limitOf(limits []Limit, key User) int {
 	i := slices.IndexFunc(limits, func(l Limit) bool { return l.Matches(key.Name, key.Database) })
 	if i >= 0 && limits[i].MaxConnections == 0 {

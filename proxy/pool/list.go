@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// connUse says where a connection is: an index of States. It is guarded by Pool.mu.
+// connStatus is the state of a connection, as an index into States. It is guarded by Pool.mu.
 type connUse int
 
 const (
@@ -22,12 +22,12 @@ type ConnInfo struct {
 	Backend, Database, User string
 	PID                     uint32
 	Created                 time.Time
-	IdleSince               time.Time // zero: never idle yet; of the last time when lent
+	IdleSince               time.Time // when the connection last became idle; zero if it never has
 	Uses                    uint64
 	Lent                    bool
 }
 
-// Conns describes all connections that are lent or idle.
+// Conns returns a description of every connection that is checked out or idle.
 func (p *Pool) Conns() (conns []ConnInfo) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -45,7 +45,7 @@ func (p *Pool) Conns() (conns []ConnInfo) {
 	return conns
 }
 
-// Open returns how many connections to servers there are, with those that are being opened.
+// Open returns the number of server connections, including those that are being opened.
 func (p *Pool) Open() (n int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -60,23 +60,22 @@ type Info struct {
 	Backend, Database, User string
 	Idle, Used              int
 	Cleaning, Opening       int
-	Waiting                 int // clients that wait for one
-	Size                    int // how many there may be; 0: as many as are asked for
+	Waiting                 int // number of clients waiting for a connection
+	Size                    int // pool.size in transaction mode; 0 if pool.size does not limit these connections
 }
 
-// Users describes all user pools that have a connection or a waiter, in the order of
-// their names.
+// Users describes all user pools that have a connection or a waiter, sorted by backend, database and user.
 func (p *Pool) Users() []Info {
 	p.mu.Lock()
 	all := make(map[[3]string]*Info)
 	for name, bp := range p.mu.byName {
 		for key, up := range bp.users {
 			of := [3]string{name, key.Database, key.Name}
-			if all[of] == nil { // replication connections are shown together with the others
+			if all[of] == nil { // replication and ordinary connections share one entry
 				all[of] = &Info{Backend: name, Database: key.Database, User: key.Name}
 			}
 			all[of].Waiting += up.waiting.Len() + up.pending
-			all[of].Opening += up.open // without the connections that are there, see below
+			all[of].Opening += up.open // the loop below subtracts the established connections
 			if p.mu.cfg.Mode == Transaction && !key.Replication {
 				all[of].Size = p.mu.cfg.Size
 			}
@@ -107,10 +106,10 @@ func (p *Pool) Users() []Info {
 	return infos
 }
 
-// States are the states in which a server connection is counted.
+// States lists the names of the states that a server connection can be in.
 var States = [...]string{"idle", "used", "cleaning", "opening"}
 
-// Counts counts the connections of each backend by States.
+// Counts returns the number of connections in each of the States, by backend name.
 func (p *Pool) Counts() map[string][len(States)]int {
 	p.mu.Lock()
 	defer p.mu.Unlock()

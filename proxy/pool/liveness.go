@@ -5,29 +5,30 @@ import (
 	"time"
 )
 
-// The processes of a server that is killed, crashes or stops end one after the other,
-// within milliseconds where nothing else keeps the processors busy. Who has lost one of
-// them must not be lent the next one that is about to end. So when a connection has ended
-// by itself, those that were idle are lent only after a check of the server; if it does not
-// go on they are closed. That they answer would prove nothing: a server process
-// that wakes up late may answer once more before it sees that its postmaster is gone
-// (measured). One whose end concerns nobody else, by pg_terminate_backend, costs the others
-// a check, at most every livenessGap.
+// When a server is killed, crashes or stops, its processes exit one after another, within milliseconds on an
+// idle machine. A session that has just lost one connection must not be given another that is about to fail.
+//
+// Therefore, when the server closes a connection, all idle connections become suspect. They are handed out
+// only after a liveness check of the server, and are closed if the check fails. Testing the connections
+// themselves would prove nothing: measurements show that a server process can respond once more before it
+// notices that the postmaster has died. An isolated termination, as by pg_terminate_backend, also causes a
+// check, but at most one per minLivenessInterval.
 const (
-	// livenessGap is the least time between two checks of a backend for such an end.
+	// minLivenessInterval is the minimum time between two liveness checks of a backend.
 	livenessGap = time.Second
-	// dying is for how long after it a connection that is given back is suspect, too.
+	// suspectGracePeriod is the time after a lost connection during which newly released connections also
+	// become suspect.
 	dying = 10 * time.Millisecond
 )
 
-// livenessCheck finds out whether a server goes on. It is under way, or over.
+// livenessCheck is a running or finished check of whether a server is still alive.
 type livenessCheck struct {
 	done   chan struct{}
-	goesOn bool // written before done is closed
+	goesOn bool // result of the check; written before done is closed
 }
 
-// healthy waits for the end of the check, and reports that the server goes on. Without a check, nil,
-// the connection is not suspect.
+// healthy waits for the check to finish and reports whether the server is alive. It returns false if either
+// context ends first. If c is nil, no check is needed and it returns true.
 func (c *livenessCheck) healthy(ctx, genCtx context.Context) bool {
 	if c == nil {
 		return true
@@ -41,8 +42,8 @@ func (c *livenessCheck) healthy(ctx, genCtx context.Context) bool {
 	return false
 }
 
-// MarkBroken notes that the server has ended the connection, before the client hears of it.
-// It does not block.
+// MarkBroken records that the server has closed the connection. Call it before reporting the failure to the
+// client. It does not block.
 func (lc *LeasedConn) MarkBroken() {
 	p := lc.pool.parent
 	p.mu.Lock()
@@ -50,7 +51,7 @@ func (lc *LeasedConn) MarkBroken() {
 	lc.pool.suspectIdle(lc.BackendConn)
 }
 
-// suspectIdle begins a check, because the server has ended a connection.
+// suspectIdle starts a liveness check after the server has closed c, unless one was started recently.
 func (bp *backendPool) suspectIdle(c *BackendConn) {
 	now := time.Now()
 	if c.gen != bp.gen || bp.parent.mu.shutdown || now.Sub(bp.suspectSince) < livenessGap {
@@ -58,14 +59,15 @@ func (bp *backendPool) suspectIdle(c *BackendConn) {
 	}
 	check, genCtx := &livenessCheck{done: make(chan struct{})}, bp.genCtx
 	bp.suspectSince, bp.check = now, check
-	bp.parent.background.Go(func() { // under the lock, so that shutdown waits for it
+	bp.parent.background.Go(func() { // started under the lock, so that shutdown waits for the goroutine
 		check.goesOn = bp.parent.deps.GoesOn(genCtx, c.Backend, c.Started)
 		close(check.done)
 		bp.parent.locked(func() []*BackendConn { return bp.checked(check) })
 	})
 }
 
-// checked takes the result: what is idle is lent again, or closed.
+// finishCheck applies the result of a liveness check. The suspect idle connections become available again if
+// the server is alive. Otherwise they are returned for closing.
 func (bp *backendPool) checked(check *livenessCheck) (out []*BackendConn) {
 	if bp.check != check {
 		return nil
@@ -81,7 +83,8 @@ func (bp *backendPool) checked(check *livenessCheck) (out []*BackendConn) {
 	return append(out, bp.dispatch()...)
 }
 
-// pendingCheck returns the check that an idle connection has to wait for, or nil if it is not suspect.
+// pendingCheck returns the liveness check that must succeed before the idle connection c is used, or nil if c
+// is not suspect.
 func (bp *backendPool) pendingCheck(c *BackendConn) *livenessCheck {
 	if bp.check != nil && c.idleSince.Before(bp.suspectSince.Add(dying)) {
 		return bp.check

@@ -2,28 +2,37 @@ package pool
 
 import "sync/atomic"
 
-// LoginReason is why a connection to a server had to be opened: what became of the one that it takes the place of.
+// LoginReason is the reason why a server connection had to be opened. It describes what happened to the
+// connection that the new one replaces.
 type LoginReason uint32
 
 const (
-	LoginDemand     LoginReason = iota // there was none before: more are in use at once
-	LoginLost                          // it was lost, or its primary is none any more
-	LoginLeftover                      // its session had left something that no reset removes, or was in the middle of it
-	LoginUnsuitable                    // it had something of others that the next session must not meet
-	LoginRetired                       // it was idle or open for too long, had to make room, or its account has changed
+	// LoginDemand means that no connection is being replaced, and more are needed at the same time.
+	LoginDemand LoginReason = iota
+	// LoginLost means that the old connection was lost, or that its server is no longer the primary.
+	LoginLost
+	// LoginLeftover means that a session left state that a reset cannot remove, or left in the middle of an
+	// operation.
+	LoginLeftover
+	// LoginUnsuitable means that the old connection held state from other sessions that the next session must
+	// not see.
+	LoginUnsuitable
+	// LoginRetired means that the old connection was idle or open for too long, was closed to free capacity,
+	// or belonged to a role or database that has changed.
+	LoginRetired
 
 	loginReasons
 )
 
-// String returns the reason's name in metrics.
+// String returns the metric label for r.
 func (r LoginReason) String() string {
 	return [loginReasons]string{"demand", "lost", "leftover", "unsuitable", "retired"}[r]
 }
 
-// loginCounts counts the logins of all user pools.
+// loginCounts counts the logins of all user pools, by LoginReason.
 type loginCounts [loginReasons]atomic.Uint64
 
-// Logins returns how many connections were opened, by LoginReason.
+// Logins returns the number of connections opened so far, indexed by LoginReason.
 func (p *Pool) Logins() (n [loginReasons]uint64) {
 	for r := range n {
 		n[r] = p.logins[r].Load()
@@ -31,18 +40,19 @@ func (p *Pool) Logins() (n [loginReasons]uint64) {
 	return n
 }
 
-// CloseFor is Close by the holder, who says why nobody else can use the connection.
+// CloseFor is like Close, but records why the connection cannot be reused.
 func (lc *LeasedConn) CloseFor(why LoginReason) {
 	lc.closedFor.Store(uint32(why))
 	_ = lc.Close()
 }
 
-// noteClosed notes that a connection leaves the user pool. The pool's lock is held.
+// noteClosed records why c was closed, so that a later login can be attributed to that reason. The caller
+// must hold Pool.mu.
 func (up *userPool) noteClosed(c *BackendConn) {
 	why := LoginReason(c.closedFor.Load())
 	switch {
 	case why != LoginDemand:
-	case c.loan != nil: // its holder has found it closed, or has lost its lease
+	case c.loan != nil: // the holder closed it because it was broken or the lease had ended
 		why = LoginLost
 	default:
 		why = LoginRetired
@@ -50,7 +60,8 @@ func (up *userPool) noteClosed(c *BackendConn) {
 	up.unreplaced[why]++
 }
 
-// noteLogin counts a login, in the place of a connection that has gone. The pool's lock is held.
+// noteLogin counts a login. It uses the reason of a closed connection that has not been replaced yet, or
+// LoginDemand if there is none. The caller must hold Pool.mu.
 func (up *userPool) noteLogin() {
 	why := LoginDemand
 	for r := LoginLost; r < loginReasons; r++ {

@@ -8,21 +8,20 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// InitialParams is what a server has told at the last login of a key, or what it would tell since its configuration was
-// changed. Connections share it.
+// InitialParams holds the parameters and notices that a server sent at the last login with a given key,
+// updated for later changes of the server's configuration. Connections with that key share it.
 type InitialParams struct {
 	Params  []pgwire.Parameter
-	Notices []byte // whole NoticeResponses
+	Notices []byte // complete NoticeResponse messages
 	gen     uint64
-	checked time.Time // when the server was last seen to take that user
+	checked time.Time // when the server was last known to accept this user
 }
 
-// maxInitialParams bounds the keys whose initial parameters a backend's pool remembers; with more,
-// all are forgotten.
+// maxInitialParams limits the number of keys for which a backend pool caches InitialParams. The cache is
+// cleared when it is full.
 const maxInitialParams = 10_000
 
-// ParamsOf returns what the server has told at the login of a connection, and notes that it still
-// tells so.
+// ParamsOf returns the InitialParams for the key of lc and marks them as current.
 func (p *Pool) ParamsOf(lc *LeasedConn) *InitialParams {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -30,12 +29,12 @@ func (p *Pool) ParamsOf(lc *LeasedConn) *InitialParams {
 	if known == nil || known.gen != lc.gen {
 		known = lc.pool.noteParams(lc.BackendConn)
 	}
-	known.checked = time.Now() // what an earlier login was told is older than the last one
+	known.checked = time.Now() // the cached entry is at least as recent as the login of lc
 	return known
 }
 
-// KnownParams returns what the server tells whoever logs in so, without a login. It returns false if
-// that was not checked within Settings.Trust: then a connection is to be acquired for ParamsOf.
+// KnownParams returns the cached InitialParams for r without logging in. It returns false if they were not
+// confirmed within Settings.Trust. The caller must then acquire a connection and call ParamsOf.
 func (p *Pool) KnownParams(b cluster.Backend, r *Request) (known *InitialParams, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -50,8 +49,9 @@ func (p *Pool) KnownParams(b cluster.Backend, r *Request) (known *InitialParams,
 	return known, true
 }
 
-// learnDefaults notes the reported settings of a connection that differ from those of its login though no session has
-// set them: the server's configuration was changed, and each login gets them by now.
+// learnDefaults updates c.Params and the cached InitialParams with reported settings that have changed
+// although no session set them. Such a change comes from the server's configuration, so new logins receive
+// the new values too.
 func (p *Pool) learnDefaults(bp *backendPool, c *BackendConn) {
 	var now []pgwire.Parameter
 	for name, value := range c.changed {
@@ -75,8 +75,8 @@ func (p *Pool) learnDefaults(bp *backendPool, c *BackendConn) {
 	}
 }
 
-// noteParams remembers what the server has told at the login of a connection, whose copy it makes
-// the same as the remembered one where they are equal.
+// noteParams caches the parameters and notices of c under its key. If they equal the cached ones, c is
+// changed to share the cached slices.
 func (bp *backendPool) noteParams(c *BackendConn) *InitialParams {
 	now := time.Now()
 	if old := bp.initialParams[c.Key]; old != nil && slices.Equal(old.Params, c.Params) && string(old.Notices) == string(c.Notices) {

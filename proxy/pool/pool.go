@@ -14,119 +14,117 @@ import (
 	"github.com/pgproxy/pgproxy/internal/notify"
 )
 
-// Cluster is the agreed truth about the backends.
+// Cluster provides the replicated cluster state.
 type Cluster interface {
-	// State returns the latest state. It is never nil, and another value only when
-	// something changed.
+	// State returns the latest cluster state, which is never nil. The pointer changes only when the state
+	// does.
 	State() *cluster.State
-	// Changed returns a channel that is closed when State is about to return something
-	// newer than it did before the call.
+	// Changed returns a channel that is closed when a newer state becomes available from State.
 	Changed() <-chan struct{}
 }
 
-// Deps is what a Pool needs of others. All of it must be set.
+// Deps holds the dependencies of a Pool. All fields must be set.
 type Deps struct {
 	Cluster Cluster
 	Lease   Lease
-	// Connect logs in on a backend as requested: as the primary of that term, unless it is nil.
+	// Connect opens a connection to b and logs in as r specifies. t is the primary's term, or nil if b is a
+	// standby.
 	Connect func(ctx context.Context, b cluster.Backend, t *PrimaryTerm, r *Request) (*BackendConn, error)
-	// RequestProbe asks for a probe of a backend: a connection to it has just failed.
+	// RequestProbe requests a health probe of a backend after a connection to it has failed.
 	RequestProbe func(backend string)
-	// GoesOn checks a backend and reports whether the run of the server goes on that
-	// began at that time (BackendConn.Started). It bounds the time that this takes.
+	// GoesOn reports whether the server that started at the time began (BackendConn.Started) is still
+	// running. It must apply its own timeout.
 	GoesOn func(ctx context.Context, backend string, began uint64) bool
-	Waited func(time.Duration) // observes how long a request has waited for its connection
-	Nudge  func()              // is called when BarrierAcknowledged has changed; it must not block
+	Waited func(time.Duration) // records how long a request waited for its connection
+	Nudge  func()              // called when the result of BarrierAcknowledged changes; must not block
 	Log    *slog.Logger
 }
 
-// Settings are the bounds of a Pool, which may change at any time.
+// Settings holds the limits and timeouts of a Pool. Configure can change them at any time.
 type Settings struct {
 	Config
 	Hold   HoldConfig
 	Limits []Limit
-	Trust  time.Duration // for how long initial parameters are passed on without asking the server
-	// Retry is how often one login is tried on a primary that takes none, unless the cluster or the
-	// lease changes before.
+	Trust  time.Duration // how long cached InitialParams are used without confirmation from the server
+	// Retry is the interval between login attempts on a primary that is not accepting logins. A change of the
+	// cluster state or the lease triggers an attempt earlier.
 	Retry time.Duration
 }
 
-// Pool holds the server connections to all backends: lent, idle and being
-// cleaned. It is safe for concurrent use.
+// Pool holds the server connections to all backends, whether checked out, idle or being reset. It is safe for
+// concurrent use.
 type Pool struct {
-	refused      atomic.Uint64 // see Refused
+	refused      atomic.Uint64 // requests that failed because no primary was available
 	deps         Deps
-	acknowledged atomic.Uint64 // see BarrierAcknowledged
+	acknowledged atomic.Uint64 // operation ID that BarrierAcknowledged returns
 
 	lastID     atomic.Uint64
 	logins     loginCounts
-	queued     atomic.Int64   // waiters in the queues of all user pools
-	background sync.WaitGroup // connections that are cleaned, logins that nobody waits for
-	wake       notify.Signal  // has Run go through the pools again
+	queued     atomic.Int64   // total number of waiters in the queues of all user pools
+	background sync.WaitGroup // goroutines that reset, close or open connections, or check a server
+	wake       notify.Signal  // makes Run start another iteration
 
 	mu struct {
 		sync.Mutex
 		cfg Settings
-		// awaitingPrimary are the *Waiter in that state, in order of arrival.
+		// awaitingPrimary holds each *Waiter that is waiting for a primary, in order of arrival.
 		awaitingPrimary list.List
-		// loginsAwaitingPrimary is the same of those whose sessions have not begun.
+		// loginsAwaitingPrimary is like awaitingPrimary, but for clients that are still logging in.
 		loginsAwaitingPrimary list.List
-		arrivals              uint64 // seq of the last waiter
-		// exchanges is the seq of the last one that has exchanged its connection, less than all
-		// others.
+		arrivals              uint64 // sequence number of the most recent waiter
+		// exchanges is the sequence number of the most recent waiter from Exchange. It is lower than the
+		// numbers from arrivals, so these waiters are served first.
 		exchanges uint64
-		state     *cluster.State // that byName was last made to agree with
+		state     *cluster.State // cluster state with which byName was last reconciled
 		byName    map[string]*backendPool
-		term      *PrimaryTerm   // of the connections to the primary; nil: there are none
-		leaving   []*PrimaryTerm // over, their connections not known to be closed
+		term      *PrimaryTerm   // current term of the primary, or nil
+		leaving   []*PrimaryTerm // ended terms whose connections may still be open
 		shutdown  bool
 	}
 }
 
-// backendPool is the part of a Pool for one backend. All fields are guarded by
-// Pool.mu.
+// backendPool holds the connections and waiters for one backend. All fields are guarded by Pool.mu.
 type backendPool struct {
 	parent  *Pool
 	backend cluster.Backend
 	primary bool
-	// gen is raised when the connections of before must not be used again. genCtx, which bounds
-	// logins, ends then, too, but for CloseIdle.
+	// gen is the current generation. It is incremented when the existing connections must not be reused.
+	// Except in CloseIdle, genCtx is canceled at the same time, which aborts running logins.
 	gen    uint64
 	genCtx context.Context
 	endGen context.CancelCauseFunc
 
-	open    int                       // places taken: connections, and the rights to open one
-	opening int                       // logins under way
-	conns   map[*BackendConn]struct{} // logged in: idle, lent, being cleaned
+	open    int                       // number of open connections plus logins that are running or about to start
+	opening int                       // number of logins in progress
+	conns   map[*BackendConn]struct{} // all established connections: idle, checked out or being reset
 	users   map[User]*userPool
-	byLimit []int // places taken, by entry of `limits`
-	// initial parameters are of this generation only.
+	byLimit []int // number of reservations for each entry of `limits`
+	// initialParams caches the login parameters by key. An entry is current only if its gen matches.
 	initialParams map[Key]*InitialParams
 
-	queues         []*userPool    // with waiters that have no place
-	logins         list.List      // of *Waiter with a place, until a login may begin
-	round          uint64         // of dispatch
-	primaryWaiters int            // with a place or without, for whichever server is the primary
-	backoff        backoff        // of a primary that takes no logins
-	suspectSince   time.Time      // when a connection has ended that makes the idle ones suspect
-	check          *livenessCheck // because of that; nil: none is under way
-	ended          time.Time      // when a connection has ended last, whose slot the server frees soon
+	queues         []*userPool    // user pools that have waiters without a reservation
+	logins         list.List      // each *Waiter that has a reservation and is waiting to start its login
+	round          uint64         // number of calls of dispatch
+	primaryWaiters int            // waiters that asked for the current primary, with or without a reservation
+	backoff        backoff        // active while this is the primary and it is not accepting logins
+	suspectSince   time.Time      // time of the connection loss that started the last liveness check
+	check          *livenessCheck // liveness check in progress, or nil
+	ended          time.Time      // when a connection was last closed; the server frees its slot shortly afterwards
 }
 
-// grant is an idle connection, the right to open one, or the reason why neither
-// will come.
+// grant is the result of a wait: an idle connection, permission to open a new one, or an error.
 type grant struct {
 	pool    *backendPool
 	backend cluster.Backend
 	conn    *BackendConn
-	check   *livenessCheck // after which the connection may be of use; nil: it is
+	check   *livenessCheck // liveness check that must succeed before conn is used, or nil
 	gen     uint64
 	genCtx  context.Context
-	term    *PrimaryTerm // of a new connection to the primary; nil: to a standby
+	term    *PrimaryTerm // term for a new connection to the primary; nil for a standby
 	err     error
 }
 
-// New makes a Pool, which opens no connection before it is asked for one.
+// New returns an empty Pool. It opens no connections until the first request.
 func New(cfg Settings, deps Deps) *Pool {
 	p := &Pool{deps: deps, wake: notify.NewSignal()}
 	p.mu.cfg = cfg
@@ -134,23 +132,25 @@ func New(cfg Settings, deps Deps) *Pool {
 	return p
 }
 
-// Acquire returns a connection to that backend as requested: an idle one of the
-// same key, else a new one, for which it waits in the order of arrival while there are
-// as many as there may be. The backend must have the role in the cluster that it
-// has in b. The error is a *pgwire.Error, a *pgwire.ServerError to be
-// forwarded, ErrRetryable, ctx's, or one of the network.
+// Acquire returns a connection to b that matches r. It reuses an idle connection if possible and otherwise
+// opens a new one. If a limit is reached, callers wait in order of arrival. The backend must still have the
+// role given in b.
+//
+// The error is a *pgwire.Error, a *pgwire.ServerError to forward to the client, ErrRetryable, the error of
+// ctx, or a network error.
 func (p *Pool) Acquire(ctx context.Context, b cluster.Backend, r *Request) (*LeasedConn, error) {
 	return p.waiterFor(b, r).Wait(ctx)
 }
 
-// AcquireFirst is Acquire for a client whose session has not begun.
+// AcquireFirst is like Acquire, but for a client that is still logging in.
 func (p *Pool) AcquireFirst(ctx context.Context, b cluster.Backend, r *Request) (*LeasedConn, error) {
 	w := p.waiterFor(b, r)
 	w.starting = true
 	return w.Wait(ctx)
 }
 
-// waitAndConnect waits, and uses what it is granted.
+// waitAndConnect waits for a grant and checks out the granted connection or opens a new one. It waits again
+// if the connection is unusable.
 func (p *Pool) waitAndConnect(ctx context.Context, w *Waiter) (*LeasedConn, error) {
 	var useless *BackendConn
 	for {
@@ -176,8 +176,8 @@ func (p *Pool) waitAndConnect(ctx context.Context, w *Waiter) (*LeasedConn, erro
 				return nil, err
 			}
 		case !g.check.healthy(ctx, g.genCtx), !c.quiet():
-			// The server has closed it or said something: a restart, a shutdown, a new
-			// setting. None is worth a guess.
+			// The server is down, closed the connection, or sent a message because of a restart, a shutdown
+			// or a changed setting. Discard the connection instead of guessing which.
 			useless = c
 			p.deps.RequestProbe(c.Backend)
 			continue
@@ -189,13 +189,13 @@ func (p *Pool) waitAndConnect(ctx context.Context, w *Waiter) (*LeasedConn, erro
 			p.discard(g.pool, c)
 			return nil, context.Cause(g.genCtx)
 		}
-		useless = c // CloseIdle has not left it out
+		useless = c // CloseIdle started a new generation in the meantime
 	}
 }
 
-// Exchange exchanges a connection that does not suit its session for one that does. The new one
-// takes the place of the old one: the session does not wait in the queue again, behind those who
-// came after it. The errors are those of Acquire.
+// Exchange closes lc, which does not suit its session, and returns a connection that matches r. The new
+// connection takes over the reservation of the old one, so the session does not go to the back of the queue.
+// The errors are the same as for Acquire.
 func (p *Pool) Exchange(ctx context.Context, lc *LeasedConn, r *Request) (*LeasedConn, error) {
 	w := p.waiterFor(lc.pool.backend, r)
 	bp, c := lc.pool, lc.BackendConn
@@ -216,15 +216,15 @@ func (p *Pool) Exchange(ctx context.Context, lc *LeasedConn, r *Request) (*Lease
 	return w.Wait(ctx)
 }
 
-// TryAcquire is Acquire without waiting. It returns false unless an idle connection is there that
-// nobody waits for and that is not suspect.
+// TryAcquire is like Acquire, but does not wait or log in. It succeeds only if a matching connection is idle
+// and is not waiting for a liveness check.
 func (p *Pool) TryAcquire(b cluster.Backend, r *Request) (lc *LeasedConn, ok bool) {
 	lc, _ = p.tryFor(b, r, func(up *userPool) *BackendConn { return up.takeKnown(r) })
 	return lc, lc != nil
 }
 
-// AcquireExact returns the connection of that id, if nobody has used it since it had had
-// that many uses, else nil.
+// AcquireExact returns the connection with the given ID if it is idle and its Uses still equals uses, which
+// means that no other holder has had it since. Otherwise it returns nil.
 func (p *Pool) AcquireExact(ctx context.Context, b cluster.Backend, r *Request, id, uses uint64) *LeasedConn {
 	lc, check := p.tryFor(b, r, func(up *userPool) *BackendConn { return up.takeExact(r, id, uses) })
 	if check.healthy(ctx, ctx) {
@@ -234,11 +234,12 @@ func (p *Pool) AcquireExact(ctx context.Context, b cluster.Backend, r *Request, 
 	return nil
 }
 
-// trustedFor is for how long after its release a connection is lent without asking its socket, which
-// costs more than all the rest: the server may always die just after that.
+// socketCheckAfter is the idle time after which a connection's socket is checked before checkout. The check
+// costs more than the rest of the checkout, and the server can fail right after it in any case.
 const trustedFor = time.Millisecond
 
-// tryFor lends what take returns. If it returns a check, the connection may be of use only after that.
+// tryAcquireIdle checks out the idle connection that take selects, if any. If it also returns a liveness
+// check, the connection may be used only after that check succeeds.
 func (p *Pool) tryFor(b cluster.Backend, r *Request, take func(*userPool) *BackendConn) (*LeasedConn, *livenessCheck) {
 	for {
 		p.mu.Lock()
@@ -247,7 +248,7 @@ func (p *Pool) tryFor(b cluster.Backend, r *Request, take func(*userPool) *Backe
 			p.mu.Unlock()
 			return nil, nil
 		}
-		// While somebody waits who could use it no connection is idle.
+		// This does not bypass the queue, because a connection is never idle while a waiter could use it.
 		up := bp.users[r.User]
 		if up == nil {
 			p.mu.Unlock()
@@ -271,8 +272,8 @@ func (p *Pool) tryFor(b cluster.Backend, r *Request, take func(*userPool) *Backe
 	}
 }
 
-// dial uses the right to open a connection, and gives it back on failure. again: the server gives no
-// further connection now, and there is something to wait for.
+// dial opens the connection that g permits. On failure it releases the reservation. again is true if the
+// server refused the login and the caller should go back to waiting.
 func (p *Pool) dial(ctx context.Context, g grant, r *Request, starting bool) (c *BackendConn, again bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -320,7 +321,7 @@ func (p *Pool) dial(ctx context.Context, g grant, r *Request, starting bool) (c 
 	return c, false, nil
 }
 
-// lend enters a loan into the books, unless its generation has ended.
+// checkOutIfCurrent checks c out. It returns nil if the generation of c has ended or the pool has shut down.
 func (p *Pool) lend(bp *backendPool, c *BackendConn, fresh bool) *LeasedConn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -330,7 +331,7 @@ func (p *Pool) lend(bp *backendPool, c *BackendConn, fresh bool) *LeasedConn {
 	return bp.loan(c, fresh)
 }
 
-// loan lends a connection that is not idle any more.
+// checkOut marks c as checked out and returns its LeasedConn. c must not be in the idle list.
 func (bp *backendPool) loan(c *BackendConn, fresh bool) *LeasedConn {
 	c.Uses++
 	c.use = connLent
@@ -343,7 +344,7 @@ func (bp *backendPool) loan(c *BackendConn, fresh bool) *LeasedConn {
 	return c.loan
 }
 
-// closed takes a loan that was closed out of the books.
+// removeClosed removes a connection that its holder has closed from the pool.
 func (bp *backendPool) closed(lc *LeasedConn) {
 	bp.parent.locked(func() []*BackendConn {
 		bp.drop(lc.BackendConn)
@@ -351,7 +352,7 @@ func (bp *backendPool) closed(lc *LeasedConn) {
 	})
 }
 
-// discard closes a connection that is neither lent nor idle.
+// discard removes and closes a connection that is neither checked out nor idle.
 func (p *Pool) discard(bp *backendPool, c *BackendConn) {
 	p.locked(func() []*BackendConn {
 		bp.drop(c)
@@ -359,7 +360,7 @@ func (p *Pool) discard(bp *backendPool, c *BackendConn) {
 	})
 }
 
-// drop takes a connection that is to be closed, or was, out of the books.
+// forget removes c from the pool and releases its reservation. It does not close c.
 func (bp *backendPool) drop(c *BackendConn) {
 	c.userPool.noteClosed(c)
 	c.endLoan()
@@ -368,7 +369,7 @@ func (bp *backendPool) drop(c *BackendConn) {
 	bp.freed(c.userPool)
 }
 
-// endLoan notes that no session has the connection any more, so that none keeps it either.
+// endCheckout marks c as neither checked out nor pinned.
 func (c *BackendConn) endLoan() {
 	c.loan = nil
 	if c.kept {

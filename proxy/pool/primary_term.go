@@ -14,41 +14,42 @@ import (
 	"time"
 )
 
-// Lease is this member's right to hand bytes to a server as the primary (S1).
+// Lease is this member's time-limited permission to use a server as the primary (rule S1 in
+// docs/failover.md).
 type Lease interface {
-	// Left returns how long that right still lasts, by a fresh reading of the clock; it is
-	// not positive when there is none. It is called for every batch and every answer.
+	// Left returns the remaining time of the lease, based on a fresh clock reading. The result is zero or
+	// negative if there is no lease. It is called for every batch and every response.
 	Left(backend string) time.Duration
-	// Changed returns a channel that is closed when a lease was gained or lost. That
-	// one has run out is for the clock to say.
+	// Changed returns a channel that is closed when a lease is gained or lost. Expiry is not signaled and
+	// must be detected with Left.
 	Changed() <-chan struct{}
 }
 
-// PrimaryTerm is a time in which this member may use one server as the primary: as long
-// as the cluster's State names it, on that timeline, and a lease is held. All
-// connections to the primary are of a term and are closed with it.
+// PrimaryTerm is a period in which this member may use one server as the primary. It lasts while the cluster
+// state names that server, on the same timeline, and the member holds a lease. Every connection to the
+// primary belongs to a term and is closed when the term ends.
 //
-// It is not ended by a lease that had run out and is there again before anybody has
-// noticed: the server has been the primary all the time.
+// If the lease expires and is renewed before the expiry is noticed, the term continues, because the server
+// was the primary throughout.
 type PrimaryTerm struct {
 	backend  string
 	timeline uint32
 	cluster  Cluster
 	lease    Lease
 	ended    atomic.Bool
-	expired  bool      // it ended with the lease; written before end is called
-	reported sync.Once // its end was logged
-	// over ends when ended is set: who still connects is not to wait for a server that
-	// is the primary no more.
+	expired  bool      // true if the term ended although the server is still the primary; written before end is called
+	reported sync.Once // ensures that the end of the term is logged once
+	// ctx is canceled when the term ends. This aborts connection attempts to the former primary.
 	over   context.Context
 	finish context.CancelFunc
 
 	mu struct {
 		sync.Mutex
-		conns map[io.Closer]struct{} // open ones; none is added once ended is set
+		conns map[io.Closer]struct{} // open connections; none is added after ended is set
 	}
 }
 
+// NewPrimaryTerm starts a term for the given primary and timeline.
 func NewPrimaryTerm(backend string, timeline uint32, c Cluster, l Lease) *PrimaryTerm {
 	t := &PrimaryTerm{backend: backend, timeline: timeline, cluster: c, lease: l}
 	t.over, t.finish = context.WithCancel(context.Background())
@@ -56,7 +57,8 @@ func NewPrimaryTerm(backend string, timeline uint32, c Cluster, l Lease) *Primar
 	return t
 }
 
-// Valid compares the lease with a fresh reading of the monotonic clock.
+// Valid reports whether the term is still in effect. It checks the cluster state, and compares the lease with
+// a fresh reading of the monotonic clock.
 func (t *PrimaryTerm) Valid() bool {
 	if t.ended.Load() {
 		return false
@@ -67,11 +69,11 @@ func (t *PrimaryTerm) Valid() bool {
 	return t.remaining() > 0
 }
 
-// remaining is how long the lease still runs, without renewal.
+// remaining returns the time until the lease expires unless it is renewed.
 func (t *PrimaryTerm) remaining() time.Duration { return t.lease.Left(t.backend) }
 
-// Within returns a context that ends with the term, too, because of ErrNoLease, and
-// what releases it. A nil term has no end.
+// Within returns a child of ctx that is canceled with ErrNoLease when the term ends, and a function that
+// releases its resources. If t is nil, it returns ctx.
 func (t *PrimaryTerm) Within(ctx context.Context) (context.Context, func()) {
 	if t == nil {
 		return ctx, func() {}
@@ -84,11 +86,12 @@ func (t *PrimaryTerm) Within(ctx context.Context) (context.Context, func()) {
 	}
 }
 
-// Guard makes a new connection one of the term.
+// Guard adds raw to the term and wraps it so that reads and writes check the lease. If the term has ended, it
+// closes raw and returns ErrNoLease.
 func (t *PrimaryTerm) Guard(raw net.Conn) (net.Conn, error) {
 	c := &fencedConn{Conn: raw, PrimaryTerm: t}
 	c.close = sync.OnceValue(func() error {
-		err := raw.Close() // returns when no write is under way any more (internal/poll)
+		err := raw.Close() // waits for any write in progress (see internal/poll)
 		t.Leave(c)
 		return err
 	})
@@ -99,8 +102,8 @@ func (t *PrimaryTerm) Guard(raw net.Conn) (net.Conn, error) {
 	return c, nil
 }
 
-// Enter notes an open connection, which has to leave when it is closed. It returns false if the term
-// has ended. The connection's Close returns when no write is under way.
+// Enter registers an open connection with the term. It returns false if the term has ended. The connection
+// must call Leave when it is closed, and its Close method must not return while a write is in progress.
 func (t *PrimaryTerm) Enter(c io.Closer) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -111,14 +114,15 @@ func (t *PrimaryTerm) Enter(c io.Closer) bool {
 	return true
 }
 
+// Leave unregisters a connection that was registered with Enter.
 func (t *PrimaryTerm) Leave(c io.Closer) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.mu.conns, c)
 }
 
-// end closes all connections, and returns when none of them is open or written to
-// any more, whoever closes it.
+// end closes all connections of the term. When it returns, none is open or has a write in progress, even if
+// another goroutine was closing it concurrently.
 func (t *PrimaryTerm) end() {
 	t.mu.Lock()
 	t.ended.Store(true)
@@ -126,11 +130,11 @@ func (t *PrimaryTerm) end() {
 	conns := slices.Collect(maps.Keys(t.mu.conns))
 	t.mu.Unlock()
 	for _, c := range conns {
-		_ = Abandon(c) // it is of no use, with or without an error
+		_ = Abandon(c) // the connection is unusable whether or not closing fails
 	}
 }
 
-// report logs the end, once.
+// logEnd logs the end of the term. Only the first call has an effect.
 func (t *PrimaryTerm) report(log *slog.Logger) {
 	t.reported.Do(func() {
 		if t.expired {
@@ -141,16 +145,16 @@ func (t *PrimaryTerm) report(log *slog.Logger) {
 	})
 }
 
-// fencedConn is the TCP or Unix connection to a primary. TLS is above it: what
-// tls.Conn has already deciphered was received while the lease was held.
+// fencedConn is a TCP or Unix connection to the primary that works only while its term is valid. TLS is
+// layered on top of it, so any data buffered in tls.Conn was received while the lease was held.
 type fencedConn struct {
 	net.Conn
 	PrimaryTerm *PrimaryTerm
-	close       func() error // once; who comes second waits for the first
+	close       func() error // closes the connection once; concurrent callers wait for the first
 }
 
-// Write hands bytes to the primary only while the lease is held. Else the connection is
-// closed: the lease may be there again before anybody looks, and no answer would ever come.
+// Write sends b to the primary if the lease is held. Otherwise it closes the connection, because the lease
+// might be renewed before the expiry is noticed, and the reader would then wait forever for a response.
 func (c *fencedConn) Write(b []byte) (int, error) {
 	if !c.PrimaryTerm.Valid() {
 		_ = Abandon(c)
@@ -159,8 +163,8 @@ func (c *fencedConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// Read drops what came while the lease was not held: by the time this process looks
-// at it, there may be another primary.
+// Read discards the data that it has read and returns ErrNoLease if the lease is no longer held, because
+// there may be a new primary by now.
 func (c *fencedConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if n > 0 && !c.PrimaryTerm.Valid() {
@@ -169,10 +173,10 @@ func (c *fencedConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Close closes the connection. When it returns no write is under way.
+// Close closes the connection. When it returns, no write is in progress.
 func (c *fencedConn) Close() error { return c.close() }
 
-// CloseWrite ends the stream to the server.
+// CloseWrite shuts down the writing side of the connection, if the lease is held.
 func (c *fencedConn) CloseWrite() error {
 	if w, ok := c.Conn.(interface{ CloseWrite() error }); ok && c.PrimaryTerm.Valid() {
 		return w.CloseWrite()
@@ -180,7 +184,7 @@ func (c *fencedConn) CloseWrite() error {
 	return ErrNoLease
 }
 
-// SyscallConn is for whoever takes the socket over.
+// SyscallConn returns the raw connection, for a caller that takes over the socket.
 func (c *fencedConn) SyscallConn() (syscall.RawConn, error) {
 	sc, ok := c.Conn.(syscall.Conn)
 	if !ok {

@@ -7,16 +7,17 @@ import (
 	"time"
 )
 
-// Who waits for a connection to a backend is in the queue of its user pool, in order of arrival. When a
-// place has been found for a connection of its own, it is in backendPool.logins until its login may
-// begin, and still takes an idle connection if that comes first.
+// A request for a connection first waits in the queue of its user pool, in order of arrival. When the limits
+// allow a new connection, the waiter receives a reservation and moves to backendPool.logins until its login
+// can start. It still accepts an idle connection if one becomes available first.
 //
-// Invariants, whenever Pool.mu is free: no connection is idle and no place free that
-// could serve a waiter without a place; no connection is idle that a waiter with a place
-// could use; no login could begin that does not.
+// These invariants hold whenever Pool.mu is not held:
+//
+//   - No idle connection or free capacity could serve a waiter without a reservation.
+//   - No idle connection could serve a waiter with a reservation.
+//   - Every login that could start has started.
 
-// join puts a waiter into the queue of its backend's pool, or where it waits for a
-// primary.
+// join adds w to the queue of its backend, or to the list of waiters for a primary.
 func (p *Pool) join(w *Waiter) ([]*BackendConn, error) {
 	if w.seq == 0 {
 		p.mu.arrivals++
@@ -40,7 +41,7 @@ func (p *Pool) join(w *Waiter) ([]*BackendConn, error) {
 	return bp.dispatch(), nil
 }
 
-// enqueue puts a waiter into the queue of its user pool, in order of arrival.
+// enqueue inserts w into the queue of its user pool, in order of arrival.
 func (bp *backendPool) enqueue(w *Waiter) {
 	up := bp.addWaiter(w)
 	if up.waiting.Len() == 0 {
@@ -50,7 +51,7 @@ func (bp *backendPool) enqueue(w *Waiter) {
 	bp.parent.queued.Add(1)
 }
 
-// addWaiter has a waiter wait on this backend from now on, and returns its user pool.
+// addWaiter associates w with this backend pool and returns its user pool. It does not insert w into a list.
 func (bp *backendPool) addWaiter(w *Waiter) *userPool {
 	up := bp.userPool(w.request.User)
 	now := time.Now()
@@ -67,12 +68,12 @@ func (bp *backendPool) addWaiter(w *Waiter) *userPool {
 	}
 	if bp.backoff.on {
 		w.noteNoPrimary(now)
-		bp.parent.wake.Set() // which may have seen nobody for whom a login is to be tried again
+		bp.parent.wake.Set() // Run may not have scheduled a retry, if there were no waiters before
 	}
 	return up
 }
 
-// insert puts a waiter into a list in order of arrival; most often it is the last.
+// insert adds w to a list in order of arrival. It searches from the back, where w usually belongs.
 func insert(waiters *list.List, w *Waiter) *list.Element {
 	for at := waiters.Back(); at != nil; at = at.Prev() {
 		if at.Value.(*Waiter).seq < w.seq {
@@ -82,7 +83,7 @@ func insert(waiters *list.List, w *Waiter) *list.Element {
 	return waiters.PushFront(w)
 }
 
-// dequeue takes a waiter out of its list, and gives back its place.
+// dequeue removes w from its list and releases its reservation, if it has one.
 func (bp *backendPool) dequeue(w *Waiter) {
 	up := bp.userPool(w.request.User)
 	if w.primary {
@@ -95,7 +96,7 @@ func (bp *backendPool) dequeue(w *Waiter) {
 		bp.logins.Remove(w.at)
 		up.pending--
 		bp.leavePlace(up)
-	case waiterNew, awaitsPrimary, waiterServed: // it waits for no connection of a backend
+	case waiterNew, awaitsPrimary, waiterServed: // the waiter is in none of this backend's lists
 	}
 }
 
@@ -107,23 +108,23 @@ func (bp *backendPool) leaveUserPool(w *Waiter, up *userPool) {
 	}
 }
 
-// enqueueFirst gives a waiter a place for a new connection before all others.
+// enqueueFirst gives w a reservation for a new connection, ahead of all ordinary waiters.
 func (bp *backendPool) enqueueFirst(w *Waiter) {
 	bp.parent.mu.exchanges++
 	w.seq = bp.parent.mu.exchanges
 	bp.reserve(w, bp.addWaiter(w))
 }
 
-// reserve takes a place for a waiter, which waits for a login from now on.
+// reserve gives w a reservation and adds it to the list of pending logins.
 func (bp *backendPool) reserve(w *Waiter, up *userPool) {
 	bp.enterPlace(up)
 	up.pending++
 	w.state, w.at = awaitsLogin, insert(&bp.logins, w)
 }
 
-// dispatch serves waiters for as long as one can be served, in order of arrival but
-// for those who wait for something else than the ones behind them, and returns idle
-// connections that had to make room.
+// dispatch serves as many waiters as possible, in order of arrival. A user pool that is blocked by a limit
+// does not hold up other user pools. It returns the idle connections that it evicted to free capacity, which
+// the caller must close.
 func (bp *backendPool) dispatch() (out []*BackendConn) {
 	bp.round++
 	for {
@@ -147,8 +148,8 @@ func (bp *backendPool) dispatch() (out []*BackendConn) {
 	return out
 }
 
-// nextWaiter returns the waiter without a place that came first among those that could not
-// be said to be blocked in this round.
+// nextWaiter returns the earliest waiter without a reservation, skipping the user pools that are blocked in
+// this round of dispatch.
 func (bp *backendPool) nextWaiter() (w *Waiter, up *userPool) {
 	for _, o := range bp.queues {
 		if o.blocked == bp.round {
@@ -161,7 +162,7 @@ func (bp *backendPool) nextWaiter() (w *Waiter, up *userPool) {
 	return w, up
 }
 
-// startLogins lets logins begin.
+// startLogins starts pending logins, as far as pool.connects and the backoff allow.
 func (bp *backendPool) startLogins() {
 	for bp.logins.Len() > 0 && bp.opening < max(bp.parent.mu.cfg.Connects, 1) {
 		w := bp.logins.Front().Value.(*Waiter)
@@ -170,13 +171,13 @@ func (bp *backendPool) startLogins() {
 		}
 		up := bp.userPool(w.request.User)
 		bp.dequeue(w)
-		bp.enterPlace(up) // for what it opens
+		bp.enterPlace(up) // keep the reservation, which dequeue released, for the new connection
 		bp.opening++
 		bp.grant(w, nil)
 	}
 }
 
-// grant gives a waiter a connection or, with nil, the right to open one.
+// grant gives w the connection c or, if c is nil, permission to open a new one.
 func (bp *backendPool) grant(w *Waiter, c *BackendConn) {
 	if c != nil {
 		c.use = connLent
@@ -184,22 +185,23 @@ func (bp *backendPool) grant(w *Waiter, c *BackendConn) {
 	w.deliver(bp.newGrant(c))
 }
 
-// newGrant makes a grant of this generation.
+// newGrant returns a grant for c in the current generation.
 func (bp *backendPool) newGrant(c *BackendConn) grant {
 	g := grant{pool: bp, backend: bp.backend, conn: c, gen: bp.gen, genCtx: bp.genCtx}
 	if c != nil {
 		g.check = bp.pendingCheck(c)
 	}
 	if bp.primary {
-		g.term = bp.parent.mu.term // not nil: enter has seen to it, and its end clears the queues
+		g.term = bp.parent.mu.term // not nil, because usablePool started the term and ending it clears the queues
 	}
 	return g
 }
 
-// grantOrKeep gives a clean connection to the first waiter that can use it, or keeps it.
+// grantOrKeep gives a clean connection to a waiter that can use it, or adds it to the idle list. It returns
+// the connections that the caller must close.
 func (bp *backendPool) grantOrKeep(c *BackendConn) (out []*BackendConn) {
 	up := c.userPool
-	if bp.met(up, 0) != boundNone { // it was lowered
+	if bp.met(up, 0) != boundNone { // the pool is over a limit, for example after the limit was lowered
 		bp.drop(c)
 		return append(bp.dispatch(), c)
 	}
@@ -226,11 +228,12 @@ func (bp *backendPool) grantOrKeep(c *BackendConn) (out []*BackendConn) {
 	return out
 }
 
-// maxPassed is how many may be served before a waiter that came first.
+// maxOvertakes limits how many later waiters may be served ahead of the first waiter in a queue.
 const maxPassed = 8
 
-// overtaker returns the waiter that may have a connection before the first one in the queue, whose session
-// it does not suit: else both need a new one. nil: it is the first one's turn.
+// overtaker returns a later waiter that can use c if the state left in c does not suit the first waiter in
+// the queue. Without overtaking, both waiters would need a new connection. It returns nil if the first waiter
+// should be served next.
 func (bp *backendPool) overtaker(c *BackendConn) *Waiter {
 	at := c.userPool.waiting.Front()
 	if at == nil || len(bp.queues) > 1 {
@@ -252,7 +255,7 @@ func (bp *backendPool) overtaker(c *BackendConn) *Waiter {
 	return nil
 }
 
-// eachWaiter calls f with every waiter; f may take it out of its list.
+// eachWaiter calls f for every waiter on this backend. f may remove the waiter from its list.
 func (bp *backendPool) eachWaiter(f func(*Waiter)) {
 	walk := func(waiters *list.List) {
 		for at := waiters.Front(); at != nil; {
@@ -267,18 +270,20 @@ func (bp *backendPool) eachWaiter(f func(*Waiter)) {
 	walk(&bp.logins)
 }
 
-// Queued counts those who wait for a connection and have no place for one yet.
+// Queued returns the number of requests that are waiting for a connection and have no reservation yet.
 func (p *Pool) Queued() int { return int(p.queued.Load()) }
 
-// Crowded reports that a request would wait long for a connection to one of the backends.
+// Crowded reports whether r would have a long wait on any of the backends, because more requests are queued
+// than there are connections.
 func (p *Pool) Crowded(r *Request, backends ...string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.ContainsFunc(backends, func(name string) bool { return p.userPoolOn(name, r.User).crowded() })
 }
 
-// ServesMore reports that one more session of that user most likely needs no login: on one server a connection is idle, or the
-// bounds allow no further one. Clients that only read may have none to the primary.
+// ServesMore reports whether another session of the given user probably needs no new login. That is the case
+// if, on any server, the user has an idle connection or has reached a limit. All servers count because
+// read-only clients may have no connection to the primary.
 func (p *Pool) ServesMore(of User) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -290,7 +295,7 @@ func (p *Pool) ServesMore(of User) bool {
 	return false
 }
 
-// Awaited reports that somebody waits for a connection like that one.
+// Awaited reports whether the first waiter in the user pool of lc could use lc.
 func (p *Pool) Awaited(lc *LeasedConn) bool {
 	if p.queued.Load() == 0 {
 		return false
@@ -300,13 +305,13 @@ func (p *Pool) Awaited(lc *LeasedConn) bool {
 	return lc.userPool.awaits(lc.BackendConn)
 }
 
-// awaits reports that the first in the queue can use that connection.
+// firstWaiterAccepts reports whether the first waiter in the queue can use c.
 func (up *userPool) awaits(c *BackendConn) bool {
 	at := up.waiting.Front()
 	return at != nil && at.Value.(*Waiter).request.takes(c)
 }
 
-// userPoolOn returns a user pool of a backend, or nil.
+// userPoolOn returns the user's pool on the named backend, or nil.
 func (p *Pool) userPoolOn(backend string, of User) *userPool {
 	bp := p.mu.byName[backend]
 	if bp == nil {
@@ -315,6 +320,5 @@ func (p *Pool) userPoolOn(backend string, of User) *userPool {
 	return bp.users[of]
 }
 
-// crowded reports that one more session would wait until each connection has served more than
-// one of those who came before.
+// crowded reports whether up has more waiters than connections.
 func (up *userPool) crowded() bool { return up != nil && up.waiting.Len() > max(up.open, 1) }

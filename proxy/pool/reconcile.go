@@ -9,9 +9,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Run keeps the pool in step with the cluster and the lease, closes what is too old,
-// and has connections opened that are to be kept ready, until ctx ends; then it closes
-// all idle connections and waits for those being cleaned.
+// Run maintains the pool until ctx is done. It follows changes of the cluster state and the lease, closes
+// expired connections, and opens connections for pool.min. Before it returns, it closes all idle connections
+// and waits for those that are being reset.
 func (p *Pool) Run(ctx context.Context) {
 	upkeep := time.NewTicker(time.Hour)
 	defer upkeep.Stop()
@@ -44,7 +44,7 @@ func (p *Pool) Run(ctx context.Context) {
 	}
 }
 
-// upkeepOf is how often expire is called.
+// expiryInterval returns the interval between calls of expire.
 func upkeepOf(cfg Settings) time.Duration {
 	every := min(cfg.Idle/2, time.Minute)
 	if cfg.Lifetime > 0 {
@@ -53,8 +53,7 @@ func upkeepOf(cfg Settings) time.Duration {
 	return max(every, time.Millisecond)
 }
 
-// nextEnd is how long it takes at least until the term ends, or a login is to be tried
-// again.
+// nextWakeup returns the time until the lease expires or the next login attempt is due, whichever is first.
 func (p *Pool) nextEnd() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -73,8 +72,8 @@ func (p *Pool) nextEnd() time.Duration {
 	return next
 }
 
-// acknowledge notes that the operation under way has nothing to fear of this member:
-// no connection to the old primary is open or written to.
+// acknowledge closes the connections of ended terms. If a failover or switchover has begun its barrier, it
+// then records that this member can no longer write to the old primary.
 func (p *Pool) acknowledge() {
 	p.mu.Lock()
 	state, leaving := p.mu.state, slices.Clone(p.mu.leaving)
@@ -85,12 +84,13 @@ func (p *Pool) acknowledge() {
 	}
 }
 
-// BarrierAcknowledged returns the ID of the last operation with a barrier for which every connection to the old
-// primary is closed, those that were being opened, too, and no write to one is under way. It returns 0 if there is none.
+// BarrierAcknowledged returns the ID of the last operation whose barrier this member has completed, or 0 if
+// there is none. A barrier is complete when every connection to the old primary is closed, including those
+// that were being opened, and no write to it is in progress.
 func (p *Pool) BarrierAcknowledged() uint64 { return p.acknowledged.Load() }
 
-// locked calls f under the lock, then closes the connections of terms that are
-// over and terminates the connections that f took out.
+// locked calls f with p.mu held. After unlocking, it closes the connections of ended terms and the
+// connections that f returned.
 func (p *Pool) locked(f func() []*BackendConn) {
 	p.mu.Lock()
 	out := f()
@@ -100,14 +100,14 @@ func (p *Pool) locked(f func() []*BackendConn) {
 	terminate(out)
 }
 
-// terminate terminates connections that were taken out of a pool. The pool's lock is not held.
+// terminate closes connections that have been removed from the pool. The caller must not hold Pool.mu.
 func terminate(conns []*BackendConn) {
 	for _, c := range conns {
 		c.Terminate()
 	}
 }
 
-// finish returns when no connection of these terms is open.
+// closeTerms closes all connections of the given terms and waits until they are closed.
 func (p *Pool) finish(leaving []*PrimaryTerm) {
 	if len(leaving) == 0 {
 		return
@@ -121,16 +121,16 @@ func (p *Pool) finish(leaving []*PrimaryTerm) {
 	p.mu.leaving = slices.DeleteFunc(p.mu.leaving, func(t *PrimaryTerm) bool { return slices.Contains(leaving, t) })
 }
 
-// reconcile makes the pool agree with the cluster's state:
+// reconcile updates the pool to match the cluster state:
 //
-//  1. Connections to a backend that was removed, is being rebuilt or is no longer the
-//     primary are closed, the lent ones too; so are those to a standby that went
-//     down, whose reads run elsewhere, and those to the primary when its lease ends.
-//  2. Connections to one that left status up for another reason, or became the
-//     primary, are not used again; lent ones end with their loan. The primary may
-//     still work for them, and nobody else can while it is the recorded one.
+//  1. It closes all connections, including checked-out ones, to a backend that was removed, is being rebuilt
+//     or is no longer the primary. It does the same for a standby that went down, whose reads can run
+//     elsewhere, and for the primary when the lease ends.
+//  2. It stops reusing the connections to a backend that was promoted, or that is no longer up for any other
+//     reason. Checked-out connections are closed when they are released. A primary in that state may still
+//     work for them, and no other server can serve them while it is the recorded primary.
 //
-// Then those who wait for a primary are let in where there is one.
+// If there is a usable primary, it then requeues the waiters for a primary.
 func (p *Pool) reconcile() []*BackendConn {
 	if p.mu.shutdown {
 		return nil
@@ -180,8 +180,8 @@ func (p *Pool) reconcileBackends() (out []*BackendConn) {
 		left := b.Status != before && before == cluster.StatusUp
 		lost := b.Status != before && b.Status == cluster.StatusDown
 		if demoted || promoted || left || rebuilt || lost {
-			// Of a primary that is none any more also those from when it was a standby: a
-			// barrier is not acknowledged while one is open.
+			// For a former primary, this also closes the connections from its time as a standby, because a
+			// barrier must not be acknowledged while any connection to it is open.
 			out = append(out, bp.retire(demoted || rebuilt || lost && !primary)...)
 		}
 		if demoted || promoted {
@@ -193,20 +193,21 @@ func (p *Pool) reconcileBackends() (out []*BackendConn) {
 		if primary && state.PrimaryBlocked() {
 			bp.suspend()
 		}
-		out = append(out, bp.adjust()...) // the limit may have changed
+		out = append(out, bp.adjust()...) // the backend's max_connections may have changed
 	}
 	return out
 }
 
-// bounds returns the settings in force.
+// settings returns the current settings.
 func (p *Pool) bounds() Settings {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.mu.cfg
 }
 
-// current returns the pool of a backend if it may be used as what it is in b, and
-// nothing has changed that reconcile has not seen.
+// current returns the pool for b if the backend still has the address and role given in b and, if it is the
+// primary, the term is valid. It returns nil otherwise, or if the cluster state has changed since the last
+// reconcile.
 func (p *Pool) current(b cluster.Backend) *backendPool {
 	if p.mu.shutdown || p.deps.Cluster.State() != p.mu.state {
 		return nil
@@ -221,7 +222,7 @@ func (p *Pool) current(b cluster.Backend) *backendPool {
 	return bp
 }
 
-// available is current for a session that wants to begin something there.
+// available is like current, but also returns nil if b is the primary and is blocked for new work.
 func (p *Pool) available(b cluster.Backend) *backendPool {
 	if bp := p.current(b); bp != nil && !(bp.primary && p.mu.state.PrimaryBlocked()) {
 		return bp
@@ -229,15 +230,16 @@ func (p *Pool) available(b cluster.Backend) *backendPool {
 	return nil
 }
 
-// enter returns the pool of a backend if it may be used as what it is in b: the primary
-// only under a term, which begins here. reconcile has just been called.
+// usablePool returns the pool for b, or an error if the backend no longer has the address and role given in
+// b. For the primary it starts a term if there is none, which requires a lease. The caller must have just
+// called reconcile.
 func (p *Pool) enter(b cluster.Backend) (*backendPool, error) {
 	bp := p.mu.byName[b.Name]
 	switch {
 	case bp == nil || bp.backend.Address != b.Address || p.mu.shutdown:
 		return nil, ErrRetryable
 	case bp.primary != (b.Role == cluster.RolePrimary):
-		return nil, ErrRetryable // the caller has seen an older State
+		return nil, ErrRetryable // b comes from an older cluster state
 	case !bp.primary || p.mu.term != nil:
 		return bp, nil
 	}
@@ -249,8 +251,8 @@ func (p *Pool) enter(b cluster.Backend) (*backendPool, error) {
 	return bp, nil
 }
 
-// endTerm takes the connections to the primary out of use. Those that are lent or
-// being opened, too, are closed by finish.
+// endTerm ends the current term and returns the idle connections to the primary for closing. closeTerms later
+// closes those that are checked out or being opened.
 func (p *Pool) endTerm() []*BackendConn {
 	t := p.mu.term
 	p.mu.term = nil
@@ -262,7 +264,8 @@ func (p *Pool) endTerm() []*BackendConn {
 	return nil
 }
 
-// Term returns the term for a connection that is not the pool's. It is nil if b is a standby.
+// Term returns the primary's term, for a connection to b that is opened outside the pool. It returns nil if b
+// is a standby.
 func (p *Pool) Term(b cluster.Backend) (t *PrimaryTerm, err error) {
 	p.locked(func() []*BackendConn {
 		out := p.reconcile()
@@ -275,8 +278,8 @@ func (p *Pool) Term(b cluster.Backend) (t *PrimaryTerm, err error) {
 	return t, err
 }
 
-// retire ends the generation: idle connections are returned to be closed, logins and
-// waiters end; hard closes the lent ones too.
+// retire starts a new generation. It aborts running logins, clears the queues, and returns the idle
+// connections for closing. If hard is true, it also closes the checked-out connections.
 func (bp *backendPool) retire(hard bool) (out []*BackendConn) {
 	bp.gen++
 	bp.endGen(fmt.Errorf("connect to backend %q: %w", bp.backend.Name, ErrRetryable))
@@ -285,15 +288,16 @@ func (bp *backendPool) retire(hard bool) (out []*BackendConn) {
 	bp.evictAll(&out)
 	for c := range bp.conns {
 		if c.loan != nil && hard {
-			// Not Close: that takes the lock. The holder sees the error and ends the loan.
+			// LeasedConn.Close would take the pool's lock. The holder gets an I/O error and ends the
+			// checkout.
 			_ = Abandon(c.Raw)
 		}
 	}
 	return out
 }
 
-// CloseIdle closes the idle connections of a backend, and those that are lent or being
-// opened now when they come back. Who waits goes on waiting.
+// CloseIdle closes the idle connections to a backend. Connections that are currently checked out or being
+// opened are closed when they return to the pool. Waiters keep waiting.
 func (p *Pool) CloseIdle(backend string) {
 	p.locked(func() (out []*BackendConn) {
 		bp := p.mu.byName[backend]

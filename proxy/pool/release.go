@@ -10,15 +10,15 @@ import (
 )
 
 const (
-	// resetTimeout bounds the cleaning of a server connection after its release.
+	// resetTimeout limits the time for resetting a released connection.
 	resetTimeout = 5 * time.Second
-	// maxResetMessage bounds one message of the server meanwhile, in bytes.
+	// maxResetMessage limits the size of a server message during a reset, in bytes.
 	maxResetMessage = 1 << 20
 )
 
-// Release ends a loan whose server waits for a query. leftClean: the session
-// changed nothing that outlives it but what State tells; otherwise the connection is
-// cleaned in the background before anybody else gets it.
+// Release returns a connection to the pool. The server must be ready for a query. leftClean is true if
+// lc.State describes all the state that the session has left in the connection. Otherwise the connection is
+// reset in the background before it is reused.
 func (p *Pool) Release(lc *LeasedConn, leftClean bool) {
 	cancelsDone, ok := lc.end()
 	if !ok {
@@ -42,19 +42,18 @@ func (p *Pool) Release(lc *LeasedConn, leftClean bool) {
 		return
 	}
 	c.use = connCleaning
-	p.background.Add(1) // under the lock, so that shutdown waits for it
+	p.background.Add(1) // added under the lock, so that shutdown waits for the goroutine
 	p.mu.Unlock()
 	go p.clean(bp, c, lc.Tx, dirty, cancelsDone)
 }
 
-// clean makes a connection fit for somebody else and puts it among the idle ones, or closes
-// it. cancelsDone is closed when no cancel request is under way, and nil if there was none.
+// clean prepares c for reuse and returns it to the pool, or closes it on failure. cancelsDone is closed when
+// all CancelRequests for c have finished. It is nil if there were none.
 func (p *Pool) clean(bp *backendPool, c *BackendConn, tx byte, dirty bool, cancelsDone <-chan struct{}) {
 	defer p.background.Done()
 	if cancelsDone != nil {
-		// A cancel that arrives late must not hit the next holder. The server has sent
-		// the signal before it closes the cancel's connection, and the query that follows
-		// takes it.
+		// A late cancellation must not hit the next holder. The server sends the signal before it closes the
+		// connection of the CancelRequest, so the query below consumes the signal.
 		<-cancelsDone
 	}
 	var err error
@@ -72,10 +71,10 @@ func (p *Pool) clean(bp *backendPool, c *BackendConn, tx byte, dirty bool, cance
 	p.store(bp, c, false)
 }
 
-// store puts a clean connection among the idle ones, or closes it when there are enough. With
-// passing it is to be reset by whoever uses it next. Then store returns false if nobody waits for it.
+// store returns c to the pool, or closes it if it is no longer needed. If needsReset is true, the next holder
+// must reset c. In that case store does nothing and returns false unless the first waiter can use c.
 func (p *Pool) store(bp *backendPool, c *BackendConn, passing bool) bool {
-	_ = c.SetDeadline(time.Time{}) // fails only on a closed one, which quiet finds
+	_ = c.SetDeadline(time.Time{}) // fails only on a closed connection, which quiet detects later
 	now := time.Now()
 	p.mu.Lock()
 	if passing && !c.userPool.awaits(c) {
@@ -98,8 +97,9 @@ func (p *Pool) store(bp *backendPool, c *BackendConn, passing bool) bool {
 	return true
 }
 
-// expire takes out what has been idle for too long, but pool.min of what is in use, and
-// what is too old, and forgets user pools that nobody uses.
+// expire evicts the idle connections that have exceeded pool.idle or pool.lifetime and returns them for
+// closing. An active user pool keeps pool.min connections regardless of pool.idle. It also deletes unused
+// user pools.
 func (p *Pool) expire() (out []*BackendConn) {
 	cfg, now := &p.mu.cfg, time.Now()
 	limit := now.Add(-cfg.Idle)
@@ -124,7 +124,8 @@ func (p *Pool) expire() (out []*BackendConn) {
 	return out
 }
 
-// ready is how many idle connections are kept ready for whoever comes.
+// minIdle returns the number of idle connections to keep open: pool.min if the user pool was used recently,
+// and otherwise 0.
 func (up *userPool) ready(now time.Time) int {
 	cfg := &up.pool.parent.mu.cfg
 	if now.Sub(up.used) < cfg.Idle {
@@ -133,19 +134,19 @@ func (up *userPool) ready(now time.Time) int {
 	return 0
 }
 
-// aged reports that a connection has lived for as long as it may.
+// exceedsLifetime reports whether c is older than lifetime, reduced by the jitter of c.
 func (c *BackendConn) aged(now time.Time, lifetime time.Duration) bool {
 	return lifetime > 0 && now.Sub(c.Created) > lifetime-time.Duration(c.jitter*float64(lifetime))
 }
 
-// reset brings a connection whose server waits for a query back to the state after its
-// login. What DISCARD ALL does not undo is the business of whoever released it.
+// reset restores a connection to its state after login. The server must be ready for a query. The caller of
+// Release is responsible for any state that DISCARD ALL does not remove.
 func reset(c *BackendConn, tx byte) error {
 	c.State = c.State.Discard()
 	var out []byte
 	answers := 1
 	if tx != pgwire.TxIdle {
-		// Not always: outside a transaction it would write a warning to the server's log.
+		// ROLLBACK outside a transaction would write a warning to the server log.
 		out = pgwire.AppendQuery(out, "ROLLBACK")
 		answers++
 	}
@@ -161,8 +162,8 @@ func reset(c *BackendConn, tx byte) error {
 	return nil
 }
 
-// absorb has the server take a signal that it has been sent: by an empty query, which
-// may fail for it.
+// absorbCancel sends an empty query so that the server process consumes a pending cancel signal. An error
+// response to that query is ignored.
 func absorb(c *BackendConn) error {
 	if _, err := roundTrip(c, pgwire.AppendQuery(nil, ""), 1); err != nil {
 		return fmt.Errorf("absorb a cancel request: %w", err)
@@ -170,8 +171,8 @@ func absorb(c *BackendConn) error {
 	return nil
 }
 
-// roundTrip sends queries and reads their answers. failed is the last error that the
-// server has reported.
+// roundTrip sends queries and reads until it has received answers ReadyForQuery messages. failed is the
+// message of the last error that the server reported.
 func roundTrip(c *BackendConn, queries []byte, answers int) (failed string, err error) {
 	if err := c.SetDeadline(time.Now().Add(resetTimeout)); err != nil {
 		return "", err

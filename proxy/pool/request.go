@@ -6,35 +6,36 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// Request says what server connection is wanted, and for whom. It is immutable, so that the
-// pool can keep the last one for each database and user.
+// Request describes the server connection that a client needs. It is immutable, so the pool can keep the last
+// one for each database and user.
 type Request struct {
 	*Requester
-	wants  session.Wants // what the session looks for in the connection
-	choosy bool          // false: wants is not set, and whatever others have left is as good
+	wants  session.Wants // the session's requirements on the state left in the connection
+	choosy bool          // if false, wants is unset and any leftover state is acceptable
 }
 
-// Requester is for whom connections are wanted. It is immutable.
+// Requester identifies the client for which connections are requested. It is immutable.
 type Requester struct {
 	User  User
 	Key   Key
-	Basis Key       // key without the settings that the server keeps for role and database
-	Since time.Time // when it was found out which settings those are
-	// Worker reads the connections of whoever requests them; nil: any may.
+	Basis Key       // Key without the server-side settings of the role and database
+	Since time.Time // when those server-side settings were looked up
+	// Worker is the worker that reads the client's connections. The pool prefers connections that it already
+	// serves. If Worker is nil, there is no preference.
 	Worker any
-	Login  any // for Deps.Connect, as whom to log in
+	Login  any // login data for Deps.Connect; opaque to the pool
 }
 
-// Key tells which connections of one backend are interchangeable: database and role, as
-// the server knows them, whether they block, all startup parameters, and the
-// settings that the server keeps for role and database. Who requests them makes it; the pool only
-// compares. It is empty for a connection that nobody gets a second time.
+// Key identifies interchangeable connections to one backend. It covers the database and role as the server
+// knows them, whether the socket is blocking, all startup parameters, and the server-side settings of the
+// role and database. The requester builds the key, and the pool only compares it. A connection with an empty
+// key is never reused.
 type Key string
 
-// NewRequest requests a connection for somebody who is content with all that others have left in it.
+// NewRequest returns a request that accepts any state that other sessions have left in a connection.
 func NewRequest(by Requester) *Request { return &Request{Requester: &by} }
 
-// LookingFor returns the request of the same client whose session looks for that.
+// LookingFor returns a request for the same client with the requirements w. It does not modify r.
 func (r *Request) LookingFor(w session.Wants) *Request {
 	if r.choosy && r.wants == w {
 		return r
@@ -42,13 +43,14 @@ func (r *Request) LookingFor(w session.Wants) *Request {
 	return &Request{Requester: r.Requester, wants: w, choosy: true}
 }
 
-// takes reports that a connection will do: one with the same settings of the account, or one
-// that was logged in after the client, whose own settings can be had only by setting them.
+// accepts reports whether c can serve r. The state left in c must suit the session, and the keys must match.
+// The server-side settings of the role and database may differ only if c is newer than the client's lookup of
+// them. A new login would not have the client's values either, so they must be applied with SET.
 func (r *Request) takes(c *BackendConn) bool {
 	return (c.Key == r.Key || c.Basis == r.Basis && c.Created.After(r.Since)) && r.fit(c) != session.FitNone
 }
 
-// fit says how well what others have left in an idle connection suits the session.
+// fit rates how well the state left in the idle connection c suits the session.
 func (r *Request) fit(c *BackendConn) session.Fit {
 	if !r.choosy {
 		return session.FitBest
@@ -56,8 +58,7 @@ func (r *Request) fit(c *BackendConn) session.Fit {
 	return r.wants.Fit(c.State)
 }
 
-// Renew has the pool use another request of a client instead of its last one, when they open a
-// connection ahead.
+// Renew replaces the request old with now wherever the pool has kept old for opening pool.min connections.
 func (p *Pool) Renew(old, now *Request) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

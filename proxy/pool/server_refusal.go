@@ -10,33 +10,35 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// A server may give a user pool no further connection though pgproxy's own bounds allow one: its
-// max_connections are taken, the role or the database has a CONNECTION LIMIT, a password was changed.
-// That is a state of the user pool (serverRefusal), not an error of the client whose login was refused.
-// In this state:
+// A server may refuse a new connection even though pgproxy's own limits allow it. For example,
+// max_connections is exhausted, the role or database has a CONNECTION LIMIT, or a password has changed. The
+// pool treats this as a state of the user pool (serverRefusal) and not as an error of the client whose login
+// was refused. In this state:
 //
-//  1. Clients wait for the connections that are there, in the order of arrival.
-//  2. Where a slot is missing, the connection that has been idle for longest is closed, among those that
-//     count against the same limit. The next login begins when the server has let go of it.
-//  3. Without one a login is tried now and then, and when another connection to the server has ended.
-//  4. Who has waited for pool.wait gets the server's error, if the pool has no connection at all.
-//  5. A key that the server refuses is replaced when somebody logs in with the new password (Retry).
+//  1. Clients wait for the existing connections, in order of arrival.
+//  2. If the server is out of slots, the pool closes the longest-idle connection that counts against the same
+//     limit. The next login starts when the server has freed that slot.
+//  3. If there is no such connection, a login is retried periodically, and whenever another connection to the
+//     server is closed.
+//  4. A client that is still blocked by the refusal after pool.wait receives the server's error.
+//  5. Credentials that the server rejects are replaced when a client logs in with the new password (see
+//     Retry).
 //
-// What the server allows is learnt by this alone, so that each user pool finds out for itself. Other
-// programs and other pgproxies may take and give slots at any time.
+// Refusals are the pool's only source of these limits, so each user pool discovers them separately. Other
+// programs and other pgproxy processes may occupy and free slots at any time.
 
-// limitScope says whose connections count against the limit for which a server has refused a login.
+// limitScope identifies the server limit that caused a login to be refused.
 type limitScope uint8
 
 const (
-	limitNone     limitScope = iota // it was refused for something else: no slot is missing
-	limitServer                     // max_connections
+	limitNone     limitScope = iota // the login was refused for a reason other than a connection limit
+	limitServer                     // the server's max_connections
 	limitDatabase                   // ALTER DATABASE ... CONNECTION LIMIT
 	limitRole                       // ALTER ROLE ... CONNECTION LIMIT
 )
 
-// scopeOf returns the limit that a server names by the routine which raises the error (PostgreSQL,
-// miscinit.c and postinit.c): the message is translated.
+// scopeOf determines from an error's SQLSTATE and routine field which limit was reached (see miscinit.c and
+// postinit.c in PostgreSQL). The message cannot be used, because it may be translated.
 func scopeOf(code, routine string) limitScope {
 	if code != pgerrcode.TooManyConnections {
 		return limitNone
@@ -50,8 +52,8 @@ func scopeOf(code, routine string) limitScope {
 	return limitServer
 }
 
-// barsNewOnly reports that whoever is logged in goes on, while the role, the database or the password
-// lets nobody in any more.
+// blocksOnlyNewLogins reports whether err means that the role, database or password no longer permits logins,
+// while existing connections keep working.
 func barsNewOnly(err error) bool {
 	if pgwire.RefusesPassword(err) {
 		return true
@@ -64,36 +66,38 @@ func barsNewOnly(err error) bool {
 	case pgerrcode.InvalidAuthorizationSpecification:
 		return true
 	case pgerrcode.InsufficientPrivilege, pgerrcode.ObjectNotInPrerequisiteState:
-		return refused.Routine() == "CheckMyDatabase" // else it is about a startup parameter
+		return refused.Routine() == "CheckMyDatabase" // in other routines these codes concern a startup parameter
 	}
 	return false
 }
 
-// serverRefusal is the state of a user pool to which its server gives no further connection.
+// serverRefusal is the state of a user pool whose server refuses further connections.
 type serverRefusal struct {
 	scope   limitScope
-	err     error         // what the server has said last
-	at      time.Time     // when it did
-	most    int           // how many connections the user pool had then
-	next    time.Time     // when a login beyond them may be tried
-	pause   time.Duration // from one such login to the next; doubled by each refusal
-	closing bool          // an idle connection is being closed to make room
+	err     error         // the server's most recent error
+	at      time.Time     // when err was received
+	most    int           // number of connections that the server is known to allow this user pool
+	next    time.Time     // earliest time to attempt a login beyond allowed
+	pause   time.Duration // interval between login attempts; doubles with each refusal
+	closing bool          // true while an idle connection is being closed to free a slot
 }
 
 const (
-	// leastPause and mostPause bound serverRefusal.pause: each refusal is a line in the server's log.
+	// minLoginPause and maxLoginPause are the range of serverRefusal.pause. Attempts are paced because each
+	// refusal writes a line to the server log.
 	leastPause = 50 * time.Millisecond
 	mostPause  = 5 * time.Second
-	// exitTime is how long a server process takes at most to end, in general.
+	// exitTime is the time within which a server process normally exits.
 	exitTime = 20 * time.Millisecond
-	// exitTimeout bounds the wait for the end of a server process.
+	// exitTimeout limits the wait for a server process to exit.
 	exitTimeout = 2 * time.Second
-	// refusalAge is how long a refusal counts after which nobody has waited.
+	// refusalAge is the time after which a refusal is forgotten unless it has been repeated.
 	refusalAge = time.Minute
 )
 
-// refused takes the error of a login, and reports whether its waiter is to wait for a connection again. A
-// session that is starting has the newest key that there is.
+// handleRefusal processes the error of a failed login and reports whether the waiter should go back to
+// waiting. starting is true for a client that is still logging in. Such a client has the newest credentials,
+// so it does not wait for a new password.
 func (bp *backendPool) refused(up *userPool, err error, starting bool) (again bool) {
 	refused, _ := errors.AsType[*pgwire.ServerError](err)
 	scope := limitNone
@@ -104,9 +108,10 @@ func (bp *backendPool) refused(up *userPool, err error, starting bool) (again bo
 		return false
 	}
 	if !bp.connected(up) {
-		hope := bp.primary || bp.spare(up.key, scope) != nil // else reads go elsewhere
+		hope := bp.primary || bp.spare(up.key, scope) != nil // otherwise the read can run on another server
 		if scope == limitNone {
-			hope = bp.primary && !starting && pgwire.RefusesPassword(err) // somebody may log in with the new password
+			// another client may log in with the new password
+			hope = bp.primary && !starting && pgwire.RefusesPassword(err)
 		}
 		if !hope {
 			up.refusal = nil
@@ -127,7 +132,8 @@ func (bp *backendPool) refused(up *userPool, err error, starting bool) (again bo
 	return true
 }
 
-// unplace takes the places of those who wait for a login: the server would refuse them, too.
+// cancelReservations moves the pending logins of up back to its queue, because the server would refuse them
+// too.
 func (bp *backendPool) unplace(up *userPool) {
 	for at := bp.logins.Front(); at != nil && up.pending > 0; {
 		w := at.Value.(*Waiter)
@@ -141,7 +147,7 @@ func (bp *backendPool) unplace(up *userPool) {
 	up.refusal.most = up.open
 }
 
-// connected reports that a user pool has a connection that is logged in.
+// connected reports whether up has at least one established connection.
 func (bp *backendPool) connected(up *userPool) bool {
 	for c := range bp.conns {
 		if c.userPool == up {
@@ -151,7 +157,8 @@ func (bp *backendPool) connected(up *userPool) bool {
 	return false
 }
 
-// accepted notes that a login has succeeded. The next one is tried at once.
+// noteLoginSuccess updates the refusal state after a successful login. If requests are still waiting, the
+// next login may be attempted immediately.
 func (up *userPool) accepted() {
 	r := up.refusal
 	switch {
@@ -163,11 +170,12 @@ func (up *userPool) accepted() {
 	}
 }
 
-// refuses reports that the server has given no more than that many connections.
+// exceedsServerLimit reports whether n more connections would exceed the number that the server is known to
+// allow.
 func (up *userPool) refuses(n int) bool { return up.refusal != nil && up.open+n > up.refusal.most }
 
-// roomOnServer reports that a login may be tried beyond what the server was found to allow. Else it has
-// room made, where a connection is idle that counts against the same limit.
+// mayExceedServerLimit reports whether it is time to attempt a login beyond the number that the server is
+// known to allow. If not, it may start closing an idle connection that counts against the same limit.
 func (bp *backendPool) roomOnServer(up *userPool) bool {
 	r, now := up.refusal, time.Now()
 	if r.closing {
@@ -177,7 +185,7 @@ func (bp *backendPool) roomOnServer(up *userPool) bool {
 		r.next = now.Add(r.pause)
 		return true
 	}
-	if soon := bp.ended.Add(exitTime); now.Before(soon) { // its slot may be enough
+	if soon := bp.ended.Add(exitTime); now.Before(soon) { // a connection was just closed, and its slot may be enough
 		if soon.Before(r.next) {
 			r.next = soon
 			bp.parent.wake.Set()
@@ -191,9 +199,9 @@ func (bp *backendPool) roomOnServer(up *userPool) bool {
 	return false
 }
 
-// MakeRoom helps somebody whose login a server has refused with that SQLSTATE, in that routine, and who is
-// not a client of the pool: it closes the connection that has been idle for longest among those that count
-// against the same limit, and returns when the server has let go of it. false: there is none.
+// MakeRoom frees a server slot for a login outside the pool that was refused with the given SQLSTATE and
+// routine. It closes the longest-idle connection that counts against the same limit, and waits until the
+// server has freed the slot. It returns false if there is no such connection.
 func (p *Pool) MakeRoom(backend string, of User, code, routine string) bool {
 	var closed chan struct{}
 	p.locked(func() []*BackendConn {
@@ -214,13 +222,13 @@ func (p *Pool) MakeRoom(backend string, of User, code, routine string) bool {
 	return true
 }
 
-// spare returns the connection that has been idle for longest among those that count against the same
-// limit as that user's, or nil.
+// evictionCandidate returns the longest-idle connection that counts against the same server limit as the
+// given user, or nil.
 func (bp *backendPool) spare(of User, scope limitScope) *BackendConn {
 	return bp.longestIdle(func(o *userPool) bool { return scope.covers(of, o.key) })
 }
 
-// covers reports that the connections of both count against the same limit.
+// covers reports whether the connections of a and b count against the same limit of scope s.
 func (s limitScope) covers(a, b User) bool {
 	switch s {
 	case limitServer:
@@ -234,8 +242,8 @@ func (s limitScope) covers(a, b User) bool {
 	return false
 }
 
-// closeAndWait closes an idle connection, which keeps its place until the server has let go of it. then is
-// called with the lock held.
+// closeAndWait closes the idle connection c in the background. c keeps its reservation until the server has
+// freed its slot. The callback then runs with Pool.mu held.
 func (bp *backendPool) closeAndWait(c *BackendConn, then func()) {
 	c.userPool.remove(c.userPool.indexOf(c))
 	c.use = connCleaning
@@ -250,15 +258,17 @@ func (bp *backendPool) closeAndWait(c *BackendConn, then func()) {
 	})
 }
 
-// scarce reports that the server gives a connection like that one only in its place.
+// atServerLimit reports whether the server is refusing further connections for the user pool of c, so that c
+// must be closed before it can be replaced.
 func (p *Pool) scarce(c *BackendConn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return c.userPool.refusal != nil
 }
 
-// terminateAndWait closes a connection that nobody else uses, and returns when its server process has
-// given its slot back: the kernel ends the connection behind that (PostgreSQL, socket_close).
+// terminateAndWait closes c and waits until its server process has freed its slot. The server's socket closes
+// only when the process exits (see socket_close in PostgreSQL), so EOF implies a free slot. No other
+// goroutine may be using c.
 func (c *BackendConn) terminateAndWait() {
 	_ = c.SetDeadline(time.Now().Add(exitTimeout))
 	if _, err := c.Write(pgwire.AppendEmpty(nil, pgwire.Terminate)); err == nil {
@@ -267,8 +277,8 @@ func (c *BackendConn) terminateAndWait() {
 	_ = c.Close()
 }
 
-// Retry has a login tried at once for those who wait as that user for the server to give a connection:
-// there is another password.
+// Retry triggers an immediate login attempt for the waiters of user whose logins the server has refused. Call
+// it when a new password becomes known.
 func (p *Pool) Retry(user string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -282,8 +292,8 @@ func (p *Pool) Retry(user string) {
 	}
 }
 
-// freed has a login tried soon for those who wait on this backend for the server to give a connection:
-// one has ended.
+// noteSlotFreed records that a connection was closed, and schedules an early login attempt for the refused
+// waiters that may benefit.
 func (bp *backendPool) freed(of *userPool) {
 	bp.ended = time.Now()
 	for _, up := range bp.queues {
@@ -298,7 +308,8 @@ func (bp *backendPool) freed(of *userPool) {
 	}
 }
 
-// nextTry is when a login is to be tried for somebody who waits on this backend. It is zero if nobody does.
+// nextTry returns the time of the next login attempt for waiters that are blocked by a server refusal, or
+// zero if there are none.
 func (bp *backendPool) nextTry() (next time.Time) {
 	for _, up := range bp.queues {
 		if r := up.refusal; r != nil && !r.closing && bp.met(up, 1) == boundServer && (next.IsZero() || r.next.Before(next)) {

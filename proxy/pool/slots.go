@@ -2,24 +2,26 @@ package pool
 
 import "time"
 
-// Several pgproxies use one server, and none knows what the others keep. So each reads with every probe how many
-// slots the server has left (KeepRoom). Where these are few, it closes idle connections:
+// Several pgproxy processes can use one server without knowing each other's pools. Each therefore learns from
+// every probe how many slots the server has left (KeepRoom). If few are left, it closes idle connections by
+// these rules:
 //
-//  1. As many as are missing, at each probe.
-//  2. While some slots are free, only a connection that nobody has used for longAgo. Without any, one that nobody
-//     has used for a while is enough, since somebody may wait. What is in use stays, so that two pgproxies do
-//     not have each other log in again and again.
-//  3. The last connection of a user goes after all others, and that of the user who has been away for longest first.
-//  4. What pool.min keeps ready stays.
+//  1. At each probe, it closes as many as are needed to restore the reserve of free slots.
+//  2. While some slots are free, a connection must have been idle for idleAgeWhenLow. If none is free,
+//     idleAgeWhenFull is enough, because a client may be waiting. Recently used connections stay open, so
+//     that two pgproxy processes do not force each other to reconnect repeatedly.
+//  3. A user's last connection is closed only after all other candidates. Apart from that, the longest-idle
+//     connection is closed first.
+//  4. The connections required by pool.min stay open.
 const (
-	fewestSlots = 3  // fewer free ones are few
-	slotsShare  = 20 // so are fewer than one in that many
+	fewestSlots = 3  // the reserve of free slots is at least this number
+	slotsShare  = 20 // the reserve is also at least the total number of slots divided by this number
 	aWhile      = 5 * time.Second
 	longAgo     = time.Minute
 )
 
-// KeepRoom tells the pool how many slots a backend has for its clients, and how many of them are free. It is
-// called once for each probe.
+// KeepRoom closes idle connections if a backend is short of connection slots. slots is the number of slots
+// available to clients, and free is the number that are unused. It is called once per probe.
 func (p *Pool) KeepRoom(backend string, slots, free int) {
 	p.locked(func() (out []*BackendConn) {
 		bp := p.mu.byName[backend]
@@ -49,8 +51,8 @@ func (p *Pool) KeepRoom(backend string, slots, free int) {
 	})
 }
 
-// unused returns the idle connection that is to be closed first among those that nobody has used for that long;
-// nil: there is none.
+// unused returns the connection to close first among those that have been idle for at least age, or nil if
+// there is none.
 func (bp *backendPool) unused(now time.Time, age time.Duration) *BackendConn {
 	var first *BackendConn
 	for _, up := range bp.users {
@@ -64,7 +66,7 @@ func (bp *backendPool) unused(now time.Time, age time.Duration) *BackendConn {
 	return first
 }
 
-// goesBefore compares two idle connections by rule 3.
+// closesBefore reports whether the idle connection c should be closed before o, according to rule 3 above.
 func (c *BackendConn) goesBefore(o *BackendConn) bool {
 	if last, others := c.userPool.open == 1, o.userPool.open == 1; last != others {
 		return others
@@ -72,7 +74,8 @@ func (c *BackendConn) goesBefore(o *BackendConn) bool {
 	return c.idleSince.Before(o.idleSince)
 }
 
-// slotsFree has a login tried at once for those to whom the server has given no slot.
+// retrySlotRefusals triggers an immediate login attempt for the waiters that were refused because of the
+// server's max_connections.
 func (bp *backendPool) slotsFree() {
 	for _, up := range bp.queues {
 		if r := up.refusal; r != nil && r.scope == limitServer {

@@ -9,33 +9,33 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// User tells for which connections of one backend pool.size is meant.
+// User identifies a user pool, which is the group of connections to one backend to which pool.size applies.
 type User struct {
 	Database, Name string
-	Replication    bool // not pooled, nor bounded by pool.size
+	Replication    bool // replication connections are not reused and not limited by pool.size
 }
 
-// userPool is the connections of one database and user on one backend, whatever their
+// userPool holds the connections and waiters for one database and user on one backend, regardless of their
 // startup parameters. All fields are guarded by Pool.mu.
 type userPool struct {
 	key        User
 	pool       *backendPool
-	limit      int               // index of the entry of `limits` that holds for it; -1: none
-	open       int               // places taken, as in backendPool
-	idle       []*BackendConn    // in the order in which they became idle: the last is used first
-	waiting    list.List         // of *Waiter that have no place, in order of arrival
-	pending    int               // waiters in backendPool.logins
-	warming    int               // connections being opened for nobody
-	kept       int               // connections that sessions keep between their transactions
-	blocked    uint64            // the last round of dispatch in which its first waiter could not be served
-	refusal    *serverRefusal    // nil: the server is not known to refuse more connections
-	last       *Request          // that somebody has made for one of them
-	account    any               // that the last login has found; others are going out of use
-	used       time.Time         // when it was last used
-	unreplaced [loginReasons]int // connections that were closed and not replaced yet
+	limit      int               // index of the applicable entry of `limits`, or -1
+	open       int               // number of open connections plus logins that are running or about to start
+	idle       []*BackendConn    // idle connections, most recently released last
+	waiting    list.List         // each *Waiter that has no reservation, in order of arrival
+	pending    int               // number of this pool's waiters in backendPool.logins
+	warming    int               // number of connections being opened for pool.min
+	kept       int               // number of connections that pinned sessions keep between transactions
+	blocked    uint64            // last round of dispatch in which the first waiter could not be served
+	refusal    *serverRefusal    // nil unless the server is refusing further connections
+	last       *Request          // most recent request; used to open connections for pool.min
+	account    any               // Account of the most recent login; connections with another one are outdated
+	used       time.Time         // when a connection was last requested or released
+	unreplaced [loginReasons]int // closed connections that have not been replaced yet, by reason
 }
 
-// userPool returns the user pool of that key.
+// userPool returns the user pool for key, creating it if necessary.
 func (bp *backendPool) userPool(key User) *userPool {
 	up := bp.users[key]
 	if up == nil {
@@ -45,10 +45,12 @@ func (bp *backendPool) userPool(key User) *userPool {
 	return up
 }
 
-// take takes out the idle connection for that request that was used last: the others may expire.
+// take removes and returns the best idle connection for r, or nil. It prefers recently used connections, so
+// that the others can expire.
 func (up *userPool) take(r *Request) *BackendConn { return up.remove(up.best(r)) }
 
-// takeKnown is take unless that connection is suspect; then most often all others are, too.
+// takeUnlessSuspect is like take, but returns nil if the best connection is waiting for a liveness check. It
+// tries no others, because they usually are too.
 func (up *userPool) takeKnown(r *Request) *BackendConn {
 	i := up.best(r)
 	if i >= 0 && up.pool.pendingCheck(up.idle[i]) != nil {
@@ -57,15 +59,19 @@ func (up *userPool) takeKnown(r *Request) *BackendConn {
 	return up.remove(i)
 }
 
-// takeExact takes out the idle connection of that id if it had that many uses.
+// takeExact removes and returns the idle connection with the given ID, if its Uses equals uses and it can
+// serve r. Otherwise it returns nil.
 func (up *userPool) takeExact(r *Request, id, uses uint64) *BackendConn {
 	return up.remove(slices.IndexFunc(up.idle, func(c *BackendConn) bool { return c.ID == id && c.Uses == uses && r.takes(c) }))
 }
 
-// best returns the place of the idle connection for that request that was used last: before all others
-// one with the settings of the session, then one that the client's own worker reads, since a session
-// is served without contention where one worker has all of its connections. One with other
-// settings of the account comes last of all. -1: there is none.
+// best returns the index of the best idle connection for r, or -1 if there is none. In order of importance,
+// it prefers a connection that:
+//
+//  1. has exactly the key of r,
+//  2. has leftover state that best fits the session,
+//  3. is served by the client's own worker, which avoids contention between workers,
+//  4. was used most recently.
 func (up *userPool) best(r *Request) int {
 	best, most := -1, 0
 	for i := len(up.idle) - 1; i >= 0; i-- {
@@ -90,10 +96,10 @@ func (up *userPool) best(r *Request) int {
 	return best
 }
 
-// indexOf returns the place of an idle connection.
+// indexOf returns the index of c in up.idle.
 func (up *userPool) indexOf(c *BackendConn) int { return slices.Index(up.idle, c) }
 
-// remove takes out an idle connection. It returns nil if the index is -1.
+// remove removes and returns the idle connection at index i. It returns nil if i is -1.
 func (up *userPool) remove(i int) *BackendConn {
 	if i < 0 {
 		return nil
@@ -103,7 +109,7 @@ func (up *userPool) remove(i int) *BackendConn {
 	return c
 }
 
-// enterPlace takes a place for a connection of the user pool.
+// addReservation counts one more connection of up against the limits.
 func (bp *backendPool) enterPlace(up *userPool) { bp.places(up, 1) }
 
 func (bp *backendPool) leavePlace(up *userPool) { bp.places(up, -1) }
@@ -116,7 +122,7 @@ func (bp *backendPool) places(up *userPool, n int) {
 	}
 }
 
-// ceiling is what a connection of a user pool may wait for.
+// bound identifies a limit that can prevent a user pool from opening a connection.
 type ceiling int
 
 const (
@@ -124,12 +130,11 @@ const (
 	boundSize
 	boundLimit
 	boundBackend
-	boundServer // what the server itself was found to allow
+	boundServer // the number of connections that the server is known to allow
 	boundConnects
 )
 
-// met returns the narrowest bound that does not allow n connections more; boundNone:
-// all of them do.
+// exceededBound returns the most specific limit that n more connections in up would exceed, or boundNone.
 func (bp *backendPool) met(up *userPool, n int) ceiling {
 	p := bp.parent
 	switch limit := bp.backend.MaxConnections; {
@@ -145,8 +150,9 @@ func (bp *backendPool) met(up *userPool, n int) ceiling {
 	return boundNone
 }
 
-// SetKept notes whether a session keeps a lent connection between its transactions. Such a one
-// serves nobody else, so that another may be opened for those who wait: as many as pool.size.
+// SetKept records whether a session is pinned to lc, which means that it keeps lc between transactions. A
+// pinned connection cannot serve other sessions, so the pool may open an extra one for each, up to pool.size
+// extra connections.
 func (p *Pool) SetKept(lc *LeasedConn, kept bool) {
 	c := lc.BackendConn
 	p.locked(func() []*BackendConn {
@@ -163,7 +169,7 @@ func (p *Pool) SetKept(lc *LeasedConn, kept bool) {
 	})
 }
 
-// describe names a bound in the words of the configuration.
+// describeBound names the limit b for an error message, using its configuration key if it has one.
 func (bp *backendPool) describe(up *userPool, b ceiling) string {
 	cfg := &bp.parent.mu.cfg
 	switch b {
@@ -183,8 +189,8 @@ func (bp *backendPool) describe(up *userPool, b ceiling) string {
 	return "those who came before"
 }
 
-// room makes room for one connection of the user pool, by closing what has been idle for
-// longest where a bound is met. The connections go to out.
+// ensureCapacity reports whether up may open another connection. If a limit is reached, it evicts the
+// longest-idle connections that count against that limit and appends them to out.
 func (bp *backendPool) room(up *userPool, out *[]*BackendConn) bool {
 	for {
 		b := bp.met(up, 1)
@@ -203,8 +209,8 @@ func (bp *backendPool) room(up *userPool, out *[]*BackendConn) bool {
 	}
 }
 
-// trim closes idle connections of the user pool, or of those that share a bound with it,
-// where there are more than there may be.
+// trim evicts idle connections while up is over one of its limits, and appends them to out. They may come
+// from other user pools that share the limit.
 func (bp *backendPool) trim(up *userPool, out *[]*BackendConn) {
 	for {
 		b := bp.met(up, 0)
@@ -217,21 +223,21 @@ func (bp *backendPool) trim(up *userPool, out *[]*BackendConn) {
 		}
 		bp.evict(c, out)
 	}
-	for len(up.idle) > bp.parent.mu.cfg.Size { // in session mode
+	for len(up.idle) > bp.parent.mu.cfg.Size { // in session mode, pool.size limits only the idle connections
 		bp.evict(up.idle[0], out)
 	}
 }
 
-// evict takes an idle connection out of the books.
+// evict removes the idle connection c from the pool and appends it to out for closing.
 func (bp *backendPool) evict(c *BackendConn, out *[]*BackendConn) {
 	c.userPool.remove(c.userPool.indexOf(c))
 	bp.drop(c)
 	*out = append(*out, c)
 }
 
-// oldest returns the connection that has been idle for longest among those that count
-// against that bound of the user pool, one that is going out of use first. It walks over the
-// user pools, of which there are as many as users and databases in use.
+// oldest returns the idle connection to evict when up has reached the limit b, or nil. It prefers an outdated
+// connection of up, and otherwise takes the longest-idle connection that counts against b. Its cost is linear
+// in the number of user pools.
 func (bp *backendPool) oldest(up *userPool, b ceiling) *BackendConn {
 	if c := up.outdated(); c != nil {
 		return c
@@ -245,7 +251,7 @@ func (bp *backendPool) oldest(up *userPool, b ceiling) *BackendConn {
 	return bp.longestIdle(func(o *userPool) bool { return b != boundLimit || o.limit == up.limit })
 }
 
-// longestIdle returns the connection that has been idle for longest in the user pools that count, or nil.
+// longestIdle returns the longest-idle connection among the user pools for which counts returns true, or nil.
 func (bp *backendPool) longestIdle(counts func(*userPool) bool) (oldest *BackendConn) {
 	for _, o := range bp.users {
 		if len(o.idle) == 0 || !counts(o) {
@@ -258,8 +264,8 @@ func (bp *backendPool) longestIdle(counts func(*userPool) bool) (oldest *Backend
 	return oldest
 }
 
-// outdated returns an idle connection whose login has found something else than the last one has;
-// nil: there is none.
+// outdated returns an idle connection whose Account differs from that of the most recent login, or nil if
+// there is none.
 func (up *userPool) outdated() *BackendConn {
 	if i := slices.IndexFunc(up.idle, func(c *BackendConn) bool { return c.Account != up.account }); i >= 0 {
 		return up.idle[i]
@@ -267,8 +273,8 @@ func (up *userPool) outdated() *BackendConn {
 	return nil
 }
 
-// Configure takes new bounds. What is too much and idle is closed now, what is lent
-// when it comes back.
+// Configure applies new settings. Excess idle connections are closed immediately, and excess checked-out
+// connections when they are released.
 func (p *Pool) Configure(cfg Settings) {
 	p.locked(func() (out []*BackendConn) {
 		p.mu.cfg = cfg
@@ -285,7 +291,7 @@ func (p *Pool) Configure(cfg Settings) {
 	})
 }
 
-// adjust makes a pool agree with bounds that have changed.
+// applyLimits evicts excess idle connections and serves waiters after the limits have changed.
 func (bp *backendPool) adjust() (out []*BackendConn) {
 	for _, up := range bp.users {
 		bp.trim(up, &out)

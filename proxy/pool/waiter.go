@@ -13,42 +13,51 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// Waiter is one request that waits: for a primary (await_primary.go), or in the queue of a backend
+// Waiter is a request that is waiting for a primary (await_primary.go) or for a connection to a backend
 // (queue.go).
 type Waiter struct {
 	parent  *Pool
 	backend cluster.Backend
-	primary bool // instead of backend: whichever is the primary
+	primary bool // if true, the request is for the current primary and not for backend
 	request *Request
-	grant   chan grant  // of capacity 1
-	onGrant func()      // called when there is one; nil: a goroutine waits for it
-	timer   *time.Timer // with onGrant: calls endOverdue; of the pool's lock
-	seq     uint64      // in order of arrival, kept when it has to wait again; 0: not set yet
+	grant   chan grant  // receives the result of the wait; has capacity 1
+	onGrant func()      // called when a grant is delivered; nil if a goroutine blocks on the channel instead
+	timer   *time.Timer // calls endOverdue if onGrant is set; guarded by Pool.mu
+	seq     uint64      // position in the order of arrival, or 0 if unassigned; kept when the request waits again
 
-	// Guarded by Pool.mu, but for its user once it has been served:
-	pool           *backendPool  // awaitsConn, awaitsLogin: whose connection it waits for
-	at             *list.Element // of the list that its state names
+	// The following fields are guarded by Pool.mu while the request is waiting. After it has been served,
+	// they belong to the caller.
+	pool           *backendPool  // backend pool in which the request waits, in the states awaitsConn and awaitsLogin
+	at             *list.Element // element in the list that corresponds to state
 	state          waiterState
-	servedFrom     waiterState // what it was before it was served
-	starting       bool        // its client's session has not begun
-	again          bool        // it has waited before, since queued: the server has refused a login
-	passed         int         // who came later and were served before it
-	queued         time.Time   // since when it waits for a connection
-	noPrimarySince time.Time   // when it first waited for a primary; zero: it never did
+	servedFrom     waiterState // state before the waiter was served
+	starting       bool        // true if the client is still logging in
+	again          bool        // true if the request is waiting again after a refused login; queuedAt is then not reset
+	passed         int         // number of later waiters that were served first
+	queued         time.Time   // when the request started waiting for a connection
+	noPrimarySince time.Time   // when the request first had to wait for a primary; zero if it never has
 }
 
-// waiterState says what a Waiter waits for, and so in which list it is.
+// waiterState identifies what a Waiter is waiting for, and therefore which list it is in.
 type waiterState uint8
 
 const (
-	waiterNew     waiterState = iota // nothing yet
-	awaitsPrimary                    // in Pool.awaitingPrimary or Pool.loginsAwaitingPrimary: a primary that may be used
-	awaitsConn                       // in userPool.waiting: an idle connection, or a place for a new one
-	awaitsLogin                      // in backendPool.logins: its turn to log in, or an idle connection; it has a place
-	waiterServed                     // nothing any more: its grant was sent, or it has given up
+	// waiterNew is the state of a request that has not been queued yet.
+	waiterNew waiterState = iota
+	// awaitsPrimary means that the request is waiting for a usable primary, in Pool.awaitingPrimary or
+	// Pool.loginsAwaitingPrimary.
+	awaitsPrimary
+	// awaitsConn means that the request is waiting in userPool.waiting for an idle connection or a
+	// reservation.
+	awaitsConn
+	// awaitsLogin means that the request has a reservation and is waiting in backendPool.logins to start its
+	// login. It still accepts an idle connection.
+	awaitsLogin
+	// waiterServed means that the request has received its grant or has given up.
+	waiterServed
 )
 
-// waits reports that the waiter is in a list.
+// waits reports whether a waiter in state s is in one of the lists.
 func (s waiterState) waits() bool {
 	switch s {
 	case awaitsPrimary, awaitsConn, awaitsLogin:
@@ -58,13 +67,13 @@ func (s waiterState) waits() bool {
 	return false
 }
 
-// waiterFor makes a waiter for a goroutine.
+// waiterFor returns a Waiter for a goroutine that blocks in Wait.
 func (p *Pool) waiterFor(b cluster.Backend, r *Request) *Waiter {
 	return &Waiter{parent: p, backend: b, request: r, grant: make(chan grant, 1)}
 }
 
-// Wait returns what the waiter waits for, or has been served with. The errors are those of
-// Acquire, or of AcquirePrimary.
+// Wait blocks until the request is served, unless it already has been, and returns the connection. The errors
+// are the same as for Acquire or AcquirePrimary.
 func (w *Waiter) Wait(ctx context.Context) (*LeasedConn, error) {
 	for {
 		lc, err := w.parent.waitAndConnect(ctx, w)
@@ -72,16 +81,16 @@ func (w *Waiter) Wait(ctx context.Context) (*LeasedConn, error) {
 			return lc, err
 		}
 		w.parent.deps.Log.Debug("no connection to the primary", "error", err)
-		w.noteNoPrimary(time.Now()) // nobody else has it now
+		w.noteNoPrimary(time.Now()) // no lock is needed, because w is in no list
 	}
 }
 
-// awaitGrant waits for an idle connection or the right to open one. What it was granted before
-// and cannot use is closed; its place is his who comes first, which may still be this
-// one.
+// awaitGrant waits for an idle connection or for permission to open one. If unusable is not nil, it is a
+// previously granted connection, which is closed. The freed capacity goes to the earliest waiter, which may
+// still be w.
 func (p *Pool) awaitGrant(ctx context.Context, w *Waiter, useless *BackendConn) grant {
 	select {
-	case g := <-w.grant: // it was in the queue before this call
+	case g := <-w.grant: // w was queued and served before this call
 		return g
 	default:
 	}
@@ -93,7 +102,7 @@ func (p *Pool) awaitGrant(ctx context.Context, w *Waiter, useless *BackendConn) 
 			useless.userPool.pool.drop(useless)
 			out = append(out, useless)
 		}
-		if !w.state.waits() && len(w.grant) == 0 { // else it was in the queue before this call
+		if !w.state.waits() && len(w.grant) == 0 { // join only if w was not queued before this call
 			more, err := p.join(w)
 			if useless != nil {
 				more = append(more, useless.userPool.pool.dispatch()...)
@@ -109,7 +118,7 @@ func (p *Pool) awaitGrant(ctx context.Context, w *Waiter, useless *BackendConn) 
 		return out
 	})
 	select {
-	case g := <-w.grant: // most often at once, without a timer
+	case g := <-w.grant: // usually the grant is immediate and no timer is needed
 		if g.err == nil {
 			p.deps.Waited(0)
 		}
@@ -137,7 +146,7 @@ func (p *Pool) awaitGrant(ctx context.Context, w *Waiter, useless *BackendConn) 
 	}
 }
 
-// deliver gives a waiter what it has waited for. The pool's lock is held.
+// deliver sends g to the waiter and ends its wait. The caller must hold Pool.mu.
 func (w *Waiter) deliver(g grant) {
 	w.end()
 	w.grant <- g
@@ -149,10 +158,11 @@ func (w *Waiter) deliver(g grant) {
 	}
 }
 
-// end notes that the waiter was taken out of its list and waits no more.
+// end marks w as served. The caller must already have removed it from its list.
 func (w *Waiter) end() { w.servedFrom, w.state, w.at = w.state, waiterServed, nil }
 
-// observe measures how long it took to be served. Who has waited for a primary only does not count.
+// recordWaitTime reports the time that w waited for a connection to Deps.Waited. It reports nothing if w was
+// waiting for a primary when its wait ended.
 func (w *Waiter) observe() {
 	switch w.servedFrom {
 	case awaitsConn, awaitsLogin:
@@ -161,13 +171,15 @@ func (w *Waiter) observe() {
 	}
 }
 
-// tick is when to check again on a waiter whose time is over after left: what it waits for may
-// change before, and with that how long it may wait. The bounds may be 0.
+// recheckDelay returns how long to sleep before checking a waiter whose deadline is left away. The delay may
+// be shorter than left, because the waiter may switch between pool.wait and hold.timeout in the meantime.
+// Either timeout may be 0.
 func (p *Pool) tick(left time.Duration) time.Duration {
 	return min(left, max(min(p.mu.cfg.Wait, p.mu.cfg.Hold.Timeout), time.Millisecond))
 }
 
-// deadline is when somebody who waits has waited for long enough.
+// deadline returns the time at which w times out. hold.timeout applies while w waits for a primary, and
+// pool.wait otherwise.
 func (p *Pool) deadline(w *Waiter) time.Time {
 	if w.lacksPrimary() {
 		return w.noPrimarySince.Add(p.mu.cfg.Hold.Timeout)
@@ -179,8 +191,8 @@ func (p *Pool) deadline(w *Waiter) time.Time {
 	return since.Add(p.mu.cfg.Wait)
 }
 
-// overdue returns what a client is told for whom nothing has come in time. If it returns nil, the client
-// may still wait, and is to be checked on again after tick.
+// overdue returns the error for the client if w has timed out. Otherwise it returns nil and sets *tick to the
+// delay before the next check.
 func (p *Pool) overdue(w *Waiter, tick *time.Duration) error {
 	left := time.Until(p.deadline(w))
 	if left > 0 {
@@ -197,15 +209,15 @@ func (p *Pool) overdue(w *Waiter, tick *time.Duration) error {
 		b = bp.met(up, 1)
 	}
 	if b == boundServer {
-		return up.refusal.err // in the server's own words, which operators know
+		return up.refusal.err // pass on the server's own error, which operators recognize
 	}
 	return &pgwire.Error{Code: pgerrcode.TooManyConnections, Message: fmt.Sprintf(
 		"pgproxy: no server connection to %q for database %q, user %q within %v: %s",
 		bp.backend.Name, up.key.Database, up.key.Name, p.mu.cfg.Wait, bp.describe(up, b))}
 }
 
-// endWait takes a waiter out of the queue because of an error, if there is one, unless it
-// has just been served.
+// endWait removes w from its queue if why returns an error. If w has just been served, it returns that grant
+// instead. left is false if w is still waiting.
 func (p *Pool) endWait(w *Waiter, why func() error) (g grant, left bool) {
 	p.locked(func() []*BackendConn {
 		select {
@@ -226,32 +238,31 @@ func (p *Pool) endWait(w *Waiter, why func() error) (g grant, left bool) {
 	return g, left
 }
 
-// withdraw takes a waiter out of its list, whose wait then ends.
+// withdraw removes w from its list without serving it.
 func (p *Pool) withdraw(w *Waiter) []*BackendConn {
 	switch w.state {
 	case awaitsPrimary:
 		p.awaitingList(w).Remove(w.at)
 	case awaitsConn, awaitsLogin:
 		w.pool.dequeue(w)
-		return w.pool.dispatch() // its place is for somebody else
-	case waiterNew, waiterServed: // it is in none
+		return w.pool.dispatch() // another waiter may use the released reservation
+	case waiterNew, waiterServed: // w is in no list
 	}
 	return nil
 }
 
-// Who must not block waits in the queue without a goroutine: its waiter calls a function when it is
-// served, and a timer bounds the wait. It takes a connection that is fit for use by itself. All
-// else (a login, a check of a server, an error) is for a goroutine, which goes on with the same
-// waiter.
+// A caller that must not block can wait in the queue without a goroutine. Its Waiter calls a function when it
+// is served, and a timer enforces the deadline. Take then returns the connection if it is ready for use. In
+// all other cases (a login, a liveness check or an error), a goroutine must call Wait on the same Waiter.
 
-// NewWaiter makes a waiter for Enqueue, which can be used again and again. onGrant is called when it
-// is served, under the pool's lock.
+// NewWaiter returns a reusable Waiter for Enqueue. onGrant is called with the pool's lock held each time the
+// Waiter is served.
 func (p *Pool) NewWaiter(onGrant func()) *Waiter {
 	return &Waiter{parent: p, grant: make(chan grant, 1), onGrant: onGrant}
 }
 
-// Enqueue puts the waiter into the queue for a connection to that backend, or to whichever is the
-// primary if b is. It returns false if a goroutine has to wait instead. It does not block.
+// Enqueue queues w for a connection to b. If b is the primary, the request follows the primary across a
+// failover. Enqueue does not block. It returns false if the caller must use a blocking method instead.
 func (w *Waiter) Enqueue(b cluster.Backend, r *Request) bool {
 	p := w.parent
 	p.mu.Lock()
@@ -272,7 +283,7 @@ func (w *Waiter) Enqueue(b cluster.Backend, r *Request) bool {
 	return true
 }
 
-// setTimer has endOverdue called after that time. The pool's lock is held.
+// setTimer schedules a call of endOverdue after the given duration. The caller must hold Pool.mu.
 func (w *Waiter) setTimer(after time.Duration) {
 	if w.timer == nil {
 		w.timer = time.AfterFunc(after, w.endOverdue)
@@ -281,7 +292,7 @@ func (w *Waiter) setTimer(after time.Duration) {
 	w.timer.Reset(after)
 }
 
-// endOverdue ends the wait of who has waited for long enough.
+// endOverdue fails w if it has timed out, and otherwise restarts its timer.
 func (w *Waiter) endOverdue() {
 	p := w.parent
 	p.locked(func() []*BackendConn {
@@ -297,7 +308,7 @@ func (w *Waiter) endOverdue() {
 	})
 }
 
-// GiveUp ends the wait with an error, unless the waiter has just been served.
+// GiveUp ends the wait with the error why, unless w has already been served.
 func (w *Waiter) GiveUp(why error) {
 	p := w.parent
 	p.mu.Lock()
@@ -309,16 +320,16 @@ func (w *Waiter) GiveUp(why error) {
 	terminate(out)
 }
 
-// fail serves a waiter with an error.
+// fail removes w from its list and delivers the error why to it.
 func (p *Pool) fail(w *Waiter, why error) []*BackendConn {
 	out := p.withdraw(w)
 	w.deliver(grant{err: why})
 	return out
 }
 
-// Take returns the connection with which the waiter was served, if suits says so of what others
-// have left in it, and it is fit for use without a check of its server. It does not block. If it
-// returns false, Wait is to be called, and the waiter cannot be used again.
+// Take returns the connection that w was granted, if it needs no liveness check and suits accepts the state
+// left in it. Call it after onGrant; it then does not block. If it returns false, the caller must call Wait
+// and cannot reuse w afterwards.
 func (w *Waiter) Take(suits func(left *session.ConnState) bool) (lc *LeasedConn, ok bool) {
 	w.observe()
 	g := <-w.grant
@@ -332,8 +343,8 @@ func (w *Waiter) Take(suits func(left *session.ConnState) bool) (lc *LeasedConn,
 	return nil, false
 }
 
-// lendNow lends a connection that was granted, if it is fit for use without a check of its
-// server. If it returns false, the grant is still to be used.
+// tryCheckOut checks out the connection in g if it can be used without a liveness check. If it returns false,
+// the caller must still consume g.
 func (p *Pool) lendNow(g grant) (lc *LeasedConn, ok bool) {
 	c := g.conn
 	if g.check != nil || time.Since(c.idleSince) >= trustedFor && !c.quiet() {

@@ -7,9 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// warm opens connections in the background, so that each user pool in use has pool.min idle
-// ones on each backend where it is used: as the last request for it says,
-// only where nobody waits, and as many at once as pool.connects allows.
+// warm opens connections in the background until each active user pool has pool.min idle ones. It logs in
+// using the user pool's most recent request. It skips backends that have waiters, and respects pool.connects.
 func (p *Pool) warm() {
 	p.locked(func() []*BackendConn {
 		if p.mu.cfg.Min == 0 || p.mu.shutdown {
@@ -34,7 +33,7 @@ func (p *Pool) warm() {
 	})
 }
 
-// mayWarm reports that connections may be opened on a backend that nobody waits for.
+// mayWarm reports whether connections for pool.min may be opened on bp now.
 func (p *Pool) mayWarm(bp *backendPool) bool {
 	if bp.backoff.on || bp.logins.Len() > 0 || len(bp.queues) > 0 || bp.backend.Status != cluster.StatusUp {
 		return false
@@ -46,33 +45,32 @@ func (p *Pool) mayWarm(bp *backendPool) bool {
 	return err == nil && !p.mu.state.PrimaryBlocked()
 }
 
-// short reports that a user pool has fewer idle connections than are to be kept ready, and
-// may have more.
+// belowMinIdle reports whether up has fewer than pool.min idle connections and its limits allow another one.
 func (bp *backendPool) short(up *userPool) bool {
 	return len(up.idle)+up.warming < bp.parent.mu.cfg.Min && !up.key.Replication && bp.met(up, 1) == boundNone
 }
 
-// warmOne opens one connection as somebody has requested it, and puts it among the idle ones.
+// warmOne opens one connection using the request r and adds it to the pool.
 func (p *Pool) warmOne(up *userPool, grant grant, r *Request) {
-	c, _, err := p.dial(context.Background(), grant, r, true) // it ends with the pool's generation
+	c, _, err := p.dial(context.Background(), grant, r, true) // dial is canceled when the generation ends
 	if err == nil {
 		p.store(grant.pool, c, false)
 	}
 	p.mu.Lock()
-	up.warming-- // not before it is idle: warm would open one too many
+	up.warming-- // decremented only after store, or warm would open one connection too many
 	if err != nil && up.last == r {
-		up.last = nil // until somebody uses it again
+		up.last = nil // stop warming this user pool until its next request
 	}
 	p.mu.Unlock()
 	if err != nil {
 		p.deps.Log.Debug("no connection opened ahead", "backend", grant.backend.Name, "error", err)
 		return
 	}
-	p.wake.Set() // there may be more to open
+	p.wake.Set() // more connections may be needed
 }
 
-// inherit takes over the user pools in use from the other backends: the clients of the old
-// primary are about to come.
+// inheritUserPools copies the most recent requests from the other backends to a new primary, so that warm
+// opens connections for the clients that are about to arrive.
 func (bp *backendPool) inherit() {
 	for _, other := range bp.parent.mu.byName {
 		for key, up := range other.users {
