@@ -38,8 +38,8 @@ func TestRoundRobinWithoutCandidates(t *testing.T) {
 	}
 }
 
-// In any run as long as the sum of the weights every backend has its share exactly, and
-// on the way none is far from it.
+// TestRoundRobinIsFair checks that each backend receives exactly its share in every full cycle, and stays
+// close to its share within a cycle.
 func TestRoundRobinIsFair(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		weights := rapid.SliceOfN(rapid.IntRange(0, 20), 1, 6).Draw(t, "weights")
@@ -95,7 +95,7 @@ func TestTurnDiffusesTheError(t *testing.T) {
 }
 
 func TestTurnsOfSessionsAreSpread(t *testing.T) {
-	// The first reads of sessions that start together: a third of them, not all.
+	// Of the sessions that start together, about a third should send their first read to the primary.
 	hits := 0
 	for session := range uint64(300) {
 		turn := NewTurn(session)

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// pgbenchTexts are the statements of pgbench, one function for each that writes it with
-// literals of its own, as pgbench -M simple sends them.
+// pgbenchTexts has one generator for each pgbench statement. Each inlines its own literals, as pgbench -M
+// simple does.
 var pgbenchTexts = []struct {
 	name string
 	text func(r *rand.Rand) string
@@ -37,15 +37,15 @@ var pgbenchTexts = []struct {
 	}},
 }
 
-// sessionScratch keeps the scratches of two sessions as far apart as those of the proxy
-// are: a line of the processor's cache between them is shared by nobody.
+// sessionScratch pads a Scratch so that two sessions do not share a CPU cache line, as is the case in the
+// proxy.
 type sessionScratch struct {
 	Scratch
 	_ [128]byte
 }
 
-// BenchmarkClassify is a hit in the cache for a text that was not seen before; with -cpu 1,2
-// alone and beside another session that hits the same entry. Denied looks at the denylist too.
+// BenchmarkClassify measures a cache hit for a query string with new literals. Run it with -cpu 1,2 to
+// compare one session with two that hit the same entry. The Denied variant also checks the denylist.
 func BenchmarkClassify(b *testing.B) {
 	c := newTestClassifier(b, Default())
 	denying := newTestClassifier(b, Default())
@@ -89,7 +89,8 @@ func BenchmarkClassifyMiss(b *testing.B) {
 	}
 }
 
-// BenchmarkRoundRobin is a choice among three servers, with -cpu 1,2 beside other sessions'.
+// BenchmarkRoundRobin measures a choice among three servers. Run it with -cpu 1,2 to measure contention
+// between sessions.
 func BenchmarkRoundRobin(b *testing.B) {
 	candidates := []Candidate{
 		{Name: "h1", Weight: 1, Primary: true}, {Name: "h2", Weight: 2}, {Name: "h3", Weight: 2},

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// told is how the tests write what a source does to its session: what the server can be asked
-// for, or "?".
+// describeSessionFacts formats the session facts of a routine for comparison. It returns "?" if the routine
+// leaves state that the server cannot be queried for.
 func told(f facts, settings []string) string {
 	switch {
 	case f&(factComputes|factLeaves) != 0:
@@ -20,7 +20,7 @@ func told(f facts, settings []string) string {
 	return ""
 }
 
-// TestBodies: what a source does to its session by itself.
+// TestBodies checks the session changes that are found in a routine's own source code.
 func TestBodies(t *testing.T) {
 	for _, c := range []struct{ body, want string }{
 		{"SELECT 1", ""},
@@ -117,8 +117,8 @@ func TestBodies(t *testing.T) {
 	}
 }
 
-// TestRoutinesThatCallOthers: what is called counts, as far as names tell, unless the operator
-// says otherwise.
+// TestRoutinesThatCallOthers checks that a routine has the effects of the routines that it calls by name,
+// unless the configuration overrides them.
 func TestRoutinesThatCallOthers(t *testing.T) {
 	c := catalogOfRows([]functionRow{
 		{Name: "sets", Bodies: []string{"SELECT 1", "SET ROLE x"}},
@@ -184,7 +184,7 @@ func TestRoutinesThatCallOthers(t *testing.T) {
 	}
 }
 
-// TestManyRoutines: a chain as long as a catalog is followed to its end.
+// TestManyRoutines checks that a very long chain of calls is followed to its end.
 func TestManyRoutines(t *testing.T) {
 	const n = 20000
 	rows := []functionRow{{Name: "f0", Bodies: []string{"LISTEN x"}}}

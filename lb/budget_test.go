@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// TestBudget: large ordinary texts are classified, and a text beyond the budget claims nothing.
+// TestBudget checks that large ordinary queries are classified, and that a query that exceeds the budget gets
+// a conservative verdict.
 func TestBudget(t *testing.T) {
 	c, cat := newTestClassifier(t, Default()), testCatalog()
 	for _, test := range []struct {

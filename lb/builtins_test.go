@@ -17,8 +17,8 @@ func heap() int {
 	return int(m.HeapAlloc)
 }
 
-// TestDatabasesShareBuiltins checks that PostgreSQL's own functions are transferred and stored once, that equal databases
-// share a catalog, and that a database's changes to either stay its own.
+// TestDatabasesShareBuiltins checks that built-in functions are transferred and stored once, that equal
+// databases share a catalog, and that changes in one database do not affect the others.
 func TestDatabasesShareBuiltins(t *testing.T) {
 	server := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	exec := func(sql string) {
@@ -30,7 +30,7 @@ func TestDatabasesShareBuiltins(t *testing.T) {
 	var builtins lb.Builtins
 	conn := newReader(t, server).conn
 	var readers []*reader
-	// read reads the present state of the database as if it were another database.
+	// read loads the current state of the database as if it were a different database.
 	read := func() (cat *lb.Catalog, rows int) {
 		r := &reader{conn: conn, snapshot: lb.Snapshot{Builtins: &builtins}}
 		readers = append(readers, r)

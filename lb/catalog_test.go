@@ -9,11 +9,11 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// reader reads the catalog of a server as the monitor role, which has no rights here.
+// reader loads the catalog of a server as the monitor role, which has no special privileges here.
 type reader struct {
 	conn     *pgx.Conn
 	snapshot lb.Snapshot
-	rows     int // that the last reading has transferred beyond the list
+	rows     int // number of rows that the last load fetched in addition to ListQuery
 }
 
 func newReader(t testing.TB, server *pgtest.Server) *reader {
@@ -63,7 +63,7 @@ func (r *reader) catalog(t testing.TB) *lb.Catalog {
 	return r.snapshot.Catalog()
 }
 
-// catalogOf returns the catalog of a new server on which sql was run.
+// catalogOf starts a server, runs sql on it and returns its catalog.
 func catalogOf(t *testing.T, sql string) *lb.Catalog {
 	t.Helper()
 	server := pgtest.StartCluster(t, pgtest.Options{}).Primary()
@@ -73,7 +73,7 @@ func catalogOf(t *testing.T, sql string) *lb.Catalog {
 	return newReader(t, server).catalog(t)
 }
 
-// classifier returns a function that classifies texts by a catalog.
+// classifier returns a function that classifies a query string against a catalog.
 func classifier(t *testing.T) func(catalog *lb.Catalog, text string) *lb.Verdict {
 	t.Helper()
 	c, err := lb.NewClassifier(lb.Default())

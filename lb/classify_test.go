@@ -8,7 +8,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 )
 
-// verdictText is how the scripts write a verdict.
+// verdictText formats a verdict as it appears in testdata/classify.
 func verdictText(v *Verdict) string {
 	var b strings.Builder
 	switch {
@@ -69,7 +69,8 @@ func verdictText(v *Verdict) string {
 	return b.String()
 }
 
-// testCatalog has a few built-ins, functions of every sort, and relations.
+// testCatalog returns a catalog with a few built-in functions, user-defined functions of every kind, and
+// relations.
 func testCatalog() *Catalog {
 	var functions []functionRow
 	for _, name := range strings.Fields(`abs age avg bool_and coalesce_text concat count
@@ -126,7 +127,7 @@ func TestClassify(t *testing.T) {
 			cfg := Config{CacheSize: 1 << 20}
 			settings := LexSettings{StandardConformingStrings: true, SafeEncoding: true}
 			cat := catalog
-			oneText := d.Cmd == "text" // the input is one text, not one a line
+			oneText := d.Cmd == "text" // the whole input is one query string, instead of one per line
 			for _, arg := range d.CmdArgs {
 				switch arg.Key {
 				case "catalog": // catalog=none

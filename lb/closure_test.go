@@ -11,7 +11,7 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// proven is how the scripts write what a verdict proves.
+// proven formats the catalog-derived fields of a verdict as they appear in testdata/closure.
 func proven(v *lb.Verdict) string {
 	var words []string
 	for _, w := range []struct {
@@ -45,7 +45,8 @@ func proven(v *lb.Verdict) string {
 	return out
 }
 
-// TestClosure makes objects by script on a real server and shows what is proven of statements.
+// TestClosure runs the scripts in testdata/closure, which create objects on a real server and check the
+// verdicts for statements that use them.
 func TestClosure(t *testing.T) {
 	server := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	r := newReader(t, server)

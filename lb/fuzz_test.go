@@ -29,7 +29,7 @@ func FuzzClassify(f *testing.F) {
 	cat := testCatalog()
 	f.Fuzz(func(t *testing.T, sql []byte, scs, safe bool) {
 		if bytes.IndexByte(sql, 0) >= 0 {
-			return // ends the string in every message
+			return // a NUL would end the query string in a protocol message
 		}
 		settings := LexSettings{StandardConformingStrings: scs, SafeEncoding: safe}
 		var s Scratch
@@ -80,7 +80,7 @@ func FuzzClassify(f *testing.F) {
 	})
 }
 
-// checkInvariants holds what the parts of a verdict say against each other.
+// checkInvariants checks that the fields of a verdict are consistent with each other.
 func checkInvariants(t *testing.T, v *Verdict) {
 	t.Helper()
 	has := func(e Effect) bool { return v.Effects&e != 0 }
@@ -106,7 +106,7 @@ func checkInvariants(t *testing.T, v *Verdict) {
 	}
 }
 
-// checkSteps has each of the steps of a text be what the statement is alone.
+// checkSteps checks that each Step of sql agrees with the verdict for that statement alone.
 func checkSteps(t *testing.T, v *Verdict, sql []byte, classify func([]byte) *Verdict) {
 	t.Helper()
 	if !v.Steps {

@@ -4,8 +4,8 @@ import (
 	"testing"
 )
 
-// TestPaths: a statement runs functions whose types search_path finds, and gives them another one
-// than the session has, through whatever it calls.
+// TestPaths checks that a verdict reports types that depend on search_path, and changes of search_path, in
+// all functions that the statement calls directly or indirectly.
 func TestPaths(t *testing.T) {
 	catalog := catalogOf(t, `
 CREATE SCHEMA a; CREATE SCHEMA b; CREATE TABLE a.o (price int); CREATE TABLE b.o (price numeric); CREATE TABLE c (n int);
@@ -39,8 +39,8 @@ CREATE FUNCTION public.wait() RETURNS void LANGUAGE plpgsql AS $$ BEGIN SET LOCA
 	}
 }
 
-// TestMovesMeaning: what a text means when it is parsed may change behind a statement, through whatever
-// it calls.
+// TestMovesMeaning checks that MovesMeaning is set if any code that a statement calls changes a setting that
+// affects parsing.
 func TestMovesMeaning(t *testing.T) {
 	catalog := catalogOf(t, `
 CREATE TABLE plain (n int); CREATE TABLE zoned (n int);
@@ -75,7 +75,8 @@ CREATE TRIGGER t BEFORE INSERT ON zoned FOR EACH ROW EXECUTE FUNCTION at_insert(
 	}
 }
 
-// TestNoPlans: a statement runs functions that keep plans in the session, through whatever it calls.
+// TestNoPlans checks that NoPlans is false if a statement directly or indirectly calls a function that caches
+// plans.
 func TestNoPlans(t *testing.T) {
 	catalog := catalogOf(t, `
 CREATE TABLE plain (n int); CREATE TABLE stamped (n int);

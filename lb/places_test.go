@@ -8,8 +8,8 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// effects are what a function may do out of sight, with what a verdict has to say of it. The
-// function is called f_ and the name, and declared IMMUTABLE, so that it may stand anywhere.
+// effects lists hidden effects of a function, each with the check that the verdict must pass. The function is
+// named f_ plus the effect's name, and is declared IMMUTABLE so that it can be used anywhere.
 var effects = []struct {
 	name, body string
 	told       func(v *lb.Verdict) bool
@@ -39,8 +39,8 @@ var effects = []struct {
 	}},
 }
 
-// places are where a function may be called from, with a statement that does not show it. E is the
-// name of the effect.
+// places lists the objects from which a function can be called, each with a statement that calls it
+// indirectly. E stands for the name of the effect.
 var places = []struct{ name, setup, statement string }{
 	{"function", "", "SELECT f_E(1)"},
 	{"function behind a function", "CREATE FUNCTION g_E() RETURNS int STABLE LANGUAGE sql AS 'SELECT f_E(1)'", "SELECT g_E()"},
@@ -165,10 +165,11 @@ CREATE TRIGGER t AFTER INSERT ON tn_E REFERENCING NEW TABLE AS fresh FOR EACH ST
 	{"DECLARE", "", "DECLARE c CURSOR FOR SELECT f_E(1)"},
 }
 
-// TestPlaces: whatever a function does is seen from each place that may call it.
+// TestPlaces checks that every effect of a function is detected through every kind of object that can call
+// it.
 func TestPlaces(t *testing.T) {
 	setup := "CREATE SEQUENCE numbers; CREATE TABLE written (a int);\n"
-	names := func(text string, i int) string { // each effect has an operator of its own
+	names := func(text string, i int) string { // each effect gets its own operator
 		return strings.ReplaceAll(strings.ReplaceAll(text, "_E", "_"+effects[i].name), "~O~", "<"+strings.Repeat("+", i+1)+">")
 	}
 	for i := range effects {

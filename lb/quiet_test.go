@@ -2,7 +2,7 @@ package lb
 
 import "testing"
 
-// TestQuiet: what may run twice although no standby may answer it, and what may not.
+// TestQuiet checks which statements are safe to run twice, including some that cannot run on a standby.
 func TestQuiet(t *testing.T) {
 	c := newTestClassifier(t, Default())
 	cat := catalogOfRows([]functionRow{

@@ -6,8 +6,8 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// TestOperatorsOfStatefulExtensions: an extension such as age defines "=" for its types. Any query with that symbol
-// may call it, and must still run in a read-only session.
+// TestOperatorsOfStatefulExtensions checks that a query that uses "=" can still run in a read-only session if
+// a stateful extension such as age defines that operator for its own types.
 func TestOperatorsOfStatefulExtensions(t *testing.T) {
 	catalog := catalogOf(t, `CREATE TABLE a (id int);
 CREATE EXTENSION seg; UPDATE pg_extension SET extname = 'age' WHERE extname = 'seg';

@@ -10,7 +10,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// manyTables makes tables with everything that is evaluated when they are written, and views.
+// manyTables creates views, and tables with all kinds of objects that are evaluated on writes.
 const manyTables = `
 CREATE DOMAIN amount AS numeric CHECK (VALUE >= 0);
 CREATE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN NEW.changed := now(); RETURN NEW; END $$;
@@ -26,8 +26,8 @@ FOR i IN %[1]d..%[2]d LOOP
     END IF;
 END LOOP; END $do$`
 
-// BenchmarkReading is a reading of the catalog of 5,000 tables and 1,000 views after one of them
-// has changed. first-ms is what the first reading takes, cpu-ms the server's processor time.
+// BenchmarkReading measures a reload of a catalog with 5,000 tables and 1,000 views after one of them has
+// changed. first-ms is the duration of the initial load, and cpu-ms is the server's CPU time.
 func BenchmarkReading(b *testing.B) {
 	server := pgtest.StartCluster(b, pgtest.Options{}).Primary()
 	exec := func(sql string) {
@@ -37,7 +37,7 @@ func BenchmarkReading(b *testing.B) {
 		}
 	}
 	exec(fmt.Sprintf(manyTables, 1, 100))
-	for i := 100; i < 5000; i += 100 { // a transaction has a lock for each
+	for i := 100; i < 5000; i += 100 { // work in batches, because a transaction holds a lock on each table
 		_, text, _ := strings.Cut(fmt.Sprintf(manyTables, i+1, i+100), "DO $do$")
 		exec("DO $do$" + text)
 	}
@@ -61,7 +61,7 @@ func BenchmarkReading(b *testing.B) {
 	b.ReportMetric(float64(firstCPU.Milliseconds()), "first-cpu-ms")
 }
 
-// cpu is the processor time that the server process of the reader has used.
+// cpu returns the CPU time used by the reader's server process.
 func (r *reader) cpu(t testing.TB) time.Duration {
 	t.Helper()
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", r.conn.PgConn().PID()))

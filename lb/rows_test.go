@@ -7,16 +7,17 @@ import (
 	"slices"
 )
 
-// functionRow is what a catalog made by catalogOfRows knows of the functions of one name and kind.
+// functionRow describes the functions of one name and kind for catalogOfRows.
 type functionRow struct {
 	Name     string
 	Kind     string // one of the routine constants; "" is routineFunction
 	Volatile bool   // pg_proc.provolatile = 'v'
-	// Argument tells that a volatile one takes an argument, so that t.f may call it.
+	// Argument is true if a volatile overload takes an argument, so that t.f may call it.
 	Argument bool
-	// Opaque tells that what one does to the session cannot be read.
+	// Opaque is true if the session effects of some overload cannot be analyzed.
 	Opaque bool
-	// Bodies are the sources of those that can be read. Without any it is one of PostgreSQL's own.
+	// Bodies holds the source code of the overloads that can be analyzed. A function that has none and is not
+	// Opaque is built-in.
 	Bodies []string
 }
 
@@ -27,7 +28,7 @@ func (r *functionRow) kind() string {
 	return r.Kind
 }
 
-// relationRow is one thing that a catalog made by catalogOfRows knows of a relation.
+// relationRow describes one property of a relation for catalogOfRows.
 type relationRow struct {
 	Name string
 	Kind string // one of the relation constants
@@ -36,11 +37,11 @@ type relationRow struct {
 
 // The kinds of a relationRow.
 const (
-	relationPlain    = ""         // it is there, a table with nothing of users around it
-	relationPrimary  = "primary"  // Ref says why: it is a sequence, a foreign or an unlogged table, reads system catalogs
-	relationFunction = "function" // its rule or policy calls the function Ref
-	relationRelation = "relation" // its rule or policy reads the relation Ref
-	relationWrite    = "write"    // writing it calls the function Ref: a trigger, a default, a rule, a policy
+	relationPlain    = ""         // a plain table without user-defined dependencies
+	relationPrimary  = "primary"  // only the primary can read the relation; Ref is the reason
+	relationFunction = "function" // a rule or policy of the relation calls the function Ref
+	relationRelation = "relation" // a rule or policy of the relation reads the relation Ref
+	relationWrite    = "write"    // a write calls the function Ref, through a trigger, default, rule or policy
 )
 
 // catalogOfRows builds a catalog from a few rows, in any order.
@@ -65,7 +66,7 @@ func catalogOfRows(functions []functionRow, relations []relationRow) *Catalog {
 		for _, body := range r.Bodies {
 			f := o
 			f.oid, f.opaque, f.source, f.uses = oid(), false, true, readBody(body, "plpgsql", newBudget(len(body)))
-			f.argument = true // perhaps
+			f.argument = true // assume that it takes an argument
 			objects = append(objects, &f)
 		}
 	}
@@ -104,7 +105,7 @@ func catalogOfRows(functions []functionRow, relations []relationRow) *Catalog {
 	return newCatalog(identity(functions, relations), newBuiltinFunctions([16]byte{}, builtins), own)
 }
 
-// identity is a digest of the rows in any order.
+// identity returns a digest of the rows that does not depend on their order.
 func identity(functions []functionRow, relations []relationRow) (id [16]byte) {
 	lines := make([]string, 0, len(functions)+len(relations))
 	for i := range functions {
@@ -117,7 +118,7 @@ func identity(functions []functionRow, relations []relationRow) (id [16]byte) {
 	slices.Sort(lines)
 	h := sha256.New()
 	for _, l := range slices.Compact(lines) {
-		_, _ = io.WriteString(h, l) // a hash never fails
+		_, _ = io.WriteString(h, l) // writing to a hash never fails
 	}
 	copy(id[:], h.Sum(nil))
 	return id

@@ -9,7 +9,7 @@ func TestSetConfig(t *testing.T) {
 	change := func(name string, local bool) ConfigChange { return ConfigChange{Name: name, Local: local} }
 	for _, c := range []struct {
 		sql  string
-		want []ConfigChange // nil: cannot be told
+		want []ConfigChange // nil if the changes cannot be determined
 	}{
 		{"SELECT set_config('work_mem', '64MB', false)", []ConfigChange{change("work_mem", false)}},
 		{"select pg_catalog.set_config('Search_Path', $1, true);", []ConfigChange{change("search_path", true)}},

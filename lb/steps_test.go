@@ -34,7 +34,7 @@ func TestSteps(t *testing.T) {
 	}
 }
 
-// TestChannel: the name is the one that the server takes, or none.
+// TestChannel checks that a channel name is reported as the server would store it, or not at all.
 func TestChannel(t *testing.T) {
 	for _, c := range []struct{ sql, want string }{
 		{"LISTEN Jobs", "jobs"},

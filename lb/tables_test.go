@@ -8,8 +8,8 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// TestTables: a read has a bucket of every write that it may see, through views, functions,
-// triggers, cascades and partitions, and none of others.
+// TestTables checks that a read shares a bucket with every write that can affect it, through views,
+// functions, triggers, cascades and partitions, and with no other write.
 func TestTables(t *testing.T) {
 	catalog := catalogOf(t, `
 CREATE TABLE a (id int PRIMARY KEY); CREATE TABLE b (id int); CREATE TABLE z (id int);
@@ -37,7 +37,8 @@ CREATE EXTENSION seg; UPDATE pg_extension SET extname = 'postgis' WHERE extname 
 CREATE TABLE spatial_ref_sys (srid int); CREATE FUNCTION st_transform(text, text) RETURNS boolean IMMUTABLE LANGUAGE internal AS 'texteq';
 ALTER EXTENSION postgis ADD FUNCTION st_transform`)
 	classify := classifier(t)
-	// waits is the rule for who uses them: what is not known may be any table, or change the schema.
+	// waits is the rule that callers apply. An unknown set may contain any table, and an unknown write may
+	// change the schema.
 	waits := func(read, write string) bool {
 		r, w := classify(catalog, read).Reads, classify(catalog, write).Writes
 		return !r.Known || !w.Known && (len(r.Buckets) > 0 || r.Schema) || slices.ContainsFunc(r.Buckets, func(m uint16) bool { return slices.Contains(w.Buckets, m) })
@@ -95,7 +96,7 @@ ALTER EXTENSION postgis ADD FUNCTION st_transform`)
 		"SELECT $1::mood = ANY ($2)", "SELECT 'new' = ANY ('{new}'::mood[])", "SELECT CAST('{new}' AS mood ARRAY)", "SELECT '{new}'::_mood", "SELECT (NULL::mood) IS NULL",
 		"SELECT 1::positive", "SELECT ROW(1, 'a')::pair", "SELECT ('(1,a)'::pair).b", "SELECT '[1,2]'::\"Span\"", "SELECT ROW(1)::a",
 		"SELECT 'x'::regclass", "SELECT CAST('x' AS pg_catalog.regclass)", "SELECT regtype 'x'", "SELECT '{x}'::regclass[]",
-		// What was dropped or renamed a moment ago is still there on a standby.
+		// A type that was just dropped or renamed may still exist on a standby.
 		"SELECT 'new'::gone", "SELECT CAST('new' AS gone)", "SELECT gone 'new'", "SELECT public.gone 'new'", "SELECT '{new}'::gone[]", "SELECT '{new}'::_gone",
 		"SELECT 1::double", "SELECT '1'::public.int4", "SELECT 3 %% 4", "SELECT 'a' COLLATE gone", "SELECT gone(1)", "SELECT ROW(1, 'a')::gone AS text",
 	} {
@@ -131,7 +132,7 @@ ALTER EXTENSION postgis ADD FUNCTION st_transform`)
 		"ALTER GROUP staff DROP USER bob": true, "DROP OWNED BY bob": true, "ALTER DATABASE x SET TimeZone = 'UTC'": true,
 		"CREATE DATABASE x": true, "DROP TABLESPACE x": true, "REVOKE CONNECT ON DATABASE x FROM bob": true, "SELECT 1; DROP ROLE x": true,
 		"GRANT SET ON PARAMETER log_statement TO bob": true, "DO $$ BEGIN REVOKE staff FROM bob; END $$": true,
-		"SELECT revokes('bob')": true, "SELECT runs('DROP ROLE bob')": false, // its text is not known
+		"SELECT revokes('bob')": true, "SELECT runs('DROP ROLE bob')": false, // the SQL that runs executes is not known
 		"GRANT SELECT ON a TO bob": false, "CREATE TABLE x (id int)": false, "ANALYZE": false, "SELECT dynamic('a')": false,
 		"DO $$ BEGIN CREATE TABLE x (id int); END $$": false, "DELETE FROM a": false, "SELECT 1": false,
 	} {
@@ -141,7 +142,7 @@ ALTER EXTENSION postgis ADD FUNCTION st_transform`)
 	}
 }
 
-// TestTraits: what a database has that concerns those who share its connections.
+// TestTraits checks the Traits that are derived from a catalog.
 func TestTraits(t *testing.T) {
 	server := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	r := newReader(t, server)

@@ -15,7 +15,7 @@ import (
 	"github.com/pgproxy/pgproxy/lb/lbtest"
 )
 
-// minStatements is how many statements the corpus must have at least.
+// minStatements is the minimum number of statements in the corpus.
 const minStatements = 500
 
 // corpus reads the statements of ../testdata/corpus. They are separated by a
@@ -44,7 +44,7 @@ func corpus(t testing.TB) []string {
 	return out
 }
 
-// checker holds the classifier against the parser.
+// checker compares the classifier with PostgreSQL's parser.
 type checker struct {
 	t          *testing.T
 	classifier *lb.Classifier
@@ -62,8 +62,8 @@ func newChecker(t *testing.T, statements []string) *checker {
 	return &checker{t: t, classifier: classifier, catalog: newCatalog(t, statements)}
 }
 
-// newCatalog makes a catalog that knows every function that the corpus calls and every table, so
-// that a statement is never kept from being a read by an unknown name alone.
+// newCatalog returns a catalog with every function and table that the corpus uses, so that an unknown name is
+// never the only reason why a statement is not a read.
 func newCatalog(t testing.TB, statements []string) *lb.Catalog {
 	t.Helper()
 	schema := lbtest.Schema{Sequences: doubtfulRelations}
@@ -86,8 +86,8 @@ func newCatalog(t testing.TB, statements []string) *lb.Catalog {
 	return lbtest.Catalog(schema)
 }
 
-// check compares verdict and truth of a text. It returns the verdict and whether
-// the parser took the text at all.
+// check compares the verdict for sql with the parser's analysis. It returns both, and whether the parser
+// accepted sql.
 func (c *checker) check(sql string) (lb.Verdict, truth, bool) {
 	c.t.Helper()
 	want, err := parse(sql)
@@ -133,8 +133,7 @@ func TestCorpus(t *testing.T) {
 	}
 }
 
-// TestSpelling changes white space, comments and the case of words, which must not
-// change a verdict.
+// TestSpelling checks that white space, comments and letter case do not change a verdict.
 func TestSpelling(t *testing.T) {
 	const seed = 1
 	rnd := rand.New(rand.NewPCG(seed, seed))
@@ -157,7 +156,7 @@ func TestSpelling(t *testing.T) {
 	t.Logf("seed %d, %d texts", seed, c.texts)
 }
 
-// respell writes the tokens of s again with other space between them.
+// respell returns s with different white space and comments between its tokens.
 func respell(t *testing.T, rnd *rand.Rand, s string) string {
 	t.Helper()
 	scan, err := pg_query.Scan(s)
@@ -165,7 +164,7 @@ func respell(t *testing.T, rnd *rand.Rand, s string) string {
 		t.Fatalf("%s: %v", s, err)
 	}
 	spaces := []string{" ", "\n", "\t", "\r\n", "\f", "/**/", "/* ; ' \" $$ */", "/* a /* b */ c */", " -- ' ; $$\n"}
-	const blank = 5 // as many of them have no comment
+	const blank = 5 // number of leading elements of spaces that are not comments
 	var b strings.Builder
 	previous := ""
 	for _, token := range scan.Tokens {
@@ -187,7 +186,8 @@ func respell(t *testing.T, rnd *rand.Rand, s string) string {
 		if strings.HasPrefix(strings.ToLower(previous), "u&") {
 			choices = spaces[:blank]
 		}
-		if strings.EqualFold(previous, "n") && text[0] == '\'' { // N'a' is two tokens, and N 'a' a value of the type n
+		// N'a' is scanned as two tokens, but N 'a' would be a value of type n
+		if strings.EqualFold(previous, "n") && text[0] == '\'' {
 			choices = []string{""}
 		}
 		b.WriteString(choices[rnd.IntN(len(choices))])
@@ -209,7 +209,7 @@ func respellWord(rnd *rand.Rand, word string) string {
 	return string(out)
 }
 
-// TestInside puts every statement inside others.
+// TestInside checks the verdict for every corpus statement when it is nested in other statements.
 func TestInside(t *testing.T) {
 	statements := corpus(t)
 	c := newChecker(t, statements)
@@ -250,7 +250,7 @@ func TestInside(t *testing.T) {
 	t.Logf("%d statements inside others", wrapped)
 }
 
-// TestConcatenations joins statements to simple queries of several.
+// TestConcatenations checks the verdicts for query strings that join several corpus statements.
 func TestConcatenations(t *testing.T) {
 	const seed = 2
 	rnd := rand.New(rand.NewPCG(seed, seed))

@@ -7,8 +7,7 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// FuzzAgainstParser looks for texts that the parser takes and the classifier
-// misjudges.
+// FuzzAgainstParser searches for query strings that the parser accepts and the classifier misclassifies.
 func FuzzAgainstParser(f *testing.F) {
 	statements := corpus(f)
 	for _, s := range statements {
@@ -22,7 +21,7 @@ func FuzzAgainstParser(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, sql string) {
 		if strings.ContainsRune(sql, 0) || len(sql) > 1000 {
-			return // NUL ends the text; pg_query overflows the stack on deep nesting
+			return // a NUL ends the query string, and deep nesting overflows pg_query's stack
 		}
 		c := checker{t: t, classifier: classifier, catalog: catalog}
 		c.check(sql)

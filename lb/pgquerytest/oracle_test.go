@@ -8,28 +8,27 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// volatileFunctions are volatile in the test's catalog; all but the first group take
-// an argument.
+// These functions are volatile in the test catalog. All except the first group take an argument.
 var (
 	volatileFunctions = strings.Fields(`random clock_timestamp lastval gen_random_uuid`)
 	volatileWithArgs  = strings.Fields(`nextval setval set_config pg_sleep volatile_f pg_advisory_lock lo_create`)
 	doubtfulRelations = strings.Fields(`volatile_view some_seq remote_table`)
 )
 
-// truth is what the real parser says about a text.
+// truth is the analysis of a query string according to PostgreSQL's parser.
 type truth struct {
 	statements int
-	// reason says why the text is not a read; "" when the tree shows no reason.
+	// reason explains why the query is not a read. It is "" if the parse tree shows no reason.
 	reason string
 	// functions are the names of all functions that are called.
 	functions []string
-	// tables are the names of all relations that are not doubtful.
+	// tables lists the relations in the query that do not prevent a read.
 	tables []string
-	// prepared is the reason of the statement inside a single PREPARE.
+	// prepared is like reason, for the statement inside a single PREPARE.
 	prepared string
 }
 
-// parse asks PostgreSQL's parser.
+// parse analyzes sql with PostgreSQL's parser.
 func parse(sql string) (truth, error) {
 	tree, err := pg_query.Parse(sql)
 	if err != nil {
@@ -51,7 +50,7 @@ func parse(sql string) (truth, error) {
 	return out, nil
 }
 
-// walker looks through one statement.
+// walker traverses the parse tree of one statement.
 type walker struct {
 	*truth
 	reason string
@@ -63,7 +62,7 @@ func (w *walker) no(format string, args ...any) {
 	}
 }
 
-// top judges the kind of a statement and walks it.
+// top checks the type of a top-level statement and then traverses it.
 func (w *walker) top(n *pg_query.Node) {
 	switch {
 	case n.GetSelectStmt() != nil:

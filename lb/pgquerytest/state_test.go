@@ -10,22 +10,22 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// state is what the parser says that a text does to its session.
+// state describes the effects of a query string on its session, according to the parser.
 type state struct {
-	// must are effects that the verdict has to have, exact the others of which it must
-	// have no more than these.
+	// must holds the effects that the verdict must include. exact holds the effects, among those in the
+	// constant exactly, that the verdict must match.
 	must, exact lb.Effect
-	settings    []string // of plain SET and RESET; nil when there is anything else
-	other       bool     // there is something beside plain SET and RESET
+	settings    []string // settings changed by plain SET and RESET; nil if there are other statements
+	other       bool     // true if there is a statement other than a plain SET or RESET
 	custom      []string
-	savepoint   lb.Savepoint // of a single statement, with its name
+	savepoint   lb.Savepoint // savepoint operation of a single statement; the savepoint is in name
 	name        string
-	rollback    bool // a single statement undoes the transaction
-	configs     bool // nothing but one SELECT of plain calls of set_config
+	rollback    bool // true if the only statement rolls the transaction back
+	configs     bool // true if the query is one SELECT that consists of plain set_config calls
 	changes     []lb.ConfigChange
 }
 
-// exactly are the effects that follow from the kind of the statements.
+// exactly holds the effects that are fully determined by the type of a statement.
 const exactly = lb.EffectBegin | lb.EffectEnd | lb.EffectChain | lb.EffectSavepoint | lb.EffectCall | lb.EffectListen |
 	lb.EffectDiscardAll | lb.EffectResetAll
 
@@ -147,7 +147,7 @@ func (s *state) defines(name string) {
 	}
 }
 
-// lower folds ASCII only.
+// lower converts only the ASCII letters in s to lower case.
 func lower(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r >= 'A' && r <= 'Z' {
@@ -157,7 +157,7 @@ func lower(s string) string {
 	}, s)
 }
 
-// configChanges reads a SELECT of nothing but calls of set_config with constants.
+// configChanges parses a SELECT that consists only of set_config calls with constant arguments.
 func configChanges(s *pg_query.SelectStmt) ([]lb.ConfigChange, bool) {
 	var out []lb.ConfigChange
 	if len(s.GetTargetList()) == 0 || len(s.DistinctClause)+len(s.FromClause)+len(s.GroupClause)+len(s.WindowClause)+len(s.SortClause) > 0 ||
@@ -191,7 +191,7 @@ func uncast(n *pg_query.Node) *pg_query.Node {
 	return n
 }
 
-// checkState compares a verdict with what the parser says about the session.
+// checkState compares the session effects in a verdict with those found by the parser.
 func (c *checker) checkState(sql string, v *lb.Verdict, functions []string) {
 	c.t.Helper()
 	tree, err := pg_query.Parse(sql)
@@ -237,7 +237,7 @@ func (c *checker) checkSettings(sql string, v *lb.Verdict, want state) {
 	if v.Setting != "" {
 		settings = []string{v.Setting}
 	}
-	if v.Steps && want.settings != nil { // told one by one, since one of them is a RESET
+	if v.Steps && want.settings != nil { // the settings are reported as steps, because one statement is a RESET
 		for _, step := range lb.Steps([]byte(sql)) {
 			settings = append(settings, step.Settings...)
 		}
@@ -263,7 +263,8 @@ func ascii(s string) bool {
 	return strings.IndexFunc(s, func(r rune) bool { return r >= 0x80 }) < 0
 }
 
-// TestSetConfigIsTold: what can be told is told, not only never wrong.
+// TestSetConfigIsTold checks that SetConfig really extracts the changes from simple calls, instead of always
+// giving up.
 func TestSetConfigIsTold(t *testing.T) {
 	told := 0
 	for _, s := range corpus(t) {

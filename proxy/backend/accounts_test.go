@@ -11,7 +11,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// TestEntryOf: PostgreSQL names the first reason that it finds.
+// TestEntryOf checks that entryOf returns the reason that PostgreSQL would report first.
 func TestEntryOf(t *testing.T) {
 	for _, test := range []struct {
 		exists, invalid, allows, may bool
@@ -29,8 +29,9 @@ func TestEntryOf(t *testing.T) {
 	}
 }
 
-// TestStandbyFillsGaps: what the primary has said last of one login counts, whoever asks together with
-// it; a standby may not have replayed that a role was shut out.
+// TestStandbyFillsGaps checks that a cached result from the primary takes precedence over a standby's, even
+// if other names in the query need the standby. The standby may not yet have replayed the change that locked
+// a role out.
 func TestStandbyFillsGaps(t *testing.T) {
 	shut, young := auth.AccountName{User: "shut", Database: "d"}, auth.AccountName{User: "young", Database: "d"}
 	a := newAccountQueries(nil)
@@ -48,13 +49,13 @@ func TestStandbyFillsGaps(t *testing.T) {
 	}
 }
 
-// TestSilentPrimaryKeepsOneLoginWaiting: behind the login that has given a silent primary up the others
-// wait for no answer.
+// TestSilentPrimaryKeepsOneLoginWaiting checks that after one login has timed out on the primary, later
+// logins use the cache without waiting.
 func TestSilentPrimaryKeepsOneLoginWaiting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := newAccountQueries(newMonitor(&Connector{Patience: time.Minute}))
 		name, known := auth.AccountName{User: "u", Database: "d"}, &auth.Access{}
-		a.mu.running = true // and never answers
+		a.mu.running = true // simulates a query that never finishes
 		a.mu.last[name] = known
 		get := func() *auth.Access {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
@@ -65,14 +66,15 @@ func TestSilentPrimaryKeepsOneLoginWaiting(t *testing.T) {
 		if got := get(); got != known || !time.Now().Equal(a.mu.silent) {
 			t.Errorf("got %+v after %v", got, time.Since(a.mu.silent))
 		}
-		a.mu.silent = a.mu.silent.Add(-time.Minute) // as long ago as it is waited for
+		a.mu.silent = a.mu.silent.Add(-time.Minute) // move the timeout far enough into the past that get waits again
 		if got := get(); got != nil {
 			t.Error("nobody waits for the primary any more")
 		}
 	})
 }
 
-// TestRecentAnswers: only an answer that lets a role in is used again, and not when a client has changed roles since.
+// TestRecentAnswers checks that a cached result is reused only if it permits the login and no client has
+// changed roles since.
 func TestRecentAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := newAccountQueries(nil)
@@ -108,7 +110,7 @@ func TestRecentAnswers(t *testing.T) {
 	})
 }
 
-// TestNoteLogin: NULL counts as an empty value, and a row that is cut off tells nothing.
+// TestNoteLogin checks that NULL is treated as an empty value and that a truncated row is ignored.
 func TestNoteLogin(t *testing.T) {
 	message, err := (&pgproto3.DataRow{Values: [][]byte{[]byte("7"), []byte("10"), {}, []byte("t"), nil}}).Encode(nil)
 	if err != nil {

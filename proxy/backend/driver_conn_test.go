@@ -14,8 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// challenge plays a server without TLS whose roles have the password pencil and answers
-// the proof with what then returns of the server-final-message.
+// challenge starts a fake server without TLS on which every role has the password "pencil". It passes the
+// SCRAM server-final-message to the function then and sends the result.
 func challenge(t *testing.T, then func(final []byte) []byte) *fake.Server {
 	v, err := auth.ParseVerifier(fake.Pencil)
 	if err != nil {
@@ -57,7 +57,7 @@ func TestMonitorLogsIn(t *testing.T) {
 		return append(pgwire.AppendAuthentication(nil, 12, final), fake.Greeting()...)
 	})
 	c := newTest(t, Config{TLS: DefaultTLS(), Monitor: MonitorConfig{User: "monitor"}, MonitorPassword: "pencil"})
-	for range 2 { // the second time with the keys of the first one
+	for range 2 { // the second login uses the cached keys
 		config, err := c.ProbeConfig(f.Address)
 		if err != nil {
 			t.Fatal(err)
@@ -73,8 +73,8 @@ func TestMonitorLogsIn(t *testing.T) {
 	}
 }
 
-// TestProbeWithoutLogin: what DialFunc opens is the server's connection and no login, so that
-// a health check can have a server process answer without one.
+// TestProbeWithoutLogin checks that DialFunc only connects and does not log in, so that a health check can
+// get a response from a server process without a login.
 func TestProbeWithoutLogin(t *testing.T) {
 	f := challenge(t, func([]byte) []byte { return nil })
 	c := newTest(t, Config{TLS: DefaultTLS(), Monitor: MonitorConfig{User: "monitor"}, MonitorPassword: "pencil"})
@@ -134,8 +134,8 @@ func TestMonitorNoticesAForgedServer(t *testing.T) {
 	}
 }
 
-// TestProbesAreBoundByTheirOwnTimeout: the time that an auth query may take is none for a
-// probe, whose health.timeout may be longer.
+// TestProbesAreBoundByTheirOwnTimeout checks that the timeout of the auth query does not apply to probes,
+// because health.timeout may be longer.
 func TestProbesAreBoundByTheirOwnTimeout(t *testing.T) {
 	config, err := newTest(t, Config{TLS: DefaultTLS()}).ProbeConfig("127.0.0.1:5432")
 	if err != nil {

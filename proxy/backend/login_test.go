@@ -18,12 +18,12 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// testIdentity is a role that has the password secret, and a database of its name.
+// testIdentity returns an Identity for user with the password "secret" and a database of the same name.
 func testIdentity(user string) *Identity {
 	return &Identity{User: user, Database: user, Credential: auth.NewPasswordCredential("secret")}
 }
 
-// newTest makes a Connector to servers of which none is known to be the primary.
+// newTest returns a Connector for a cluster without a known primary.
 func newTest(t *testing.T, cfg Config) *Connector {
 	t.Helper()
 	r, err := NewRules(cfg)
@@ -41,18 +41,18 @@ func newTest(t *testing.T, cfg Config) *Connector {
 	})
 }
 
-// withTLS makes a Connector with that section backend_tls.
+// withTLS returns a Connector that uses cfg as its backend_tls configuration.
 func withTLS(t *testing.T, cfg TLSConfig) *Connector {
 	t.Helper()
 	return newTest(t, Config{TLS: cfg})
 }
 
-// logIn logs the role a in on a server.
+// logIn logs in to the server at address as the role "a".
 func (c *Connector) logIn(ctx context.Context, address string) (*Conn, error) {
 	return c.LogIn(ctx, cluster.Backend{Name: "h1", Address: address}, nil, testIdentity("a"))
 }
 
-// contains fails unless the error has that text.
+// contains fails the test unless the message of err contains text.
 func contains(t *testing.T, err error, text string) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), text) {
@@ -60,7 +60,7 @@ func contains(t *testing.T, err error, text string) {
 	}
 }
 
-// writeFile makes a file with that content.
+// writeFile creates a temporary file with the given content and returns its path.
 func writeFile(t *testing.T, content string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "file")
@@ -174,7 +174,7 @@ func TestLoginEndsWithItsContext(t *testing.T) {
 	f := fake.NewServer(t, func(conn net.Conn) {
 		fake.ReadStartup(conn)
 		close(reached)
-		_, _ = io.Copy(io.Discard, conn) // says nothing
+		_, _ = io.Copy(io.Discard, conn) // never respond
 	})
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() {
@@ -188,7 +188,7 @@ func TestLoginEndsWithItsContext(t *testing.T) {
 	}
 }
 
-// endedTerm is a term that ends when over does.
+// endedTerm is a Term that ends when its context over is done.
 type endedTerm struct {
 	over context.Context
 	why  error
@@ -202,15 +202,15 @@ func (e endedTerm) Within(ctx context.Context) (context.Context, func()) {
 
 func (e endedTerm) Guard(raw net.Conn) (net.Conn, error) { return raw, nil }
 
-// TestHandshakeEndsWithTheTerm: who waits for the primary must learn that it was the lease, and
-// not the end of pgproxy.
+// TestHandshakeEndsWithTheTerm checks that a TLS handshake interrupted by the end of the term reports the
+// loss of the lease, and not a plain cancellation as at shutdown.
 func TestHandshakeEndsWithTheTerm(t *testing.T) {
 	over, end := context.WithCancel(t.Context())
 	term := endedTerm{over, errors.New("no lease")}
 	f := fake.NewServer(t, func(conn net.Conn) {
 		fake.ReadStartup(conn)
 		_, _ = conn.Write([]byte{'S'})
-		_, _ = io.ReadFull(conn, make([]byte, 1)) // the client's first word
+		_, _ = io.ReadFull(conn, make([]byte, 1)) // wait for the first byte of the client's handshake
 		end()
 		_, _ = io.Copy(io.Discard, conn)
 	})

@@ -10,8 +10,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
 
-// TestStandbysTakeTurns: sessions that wait for the answer ask the standbys in turn. So the monitor does not log in again
-// for each question.
+// TestStandbysTakeTurns checks that the monitor reuses its connections when queries alternate between
+// standbys.
 func TestStandbysTakeTurns(t *testing.T) {
 	var logins atomic.Int32
 	serve := func(conn net.Conn) {

@@ -14,8 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// TestPasswordsAreForProvenServers: whoever answers at a server's address may ask for the password in the clear or by
-// md5. Nothing of it is sent before the server has proved who it is, but for what monitor.require_auth allows.
+// TestPasswordsAreForProvenServers checks that an unverified server cannot obtain a password by requesting
+// cleartext or md5 authentication, beyond what monitor.require_auth and the rules for client logins allow.
 func TestPasswordsAreForProvenServers(t *testing.T) {
 	a := fake.NewAuthority(t)
 	cert := a.Pair("127.0.0.1")
@@ -25,7 +25,7 @@ func TestPasswordsAreForProvenServers(t *testing.T) {
 		tls     TLSConfig
 		require RequireAuth
 		ask     []byte
-		monitor bool // gets an answer
+		monitor bool // true if the server receives a response from the monitor
 		client  bool
 	}{
 		{"the clear, unproven", DefaultTLS(), RequireSCRAM, clear, false, false},
@@ -45,7 +45,7 @@ func TestPasswordsAreForProvenServers(t *testing.T) {
 				over := tls.Server(conn, &tls.Config{Certificates: []tls.Certificate{cert}})
 				answers := byClient
 				switch startup := fake.ReadStartup(over); {
-				case !bytes.Contains(startup, []byte("user")): // the driver cancels a login that has failed
+				case !bytes.Contains(startup, []byte("user")): // the driver sends a cancel request after a failed login
 					return
 				case bytes.Contains(startup, []byte("monitor")):
 					answers = byMonitor

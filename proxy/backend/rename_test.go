@@ -11,14 +11,14 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// endless is a Term that guards nothing.
+// endless is a Term that never ends.
 type endless struct{}
 
 func (endless) Within(ctx context.Context) (context.Context, func()) { return ctx, func() {} }
 func (endless) Guard(raw net.Conn) (net.Conn, error)                 { return raw, nil }
 
-// TestOnlyThePrimarySaysThatARoleIsGone: a role or a database that was made a moment ago is not on each standby
-// yet. That must turn nobody away.
+// TestOnlyThePrimarySaysThatARoleIsGone checks that a login is not rejected permanently because a standby has
+// not yet replayed the creation of its role or database.
 func TestOnlyThePrimarySaysThatARoleIsGone(t *testing.T) {
 	server := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	b := cluster.Backend{Name: "h1", Address: server.Address(), Status: cluster.StatusUp, Role: cluster.RoleStandby}

@@ -33,10 +33,11 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// The server has this address and this name. The name is never resolved.
+// serverIP and serverName identify the test server. The name is never resolved.
 const serverIP, serverName = "127.0.0.1", "db.example.test"
 
-// sslHBA has rules for one role of each kind. All have the password secret but mistyped.
+// sslHBA is a pg_hba.conf with one role for each kind of rule. All roles except mistyped have the password
+// "secret".
 const sslHBA = `local all all trust
 host      all either     127.0.0.1/32 trust
 hostssl   all encrypted  127.0.0.1/32 scram-sha-256
@@ -45,14 +46,14 @@ hostssl   all mistyped   127.0.0.1/32 scram-sha-256
 hostnossl all mistyped   127.0.0.1/32 trust
 `
 
-// sslCase is one connection.
+// sslCase describes one connection attempt.
 type sslCase struct {
 	mode           SSLMode
 	ca, host, role string
 }
 
-// TestSSLModeAsLibpq makes each connection with psql and with pgproxy, which must both be refused, or both get in with
-// TLS, or both without.
+// TestSSLModeAsLibpq checks that psql and pgproxy have the same outcome for each connection attempt: refused,
+// connected with TLS, or connected without TLS.
 func TestSSLModeAsLibpq(t *testing.T) {
 	server := pgtest.StartCluster(t, pgtest.Options{HBA: sslHBA}).Primary()
 	must(t, server.Exec(t.Context(), "postgres", "CREATE ROLE either LOGIN; CREATE ROLE encrypted LOGIN PASSWORD 'secret';"+
@@ -67,8 +68,8 @@ func TestSSLModeAsLibpq(t *testing.T) {
 	outcomes := make(map[string]int)
 	for i, kind := range []struct {
 		name  string
-		chain []*issued // the server's; nil if it has no TLS
-		all   bool      // with all roles and modes also under -short
+		chain []*issued // the server's certificate chain; nil if TLS is off
+		all   bool      // test all roles and modes, even with -short
 	}{
 		{"no TLS", nil, true},
 		{"name and address", []*issued{issue(t, "db", both, root)}, true},
@@ -97,7 +98,7 @@ func TestSSLModeAsLibpq(t *testing.T) {
 			for _, c := range sslCases(ca, kind.all || !testing.Short()) {
 				want := byLibpq(t, server, c)
 				if c.role == "mistyped" && c.mode == SSLPrefer && byLibpq(t, server, sslCase{SSLRequire, c.ca, c.host, "either"}) == "TLS" {
-					want = "refused" // libpq repeats the wrong password without TLS
+					want = "refused" // unlike pgproxy, libpq retries a rejected password without TLS
 				}
 				outcomes[want]++
 				for by, got := range byPgproxy(t, server, c) {
@@ -113,7 +114,8 @@ func TestSSLModeAsLibpq(t *testing.T) {
 	}
 }
 
-// sslCases returns the connections to try. Without all, it returns only those that check the certificate in different ways.
+// sslCases returns the connections to try. If all is false, it returns only those that differ in how they
+// verify the certificate.
 func sslCases(ca string, all bool) []sslCase {
 	cases := []sslCase{{SSLVerifyFull, ca, serverIP, "either"}}
 	if !all {
@@ -132,14 +134,15 @@ func sslCases(ca string, all bool) []sslCase {
 
 const encryptionSQL = "SELECT CASE WHEN ssl THEN 'TLS' ELSE 'plain' END FROM pg_stat_get_activity(pg_backend_pid())"
 
-// byLibpq returns the outcome of a case: TLS, plain or refused.
+// byLibpq connects with psql and returns the outcome: TLS, plain or refused.
 func byLibpq(t *testing.T, server *pgtest.Server, c sslCase) string {
 	t.Helper()
-	ca := cmp.Or(c.ca, filepath.Join(server.DataDir, "missing")) // and not the file in the home directory
+	// keep libpq from using the CA file in the home directory
+	ca := cmp.Or(c.ca, filepath.Join(server.DataDir, "missing"))
 	out, err := server.Command(t.Context(), "psql", "-XqAt", "-c", encryptionSQL, fmt.Sprintf(
 		"host=%s hostaddr=%s port=%d dbname=postgres user=%s password=secret gssencmode=disable sslmode=%s sslrootcert=%s",
 		c.host, serverIP, server.Port, c.role, c.mode, ca)).Output()
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == 2 { // no connection
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == 2 { // psql could not connect
 		return "refused"
 	}
 	must(t, err)
@@ -189,13 +192,13 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// issued is a certificate with its key.
+// issued is a certificate together with its private key.
 type issued struct {
 	*x509.Certificate
 	key *ecdsa.PrivateKey
 }
 
-// issue makes a certificate, which is self-signed if by is nil.
+// issue creates a certificate signed by the issuer by, or a self-signed one if by is nil.
 func issue(t *testing.T, commonName string, template x509.Certificate, by *issued) *issued {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -237,7 +240,7 @@ func (c *issued) pem() []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw})
 }
 
-// present makes the server use that chain, from a file of that name.
+// present makes the server use the given certificate chain, which it writes to file.
 func present(t *testing.T, server *pgtest.Server, file string, chain []*issued) {
 	t.Helper()
 	key, err := x509.MarshalPKCS8PrivateKey(chain[0].key)
@@ -252,7 +255,7 @@ func present(t *testing.T, server *pgtest.Server, file string, chain []*issued) 
 	must(t, server.AwaitTrue(t.Context(), "SELECT current_setting('ssl_cert_file') = '"+file+"'"))
 }
 
-// install writes a file for the owner of its directory.
+// install writes a file that is owned by the owner of its directory.
 func install(t *testing.T, path string, content []byte) {
 	t.Helper()
 	dir, err := os.Stat(filepath.Dir(path))

@@ -14,7 +14,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
 
-// tlsServer answers SSLRequest with S and shows that certificate.
+// tlsServer starts a fake server that accepts SSLRequest and presents cert.
 func tlsServer(t *testing.T, cert tls.Certificate) *fake.Server {
 	return fake.NewServer(t, func(conn net.Conn) {
 		fake.ReadStartup(conn)
@@ -34,7 +34,7 @@ func TestBackendTLSModes(t *testing.T) {
 		mode SSLMode
 		ca   string
 		cert tls.Certificate
-		text string // of the error; "" none
+		text string // expected error text, or "" for success
 	}{
 		{"prefer takes any without CA", SSLPrefer, "", unknown, ""},
 		{"require takes any without CA", SSLRequire, "", unknown, ""},
@@ -92,7 +92,8 @@ func TestBackendRefusesTLS(t *testing.T) {
 	}
 }
 
-// CVE-2021-23222: what follows the 'S' before the handshake is not encrypted.
+// TestBytesAfterTheServersAnswer checks that unencrypted bytes between the server's 'S' and the handshake are
+// rejected (CVE-2021-23222).
 func TestBytesAfterTheServersAnswer(t *testing.T) {
 	for answer, text := range map[string]string{
 		"S" + string(fake.Greeting()): "unencrypted data",
@@ -126,7 +127,8 @@ func TestTLSConfigFaults(t *testing.T) {
 	}
 }
 
-// Logins on a server resume its TLS session, and not another server's of that host.
+// TestLoginResumesTLSSession checks that a login resumes the TLS session with the same server, and not one
+// with another server on the same host.
 func TestLoginResumesTLSSession(t *testing.T) {
 	a := fake.NewAuthority(t)
 	resumed := make(chan bool, 1)
@@ -162,7 +164,8 @@ func TestLoginResumesTLSSession(t *testing.T) {
 	}
 }
 
-// New files of backend_tls are taken for the next login, which begins a session.
+// TestBackendTLSFilesAreReadAgain checks that the next login uses changed backend_tls files and starts a new
+// TLS session.
 func TestBackendTLSFilesAreReadAgain(t *testing.T) {
 	a, other := fake.NewAuthority(t), fake.NewAuthority(t)
 	f := tlsServer(t, other.Pair("127.0.0.1"))
@@ -191,12 +194,12 @@ func TestBackendTLSFilesAreReadAgain(t *testing.T) {
 	}
 }
 
-// What a server answers to the request for TLS, before anything is authenticated.
+// TestAnswersToTheRequestForTLS checks the handling of each unauthenticated response to an SSLRequest.
 func TestAnswersToTheRequestForTLS(t *testing.T) {
 	for _, tt := range []struct {
 		answer          string
 		mode            SSLMode
-		good, transient bool // as an error of the network, after which waiting may help
+		good, transient bool // transient means that the error is retried like a network error
 	}{
 		{answer: "N", mode: SSLPrefer, good: true},
 		{answer: "N", mode: SSLRequire},
@@ -210,7 +213,7 @@ func TestAnswersToTheRequestForTLS(t *testing.T) {
 		server, conn := net.Pipe()
 		go func() {
 			defer server.Close()
-			_, _ = io.ReadFull(server, make([]byte, 8)) // the request
+			_, _ = io.ReadFull(server, make([]byte, 8)) // read the SSLRequest
 			_, _ = server.Write([]byte(tt.answer))
 		}()
 		_, err := (&serverTLS{mode: tt.mode}).secure(t.Context(), conn, func(raw net.Conn) net.Conn { return raw }, "", "h1")

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// guard makes a connection one of a term whose lease is held.
+// guard adds a connection to a new term whose lease is held.
 func guard(t *testing.T, client net.Conn) (*stage, *PrimaryTerm, net.Conn) {
 	t.Helper()
 	st := newStage(testState("h:1"))
@@ -20,8 +20,8 @@ func guard(t *testing.T, client net.Conn) (*stage, *PrimaryTerm, net.Conn) {
 	return st, tn, conn
 }
 
-// TestTermTakesBackWhatWasNotTaken: a server that takes nothing, as behind a cut link, does not get what waits for
-// it when the lease is over.
+// TestTermTakesBackWhatWasNotTaken checks that data that the server has not acknowledged, as during a network
+// partition, is discarded when the lease ends.
 func TestTermTakesBackWhatWasNotTaken(t *testing.T) {
 	for what, over := range map[string]func(*stage, *PrimaryTerm, io.Writer){
 		"end of the term": func(_ *stage, tn *PrimaryTerm, _ io.Writer) { tn.end() },
@@ -32,7 +32,7 @@ func TestTermTakesBackWhatWasNotTaken(t *testing.T) {
 	} {
 		server, client := tcpPair(t)
 		st, tn, conn := guard(t, client)
-		// More than the server's buffer takes, and less than both.
+		// Write more than the server's buffer holds, but less than both buffers together.
 		if err := errors.Join(server.(*net.TCPConn).SetReadBuffer(8<<10), client.(*net.TCPConn).SetWriteBuffer(200<<10)); err != nil {
 			t.Fatal(err)
 		}

@@ -15,7 +15,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// holdTest is a cluster of two whose pools run, in a bubble.
+// holdTest runs test in a synctest bubble, with a running pool for a cluster of two servers.
 func holdTest(t *testing.T, change func(cfg *Config, hold *HoldConfig), test func(pp *pipePools)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -38,8 +38,7 @@ func holdTest(t *testing.T, change func(cfg *Config, hold *HoldConfig), test fun
 	})
 }
 
-// served puts together whom the wants were for that have been served, in the order in
-// which they came.
+// served concatenates the user names of the requests that have succeeded, in order of arrival.
 func served(all []*want) string {
 	var b strings.Builder
 	synctest.Wait()
@@ -51,8 +50,7 @@ func served(all []*want) string {
 	return b.String()
 }
 
-// loginsBegun names those whose logins have begun, each pair in the order of the
-// alphabet.
+// loginsBegun returns the users whose logins have started, with each consecutive pair sorted alphabetically.
 func (pp *pipePools) loginsBegun() string {
 	pp.mu.Lock()
 	users := slices.Clone(pp.mu.users)
@@ -73,7 +71,7 @@ func TestServedInTheOrderInWhichTheyBeganToWait(t *testing.T) {
 				all = append(all, pp.wantPrimary(string(u)))
 			}
 		}
-		want("abc") // a and b log in on the old primary, and will in vain
+		want("abc") // a and b start logins on the old primary, which will fail
 		pp.stage.begin(cluster.PhasePromote)
 		want("de")
 		if n := pp.AwaitingPrimary(); n != 5 {
@@ -137,8 +135,8 @@ func TestHoldIsBounded(t *testing.T) {
 	})
 }
 
-// What a session has waited for a primary is not taken from what it may wait for a
-// connection.
+// TestWaitForAPrimaryThenForAConnection checks that the time spent waiting for a primary does not count
+// against pool.wait.
 func TestWaitForAPrimaryThenForAConnection(t *testing.T) {
 	holdTest(t, func(cfg *Config, hold *HoldConfig) {
 		cfg.Wait, hold.Timeout, cfg.Size = 4*time.Second, 10*time.Second, 1
@@ -163,7 +161,8 @@ func TestWaitForAPrimaryThenForAConnection(t *testing.T) {
 	})
 }
 
-// A primary that takes no logins is tried by one session at a time.
+// TestBackoffOfThePrimary checks that only one session at a time tries to log in on a primary that is not
+// accepting logins.
 func TestBackoffOfThePrimary(t *testing.T) {
 	for name, fail := range map[string]error{
 		"refused":  fmt.Errorf("connect: %w", &timeoutError{syscall.ECONNREFUSED}),
@@ -226,8 +225,8 @@ type timeoutError struct{ error }
 func (timeoutError) Timeout() bool   { return false }
 func (timeoutError) Temporary() bool { return true }
 
-// DDL that changes the defaults of a role closes the connections that have the old ones;
-// nobody who waits is to notice.
+// TestCloseIdleLeavesThoseWhoWait checks that CloseIdle does not affect waiters. It is called after DDL
+// changes the settings of a role.
 func TestCloseIdleLeavesThoseWhoWait(t *testing.T) {
 	holdTest(t, func(cfg *Config, _ *HoldConfig) { cfg.Size = 1 }, func(pp *pipePools) {
 		first := pp.wantPrimary("u")
@@ -241,7 +240,7 @@ func TestCloseIdleLeavesThoseWhoWait(t *testing.T) {
 		pp.set(func() { pp.mu.gate = gate })
 		pp.Release(first.lc, true)
 		synctest.Wait()
-		pp.CloseIdle("h1") // under the login of the second
+		pp.CloseIdle("h1") // while the second request is logging in
 		pp.set(func() { pp.mu.gate = nil })
 		close(gate)
 		synctest.Wait()
@@ -262,8 +261,8 @@ func (pp *pipePools) wantFirst(user string) *want {
 	return pp.ask(r, func(ctx context.Context) (*LeasedConn, error) { return pp.AcquirePrimaryFirst(ctx, r) })
 }
 
-// An operator's pause blocks who wants to run something, and lets in who logs in: at once, when a
-// connection is free, and when the primary is back. A switchover blocks both.
+// TestPauseLetsLoginsThrough checks that an operator's pause blocks statements but not logins. A login is
+// served immediately, when a connection becomes free, or when the primary returns. A switchover blocks both.
 func TestPauseLetsLoginsThrough(t *testing.T) {
 	holdTest(t, func(cfg *Config, _ *HoldConfig) { cfg.Size = 1 }, func(pp *pipePools) {
 		pause := func(since *cluster.Pause) { pp.stage.change(func(s *cluster.State) { s.Paused = since }) }

@@ -15,8 +15,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
 
-// BenchmarkTryRelease is what each transaction costs in the pools while an idle
-// connection is there: of a busy pool, and with the look at a socket that was idle for long.
+// BenchmarkTryRelease measures the pool's cost per transaction if an idle connection is available. It covers
+// a busy pool, and a connection that was idle long enough to need a socket check.
 func BenchmarkTryRelease(b *testing.B) {
 	server := fake.NewServer(b, func(conn net.Conn) {
 		greet(conn)
@@ -54,8 +54,7 @@ func BenchmarkTryRelease(b *testing.B) {
 	}
 }
 
-// BenchmarkQueue is what a transaction costs in the pools while five thousand clients
-// share fifty connections.
+// BenchmarkQueue measures the pool's cost per transaction when 5,000 clients share 50 connections.
 func BenchmarkQueue(b *testing.B) {
 	cfg := Default()
 	cfg.Mode, cfg.Size, cfg.Wait = Transaction, 50, time.Hour
@@ -78,7 +77,7 @@ func BenchmarkQueue(b *testing.B) {
 						return
 					}
 				}
-				runtime.Gosched() // a transaction
+				runtime.Gosched() // stands in for a transaction
 				pp.Release(lc, true)
 			}
 		})
@@ -86,8 +85,8 @@ func BenchmarkQueue(b *testing.B) {
 	all.Wait()
 }
 
-// BenchmarkFailover is how long ten thousand sessions of a hundred users, who wait for
-// connections to a primary, keep the pools when it is lost and when there is another.
+// BenchmarkFailover measures how long the pool takes to handle the loss of the primary and the arrival of a
+// new one, while 10,000 sessions of 100 users are waiting.
 func BenchmarkFailover(b *testing.B) {
 	cfg := Default()
 	cfg.Mode, cfg.Size, cfg.Wait = Transaction, 1, time.Hour
@@ -96,7 +95,7 @@ func BenchmarkFailover(b *testing.B) {
 	for b.Loop() {
 		b.StopTimer()
 		pp := newPipePools(settings, testState("h:1", "h:2"))
-		pp.set(func() { pp.mu.gate = make(chan struct{}) }) // no login ends
+		pp.set(func() { pp.mu.gate = make(chan struct{}) }) // block all logins
 		ctx, stop := context.WithCancel(b.Context())
 		var all sync.WaitGroup
 		for i := range 10_000 {
@@ -118,7 +117,7 @@ func BenchmarkFailover(b *testing.B) {
 	}
 }
 
-// waiters counts all who wait for something.
+// waiters returns the total number of waiting requests.
 func (pp *pipePools) waiters() int {
 	n := pp.AwaitingPrimary()
 	for _, g := range pp.Users() {

@@ -11,8 +11,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// A server that dies while it is logged in on may answer in many ways. None of them is
-// for the client: the next primary will do.
+// TestTransientErrorsOfALogin checks that the errors from a server that dies during a login are retried and
+// not passed to the client.
 func TestTransientErrorsOfALogin(t *testing.T) {
 	for _, tt := range []struct {
 		err  error

@@ -12,7 +12,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// TestPoolExchangeComesFirst: who exchanges a connection is served before those who wait.
+// TestPoolExchangeComesFirst checks that Exchange is served before the requests in the queue.
 func TestPoolExchangeComesFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg := transactionPool()
@@ -39,8 +39,8 @@ func TestPoolExchangeComesFirst(t *testing.T) {
 	})
 }
 
-// TestPoolExchangeDuringABackoff: who exchanges a connection while the primary takes no logins waits for it
-// as all others do.
+// TestPoolExchangeDuringABackoff checks that Exchange waits like any other request while the primary is not
+// accepting logins.
 func TestPoolExchangeDuringABackoff(t *testing.T) {
 	holdTest(t, func(*Config, *HoldConfig) {}, func(pp *pipePools) {
 		first := pp.wantPrimary("u")
@@ -63,8 +63,8 @@ func TestPoolExchangeDuringABackoff(t *testing.T) {
 	})
 }
 
-// TestPoolStarvesNobody: six clients on two connections, none of whom can use what another has
-// left, all get on.
+// TestPoolStarvesNobody checks that six clients on two connections all make progress, even though none can
+// use the state that another has left.
 func TestPoolStarvesNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg := transactionPool()
@@ -87,7 +87,7 @@ func TestPoolStarvesNobody(t *testing.T) {
 						t.Error(err)
 						return
 					}
-					time.Sleep(time.Millisecond) // the transaction, on the bubble's clock
+					time.Sleep(time.Millisecond) // simulates a transaction, on the fake clock
 					mu.Lock()
 					done[i]++
 					least, most := done[0], done[0]

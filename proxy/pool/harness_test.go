@@ -19,7 +19,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// testState is a cluster of backends that are up, the first one the primary.
+// testState returns a cluster state in which all backends are up and the first is the primary.
 func testState(addresses ...string) cluster.State {
 	s := cluster.State{Epoch: 1, Timeline: 1, Primary: "h1"}
 	for i, a := range addresses {
@@ -32,14 +32,14 @@ func testState(addresses ...string) cluster.State {
 	return s
 }
 
-// stage is a Cluster and a Lease that a test changes.
+// fakeCluster implements Cluster and Lease under the control of a test.
 type stage struct {
 	state   atomic.Pointer[cluster.State]
 	until   atomic.Pointer[time.Time]
 	changed notify.Notifier
 }
 
-// newStage has a lease that outlasts every test.
+// newFakeCluster returns a fakeCluster whose lease outlasts every test.
 func newStage(state cluster.State) *stage {
 	st := &stage{}
 	st.state.Store(&state)
@@ -51,18 +51,17 @@ func (st *stage) State() *cluster.State     { return st.state.Load() }
 func (st *stage) Changed() <-chan struct{}  { return st.changed.Next() }
 func (st *stage) Left(string) time.Duration { return time.Until(*st.until.Load()) }
 
-// lease makes the lease end in that time, and says so.
+// lease makes the lease expire after d and signals the change.
 func (st *stage) lease(d time.Duration) {
 	until := time.Now().Add(d)
 	st.until.Store(&until)
 	st.changed.Notify()
 }
 
-// lapse makes the lease one that has run out, and tells nobody: so it is for a process that was
-// paused.
+// lapse expires the lease without signaling the change, as happens to a paused process.
 func (st *stage) lapse() { st.until.Store(new(time.Time)) }
 
-// change makes the next State.
+// change applies f to the cluster state and publishes the result.
 func (st *stage) change(f func(s *cluster.State)) {
 	next := *st.State()
 	next.Backends = slices.Clone(next.Backends)
@@ -72,7 +71,7 @@ func (st *stage) change(f func(s *cluster.State)) {
 	st.changed.Notify()
 }
 
-// begin begins a failover in that phase: there is no primary.
+// begin starts a failover in the given phase, which leaves the cluster without a primary.
 func (st *stage) begin(phase cluster.Phase) {
 	st.change(func(s *cluster.State) {
 		s.Operation = &cluster.Operation{ID: 1, Kind: cluster.Failover, Phase: phase, Old: s.Primary}
@@ -80,7 +79,7 @@ func (st *stage) begin(phase cluster.Phase) {
 	})
 }
 
-// adopt ends the operation with that primary.
+// adopt ends the failover with the named backend as the primary.
 func (st *stage) adopt(name string, timeline uint32) {
 	st.change(func(s *cluster.State) {
 		s.Operation, s.Primary, s.Timeline = nil, name, timeline
@@ -88,12 +87,12 @@ func (st *stage) adopt(name string, timeline uint32) {
 	})
 }
 
-// testSettings are the defaults with that section `pool`.
+// testSettings returns default Settings with the given pool configuration and limits.
 func testSettings(cfg Config, limits ...Limit) Settings {
 	return Settings{Config: cfg, Hold: DefaultHold(), Limits: limits, Trust: 10 * time.Second, Retry: RetryPrimary}
 }
 
-// testDeps are those of a pool that nobody else looks at.
+// testDeps returns Deps whose notification callbacks do nothing.
 func testDeps(st *stage, connect connector) Deps {
 	return Deps{
 		Cluster: st, Lease: st, Connect: connect, RequestProbe: func(string) {}, Nudge: func() {}, Waited: func(time.Duration) {},
@@ -103,16 +102,17 @@ func testDeps(st *stage, connect connector) Deps {
 
 type connector = func(context.Context, cluster.Backend, *PrimaryTerm, *Request) (*BackendConn, error)
 
-// testRequest requests a connection for a user of that name, to the database of that name.
+// testRequest returns a request for user, to a database of the same name.
 func testRequest(user string) *Request { return app(user, "") }
 
-// app requests one for an application that shares none with others.
+// app is like testRequest, but the key includes an application name, so that applications do not share
+// connections.
 func app(user, name string) *Request {
 	key := Key(user + "\x00" + name)
 	return NewRequest(Requester{User: User{Name: user, Database: user}, Key: key, Basis: key})
 }
 
-// testConn is a connection that can be used again.
+// testConn is a reusable connection that implements Socket.
 type testConn struct {
 	net.Conn
 	quiet func() bool
@@ -122,7 +122,7 @@ func (c *testConn) Quiet() bool { return c.quiet() }
 
 func (*testConn) ServedBy(any) bool { return true }
 
-// newTestConn makes a connection that was requested.
+// newTestConn wraps conn in a BackendConn for the request r.
 func newTestConn(conn net.Conn, quiet func() bool, b cluster.Backend, r *Request) *BackendConn {
 	return &BackendConn{
 		Conn: &testConn{conn, quiet}, Raw: conn, Backend: b.Name, User: r.User.Name, Database: r.User.Database,
@@ -130,10 +130,10 @@ func newTestConn(conn net.Conn, quiet func() bool, b cluster.Backend, r *Request
 	}
 }
 
-// greet is all that a fake server says before queries: who connects knows then that it is there.
+// greet sends the single byte with which a fake server shows that it has accepted a connection.
 func greet(conn net.Conn) { _, _ = conn.Write([]byte{0}) }
 
-// connectTCP opens connections to servers that greet.
+// connectTCP connects to a fake server that calls greet.
 func connectTCP(ctx context.Context, b cluster.Backend, t *PrimaryTerm, r *Request) (*BackendConn, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", b.Address)
 	if err == nil && t != nil {
@@ -148,9 +148,8 @@ func connectTCP(ctx context.Context, b cluster.Backend, t *PrimaryTerm, r *Reque
 	return newTestConn(conn, socketCheck(conn), b, r), nil
 }
 
-// socketCheck returns a function that tells whether a socket is open and has nothing
-// to read, by one system call that takes nothing from it. One goroutine may call it at
-// a time.
+// socketCheck returns a function that reports whether conn is open and has no data to read, using one system
+// call that consumes nothing. The function is not safe for concurrent use.
 func socketCheck(conn net.Conn) func() bool {
 	rc, err := conn.(syscall.Conn).SyscallConn()
 	if err != nil {
@@ -172,8 +171,8 @@ func socketCheck(conn net.Conn) func() bool {
 	}
 }
 
-// advance moves the clock of the synctest bubble that its caller is in, and returns when
-// all that was due has been done. Outside of a bubble it panics before it would wait.
+// advance moves the clock of the caller's synctest bubble forward and waits until all work that became due is
+// done. It panics outside a bubble.
 func advance(d time.Duration) {
 	synctest.Wait()
 	<-time.After(d)

@@ -15,8 +15,8 @@ import (
 // op is a step of TestPoolInvariants.
 type op struct{ kind, user, name, which int }
 
-// TestPoolInvariants does at random what sessions do, and looks after each step whether
-// the bounds hold, everybody is served in order, and nobody waits who could be served.
+// TestPoolInvariants performs random pool operations. After each one it checks that the limits hold, that
+// requests are served in order, and that no request waits unnecessarily.
 func TestPoolInvariants(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		small := rapid.IntRange(0, 3)
@@ -94,7 +94,7 @@ func playOps(ops []op, size, limit, most int) error {
 // tally counts connections.
 type tally struct {
 	byUser         map[string]int
-	limited, total int // those that the second entry of `limits` is for, and all
+	limited, total int // connections under the second entry of `limits`, and all connections
 }
 
 func (pp *pipePools) tally() tally {
@@ -109,7 +109,7 @@ func (pp *pipePools) tally() tally {
 	return n
 }
 
-// within reports what is above its bound and has not become less.
+// within returns an error if a count exceeds its limit and has not decreased since before.
 func (n tally) within(before tally, size, limit, most int) error {
 	for user, open := range n.byUser {
 		if open > max(size, before.byUser[user]) {
@@ -125,7 +125,7 @@ func (n tally) within(before tally, size, limit, most int) error {
 	return nil
 }
 
-// check looks at the invariants. Nothing is under way.
+// check verifies the invariants of the pool. No operation may be in progress.
 func (pp *pipePools) check(all []*want) error {
 	p := pp.Pool
 	p.mu.Lock()

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// suspectPool is a pool of user u with three idle connections beside one that is lent, a
-// minute after their logins. Checks of the server are answered by checks.
+// suspectPool returns a pool in which user u has three idle connections and one that is checked out, all a
+// minute old. The channel checks supplies the results of liveness checks.
 func suspectPool(t *testing.T) (pp *pipePools, checks chan bool, lent *LeasedConn, idle []uint64) {
 	t.Helper()
 	cfg := transactionPool()
@@ -16,7 +16,7 @@ func suspectPool(t *testing.T) (pp *pipePools, checks chan bool, lent *LeasedCon
 	pp = newPipePools(testSettings(cfg), oneBackend(0))
 	t.Cleanup(func() {
 		pp.shutdown()
-		for c := range pp.Pool.mu.byName["h1"].conns { // what the test has not given back
+		for c := range pp.Pool.mu.byName["h1"].conns { // close the connections that the test has not released
 			_ = c.Raw.Close()
 		}
 	})
@@ -41,7 +41,7 @@ func suspectPool(t *testing.T) (pp *pipePools, checks chan bool, lent *LeasedCon
 	return pp, checks, loans[0], idle
 }
 
-// ended is what a session does with a connection that its server has ended.
+// reportBroken handles lc as a session does after the server has closed the connection.
 func ended(lc *LeasedConn) {
 	lc.MarkBroken()
 	lc.Close()
@@ -93,7 +93,8 @@ func TestPoolClosesWhatIsIdleWhenTheServerDoesNotGoOn(t *testing.T) {
 	})
 }
 
-// While servers are dying one may give an answer and end.
+// TestPoolSuspectsWhatIsGivenBackBesideAnEndedConnection checks that a connection released just after another
+// was lost is suspect too. A dying server process may still send one response.
 func TestPoolSuspectsWhatIsGivenBackBesideAnEndedConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pp, checks, lent, idle := suspectPool(t)
@@ -113,7 +114,8 @@ func TestPoolSuspectsWhatIsGivenBackBesideAnEndedConnection(t *testing.T) {
 	})
 }
 
-// A client that has its own server process ended all the time.
+// TestPoolOfAClientThatEndsItsServersIsUsable checks that the pool stays usable if a client keeps terminating
+// its own server process.
 func TestPoolOfAClientThatEndsItsServersIsUsable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pp, checks, lent, idle := suspectPool(t)
@@ -138,6 +140,6 @@ func TestPoolOfAClientThatEndsItsServersIsUsable(t *testing.T) {
 		advance(livenessGap)
 		victim := pp.wantOn(0, r).lc
 		ended(victim)
-		checks <- true // once a second
+		checks <- true // there is one check per second
 	})
 }

@@ -2,7 +2,8 @@ package pool
 
 import "testing"
 
-// TestLoginsByReason: a login counts for what became of the connection before.
+// TestLoginsByReason checks that each login is counted under the reason why the previous connection was
+// closed.
 func TestLoginsByReason(t *testing.T) {
 	pt := newPoolTest(t, Default(), 0)
 	var want [loginReasons]uint64

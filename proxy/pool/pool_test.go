@@ -16,8 +16,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
 
-// poolTest is a pools over one fake server, which answers every query with
-// CommandComplete and ReadyForQuery unless answer says otherwise.
+// poolTest is a Pool with one fake server. By default the server responds to every query with CommandComplete
+// and ReadyForQuery.
 type poolTest struct {
 	*Pool
 	t      *testing.T
@@ -27,7 +27,7 @@ type poolTest struct {
 	mu struct {
 		sync.Mutex
 		queries []string
-		conns   []net.Conn // of the server's side
+		conns   []net.Conn // the server's ends of the connections
 		answer  func(sql string) []byte
 	}
 }
@@ -76,7 +76,7 @@ func (pt *poolTest) queries() []string {
 	return slices.Clone(pt.mu.queries)
 }
 
-// answers makes the server answer every query with what f returns.
+// answers makes the server respond to every query with the result of f.
 func (pt *poolTest) answers(f func(sql string) []byte) {
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
@@ -94,8 +94,7 @@ func (pt *poolTest) get(user string) *LeasedConn {
 	return lc
 }
 
-// counts returns how many connections the pools have in all, and how many of them
-// are idle.
+// counts returns the total number of connections and the number of idle ones.
 func (pt *poolTest) counts() (open, idle int) {
 	pt.Pool.mu.Lock()
 	defer pt.Pool.mu.Unlock()
@@ -123,7 +122,7 @@ func TestPoolReusesTheLastOne(t *testing.T) {
 	}
 	pt.Release(a, true)
 	pt.Release(b, true)
-	pt.Release(b, true) // ends no other loan
+	pt.Release(b, true) // a second Release must not end another checkout
 	pt.wantCounts(2, 2)
 	again := pt.get("u")
 	if again.ID != b.ID || again.Fresh {
@@ -207,7 +206,7 @@ func TestPoolDoesNotLendWhatTheServerHasTouched(t *testing.T) {
 			conn := pt.mu.conns[0]
 			pt.mu.Unlock()
 			touch(conn)
-			for socketCheck(lc.Raw)() { // until it has crossed the loopback
+			for socketCheck(lc.Raw)() { // wait until the data has arrived
 			}
 			if again := pt.get("u"); again.ID == lc.ID {
 				t.Error("it was lent")
@@ -234,7 +233,7 @@ func TestPoolWaitsInOrder(t *testing.T) {
 				t.Error(err)
 				return
 			}
-			order = append(order, string(rune('0'+i))) // the one that has the connection
+			order = append(order, string(rune('0'+i))) // safe, because only the holder of the connection runs this
 			pt.Release(lc, true)
 		})
 		pt.awaitWaiters(i + 1)
@@ -245,13 +244,13 @@ func TestPoolWaitsInOrder(t *testing.T) {
 		t.Errorf("order %s", got)
 	}
 	pt.wantCounts(1, 1)
-	// u, v, u, v, u: a connection of the other user had to go each time.
+	// The users alternate, so each request had to close the other user's connection.
 	if n := pt.server.Dials.Load(); n != waiters {
 		t.Errorf("%d connections were opened, want %d", n, waiters)
 	}
 }
 
-// awaitWaiters waits until n acquires wait.
+// awaitWaiters blocks until n requests are waiting.
 func (pt *poolTest) awaitWaiters(n int) {
 	for {
 		pt.Pool.mu.Lock()
@@ -300,7 +299,7 @@ func TestPoolSlotIsFreedByClose(t *testing.T) {
 	lc.Close()
 	lc.Close()
 	pt.wantCounts(0, 0)
-	pt.Release(lc, true) // too late
+	pt.Release(lc, true) // has no effect after Close
 	pt.wantCounts(0, 0)
 	pt.get("v")
 }
@@ -338,7 +337,7 @@ func TestPoolSizeAndIdle(t *testing.T) {
 	pt.wantCounts(1, 0)
 }
 
-// change changes the cluster.
+// change applies f to the cluster state.
 func (pt *poolTest) change(f func(s *cluster.State)) {
 	pt.stage.change(f)
 	pt.locked(pt.reconcile)
@@ -394,7 +393,8 @@ func TestPoolClosesAStandbyThatWentDown(t *testing.T) {
 	pt.wantCounts(0, 0)
 }
 
-// A connection that was lent when its server was a standby belongs to no term.
+// TestPoolClosesTheStandbysConnectionsOfADeposedPrimary checks that demoting a primary also closes the
+// connections that were checked out while it was a standby, which belong to no term.
 func TestPoolClosesTheStandbysConnectionsOfADeposedPrimary(t *testing.T) {
 	pt := newPoolTest(t, Default(), 0)
 	pt.change(func(s *cluster.State) { s.Primary, s.Backends[0].Role = "", cluster.RoleStandby })

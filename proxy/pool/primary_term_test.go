@@ -10,8 +10,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestLeasedConn: bytes that came while the lease was held are not given out after
-// its end, and nothing is written.
+// TestLeasedConn checks that a connection neither writes nor returns data after the lease has ended, even
+// data that arrived earlier.
 func TestLeasedConn(t *testing.T) {
 	server, client := tcpPair(t)
 	st, tn, conn := guard(t, client)
@@ -25,7 +25,7 @@ func TestLeasedConn(t *testing.T) {
 	if _, err := server.Write([]byte("second")); err != nil {
 		t.Fatal(err)
 	}
-	for socketCheck(conn)() { // until it is in the buffer
+	for socketCheck(conn)() { // wait until the data is in the socket buffer
 	}
 	st.lapse()
 	if n, err := conn.Read(b[:]); n != 0 || !errors.Is(err, ErrNoLease) {
@@ -34,7 +34,8 @@ func TestLeasedConn(t *testing.T) {
 	if n, err := conn.Write([]byte("x")); n != 0 || !errors.Is(err, ErrNoLease) {
 		t.Errorf("wrote %d bytes, %v", n, err)
 	}
-	if _, err := server.Read(b[:]); !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) { // before the term ends
+	// the connection is closed even before the term ends
+	if _, err := server.Read(b[:]); !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("the server read: %v", err)
 	}
 	st.lease(time.Hour)

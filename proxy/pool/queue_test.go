@@ -16,7 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// pipePools is a pools whose logins make pipes, for bubbles of synctest.
+// pipePools is a Pool whose connections are in-memory pipes, for use in synctest bubbles.
 type pipePools struct {
 	*Pool
 	stage *stage
@@ -24,9 +24,9 @@ type pipePools struct {
 	mu struct {
 		sync.Mutex
 		logins, under, most int
-		gate                chan struct{} // not nil: a login waits for it
+		gate                chan struct{} // if not nil, logins block on this channel
 		fail                error
-		users               []string // whose logins have begun, in order
+		users               []string // users whose logins have started, in order
 	}
 }
 
@@ -64,7 +64,7 @@ func (pp *pipePools) pipe(ctx context.Context, b cluster.Backend, _ *PrimaryTerm
 	return newTestConn(near, func() bool { return true }, b, r), nil
 }
 
-// tryAcquire is TryAcquire; nil: there is none.
+// tryAcquire calls TryAcquire and returns nil if it fails.
 func (pp *pipePools) tryAcquire(b cluster.Backend, r *Request) *LeasedConn {
 	lc, _ := pp.TryAcquire(b, r)
 	return lc
@@ -78,7 +78,7 @@ func (pp *pipePools) set(f func()) {
 
 func (pp *pipePools) backend(i int) cluster.Backend { return pp.stage.State().Backends[i] }
 
-// want is one acquire in the background.
+// want is an acquire that runs in the background.
 type want struct {
 	user string
 	lc   *LeasedConn
@@ -103,7 +103,7 @@ func (pp *pipePools) wantOn(i int, r *Request) *want {
 	return pp.ask(r, func(ctx context.Context) (*LeasedConn, error) { return pp.Acquire(ctx, pp.backend(i), r) })
 }
 
-// enqueueOn is wantOn for who waits in the queue as sessions on event loops do.
+// enqueueOn is like wantOn, but waits using Enqueue, as sessions on event loops do.
 func (pp *pipePools) enqueueOn(i int, r *Request) *want {
 	return pp.ask(r, func(ctx context.Context) (*LeasedConn, error) {
 		served := make(chan struct{}, 1)
@@ -135,7 +135,7 @@ func transactionPool() Config {
 	return cfg
 }
 
-// oneBackend is a cluster of a primary that takes no more than limit connections.
+// oneBackend returns a cluster state with a single primary whose max_connections is limit.
 func oneBackend(limit int) cluster.State {
 	s := testState("h:1")
 	s.Backends[0].MaxConnections = limit
@@ -172,9 +172,8 @@ func TestPoolSizeBoundsAllKeysOfAUser(t *testing.T) {
 	})
 }
 
-// TestPoolCountsWhatIsKept: a connection that a session keeps between its transactions makes room for
-// another one, until the session has gone.
-// TestPoolServesMore: a session needs no login where a connection is idle, be it to a standby, or no further one may be opened.
+// TestPoolServesMore checks that ServesMore is true if a connection is idle, even on a standby, or if no
+// further connection may be opened.
 func TestPoolServesMore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pp := newPipePools(testSettings(transactionPool()), testState("h:1", "h:2"))
@@ -207,6 +206,8 @@ func TestPoolServesMore(t *testing.T) {
 	})
 }
 
+// TestPoolCountsWhatIsKept checks that a pinned connection allows one extra connection until its session
+// ends.
 func TestPoolCountsWhatIsKept(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg := transactionPool()
@@ -224,7 +225,7 @@ func TestPoolCountsWhatIsKept(t *testing.T) {
 				t.Fatal("no second connection beside the one that is kept")
 			}
 			pp.Release(second.lc, true)
-			pp.Release(first.lc, true) // which stays, and the other one makes way
+			pp.Release(first.lc, true) // this connection stays open, and the extra one is closed
 		}
 	})
 }
@@ -236,7 +237,7 @@ func TestPoolNamesTheBound(t *testing.T) {
 		cfg    Config
 		limits []Limit
 		max    int
-		stuck  bool // no login ends
+		stuck  bool // block all logins
 		bound  string
 	}{
 		"size":     {cfg: transactionPool(), bound: "pool.size 2"},
@@ -446,7 +447,7 @@ func TestPoolKnownParams(t *testing.T) {
 			return pp.ParamsOf(lc).Params
 		}
 		first := paramsOf("u")
-		lc := pp.tryAcquire(b, testRequest("u")) // nothing is idle now
+		lc := pp.tryAcquire(b, testRequest("u")) // this leaves no idle connection
 		if again := paramsOf("u"); &again[0] != &first[0] || pp.mu.logins != 1 {
 			t.Error("a server was asked again")
 		}
@@ -462,7 +463,8 @@ func TestPoolKnownParams(t *testing.T) {
 	})
 }
 
-// What a server reports though no session has set it is told to all whose login is the same.
+// TestPoolLearnsDefaults checks that a parameter change that no session caused is reported to all clients
+// with the same key.
 func TestPoolLearnsDefaults(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pp := newPipePools(testSettings(transactionPool()), oneBackend(0))

@@ -16,13 +16,13 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// fullServer is a server with limits of its own, whose processes take exitTime/2 to end.
+// fullServer is a fake server with its own connection limits. Its processes take exitTime/2 to exit.
 type fullServer struct {
 	mu struct {
 		sync.Mutex
-		limits map[limitScope]int // of each role, each database and all; none: no bound
+		limits map[limitScope]int // connection limit for each scope; a missing entry means no limit
 		open   []User
-		refuse error // whoever logs in
+		refuse error // if not nil, every login fails with this error
 		tries  int
 	}
 }
@@ -33,14 +33,14 @@ func (s *fullServer) set(scope limitScope, limit int) {
 	s.mu.limits[scope] = limit
 }
 
-// leave ends a connection that is not of the pool.
+// leave frees the slot of a connection that does not belong to the pool.
 func (s *fullServer) leave(u User) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.open = slices.Delete(s.mu.open, slices.Index(s.mu.open, u), slices.Index(s.mu.open, u)+1)
 }
 
-// enter takes a slot, or says like PostgreSQL why there is none.
+// enter occupies a slot, or returns the error that PostgreSQL would return.
 func (s *fullServer) enter(u User) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -76,7 +76,7 @@ func (s *fullServer) connect(_ context.Context, b cluster.Backend, _ *PrimaryTer
 	near, far := net.Pipe()
 	go func() {
 		var first [1]byte
-		_, _ = io.ReadFull(far, first[:]) // Terminate, or the end
+		_, _ = io.ReadFull(far, first[:]) // wait for Terminate or EOF
 		go func() { _, _ = io.Copy(io.Discard, far) }()
 		<-time.After(exitTime / 2)
 		s.leave(r.User)
@@ -85,7 +85,7 @@ func (s *fullServer) connect(_ context.Context, b cluster.Backend, _ *PrimaryTer
 	return newTestConn(near, func() bool { return true }, b, r), nil
 }
 
-// withFullServer runs a test in a bubble with a pool on such a server.
+// withFullServer runs f in a synctest bubble, with a pool that connects to a fullServer.
 func withFullServer(t *testing.T, cfg Config, limits map[limitScope]int, f func(*testing.T, *pipePools, *fullServer)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -102,17 +102,18 @@ func withFullServer(t *testing.T, cfg Config, limits map[limitScope]int, f func(
 		f(t, pp, s)
 		stop()
 		<-ended
-		advance(time.Second) // the server's processes
+		advance(time.Second) // let the server's processes exit
 	})
 }
 
-// requestOf requests a connection to a database.
+// requestOf returns a request for the given user and database.
 func requestOf(user, database string) *Request {
 	key := Key(user + "\x00" + database)
 	return NewRequest(Requester{User: User{Name: user, Database: database}, Key: key, Basis: key})
 }
 
-// TestServerLimitIsShared: as many clients as there may be, and more, all work on what the server gives.
+// TestServerLimitIsShared checks that all clients make progress on the connections that the server allows,
+// even if there are more clients than connections.
 func TestServerLimitIsShared(t *testing.T) {
 	for _, scope := range []limitScope{limitServer, limitDatabase, limitRole} {
 		t.Run(fmt.Sprint(scope), func(t *testing.T) {
@@ -137,7 +138,7 @@ func TestServerLimitIsShared(t *testing.T) {
 				if s.mu.tries > 20 {
 					t.Errorf("%d logins in a second", s.mu.tries)
 				}
-				// The limit is raised: that is found out.
+				// The pool must discover that the limit was raised.
 				s.set(scope, 5)
 				var lent []*want
 				for range 5 {
@@ -155,8 +156,8 @@ func TestServerLimitIsShared(t *testing.T) {
 	}
 }
 
-// TestIdleConnectionsMakeRoom: what is kept for others never locks anybody out, and only what counts
-// against the same limit is closed: of that what was not used for longest.
+// TestIdleConnectionsMakeRoom checks that idle connections never lock another user out. The pool must close
+// the longest-idle connection that counts against the same limit, and no others.
 func TestIdleConnectionsMakeRoom(t *testing.T) {
 	for scope, goes := range map[limitScope]string{limitServer: "x/x", limitDatabase: "v/d", limitRole: "u/e"} {
 		t.Run(fmt.Sprint(scope), func(t *testing.T) {
@@ -185,7 +186,8 @@ func TestIdleConnectionsMakeRoom(t *testing.T) {
 	}
 }
 
-// TestServerWithoutASlot: who finds none gets the first that is free, or in the end what the server says.
+// TestServerWithoutASlot checks that a request to a full server receives the first slot that becomes free, or
+// the server's error after the timeout.
 func TestServerWithoutASlot(t *testing.T) {
 	withFullServer(t, Default(), map[limitScope]int{limitServer: 1}, func(t *testing.T, pp *pipePools, s *fullServer) {
 		other := User{Name: "psql"}
@@ -215,7 +217,8 @@ func TestServerWithoutASlot(t *testing.T) {
 	})
 }
 
-// TestWhoIsLoggedInGoesOn: what bars new logins only is no matter as long as there is a connection.
+// TestWhoIsLoggedInGoesOn checks that an error that blocks only new logins does not affect clients as long as
+// a connection exists.
 func TestWhoIsLoggedInGoesOn(t *testing.T) {
 	for _, refused := range []error{
 		serverError("28P01", "auth_failed"), serverError("28000", "ClientAuthentication"), serverError("42501", "CheckMyDatabase"),
@@ -236,7 +239,7 @@ func TestWhoIsLoggedInGoesOn(t *testing.T) {
 			if !second.done.Load() || second.err != nil {
 				t.Fatalf("not served: %v", second.err)
 			}
-			// Without any there is nothing to wait for but a new password.
+			// Without a connection, the only reason to wait is a new password.
 			third := pp.wantOn(0, testRequest("u"))
 			second.lc.Close()
 			advance(time.Second)
@@ -271,7 +274,7 @@ func TestWhoIsLoggedInGoesOn(t *testing.T) {
 	}
 }
 
-// TestRefusalOfOneClient: what a server says about a client's own startup parameters is its alone.
+// TestRefusalOfOneClient checks that an error about one client's startup parameters affects only that client.
 func TestRefusalOfOneClient(t *testing.T) {
 	withFullServer(t, transactionPool(), map[limitScope]int{}, func(t *testing.T, pp *pipePools, s *fullServer) {
 		first := pp.wantOn(0, testRequest("u"))

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// TestFewSlotsAreLeft: what nobody uses makes room for the clients of others, and who works keeps what he has.
+// TestFewSlotsAreLeft checks that unused connections are closed when the server is short of slots, and that
+// recently used ones stay open.
 func TestFewSlotsAreLeft(t *testing.T) {
 	withFullServer(t, Default(), map[limitScope]int{}, func(t *testing.T, pp *pipePools, _ *fullServer) {
 		away, burst, works := testRequest("away"), testRequest("burst"), testRequest("works")
@@ -48,7 +49,7 @@ func TestFewSlotsAreLeft(t *testing.T) {
 	})
 }
 
-// TestAFreeSlotIsUsed: who waits for one has it when a probe has seen it.
+// TestAFreeSlotIsUsed checks that a waiter is served as soon as a probe reports a free slot.
 func TestAFreeSlotIsUsed(t *testing.T) {
 	withFullServer(t, Default(), map[limitScope]int{limitServer: 1}, func(t *testing.T, pp *pipePools, s *fullServer) {
 		other := User{Name: "psql"}
