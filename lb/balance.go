@@ -35,7 +35,7 @@ func CurrentStandbys(state *cluster.State, observations map[string]cluster.Obser
 	var out []Candidate
 	for i := range state.Backends {
 		b := &state.Backends[i]
-		if o := observations[b.Name]; unusable(state, b, &o, maxLag) == "" {
+		if o := observations[b.Name]; whyUnusable(state, b, &o, maxLag) == "" {
 			out = append(out, Candidate{Name: b.Name, Weight: b.Weight, ClockOff: o.ClockOff})
 		}
 	}
@@ -43,7 +43,7 @@ func CurrentStandbys(state *cluster.State, observations map[string]cluster.Obser
 }
 
 // whyUnusable returns the reason why b cannot serve reads as a standby, or "" if it can.
-func unusable(state *cluster.State, b *cluster.Backend, o *cluster.Observation, maxLag time.Duration) string {
+func whyUnusable(state *cluster.State, b *cluster.Backend, o *cluster.Observation, maxLag time.Duration) string {
 	switch {
 	case b.Status != cluster.StatusUp:
 		return "is " + b.Status.String()
@@ -72,7 +72,7 @@ func WhyNoReaders(state *cluster.State, observations map[string]cluster.Observat
 			continue
 		}
 		o := observations[b.Name]
-		why := unusable(state, b, &o, cfg.MaxLag)
+		why := whyUnusable(state, b, &o, cfg.MaxLag)
 		if why == "" {
 			return ""
 		}
@@ -87,7 +87,7 @@ func WhyNoReaders(state *cluster.State, observations map[string]cluster.Observat
 // use.
 type WeightedRoundRobin struct {
 	_     [128]byte // padding against false sharing, because all sessions write the counter
-	turns atomic.Uint64
+	calls atomic.Uint64
 	_     [120]byte
 }
 
@@ -100,7 +100,7 @@ func (w *WeightedRoundRobin) Next(candidates []Candidate) int {
 	// Each backend owns as many adjacent positions on a circle as its weight. A step size that is coprime
 	// with the number of positions visits each position once per cycle. A step size near the golden ratio
 	// spreads the visits to one backend evenly over the cycle.
-	at := int((w.turns.Add(1) - 1) % total * step(total) % total)
+	at := int((w.calls.Add(1) - 1) % total * coprimeStep(total) % total)
 	for i := range candidates {
 		if at < candidates[i].Weight {
 			return i
@@ -112,7 +112,7 @@ func (w *WeightedRoundRobin) Next(candidates []Candidate) int {
 
 // coprimeStep returns a step size that is coprime with places and as close as possible to places divided by
 // the golden ratio.
-func step(places uint64) uint64 {
+func coprimeStep(places uint64) uint64 {
 	best := uint64(math.Round(float64(places) * (math.Phi - 1)))
 	for off := uint64(0); ; off++ {
 		switch {

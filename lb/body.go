@@ -4,7 +4,7 @@ import "strings"
 
 // readBody analyzes the source code of a routine in SQL or PL/pgSQL, or of a DO block. It returns the facts
 // of the code itself and the names that it refers to. Changes to the session are recorded as such only if
-// they outlast the transaction. String constants are analyzed only if EXECUTE or DO runs them (dynamic.go).
+// they outlast the transaction. String constants are analyzed only if EXECUTE or DO runs them (dynamic_sql.go).
 // Source code that exceeds the budget is assumed to do anything.
 func readBody(source, language string, budget *budget) uses {
 	ts, clock, ok := bodyTokens(source, budget)
@@ -25,10 +25,10 @@ func readBody(source, language string, budget *budget) uses {
 func bodyTokens(source string, budget *budget) (ts statement, clock facts, ok bool) {
 	l := lexer{s: []byte(source), scs: true, verbatim: true, allVerbatim: true}
 	l.run()
-	if l.flags&unsure != 0 {
+	if l.flags&unreliableTokenFlags != 0 {
 		return nil, 0, false
 	}
-	if l.flags&flagMoment != 0 {
+	if l.flags&flagRelativeTime != 0 {
 		clock = factClock
 	}
 	ts = paired(budget.decode(l.out))
@@ -41,10 +41,10 @@ type body struct {
 	language string // "sql" or "plpgsql"
 	// inSetClauseCommand is true inside a command such as UPDATE, ALTER or CREATE, in which SET starts a
 	// clause and does not change a session setting.
-	assigns bool
-	u       uses
-	depth   int // number of enclosing DO and EXECUTE statements
-	budget  *budget
+	inSetClauseCommand bool
+	u                  uses
+	depth              int // number of enclosing DO and EXECUTE statements
+	budget             *budget
 	// mentions maps each name that readAssignments has not yet handled to its positions in ts. It is nil
 	// until EXECUTE runs a string held in a variable.
 	mentions map[string][]mention
@@ -71,7 +71,7 @@ func (b *body) read() {
 }
 
 // startsStatement reports whether a statement may start at token i.
-func (b *body) starts(i int) bool {
+func (b *body) startsStatement(i int) bool {
 	prev := b.ts.at(i - 1)
 	return i == 0 || prev.self(';') || prev.self('>') || // '>' ends a <<label>>
 		prev.is("then") || prev.is("else") || prev.is("loop") || prev.is("begin") || prev.is("atomic")
@@ -80,8 +80,8 @@ func (b *body) starts(i int) bool {
 // keyword records the facts implied by the word at i, if it is a keyword.
 func (b *body) keyword(i int) {
 	prev, next := b.ts.at(i-1), b.ts.at(i+1)
-	if b.starts(i) {
-		b.assigns = false
+	if b.startsStatement(i) {
+		b.inSetClauseCommand = false
 		b.command(i)
 	}
 	switch b.ts[i].text {
@@ -89,36 +89,36 @@ func (b *body) keyword(i int) {
 		b.u.facts |= factSideEffects | factPrimary
 	case "into":
 		if b.language == "sql" && !prev.is("insert") && !prev.is("merge") { // SELECT INTO creates a table
-			b.u.facts |= factsUnknown | factDefines
+			b.u.facts |= factsUnknown | factDDL
 		}
 	case "update":
-		b.assigns = b.assigns || !prev.is("for") && !prev.is("key")
+		b.inSetClauseCommand = b.inSetClauseCommand || !prev.is("for") && !prev.is("key")
 		b.u.facts |= factSideEffects | factPrimary
 	case "for":
 		if next.is("share") || next.is("no") || next.is("key") {
 			b.u.facts |= factSideEffects | factPrimary
 		}
 	case "set":
-		if !b.assigns && !prev.is("delete") {
-			b.sets(i)
+		if !b.inSetClauseCommand && !prev.is("delete") {
+			b.readSet(i)
 		}
 	case "explain": // EXPLAIN can also follow FOR, OPEN and RETURN QUERY. With ANALYZE it can create a table.
 		if next.is("analyze") || next.is("analyse") || next.self('(') {
-			b.u.facts |= factEscapes
+			b.u.facts |= factEscapesReadOnly
 		}
 	case "tablesample":
 		b.u.facts |= factPrimary
 	case "execute":
 		if !next.is("function") && !next.is("procedure") && !next.self(';') && i+1 < len(b.ts) {
-			b.executes(i + 1)
+			b.readExecute(i + 1)
 		}
 	case "temp", "temporary":
 		if prev.is("create") || prev.is("replace") || prev.is("local") || prev.is("global") || prev.is("into") {
-			b.u.facts |= factAsks | factBinds | factUnproven | factSideEffects | factPrimary
+			b.u.facts |= factAsks | factPins | factUnproven | factSideEffects | factPrimary
 		}
 	case "hold":
 		if prev.is("with") {
-			b.u.facts |= factAsks | factBinds | factUnproven | factSideEffects | factPrimary
+			b.u.facts |= factAsks | factPins | factUnproven | factSideEffects | factPrimary
 		}
 	case "do":
 		if next.literal() || next.is("language") {
@@ -143,21 +143,21 @@ func (b *body) command(i int) {
 		if next.self(':') || next.self('=') {
 			return // an assignment to a variable with this name
 		}
-		b.assigns = true
-		b.u.facts |= factsUnknown | factDefines
-		if b.ts[i:b.end(i)].definesShared() {
+		b.inSetClauseCommand = true
+		b.u.facts |= factsUnknown | factDDL
+		if b.ts[i:b.statementEnd(i)].definesShared() {
 			b.u.facts |= factShared
 		}
 	case "lock", "notify", "copy": // a read-only transaction does not reject all forms of these commands
 		if !next.self(':') && !next.self('=') {
-			b.u.facts |= factEscapes
+			b.u.facts |= factEscapesReadOnly
 		}
 	case "show":
 		b.u.facts |= factSetting | factPrimary
 	case "reset":
-		b.sets(i)
+		b.readSet(i)
 	case "listen", "unlisten":
-		b.u.facts |= factAsks | factBinds | factUnproven | factSideEffects | factPrimary | factEscapes
+		b.u.facts |= factAsks | factPins | factUnproven | factSideEffects | factPrimary | factEscapesReadOnly
 	case "discard", "prepare", "deallocate", "load":
 		if !next.self(':') && !next.self('=') && !next.self('.') {
 			b.u.facts |= factsAnything
@@ -166,7 +166,7 @@ func (b *body) command(i int) {
 }
 
 // statementEnd returns the index of the first semicolon at or after i, or len(b.ts) if there is none.
-func (b *body) end(i int) int {
+func (b *body) statementEnd(i int) int {
 	start := i
 	for i < len(b.ts) && !b.ts[i].self(';') {
 		i++
@@ -177,11 +177,11 @@ func (b *body) end(i int) int {
 }
 
 // readSet analyzes the SET or RESET statement at i.
-func (b *body) sets(i int) {
-	end := b.end(i)
+func (b *body) readSet(i int) {
+	end := b.statementEnd(i)
 	b.u.facts |= factSideEffects | factPrimary
 	if !b.ts[i:end].allowedReadOnly() {
-		b.u.facts |= factEscapes
+		b.u.facts |= factEscapesReadOnly
 	}
 	names, effects, ok := settingsOf(b.ts[i:end])
 	if effects&EffectMeaning != 0 {
@@ -189,9 +189,9 @@ func (b *body) sets(i int) {
 	}
 	switch {
 	case !ok:
-		b.u.computes()
+		b.u.addUnknownSetting()
 	case effects&EffectSetLocal == 0:
-		b.u.asks(names...)
+		b.u.addSessionSettings(names...)
 	case b.ts[i:end].has("search_path") || b.ts[i:end].has("schema") || b.ts[i:end].has("role") || b.ts[i:end].has("authorization"):
 		b.u.facts |= factMovesPath
 	}
@@ -202,7 +202,7 @@ func (b *body) do(i int) {
 	for i++; i < len(b.ts) && !b.ts[i].self(';') && b.budget.spend(1); i++ {
 		switch {
 		case b.ts[i].kind == kindText:
-			b.inner(b.ts[i].value, "plpgsql")
+			b.readNested(b.ts[i].value, "plpgsql")
 			return
 		case b.ts[i].is("language") && !b.ts.at(i+1).is("plpgsql"):
 			b.u.facts |= factsAnything
@@ -216,7 +216,7 @@ func (b *body) do(i int) {
 const maxDepth = 4
 
 // readNested analyzes a string that the routine runs with DO or EXECUTE.
-func (b *body) inner(text, language string) {
+func (b *body) readNested(text, language string) {
 	ts, clock, ok := bodyTokens(text, b.budget)
 	if !ok || b.depth == maxDepth {
 		b.u.facts |= factsAnything
@@ -233,7 +233,7 @@ func (b *body) call(i int) {
 	name := b.ts[i].text
 	// The server would truncate the name, or the name is computed at run time.
 	if len(name) > maxName || strings.Contains(name, placeholder) {
-		if calls(b.ts, i) && !b.hasColumns(i) {
+		if isCall(b.ts, i) && !b.hasColumns(i) {
 			b.u.facts |= factsAnything
 		}
 		return
@@ -242,8 +242,8 @@ func (b *body) call(i int) {
 		return
 	}
 	b.u.facts |= factSideEffects | factPrimary
-	if !b.ts.configuresOther(i) {
-		b.u.facts |= factEscapes
+	if !b.ts.keepsReadOnly(i) {
+		b.u.facts |= factEscapesReadOnly
 	}
 	b.budget.spend(b.ts[i+1].match - i)
 	args := b.ts[i+1 : b.ts[i+1].match].arguments()
@@ -252,18 +252,18 @@ func (b *body) call(i int) {
 		if len(args[0]) == 0 || args[0][0].kind != kindText {
 			b.u.facts |= factMovesPath | factMovesMeaning
 		} else {
-			b.u.moves(foldSetting(args[0][0].value))
+			b.u.addLocalSettings(foldSetting(args[0][0].value))
 		}
 		return
 	}
 	if len(args) == 3 && len(args[0]) > 0 && args[0][0].kind == kindText {
 		name := foldSetting(args[0][0].value)
 		if next, _ := args[0].cast(1); next == len(args[0]) && plainSetting(name) {
-			b.u.asks(name)
+			b.u.addSessionSettings(name)
 			return
 		}
 	}
-	b.u.computes()
+	b.u.addUnknownSetting()
 }
 
 // hasColumns reports whether the name at i is a table followed by a column list, and not a function followed

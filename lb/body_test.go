@@ -8,9 +8,9 @@ import (
 
 // describeSessionFacts formats the session facts of a routine for comparison. It returns "?" if the routine
 // leaves state that the server cannot be queried for.
-func told(f facts, settings []string) string {
+func describeSessionFacts(f facts, settings []string) string {
 	switch {
-	case f&(factComputes|factLeaves) != 0:
+	case f&(factUnqueryable|factSurvivesReset) != 0:
 		return "?"
 	case f&factAsksAll != 0:
 		return "all"
@@ -111,8 +111,8 @@ func TestBodies(t *testing.T) {
 		{"BEGIN EXECUTE 'PREPARE p AS SELECT 1'; END", "?"},
 		{"BEGIN EXECUTE E'SET ROLE x'; END", "?"},
 	} {
-		if u := readBody(c.body, "plpgsql", newBudget(len(c.body))); told(u.facts, u.settings) != c.want {
-			t.Errorf("%s: %q, want %q", c.body, told(u.facts, u.settings), c.want)
+		if u := readBody(c.body, "plpgsql", newBudget(len(c.body))); describeSessionFacts(u.facts, u.settings) != c.want {
+			t.Errorf("%s: %q, want %q", c.body, describeSessionFacts(u.facts, u.settings), c.want)
 		}
 	}
 }
@@ -146,39 +146,39 @@ func TestRoutinesThatCallOthers(t *testing.T) {
 		nodes          []int32
 		told, vouching string
 	}{
-		{nodes: c.own["sets"], told: "asks role"},
-		{nodes: c.own["foreign_f"], told: "?"},
-		{nodes: c.own["a"], told: "asks role"},
-		{nodes: c.own["b"], told: "asks role"},
-		{nodes: c.own["c"], told: "asks role"},
-		{nodes: c.own["a"], vouching: "sets"},
-		{nodes: c.own["a"], vouching: "b"},
-		{nodes: c.own["a"], vouching: "a"},
-		{nodes: c.own["a"], vouching: "locks", told: "asks role"},
-		{nodes: c.own["attribute"], told: "asks role"},
-		{nodes: c.own["column_f"]},
-		{nodes: c.own["locks"], told: "asks"},
-		{nodes: c.own["locks_shortly"]},
-		{nodes: c.own["remote"], told: "?"},
-		{nodes: c.own["dynamic"], told: "?"},
-		{nodes: c.own["sequence"]},
-		{nodes: c.own["calls_p"], told: "?"},
-		{nodes: c.own["calls_nobody"], told: "?"},
-		{nodes: c.own["calls_quiet"]},
+		{nodes: c.userFunctions["sets"], told: "asks role"},
+		{nodes: c.userFunctions["foreign_f"], told: "?"},
+		{nodes: c.userFunctions["a"], told: "asks role"},
+		{nodes: c.userFunctions["b"], told: "asks role"},
+		{nodes: c.userFunctions["c"], told: "asks role"},
+		{nodes: c.userFunctions["a"], vouching: "sets"},
+		{nodes: c.userFunctions["a"], vouching: "b"},
+		{nodes: c.userFunctions["a"], vouching: "a"},
+		{nodes: c.userFunctions["a"], vouching: "locks", told: "asks role"},
+		{nodes: c.userFunctions["attribute"], told: "asks role"},
+		{nodes: c.userFunctions["column_f"]},
+		{nodes: c.userFunctions["locks"], told: "asks"},
+		{nodes: c.userFunctions["locks_shortly"]},
+		{nodes: c.userFunctions["remote"], told: "?"},
+		{nodes: c.userFunctions["dynamic"], told: "?"},
+		{nodes: c.userFunctions["sequence"]},
+		{nodes: c.userFunctions["calls_p"], told: "?"},
+		{nodes: c.userFunctions["calls_nobody"], told: "?"},
+		{nodes: c.userFunctions["calls_quiet"]},
 		{nodes: c.procs["p"], told: "?"},
 		{nodes: c.procs["quiet"]},
-		{nodes: c.own["quiet"], told: "asks role"},
-		{nodes: c.own["itself"]},
+		{nodes: c.userFunctions["quiet"], told: "asks role"},
+		{nodes: c.userFunctions["itself"]},
 		{nodes: c.triggers["t"], told: "asks role"},
-		{nodes: c.own["t"]},
+		{nodes: c.userFunctions["t"]},
 	} {
-		out := c.follow(want.nodes, func(name string) vouch {
+		out := c.follow(want.nodes, func(name string) override {
 			if name == want.vouching {
-				return vouchedSession
+				return overrideSession
 			}
-			return vouchedNothing
+			return overrideNone
 		})
-		if got := told(out.facts, out.settings); got != want.told {
+		if got := describeSessionFacts(out.facts, out.settings); got != want.told {
 			t.Errorf("%s without %q: %q, want %q", c.nodes[want.nodes[0]].name, want.vouching, got, want.told)
 		}
 	}
@@ -192,7 +192,7 @@ func TestManyRoutines(t *testing.T) {
 		rows = append(rows, functionRow{Name: fmt.Sprintf("f%d", i), Bodies: []string{fmt.Sprintf("SELECT f%d()", i-1)}})
 	}
 	c := catalogOfRows(rows, nil).closure
-	if out := c.follow(c.own[fmt.Sprintf("f%d", n-1)], nobody); out.facts&factAsks == 0 {
+	if out := c.follow(c.userFunctions[fmt.Sprintf("f%d", n-1)], noOverrides); out.facts&factAsks == 0 {
 		t.Error("the end of the chain is not seen")
 	}
 }

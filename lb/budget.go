@@ -51,7 +51,7 @@ func (b *budget) decode(fingerprint []byte) []token {
 }
 
 // unclassifiedVerdict returns a conservative verdict for a query string that has exceeded its budget.
-func unread(cat *Catalog, fingerprint []byte, flags byte) Verdict {
+func unclassifiedVerdict(cat *Catalog, fingerprint []byte, flags byte) Verdict {
 	v := Verdict{Why: "too complex to classify", Statements: 2, Unread: true, Asks: true}
 	if cat != nil {
 		v.AskedSettings = cat.ChangedSettings()
@@ -61,7 +61,7 @@ func unread(cat *Catalog, fingerprint []byte, flags byte) Verdict {
 	has := func(w string) bool { return bytes.Contains(fingerprint, word(w)) }
 	// After a single query or DML statement, such as a large INSERT, the server can be queried for the
 	// session state that it left. This does not work for other statements, such as PREPARE.
-	plain := flags&unsure == 0 && cat != nil && !bytes.Contains(bytes.TrimRight(fingerprint, ";"), []byte(";")) &&
+	plain := flags&unreliableTokenFlags == 0 && cat != nil && !bytes.Contains(bytes.TrimRight(fingerprint, ";"), []byte(";")) &&
 		!bytes.Contains(fingerprint, []byte("set_config")) &&
 		slices.ContainsFunc([]string{"select", "with", "values", "insert", "update", "delete", "merge"}, starts)
 	if !plain {

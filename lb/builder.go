@@ -9,32 +9,32 @@ import (
 // graphBuilder builds a graph from the objects of a catalog.
 type graphBuilder struct {
 	*graph
-	function  map[uint32]int32 // node of each function, by OID
-	relation  map[uint32]int32
-	typ       map[uint32]int32
-	operator  map[uint32]uint32  // OID of the function that implements each operator, by operator OID
-	volatile  map[int32]bool     // set of the nodes that are volatile functions
-	extension map[uint32]string  // name of the extension that owns each function, by function OID
-	names     map[uint32]*object // relations by OID
+	function        map[uint32]int32 // node of each function, by OID
+	relation        map[uint32]int32
+	typ             map[uint32]int32
+	operator        map[uint32]uint32  // OID of the function that implements each operator, by operator OID
+	volatile        map[int32]bool     // set of the nodes that are volatile functions
+	extension       map[uint32]string  // name of the extension that owns each function, by function OID
+	relationObjects map[uint32]*object // relations by OID
 	// partitionKey maps the OID of a partitioned table to the node for its partition key and those of its
 	// ancestors.
-	key   map[uint32]int32
-	typed map[*object]bool // result of pathDependentFunctions
+	partitionKey  map[uint32]int32
+	pathDependent map[*object]bool // result of pathDependentFunctions
 }
 
 // buildGraph creates the nodes for all objects and connects each object with the objects that it refers to.
 func buildGraph(builtins *builtinFunctions, objects []*object, typed map[*object]bool) *graph {
 	b := &graphBuilder{
 		graph: &graph{
-			own: make(map[string][]int32), triggers: make(map[string][]int32), procs: make(map[string][]int32),
-			relations: make(map[string][]int32), types: make(map[string][]int32), transient: make(map[string]bool),
+			userFunctions: make(map[string][]int32), triggers: make(map[string][]int32), procs: make(map[string][]int32),
+			relations: make(map[string][]int32), types: make(map[string][]int32), transitionTables: make(map[string]bool),
 			attributes: make(map[string][]int32), builtins: builtins,
 		},
-		typed:    typed,
-		function: make(map[uint32]int32), relation: make(map[uint32]int32), typ: make(map[uint32]int32),
-		operator: make(map[uint32]uint32), volatile: make(map[int32]bool), extension: make(map[uint32]string), names: make(map[uint32]*object), key: make(map[uint32]int32),
+		pathDependent: typed,
+		function:      make(map[uint32]int32), relation: make(map[uint32]int32), typ: make(map[uint32]int32),
+		operator: make(map[uint32]uint32), volatile: make(map[int32]bool), extension: make(map[uint32]string), relationObjects: make(map[uint32]*object), partitionKey: make(map[uint32]int32),
 	}
-	b.everything = b.node("")
+	b.implicitCalls = b.addNode("")
 	extensions := make(map[uint32]string)
 	for _, o := range objects {
 		if o.kind == objectExtension {
@@ -46,11 +46,11 @@ func buildGraph(builtins *builtinFunctions, objects []*object, typed map[*object
 		case objectMember:
 			b.extension[o.oid] = extensions[o.to]
 		case objectRelation:
-			b.names[o.oid] = o
+			b.relationObjects[o.oid] = o
 		default: // other kinds need no index by OID
 		}
-		for _, name := range o.transient {
-			b.transient[name] = true
+		for _, name := range o.transitionTables {
+			b.transitionTables[name] = true
 		}
 	}
 	for _, o := range objects {
@@ -67,7 +67,7 @@ func buildGraph(builtins *builtinFunctions, objects []*object, typed map[*object
 }
 
 // addNode appends a node to the graph and returns its number.
-func (b *graphBuilder) node(name string) int32 {
+func (b *graphBuilder) addNode(name string) int32 {
 	b.nodes = append(b.nodes, node{name: name, read: -1, written: -1})
 	return int32(len(b.nodes) - 1)
 }
@@ -84,7 +84,7 @@ func tableBucket(name string) int32 {
 func (b *graphBuilder) declare(o *object) {
 	switch o.kind {
 	case objectFunction:
-		n := b.node(o.name)
+		n := b.addNode(o.name)
 		b.function[o.oid] = n
 		b.nodes[n].why = "function " + o.name
 		if o.volatile {
@@ -92,8 +92,8 @@ func (b *graphBuilder) declare(o *object) {
 		}
 		switch o.routine {
 		case routineFunction:
-			b.own[o.name] = append(b.own[o.name], n)
-			if o.argument {
+			b.userFunctions[o.name] = append(b.userFunctions[o.name], n)
+			if o.hasArguments {
 				b.attributes[o.name] = append(b.attributes[o.name], n)
 			}
 		case routineProcedure:
@@ -102,33 +102,33 @@ func (b *graphBuilder) declare(o *object) {
 			b.triggers[o.name] = append(b.triggers[o.name], n)
 		}
 	case objectRelation:
-		read := b.node("")
+		read := b.addNode("")
 		b.relation[o.oid] = read
-		for range perRelation - 1 {
-			b.node("")
+		for range nodesPerRelation - 1 {
+			b.addNode("")
 		}
-		row := b.node("")
+		row := b.addNode("")
 		b.typ[o.rowType], b.typ[o.arrayType] = row, row
 		b.types[o.name] = append(b.types[o.name], row)
 		if o.composite {
 			return
 		}
-		if o.divided {
-			b.key[o.oid] = b.node("")
+		if o.partitioned {
+			b.partitionKey[o.oid] = b.addNode("")
 		}
 		b.relations[o.name] = append(b.relations[o.name], read)
 		if o.why != aSequence {
 			bucket := tableBucket(o.name)
 			b.nodes[read].read = bucket
-			for n := read + 1; n < read+perRelation; n++ {
+			for n := read + 1; n < read+nodesPerRelation; n++ {
 				b.nodes[n].written = bucket
 			}
 		}
 		if o.why != "" {
-			b.fact(read, factPrimary, "relation "+o.name+": "+o.why)
+			b.addFacts(read, factPrimary, "relation "+o.name+": "+o.why)
 		}
 	case objectType:
-		n := b.node("")
+		n := b.addNode("")
 		b.typ[o.oid], b.typ[o.arrayType] = n, n
 		b.types[o.name] = append(b.types[o.name], n)
 	case objectOperator:
@@ -141,14 +141,14 @@ func (b *graphBuilder) declare(o *object) {
 
 // addFacts adds f to node n. If f includes factPrimary and the node has no reason yet, why becomes its
 // reason.
-func (b *graphBuilder) fact(n int32, f facts, why string) {
+func (b *graphBuilder) addFacts(n int32, f facts, why string) {
 	b.nodes[n].facts |= f
 	if f&factPrimary != 0 && b.nodes[n].why == "" {
 		b.nodes[n].why = why
 	}
 }
 
-func (b *graphBuilder) edge(from, to int32) {
+func (b *graphBuilder) addEdge(from, to int32) {
 	if from != to {
 		b.nodes[from].next = append(b.nodes[from].next, to)
 	}
@@ -161,70 +161,70 @@ func (b *graphBuilder) connect(o *object) {
 		b.connectFunction(o)
 	case objectRelation:
 		read := b.relation[o.oid]
-		for n := read + 1; n < read+perRelation; n++ {
-			b.edge(n, read)
+		for n := read + 1; n < read+nodesPerRelation; n++ {
+			b.addEdge(n, read)
 		}
-		if o.divided {
-			b.edge(read+1, b.key[o.oid])
-			b.edge(read+2, b.key[o.oid])
+		if o.partitioned {
+			b.addEdge(read+1, b.partitionKey[o.oid])
+			b.addEdge(read+2, b.partitionKey[o.oid])
 		}
 		if o.why == aForeignTable { // the foreign-data wrapper may change the session
-			for n := read; n < read+perRelation; n++ {
+			for n := read; n < read+nodesPerRelation; n++ {
 				b.nodes[n].facts |= factUnproven
 			}
 		}
 	case objectPart:
 		b.connectPart(o)
 	case objectType:
-		b.use(b.typ[o.oid], &o.uses, "type "+o.name)
+		b.addUses(b.typ[o.oid], &o.uses, "type "+o.name)
 	case objectOperator:
 		for _, f := range o.uses.functions {
-			b.edge(b.operatorNode(o.name), b.functionNode(f))
+			b.addEdge(b.operatorNode(o.name), b.functionNode(f))
 		}
 	case objectCast, objectSupport:
 		// These can run without being named in a statement, whenever one of their types is used.
 		users := false
-		for _, oid := range o.about {
+		for _, oid := range o.operandTypes {
 			if n, ok := b.typ[oid]; ok {
 				users = true
-				b.use(n, &o.uses, "a cast or comparison")
+				b.addUses(n, &o.uses, "a cast or comparison")
 			}
 		}
 		if !users {
-			b.use(b.everything, &o.uses, "a cast or comparison")
+			b.addUses(b.implicitCalls, &o.uses, "a cast or comparison")
 		}
 	case objectInheritance:
 		b.connectInheritance(o)
 	case objectKey:
-		if n, ok := b.key[o.of]; ok {
-			b.use(n, &o.uses, "relation "+b.names[o.of].name)
+		if n, ok := b.partitionKey[o.of]; ok {
+			b.addUses(n, &o.uses, "relation "+b.relationObjects[o.of].name)
 		}
 	case objectForeignKey:
 		b.connectForeignKey(o)
 	case objectSequence:
-		b.caching = b.caching || o.caches
+		b.anyCachingSequence = b.anyCachingSequence || o.caches
 		sequence, ok := b.relation[o.of]
 		if !ok {
 			return
 		}
-		f := factDraws | factSideEffects | factPrimary
+		f := factNextval | factSideEffects | factPrimary
 		if o.caches {
-			f |= factCaches
+			f |= factCachedSequence
 		}
-		b.fact(sequence+1, f, aSequence)
+		b.addFacts(sequence+1, f, aSequence)
 		if table, ok := b.relation[o.to]; ok {
-			b.edge(table+1, sequence+1)
+			b.addEdge(table+1, sequence+1)
 		}
 	case objectColumn:
 		relation, ok := b.relation[o.of]
 		typ, there := b.typ[o.to]
 		if ok && there {
-			b.edge(relation, typ)
-			b.edge(b.typ[b.names[o.of].rowType], typ)
+			b.addEdge(relation, typ)
+			b.addEdge(b.typ[b.relationObjects[o.of].rowType], typ)
 		}
 	case objectDomainCheck:
 		if n, ok := b.typ[o.to]; ok {
-			b.use(n, &o.uses, "a domain")
+			b.addUses(n, &o.uses, "a domain")
 		}
 	case objectMember, objectExtension:
 	}
@@ -234,7 +234,7 @@ func (b *graphBuilder) connect(o *object) {
 func (b *graphBuilder) operatorNode(name string) int32 {
 	i, ok := slices.BinarySearchFunc(b.operators, name, func(o operator, name string) int { return strings.Compare(o.name, name) })
 	if !ok {
-		b.operators = slices.Insert(b.operators, i, operator{name, b.node("")})
+		b.operators = slices.Insert(b.operators, i, operator{name, b.addNode("")})
 	}
 	return b.operators[i].node
 }
@@ -248,8 +248,8 @@ func (b *graphBuilder) functionNode(oid uint32) int32 {
 	if n, ok := b.function[oid]; ok {
 		return n
 	}
-	n := b.node("")
-	b.fact(n, factsUnknown, "an unknown function")
+	n := b.addNode("")
+	b.addFacts(n, factsUnknown, "an unknown function")
 	b.function[oid] = n
 	return n
 }
@@ -259,8 +259,8 @@ func (b *graphBuilder) connectFunction(o *object) {
 	node := &b.nodes[n]
 	ext, member := b.extension[o.oid]
 	switch {
-	case member && !o.source:
-		f := extended(ext, o)
+	case member && !o.analyzed:
+		f := extensionFacts(ext, o)
 		node.facts |= f.facts
 		if f.setting != "" {
 			node.settings = append(node.settings, f.setting)
@@ -270,14 +270,14 @@ func (b *graphBuilder) connectFunction(o *object) {
 			node.read = tableBucket(f.table)
 		}
 	case o.opaque:
-		node.own = true
+		node.userDefined = true
 		node.facts |= factsAnything
 	default:
-		node.own = true
-		if b.typed[o] {
-			node.facts |= factTypes
+		node.userDefined = true
+		if b.pathDependent[o] {
+			node.facts |= factPathDependentTypes
 		}
-		b.use(n, &o.uses, "function "+o.name)
+		b.addUses(n, &o.uses, "function "+o.name)
 	}
 }
 
@@ -288,32 +288,32 @@ func (b *graphBuilder) connectPart(o *object) {
 	if !ok {
 		return
 	}
-	relation := b.names[o.of]
-	if o.policy && !relation.secured || o.view && relation.stored {
+	relation := b.relationObjects[o.of]
+	if o.policy && !relation.rowSecurity || o.view && relation.materialized {
 		return
 	}
 	why := "relation " + relation.name
-	n := b.node("")
+	n := b.addNode("")
 	if o.why != "" {
 		why += ": " + o.why
 	}
-	b.use(n, &o.uses, why)
+	b.addUses(n, &o.uses, why)
 	if o.when&onRead != 0 {
-		b.evaluated(n, why)
+		b.requirePrimaryForCalls(n, why)
 	}
-	for i := int32(0); i < perRelation; i++ {
+	for i := int32(0); i < nodesPerRelation; i++ {
 		if o.when&(1<<i) != 0 {
-			b.edge(read+i, n)
+			b.addEdge(read+i, n)
 		}
 	}
 	if o.when == onRead && o.view { // a write to a view is a write to its underlying tables
 		if o.uses.facts&factPrimary != 0 { // the underlying relation may be pg_settings
-			b.fact(read+2, changesSettings, why)
+			b.addFacts(read+2, changesSettings, why)
 		}
 		for _, oid := range o.uses.relations {
 			if table, ok := b.relation[oid]; ok && table != read {
-				for i := int32(1); i < perRelation; i++ {
-					b.edge(read+i, table+i)
+				for i := int32(1); i < nodesPerRelation; i++ {
+					b.addEdge(read+i, table+i)
 				}
 			}
 		}
@@ -323,14 +323,14 @@ func (b *graphBuilder) connectPart(o *object) {
 // requirePrimaryForCalls marks the volatile and server-dependent functions that node n calls directly as
 // requiring the primary. n is an expression that is evaluated whenever its relation is read, such as the
 // query of a view.
-func (b *graphBuilder) evaluated(n int32, why string) {
+func (b *graphBuilder) requirePrimaryForCalls(n int32, why string) {
 	for i, f := range b.nodes[n].next {
 		function, volatile := *b.at(f), b.volatile[f] || b.builtins.volatile[f]
 		if function.name == "" || !volatile && !(function.builtin && function.facts&factPrimary != 0) {
 			continue
 		}
-		called := b.node(function.name)
-		b.fact(called, factPrimary, why+": function "+function.name)
+		called := b.addNode(function.name)
+		b.addFacts(called, factPrimary, why+": function "+function.name)
 		if volatile {
 			b.nodes[called].facts |= factSideEffects
 		}
@@ -347,19 +347,19 @@ func (b *graphBuilder) connectInheritance(o *object) {
 	if !ok || !there {
 		return
 	}
-	for i := int32(0); i < perRelation; i++ {
-		b.edge(parent+i, child+i)
+	for i := int32(0); i < nodesPerRelation; i++ {
+		b.addEdge(parent+i, child+i)
 	}
-	key, divided := b.key[o.to]
+	key, divided := b.partitionKey[o.to]
 	if !divided {
 		return
 	}
-	b.edge(parent+2, child+1) // an UPDATE may move a row between partitions, as a DELETE and an INSERT
-	b.edge(parent+2, child+3)
-	b.edge(child+1, key)
-	b.edge(child+2, key)
-	if own, ok := b.key[o.of]; ok {
-		b.edge(own, key)
+	b.addEdge(parent+2, child+1) // an UPDATE may move a row between partitions, as a DELETE and an INSERT
+	b.addEdge(parent+2, child+3)
+	b.addEdge(child+1, key)
+	b.addEdge(child+2, key)
+	if own, ok := b.partitionKey[o.of]; ok {
+		b.addEdge(own, key)
 	}
 }
 
@@ -371,25 +371,25 @@ func (b *graphBuilder) connectForeignKey(o *object) {
 	if !ok || !there {
 		return
 	}
-	b.edge(parent+4, child+4) // TRUNCATE succeeds only if it also truncates the referencing table
+	b.addEdge(parent+4, child+4) // TRUNCATE succeeds only if it also truncates the referencing table
 	for offset, action := range map[int32]byte{2: o.onUpdate, 3: o.onDelete} {
 		switch action {
 		case 'c':
-			b.edge(parent+offset, child+offset)
+			b.addEdge(parent+offset, child+offset)
 		case 'd':
-			b.edge(parent+offset, child+1)
-			b.edge(parent+offset, child+2)
+			b.addEdge(parent+offset, child+1)
+			b.addEdge(parent+offset, child+2)
 		case 'n':
-			b.edge(parent+offset, child+2)
+			b.addEdge(parent+offset, child+2)
 		}
 	}
 }
 
 // addUses adds the facts in u to node n, and edges to all objects that u refers to.
-func (b *graphBuilder) use(n int32, u *uses, why string) {
-	next, f := b.start(u)
+func (b *graphBuilder) addUses(n int32, u *uses, why string) {
+	next, f := b.startNodes(u)
 	for _, name := range u.calls {
-		nodes, unseen := b.called(name)
+		nodes, unseen := b.resolveCall(name)
 		next = append(next, nodes...)
 		if f |= unseen; unseen&factPrimary != 0 {
 			why += ": function " + name
@@ -402,30 +402,30 @@ func (b *graphBuilder) use(n int32, u *uses, why string) {
 			break
 		}
 	}
-	b.fact(n, f|u.facts, why)
+	b.addFacts(n, f|u.facts, why)
 	b.nodes[n].settings = append(b.nodes[n].settings, u.settings...)
 	b.settings = append(b.settings, u.settings...)
 	for _, to := range next {
-		b.edge(n, to)
+		b.addEdge(n, to)
 	}
 	for _, oid := range u.functions {
-		b.edge(n, b.functionNode(oid))
+		b.addEdge(n, b.functionNode(oid))
 	}
 	for _, oid := range u.operatorOIDs {
 		if f, ok := b.operator[oid]; ok {
-			b.edge(n, b.functionNode(f))
+			b.addEdge(n, b.functionNode(f))
 		}
 	}
 	for _, oid := range u.types {
 		if t, ok := b.typ[oid]; ok {
-			b.edge(n, t)
+			b.addEdge(n, t)
 		}
 	}
 	for _, oid := range u.sequences {
 		if s, ok := b.relation[oid]; ok {
-			b.edge(n, s+1)
+			b.addEdge(n, s+1)
 		} else {
-			b.nodes[n].facts |= factDrawsAny
+			b.nodes[n].facts |= factAnySequence
 		}
 	}
 	for _, oid := range u.relations {
@@ -433,9 +433,9 @@ func (b *graphBuilder) use(n int32, u *uses, why string) {
 		if !ok {
 			continue // not in the catalog, for example a temporary view
 		}
-		b.edge(n, r)
-		for i := int32(1); u.modifies && i < perRelation; i++ {
-			b.edge(n, r+i)
+		b.addEdge(n, r)
+		for i := int32(1); u.modifies && i < nodesPerRelation; i++ {
+			b.addEdge(n, r+i)
 		}
 	}
 }
@@ -457,18 +457,18 @@ func (b *graphBuilder) prune() {
 				callers[to] = append(callers[to], int32(i))
 			}
 		}
-		b.asking = b.asking || n.facts&factAsks != 0
-		b.anyName |= n.facts & factMovesMeaning
-		if n.own || reached != 0 || n.read >= 0 || n.written >= 0 {
+		b.anyAsks = b.anyAsks || n.facts&factAsks != 0
+		b.unknownNameFacts |= n.facts & factMovesMeaning
+		if n.userDefined || reached != 0 || n.read >= 0 || n.written >= 0 {
 			effective = append(effective, int32(i))
 		}
-		if reached&(factComputes|factLeaves) != 0 {
+		if reached&(factUnqueryable|factSurvivesReset) != 0 {
 			lasting = append(lasting, int32(i))
 		}
 	}
 	for i, leads := range leadingTo(lasting, callers) {
 		if n := &b.nodes[i]; leads && n.name == "" {
-			b.anyName |= factComputes | factLeaves
+			b.unknownNameFacts |= factUnqueryable | factSurvivesReset
 		}
 	}
 	matters := leadingTo(effective, callers)
@@ -476,7 +476,7 @@ func (b *graphBuilder) prune() {
 	for i := range b.nodes {
 		b.nodes[i].next = slices.DeleteFunc(b.nodes[i].next, idle)
 	}
-	for _, names := range []map[string][]int32{b.own, b.types, b.attributes} {
+	for _, names := range []map[string][]int32{b.userFunctions, b.types, b.attributes} {
 		for name, nodes := range names {
 			names[name] = slices.DeleteFunc(nodes, idle)
 		}

@@ -27,7 +27,7 @@ func newBuiltinFunctions(id [16]byte, objects []*object) *builtinFunctions {
 		kinds: make(map[string]function), functions: make(map[string][]int32), attributes: make(map[string][]int32), triggers: make(map[string][]int32),
 	}
 	for i, o := range objects {
-		n, f := firstBuiltinNode+int32(i), builtin(o.name, o.volatile)
+		n, f := firstBuiltinNode+int32(i), builtinFacts(o.name, o.volatile)
 		b.nodes[i] = node{name: o.name, why: "function " + o.name, builtin: true, facts: f, read: -1, written: -1}
 		b.byOID[o.oid] = n
 		if o.volatile {
@@ -41,7 +41,7 @@ func newBuiltinFunctions(id [16]byte, objects []*object) *builtinFunctions {
 		case routineFunction:
 			b.kinds[o.name] = b.kinds[o.name].with(o)
 			b.functions[o.name] = append(b.functions[o.name], effective...)
-			if o.argument && f != 0 {
+			if o.hasArguments && f != 0 {
 				b.attributes[o.name] = append(b.attributes[o.name], n)
 			}
 		case routineTrigger:

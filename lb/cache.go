@@ -33,16 +33,16 @@ const (
 // entry is one cached verdict. The fields that every lookup reads come first, so that they share a CPU cache
 // line.
 type entry struct {
-	hash    uint64
-	key     []byte
-	hit     atomic.Bool
-	verdict Verdict
-	matched Verdict // verdict to use if the query string matches primary_patterns
+	hash           uint64
+	key            []byte
+	hit            atomic.Bool
+	verdict        Verdict
+	patternVerdict Verdict // verdict to use if the query string matches primary_patterns
 }
 
 func newEntry(hash uint64, key []byte, v Verdict) *entry {
-	e := &entry{hash: hash, key: bytes.Clone(key), verdict: v, matched: v}
-	e.matched.deny("primary_patterns")
+	e := &entry{hash: hash, key: bytes.Clone(key), verdict: v, patternVerdict: v}
+	e.patternVerdict.deny("primary_patterns")
 	return e
 }
 

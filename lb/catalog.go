@@ -6,12 +6,12 @@ import "strings"
 // their schemas, so search_path does not matter. If an object in one schema prevents a read, so does the same
 // name in every other schema.
 type Catalog struct {
-	id        [16]byte            // digest of the contents, so that equal catalogs share cached verdicts
-	functions map[string]function // only names that have a user-defined function; see Catalog.function
-	closure   *graph
-	traits    Traits
-	foreign   bool // true if a volatile function has a non-ASCII name
-	size      int
+	id               [16]byte            // digest of the contents, so that equal catalogs share cached verdicts
+	functions        map[string]function // only names that have a user-defined function; see Catalog.function
+	closure          *graph
+	traits           Traits
+	nonASCIIVolatile bool // true if a volatile function has a non-ASCII name
+	size             int
 }
 
 // Traits are the properties of a database that matter when sessions reuse each other's server connections.
@@ -47,13 +47,13 @@ func (c *Catalog) ChangedSettings() []string {
 // function summarizes all functions with the same name, in any schema. A field is true if it is true for at
 // least one of them.
 type function struct {
-	volatile bool
-	argument bool // a volatile overload takes arguments, so t.f may be a call of f(t)
+	volatile     bool
+	hasArguments bool // a volatile overload takes arguments, so t.f may be a call of f(t)
 }
 
 // with returns f extended by o, another function with the same name.
 func (f function) with(o *object) function {
-	return function{volatile: f.volatile || o.volatile, argument: f.argument || o.volatile && o.argument}
+	return function{volatile: f.volatile || o.volatile, hasArguments: f.hasArguments || o.volatile && o.hasArguments}
 }
 
 // function returns the summary of the functions with the given name, and whether any exist.
@@ -66,7 +66,7 @@ func (c *Catalog) function(name string) (f function, ok bool) {
 
 // newCatalog builds a catalog from the built-in functions and the user-defined objects.
 func newCatalog(id [16]byte, builtins *builtinFunctions, objects []*object) *Catalog {
-	typed := findTypes(objects)
+	typed := pathDependentFunctions(objects)
 	c := &Catalog{id: id, functions: make(map[string]function), closure: buildGraph(builtins, objects, typed)}
 	for _, o := range objects {
 		if o.kind != objectFunction || o.routine != routineFunction {
@@ -74,7 +74,7 @@ func newCatalog(id [16]byte, builtins *builtinFunctions, objects []*object) *Cat
 		}
 		f, _ := c.function(o.name)
 		c.functions[o.name] = f.with(o)
-		c.foreign = c.foreign || o.volatile && !ascii(o.name)
+		c.nonASCIIVolatile = c.nonASCIIVolatile || o.volatile && !ascii(o.name)
 	}
 	c.traits = c.closure.traits(objects, typed)
 	c.size = estimateSize(c.closure, objects)

@@ -37,7 +37,7 @@ func estimateSize(g *graph, objects []*object) int {
 	for i := range g.nodes {
 		size += len(g.nodes[i].why) + 4*cap(g.nodes[i].next)
 	}
-	for _, names := range []map[string][]int32{g.own, g.triggers, g.procs, g.relations, g.types, g.attributes} {
+	for _, names := range []map[string][]int32{g.userFunctions, g.triggers, g.procs, g.relations, g.types, g.attributes} {
 		size += nameOverhead * len(names)
 	}
 	return size

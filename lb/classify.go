@@ -11,32 +11,32 @@ import (
 
 // Classifier distinguishes reads from all other statements. It is safe for concurrent use.
 type Classifier struct {
-	reads, writes map[string]bool
-	harmless      map[string]bool // functions that are configured as leaving the session unchanged
-	patterns      []*regexp.Regexp
-	seed          maphash.Seed
-	cache         *cache
-	denylist      denylist
+	readFunctions, writeFunctions map[string]bool
+	sessionFunctions              map[string]bool // functions that are configured as leaving the session unchanged
+	patterns                      []*regexp.Regexp
+	seed                          maphash.Seed
+	cache                         *cache
+	denylist                      denylist
 }
 
 // NewClassifier returns a classifier that uses the function lists, patterns and cache size in cfg. The error
 // lists every pattern that is not a valid regular expression.
 func NewClassifier(cfg Config) (*Classifier, error) {
 	c := &Classifier{
-		reads:    make(map[string]bool),
-		writes:   make(map[string]bool),
-		harmless: make(map[string]bool),
-		seed:     maphash.MakeSeed(),
-		cache:    newCache(cfg.CacheSize),
+		readFunctions:    make(map[string]bool),
+		writeFunctions:   make(map[string]bool),
+		sessionFunctions: make(map[string]bool),
+		seed:             maphash.MakeSeed(),
+		cache:            newCache(cfg.CacheSize),
 	}
 	for _, f := range cfg.SessionFunctions {
-		c.harmless[f] = true
+		c.sessionFunctions[f] = true
 	}
 	for _, f := range cfg.ReadFunctions {
-		c.reads[f] = true
+		c.readFunctions[f] = true
 	}
 	for _, f := range cfg.WriteFunctions {
-		c.writes[f] = true
+		c.writeFunctions[f] = true
 	}
 	var errs []error
 	for i, p := range cfg.PrimaryPatterns {
@@ -55,7 +55,9 @@ func NewClassifier(cfg Config) (*Classifier, error) {
 
 // declaredSessionNeutral reports whether the configuration declares that the named function or procedure
 // leaves the session unchanged.
-func (c *Classifier) vouchedFor(name string) bool { return c.harmless[name] || c.reads[name] }
+func (c *Classifier) declaredSessionNeutral(name string) bool {
+	return c.sessionFunctions[name] || c.readFunctions[name]
+}
 
 // Scratch is a buffer that is reused between calls. Only one goroutine may use it at a time. The zero value
 // is ready to use. Denied reads the fingerprint that the last call of Classify stored in it.
@@ -100,7 +102,7 @@ func (c *Classifier) Classify(cat *Catalog, settings LexSettings, sql []byte, sc
 	if e.verdict.Read {
 		for _, p := range c.patterns {
 			if p.Match(sql) {
-				return &e.matched
+				return &e.patternVerdict
 			}
 		}
 	}
@@ -109,7 +111,7 @@ func (c *Classifier) Classify(cat *Catalog, settings LexSettings, sql []byte, sc
 
 // trackedStateEffects are the effects that change prepared statements or settings. In a query string with
 // several statements, the session can track these changes only if it knows which statement made them.
-const inSession = EffectPrepare | EffectDeallocate | EffectSet | EffectResetAll | EffectDiscardAll
+const trackedStateEffects = EffectPrepare | EffectDeallocate | EffectSet | EffectResetAll | EffectDiscardAll
 
 // verdict classifies all statements in a fingerprint and combines the results.
 func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
@@ -125,25 +127,25 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 		v.Hint = ToStandby
 	}
 	settings := true
-	proven := proof{covers: flags&unsure == 0}
-	if flags&flagMoment != 0 {
+	proven := proof{complete: flags&unreliableTokenFlags == 0}
+	if flags&flagRelativeTime != 0 {
 		proven.facts |= factClock
 	}
-	v.Quiet = flags&(flagBroken|flagDoubtful|flagUnsafe|flagNames|flagEncoding) == 0
+	v.Quiet = flags&(flagBroken|flagAmbiguousString|flagUnsafeEncoding|flagUnicodeName|flagUnsafeBytes) == 0
 	for _, st := range statements {
 		if b.exceeded = b.exceeded || b.visits < 0; b.exceeded {
 			break
 		}
-		p := classification{c: c, cat: cat, budget: b, vouched: v.Hint == ToStandby}
+		p := classification{c: c, cat: cat, budget: b, standbyHint: v.Hint == ToStandby}
 		p.statement(st)
 		b.visits -= len(p.proof.settings)
 		v.ReadWriteDefault = v.ReadWriteDefault || st.setsReadWriteDefault()
 		if p.effects&(EffectPrepare|EffectDeallocate) != 0 && p.name != "" {
 			v.Named = append(v.Named, p.name)
 		}
-		v.ReadWrite = v.ReadWrite || st.readWrite(flags&flagNames != 0)
+		v.ReadWrite = v.ReadWrite || st.readWrite(flags&flagUnicodeName != 0)
 		proven.add(&p.proof)
-		proven.covers = proven.covers && p.covers
+		proven.complete = proven.complete && p.complete
 		v.Effects |= p.effects
 		v.Custom = append(v.Custom, p.custom...)
 		v.Executes = append(v.Executes, p.executes...)
@@ -163,25 +165,25 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 		}
 	}
 	if b.exceeded {
-		return unread(cat, fingerprint, flags)
+		return unclassifiedVerdict(cat, fingerprint, flags)
 	}
 	v.Executes, v.Named = sorted(v.Executes), sorted(append(v.Named, v.Executes...))
 	v.Missing = v.Unknown || proven.missing
-	v.confined = flags&(flagBroken|flagEncoding|flagNames) == 0 && proven.facts&factEscapes == 0 && v.Effects&(EffectDDL|EffectTemp) == 0
+	v.confined = flags&(flagBroken|flagUnsafeBytes|flagUnicodeName) == 0 && proven.facts&factEscapesReadOnly == 0 && v.Effects&(EffectDDL|EffectTemp) == 0
 	v.namesSetConfig = bytes.Contains(fingerprint, []byte("set_config"))
 	switch {
 	case flags&flagBroken != 0:
 		v.deny("not lexically valid")
-	case flags&(flagDoubtful|flagUnsafe|flagNames) != 0:
+	case flags&(flagAmbiguousString|flagUnsafeEncoding|flagUnicodeName) != 0:
 		v.deny("ambiguous text")
 	case v.Hint == ToPrimary:
 		v.deny("hint")
 	}
-	if flags&(flagEncoding|flagNames) != 0 {
+	if flags&(flagUnsafeBytes|flagUnicodeName) != 0 {
 		v.Effects |= EffectMayChangeState | EffectUnknownInSession
 		v.Savepoint = NoSavepoint
 	}
-	if len(statements) == 1 && flags&unsure == 0 && v.Effects&EffectSetConfig != 0 {
+	if len(statements) == 1 && flags&unreliableTokenFlags == 0 && v.Effects&EffectSetConfig != 0 {
 		if _, ok := statements[0].setConfig(false); ok {
 			v.Effects &^= EffectMayChangeState | EffectSurvivesReset
 		}
@@ -192,8 +194,8 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 		// only Steps can determine which settings return to their defaults
 		len(statements) > 1 && v.Effects&EffectToDefault != 0:
 		v.Settings = nil
-		v.Steps = v.steps(statements, flags)
-		if len(statements) > 1 && v.Effects&inSession != 0 && !v.Steps {
+		v.Steps = v.hasSteps(statements, flags)
+		if len(statements) > 1 && v.Effects&trackedStateEffects != 0 && !v.Steps {
 			v.Effects |= EffectUnknownInSession
 		}
 	case len(v.Settings) == 1:
@@ -210,11 +212,11 @@ func (v *Verdict) deny(why string) {
 
 // classification collects the verdict for a single statement.
 type classification struct {
-	c       *Classifier
-	cat     *Catalog
-	budget  *budget
-	nested  bool // true for the statement inside EXPLAIN or PREPARE
-	vouched bool // true if the query string has the comment hint pgproxy:standby
+	c           *Classifier
+	cat         *Catalog
+	budget      *budget
+	nested      bool // true for the statement inside EXPLAIN or PREPARE
+	standbyHint bool // true if the query string has the comment hint pgproxy:standby
 	// parameters lists the parameter types declared by PREPARE. Their domain constraints run when the
 	// statement is executed.
 	parameters []string
@@ -233,7 +235,7 @@ type classification struct {
 }
 
 // markNotRead records that the statement is not a read, for the given reason.
-func (p *classification) no(why string) { p.read, p.reason = false, why }
+func (p *classification) markNotRead(why string) { p.read, p.reason = false, why }
 
 // scan scans st and adds its effects to p. A call of a function that is not in the catalog is assumed to
 // change the session.
@@ -245,14 +247,14 @@ func (p *classification) scan(st statement, queries bool) scan {
 		u.collect(st, false, p.budget)
 		u.typeNames = append(u.typeNames, p.parameters...)
 		proven := p.follow(&u, true)
-		proven.schema = proven.schema || !ownNamesOnly(st)
+		proven.schema = proven.schema || !schemaIndependent(st)
 		s.addProof(&proven)
 		p.proof.add(&proven)
 	}
 	p.effects |= s.effects
 	p.evaluates = true
 	p.unknown = p.unknown || s.unknown != "" || p.cat == nil
-	if s.unknown != "" && !p.vouched {
+	if s.unknown != "" && !p.standbyHint {
 		p.effects |= EffectMayChangeState
 	}
 	return s
@@ -265,17 +267,17 @@ func (p *classification) query(st statement) {
 	if s.unknown == "" && p.cat == nil {
 		s.unknown = "the catalog"
 	}
-	p.quiet = s.structure == "" && s.unknown == "" && !s.sideEffects && p.effects == 0
+	p.quiet = s.hardReason == "" && s.unknown == "" && !s.sideEffects && p.effects == 0
 	switch {
-	case s.structure != "":
-		p.no(s.structure)
+	case s.hardReason != "":
+		p.markNotRead(s.hardReason)
 		p.into(st)
-	case p.vouched:
+	case p.standbyHint:
 		p.read, p.unknown = true, false
-	case s.doubt != "":
-		p.no(s.doubt)
+	case s.softReason != "":
+		p.markNotRead(s.softReason)
 	case s.unknown != "":
-		p.no(s.unknown + " is not known")
+		p.markNotRead(s.unknown + " is not known")
 	default:
 		p.read = true
 	}

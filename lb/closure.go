@@ -8,46 +8,46 @@ import (
 // node is an action that a statement can cause, such as calling a function, reading a table or writing to a
 // table. Its edges lead to the actions that it causes in turn.
 type node struct {
-	name     string // function name, or "" if the node is not a function
-	why      string // human-readable reason for factPrimary
-	builtin  bool
-	own      bool // true for a user-defined function, whose facts the configuration may override
-	facts    facts
-	settings []string
-	next     []int32
-	read     int32 // bucket of the table that the node reads, or -1
-	written  int32
+	name        string // function name, or "" if the node is not a function
+	why         string // human-readable reason for factPrimary
+	builtin     bool
+	userDefined bool // true for a user-defined function, whose facts the configuration may override
+	facts       facts
+	settings    []string
+	next        []int32
+	read        int32 // bucket of the table that the node reads, or -1
+	written     int32
 }
 
 // nodesPerRelation is the number of consecutive nodes for each relation. They stand for reading, INSERT,
 // UPDATE, DELETE and TRUNCATE, in this order.
-const perRelation = 5
+const nodesPerRelation = 5
 
 // changesSettings holds the facts of an UPDATE of pg_settings, which a rule rewrites into a call of
 // set_config.
-const changesSettings = factEscapes | factComputes | factLeaves | factUnproven | factPrimary | factSideEffects
+const changesSettings = factEscapesReadOnly | factUnqueryable | factSurvivesReset | factUnproven | factPrimary | factSideEffects
 
 // graph records which actions cause which others in one database. It omits edges to nodes that have no facts
 // and lead to no table. Its nodes and maps hold user-defined objects only. The built-in functions are in
 // builtins.
 type graph struct {
-	builtins   *builtinFunctions
-	nodes      []node
-	own        map[string][]int32 // user-defined functions by name; functionsOf also returns built-in ones
-	triggers   map[string][]int32
-	procs      map[string][]int32
-	relations  map[string][]int32 // read nodes by relation name; the nodes for the other commands follow each read node
-	types      map[string][]int32
-	operators  []operator         // sorted by name
-	attributes map[string][]int32 // functions that the notation t.f may call, by name
-	everything int32              // node for the casts and support functions that any expression may call without naming them
-	settings   []string           // names of all settings that any node changes
-	asking     bool               // true if any user-defined object has factAsks
-	caching    bool               // true if any sequence has a CACHE greater than 1
+	builtins           *builtinFunctions
+	nodes              []node
+	userFunctions      map[string][]int32 // user-defined functions by name; functionsOf also returns built-in ones
+	triggers           map[string][]int32
+	procs              map[string][]int32
+	relations          map[string][]int32 // read nodes by relation name; the nodes for the other commands follow each read node
+	types              map[string][]int32
+	operators          []operator         // sorted by name
+	attributes         map[string][]int32 // functions that the notation t.f may call, by name
+	implicitCalls      int32              // node for the casts and support functions that any expression may call without naming them
+	settings           []string           // names of all settings that any node changes
+	anyAsks            bool               // true if any user-defined object has factAsks
+	anyCachingSequence bool               // true if any sequence has a CACHE greater than 1
 	// unknownNameFacts holds the facts, in addition to changes of session settings, that must be assumed for
 	// a table, type or operator whose name is not known.
-	anyName   facts
-	transient map[string]bool // names of the transition tables of all triggers
+	unknownNameFacts facts
+	transitionTables map[string]bool // names of the transition tables of all triggers
 }
 
 // at returns node number n. Negative numbers refer to built-in functions.
@@ -62,7 +62,7 @@ func (g *graph) at(n int32) *node {
 // Functions without any effect are omitted from nodes.
 func (g *graph) functionsOf(name string) (nodes []int32, ok bool) {
 	builtin, isBuiltin := g.builtins.functions[name]
-	own, isOwn := g.own[name]
+	own, isOwn := g.userFunctions[name]
 	if len(own) > 0 {
 		return slices.Concat(builtin, own), true
 	}
@@ -76,7 +76,7 @@ type operator struct {
 }
 
 // walkResult is the union of the facts, settings and tables found by a walk through the graph.
-type outcome struct {
+type walkResult struct {
 	facts         facts
 	why           string
 	settings      []string
@@ -86,8 +86,8 @@ type outcome struct {
 
 // follow walks the graph from the given nodes and collects everything that is reachable. overrideOf returns
 // the configured override for a function name.
-func (g *graph) follow(from []int32, vouched func(name string) vouch) outcome {
-	var out outcome
+func (g *graph) follow(from []int32, overrideOf func(name string) override) walkResult {
+	var out walkResult
 	type visit struct {
 		node int32
 		mask facts // facts that no override on the path to this node has removed
@@ -108,14 +108,14 @@ func (g *graph) follow(from []int32, vouched func(name string) vouch) outcome {
 		n := g.at(v.node)
 		f := n.facts
 		if n.name != "" {
-			switch vouched(n.name) {
-			case vouchedRead: // The function may still read any table or the clock, so those facts remain.
+			switch overrideOf(n.name) {
+			case overrideRead: // The function may still read any table or the clock, so those facts remain.
 				v.mask &^= factsNotOfRead
-			case vouchedSession:
+			case overrideSession:
 				v.mask &^= factsOfSession
-			case vouchedWrite:
+			case overrideWrite:
 				f |= factPrimary | factSideEffects
-			case vouchedNothing:
+			case overrideNone:
 			}
 		}
 		f &= v.mask
@@ -136,42 +136,42 @@ func (g *graph) follow(from []int32, vouched func(name string) vouch) outcome {
 			todo = append(todo, visit{next, v.mask})
 		}
 	}
-	out.settings = g.complete(&out.facts, out.settings)
+	out.settings = g.expandFacts(&out.facts, out.settings)
 	return out
 }
 
 // expandFacts adds to f the facts that follow from it in this database. It returns the settings that may
 // change: all known settings if f has factAsksAll, and otherwise the given ones.
-func (g *graph) complete(f *facts, settings []string) []string {
+func (g *graph) expandFacts(f *facts, settings []string) []string {
 	if *f&factAsksAll != 0 {
-		*f |= g.anyName
+		*f |= g.unknownNameFacts
 		settings = g.settings
 	}
-	if *f&factDrawsAny != 0 && g.caching {
-		*f |= factCaches
+	if *f&factAnySequence != 0 && g.anyCachingSequence {
+		*f |= factCachedSequence
 	}
 	return settings
 }
 
 // override is what the configuration declares about a function in read_functions, session_functions or
 // write_functions.
-type vouch byte
+type override byte
 
 const (
-	vouchedNothing vouch = iota
-	vouchedRead
-	vouchedSession
-	vouchedWrite
+	overrideNone override = iota
+	overrideRead
+	overrideSession
+	overrideWrite
 )
 
-func nobody(string) vouch { return vouchedNothing }
+func noOverrides(string) override { return overrideNone }
 
 // startNodes returns the nodes for the names in u, except for u.calls, which the caller resolves with
 // resolveCall. It also returns the facts to assume for names that are not in the catalog.
-func (g *graph) start(u *uses) (nodes []int32, f facts) {
-	nodes = append(nodes, g.everything)
-	for _, name := range u.perhaps {
-		nodes = append(nodes, g.own[name]...)
+func (g *graph) startNodes(u *uses) (nodes []int32, f facts) {
+	nodes = append(nodes, g.implicitCalls)
+	for _, name := range u.possibleCalls {
+		nodes = append(nodes, g.userFunctions[name]...)
 	}
 	for _, name := range u.triggers {
 		nodes = append(append(nodes, g.builtins.triggers[name]...), g.triggers[name]...)
@@ -194,12 +194,12 @@ func (g *graph) start(u *uses) (nodes []int32, f facts) {
 		nodes = append(nodes, of...)
 	}
 	for _, name := range u.tables {
-		if g.relations[name] == nil && !strings.HasPrefix(name, "pg_") && !g.transient[name] {
+		if g.relations[name] == nil && !strings.HasPrefix(name, "pg_") && !g.transitionTables[name] {
 			// The unknown table may be a view that was just created. Reads of it are not forced to the
 			// primary, because standbys must keep serving while there is no primary.
 			f |= factUnproven | factReadsAny | factWritesAny
 			if !ascii(name) { // the catalog may hold the name in a different encoding
-				f |= factEscapes
+				f |= factEscapesReadOnly
 			}
 		}
 	}
@@ -240,10 +240,10 @@ func (g *graph) hasType(name string) bool {
 // resolveCall returns the nodes of the functions with the given name. If the name looks like a built-in
 // function but is not in the catalog, it returns the facts that the function has in other PostgreSQL
 // versions.
-func (g *graph) called(name string) (nodes []int32, f facts) {
+func (g *graph) resolveCall(name string) (nodes []int32, f facts) {
 	nodes, ok := g.functionsOf(name)
-	if _, differing := differs(name); !ok && differing {
-		f = builtin(name, !quiet[name])
+	if _, differing := serverDependent(name); !ok && differing {
+		f = builtinFacts(name, !sideEffectFreeFunctions[name])
 	}
 	if !ok && !ascii(name) && g.relations[name] == nil && g.types[name] == nil {
 		f |= factsAnything // the server may convert the non-ASCII name to lower case differently

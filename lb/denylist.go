@@ -13,13 +13,13 @@ const maxDenied = 1024
 // denylist holds the fingerprints of statements that failed on a standby, each with the time until which it
 // is sent to the primary. Lookups happen for every read and changes are rare, so each change copies the map.
 type denylist struct {
-	current atomic.Pointer[map[denied]int64] // nil until the first call of Deny
-	change  sync.Mutex                       // serializes replacements of current
+	current atomic.Pointer[map[denylistKey]int64] // nil until the first call of Deny
+	change  sync.Mutex                            // serializes replacements of current
 }
 
 // denylistKey identifies a fingerprint in a database by its hash. A collision only sends an extra statement
 // to the primary.
-type denied struct {
+type denylistKey struct {
 	database string
 	hash     uint64
 }
@@ -32,7 +32,7 @@ func (c *Classifier) Deny(database string, settings LexSettings, sql []byte, now
 	s.fill(nil, settings, sql)
 	c.denylist.change.Lock()
 	defer c.denylist.change.Unlock()
-	next := map[denied]int64{{database, maphash.Bytes(c.seed, s.key[:s.fingerprint])}: until}
+	next := map[denylistKey]int64{{database, maphash.Bytes(c.seed, s.key[:s.fingerprint])}: until}
 	for old, end := range c.denylist.all() {
 		if _, again := next[old]; !again && end > now && len(next) < maxDenied {
 			next[old] = end
@@ -41,7 +41,7 @@ func (c *Classifier) Deny(database string, settings LexSettings, sql []byte, now
 	c.denylist.current.Store(&next)
 }
 
-func (l *denylist) all() map[denied]int64 {
+func (l *denylist) all() map[denylistKey]int64 {
 	if p := l.current.Load(); p != nil {
 		return *p
 	}
@@ -55,6 +55,6 @@ func (c *Classifier) Denied(database string, scratch *Scratch, now int64) bool {
 	if len(all) == 0 {
 		return false
 	}
-	until, ok := all[denied{database, maphash.Bytes(c.seed, scratch.key[:scratch.fingerprint])}]
+	until, ok := all[denylistKey{database, maphash.Bytes(c.seed, scratch.key[:scratch.fingerprint])}]
 	return ok && now < until
 }

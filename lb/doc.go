@@ -29,7 +29,7 @@
 // # Using the catalog
 //
 // A [Snapshot] holds the rows of a database's system catalogs. A reload transfers only new and changed rows
-// (snapshot.go, catalog_sql.go). Function bodies in SQL and PL/pgSQL (body.go, dynamic.go) and stored
+// (snapshot.go, catalog_sql.go). Function bodies in SQL and PL/pgSQL (body.go, dynamic_sql.go) and stored
 // expression trees (tree.go) are analyzed to find their facts and the objects that they refer to.
 //
 // builder.go turns the result into a graph. A node is a call of a function, a read of a table or a write to a

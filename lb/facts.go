@@ -21,22 +21,22 @@ const (
 	factAsks
 	// factPins accompanies factAsks if the state may be something other than a setting, such as a temporary
 	// table or an advisory lock.
-	factBinds
+	factPins
 	// factAsksAll means that the code runs SQL that is not fully known, so it may change any setting that
 	// some object in the database changes.
 	factAsksAll
 	// factUnqueryable means that the code may change session state that the server cannot be queried for.
-	factComputes
+	factUnqueryable
 	// factSurvivesReset means that the code may leave session state that DISCARD ALL does not remove.
-	factLeaves
+	factSurvivesReset
 	// factNextval means that the code calls nextval or setval.
-	factDraws
+	factNextval
 	// factAnySequence accompanies factNextval if the sequence is not known.
-	factDrawsAny
+	factAnySequence
 	// factCachedSequence means that the code uses a sequence that caches values in the session.
-	factCaches
+	factCachedSequence
 	// factCurrval means that the code calls currval or lastval.
-	factRecalls
+	factCurrval
 	// factClock means that the code reads the clock.
 	factClock
 	// factSetting means that the code reads a setting or the current user.
@@ -47,13 +47,13 @@ const (
 	// factUnknown means that the code could not be analyzed, so it may have any other fact.
 	factUnknown
 	// factDDL means that the code may create or alter a database object.
-	factDefines
+	factDDL
 	// factPathDependentTypes means that the code declares a variable with an unqualified type name that
 	// exists in several schemas.
-	factTypes
+	factPathDependentTypes
 	// factOwnPath means that a function has its own SET search_path clause. factMovesPath means that the code
 	// may change the search path for the rest of the transaction.
-	factPath
+	factOwnPath
 	factMovesPath
 	// factMovesMeaning means that the code may change a setting that affects parsing (see DecidesMeaning), at
 	// least until the end of the transaction.
@@ -64,24 +64,24 @@ const (
 	factShared
 	// factEscapesReadOnly means that the code may make a read-only transaction read-write, or may write in
 	// spite of it (read_only.go).
-	factEscapes
+	factEscapesReadOnly
 )
 
 // factsOfSession are the facts about session state that outlasts the transaction. They are ignored for
 // functions listed in session_functions.
-const factsOfSession = factUnproven | factAsks | factBinds | factAsksAll | factComputes | factLeaves
+const factsOfSession = factUnproven | factAsks | factPins | factAsksAll | factUnqueryable | factSurvivesReset
 
 // factsNotOfRead are the facts that are ignored for functions listed in read_functions.
-const factsNotOfRead = factsOfSession | factPrimary | factSideEffects | factEscapes
+const factsNotOfRead = factsOfSession | factPrimary | factSideEffects | factEscapesReadOnly
 
 // factsUnknown are the facts assumed for code that could not be analyzed.
-const factsUnknown = factUnproven | factPrimary | factSideEffects | factReadsAny | factWritesAny | factUnknown | factEscapes
+const factsUnknown = factUnproven | factPrimary | factSideEffects | factReadsAny | factWritesAny | factUnknown | factEscapesReadOnly
 
 // factsAnything are the facts assumed for code that may call any function or run any SQL.
-const factsAnything = factsUnknown | factComputes | factLeaves | factDefines
+const factsAnything = factsUnknown | factUnqueryable | factSurvivesReset | factDDL
 
 // factsAnyTable are the facts assumed for code that uses a table, type or operator whose name is not known.
-const factsAnyTable = factsUnknown | factAsks | factBinds | factAsksAll
+const factsAnyTable = factsUnknown | factAsks | factPins | factAsksAll
 
 // uses is the result of analyzing a statement, a routine's source code or a stored expression tree. It holds
 // the facts of the code itself, and the names or OIDs of the objects that the code calls, reads and writes.
@@ -90,19 +90,19 @@ type uses struct {
 	settings []string // names of the settings that the code changes
 
 	// The following fields hold names found in SQL or PL/pgSQL code.
-	calls      []string // functions that are called with an argument list
-	perhaps    []string // names before a parenthesis that are calls only if such a user-defined function exists
-	attributes []string // names after a dot, since t.f may call f(t)
-	triggers   []string // trigger functions
-	procedures []string
-	names      []string // all identifiers, since any of them may name a relation
-	typeNames  []string // identifiers that may name a type
-	tables     []string // identifiers in positions that require a relation
-	inserts    []string
-	updates    []string
-	deletes    []string
-	truncates  []string
-	operators  []string // sequences of adjacent operator characters
+	calls         []string // functions that are called with an argument list
+	possibleCalls []string // names before a parenthesis that are calls only if such a user-defined function exists
+	attributes    []string // names after a dot, since t.f may call f(t)
+	triggers      []string // trigger functions
+	procedures    []string
+	names         []string // all identifiers, since any of them may name a relation
+	typeNames     []string // identifiers that may name a type
+	tables        []string // identifiers in positions that require a relation
+	inserts       []string
+	updates       []string
+	deletes       []string
+	truncates     []string
+	operators     []string // sequences of adjacent operator characters
 
 	// The following fields hold OIDs found in a stored expression tree.
 	functions, operatorOIDs, types, relations, sequences []uint32
@@ -124,7 +124,7 @@ func (u *uses) compact() {
 
 func (u *uses) lists() []*[]string {
 	return []*[]string{
-		&u.settings, &u.calls, &u.perhaps, &u.attributes, &u.triggers, &u.procedures, &u.names, &u.typeNames, &u.tables,
+		&u.settings, &u.calls, &u.possibleCalls, &u.attributes, &u.triggers, &u.procedures, &u.names, &u.typeNames, &u.tables,
 		&u.inserts, &u.updates, &u.deletes, &u.truncates, &u.operators,
 	}
 }
@@ -149,13 +149,13 @@ func (u *uses) union(o *uses) {
 
 // addSessionSettings records that the named settings are changed for the session, so that the server can be
 // queried for their values.
-func (u *uses) asks(names ...string) {
+func (u *uses) addSessionSettings(names ...string) {
 	u.facts |= factAsks | factUnproven
-	u.moves(names...)
+	u.addLocalSettings(names...)
 	for _, name := range names {
 		switch name {
 		case "seed":
-			u.facts |= factComputes | factLeaves
+			u.facts |= factUnqueryable | factSurvivesReset
 		case "transaction_isolation", "transaction_read_only", "transaction_deferrable":
 			// these settings end with the transaction
 		default:
@@ -165,14 +165,14 @@ func (u *uses) asks(names ...string) {
 }
 
 // addLocalSettings records that the named settings are changed at least until the end of the transaction.
-func (u *uses) moves(names ...string) {
+func (u *uses) addLocalSettings(names ...string) {
 	for _, name := range names {
 		// the role determines "$user" in search_path
 		if name == "search_path" || name == "role" || name == "session_authorization" {
 			u.facts |= factMovesPath
 		}
 		if decidesReadOnly(name) {
-			u.facts |= factEscapes
+			u.facts |= factEscapesReadOnly
 		}
 		if DecidesMeaning(name) {
 			u.facts |= factMovesMeaning
@@ -181,7 +181,9 @@ func (u *uses) moves(names ...string) {
 }
 
 // addUnknownSetting records a change of a setting whose name is not known.
-func (u *uses) computes() { u.facts |= factComputes | factLeaves | factUnproven | factEscapes }
+func (u *uses) addUnknownSetting() {
+	u.facts |= factUnqueryable | factSurvivesReset | factUnproven | factEscapesReadOnly
+}
 
 // settingsOf returns the settings that a SET or RESET statement changes beyond its transaction, and the
 // effects of the statement. ok is false if the changes cannot be determined.

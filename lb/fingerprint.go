@@ -31,12 +31,12 @@ const (
 	flagHintStandby
 	flagBroken // PostgreSQL's lexer would reject the query string
 	// flagAmbiguousString means that the end of a string constant depends on standard_conforming_strings.
-	flagDoubtful
+	flagAmbiguousString
 	// flagUnsafeBytes means that flagUnsafeEncoding is set and the query string contains non-ASCII bytes.
-	flagEncoding
-	flagUnsafe // client_encoding allows ASCII bytes inside multibyte characters
-	flagNames  // an identifier uses Unicode escapes (U&"..."), which are not decoded
-	flagMoment // a string may be a relative time such as 'now' or 'today'
+	flagUnsafeBytes
+	flagUnsafeEncoding // client_encoding allows ASCII bytes inside multibyte characters
+	flagUnicodeName    // an identifier uses Unicode escapes (U&"..."), which are not decoded
+	flagRelativeTime   // a string may be a relative time such as 'now' or 'today'
 )
 
 // LexSettings are the session settings that affect how a query string is tokenized.
@@ -100,8 +100,8 @@ type lexer struct {
 	// true.
 	verbatim, allVerbatim bool
 
-	splits     bool
-	semicolons []int // offsets of the semicolons in s, if recordSemicolons is true
+	recordSemicolons bool
+	semicolons       []int // offsets of the semicolons in s, if recordSemicolons is true
 }
 
 // appendFingerprint appends the fingerprint of sql to dst, which must be empty.
@@ -109,10 +109,10 @@ func appendFingerprint(dst []byte, settings LexSettings, sql []byte) []byte {
 	l := lexer{s: sql, out: dst, scs: settings.StandardConformingStrings}
 	l.run()
 	if !settings.SafeEncoding {
-		l.flags |= flagUnsafe
+		l.flags |= flagUnsafeEncoding
 		for _, c := range sql {
 			if c >= 0x80 {
-				l.flags |= flagEncoding
+				l.flags |= flagUnsafeBytes
 				break
 			}
 		}
@@ -166,7 +166,7 @@ func (l *lexer) word(i int) int {
 			case '\'':
 				return l.quoted(i+3, false)
 			case '"': // Unicode escapes are not decoded, so the real name is unknown
-				l.flags |= flagNames
+				l.flags |= flagUnicodeName
 				return l.quotedIdent(i + 3)
 			}
 		}
@@ -270,7 +270,7 @@ func (l *lexer) self(i int) int {
 			l.out = b[:len(b)-4]
 		}
 	}
-	if l.splits && c == ';' {
+	if l.recordSemicolons && c == ';' {
 		l.semicolons = append(l.semicolons, i)
 	}
 	l.out = append(l.out, c)
@@ -361,13 +361,13 @@ func (l *lexer) plainString(i int) int {
 	escaped := false
 	for _, c := range l.s[i:end] {
 		if c == '\'' && escaped {
-			l.flags |= flagDoubtful
+			l.flags |= flagAmbiguousString
 			break
 		}
 		escaped = c == '\\' && !escaped
 	}
 	if l.verbatim && end > i {
-		if value := l.s[i : end-1]; plain(value) {
+		if value := l.s[i : end-1]; isSimpleString(value) {
 			l.text(bytes.ReplaceAll(value, []byte("''"), []byte("'")))
 		}
 	}
@@ -375,21 +375,21 @@ func (l *lexer) plainString(i int) int {
 }
 
 // maxTimeLength is the length of the longest string that PostgreSQL parses as a date or time (MAXDATELEN).
-const maxMoment = 128
+const maxTimeLength = 128
 
 // noteRelativeTime sets flagRelativeTime if value may be a relative time such as 'now'.
-func (l *lexer) moment(value []byte) {
-	if len(value) > maxMoment {
+func (l *lexer) noteRelativeTime(value []byte) {
+	if len(value) > maxTimeLength {
 		value = bytes.TrimSpace(value)
 	}
-	if len(value) <= maxMoment && namesMoment(value) {
-		l.flags |= flagMoment
+	if len(value) <= maxTimeLength && containsRelativeTime(value) {
+		l.flags |= flagRelativeTime
 	}
 }
 
 // containsRelativeTime reports whether a word in value starts with now, today, tomorrow or yesterday (manual,
 // "Special Values"). It must be fast, because it runs for the string constants of every query.
-func namesMoment(value []byte) bool {
+func containsRelativeTime(value []byte) bool {
 	for i, c := range value {
 		switch c | 0x20 {
 		case 'n', 't', 'y':
@@ -397,7 +397,7 @@ func namesMoment(value []byte) bool {
 				continue // not at the start of a word
 			}
 			rest := value[i:]
-			if startsLike(rest, "now") || startsLike(rest, "today") || startsLike(rest, "tomorrow") || startsLike(rest, "yesterday") {
+			if hasPrefixFold(rest, "now") || hasPrefixFold(rest, "today") || hasPrefixFold(rest, "tomorrow") || hasPrefixFold(rest, "yesterday") {
 				return true
 			}
 		}
@@ -406,7 +406,7 @@ func namesMoment(value []byte) bool {
 }
 
 // hasPrefixFold reports whether s starts with word, ignoring case. word must consist of lower-case letters.
-func startsLike(s []byte, word string) bool {
+func hasPrefixFold(s []byte, word string) bool {
 	if len(s) < len(word) {
 		return false
 	}
@@ -420,7 +420,7 @@ func startsLike(s []byte, word string) bool {
 
 // isSimpleString reports whether the contents of a string constant need no decoding other than doubled
 // quotes. Such a constant has no backslash and is not continued on another line.
-func plain(inside []byte) bool {
+func isSimpleString(inside []byte) bool {
 	for i := 0; i < len(inside); i++ {
 		switch inside[i] {
 		case 0, '\\':
@@ -450,7 +450,7 @@ func (l *lexer) quoted(i int, backslash bool) int {
 		default:
 			next := l.continuation(i + 1)
 			if next < 0 {
-				l.moment(s[start:i])
+				l.noteRelativeTime(s[start:i])
 				l.literal()
 				return i + 1
 			}
@@ -561,7 +561,7 @@ func (l *lexer) dollar(i int) int {
 		return len(s)
 	}
 	value := s[j+1 : j+1+end]
-	l.moment(value)
+	l.noteRelativeTime(value)
 	l.literal()
 	if l.verbatim && bytes.IndexByte(value, 0) < 0 {
 		l.text(value)

@@ -7,7 +7,7 @@ import "strings"
 
 // sessionNeutralFunctions lists the volatile built-in functions (pg_proc.provolatile, PostgreSQL 13 to 18)
 // that leave the session unchanged, apart from effects that are tracked separately.
-var leavesNothing = set(`
+var sessionNeutralFunctions = set(`
 	random random_normal gen_random_uuid uuidv4 uuidv7 clock_timestamp timeofday
 	nextval setval currval lastval current_query currtid currtid2
 	pg_sleep pg_sleep_for pg_sleep_until pg_notify
@@ -32,35 +32,35 @@ var settingFunctions = set(`current_setting current_schema current_schemas`)
 
 // builtinFacts returns the facts of a built-in function. A function that is not volatile and is on none of
 // the lists has no facts.
-func builtin(name string, volatile bool) facts {
+func builtinFacts(name string, volatile bool) facts {
 	var f facts
-	effects, differing := differs(name)
+	effects, differing := serverDependent(name)
 	if differing {
 		f |= factPrimary
-		if volatile && !quiet[name] {
+		if volatile && !sideEffectFreeFunctions[name] {
 			f |= factSideEffects
 		}
 	}
 	if volatile {
 		f |= factPrimary
-		if !leavesNothing[name] {
+		if !sessionNeutralFunctions[name] {
 			f |= factUnproven | factSideEffects
 		}
 	}
 	if writesInReadOnly[name] || volatile && !harmlessInReadOnly(name) {
-		f |= factEscapes
+		f |= factEscapesReadOnly
 	}
 	if effects&EffectMayChangeState != 0 && name != "set_config" {
-		f |= factComputes | factUnproven
+		f |= factUnqueryable | factUnproven
 	}
 	if effects&EffectSurvivesReset != 0 && name != "set_config" {
-		f |= factLeaves | factUnproven
+		f |= factSurvivesReset | factUnproven
 	}
-	if runsText(name) {
+	if runsSQL(name) {
 		f |= factsAnything
 	}
 	if effects&(EffectSessionLock|EffectUnpin) != 0 {
-		f |= factAsks | factBinds | factUnproven
+		f |= factAsks | factPins | factUnproven
 	}
 	if clockFunctions[name] {
 		f |= factClock
@@ -70,19 +70,19 @@ func builtin(name string, volatile bool) facts {
 	}
 	switch name {
 	case "nextval", "setval":
-		f |= factDraws | factDrawsAny
+		f |= factNextval | factAnySequence
 	case "currval", "lastval":
-		f |= factRecalls
+		f |= factCurrval
 	}
 	return f
 }
 
 // extension describes the behavior of the functions of one extension.
 type extension struct {
-	listed   bool // the functions leave no session state, apart from the exceptions
-	harmful  bool // any function may leave state that DISCARD ALL does not remove
-	named    bool // the functions take table names as arguments
-	function map[string]extensionFunction
+	listed          bool // the functions leave no session state, apart from the exceptions
+	survivesReset   bool // any function may leave state that DISCARD ALL does not remove
+	takesTableNames bool // the functions take table names as arguments
+	exceptions      map[string]extensionFunction
 }
 
 // extensionFunction describes one function of an extension.
@@ -106,20 +106,20 @@ var extensions = func() map[string]extension {
 	}
 	for name := range set(`amcheck pageinspect pg_freespacemap pg_prewarm pg_surgery pg_visibility pgrowlocks pgstattuple
 		postgis_topology`) {
-		m[name] = extension{listed: true, named: true}
+		m[name] = extension{listed: true, takesTableNames: true}
 	}
 	for name := range set(`dblink postgres_fdw pg_background pg_cron pg_variables pgtt orafce set_user age pglogical bdr
 		session_variable session_variables hypopg pgrouting`) {
-		m[name] = extension{harmful: true}
+		m[name] = extension{survivesReset: true}
 	}
 	special := func(name string, functions map[string]extensionFunction) {
-		m[name] = extension{listed: true, function: functions}
+		m[name] = extension{listed: true, exceptions: functions}
 	}
 	special("pg_trgm", map[string]extensionFunction{
 		"set_limit":  {facts: factAsks | factUnproven | factsVolatile, setting: "pg_trgm.similarity_threshold"},
 		"show_limit": {facts: factSetting | factPrimary},
 	})
-	const variable = factComputes | factLeaves | factUnproven | factsVolatile
+	const variable = factUnqueryable | factSurvivesReset | factUnproven | factsVolatile
 	special("isn", map[string]extensionFunction{"isn_weak": {facts: variable}})
 	special("hll", map[string]extensionFunction{
 		"hll_set_defaults": {facts: variable}, "hll_set_output_version": {facts: variable},
@@ -129,7 +129,7 @@ var extensions = func() map[string]extension {
 		// versioning writes to the table named by its argument
 		"set_system_time": {facts: variable}, "versioning": {facts: factsAnyTable},
 	})
-	special("autoinc", map[string]extensionFunction{"autoinc": {facts: factDraws | factDrawsAny | factsVolatile}})
+	special("autoinc", map[string]extensionFunction{"autoinc": {facts: factNextval | factAnySequence | factsVolatile}})
 	special("refint", map[string]extensionFunction{ // these functions take table names as arguments
 		"check_foreign_key": {facts: factsAnyTable}, "check_primary_key": {facts: factUnproven | factReadsAny},
 	})
@@ -152,24 +152,24 @@ var extensions = func() map[string]extension {
 // extensionFacts describes a function of extension ext that is not written in SQL or PL/pgSQL. If the
 // extension is not listed, only its volatile functions are assumed to leave lasting session state. Otherwise
 // the operators of an extension's data type would pin every session to its connection.
-func extended(ext string, o *object) extensionFunction {
+func extensionFacts(ext string, o *object) extensionFunction {
 	e, ok := extensions[ext]
 	if strings.HasPrefix(ext, "pl") && ext != "plpgsql" && !ok {
-		e.harmful = true // probably a procedural language
+		e.survivesReset = true // probably a procedural language
 	}
-	f := e.function[o.name]
+	f := e.exceptions[o.name]
 	if o.volatile {
 		f.facts |= factsVolatile
 	}
-	switch _, exception := e.function[o.name]; {
+	switch _, exception := e.exceptions[o.name]; {
 	case exception:
-	case e.harmful && o.immutable: // for example the function of an operator, which any query with that symbol may call
-		f.facts |= factsAnything &^ factEscapes
-	case e.harmful, !e.listed && o.volatile:
+	case e.survivesReset && o.immutable: // for example the function of an operator, which any query with that symbol may call
+		f.facts |= factsAnything &^ factEscapesReadOnly
+	case e.survivesReset, !e.listed && o.volatile:
 		f.facts |= factsAnything
-	case e.named && o.volatile:
+	case e.takesTableNames && o.volatile:
 		f.facts |= factsAnyTable
-	case e.named, !e.listed:
+	case e.takesTableNames, !e.listed:
 		f.facts |= factUnproven
 		if !o.immutable {
 			f.facts |= factReadsAny

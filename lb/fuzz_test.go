@@ -95,7 +95,7 @@ func checkInvariants(t *testing.T, v *Verdict) {
 		t.Fatalf("settings %q and %q with effects %s", v.Setting, v.Settings, v.Effects)
 	case len(v.Settings) == 1, v.Settings != nil && has(EffectUnknownInSession|EffectSetLocal|EffectResetAll|EffectDiscardAll):
 		t.Fatalf("settings %q with effects %s", v.Settings, v.Effects)
-	case v.Steps && (v.Statements < 2 || has(apart)):
+	case v.Steps && (v.Statements < 2 || has(effectsPreventingSteps)):
 		t.Fatalf("steps of %d statements with effects %s", v.Statements, v.Effects)
 	case has(EffectCustom) != (len(v.Custom) > 0):
 		t.Fatalf("custom settings %q with effects %s", v.Custom, v.Effects)

@@ -33,19 +33,19 @@ func (u *uses) collect(ts statement, procedural bool, b *budget) {
 			if op, ok := operatorsOf[t.text]; ok {
 				u.operators = append(u.operators, op)
 			}
-			if clockWords[t.text] && !ts.at(i-1).self('.') {
+			if clockKeywords[t.text] && !ts.at(i-1).self('.') {
 				u.facts |= factClock
 			}
-			if sessionWords[t.text] && !ts.at(i-1).self('.') {
+			if sessionKeywords[t.text] && !ts.at(i-1).self('.') {
 				u.facts |= factSetting
 				u.calls = append(u.calls, t.text)
 			}
 		}
 		if procedural && strings.HasPrefix(t.text, "pg_temp") {
-			u.facts |= factAsks | factBinds | factUnproven
+			u.facts |= factAsks | factPins | factUnproven
 		}
 		u.names = append(u.names, t.name())
-		if procedural || typed(ts, i) {
+		if procedural || mayBeTypeName(ts, i) {
 			u.typeNames = append(u.typeNames, t.name())
 		}
 		switch {
@@ -53,10 +53,10 @@ func (u *uses) collect(ts statement, procedural bool, b *budget) {
 			if procedural && ts.at(ts.nameStart(i)-1).is("call") { // a procedure, which body.keyword records
 				continue
 			}
-			if procedural || calls(ts, i) {
+			if procedural || isCall(ts, i) {
 				u.calls = append(u.calls, t.name())
 			} else {
-				u.perhaps = append(u.perhaps, t.name())
+				u.possibleCalls = append(u.possibleCalls, t.name())
 			}
 		case ts.at(i - 1).self('.'):
 			u.attributes = append(u.attributes, t.name())
@@ -67,7 +67,7 @@ func (u *uses) collect(ts statement, procedural bool, b *budget) {
 
 // mayBeTypeName reports whether the name at i may be a type, like t in a::t, CAST(a AS t), t 'a', t(a),
 // JSON_VALUE(a, b RETURNING t) or the column definition list AS x (a t).
-func typed(ts statement, i int) bool {
+func mayBeTypeName(ts statement, i int) bool {
 	next := ts.at(i + 1)
 	prev := ts.at(ts.nameStart(i) - 1)
 	return prev.self(':') || prev.is("as") || prev.is("returning") || next.literal() || next.self('(') ||
@@ -91,20 +91,20 @@ func (u *uses) operator(ts statement, i int) int {
 // time or session state. current_catalog is omitted, because a database cannot be renamed while it has
 // sessions.
 var (
-	clockWords   = set(`current_timestamp current_date current_time localtime localtimestamp`)
-	sessionWords = set(`current_user current_role session_user system_user user current_schema`)
+	clockKeywords   = set(`current_timestamp current_date current_time localtime localtimestamp`)
+	sessionKeywords = set(`current_user current_role session_user system_user user current_schema`)
 )
 
 // tableScan finds the names that must be tables because of their position.
 type tableScan struct {
-	u          *uses
-	ts         statement
-	procedural bool
-	local      map[string]bool // names of common table expressions
-	budget     *budget
-	levels     []level // one entry for the statement and one for each open parenthesis
-	executes   bool    // true after EXECUTE or RAISE, where USING introduces arguments and not tables
-	upserts    int     // u.inserts[:upserts] have already been added to u.updates
+	u                   *uses
+	ts                  statement
+	procedural          bool
+	cteNames            map[string]bool // names of common table expressions
+	budget              *budget
+	levels              []level // one entry for the statement and one for each open parenthesis
+	usingTakesArguments bool    // true after EXECUTE or RAISE, where USING introduces arguments and not tables
+	upserts             int     // u.inserts[:upserts] have already been added to u.updates
 }
 
 // level is the state of the scan inside one pair of parentheses.
@@ -118,13 +118,13 @@ var listEnds = set(`select where group having order limit offset fetch union exc
 	set values into when loop`)
 
 // functionsWithFrom lists the functions in whose arguments FROM does not introduce a table.
-var notTables = set(`extract substring trim overlay position`)
+var functionsWithFrom = set(`extract substring trim overlay position`)
 
 func (u *uses) collectTables(ts statement, procedural bool, b *budget) {
-	s := tableScan{u: u, ts: ts, procedural: procedural, budget: b, levels: make([]level, 1), local: make(map[string]bool)}
+	s := tableScan{u: u, ts: ts, procedural: procedural, budget: b, levels: make([]level, 1), cteNames: make(map[string]bool)}
 	for i, t := range ts {
 		if prev := ts.at(i - 1); t.label && (prev.is("with") || prev.is("recursive") || prev.self(',')) {
-			s.local[t.name()] = true
+			s.cteNames[t.name()] = true
 		}
 	}
 	for i, t := range ts {
@@ -134,20 +134,20 @@ func (u *uses) collectTables(ts statement, procedural bool, b *budget) {
 		}
 		switch {
 		case t.self('('):
-			s.levels = append(s.levels, level{expression: notTables[ts.at(i-1).text]})
+			s.levels = append(s.levels, level{expression: functionsWithFrom[ts.at(i-1).text]})
 		case t.self(')'):
 			if last > 0 {
 				s.levels = s.levels[:last]
 			}
 		case t.self(';'):
-			s.levels, s.executes = append(s.levels[:0], level{}), false
+			s.levels, s.usingTakesArguments = append(s.levels[:0], level{}), false
 		case t.self(',') && s.levels[last].list:
 			s.table(i + 1)
 		case t.kind == kindWord && !ts.at(i-1).self('.'):
 			if listEnds[t.text] {
 				s.levels[last].list = false
 			}
-			s.word(i)
+			s.keyword(i)
 		}
 	}
 	if ts.has("default") { // UPDATE t SET a = DEFAULT evaluates column defaults, as INSERT does
@@ -156,17 +156,17 @@ func (u *uses) collectTables(ts statement, procedural bool, b *budget) {
 }
 
 // keyword records the table that follows the keyword at i, if the keyword introduces one.
-func (s *tableScan) word(i int) {
+func (s *tableScan) keyword(i int) {
 	ts, prev, next := s.ts, s.ts.at(i-1), s.ts.at(i+1)
 	here := &s.levels[len(s.levels)-1]
 	switch ts[i].text {
 	case "execute", "raise":
-		s.executes = true
+		s.usingTakesArguments = true
 	case "from":
 		if prev.is("distinct") && (ts.at(i-2).is("is") || ts.at(i-2).is("not")) || prev.is("rows") && next.self('(') {
 			return
 		}
-		if here.expression || s.fetches(i) || next.is("stdin") || next.is("stdout") || next.is("program") {
+		if here.expression || s.isCursorFrom(i) || next.is("stdin") || next.is("stdout") || next.is("program") {
 			return
 		}
 		here.list = true
@@ -178,7 +178,7 @@ func (s *tableScan) word(i int) {
 	case "join":
 		s.table(i + 1)
 	case "using":
-		if next.ident() && !s.executes {
+		if next.ident() && !s.usingTakesArguments {
 			here.list = true
 			s.table(i + 1)
 		}
@@ -229,7 +229,7 @@ func (s *tableScan) truncate(i int) {
 }
 
 // isCursorFrom reports whether the FROM at i belongs to FETCH or MOVE.
-func (s *tableScan) fetches(i int) bool {
+func (s *tableScan) isCursorFrom(i int) bool {
 	for n := 0; n < 4 && i > 0; n++ {
 		i--
 		if s.ts[i].is("fetch") || s.ts[i].is("move") {
@@ -247,7 +247,7 @@ func (s *tableScan) table(i int) {
 	if first := s.ts.at(i); first.is("select") || first.is("values") || first.is("with") || first.is("table") || first.is("rows") {
 		return
 	}
-	if name, next := s.name(i); name != "" && !s.local[name] && !s.ts.at(next).self('(') {
+	if name, next := s.name(i); name != "" && !s.cteNames[name] && !s.ts.at(next).self('(') {
 		s.u.tables = append(s.u.tables, name)
 	}
 }
@@ -281,18 +281,18 @@ func (s *tableScan) name(i int) (string, int) {
 
 // builtinTypes lists, by their names in pg_type, the built-in types whose values do not depend on any
 // user-defined object.
-var ownTypes = set(`bool int2 int4 int8 float4 float8 numeric money text varchar bpchar name bytea uuid json jsonb jsonpath xml bit varbit
+var builtinTypes = set(`bool int2 int4 int8 float4 float8 numeric money text varchar bpchar name bytea uuid json jsonb jsonpath xml bit varbit
 	date time timetz timestamp timestamptz interval inet cidr macaddr macaddr8 point line lseg box path polygon circle
 	tsvector tsquery oid xid xid8 cid tid int4range int8range numrange daterange tsrange tstzrange`)
 
 // builtinTypeKeywords lists keywords that cannot be the name of a user-defined type, including the SQL names
 // of built-in types.
-var ownWords = set(`select values as cast array row null true false
+var builtinTypeKeywords = set(`select values as cast array row null true false
 	boolean smallint int integer bigint real float decimal dec char character nchar national precision`)
 
 // schemaIndependent reports whether st uses only constants, the current time and built-in types, so that no
 // schema change can affect its result.
-func ownNamesOnly(st statement) bool {
+func schemaIndependent(st statement) bool {
 	casts := st.has("cast")
 	for i, t := range st {
 		own := false
@@ -302,18 +302,18 @@ func ownNamesOnly(st statement) bool {
 		case !t.ident():
 			// punctuation only, since an operator may be user-defined
 			own = strings.IndexByte("(),.:[]", t.text[0]) >= 0
-		case calls(st, i):
+		case isCall(st, i):
 			own = clockFunctions[t.text]
 		case prev.is("as") && !casts: // a column alias
 			own = true
-		case t.kind == kindWord && (ownWords[t.text] || clockWords[t.text]), t.is("pg_catalog"):
+		case t.kind == kindWord && (builtinTypeKeywords[t.text] || clockKeywords[t.text]), t.is("pg_catalog"):
 			own = true
 		case t.is("double"):
 			own = st.at(i + 1).is("precision")
 		case t.is("varying"):
 			own = prev.is("character")
 		default:
-			own = ownTypes[strings.TrimLeft(t.text, "_")]
+			own = builtinTypes[strings.TrimLeft(t.text, "_")]
 		}
 		if !own {
 			return false

@@ -18,37 +18,37 @@ type object struct {
 	uses   uses
 
 	// The following fields describe functions.
-	routine   string // routineFunction, routineProcedure or routineTrigger; "" if SQL cannot call the function
-	builtin   bool
-	volatile  bool
-	immutable bool
-	argument  bool     // the function takes arguments, so t.f may be a call of f(t)
-	source    bool     // the function's definition was analyzed, and the result is in uses
-	declared  []string // unqualified type names in the function's variable declarations and casts
-	opaque    bool     // the function's definition cannot be analyzed
+	routine       string // routineFunction, routineProcedure or routineTrigger; "" if SQL cannot call the function
+	builtin       bool
+	volatile      bool
+	immutable     bool
+	hasArguments  bool     // the function takes arguments, so t.f may be a call of f(t)
+	analyzed      bool     // the function's definition was analyzed, and the result is in uses
+	declaredTypes []string // unqualified type names in the function's variable declarations and casts
+	opaque        bool     // the function's definition cannot be analyzed
 
 	// The following fields describe relations.
-	why       string // reason why only the primary can read the relation, or ""
-	secured   bool   // row-level security is enabled
-	stored    bool   // the relation is a materialized view, so reading it does not run its query
-	divided   bool   // the relation is a partitioned table
-	rowType   uint32
-	arrayType uint32 // also set for objectType
-	composite bool   // the relation is only a composite type
+	why          string // reason why only the primary can read the relation, or ""
+	rowSecurity  bool   // row-level security is enabled
+	materialized bool   // the relation is a materialized view, so reading it does not run its query
+	partitioned  bool   // the relation is a partitioned table
+	rowType      uint32
+	arrayType    uint32 // also set for objectType
+	composite    bool   // the relation is only a composite type
 
-	when      commands // for objectPart, the commands that evaluate it
-	view      bool     // for objectPart, true if it is the query of a view
-	policy    bool     // for objectPart, true if it is a row-level security policy
-	transient []string // for a trigger, the names of its transition tables
+	when             commands // for objectPart, the commands that evaluate it
+	view             bool     // for objectPart, true if it is the query of a view
+	policy           bool     // for objectPart, true if it is a row-level security policy
+	transitionTables []string // for a trigger, the names of its transition tables
 
 	// to is the OID of a related object: the table that a foreign key references, the parent in an
 	// inheritance, the type of a column, the domain of a check, the extension of a member, or the table that
 	// owns an identity sequence.
-	to       uint32
-	onUpdate byte // for a foreign key, confupdtype from pg_constraint
-	onDelete byte
-	caches   bool     // for a sequence, true if CACHE is greater than 1
-	about    []uint32 // for a cast or an operator class support function, the two types involved
+	to           uint32
+	onUpdate     byte // for a foreign key, confupdtype from pg_constraint
+	onDelete     byte
+	caches       bool     // for a sequence, true if CACHE is greater than 1
+	operandTypes []uint32 // for a cast or an operator class support function, the two types involved
 }
 
 // objectKind identifies what an object describes.

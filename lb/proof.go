@@ -3,23 +3,23 @@ package lb
 import "slices"
 
 // override returns the configured override for the named function.
-func (c *Classifier) vouch(name string) vouch {
+func (c *Classifier) override(name string) override {
 	switch {
-	case c.writes[name]:
-		return vouchedWrite
-	case c.reads[name]:
-		return vouchedRead
-	case c.harmless[name]:
-		return vouchedSession
+	case c.writeFunctions[name]:
+		return overrideWrite
+	case c.readFunctions[name]:
+		return overrideRead
+	case c.sessionFunctions[name]:
+		return overrideSession
 	}
-	return vouchedNothing
+	return overrideNone
 }
 
 // proof collects the facts, settings and tables that the catalog yields for a statement.
 type proof struct {
 	// complete is true if all code that the statement runs was analyzed. If it is false, the absence of a
 	// fact proves nothing.
-	covers        bool
+	complete      bool
 	facts         facts
 	why           string
 	settings      []string
@@ -58,22 +58,22 @@ func (p *classification) follow(u *uses, direct bool) proof {
 	if len(u.names) > manyNames {
 		u.compact()
 	}
-	nodes, f := g.start(u)
+	nodes, f := g.startNodes(u)
 	out.facts |= f
 	out.missing = f&factReadsAny != 0
-	for _, name := range u.perhaps { // startNodes looked these names up only among user-defined functions
+	for _, name := range u.possibleCalls { // startNodes looked these names up only among user-defined functions
 		for _, n := range g.builtins.functions[name] {
-			out.facts |= g.at(n).facts & factEscapes
+			out.facts |= g.at(n).facts & factEscapesReadOnly
 		}
 	}
 	out.schema = slices.ContainsFunc(u.typeNames, g.hasType) // a user-defined type may shadow a built-in one
 	for _, name := range u.calls {
-		effects, _ := differs(name)
-		called, unseen := g.called(name)
+		effects, _ := serverDependent(name)
+		called, unseen := g.resolveCall(name)
 		if direct && effects != 0 {
 			unseen &^= factsOfSession
 		}
-		if p.c.vouch(name) == vouchedRead {
+		if p.c.override(name) == overrideRead {
 			unseen &^= factsNotOfRead
 		}
 		out.facts |= unseen
@@ -85,25 +85,25 @@ func (p *classification) follow(u *uses, direct bool) proof {
 			}
 		}
 	}
-	found := g.follow(nodes, p.c.vouch)
+	found := g.follow(nodes, p.c.override)
 	p.budget.visits -= found.visits + len(g.operators)
 	out.facts |= found.facts
 	out.why = found.why
 	out.settings = append(out.settings, found.settings...)
 	out.reads, out.writes = found.reads, found.writes
-	out.settings = g.complete(&out.facts, out.settings)
+	out.settings = g.expandFacts(&out.facts, out.settings)
 	return out
 }
 
 // effects returns the session effects that f implies.
 func (f facts) effects() (e Effect) {
-	if f&factComputes != 0 {
+	if f&factUnqueryable != 0 {
 		e |= EffectMayChangeState
 	}
-	if f&factLeaves != 0 {
+	if f&factSurvivesReset != 0 {
 		e |= EffectSurvivesReset
 	}
-	if f&factRecalls != 0 {
+	if f&factCurrval != 0 {
 		e |= EffectLastValue
 	}
 	return e
@@ -119,18 +119,18 @@ func (v *Verdict) conclude(p *proof) {
 		v.AskedSettings = sorted(p.settings)
 	}
 	v.Clock = f&factClock != 0
-	v.OtherPath, v.MovesPath = f&factPath != 0, f&factMovesPath != 0
+	v.OtherPath, v.MovesPath = f&factOwnPath != 0, f&factMovesPath != 0
 	v.MovesMeaning = f&factMovesMeaning != 0
 	v.Writes.Shared = f&factShared != 0
-	if !p.covers || v.Unknown {
+	if !p.complete || v.Unknown {
 		return
 	}
-	v.OnlySettings = v.Asks && f&(factBinds|factUnknown) == 0
+	v.OnlySettings = v.Asks && f&(factPins|factUnknown) == 0
 	v.Clean = f&factsOfSession == 0 && v.Effects&state == 0
-	v.Untyped = f&(factTypes|factUnknown) == 0
+	v.Untyped = f&(factPathDependentTypes|factUnknown) == 0
 	v.NoPlans = f&(factPlans|factUnknown) == 0
-	v.NoNextval = f&(factDraws|factUnknown) == 0
-	v.NoCurrval = f&(factRecalls|factCaches|factUnknown) == 0
+	v.NoNextval = f&(factNextval|factUnknown) == 0
+	v.NoCurrval = f&(factCurrval|factCachedSequence|factUnknown) == 0
 	if f&factReadsAny == 0 {
 		v.Reads = Tables{Known: true, Buckets: sorted(p.reads), Schema: p.schema}
 	}

@@ -38,7 +38,7 @@ func (v *Verdict) StaysReadOnly(sql []byte, settings LexSettings) bool {
 	b := newBudget(len(l.out))
 	ts := statement(b.decode(l.out))
 	for i, t := range ts {
-		if t.ident() && t.text == "set_config" && !ts.configuresOther(i) {
+		if t.ident() && t.text == "set_config" && !ts.keepsReadOnly(i) {
 			return false
 		}
 	}
@@ -60,7 +60,7 @@ func decidesReadOnly(name string) bool {
 // keepsReadOnly reports whether the call of set_config at i is unable to turn read-only mode off. That is the
 // case if its first argument is a constant that names a different setting, or if its second argument is a
 // string that cannot mean false. pg_dump needs the second case.
-func (s statement) configuresOther(i int) bool {
+func (s statement) keepsReadOnly(i int) bool {
 	name, comma := s.at(i+2), i+3
 	if s.at(comma).self(':') && s.at(comma+1).self(':') && s.at(comma+2).is("text") {
 		comma += 3
@@ -136,5 +136,5 @@ func harmlessInReadOnly(name string) bool {
 			return true
 		}
 	}
-	return leavesNothing[name]
+	return sessionNeutralFunctions[name]
 }

@@ -28,8 +28,8 @@ func parse(kind byte, row *Row) []*object {
 		o.parseFunction(row, text)
 	case 'r':
 		o.kind, o.schema, o.rowType, o.arrayType = objectRelation, row.Of, ref(0), ref(1)
-		o.stored, o.divided = text(0) == "m", text(0) == "p"
-		o.secured, o.composite = text(2) == "true", text(0) == "c"
+		o.materialized, o.partitioned = text(0) == "m", text(0) == "p"
+		o.rowSecurity, o.composite = text(2) == "true", text(0) == "c"
 		switch {
 		case text(0) == "S":
 			o.why = aSequence
@@ -48,7 +48,7 @@ func parse(kind byte, row *Row) []*object {
 	case 'o':
 		o.kind, o.uses.functions = objectOperator, row.Refs
 	case 'c':
-		o.kind, o.about = objectCast, []uint32{ref(1), ref(2)}
+		o.kind, o.operandTypes = objectCast, []uint32{ref(1), ref(2)}
 		o.uses.function(ref(0))
 	case 'd':
 		o.kind, o.when = objectPart, onInsert
@@ -81,7 +81,7 @@ func parse(kind byte, row *Row) []*object {
 	case 's':
 		o.kind, o.to, o.caches = objectSequence, ref(0), text(0) != "1"
 	case 'm':
-		o.kind, o.about = objectSupport, []uint32{ref(1), ref(2)}
+		o.kind, o.operandTypes = objectSupport, []uint32{ref(1), ref(2)}
 		o.uses.function(ref(0))
 	case 'x':
 		o.kind = objectExtension
@@ -97,7 +97,7 @@ func (o *object) parseFunction(row *Row, text func(int) string) {
 	o.kind, o.schema = objectFunction, row.Of
 	o.builtin = row.OID < firstUserOID
 	o.volatile, o.immutable = volatility == "v", volatility == "i"
-	o.argument = text(4) != ""
+	o.hasArguments = text(4) != ""
 	if row.Refs[0] >= firstUserOID {
 		result = "" // a user-defined type may have the same name as a built-in one, such as trigger
 	}
@@ -116,7 +116,7 @@ func (o *object) parseFunction(row *Row, text func(int) string) {
 	types := row.Refs
 	switch source, tree := text(7), text(8); {
 	case kind == "a":
-		o.source = true
+		o.analyzed = true
 		types = row.Refs[:len(row.Refs)-aggregateFunctions]
 		for _, f := range row.Refs[len(types):] {
 			o.uses.function(f)
@@ -124,20 +124,20 @@ func (o *object) parseFunction(row *Row, text func(int) string) {
 	case language == "internal":
 		// The only known internal functions are the range and multirange constructors that CREATE TYPE
 		// generates.
-		o.source = strings.Contains(source, "range_constructor")
-		o.opaque = !o.source
+		o.analyzed = strings.Contains(source, "range_constructor")
+		o.opaque = !o.analyzed
 	case source != "":
-		o.source = true
+		o.analyzed = true
 		o.uses = readBody(source, language, newBudget(len(source)))
 		o.uses.facts |= factPlans
 		if language == "plpgsql" && text(6) == "" {
-			o.declared = declaredTypes(source)
+			o.declaredTypes = declaredTypes(source)
 		}
 		if text(6) != "" {
-			o.uses.facts |= factPath
+			o.uses.facts |= factOwnPath
 		}
 	case tree != "":
-		o.source = true
+		o.analyzed = true
 		o.uses = readTree(tree)
 		o.uses.facts |= factPlans
 	default:
@@ -195,7 +195,7 @@ func (o *object) parseTrigger(text func(int) string) {
 	}
 	for _, name := range []string{text(3), text(4)} {
 		if name != "" {
-			o.transient = append(o.transient, name)
+			o.transitionTables = append(o.transitionTables, name)
 		}
 	}
 }

@@ -55,7 +55,7 @@ func catalogOfRows(functions []functionRow, relations []relationRow) *Catalog {
 	for i := range functions {
 		r := &functions[i]
 		o := object{
-			kind: objectFunction, name: r.Name, routine: r.kind(), volatile: r.Volatile, argument: r.Argument,
+			kind: objectFunction, name: r.Name, routine: r.kind(), volatile: r.Volatile, hasArguments: r.Argument,
 			opaque: r.Opaque, builtin: !r.Opaque && len(r.Bodies) == 0,
 		}
 		if r.Opaque || len(r.Bodies) == 0 {
@@ -65,8 +65,8 @@ func catalogOfRows(functions []functionRow, relations []relationRow) *Catalog {
 		}
 		for _, body := range r.Bodies {
 			f := o
-			f.oid, f.opaque, f.source, f.uses = oid(), false, true, readBody(body, "plpgsql", newBudget(len(body)))
-			f.argument = true // assume that it takes an argument
+			f.oid, f.opaque, f.analyzed, f.uses = oid(), false, true, readBody(body, "plpgsql", newBudget(len(body)))
+			f.hasArguments = true // assume that it takes an argument
 			objects = append(objects, &f)
 		}
 	}

@@ -12,8 +12,8 @@ type scan struct {
 	queries bool
 	sampled bool // true if TABLESAMPLE has been seen
 
-	structure   string // why the statement may write, lock or change the session
-	doubt       string // why the result may differ between servers
+	hardReason  string // why the statement may write, lock or change the session
+	softReason  string // why the result may differ between servers
 	unknown     string // a called function that is not in the catalog
 	sideEffects bool   // true if a function found for softReason may write, lock or leave state behind
 	effects     Effect
@@ -36,16 +36,16 @@ func (s *scan) run(st statement) {
 func (s *scan) keyword(st statement, i int) {
 	switch next := st.at(i + 1); st[i].text {
 	case "into":
-		s.structure = "INTO"
+		s.hardReason = "INTO"
 	case "insert", "update", "delete", "merge":
-		s.structure = "a data-modifying keyword"
+		s.hardReason = "a data-modifying keyword"
 	case "for":
 		if next.is("update") || next.is("no") || next.is("share") || next.is("key") {
-			s.structure = "a locking clause"
+			s.hardReason = "a locking clause"
 		}
 	case "tablesample":
 		if !s.sampled && !st.has("repeatable") {
-			s.doubt = "TABLESAMPLE without REPEATABLE"
+			s.softReason = "TABLESAMPLE without REPEATABLE"
 		}
 		s.sampled = true
 	}
@@ -54,37 +54,37 @@ func (s *scan) keyword(st statement, i int) {
 // name checks whether the identifier at i names a function or system object that prevents a read.
 func (s *scan) name(st statement, i int) {
 	t := st[i]
-	call, parenthesis := calls(st, i), st.at(i+1).self('(')
+	call, parenthesis := isCall(st, i), st.at(i+1).self('(')
 	if t.kind == kindWord && notFunction[t.text] && !parenthesis && !st.at(i-1).self('.') {
 		return
 	}
 	if len(t.text) > maxName {
-		s.structure = "an identifier of more than 63 bytes"
+		s.hardReason = "an identifier of more than 63 bytes"
 		return
 	}
-	if s.c.writes[t.text] {
-		s.structure = "function " + t.text
-	} else if s.c.reads[t.text] {
+	if s.c.writeFunctions[t.text] {
+		s.hardReason = "function " + t.text
+	} else if s.c.readFunctions[t.text] {
 		return
 	}
 	if systemName(t.text) {
-		s.doubt = t.text
+		s.softReason = t.text
 	}
 	if !call {
-		if f := s.function(t.text); f.volatile && (f.argument && st.at(i-1).self('.') || parenthesis) {
-			s.doubt, s.sideEffects = "function "+t.text, true
+		if f := s.function(t.text); f.volatile && (f.hasArguments && st.at(i-1).self('.') || parenthesis) {
+			s.softReason, s.sideEffects = "function "+t.text, true
 		}
 		return
 	}
-	if effects, ok := differs(t.text); ok {
-		s.doubt = "function " + t.text
-		s.sideEffects = s.sideEffects || !quiet[t.text]
-		if s.c.vouchedFor(t.text) {
+	if effects, ok := serverDependent(t.text); ok {
+		s.softReason = "function " + t.text
+		s.sideEffects = s.sideEffects || !sideEffectFreeFunctions[t.text]
+		if s.c.declaredSessionNeutral(t.text) {
 			effects &^= EffectMayChangeState | EffectSurvivesReset
 		}
 		if effects != 0 {
 			s.effects |= effects
-			s.structure = s.doubt
+			s.hardReason = s.softReason
 		}
 		return
 	}
@@ -106,7 +106,7 @@ func (s *scan) call(name string) {
 			s.unknown = "function " + name
 		}
 	case f.volatile:
-		s.doubt, s.sideEffects = "function "+name, true
+		s.softReason, s.sideEffects = "function "+name, true
 	}
 }
 
@@ -114,8 +114,8 @@ func (s *scan) function(name string) function {
 	if s.cat == nil {
 		return function{}
 	}
-	if s.cat.foreign && !ascii(name) {
-		return function{volatile: true, argument: true}
+	if s.cat.nonASCIIVolatile && !ascii(name) {
+		return function{volatile: true, hasArguments: true}
 	}
 	f, _ := s.cat.function(name)
 	return f
@@ -125,23 +125,23 @@ func (s *scan) function(name string) function {
 func (s *scan) addProof(proven *proof) {
 	s.effects |= proven.facts.effects()
 	s.sideEffects = s.sideEffects || proven.facts&factSideEffects != 0
-	const session = factAsks | factComputes | factLeaves
-	if proven.facts&(factPrimary|session) != 0 && s.doubt == "" {
-		s.doubt = cmp.Or(proven.why, "what it reads or calls is not known")
+	const session = factAsks | factUnqueryable | factSurvivesReset
+	if proven.facts&(factPrimary|session) != 0 && s.softReason == "" {
+		s.softReason = cmp.Or(proven.why, "what it reads or calls is not known")
 	}
-	if proven.facts&session != 0 && s.structure == "" { // a hint cannot turn a session change into a read
-		s.structure = s.doubt
+	if proven.facts&session != 0 && s.hardReason == "" { // a hint cannot turn a session change into a read
+		s.hardReason = s.softReason
 	}
 }
 
 // isCall reports whether the identifier at i is the name in a function call. If the tokens are ambiguous, it
 // returns true.
-func calls(st statement, i int) bool {
+func isCall(st statement, i int) bool {
 	// A name that follows a call is an alias, like t in f(1) t (a). The result therefore alternates along a
 	// chain of such names. Valid SQL has no long chains.
 	const maxChain = 8
 	for n := range maxChain {
-		call, before := callsUnlessAlias(st, i)
+		call, before := isCallUnlessAlias(st, i)
 		if before < 0 {
 			return call == (n%2 == 0)
 		}
@@ -152,7 +152,7 @@ func calls(st statement, i int) bool {
 
 // isCallUnlessAlias performs one step of isCall. If the result depends on whether the preceding name is a
 // call, before is the index of that name. Otherwise before is -1.
-func callsUnlessAlias(st statement, i int) (call bool, before int) {
+func isCallUnlessAlias(st statement, i int) (call bool, before int) {
 	t, prev := st[i], st.at(i-1)
 	if !st.at(i+1).self('(') || t.label {
 		return false, -1

@@ -21,7 +21,7 @@ func SetConfig(sql []byte, settings LexSettings) (changes []ConfigChange, ok boo
 	}
 	l := lexer{s: sql, scs: settings.StandardConformingStrings, verbatim: true, allVerbatim: true}
 	l.run()
-	if l.flags&unsure != 0 {
+	if l.flags&unreliableTokenFlags != 0 {
 		return nil, false
 	}
 	statements := split(newBudget(len(l.out)).decode(l.out))
@@ -33,7 +33,7 @@ func SetConfig(sql []byte, settings LexSettings) (changes []ConfigChange, ok boo
 
 // unreliableTokenFlags are the fingerprint flags which indicate that the server may tokenize the query string
 // differently.
-const unsure = flagBroken | flagDoubtful | flagEncoding | flagUnsafe | flagNames
+const unreliableTokenFlags = flagBroken | flagAmbiguousString | flagUnsafeBytes | flagUnsafeEncoding | flagUnicodeName
 
 // setConfig parses a SELECT that consists only of calls of set_config. valued is true if the tokens include
 // the values of strings. If it is false, setConfig checks only the shape of the statement.

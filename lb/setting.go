@@ -22,15 +22,15 @@ func (p *classification) set(st statement) {
 	case st.words(i, "session", "characteristics", "as", "transaction"):
 		p.characteristics(st[i+4:])
 	case st.words(i, "session", "authorization"):
-		p.change("session_authorization")
+		p.noteSettingChange("session_authorization")
 	case st.words(i, "time", "zone"):
-		p.change("timezone")
+		p.noteSettingChange("timezone")
 	case st.words(i, "xml", "option"):
-		p.change("xmloption")
+		p.noteSettingChange("xmloption")
 	case st.at(i).is("names"):
-		p.change("client_encoding")
+		p.noteSettingChange("client_encoding")
 	case st.at(i).is("schema"):
-		p.change("search_path")
+		p.noteSettingChange("search_path")
 	default:
 		name, next := settingName(st, i)
 		for _, t := range st[min(next, len(st)):] {
@@ -41,14 +41,14 @@ func (p *classification) set(st statement) {
 		if name == "" || !(st.at(next).is("to") || st.at(next).self('=') || name == "role") {
 			return // syntax error
 		}
-		p.change(name)
+		p.noteSettingChange(name)
 	}
 	last := len(st) - 1
 	if st.at(last).is("default") || st.words(i, "time", "zone", "local") || st.at(i).is("names") && i == last {
 		p.effects |= EffectToDefault
 	}
 	if local {
-		p.local()
+		p.makeLocal()
 	}
 }
 
@@ -60,14 +60,14 @@ func (p *classification) reset(st statement) {
 		p.effects |= EffectResetAll
 		return
 	case st.words(1, "time", "zone"):
-		p.change("timezone")
+		p.noteSettingChange("timezone")
 	case st.words(1, "session", "authorization"):
-		p.change("session_authorization")
+		p.noteSettingChange("session_authorization")
 	case st.words(1, "transaction", "isolation", "level"):
-		p.change("transaction_isolation")
+		p.noteSettingChange("transaction_isolation")
 	default:
 		if name, _ := settingName(st, 1); name != "" {
-			p.change(name)
+			p.noteSettingChange(name)
 		}
 	}
 	p.effects |= EffectToDefault
@@ -87,7 +87,7 @@ func (p *classification) discard(st statement) {
 
 // parseNeutralSettings lists settings that are often changed for one transaction and do not affect how the
 // server parses a statement.
-var meaningless = set(`role session_authorization application_name statement_timeout lock_timeout
+var parseNeutralSettings = set(`role session_authorization application_name statement_timeout lock_timeout
 	idle_in_transaction_session_timeout idle_session_timeout transaction_timeout client_min_messages synchronous_commit work_mem maintenance_work_mem jit
 	default_transaction_isolation default_transaction_read_only default_transaction_deferrable
 	transaction_isolation transaction_read_only transaction_deferrable`)
@@ -96,11 +96,11 @@ var meaningless = set(`role session_authorization application_name statement_tim
 // affects constants and search_path affects names. name must be in lower case.
 func DecidesMeaning(name string) bool {
 	// the enable_ settings affect only the planner
-	return !strings.Contains(name, ".") && !meaningless[name] && !strings.HasPrefix(name, "enable_")
+	return !strings.Contains(name, ".") && !parseNeutralSettings[name] && !strings.HasPrefix(name, "enable_")
 }
 
 // noteSettingChange records that the statement changes the named setting.
-func (p *classification) change(name string) {
+func (p *classification) noteSettingChange(name string) {
 	p.effects |= EffectSet
 	if DecidesMeaning(name) {
 		p.effects |= EffectMeaning
@@ -109,16 +109,16 @@ func (p *classification) change(name string) {
 	switch name {
 	case "transaction_isolation", "transaction_read_only", "transaction_deferrable":
 		p.effects |= EffectIsolation
-		p.local()
+		p.makeLocal()
 	case "seed": // equivalent to setseed, which cannot be undone
 		p.effects |= EffectMayChangeState | EffectSurvivesReset
 	}
-	p.defines(name)
+	p.noteCustomSetting(name)
 }
 
 // noteCustomSetting records name if it is a custom setting. After a custom setting has been mentioned, it
 // stays defined in the server session even if its value was not changed.
-func (p *classification) defines(name string) {
+func (p *classification) noteCustomSetting(name string) {
 	if !strings.Contains(name, ".") {
 		return
 	}
@@ -131,18 +131,18 @@ func (p *classification) defines(name string) {
 
 // noteAttachedSettings records the custom settings in clauses such as ALTER ROLE ... SET and CREATE FUNCTION
 // ... SET. The server validates their values, which defines them in the session.
-func (p *classification) attached(st statement) {
+func (p *classification) noteAttachedSettings(st statement) {
 	for i, t := range st {
 		if t.is("set") && !st.at(i-1).self('.') {
 			name, _ := settingName(st, i+1)
-			p.defines(name)
+			p.noteCustomSetting(name)
 		}
 	}
 }
 
 // makeLocal converts the recorded change into one that ends with the transaction. A custom setting still
 // remains defined afterwards.
-func (p *classification) local() {
+func (p *classification) makeLocal() {
 	p.effects = p.effects&^EffectSet | EffectSetLocal
 	p.settings = nil
 }
@@ -152,19 +152,19 @@ func (p *classification) characteristics(modes statement) {
 	for i := 0; i < len(modes); {
 		switch {
 		case modes.words(i, "read", "only"), modes.words(i, "read", "write"):
-			p.change("default_transaction_read_only")
+			p.noteSettingChange("default_transaction_read_only")
 			i += 2
 		case modes.words(i, "isolation", "level", "serializable"):
-			p.change("default_transaction_isolation")
+			p.noteSettingChange("default_transaction_isolation")
 			i += 3
 		case modes.words(i, "isolation", "level"):
-			p.change("default_transaction_isolation")
+			p.noteSettingChange("default_transaction_isolation")
 			i += 4
 		case modes.at(i).is("deferrable"):
-			p.change("default_transaction_deferrable")
+			p.noteSettingChange("default_transaction_deferrable")
 			i++
 		case modes.words(i, "not", "deferrable"):
-			p.change("default_transaction_deferrable")
+			p.noteSettingChange("default_transaction_deferrable")
 			i += 2
 		case modes[i].self(','):
 			i++

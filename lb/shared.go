@@ -12,7 +12,7 @@ import (
 type Builtins struct {
 	byListing sharedValues[builtinFunctions] // keyed by a digest of the server and the row versions
 	byContent sharedValues[builtinFunctions]
-	readings  sharedValues[reading]
+	catalogs  sharedValues[loadedCatalog]
 }
 
 // sharedValues maps digests to immutable values. An entry lasts only as long as its value is referenced

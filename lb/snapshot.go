@@ -28,11 +28,11 @@ type Snapshot struct {
 	// builtins holds the shared built-in functions. If List finds no shared copy, it is nil until the next
 	// call of Catalog.
 	builtins *builtinFunctions
-	last     *reading
+	last     *loadedCatalog
 }
 
 // loadedCatalog is a catalog together with the rows from which it was built. It is immutable.
-type reading struct {
+type loadedCatalog struct {
 	rows    map[rowKey]*snapshotRow
 	catalog *Catalog
 }
@@ -187,11 +187,11 @@ func (s *Snapshot) Catalog() *Catalog {
 	sum := sha256.Sum256(versions)
 	if s.last != nil && s.last.catalog.id == id {
 		if !maps.Equal(s.rows, s.last.rows) { // only the row versions have changed
-			s.last = &reading{rows: s.rows, catalog: s.last.catalog}
+			s.last = &loadedCatalog{rows: s.rows, catalog: s.last.catalog}
 		}
 	} else {
-		s.last = s.Builtins.readings.share([16]byte(sum[:16]), func() *reading {
-			return &reading{rows: s.rows, catalog: newCatalog(id, s.builtins, objectsOf(s.rows, keys))}
+		s.last = s.Builtins.catalogs.share([16]byte(sum[:16]), func() *loadedCatalog {
+			return &loadedCatalog{rows: s.rows, catalog: newCatalog(id, s.builtins, objectsOf(s.rows, keys))}
 		})
 	}
 	s.rows = s.last.rows

@@ -7,50 +7,50 @@ import (
 
 // analyzedCommands lists the commands for which the classifier can find all code that they run. Other
 // commands may run anything; for example, DDL fires event triggers.
-var covered = set(`select values table with insert update delete merge copy begin start commit end rollback abort
+var analyzedCommands = set(`select values table with insert update delete merge copy begin start commit end rollback abort
 	prepare savepoint release set reset discard show deallocate declare fetch move close listen unlisten notify
 	lock truncate explain do call`)
 
 // sharedObjectKeywords lists the keywords which indicate that DDL affects objects shared by all databases.
-var shared = set(`role user group owned database tablespace parameter`)
+var sharedObjectKeywords = set(`role user group owned database tablespace parameter`)
 
 // definesShared reports whether the DDL statement s may affect objects shared by all databases. The test is
 // conservative: even a column named role makes it return true.
 func (s statement) definesShared() bool {
 	return (s[0].is("grant") || s[0].is("revoke")) && !s.has("on") || // GRANT or REVOKE of a role membership
-		slices.ContainsFunc(s, func(t token) bool { return t.kind == kindWord && shared[t.text] })
+		slices.ContainsFunc(s, func(t token) bool { return t.kind == kindWord && sharedObjectKeywords[t.text] })
 }
 
 // statement classifies one statement, dispatching on its first keyword.
 func (p *classification) statement(st statement) {
 	if !st.allowedReadOnly() {
-		p.facts |= factEscapes
+		p.facts |= factEscapesReadOnly
 	}
 	// EXPLAIN and PREPARE cannot be nested, so do not recurse
 	if p.nested && (st[0].is("explain") || st[0].is("prepare")) {
-		p.no("not a query")
-		p.facts |= factEscapes
+		p.markNotRead("not a query")
+		p.facts |= factEscapesReadOnly
 		return
 	}
 	if !st.balanced() {
-		p.no("unbalanced parentheses")
-		p.facts |= factEscapes // split may have missed semicolons, so st may contain further statements
+		p.markNotRead("unbalanced parentheses")
+		p.facts |= factEscapesReadOnly // split may have missed semicolons, so st may contain further statements
 		p.scan(st, true)
 		return
 	}
 	if st[0].self('(') && isQuery(st) {
-		p.covers = true
+		p.complete = true
 		p.query(st)
 		return
 	}
 	if st[0].kind != kindWord {
-		p.no("not a query")
+		p.markNotRead("not a query")
 		p.scan(st, true)
 		return
 	}
-	p.no(strings.ToUpper(st[0].text))
-	p.covers = covered[st[0].text]
-	if !p.covers && st.definesShared() {
+	p.markNotRead(strings.ToUpper(st[0].text))
+	p.complete = analyzedCommands[st[0].text]
+	if !p.complete && st.definesShared() {
 		p.facts |= factShared
 	}
 	switch st[0].text {
@@ -76,7 +76,7 @@ func (p *classification) statement(st statement) {
 		p.discard(st)
 	case "show":
 		p.quiet = true
-		if len(st) == 2 && st[1].kind == kindWord && shows[st[1].text] {
+		if len(st) == 2 && st[1].kind == kindWord && proxyShowNames[st[1].text] {
 			p.show = st[1].text
 		}
 	case "execute":
@@ -113,7 +113,7 @@ func (p *classification) statement(st statement) {
 		if st[0].is("drop") {
 			p.effects |= EffectUnpin
 		}
-		p.attached(st)
+		p.noteAttachedSettings(st)
 		if st.at(1).is("database") {
 			p.effects |= EffectDatabase
 		}
@@ -145,7 +145,7 @@ func (p *classification) copy(st statement) {
 		p.effects |= EffectCopyIn
 		p.scan(st, false)
 	case st.at(to).is("from"):
-		p.facts |= factEscapes
+		p.facts |= factEscapesReadOnly
 		p.scan(st, false)
 	case st.at(to).is("to") && client && query:
 		inner := st.part(source+1, to-1)
@@ -157,8 +157,8 @@ func (p *classification) copy(st statement) {
 	case st.at(to).is("to") && client:
 		p.table(st.part(source, to))
 	default:
-		p.no("COPY to a file or program")
-		p.facts |= factEscapes
+		p.markNotRead("COPY to a file or program")
+		p.facts |= factEscapesReadOnly
 		p.scan(st.part(source, min(to, len(st))), query)
 	}
 }
@@ -203,13 +203,13 @@ func (p *classification) prepare(st statement) {
 	if !st.at(i).is("as") || i+1 >= len(st) {
 		return
 	}
-	inner := classification{c: p.c, cat: p.cat, budget: p.budget, nested: true, vouched: p.vouched, parameters: types}
+	inner := classification{c: p.c, cat: p.cat, budget: p.budget, nested: true, standbyHint: p.standbyHint, parameters: types}
 	inner.statement(st.part(i+1, len(st)))
 	p.inner, p.unknown, p.evaluates = inner.read, inner.unknown, inner.evaluates
 	p.innerQuiet = inner.quiet
-	p.effects |= inner.effects & carried
+	p.effects |= inner.effects & nestedEffects
 	p.proof.add(&inner.proof)
-	p.covers = inner.covers
+	p.complete = inner.complete
 	p.custom = inner.custom
 }
 
@@ -219,9 +219,9 @@ func (p *classification) execute(st statement) {
 	p.name = st.at(1).name()
 	p.executes = []string{p.name}
 	p.facts |= factClock // the prepared statement may read the clock
-	if p.cat != nil && p.cat.closure.asking {
+	if p.cat != nil && p.cat.closure.anyAsks {
 		// the prepared statement may call any function that changes the session
-		p.facts |= factAsks | factBinds | factAsksAll
+		p.facts |= factAsks | factPins | factAsksAll
 		p.proof.settings = append(p.proof.settings, p.cat.closure.settings...)
 	}
 	if len(st) <= 2 {
@@ -229,7 +229,7 @@ func (p *classification) execute(st statement) {
 		p.innerQuiet = p.inner
 		return
 	}
-	inner := classification{c: p.c, cat: p.cat, budget: p.budget, vouched: p.vouched}
+	inner := classification{c: p.c, cat: p.cat, budget: p.budget, standbyHint: p.standbyHint}
 	inner.query(st.part(2, len(st)))
 	p.inner, p.unknown, p.evaluates = inner.read, inner.unknown, inner.evaluates
 	p.innerQuiet = inner.quiet
@@ -261,7 +261,7 @@ func (p *classification) declare(st statement) {
 }
 
 // nestedEffects are the effects that a statement passes on to an enclosing PREPARE, EXPLAIN or EXECUTE.
-const carried = EffectTemp | EffectDDL | EffectMayChangeState | EffectSurvivesReset | EffectSessionLock |
+const nestedEffects = EffectTemp | EffectDDL | EffectMayChangeState | EffectSurvivesReset | EffectSessionLock |
 	EffectCustom | EffectCall | EffectLastValue | EffectUnpin
 
 // explain adds the effects of the statement that EXPLAIN ANALYZE would run.
@@ -276,12 +276,12 @@ func (p *classification) explain(st statement) {
 	if i >= len(st) {
 		return
 	}
-	inner := classification{c: p.c, cat: p.cat, budget: p.budget, nested: true, vouched: p.vouched}
+	inner := classification{c: p.c, cat: p.cat, budget: p.budget, nested: true, standbyHint: p.standbyHint}
 	inner.statement(st.part(i, len(st)))
 	p.unknown, p.evaluates = inner.unknown, inner.evaluates
-	p.effects |= inner.effects & (carried | EffectExecute)
+	p.effects |= inner.effects & (nestedEffects | EffectExecute)
 	p.proof.add(&inner.proof)
-	p.covers = inner.covers
+	p.complete = inner.complete
 	p.custom, p.executes = inner.custom, inner.executes
 }
 
@@ -296,11 +296,11 @@ func (v *Verdict) Executing(inner *Verdict) *Verdict {
 		return v
 	}
 	w := *v
-	w.Effects |= inner.Effects & carried
+	w.Effects |= inner.Effects & nestedEffects
 	if len(inner.Custom) > 0 && len(v.Custom) <= MaxCustom {
 		w.Custom = slices.Concat(v.Custom, inner.Custom)
 	}
-	if inner.Effects&^carried != 0 { // A Parse message can prepare commands that PREPARE cannot, such as SET and BEGIN.
+	if inner.Effects&^nestedEffects != 0 { // A Parse message can prepare commands that PREPARE cannot, such as SET and BEGIN.
 		w.Effects |= EffectMayChangeState | EffectSurvivesReset | EffectUnknownInSession | EffectCall
 	}
 	w.OtherPath, w.MovesPath = v.OtherPath || inner.OtherPath, v.MovesPath || inner.MovesPath
@@ -309,7 +309,7 @@ func (v *Verdict) Executing(inner *Verdict) *Verdict {
 }
 
 // createdWithoutReload lists the object types for which CREATE does not trigger a reload of the catalog.
-var unrelated = set(`index unique role user group database tablespace publication subscription statistics`)
+var createdWithoutReload = set(`index unique role user group database tablespace publication subscription statistics`)
 
 // create classifies CREATE.
 func (p *classification) create(st statement) {
@@ -326,14 +326,14 @@ func (p *classification) create(st statement) {
 			temporary = true
 		}
 	}
-	p.attached(st)
+	p.noteAttachedSettings(st)
 	switch {
 	case temporary:
 		p.effects |= EffectTemp
 		if st.has("drop") { // outside a transaction block, ON COMMIT DROP removes the table immediately
 			p.effects |= EffectUnpin
 		}
-	case !unrelated[st.at(i).text] || st.words(i, "user", "mapping"):
+	case !createdWithoutReload[st.at(i).text] || st.words(i, "user", "mapping"):
 		p.effects |= EffectDDL
 	}
 	// CREATE TABLE AS and CREATE MATERIALIZED VIEW run their query.

@@ -21,7 +21,7 @@ type Step struct {
 // query string whose verdict has Steps set, because query strings that share a verdict can set different
 // values. Such a query string splits in the same way under all LexSettings.
 func Steps(sql []byte) (steps []Step) {
-	for st, text := range cut(sql) {
+	for st, text := range splitQuery(sql) {
 		if step, ok := stepOf(st); ok {
 			step.SQL = text
 			steps = append(steps, step)
@@ -31,9 +31,9 @@ func Steps(sql []byte) (steps []Step) {
 }
 
 // splitQuery yields the tokens and the source text of each statement in sql.
-func cut(sql []byte) iter.Seq2[statement, []byte] {
+func splitQuery(sql []byte) iter.Seq2[statement, []byte] {
 	return func(yield func(statement, []byte) bool) {
-		l := lexer{s: sql, scs: true, splits: true}
+		l := lexer{s: sql, scs: true, recordSemicolons: true}
 		l.run()
 		ts := tokens(string(l.out)+";", countTokens(l.out)+1)
 		from := 0 // offset of the current statement in sql
@@ -83,15 +83,15 @@ func channel(st statement) string {
 // effectsPreventingSteps are the effects that prevent Steps from describing a multi-statement query string.
 // Without them, the statements succeed or fail together, either in an implicit transaction or in the
 // client's.
-const apart = EffectBegin | EffectEnd | EffectSavepoint | // only some of the statements may be rolled back
+const effectsPreventingSteps = EffectBegin | EffectEnd | EffectSavepoint | // only some of the statements may be rolled back
 	EffectPrepare | EffectDeallocate | EffectExecute | // prepared statements are not affected by a rollback
 	EffectDiscardAll | EffectSetConfig | EffectUnknownInSession
 
 // hasSteps reports whether the query string has several statements and Steps can extract all their session
 // changes.
-func (v *Verdict) steps(statements []statement, flags byte) bool {
+func (v *Verdict) hasSteps(statements []statement, flags byte) bool {
 	const told = EffectSet | EffectResetAll | EffectListen | EffectUnpin
-	return len(statements) > 1 && flags&unsure == 0 && v.Effects&told != 0 && v.Effects&apart == 0 &&
+	return len(statements) > 1 && flags&unreliableTokenFlags == 0 && v.Effects&told != 0 && v.Effects&effectsPreventingSteps == 0 &&
 		// Steps would wrongly split a statement that contains a semicolon.
 		!slices.ContainsFunc(statements, func(st statement) bool {
 			return slices.ContainsFunc(st, func(t token) bool { return t.self(';') })

@@ -9,15 +9,15 @@ func (g *graph) traits(objects []*object, typed map[*object]bool) Traits {
 	for _, nodes := range g.types {
 		types = append(types, nodes...)
 	}
-	t.TypesEscape = g.follow(types, nobody).facts&factEscapes != 0
+	t.TypesEscape = g.follow(types, noOverrides).facts&factEscapesReadOnly != 0
 	for _, o := range objects {
 		if o.kind != objectFunction || o.builtin {
 			continue
 		}
 		t.TypesByPath = t.TypesByPath || typed[o]
-		if o.immutable && o.source && !t.FoldsSettings {
+		if o.immutable && o.analyzed && !t.FoldsSettings {
 			nodes, _ := g.functionsOf(o.name)
-			t.FoldsSettings = g.follow(nodes, nobody).facts&factSetting != 0
+			t.FoldsSettings = g.follow(nodes, noOverrides).facts&factSetting != 0
 		}
 	}
 	return t
@@ -25,7 +25,7 @@ func (g *graph) traits(objects []*object, typed map[*object]bool) Traits {
 
 // pathDependentFunctions returns the functions that declare a variable with an unqualified type name that
 // exists in several schemas.
-func findTypes(objects []*object) map[*object]bool {
+func pathDependentFunctions(objects []*object) map[*object]bool {
 	schemas := make(map[string]uint32) // last schema in which each relation or type name was seen
 	several := make(map[string]bool)
 	for _, o := range objects {
@@ -39,7 +39,7 @@ func findTypes(objects []*object) map[*object]bool {
 	}
 	typed := make(map[*object]bool)
 	for _, o := range objects {
-		if slices.ContainsFunc(o.declared, func(name string) bool { return several[name] }) {
+		if slices.ContainsFunc(o.declaredTypes, func(name string) bool { return several[name] }) {
 			typed[o] = true
 		}
 	}

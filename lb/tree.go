@@ -71,11 +71,11 @@ func (u *uses) field(name, value, text string, i int) {
 			return
 		}
 		list, _, _ := strings.Cut(text[i:], "]")
-		if _, list, _ = strings.Cut(list, "["); namesMoment(octets(list)) {
+		if _, list, _ = strings.Cut(list, "["); containsRelativeTime(octets(list)) {
 			u.facts |= factClock
 		}
 	case "seqid": // the sequence of an identity column
-		u.facts |= factDraws | factSideEffects | factPrimary
+		u.facts |= factNextval | factSideEffects | factPrimary
 		u.sequences = append(u.sequences, number(value))
 	case "commandType":
 		if c := number(value); c >= 2 {
@@ -116,7 +116,7 @@ func appendList(oids []uint32, text string) []uint32 {
 func (u *uses) function(oid uint32) {
 	// set_config is called indirectly, for example by an aggregate, so its arguments are unknown
 	if oid == oidSetConfig {
-		u.computes()
+		u.addUnknownSetting()
 	}
 	if oid != 0 {
 		u.functions = append(u.functions, oid)
@@ -128,28 +128,28 @@ func (u *uses) function(oid uint32) {
 func (u *uses) call(oid uint32, rest string) {
 	switch oid {
 	case oidNextval, oidSetval, oidSetvalTo:
-		u.facts |= factDraws | factSideEffects | factPrimary
+		u.facts |= factNextval | factSideEffects | factPrimary
 		args := arguments(rest)
 		if sequence, ok := constant(args, 0, oidRegclass); ok {
 			u.sequences = append(u.sequences, number(sequence))
 		} else {
-			u.facts |= factDrawsAny
+			u.facts |= factAnySequence
 		}
 	case oidSetConfig:
 		u.facts |= factSideEffects | factPrimary
 		args := arguments(rest)
 		name, ok := constant(args, 0, oidText)
-		name = foldSetting(decode(name))
+		name = foldSetting(decodeText(name))
 		if local, known := constant(args, 2, 0); known && strings.HasPrefix(local, "1") {
-			if u.moves(name); !ok {
-				u.facts |= factMovesPath | factMovesMeaning | factEscapes
+			if u.addLocalSettings(name); !ok {
+				u.facts |= factMovesPath | factMovesMeaning | factEscapesReadOnly
 			}
 			return
 		}
 		if ok && plainSetting(name) {
-			u.asks(name)
+			u.addSessionSettings(name)
 		} else {
-			u.computes()
+			u.addUnknownSetting()
 		}
 	default:
 		u.function(oid)
@@ -215,7 +215,7 @@ func constant(args []string, i int, typ uint32) (string, bool) {
 }
 
 // decodeText returns the string in a constant of type text, skipping the four-byte length header.
-func decode(value string) string {
+func decodeText(value string) string {
 	b := octets(value)
 	return string(b[min(4, len(b)):])
 }

@@ -28,15 +28,15 @@ type accountQueries struct {
 
 	mu struct {
 		sync.Mutex
-		waiting []*accountQuery
-		running bool
-		last    map[auth.AccountName]*auth.Access // latest results from the primary; also used while it is unreachable
-		silent  time.Time                         // when a query to the primary last timed out
-		changed time.Time                         // when a client last ran a command that may have changed a role or database
+		waiting         []*accountQuery
+		running         bool
+		last            map[auth.AccountName]*auth.Access // latest results from the primary; also used while it is unreachable
+		primaryTimedOut time.Time                         // when a query to the primary last timed out
+		changed         time.Time                         // when a client last ran a command that may have changed a role or database
 	}
 	// The following fields belong to the goroutine that executes run.
-	conn       *monitorSession // nil if no connection is open
-	unanswered struct {        // the rules with which the auth query last failed, and when
+	conn             *monitorSession // nil if no connection is open
+	authQueryFailure struct {        // the rules with which the auth query last failed, and when
 		rules *Rules
 		at    time.Time
 	}
@@ -77,7 +77,7 @@ func newAccountQueries(m *monitor) *accountQueries {
 // wait: they queue a new query and use the cached result.
 func (a *accountQueries) get(ctx context.Context, name auth.AccountName) *auth.Access {
 	a.mu.Lock()
-	known, silent := a.mu.last[name], time.Since(a.mu.silent) < a.monitor.to.Patience
+	known, silent := a.mu.last[name], time.Since(a.mu.primaryTimedOut) < a.monitor.connector.Patience
 	q, i := a.enqueue(name)
 	if !a.mu.running {
 		a.mu.running = true
@@ -116,7 +116,7 @@ func (a *accountQueries) noteChange() {
 }
 
 // cached returns the latest result from the primary for name, or nil.
-func (a *accountQueries) known(name auth.AccountName) *auth.Access {
+func (a *accountQueries) cached(name auth.AccountName) *auth.Access {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.mu.last[name]
@@ -158,7 +158,7 @@ func (a *accountQueries) run() {
 		q := a.mu.waiting[0]
 		a.mu.waiting = a.mu.waiting[1:]
 		a.mu.Unlock()
-		a.answer(q)
+		a.resolve(q)
 		close(q.done)
 	}
 }
@@ -166,27 +166,27 @@ func (a *accountQueries) run() {
 // resolve fills in q.found from the primary. If there is no primary or the query fails, it uses cached
 // results, and queries a standby for the rest. A standby may lag, so its results are used only if they permit
 // the login.
-func (a *accountQueries) answer(q *accountQuery) {
+func (a *accountQueries) resolve(q *accountQuery) {
 	q.found = make([]*auth.Access, len(q.names))
-	state := a.monitor.to.deps.State()
+	state := a.monitor.connector.deps.State()
 	for _, b := range usable(state) {
 		primary, asked := b.Name == state.Primary, time.Now()
-		if !primary && a.recall(q) {
+		if !primary && a.fillFromCache(q) {
 			return
 		}
-		found, err := a.ask(b, q.names)
+		found, err := a.queryServer(b, q.names)
 		if err == nil {
 			a.deliver(q, found, primary, asked)
 			return
 		}
-		a.monitor.to.deps.Log.Debug("roles not looked up", "backend", b.Name, "error", err)
-		if primary && time.Since(asked) >= a.monitor.to.Patience {
+		a.monitor.connector.deps.Log.Debug("roles not looked up", "backend", b.Name, "error", err)
+		if primary && time.Since(asked) >= a.monitor.connector.Patience {
 			a.mu.Lock()
-			a.mu.silent = time.Now()
+			a.mu.primaryTimedOut = time.Now()
 			a.mu.Unlock()
 		}
 	}
-	a.recall(q)
+	a.fillFromCache(q)
 }
 
 // deliver stores a server's results in q. Results from the primary are also cached. Results from a standby
@@ -210,7 +210,7 @@ func (a *accountQueries) deliver(q *accountQuery, found []*auth.Access, primary 
 }
 
 // fillFromCache sets q.found to the cached results and reports whether every name had one.
-func (a *accountQueries) recall(q *accountQuery) (all bool) {
+func (a *accountQueries) fillFromCache(q *accountQuery) (all bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	all = true
@@ -223,20 +223,20 @@ func (a *accountQueries) recall(q *accountQuery) (all bool) {
 
 // queryServer looks up names on b, waiting at most Connector.Patience. It uses the persistent connection, and
 // reconnects if that is broken or its role or database has been renamed.
-func (a *accountQueries) ask(b cluster.Backend, names []auth.AccountName) ([]*auth.Access, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), a.monitor.to.Patience)
+func (a *accountQueries) queryServer(b cluster.Backend, names []auth.AccountName) ([]*auth.Access, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), a.monitor.connector.Patience)
 	defer cancel()
-	t, err := a.monitor.to.deps.Term(b)
+	t, err := a.monitor.connector.deps.Term(b)
 	if err != nil {
 		return nil, err
 	}
-	rules := a.monitor.to.rules.Load()
+	rules := a.monitor.connector.rules.Load()
 	if a.conn != nil && (a.conn.address != b.Address || a.conn.term != t || a.conn.rules != rules) {
 		a.closeConn()
 	}
 	for again := 2; ; again-- {
 		if a.conn == nil {
-			conn, err := a.monitor.connect(ctx, b, t, rules.monitor.Database, a.monitor.to.Patience)
+			conn, err := a.monitor.connect(ctx, b, t, rules.monitor.Database, a.monitor.connector.Patience)
 			if err != nil {
 				return nil, err
 			}
@@ -269,7 +269,7 @@ var errRenamed = errors.New("the monitor's role or database is another one now")
 // sends the auth query in the same batch, unless that failed recently, so that a password change takes effect
 // immediately.
 func (a *accountQueries) query(ctx context.Context, names []auth.AccountName) ([]*auth.Access, error) {
-	if a.conn.rules == a.unanswered.rules && time.Since(a.unanswered.at) < authQueryRetry {
+	if a.conn.rules == a.authQueryFailure.rules && time.Since(a.authQueryFailure.at) < authQueryRetry {
 		return a.queryWith(ctx, names, nil)
 	}
 	var users []string
@@ -279,13 +279,13 @@ func (a *accountQueries) query(ctx context.Context, names []auth.AccountName) ([
 		}
 	}
 	rules := a.conn.rules
-	short, cancel := context.WithTimeout(ctx, a.monitor.to.Patience/4)
+	short, cancel := context.WithTimeout(ctx, a.monitor.connector.Patience/4)
 	found, err := a.queryWith(short, names, users)
 	cancel()
 	if err == nil || errors.Is(err, errRenamed) {
 		return found, err
 	}
-	a.unanswered.rules, a.unanswered.at = rules, time.Now() // a custom auth.query may be too slow for this batch
+	a.authQueryFailure.rules, a.authQueryFailure.at = rules, time.Now() // a custom auth.query may be too slow for this batch
 	if a.conn == nil || ctx.Err() != nil {
 		return nil, err
 	}
@@ -324,9 +324,9 @@ func (a *accountQueries) queryWith(ctx context.Context, names []auth.AccountName
 	switch {
 	case errors.Is(err, errRenamed):
 		a.closeConn()
-		a.monitor.closeKept()
+		a.monitor.closeIdle()
 	case err != nil:
-		return nil, a.failed(err)
+		return nil, a.handleError(err)
 	}
 	return found, err
 }
@@ -357,11 +357,11 @@ func (a *accountQueries) read(rows pgx.Rows, names []auth.AccountName) ([]*auth.
 			return nil, err
 		}
 		f := &auth.Access{
-			CanLogin: is(canLogin), Entry: entryOf(database != nil, is(invalid), is(allows), is(connect)),
-			Replicates: is(replicates), ReadsVerifiers: is(readsVerifiers),
+			CanLogin: isTrue(canLogin), Entry: entryOf(database != nil, isTrue(invalid), isTrue(allows), isTrue(connect)),
+			Replicates: isTrue(replicates), ReadsVerifiers: isTrue(readsVerifiers),
 		}
 		if role != nil {
-			f.Role, f.Super = *role, is(super)
+			f.Role, f.Super = *role, isTrue(super)
 		}
 		if database != nil {
 			f.Database = *database
@@ -386,7 +386,7 @@ func (a *accountQueries) read(rows pgx.Rows, names []auth.AccountName) ([]*auth.
 	return found, nil
 }
 
-func is(b *bool) bool { return b != nil && *b }
+func isTrue(b *bool) bool { return b != nil && *b }
 
 // entryOf returns the first reason that PostgreSQL would give for rejecting a connection to a database, or
 // auth.EntryAllowed.
@@ -405,7 +405,7 @@ func entryOf(exists, invalid, allowsConnections, mayConnect bool) auth.Entry {
 }
 
 // handleError drops the persistent connection if it is broken, and returns err with context.
-func (a *accountQueries) failed(err error) error {
+func (a *accountQueries) handleError(err error) error {
 	if a.conn.IsClosed() {
 		a.conn = nil
 	}

@@ -37,7 +37,7 @@ func TestStandbyFillsGaps(t *testing.T) {
 	a := newAccountQueries(nil)
 	a.mu.last[shut] = &auth.Access{Account: auth.Account{Role: 7, Database: 8}}
 	q := &accountQuery{names: []auth.AccountName{shut, young}, found: make([]*auth.Access, 2)}
-	if a.recall(q) {
+	if a.fillFromCache(q) {
 		t.Error("nobody has asked for one of them yet")
 	}
 	a.deliver(q, []*auth.Access{
@@ -62,11 +62,11 @@ func TestSilentPrimaryKeepsOneLoginWaiting(t *testing.T) {
 			defer cancel()
 			return a.get(ctx, name)
 		}
-		a.mu.silent = time.Now()
-		if got := get(); got != known || !time.Now().Equal(a.mu.silent) {
-			t.Errorf("got %+v after %v", got, time.Since(a.mu.silent))
+		a.mu.primaryTimedOut = time.Now()
+		if got := get(); got != known || !time.Now().Equal(a.mu.primaryTimedOut) {
+			t.Errorf("got %+v after %v", got, time.Since(a.mu.primaryTimedOut))
 		}
-		a.mu.silent = a.mu.silent.Add(-time.Minute) // move the timeout far enough into the past that get waits again
+		a.mu.primaryTimedOut = a.mu.primaryTimedOut.Add(-time.Minute) // move the timeout far enough into the past that get waits again
 		if got := get(); got != nil {
 			t.Error("nobody waits for the primary any more")
 		}

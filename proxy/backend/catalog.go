@@ -16,26 +16,26 @@ import (
 const CatalogTimeout = 30 * time.Second
 
 // catalogCache keeps the last catalog snapshot of each database, so that a reload is cheap for the server.
-type keptCatalogs struct {
-	builtins lb.Builtins
-	kept     sync.Map // maps a database name to its *cachedCatalog
+type catalogCache struct {
+	builtins   lb.Builtins
+	byDatabase sync.Map // maps a database name to its *cachedCatalog
 }
 
 // cachedCatalog is the last catalog snapshot of one database. Only one goroutine may use it at a time.
-type keptCatalog struct {
+type cachedCatalog struct {
 	server   string // result of lb.ServerQuery; the snapshot is discarded when it changes
 	snapshot lb.Snapshot
 }
 
 // ForgetCatalog drops the cached catalog snapshot of a database.
-func (c *Connector) ForgetCatalog(database string) { c.catalogs.kept.Delete(database) }
+func (c *Connector) ForgetCatalog(database string) { c.catalogs.byDatabase.Delete(database) }
 
 // Catalog loads the catalog of a database from the primary or, if that fails, from a standby. behind is true
 // if it came from a standby. If nothing has changed, Catalog returns the same pointer as before. It must not
 // be called concurrently for the same database.
 func (c *Connector) Catalog(ctx context.Context, database string) (cat *lb.Catalog, behind bool, err error) {
-	found, _ := c.catalogs.kept.LoadOrStore(database, new(keptCatalog))
-	k, _ := found.(*keptCatalog)
+	found, _ := c.catalogs.byDatabase.LoadOrStore(database, new(cachedCatalog))
+	k, _ := found.(*cachedCatalog)
 	state := c.deps.State()
 	err = noServer(state)
 	for _, b := range usable(state) {
@@ -46,7 +46,7 @@ func (c *Connector) Catalog(ctx context.Context, database string) (cat *lb.Catal
 	return nil, false, fmt.Errorf("read catalog: %w", err)
 }
 
-func (c *Connector) catalogOn(ctx context.Context, b cluster.Backend, database string, k *keptCatalog) (*lb.Catalog, error) {
+func (c *Connector) catalogOn(ctx context.Context, b cluster.Backend, database string, k *cachedCatalog) (*lb.Catalog, error) {
 	t, err := c.deps.Term(b)
 	if err != nil {
 		return nil, err
@@ -56,11 +56,11 @@ func (c *Connector) catalogOn(ctx context.Context, b cluster.Backend, database s
 		return nil, err
 	}
 	defer conn.Close()
-	cat, err := c.catalogs.readBy(ctx, conn.Conn, k)
+	cat, err := c.catalogs.reload(ctx, conn.Conn, k)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := conn.Exec(ctx, sendSoon); err != nil {
+	if _, err := conn.Exec(ctx, flushWALSQL); err != nil {
 		return nil, fmt.Errorf("have the primary send its WAL: %w", err)
 	}
 	return cat, nil
@@ -69,7 +69,7 @@ func (c *Connector) catalogOn(ctx context.Context, b cluster.Backend, database s
 // flushWALSQL forces a commit if the primary has unflushed WAL. Reading the catalog may prune pages, which
 // writes WAL that no commit flushes. The primary would send that WAL up to 15 seconds later, and all standbys
 // would appear to lag until then.
-const sendSoon = `SELECT CASE WHEN pg_is_in_recovery() THEN NULL WHEN pg_current_wal_insert_lsn() > pg_current_wal_flush_lsn() THEN txid_current() END`
+const flushWALSQL = `SELECT CASE WHEN pg_is_in_recovery() THEN NULL WHEN pg_current_wal_insert_lsn() > pg_current_wal_flush_lsn() THEN txid_current() END`
 
 // serverQuery returns the result of lb.ServerQuery, and the server's start time, which is the same in all its
 // databases.
@@ -78,7 +78,7 @@ const serverQuery = "SELECT (" + lb.ServerQuery + "), extract(epoch FROM pg_post
 // reload updates k.snapshot from the server and returns its catalog. An open transaction prevents VACUUM from
 // marking newer rows all-visible. The transaction therefore only transfers rows, and the catalog is built
 // after it has ended.
-func (r *keptCatalogs) readBy(ctx context.Context, conn *pgx.Conn, k *keptCatalog) (*lb.Catalog, error) {
+func (r *catalogCache) reload(ctx context.Context, conn *pgx.Conn, k *cachedCatalog) (*lb.Catalog, error) {
 	var server, run string
 	if err := conn.QueryRow(ctx, serverQuery).Scan(&server, &run); err != nil {
 		return nil, fmt.Errorf("identify server: %w", err)
@@ -106,7 +106,7 @@ func (r *keptCatalogs) readBy(ctx context.Context, conn *pgx.Conn, k *keptCatalo
 
 // transfer fetches the rows that are missing from the snapshot and returns them by kind. It uses one
 // transaction, so that the rows are consistent.
-func (k *keptCatalog) transfer(ctx context.Context, conn *pgx.Conn) (map[byte][]lb.Row, error) {
+func (k *cachedCatalog) transfer(ctx context.Context, conn *pgx.Conn) (map[byte][]lb.Row, error) {
 	tx, err := conn.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly})
 	if err != nil {
 		return nil, fmt.Errorf("begin: %w", err)

@@ -109,6 +109,6 @@ func (r *Rules) monitorLogin(d *dialed) *auth.Login {
 
 // sameAuthQuery reports whether r and o run the same auth query with the same monitor settings, so that its
 // results are the same.
-func (r *Rules) sameAnswers(o *Rules) bool {
+func (r *Rules) sameAuthQuery(o *Rules) bool {
 	return r.monitor == o.monitor && r.authQuery == o.authQuery && r.credential.Equal(o.credential)
 }

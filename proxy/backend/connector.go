@@ -54,7 +54,7 @@ type Connector struct {
 	monitor  *monitor
 	accounts *accountQueries
 	defaults *defaultsQueries
-	catalogs keptCatalogs
+	catalogs catalogCache
 	groups   groupQueries
 }
 
@@ -72,8 +72,8 @@ func New(r *Rules, deps Deps) *Connector {
 // the monitor settings are unchanged, so that earlier results remain valid.
 func (c *Connector) Use(r *Rules) (sameAnswers bool) {
 	before := c.rules.Swap(r)
-	c.monitor.closeKept()
-	return before.sameAnswers(r)
+	c.monitor.closeIdle()
+	return before.sameAuthQuery(r)
 }
 
 // Access returns the current state of a role and database. If the primary is unreachable, it returns the last

@@ -55,7 +55,7 @@ func (d *defaultsQueries) of(ctx context.Context, a *auth.Account) auth.SettingD
 	}
 	read, err := d.monitor.settingDefaults(ctx, names)
 	if err != nil {
-		d.monitor.to.deps.Log.Debug("defaults of settings not read", "error", err)
+		d.monitor.connector.deps.Log.Debug("defaults of settings not read", "error", err)
 		return known
 	}
 	d.mu.Lock()
@@ -73,7 +73,7 @@ const defaultsSQL = `SELECT n, CASE WHEN s.source OPERATOR(pg_catalog.~) 'global
 // settingDefaults reads the defaults from the primary or, if that fails, from a standby. It opens a separate
 // connection.
 func (m *monitor) settingDefaults(ctx context.Context, names []string) (auth.SettingDefaults, error) {
-	state := m.to.deps.State()
+	state := m.connector.deps.State()
 	err := noServer(state)
 	for _, b := range usable(state) {
 		var d auth.SettingDefaults
@@ -85,13 +85,13 @@ func (m *monitor) settingDefaults(ctx context.Context, names []string) (auth.Set
 }
 
 func (m *monitor) settingDefaultsOf(ctx context.Context, b cluster.Backend, names []string) (auth.SettingDefaults, error) {
-	t, err := m.to.deps.Term(b)
+	t, err := m.connector.deps.Term(b)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, m.to.Patience)
+	ctx, cancel := context.WithTimeout(ctx, m.connector.Patience)
 	defer cancel()
-	config, err := m.config(b.Address, m.to.rules.Load().monitor.Database, t)
+	config, err := m.config(b.Address, m.connector.rules.Load().monitor.Database, t)
 	if err != nil {
 		return nil, err
 	}

@@ -19,14 +19,14 @@ type dialed struct {
 	net.Conn
 	raw       net.Conn
 	binding   auth.ChannelBinding // channel binding of the server's certificate; nil without TLS
-	proven    bool                // true if the server's identity is trusted, because of a Unix socket or a verified certificate
+	verified  bool                // true if the server's identity is trusted, because of a Unix socket or a verified certificate
 	encrypted bool
 }
 
 // login starts the authentication of user on d. If the server is not verified, unproven restricts the
 // authentication methods that it may request.
 func (d *dialed) login(c *auth.Credential, user string, unproven auth.Trust) *auth.Login {
-	if d.proven {
+	if d.verified {
 		unproven = auth.TrustAll
 	}
 	return c.Login(user, d.binding, unproven)
@@ -76,7 +76,7 @@ func (s *serverTLS) secure(ctx context.Context, raw net.Conn, below func(net.Con
 	if err != nil {
 		return nil, err
 	}
-	release := bound(ctx, raw)
+	release := interruptOnDone(ctx, raw)
 	// The response is a single byte. Any further byte was sent before the handshake, possibly by a man in the
 	// middle who wants it to pass for encrypted data (CVE-2021-23222). Read two bytes to detect this, so that
 	// nothing is left for the handshake to read.
@@ -114,12 +114,12 @@ func (s *serverTLS) secure(ctx context.Context, raw net.Conn, below func(net.Con
 		return nil, fmt.Errorf("%w: %w", errHandshake, err)
 	}
 	leaf := conn.ConnectionState().PeerCertificates[0]
-	return &dialed{Conn: conn, raw: raw, binding: auth.EndpointBinding(leaf), proven: config.RootCAs != nil, encrypted: true}, nil
+	return &dialed{Conn: conn, raw: raw, binding: auth.EndpointBinding(leaf), verified: config.RootCAs != nil, encrypted: true}, nil
 }
 
 // interruptOnDone makes reads and writes on conn fail when ctx is done. The function release stops watching
 // ctx. If ctx was already done, release returns its cause, and the connection is no longer usable.
-func bound(ctx context.Context, conn net.Conn) (release func() error) {
+func interruptOnDone(ctx context.Context, conn net.Conn) (release func() error) {
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	return func() error {
 		if !stop() {
@@ -137,7 +137,7 @@ func (c *Connector) Cancel(ctx context.Context, address string, pid uint32, secr
 		return false, fmt.Errorf("cancel: %w", err)
 	}
 	defer conn.Close()
-	release := bound(ctx, conn.raw)
+	release := interruptOnDone(ctx, conn.raw)
 	_, err = conn.Write(pgwire.AppendCancelRequest(nil, pid, secret))
 	if err == nil {
 		_, _ = io.Copy(io.Discard, conn)

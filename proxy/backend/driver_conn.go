@@ -38,7 +38,7 @@ func (c *driverConn) Write(b []byte) (int, error) {
 }
 
 // configureDriver makes pgconn connect through r, also for cancel requests, and authenticate using login.
-func (r *route) drive(config *pgconn.Config, login func(*dialed) *auth.Login) {
+func (r *route) configureDriver(config *pgconn.Config, login func(*dialed) *auth.Login) {
 	config.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		d, err := r.dial(ctx)
 		if err != nil {

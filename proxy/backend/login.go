@@ -64,15 +64,15 @@ func (c *Connector) logInOnce(ctx context.Context, b cluster.Backend, t Term, wh
 	defer cancel()
 	var before *auth.Access
 	if t != nil { // the cache comes from the primary, and a standby may lag behind it
-		before = c.accounts.known(as)
+		before = c.accounts.cached(as)
 	}
-	way := c.route(b.Address, t)
-	d, err := way.dial(ctx)
+	route := c.route(b.Address, t)
+	d, err := route.dial(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("connect to backend %q: %w", b.Name, err)
 	}
 	var conn *Conn
-	_, err = way.logIn(ctx, d, func(d *dialed) error {
+	_, err = route.logIn(ctx, d, func(d *dialed) error {
 		conn = &Conn{Conn: d.Conn, Raw: d.raw, Protocol: pgwire.VersionLatest}
 		err := conn.startup(startupParams(who, as), d.login(c.credential(b.Address, who, cred), as.User, auth.TrustMD5))
 		if err == nil && who.Replication == pgwire.ReplicationNone {
@@ -171,7 +171,7 @@ func refusal(body []byte) *pgwire.ServerError {
 func (c *Connector) identify(ctx context.Context, conn *Conn, as auth.AccountName, before *auth.Access) error {
 	if before != nil {
 		began := time.Now()
-		if _, err := conn.ask(whoSQL); err != nil {
+		if _, err := conn.queryIdentity(identitySQL); err != nil {
 			return err
 		}
 		now := c.accounts.get(ctx, as)
@@ -180,16 +180,16 @@ func (c *Connector) identify(ctx context.Context, conn *Conn, as auth.AccountNam
 			return nil
 		}
 	}
-	failed, err := conn.ask(loginSQL)
+	failed, err := conn.queryIdentity(loginSQL)
 	if err == nil && failed == pgerrcode.QueryCanceled { // the role's statement_timeout was too short for the query
-		_, err = conn.ask("SET LOCAL statement_timeout = 0; " + loginSQL)
+		_, err = conn.queryIdentity("SET LOCAL statement_timeout = 0; " + loginSQL)
 	}
 	return err
 }
 
 // queryIdentity runs sql and passes its result row to noteLogin. If the server reports an error, failed is
 // its SQLSTATE.
-func (c *Conn) ask(sql string) (failed string, err error) {
+func (c *Conn) queryIdentity(sql string) (failed string, err error) {
 	if _, err := c.Write(pgwire.AppendQuery(nil, sql)); err != nil {
 		return "", fmt.Errorf("ask what the login has found: %w", err)
 	}

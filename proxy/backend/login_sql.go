@@ -29,7 +29,7 @@ const startedSQL = "SELECT (extract(epoch FROM pg_catalog.pg_postmaster_start_ti
 // identitySQL selects the server's start time and the OIDs of the session's role and database. It runs on a
 // client's connection right after the login. It reads no table, because a new server process has empty
 // catalog caches.
-const whoSQL = startedSQL + ", a.usesysid, a.datid, NULL, NULL FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid()) AS a"
+const identitySQL = startedSQL + ", a.usesysid, a.datid, NULL, NULL FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid()) AS a"
 
 // loginSQL is like identitySQL, but also selects the superuser flag and the settings of the role and
 // database. Right after a login it takes three times as long.

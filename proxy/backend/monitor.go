@@ -27,7 +27,7 @@ const (
 	// they use.
 	MaxAuthQueries = 4
 	// maxIdleTime is how long an idle monitor connection is kept while queries go to other servers.
-	maxKept = time.Minute
+	maxIdleTime = time.Minute
 	// authQueryTimeout is the statement_timeout of an auth query.
 	authQueryTimeout = 5 * time.Second
 )
@@ -35,12 +35,12 @@ const (
 // monitor runs queries on the servers as the monitor role and keeps its connections for reuse. It is safe for
 // concurrent use.
 type monitor struct {
-	to       *Connector
-	slots    chan struct{}
-	defaults func() (*pgx.ConnConfig, error) // computed once, because pgx.ParseConfig searches for libpq's files
-	guests   sync.Map                        // maps a database name to its *fallbackLogin
-	refusal  atomic.Pointer[string]          // server's message if the last monitor login was refused, or nil
-	major    atomic.Int64                    // major version of the server at the last login
+	connector      *Connector
+	slots          chan struct{}
+	defaults       func() (*pgx.ConnConfig, error) // computed once, because pgx.ParseConfig searches for libpq's files
+	fallbackLogins sync.Map                        // maps a database name to its *fallbackLogin
+	refusal        atomic.Pointer[string]          // server's message if the last monitor login was refused, or nil
+	major          atomic.Int64                    // major version of the server at the last login
 
 	mu struct {
 		sync.Mutex
@@ -52,16 +52,16 @@ type monitor struct {
 // fallback, as a client.
 type MonitorConn struct {
 	*pgx.Conn
-	to      *Connector
-	address string
-	term    Term // term of the primary; nil for a connection to a standby
-	rules   *Rules
-	used    time.Time // when the connection last became idle
+	connector *Connector
+	address   string
+	term      Term // term of the primary; nil for a connection to a standby
+	rules     *Rules
+	used      time.Time // when the connection last became idle
 }
 
 // Current reports whether the connection is open, belongs to term t, and was opened with the current rules.
 func (conn *MonitorConn) Current(t Term) bool {
-	return !conn.IsClosed() && conn.term == t && conn.rules == conn.to.rules.Load()
+	return !conn.IsClosed() && conn.term == t && conn.rules == conn.connector.rules.Load()
 }
 
 // Close closes the connection, waiting at most one second.
@@ -69,7 +69,7 @@ func (conn *MonitorConn) Close() { closeAll(conn) }
 
 func newMonitor(to *Connector) *monitor {
 	return &monitor{
-		to: to, slots: make(chan struct{}, MaxAuthQueries),
+		connector: to, slots: make(chan struct{}, MaxAuthQueries),
 		defaults: sync.OnceValues(func() (*pgx.ConnConfig, error) { return pgx.ParseConfig("sslmode=disable") }),
 	}
 }
@@ -83,10 +83,10 @@ func (m *monitor) onAny(ctx context.Context, query func(context.Context, *Monito
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	state := m.to.deps.State()
+	state := m.connector.deps.State()
 	servers, err := usable(state), noServer(state)
 	for i, b := range servers {
-		if err = m.askWithin(ctx, b, query, i < len(servers)-1); err == nil || ctx.Err() != nil {
+		if err = m.runOnWithTimeout(ctx, b, query, i < len(servers)-1); err == nil || ctx.Err() != nil {
 			break
 		}
 	}
@@ -120,29 +120,29 @@ func usable(s *cluster.State) []cluster.Backend {
 
 // runOnWithTimeout is like runOn. If another server remains to be tried, it gives this one only
 // Connector.Patience.
-func (m *monitor) askWithin(ctx context.Context, b cluster.Backend, query func(context.Context, *MonitorConn) error, another bool) error {
+func (m *monitor) runOnWithTimeout(ctx context.Context, b cluster.Backend, query func(context.Context, *MonitorConn) error, another bool) error {
 	if another {
-		within, cancel := context.WithTimeout(ctx, m.to.Patience)
+		within, cancel := context.WithTimeout(ctx, m.connector.Patience)
 		defer cancel()
 		ctx = within
 	}
-	return m.ask(ctx, b, query)
+	return m.runOn(ctx, b, query)
 }
 
 // runOn runs query on b. It uses an idle connection if there is one, and retries on a new connection if that
 // one is broken.
-func (m *monitor) ask(ctx context.Context, b cluster.Backend, query func(context.Context, *MonitorConn) error) error {
-	t, err := m.to.deps.Term(b)
+func (m *monitor) runOn(ctx context.Context, b cluster.Backend, query func(context.Context, *MonitorConn) error) error {
+	t, err := m.connector.deps.Term(b)
 	if err != nil {
 		return err
 	}
-	if conn := m.takeKept(b.Address, t); conn != nil {
+	if conn := m.takeIdle(b.Address, t); conn != nil {
 		err := m.run(ctx, conn, query)
 		if err == nil || !conn.IsClosed() || ctx.Err() != nil {
 			return err
 		}
 	}
-	conn, err := m.connect(ctx, b, t, m.to.rules.Load().monitor.Database, authQueryTimeout)
+	conn, err := m.connect(ctx, b, t, m.connector.rules.Load().monitor.Database, authQueryTimeout)
 	if err != nil {
 		return err
 	}
@@ -166,11 +166,11 @@ func (m *monitor) run(ctx context.Context, conn *MonitorConn, query func(context
 // rules, or nil. It closes connections that have become stale, for example because the primary has changed
 // (rule S1 in docs/failover.md). Recently used connections to other servers are kept, since queries alternate
 // between standbys.
-func (m *monitor) takeKept(address string, t Term) *MonitorConn {
+func (m *monitor) takeIdle(address string, t Term) *MonitorConn {
 	m.mu.Lock()
 	var found *MonitorConn
 	var old []*MonitorConn
-	rules := m.to.rules.Load()
+	rules := m.connector.rules.Load()
 	for i := len(m.mu.kept) - 1; i >= 0; i-- {
 		conn := m.mu.kept[i]
 		switch {
@@ -179,7 +179,7 @@ func (m *monitor) takeKept(address string, t Term) *MonitorConn {
 				continue
 			}
 			found = conn
-		case conn.rules == rules && conn.address != address && (conn.term == nil || t == nil) && time.Since(conn.used) < maxKept:
+		case conn.rules == rules && conn.address != address && (conn.term == nil || t == nil) && time.Since(conn.used) < maxIdleTime:
 			continue
 		default:
 			old = append(old, conn)
@@ -194,7 +194,7 @@ func (m *monitor) takeKept(address string, t Term) *MonitorConn {
 // Ask runs sql on b as the monitor role and returns the first column of each row. The caller must limit the
 // duration and the number of concurrent calls.
 func (c *Connector) Ask(ctx context.Context, b cluster.Backend, sql string) (rows []string, err error) {
-	err = c.monitor.ask(ctx, b, func(ctx context.Context, conn *MonitorConn) error {
+	err = c.monitor.runOn(ctx, b, func(ctx context.Context, conn *MonitorConn) error {
 		results, err := conn.PgConn().Exec(ctx, sql).ReadAll()
 		if err != nil {
 			return err
@@ -229,15 +229,15 @@ func (m *monitor) connect(ctx context.Context, b cluster.Backend, t Term, databa
 
 // connectAs is like connect, but uses the role and credential of the client who, unless who is nil.
 func (m *monitor) connectAs(ctx context.Context, who *Identity, b cluster.Backend, t Term, database string, timeout time.Duration) (*MonitorConn, error) {
-	rules := m.to.rules.Load()
+	rules := m.connector.rules.Load()
 	config, err := m.config(b.Address, database, t)
 	if err != nil {
 		return nil, err
 	}
 	if who != nil {
 		config.User = who.User
-		m.to.route(b.Address, t).drive(&config.Config, func(d *dialed) *auth.Login {
-			return d.login(m.to.credential(b.Address, who, who.Credential), who.User, auth.TrustMD5)
+		m.connector.route(b.Address, t).configureDriver(&config.Config, func(d *dialed) *auth.Login {
+			return d.login(m.connector.credential(b.Address, who, who.Credential), who.User, auth.TrustMD5)
 		})
 	}
 	config.ConnectTimeout = authQueryTimeout
@@ -256,7 +256,7 @@ func (m *monitor) connectAs(ctx context.Context, who *Identity, b cluster.Backen
 		return nil, err
 	}
 	m.noteVersion(conn.PgConn().ParameterStatus("server_version"))
-	return &MonitorConn{Conn: conn, to: m.to, address: b.Address, term: t, rules: rules}, nil
+	return &MonitorConn{Conn: conn, connector: m.connector, address: b.Address, term: t, rules: rules}, nil
 }
 
 // noteRefusal records the result of a login of the monitor role.
@@ -290,16 +290,16 @@ func (c *Connector) ServerMajor() int { return int(c.monitor.major.Load()) }
 
 // maxEvictions limits how many idle client connections are closed for one monitor login. More than one may be
 // needed, because another login can take the freed slot first.
-const maxRooms = 3
+const maxEvictions = 3
 
 // logIn connects to a server. If the server has no free connection slot, logIn has an idle client connection
 // closed and tries again.
 func (m *monitor) logIn(ctx context.Context, backend string, config *pgx.ConnConfig) (*pgx.Conn, error) {
-	for rooms := 0; ; rooms++ {
+	for evictions := 0; ; evictions++ {
 		conn, err := pgx.ConnectConfig(ctx, config)
 		refused, ok := errors.AsType[*pgconn.PgError](err)
 		as := auth.AccountName{User: config.User, Database: config.Database}
-		if !ok || rooms == maxRooms || !m.to.deps.MakeRoom(backend, as, refused.Code, refused.Routine) {
+		if !ok || evictions == maxEvictions || !m.connector.deps.MakeRoom(backend, as, refused.Code, refused.Routine) {
 			return conn, err
 		}
 	}
@@ -322,7 +322,7 @@ func (m *monitor) config(address, database string, t Term) (*pgx.ConnConfig, err
 		return nil, fmt.Errorf("address %q: %w", address, err)
 	}
 	config.Host, config.Port = to.Host, uint16(n)
-	r := m.to.rules.Load()
+	r := m.connector.rules.Load()
 	config.User, config.Database = r.monitor.User, database
 	// pgconn does not authenticate; see driverConn
 	config.Password, config.RequireAuth, config.ChannelBinding = "", "", "disable"
@@ -336,7 +336,7 @@ func (m *monitor) config(address, database string, t Term) (*pgx.ConnConfig, err
 	// logInDriver sends a version 3.0 startup message
 	config.MinProtocolVersion, config.MaxProtocolVersion = "3.0", "3.0"
 	pgprobe.CleanFatalErrors(&config.Config)
-	m.to.route(address, t).drive(&config.Config, r.monitorLogin)
+	m.connector.route(address, t).configureDriver(&config.Config, r.monitorLogin)
 	return config, nil
 }
 
@@ -353,20 +353,20 @@ func (c *Connector) ProbeConfig(address string) (*pgconn.Config, error) {
 		return c.open(ctx, address, nil)
 	}
 	config.AfterNetConnect = func(ctx context.Context, config *pgconn.Config, raw net.Conn) (net.Conn, error) {
-		way := c.route(address, nil)
+		route := c.route(address, nil)
 		// the caller may have wrapped DialFunc
-		way.open = func(ctx context.Context) (net.Conn, error) { return config.DialFunc(ctx, "", "") }
-		d, err := way.secure(ctx, raw)
+		route.open = func(ctx context.Context) (net.Conn, error) { return config.DialFunc(ctx, "", "") }
+		d, err := route.secure(ctx, raw)
 		if err != nil {
 			return raw, err // pgconn needs a connection to close
 		}
-		return way.logInDriver(ctx, d, config, r.monitorLogin)
+		return route.logInDriver(ctx, d, config, r.monitorLogin)
 	}
 	return &config.Config, nil
 }
 
 // closeIdle closes all idle connections.
-func (m *monitor) closeKept() {
+func (m *monitor) closeIdle() {
 	m.mu.Lock()
 	old := m.mu.kept
 	m.mu.kept = nil
@@ -379,7 +379,7 @@ func (m *monitor) close() {
 	for range MaxAuthQueries {
 		m.slots <- struct{}{}
 	}
-	m.closeKept()
+	m.closeIdle()
 }
 
 // closeAll closes the connections, waiting at most one second in total.

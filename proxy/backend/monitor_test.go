@@ -33,7 +33,7 @@ func TestStandbysTakeTurns(t *testing.T) {
 	}
 	c := newTest(t, Config{TLS: TLSConfig{Mode: SSLDisable}, Monitor: MonitorConfig{User: "monitor"}})
 	standbys := []cluster.Backend{{Name: "h2", Address: fake.NewServer(t, serve).Address}, {Name: "h3", Address: fake.NewServer(t, serve).Address}}
-	t.Cleanup(c.monitor.closeKept)
+	t.Cleanup(c.monitor.closeIdle)
 	for range 3 {
 		for _, b := range standbys {
 			rows, err := c.Ask(t.Context(), b, "SELECT 7")

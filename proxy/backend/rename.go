@@ -24,13 +24,13 @@ var ErrOtherAccount = errors.New("has another role or database of that name")
 func (c *Connector) LogIn(ctx context.Context, b cluster.Backend, t Term, who *Identity) (*Conn, error) {
 	as := auth.AccountName{User: who.User, Database: who.Database}
 	conn, err := c.logInAs(ctx, b, t, who, as)
-	if who.Replication != pgwire.ReplicationNone || !who.Account.Known() || !who.astray(conn, err) {
+	if who.Replication != pgwire.ReplicationNone || !who.Account.Known() || !who.mayBeRenamed(conn, err) {
 		return conn, err
 	}
 	if conn != nil {
 		conn.terminate()
 	}
-	now, fail := c.monitor.names(ctx, &who.Account)
+	now, fail := c.monitor.currentNames(ctx, &who.Account)
 	switch {
 	case fail != nil:
 		return nil, errors.Join(err, fail)
@@ -52,7 +52,7 @@ func (c *Connector) LogIn(ctx context.Context, b cluster.Backend, t Term, who *I
 
 // mayBeRenamed reports whether the result of a login suggests that the client's role or database was renamed.
 // Either the login reached a different role or database, or it failed with an error that a rename can cause.
-func (who *Identity) astray(conn *Conn, err error) bool {
+func (who *Identity) mayBeRenamed(conn *Conn, err error) bool {
 	if conn != nil {
 		return !conn.Account.Same(&who.Account)
 	}
@@ -68,15 +68,15 @@ func (who *Identity) astray(conn *Conn, err error) bool {
 func (c *Connector) logInAs(ctx context.Context, b cluster.Backend, t Term, who *Identity, as auth.AccountName) (conn *Conn, err error) {
 	for _, cred := range who.Credential.Candidates() {
 		conn, err = c.logInOnce(ctx, b, t, who, as, cred)
-		cred.NoteRefusal(refusesKey(err))
-		if !refusesKey(err) {
+		cred.NoteRefusal(refusesCredential(err))
+		if !refusesCredential(err) {
 			break
 		}
 	}
 	if err == nil && conn.Account.Settings != "" {
 		conn.Defaults = c.defaults.of(ctx, &conn.Account)
 	}
-	if !refusesKey(err) {
+	if !refusesCredential(err) {
 		return conn, err
 	}
 	c.deps.PasswordRefused(who.User)
@@ -92,13 +92,13 @@ func (c *Connector) logInAs(ctx context.Context, b cluster.Backend, t Term, who 
 
 // refusesCredential reports whether err means that the server did not accept the credential with which the
 // client authenticated to pgproxy.
-func refusesKey(err error) bool {
+func refusesCredential(err error) bool {
 	return pgwire.RefusesPassword(err) || errors.Is(err, auth.ErrKeyMismatch) || errors.Is(err, auth.ErrOtherVerifier)
 }
 
 // currentNames returns the current names of the role and database in a. A name is "" if the object has been
 // dropped. Only the primary can confirm that, so an object that is missing on a standby causes an error.
-func (m *monitor) names(ctx context.Context, a *auth.Account) (now auth.AccountName, err error) {
+func (m *monitor) currentNames(ctx context.Context, a *auth.Account) (now auth.AccountName, err error) {
 	err = m.onAny(ctx, func(ctx context.Context, conn *MonitorConn) error {
 		var role, database pgtype.Text
 		err := conn.QueryRow(ctx, "SELECT (SELECT rolname::text FROM pg_roles WHERE oid = $1),"+

@@ -32,11 +32,11 @@ func TestOnlyThePrimarySaysThatARoleIsGone(t *testing.T) {
 			c.deps.State = func() *cluster.State { return &cluster.State{Backends: []cluster.Backend{b}} }
 			c.deps.Term = func(cluster.Backend) (Term, error) { return test.term, nil }
 			t.Cleanup(c.monitor.close)
-			now, err := c.monitor.names(t.Context(), &auth.Account{Role: 10, Database: 1})
+			now, err := c.monitor.currentNames(t.Context(), &auth.Account{Role: 10, Database: 1})
 			if err != nil || now.User != pgtest.Superuser || now.Database != "template1" {
 				t.Errorf("who is there is called %+v, error %v", now, err)
 			}
-			now, err = c.monitor.names(t.Context(), &auth.Account{Role: 10, Database: nobody})
+			now, err = c.monitor.currentNames(t.Context(), &auth.Account{Role: 10, Database: nobody})
 			if gone := err == nil && now.Database == ""; gone != (test.term != nil) || !gone && !errors.Is(err, ErrOtherAccount) {
 				t.Errorf("of a database that it does not have it says %+v, error %v", now, err)
 			}

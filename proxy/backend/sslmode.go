@@ -16,16 +16,16 @@ import (
 // (PQconnectPoll). After a failure, mode allow retries with TLS and mode prefer retries without it, on a new
 // connection. A Unix socket never uses TLS.
 type route struct {
-	to      *Connector
-	tls     *serverTLS
-	address string
-	term    Term // nil for a standby, and for connections that need no lease
-	open    func(context.Context) (net.Conn, error)
+	connector *Connector
+	tls       *serverTLS
+	address   string
+	term      Term // nil for a standby, and for connections that need no lease
+	open      func(context.Context) (net.Conn, error)
 }
 
 func (c *Connector) route(address string, t Term) *route {
 	return &route{
-		to: c, tls: c.rules.Load().tls, address: address, term: t,
+		connector: c, tls: c.rules.Load().tls, address: address, term: t,
 		open: func(ctx context.Context) (net.Conn, error) { return c.open(ctx, address, t) },
 	}
 }
@@ -50,7 +50,7 @@ func (r *route) secure(ctx context.Context, raw net.Conn) (*dialed, error) {
 		return nil, again
 	}
 	if _, warned := r.tls.warned.LoadOrStore(r.address, true); !warned {
-		r.to.deps.Log.Warn("TLS to a server failed; connecting without TLS, because backend_tls.mode is prefer", "address", r.address, "error", err)
+		r.connector.deps.Log.Warn("TLS to a server failed; connecting without TLS, because backend_tls.mode is prefer", "address", r.address, "error", err)
 	}
 	return d, nil
 }
@@ -76,11 +76,11 @@ func (r *route) negotiate(ctx context.Context, raw net.Conn, encrypt bool) (d *d
 		return nil, err
 	}
 	if to.Network == "unix" || !encrypt {
-		return &dialed{Conn: raw, raw: raw, proven: to.Network == "unix"}, nil
+		return &dialed{Conn: raw, raw: raw, verified: to.Network == "unix"}, nil
 	}
 	ctx, release := within(ctx, r.term)
 	defer release()
-	return r.tls.secure(ctx, raw, r.to.deps.BelowTLS, r.address, to.Host)
+	return r.tls.secure(ctx, raw, r.connector.deps.BelowTLS, r.address, to.Host)
 }
 
 // logIn calls try to authenticate on d, and takes ownership of d. If the server rejects the authentication
@@ -92,7 +92,7 @@ func (r *route) logIn(ctx context.Context, d *dialed, try func(*dialed) error) (
 		return d, nil
 	}
 	// a verified connection without TLS is a Unix socket, which never uses TLS
-	encrypt := r.tls.mode == SSLAllow && !d.proven
+	encrypt := r.tls.mode == SSLAllow && !d.verified
 	// Unlike libpq, mode prefer does not resend a rejected password without TLS.
 	decrypt := r.tls.mode == SSLPrefer && d.encrypted && refusalCode(first) != pgerrcode.InvalidPassword
 	if !pgerrcode.IsInvalidAuthorizationSpecification(refusalCode(first)) || !encrypt && !decrypt {
@@ -118,7 +118,7 @@ func (r *route) logIn(ctx context.Context, d *dialed, try func(*dialed) error) (
 
 // attempt calls try and interrupts it if ctx is done. On error it closes d.
 func attempt(ctx context.Context, d *dialed, try func(*dialed) error) error {
-	release := bound(ctx, d.raw)
+	release := interruptOnDone(ctx, d.raw)
 	err := try(d)
 	if late := release(); late != nil {
 		err = late

@@ -18,17 +18,17 @@ const maxTickets = 100
 type serverTLS struct {
 	mode    SSLMode
 	cfg     TLSConfig
-	current atomic.Pointer[trust]
+	current atomic.Pointer[tlsFiles]
 	warned  sync.Map // set of the addresses for which a TLS failure has been logged
 }
 
 // tlsFiles holds the loaded client certificate and CA certificates, and the resumable TLS sessions that were
 // established with them. Only the session cache is mutable.
-type trust struct {
+type tlsFiles struct {
 	certs    []tls.Certificate
 	roots    *x509.CertPool // nil if server certificates are not verified
 	sessions tls.ClientSessionCache
-	read     certfile.Stamps
+	stamps   certfile.Stamps
 }
 
 func newServerTLS(cfg TLSConfig) (*serverTLS, error) {
@@ -44,20 +44,20 @@ func newServerTLS(cfg TLSConfig) (*serverTLS, error) {
 	default:
 		return nil, fmt.Errorf("backend_tls.mode %q is not known", cfg.Mode)
 	}
-	_, err := s.trust()
+	_, err := s.loadFiles()
 	return s, err
 }
 
 // loadFiles returns the contents of the certificate files, reading them again if they have changed.
-func (s *serverTLS) trust() (*trust, error) {
+func (s *serverTLS) loadFiles() (*tlsFiles, error) {
 	now, err := certfile.StampsOf(s.cfg.CertFile, s.cfg.KeyFile, s.cfg.CAFile)
 	if err != nil {
 		return nil, fmt.Errorf("read files of backend_tls: %w", err)
 	}
-	if t := s.current.Load(); t != nil && t.read == now {
+	if t := s.current.Load(); t != nil && t.stamps == now {
 		return t, nil
 	}
-	t := &trust{sessions: tls.NewLRUClientSessionCache(maxTickets), read: now}
+	t := &tlsFiles{sessions: tls.NewLRUClientSessionCache(maxTickets), stamps: now}
 	if s.cfg.CertFile != "" {
 		cert, err := certfile.LoadKeyPair(s.cfg.CertFile, s.cfg.KeyFile)
 		if err != nil {
@@ -76,31 +76,31 @@ func (s *serverTLS) trust() (*trust, error) {
 
 // serverSessionCache is a TLS session cache keyed by server address. The default key is the host name, so
 // servers on different ports of one host would share an entry.
-type sessionsOf struct {
+type serverSessionCache struct {
 	tls.ClientSessionCache
 	address string
 }
 
 // Get returns the cached TLS session for the server.
-func (s sessionsOf) Get(string) (*tls.ClientSessionState, bool) {
+func (s serverSessionCache) Get(string) (*tls.ClientSessionState, bool) {
 	return s.ClientSessionCache.Get(s.address)
 }
 
 // Put caches a TLS session for the server.
-func (s sessionsOf) Put(_ string, state *tls.ClientSessionState) {
+func (s serverSessionCache) Put(_ string, state *tls.ClientSessionState) {
 	s.ClientSessionCache.Put(s.address, state)
 }
 
 // config returns the TLS configuration for a handshake with the server at address, whose host name is host.
 // As in libpq, every mode verifies the certificate chain if a CA file is configured.
 func (s *serverTLS) config(address, host string) (*tls.Config, error) {
-	t, err := s.trust()
+	t, err := s.loadFiles()
 	if err != nil {
 		return nil, err
 	}
 	config := &tls.Config{
 		MinVersion: tls.VersionTLS12, ServerName: host, Certificates: t.certs, RootCAs: t.roots,
-		ClientSessionCache: sessionsOf{t.sessions, address}, DynamicRecordSizingDisabled: true,
+		ClientSessionCache: serverSessionCache{t.sessions, address}, DynamicRecordSizingDisabled: true,
 	}
 	config.InsecureSkipVerify = true // verifyServer replaces the standard library's check
 	if s.mode != SSLVerifyFull {

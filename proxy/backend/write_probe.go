@@ -39,14 +39,14 @@ func (c *Connector) ProbeWrite(ctx context.Context, primary cluster.Backend, rea
 	}
 	conn, err := c.OpenMonitor(ctx, primary, t, "", authQueryTimeout)
 	if err != nil {
-		if refusesRole(err) && c.looksUpRoles(ctx) {
+		if refusesRole(err) && c.canLookUpRoles(ctx) {
 			return cluster.ErrNoVerdict // clients can still log in, and the health checks report the refusal
 		}
 		return err
 	}
 	defer conn.Close()
 	reached(cluster.StepWrite, 0)
-	lsn, err := writeSomething(ctx, conn.PgConn())
+	lsn, err := probeWrite(ctx, conn.PgConn())
 	if err != nil {
 		return err
 	}
@@ -57,7 +57,7 @@ func (c *Connector) ProbeWrite(ctx context.Context, primary cluster.Backend, rea
 
 // probeWrite begins a transaction and writes in it. It returns the LSN of its WAL record, or 0 if the role
 // may not emit one.
-func writeSomething(ctx context.Context, conn *pgconn.PgConn) (lsn cluster.LSN, err error) {
+func probeWrite(ctx context.Context, conn *pgconn.PgConn) (lsn cluster.LSN, err error) {
 	row, err := lastRow(ctx, conn, beginProbeSQL)
 	if err != nil {
 		return 0, err
@@ -100,7 +100,7 @@ func refusesRole(err error) bool {
 }
 
 // canLookUpRoles reports whether the auth query can still run, on an existing connection or on a standby.
-func (c *Connector) looksUpRoles(ctx context.Context) bool {
+func (c *Connector) canLookUpRoles(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	return c.monitor.onAny(ctx, func(ctx context.Context, conn *MonitorConn) error { return conn.Ping(ctx) }) == nil

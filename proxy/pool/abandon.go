@@ -12,15 +12,15 @@ import (
 // a network partition the kernel would otherwise keep retransmitting it for minutes. A write could then run
 // long after its client was told that the outcome is unknown, checked the data and repeated the write.
 func Abandon(c io.Closer) error {
-	if conn, ok := c.(net.Conn); ok && takeBack(conn) {
-		return drop(conn)
+	if conn, ok := c.(net.Conn); ok && discardUnacked(conn) {
+		return closeWithReset(conn)
 	}
 	return c.Close()
 }
 
 // discardUnacked reports whether c has unacknowledged data, and if so sets SO_LINGER so that closing c
 // discards it. Other sockets are left to close normally, because the server would log a reset.
-func takeBack(c net.Conn) (dropped bool) {
+func discardUnacked(c net.Conn) (dropped bool) {
 	sc, ok := c.(syscall.Conn)
 	if !ok {
 		return false
@@ -44,7 +44,7 @@ func takeBack(c net.Conn) (dropped bool) {
 // To prevent this, closeWithReset dials the server from the same local port in the background, which the
 // kernel retries for two minutes. A server that still has the old connection responds on behalf of that
 // connection and receives another reset (RFC 9293, 3.5.1, "Half-Open Connections").
-func drop(c net.Conn) error {
+func closeWithReset(c net.Conn) error {
 	local, remote := c.LocalAddr(), c.RemoteAddr()
 	err := c.Close()
 	if _, ok := remote.(*net.TCPAddr); ok {

@@ -9,9 +9,9 @@ import (
 )
 
 // guard adds a connection to a new term whose lease is held.
-func guard(t *testing.T, client net.Conn) (*stage, *PrimaryTerm, net.Conn) {
+func guard(t *testing.T, client net.Conn) (*fakeCluster, *PrimaryTerm, net.Conn) {
 	t.Helper()
-	st := newStage(testState("h:1"))
+	st := newFakeCluster(testState("h:1"))
 	tn := NewPrimaryTerm("h1", 1, st, st)
 	conn, err := tn.Guard(client)
 	if err != nil {
@@ -23,9 +23,9 @@ func guard(t *testing.T, client net.Conn) (*stage, *PrimaryTerm, net.Conn) {
 // TestTermTakesBackWhatWasNotTaken checks that data that the server has not acknowledged, as during a network
 // partition, is discarded when the lease ends.
 func TestTermTakesBackWhatWasNotTaken(t *testing.T) {
-	for what, over := range map[string]func(*stage, *PrimaryTerm, io.Writer){
-		"end of the term": func(_ *stage, tn *PrimaryTerm, _ io.Writer) { tn.end() },
-		"write without a lease": func(st *stage, _ *PrimaryTerm, conn io.Writer) {
+	for what, over := range map[string]func(*fakeCluster, *PrimaryTerm, io.Writer){
+		"end of the term": func(_ *fakeCluster, tn *PrimaryTerm, _ io.Writer) { tn.end() },
+		"write without a lease": func(st *fakeCluster, _ *PrimaryTerm, conn io.Writer) {
 			st.lapse()
 			_, _ = conn.Write([]byte("x"))
 		},

@@ -47,12 +47,12 @@ func (w *Waiter) blockedBy(h cluster.PrimaryBlock) bool {
 
 // waitsForPrimary reports whether w is waiting because there is no reachable primary, as opposed to waiting
 // for a free connection.
-func (w *Waiter) lacksPrimary() bool {
+func (w *Waiter) waitsForPrimary() bool {
 	switch w.state {
 	case awaitsPrimary:
 		return true
 	case awaitsConn, awaitsLogin:
-		return w.primary && w.pool.backoff.on
+		return w.primary && w.pool.backoff.active
 	case waiterNew, waiterServed:
 	}
 	return false
@@ -67,7 +67,7 @@ func (w *Waiter) noteNoPrimary(now time.Time) {
 
 // withHoldTimeout limits a login on the primary to the time that remains of w's hold.timeout. It returns ctx
 // unchanged if w is waiting for a specific backend.
-func (p *Pool) boundLogin(ctx context.Context, w *Waiter) (context.Context, context.CancelFunc) {
+func (p *Pool) withHoldTimeout(ctx context.Context, w *Waiter) (context.Context, context.CancelFunc) {
 	if !w.primary {
 		return ctx, func() {}
 	}
@@ -82,7 +82,7 @@ func (p *Pool) boundLogin(ctx context.Context, w *Waiter) (context.Context, cont
 
 // primaryPool returns the backend pool of the primary, or an error if the primary cannot be used. It does not
 // check PrimaryBlock. The caller must have just called reconcile.
-func (p *Pool) primary() (*backendPool, error) {
+func (p *Pool) primaryPool() (*backendPool, error) {
 	state := p.mu.state
 	if state == nil {
 		return nil, errNoPrimary // the pool was shut down before its first use
@@ -91,17 +91,17 @@ func (p *Pool) primary() (*backendPool, error) {
 	if b == nil {
 		return nil, errNoPrimary
 	}
-	return p.enter(*b)
+	return p.usablePool(*b)
 }
 
 // joinPrimary adds w to the queue of the primary's pool or, if no primary can be used, to the list of waiters
 // for a primary.
 func (p *Pool) joinPrimary(w *Waiter) ([]*BackendConn, error) {
-	bp, err := p.primary()
+	bp, err := p.primaryPool()
 	if err == nil && w.blockedBy(p.mu.state.PrimaryBlock()) {
 		err = errDraining
 	}
-	if (err != nil || bp.backoff.on) && w.noPrimarySince.IsZero() && p.countAwaitingPrimary() >= p.mu.cfg.Hold.MaxClients {
+	if (err != nil || bp.backoff.active) && w.noPrimarySince.IsZero() && p.countAwaitingPrimary() >= p.mu.cfg.Hold.MaxClients {
 		p.refused.Add(1)
 		return nil, &pgwire.Error{Code: pgerrcode.CannotConnectNow, Message: fmt.Sprintf(
 			"pgproxy: no primary, and hold.max_clients %d wait for one", p.mu.cfg.Hold.MaxClients)}
@@ -144,12 +144,12 @@ func (p *Pool) firstUnblocked() (first *Waiter) {
 
 // requeueForPrimary moves the unblocked waiters for a primary to the queue of the primary's pool, if that can
 // be used. Each waiter is woken only when it is served.
-func (p *Pool) resume() []*BackendConn {
+func (p *Pool) requeueForPrimary() []*BackendConn {
 	w := p.firstUnblocked()
 	if w == nil {
 		return nil
 	}
-	bp, err := p.primary()
+	bp, err := p.primaryPool()
 	if err != nil {
 		return nil
 	}
@@ -162,7 +162,7 @@ func (p *Pool) resume() []*BackendConn {
 
 // suspendPrimaryWaiters moves the waiters for the primary out of bp's queues. They wait until the cluster
 // state no longer blocks the primary.
-func (bp *backendPool) suspend() { bp.clearQueues(nil) }
+func (bp *backendPool) suspendPrimaryWaiters() { bp.clearQueues(nil) }
 
 // clearQueues moves the waiters that asked for the current primary back to the list of waiters for a primary.
 // It fails all other waiters on this backend with err, or leaves them queued if err is nil.
@@ -196,7 +196,7 @@ func (p *Pool) AwaitingPrimary() int {
 func (p *Pool) countAwaitingPrimary() int {
 	n := p.mu.awaitingPrimary.Len() + p.mu.loginsAwaitingPrimary.Len()
 	for _, bp := range p.mu.byName {
-		if bp.backoff.on {
+		if bp.backoff.active {
 			n += bp.primaryWaiters
 		}
 	}

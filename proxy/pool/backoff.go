@@ -8,13 +8,13 @@ const RetryPrimary = 250 * time.Millisecond
 // backoff paces the logins on a primary that does not accept them because it is unreachable, starting or
 // stopping. While the backoff is active, only one login is started per retry interval.
 type backoff struct {
-	on    bool
-	ended time.Time // when the last backoff ended
-	next  time.Time // earliest time for the next login attempt
+	active bool
+	ended  time.Time // when the last backoff ended
+	next   time.Time // earliest time for the next login attempt
 }
 
 // allowAttempt reports whether a login may be attempted now. If so, it delays the next attempt by every.
-func (b *backoff) probe(every time.Duration) bool {
+func (b *backoff) allowAttempt(every time.Duration) bool {
 	now := time.Now()
 	if now.Before(b.next) {
 		return false
@@ -26,8 +26,8 @@ func (b *backoff) probe(every time.Duration) bool {
 // backOff starts or extends the backoff after a failed login on the primary.
 func (bp *backendPool) backOff() {
 	now := time.Now()
-	if !bp.backoff.on {
-		bp.backoff.on = true
+	if !bp.backoff.active {
+		bp.backoff.active = true
 		bp.eachWaiter(func(w *Waiter) { w.noteNoPrimary(now) })
 	}
 	bp.backoff.next = now.Add(bp.parent.mu.cfg.Retry)
@@ -35,8 +35,8 @@ func (bp *backendPool) backOff() {
 }
 
 // endBackoff ends the backoff after a successful login.
-func (bp *backendPool) recover() {
-	if bp.backoff.on {
+func (bp *backendPool) endBackoff() {
+	if bp.backoff.active {
 		bp.backoff = backoff{ended: time.Now()}
 	}
 }
@@ -45,7 +45,7 @@ func (bp *backendPool) recover() {
 // cluster state or the lease changes.
 func (p *Pool) retryNow() (out []*BackendConn) {
 	for _, bp := range p.mu.byName {
-		if bp.backoff.on {
+		if bp.backoff.active {
 			bp.backoff.next = time.Time{}
 			out = append(out, bp.dispatch()...)
 		}
@@ -58,7 +58,7 @@ func (p *Pool) retryDue() (out []*BackendConn) {
 	now := time.Now()
 	for _, bp := range p.mu.byName {
 		try := bp.nextTry()
-		if bp.backoff.on && !now.Before(bp.backoff.next) || !try.IsZero() && !now.Before(try) {
+		if bp.backoff.active && !now.Before(bp.backoff.next) || !try.IsZero() && !now.Before(try) {
 			out = append(out, bp.dispatch()...)
 		}
 	}

@@ -28,7 +28,7 @@ func BenchmarkTryRelease(b *testing.B) {
 			name = "looking"
 		}
 		b.Run(name, func(b *testing.B) {
-			st := newStage(testState(server.Address))
+			st := newFakeCluster(testState(server.Address))
 			cfg := Default()
 			cfg.Mode = Transaction
 			p := New(testSettings(cfg), testDeps(st, connectTCP))

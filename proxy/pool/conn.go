@@ -47,18 +47,18 @@ type BackendConn struct {
 	// State describes the session state that earlier holders have left in the connection.
 	State *session.ConnState
 	// changedParams holds the reported settings whose values differ from Params.
-	changed map[string]string
+	changedParams map[string]string
 
 	// The following fields are guarded by Pool.mu. The holder may read Uses, which does not change while the
 	// connection is checked out.
 
-	Uses      uint64 // number of times the connection has been checked out
-	userPool  *userPool
-	use       connUse
-	loan      *LeasedConn // points to checkoutStorage while the connection is checked out; otherwise nil
-	sole      LeasedConn  // reused for every checkout to avoid an allocation
-	idleSince time.Time
-	kept      bool // true if the connection is counted in userPool.pinned
+	Uses            uint64 // number of times the connection has been checked out
+	userPool        *userPool
+	status          connStatus
+	checkout        *LeasedConn // points to checkoutStorage while the connection is checked out; otherwise nil
+	checkoutStorage LeasedConn  // reused for every checkout to avoid an allocation
+	idleSince       time.Time
+	pinned          bool // true if the connection is counted in userPool.pinned
 
 	closedFor atomic.Uint32 // a LoginReason; LoginDemand means that no reason was given
 }
@@ -79,14 +79,14 @@ func (c *BackendConn) quiet() bool { return c.sock.Quiet() }
 func (c *BackendConn) NoteParameter(name, value string) {
 	for _, p := range c.Params {
 		if p.Name == name && p.Value == value {
-			delete(c.changed, name)
+			delete(c.changedParams, name)
 			return
 		}
 	}
-	if c.changed == nil {
-		c.changed = make(map[string]string)
+	if c.changedParams == nil {
+		c.changedParams = make(map[string]string)
 	}
-	c.changed[name] = value
+	c.changedParams[name] = value
 }
 
 // Terminate sends a Terminate message, so that the server does not log a lost client, and closes the
@@ -96,8 +96,8 @@ func (c *BackendConn) Terminate() { pgwire.CloseSession(c, time.Now().Add(time.S
 // Abandon is like Terminate, but discards any data that the server has not acknowledged, so that it cannot be
 // executed later.
 func (c *BackendConn) Abandon() {
-	if takeBack(c.Raw) {
-		_ = drop(c.Raw)
+	if discardUnacked(c.Raw) {
+		_ = closeWithReset(c.Raw)
 		return
 	}
 	c.Terminate()
@@ -121,18 +121,18 @@ type LeasedConn struct {
 		sync.Mutex
 		ended       bool
 		cancels     int           // number of CancelRequests in progress for this connection
-		signal      signal        // combined result of all CancelRequests during this checkout
+		signal      cancelSignal  // combined result of all CancelRequests during this checkout
 		cancelsDone chan struct{} // created by end if there were CancelRequests; closed when all have finished
 	}
 }
 
 // cancelSignal describes whether a CancelRequest may still interrupt a server process.
-type signal uint8
+type cancelSignal uint8
 
 const (
-	signalNone  signal = iota
-	signalSent         // The signal has been sent by the time the CancelRequest finishes. The next query consumes it.
-	signalStray        // the signal may arrive at any later time
+	signalNone  cancelSignal = iota
+	signalSent               // The signal has been sent by the time the CancelRequest finishes. The next query consumes it.
+	signalStray              // the signal may arrive at any later time
 )
 
 // begin initializes lc for a new checkout. Reusing lc is safe, because a connection becomes idle only after
@@ -206,7 +206,7 @@ func (lc *LeasedConn) end() (cancelsDone <-chan struct{}, ok bool) {
 func (lc *LeasedConn) Close() error {
 	err := lc.Conn.Close()
 	if _, ok := lc.end(); ok {
-		lc.pool.closed(lc)
+		lc.pool.removeClosed(lc)
 	}
 	return err
 }

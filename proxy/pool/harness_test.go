@@ -33,36 +33,36 @@ func testState(addresses ...string) cluster.State {
 }
 
 // fakeCluster implements Cluster and Lease under the control of a test.
-type stage struct {
+type fakeCluster struct {
 	state   atomic.Pointer[cluster.State]
 	until   atomic.Pointer[time.Time]
 	changed notify.Notifier
 }
 
 // newFakeCluster returns a fakeCluster whose lease outlasts every test.
-func newStage(state cluster.State) *stage {
-	st := &stage{}
+func newFakeCluster(state cluster.State) *fakeCluster {
+	st := &fakeCluster{}
 	st.state.Store(&state)
 	st.lease(1000 * time.Hour)
 	return st
 }
 
-func (st *stage) State() *cluster.State     { return st.state.Load() }
-func (st *stage) Changed() <-chan struct{}  { return st.changed.Next() }
-func (st *stage) Left(string) time.Duration { return time.Until(*st.until.Load()) }
+func (st *fakeCluster) State() *cluster.State     { return st.state.Load() }
+func (st *fakeCluster) Changed() <-chan struct{}  { return st.changed.Next() }
+func (st *fakeCluster) Left(string) time.Duration { return time.Until(*st.until.Load()) }
 
 // lease makes the lease expire after d and signals the change.
-func (st *stage) lease(d time.Duration) {
+func (st *fakeCluster) lease(d time.Duration) {
 	until := time.Now().Add(d)
 	st.until.Store(&until)
 	st.changed.Notify()
 }
 
 // lapse expires the lease without signaling the change, as happens to a paused process.
-func (st *stage) lapse() { st.until.Store(new(time.Time)) }
+func (st *fakeCluster) lapse() { st.until.Store(new(time.Time)) }
 
 // change applies f to the cluster state and publishes the result.
-func (st *stage) change(f func(s *cluster.State)) {
+func (st *fakeCluster) change(f func(s *cluster.State)) {
 	next := *st.State()
 	next.Backends = slices.Clone(next.Backends)
 	next.Epoch++
@@ -72,7 +72,7 @@ func (st *stage) change(f func(s *cluster.State)) {
 }
 
 // begin starts a failover in the given phase, which leaves the cluster without a primary.
-func (st *stage) begin(phase cluster.Phase) {
+func (st *fakeCluster) begin(phase cluster.Phase) {
 	st.change(func(s *cluster.State) {
 		s.Operation = &cluster.Operation{ID: 1, Kind: cluster.Failover, Phase: phase, Old: s.Primary}
 		s.Backend(s.Primary).Role, s.Primary = cluster.RoleUnknown, ""
@@ -80,7 +80,7 @@ func (st *stage) begin(phase cluster.Phase) {
 }
 
 // adopt ends the failover with the named backend as the primary.
-func (st *stage) adopt(name string, timeline uint32) {
+func (st *fakeCluster) adopt(name string, timeline uint32) {
 	st.change(func(s *cluster.State) {
 		s.Operation, s.Primary, s.Timeline = nil, name, timeline
 		s.Backend(name).Role = cluster.RolePrimary
@@ -93,7 +93,7 @@ func testSettings(cfg Config, limits ...Limit) Settings {
 }
 
 // testDeps returns Deps whose notification callbacks do nothing.
-func testDeps(st *stage, connect connector) Deps {
+func testDeps(st *fakeCluster, connect connector) Deps {
 	return Deps{
 		Cluster: st, Lease: st, Connect: connect, RequestProbe: func(string) {}, Nudge: func() {}, Waited: func(time.Duration) {},
 		GoesOn: func(context.Context, string, uint64) bool { return true }, Log: slog.New(slog.DiscardHandler),

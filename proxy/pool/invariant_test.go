@@ -146,20 +146,20 @@ func (pp *pipePools) check(all []*want) error {
 		if up.limit >= 0 {
 			byLimit[up.limit] += n
 		}
-		if n != up.open || up.pending != 0 {
-			return fmt.Errorf("%v: %d connections, %d places, %d wait for a login", key, n, up.open, up.pending)
+		if n != up.reserved || up.pending != 0 {
+			return fmt.Errorf("%v: %d connections, %d places, %d wait for a login", key, n, up.reserved, up.pending)
 		}
-		if met := bp.met(up, 0); met != boundNone && len(up.idle) > 0 {
-			return fmt.Errorf("%v: idle connections beyond %s", key, bp.describe(up, met))
+		if met := bp.exceededBound(up, 0); met != boundNone && len(up.idle) > 0 {
+			return fmt.Errorf("%v: idle connections beyond %s", key, bp.describeBound(up, met))
 		}
 		if up.waiting.Len() > 0 {
-			if met := bp.met(up, 1); met == boundNone || bp.oldest(up, met) != nil {
+			if met := bp.exceededBound(up, 1); met == boundNone || bp.oldest(up, met) != nil {
 				return fmt.Errorf("%v: waits although it could be served", key)
 			}
 		}
 	}
-	if open != bp.open || !slices.Equal(byLimit, bp.byLimit) || bp.opening != 0 || bp.logins.Len() != 0 {
-		return fmt.Errorf("%d open of %d, limits %v of %v, opening %d", open, bp.open, byLimit, bp.byLimit, bp.opening)
+	if open != bp.reserved || !slices.Equal(byLimit, bp.byLimit) || bp.opening != 0 || bp.logins.Len() != 0 {
+		return fmt.Errorf("%d open of %d, limits %v of %v, opening %d", open, bp.reserved, byLimit, bp.byLimit, bp.opening)
 	}
 	waits := make(map[string]bool)
 	for _, w := range all {

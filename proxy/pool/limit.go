@@ -36,7 +36,7 @@ func (l Limit) Scope() string {
 
 // limitIndex returns the index of the first limit that matches key. It returns -1 if none matches or the
 // matching one allows any number of connections.
-func limitOf(limits []Limit, key User) int {
+func limitIndex(limits []Limit, key User) int {
 	i := slices.IndexFunc(limits, func(l Limit) bool { return l.Matches(key.Name, key.Database) })
 	if i >= 0 && limits[i].MaxConnections == 0 {
 		return -1

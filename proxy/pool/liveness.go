@@ -15,16 +15,16 @@ import (
 // check, but at most one per minLivenessInterval.
 const (
 	// minLivenessInterval is the minimum time between two liveness checks of a backend.
-	livenessGap = time.Second
+	minLivenessInterval = time.Second
 	// suspectGracePeriod is the time after a lost connection during which newly released connections also
 	// become suspect.
-	dying = 10 * time.Millisecond
+	suspectGracePeriod = 10 * time.Millisecond
 )
 
 // livenessCheck is a running or finished check of whether a server is still alive.
 type livenessCheck struct {
-	done   chan struct{}
-	goesOn bool // result of the check; written before done is closed
+	done  chan struct{}
+	alive bool // result of the check; written before done is closed
 }
 
 // healthy waits for the check to finish and reports whether the server is alive. It returns false if either
@@ -35,7 +35,7 @@ func (c *livenessCheck) healthy(ctx, genCtx context.Context) bool {
 	}
 	select {
 	case <-c.done:
-		return c.goesOn
+		return c.alive
 	case <-ctx.Done():
 	case <-genCtx.Done():
 	}
@@ -54,27 +54,27 @@ func (lc *LeasedConn) MarkBroken() {
 // suspectIdle starts a liveness check after the server has closed c, unless one was started recently.
 func (bp *backendPool) suspectIdle(c *BackendConn) {
 	now := time.Now()
-	if c.gen != bp.gen || bp.parent.mu.shutdown || now.Sub(bp.suspectSince) < livenessGap {
+	if c.gen != bp.gen || bp.parent.mu.shutdown || now.Sub(bp.suspectSince) < minLivenessInterval {
 		return
 	}
 	check, genCtx := &livenessCheck{done: make(chan struct{})}, bp.genCtx
 	bp.suspectSince, bp.check = now, check
 	bp.parent.background.Go(func() { // started under the lock, so that shutdown waits for the goroutine
-		check.goesOn = bp.parent.deps.GoesOn(genCtx, c.Backend, c.Started)
+		check.alive = bp.parent.deps.GoesOn(genCtx, c.Backend, c.Started)
 		close(check.done)
-		bp.parent.locked(func() []*BackendConn { return bp.checked(check) })
+		bp.parent.locked(func() []*BackendConn { return bp.finishCheck(check) })
 	})
 }
 
 // finishCheck applies the result of a liveness check. The suspect idle connections become available again if
 // the server is alive. Otherwise they are returned for closing.
-func (bp *backendPool) checked(check *livenessCheck) (out []*BackendConn) {
+func (bp *backendPool) finishCheck(check *livenessCheck) (out []*BackendConn) {
 	if bp.check != check {
 		return nil
 	}
-	if !check.goesOn {
+	if !check.alive {
 		for c := range bp.conns {
-			if c.use == connIdle && bp.pendingCheck(c) != nil {
+			if c.status == connIdle && bp.pendingCheck(c) != nil {
 				bp.evict(c, &out)
 			}
 		}
@@ -86,7 +86,7 @@ func (bp *backendPool) checked(check *livenessCheck) (out []*BackendConn) {
 // pendingCheck returns the liveness check that must succeed before the idle connection c is used, or nil if c
 // is not suspect.
 func (bp *backendPool) pendingCheck(c *BackendConn) *livenessCheck {
-	if bp.check != nil && c.idleSince.Before(bp.suspectSince.Add(dying)) {
+	if bp.check != nil && c.idleSince.Before(bp.suspectSince.Add(suspectGracePeriod)) {
 		return bp.check
 	}
 	return nil

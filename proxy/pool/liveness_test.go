@@ -42,7 +42,7 @@ func suspectPool(t *testing.T) (pp *pipePools, checks chan bool, lent *LeasedCon
 }
 
 // reportBroken handles lc as a session does after the server has closed the connection.
-func ended(lc *LeasedConn) {
+func reportBroken(lc *LeasedConn) {
 	lc.MarkBroken()
 	lc.Close()
 }
@@ -51,7 +51,7 @@ func TestPoolChecksBeforeItLendsBesideAnEndedConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pp, checks, lent, idle := suspectPool(t)
 		r, b := testRequest("u"), pp.backend(0)
-		ended(lent)
+		reportBroken(lent)
 		if pp.tryAcquire(b, r) != nil {
 			t.Fatal("lent without a check")
 		}
@@ -74,7 +74,7 @@ func TestPoolChecksBeforeItLendsBesideAnEndedConnection(t *testing.T) {
 func TestPoolClosesWhatIsIdleWhenTheServerDoesNotGoOn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pp, checks, lent, idle := suspectPool(t)
-		ended(lent)
+		reportBroken(lent)
 		w := pp.wantOn(0, testRequest("u"))
 		exact := pp.ask(testRequest("u"), func(ctx context.Context) (*LeasedConn, error) {
 			return pp.AcquireExact(ctx, pp.backend(0), testRequest("u"), idle[0], 1), nil
@@ -100,12 +100,12 @@ func TestPoolSuspectsWhatIsGivenBackBesideAnEndedConnection(t *testing.T) {
 		pp, checks, lent, idle := suspectPool(t)
 		r, b := testRequest("u"), pp.backend(0)
 		early, late := pp.tryAcquire(b, r), pp.tryAcquire(b, r)
-		ended(lent)
+		reportBroken(lent)
 		pp.Release(early, true)
 		if pp.tryAcquire(b, r) != nil {
 			t.Error("given back at that moment and lent without a check")
 		}
-		advance(dying)
+		advance(suspectGracePeriod)
 		pp.Release(late, true)
 		if lc := pp.tryAcquire(b, r); lc == nil || lc.ID != idle[1] {
 			t.Error("what has answered later is not lent")
@@ -121,11 +121,11 @@ func TestPoolOfAClientThatEndsItsServersIsUsable(t *testing.T) {
 		pp, checks, lent, idle := suspectPool(t)
 		r, b := testRequest("u"), pp.backend(0)
 		other := pp.tryAcquire(b, r)
-		ended(lent)
+		reportBroken(lent)
 		checks <- true
 		synctest.Wait()
 		pp.Release(other, true)
-		for step := 10 * time.Millisecond; step < livenessGap; step += 10 * time.Millisecond {
+		for step := 10 * time.Millisecond; step < minLivenessInterval; step += 10 * time.Millisecond {
 			advance(10 * time.Millisecond)
 			if other = pp.tryAcquire(b, r); other == nil || other.ID != idle[2] {
 				t.Fatalf("%v after the first one", step)
@@ -135,11 +135,11 @@ func TestPoolOfAClientThatEndsItsServersIsUsable(t *testing.T) {
 				victim = pp.wantOn(0, r).lc
 			}
 			pp.Release(other, true)
-			ended(victim)
+			reportBroken(victim)
 		}
-		advance(livenessGap)
+		advance(minLivenessInterval)
 		victim := pp.wantOn(0, r).lc
-		ended(victim)
+		reportBroken(victim)
 		checks <- true // there is one check per second
 	})
 }

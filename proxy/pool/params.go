@@ -54,7 +54,7 @@ func (p *Pool) KnownParams(b cluster.Backend, r *Request) (known *InitialParams,
 // the new values too.
 func (p *Pool) learnDefaults(bp *backendPool, c *BackendConn) {
 	var now []pgwire.Parameter
-	for name, value := range c.changed {
+	for name, value := range c.changedParams {
 		i := slices.IndexFunc(c.Params, func(p pgwire.Parameter) bool { return p.Name == name })
 		if i < 0 || !c.State.HasDefault(name) {
 			continue
@@ -63,7 +63,7 @@ func (p *Pool) learnDefaults(bp *backendPool, c *BackendConn) {
 			now = slices.Clone(c.Params)
 		}
 		now[i].Value = value
-		delete(c.changed, name)
+		delete(c.changedParams, name)
 	}
 	if now == nil {
 		return

@@ -94,11 +94,11 @@ type backendPool struct {
 	genCtx context.Context
 	endGen context.CancelCauseFunc
 
-	open    int                       // number of open connections plus logins that are running or about to start
-	opening int                       // number of logins in progress
-	conns   map[*BackendConn]struct{} // all established connections: idle, checked out or being reset
-	users   map[User]*userPool
-	byLimit []int // number of reservations for each entry of `limits`
+	reserved int                       // number of open connections plus logins that are running or about to start
+	opening  int                       // number of logins in progress
+	conns    map[*BackendConn]struct{} // all established connections: idle, checked out or being reset
+	users    map[User]*userPool
+	byLimit  []int // number of reservations for each entry of `limits`
 	// initialParams caches the login parameters by key. An entry is current only if its gen matches.
 	initialParams map[Key]*InitialParams
 
@@ -109,7 +109,7 @@ type backendPool struct {
 	backoff        backoff        // active while this is the primary and it is not accepting logins
 	suspectSince   time.Time      // time of the connection loss that started the last liveness check
 	check          *livenessCheck // liveness check in progress, or nil
-	ended          time.Time      // when a connection was last closed; the server frees its slot shortly afterwards
+	lastClosed     time.Time      // when a connection was last closed; the server frees its slot shortly afterwards
 }
 
 // grant is the result of a wait: an idle connection, permission to open a new one, or an error.
@@ -152,10 +152,10 @@ func (p *Pool) AcquireFirst(ctx context.Context, b cluster.Backend, r *Request) 
 // waitAndConnect waits for a grant and checks out the granted connection or opens a new one. It waits again
 // if the connection is unusable.
 func (p *Pool) waitAndConnect(ctx context.Context, w *Waiter) (*LeasedConn, error) {
-	var useless *BackendConn
+	var unusable *BackendConn
 	for {
-		g := p.awaitGrant(ctx, w, useless)
-		useless = nil
+		g := p.awaitGrant(ctx, w, unusable)
+		unusable = nil
 		if g.err != nil {
 			return nil, g.err
 		}
@@ -164,12 +164,12 @@ func (p *Pool) waitAndConnect(ctx context.Context, w *Waiter) (*LeasedConn, erro
 		switch {
 		case fresh:
 			var err error
-			limited, done := p.boundLogin(ctx, w)
+			limited, done := p.withHoldTimeout(ctx, w)
 			var again bool
 			c, again, err = p.dial(limited, g, w.request, w.starting)
 			done()
 			if again {
-				w.again = true
+				w.requeued = true
 				continue
 			}
 			if err != nil {
@@ -178,18 +178,18 @@ func (p *Pool) waitAndConnect(ctx context.Context, w *Waiter) (*LeasedConn, erro
 		case !g.check.healthy(ctx, g.genCtx), !c.quiet():
 			// The server is down, closed the connection, or sent a message because of a restart, a shutdown
 			// or a changed setting. Discard the connection instead of guessing which.
-			useless = c
+			unusable = c
 			p.deps.RequestProbe(c.Backend)
 			continue
 		}
-		if lc := p.lend(g.pool, c, fresh); lc != nil {
+		if lc := p.checkOutIfCurrent(g.pool, c, fresh); lc != nil {
 			return lc, nil
 		}
 		if g.genCtx.Err() != nil {
 			p.discard(g.pool, c)
 			return nil, context.Cause(g.genCtx)
 		}
-		useless = c // CloseIdle started a new generation in the meantime
+		unusable = c // CloseIdle started a new generation in the meantime
 	}
 }
 
@@ -200,13 +200,13 @@ func (p *Pool) Exchange(ctx context.Context, lc *LeasedConn, r *Request) (*Lease
 	w := p.waiterFor(lc.pool.backend, r)
 	bp, c := lc.pool, lc.BackendConn
 	if _, ok := lc.end(); ok {
-		if p.scarce(c) {
+		if p.atServerLimit(c) {
 			c.terminateAndWait()
 		}
 		p.locked(func() []*BackendConn {
 			w.backend, w.primary = bp.backend, bp.primary
 			c.closedFor.Store(uint32(LoginUnsuitable))
-			bp.drop(c)
+			bp.forget(c)
 			if c.gen == bp.gen && !p.mu.shutdown {
 				bp.enqueueFirst(w)
 			}
@@ -219,14 +219,14 @@ func (p *Pool) Exchange(ctx context.Context, lc *LeasedConn, r *Request) (*Lease
 // TryAcquire is like Acquire, but does not wait or log in. It succeeds only if a matching connection is idle
 // and is not waiting for a liveness check.
 func (p *Pool) TryAcquire(b cluster.Backend, r *Request) (lc *LeasedConn, ok bool) {
-	lc, _ = p.tryFor(b, r, func(up *userPool) *BackendConn { return up.takeKnown(r) })
+	lc, _ = p.tryAcquireIdle(b, r, func(up *userPool) *BackendConn { return up.takeUnlessSuspect(r) })
 	return lc, lc != nil
 }
 
 // AcquireExact returns the connection with the given ID if it is idle and its Uses still equals uses, which
 // means that no other holder has had it since. Otherwise it returns nil.
 func (p *Pool) AcquireExact(ctx context.Context, b cluster.Backend, r *Request, id, uses uint64) *LeasedConn {
-	lc, check := p.tryFor(b, r, func(up *userPool) *BackendConn { return up.takeExact(r, id, uses) })
+	lc, check := p.tryAcquireIdle(b, r, func(up *userPool) *BackendConn { return up.takeExact(r, id, uses) })
 	if check.healthy(ctx, ctx) {
 		return lc
 	}
@@ -236,11 +236,11 @@ func (p *Pool) AcquireExact(ctx context.Context, b cluster.Backend, r *Request, 
 
 // socketCheckAfter is the idle time after which a connection's socket is checked before checkout. The check
 // costs more than the rest of the checkout, and the server can fail right after it in any case.
-const trustedFor = time.Millisecond
+const socketCheckAfter = time.Millisecond
 
 // tryAcquireIdle checks out the idle connection that take selects, if any. If it also returns a liveness
 // check, the connection may be used only after that check succeeds.
-func (p *Pool) tryFor(b cluster.Backend, r *Request, take func(*userPool) *BackendConn) (*LeasedConn, *livenessCheck) {
+func (p *Pool) tryAcquireIdle(b cluster.Backend, r *Request, take func(*userPool) *BackendConn) (*LeasedConn, *livenessCheck) {
 	for {
 		p.mu.Lock()
 		bp := p.available(b)
@@ -260,10 +260,10 @@ func (p *Pool) tryFor(b cluster.Backend, r *Request, take func(*userPool) *Backe
 			return nil, nil
 		}
 		check, idleSince := bp.pendingCheck(c), c.idleSince
-		lc := bp.loan(c, false)
-		up.last = r
+		lc := bp.checkOut(c, false)
+		up.lastRequest = r
 		p.mu.Unlock()
-		if time.Since(idleSince) < trustedFor || c.quiet() {
+		if time.Since(idleSince) < socketCheckAfter || c.quiet() {
 			return lc, check
 		}
 		lc.MarkBroken()
@@ -288,8 +288,8 @@ func (p *Pool) dial(ctx context.Context, g grant, r *Request, starting bool) (c 
 			bp := g.pool
 			of := bp.userPool(r.User)
 			bp.opening--
-			bp.leavePlace(of)
-			again = bp.gen == g.gen && bp.refused(of, err, starting)
+			bp.releaseReservation(of)
+			again = bp.gen == g.gen && bp.handleRefusal(of, err, starting)
 			if suspect && bp.primary && bp.gen == g.gen {
 				bp.backOff()
 			}
@@ -306,15 +306,15 @@ func (p *Pool) dial(ctx context.Context, g grant, r *Request, starting bool) (c 
 	c.sock, _ = c.Conn.(Socket)
 	p.locked(func() []*BackendConn {
 		g.pool.opening--
-		g.pool.recover()
+		g.pool.endBackoff()
 		if c.Key != "" {
 			g.pool.noteParams(c)
 		}
 		c.userPool = g.pool.userPool(r.User)
 		c.userPool.account = c.Account
-		c.use = connLent
+		c.status = connCheckedOut
 		g.pool.conns[c] = struct{}{}
-		c.userPool.accepted()
+		c.userPool.noteLoginSuccess()
 		c.userPool.noteLogin()
 		return g.pool.dispatch()
 	})
@@ -322,32 +322,32 @@ func (p *Pool) dial(ctx context.Context, g grant, r *Request, starting bool) (c 
 }
 
 // checkOutIfCurrent checks c out. It returns nil if the generation of c has ended or the pool has shut down.
-func (p *Pool) lend(bp *backendPool, c *BackendConn, fresh bool) *LeasedConn {
+func (p *Pool) checkOutIfCurrent(bp *backendPool, c *BackendConn, fresh bool) *LeasedConn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if c.gen != bp.gen || p.mu.shutdown {
 		return nil
 	}
-	return bp.loan(c, fresh)
+	return bp.checkOut(c, fresh)
 }
 
 // checkOut marks c as checked out and returns its LeasedConn. c must not be in the idle list.
-func (bp *backendPool) loan(c *BackendConn, fresh bool) *LeasedConn {
+func (bp *backendPool) checkOut(c *BackendConn, fresh bool) *LeasedConn {
 	c.Uses++
-	c.use = connLent
-	if bp.short(c.userPool) {
+	c.status = connCheckedOut
+	if bp.belowMinIdle(c.userPool) {
 		bp.parent.wake.Set()
 	}
-	c.loan = &c.sole
-	c.sole.begin(c, bp, fresh)
-	c.sole.Defaults = bp.initialParams[c.Key]
-	return c.loan
+	c.checkout = &c.checkoutStorage
+	c.checkoutStorage.begin(c, bp, fresh)
+	c.checkoutStorage.Defaults = bp.initialParams[c.Key]
+	return c.checkout
 }
 
 // removeClosed removes a connection that its holder has closed from the pool.
-func (bp *backendPool) closed(lc *LeasedConn) {
+func (bp *backendPool) removeClosed(lc *LeasedConn) {
 	bp.parent.locked(func() []*BackendConn {
-		bp.drop(lc.BackendConn)
+		bp.forget(lc.BackendConn)
 		return bp.dispatch()
 	})
 }
@@ -355,25 +355,25 @@ func (bp *backendPool) closed(lc *LeasedConn) {
 // discard removes and closes a connection that is neither checked out nor idle.
 func (p *Pool) discard(bp *backendPool, c *BackendConn) {
 	p.locked(func() []*BackendConn {
-		bp.drop(c)
+		bp.forget(c)
 		return append(bp.dispatch(), c)
 	})
 }
 
 // forget removes c from the pool and releases its reservation. It does not close c.
-func (bp *backendPool) drop(c *BackendConn) {
+func (bp *backendPool) forget(c *BackendConn) {
 	c.userPool.noteClosed(c)
-	c.endLoan()
+	c.endCheckout()
 	delete(bp.conns, c)
-	bp.leavePlace(c.userPool)
-	bp.freed(c.userPool)
+	bp.releaseReservation(c.userPool)
+	bp.noteSlotFreed(c.userPool)
 }
 
 // endCheckout marks c as neither checked out nor pinned.
-func (c *BackendConn) endLoan() {
-	c.loan = nil
-	if c.kept {
-		c.kept = false
-		c.userPool.kept--
+func (c *BackendConn) endCheckout() {
+	c.checkout = nil
+	if c.pinned {
+		c.pinned = false
+		c.userPool.pinned--
 	}
 }

@@ -21,7 +21,7 @@ import (
 type poolTest struct {
 	*Pool
 	t      *testing.T
-	stage  *stage
+	stage  *fakeCluster
 	server *fake.Server
 
 	mu struct {
@@ -38,7 +38,7 @@ func newPoolTest(t *testing.T, cfg Config, limit int) *poolTest {
 	pt.server = fake.NewServer(t, pt.serve)
 	state := testState(pt.server.Address)
 	state.Backends[0].MaxConnections = limit
-	pt.stage = newStage(state)
+	pt.stage = newFakeCluster(state)
 	pt.Pool = New(testSettings(cfg), testDeps(pt.stage, connectTCP))
 	t.Cleanup(pt.shutdown)
 	return pt
@@ -99,7 +99,7 @@ func (pt *poolTest) counts() (open, idle int) {
 	pt.Pool.mu.Lock()
 	defer pt.Pool.mu.Unlock()
 	for _, bp := range pt.Pool.mu.byName {
-		open += bp.open
+		open += bp.reserved
 		for _, up := range bp.users {
 			idle += len(up.idle)
 		}

@@ -40,8 +40,8 @@ type PrimaryTerm struct {
 	expired  bool      // true if the term ended although the server is still the primary; written before end is called
 	reported sync.Once // ensures that the end of the term is logged once
 	// ctx is canceled when the term ends. This aborts connection attempts to the former primary.
-	over   context.Context
-	finish context.CancelFunc
+	ctx    context.Context
+	cancel context.CancelFunc
 
 	mu struct {
 		sync.Mutex
@@ -52,7 +52,7 @@ type PrimaryTerm struct {
 // NewPrimaryTerm starts a term for the given primary and timeline.
 func NewPrimaryTerm(backend string, timeline uint32, c Cluster, l Lease) *PrimaryTerm {
 	t := &PrimaryTerm{backend: backend, timeline: timeline, cluster: c, lease: l}
-	t.over, t.finish = context.WithCancel(context.Background())
+	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.mu.conns = make(map[io.Closer]struct{})
 	return t
 }
@@ -79,7 +79,7 @@ func (t *PrimaryTerm) Within(ctx context.Context) (context.Context, func()) {
 		return ctx, func() {}
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(t.over, func() { cancel(ErrNoLease) })
+	stop := context.AfterFunc(t.ctx, func() { cancel(ErrNoLease) })
 	return ctx, func() {
 		stop()
 		cancel(nil)
@@ -126,7 +126,7 @@ func (t *PrimaryTerm) Leave(c io.Closer) {
 func (t *PrimaryTerm) end() {
 	t.mu.Lock()
 	t.ended.Store(true)
-	t.finish()
+	t.cancel()
 	conns := slices.Collect(maps.Keys(t.mu.conns))
 	t.mu.Unlock()
 	for _, c := range conns {
@@ -135,7 +135,7 @@ func (t *PrimaryTerm) end() {
 }
 
 // logEnd logs the end of the term. Only the first call has an effect.
-func (t *PrimaryTerm) report(log *slog.Logger) {
+func (t *PrimaryTerm) logEnd(log *slog.Logger) {
 	t.reported.Do(func() {
 		if t.expired {
 			log.Warn("lease of the primary has run out", "backend", t.backend, "timeline", t.timeline)

@@ -26,12 +26,12 @@ func (p *Pool) join(w *Waiter) ([]*BackendConn, error) {
 	if w.primary {
 		return p.joinPrimary(w)
 	}
-	bp, err := p.enter(w.backend)
+	bp, err := p.usablePool(w.backend)
 	switch {
 	case err != nil:
 	case bp.primary && w.starting && w.blockedBy(p.mu.state.PrimaryBlock()):
 		err = errDraining
-	case bp.backoff.on:
+	case bp.backoff.active:
 		err = errBackoff
 	}
 	if err != nil {
@@ -55,18 +55,18 @@ func (bp *backendPool) enqueue(w *Waiter) {
 func (bp *backendPool) addWaiter(w *Waiter) *userPool {
 	up := bp.userPool(w.request.User)
 	now := time.Now()
-	w.pool, w.passed = bp, 0
-	if !w.again {
-		w.queued = now
+	w.pool, w.overtaken = bp, 0
+	if !w.requeued {
+		w.queuedAt = now
 	}
-	up.last, up.used = w.request, now
+	up.lastRequest, up.lastUsed = w.request, now
 	if w.primary {
 		bp.primaryWaiters++
 	}
 	if up.refusal != nil {
 		bp.parent.wake.Set()
 	}
-	if bp.backoff.on {
+	if bp.backoff.active {
 		w.noteNoPrimary(now)
 		bp.parent.wake.Set() // Run may not have scheduled a retry, if there were no waiters before
 	}
@@ -95,7 +95,7 @@ func (bp *backendPool) dequeue(w *Waiter) {
 	case awaitsLogin:
 		bp.logins.Remove(w.at)
 		up.pending--
-		bp.leavePlace(up)
+		bp.releaseReservation(up)
 	case waiterNew, awaitsPrimary, waiterServed: // the waiter is in none of this backend's lists
 	}
 }
@@ -117,7 +117,7 @@ func (bp *backendPool) enqueueFirst(w *Waiter) {
 
 // reserve gives w a reservation and adds it to the list of pending logins.
 func (bp *backendPool) reserve(w *Waiter, up *userPool) {
-	bp.enterPlace(up)
+	bp.addReservation(up)
 	up.pending++
 	w.state, w.at = awaitsLogin, insert(&bp.logins, w)
 }
@@ -137,8 +137,8 @@ func (bp *backendPool) dispatch() (out []*BackendConn) {
 			bp.grant(w, c)
 			continue
 		}
-		if !bp.room(up, &out) {
-			up.blocked = bp.round
+		if !bp.ensureCapacity(up, &out) {
+			up.blockedRound = bp.round
 			continue
 		}
 		bp.leaveUserPool(w, up)
@@ -152,7 +152,7 @@ func (bp *backendPool) dispatch() (out []*BackendConn) {
 // this round of dispatch.
 func (bp *backendPool) nextWaiter() (w *Waiter, up *userPool) {
 	for _, o := range bp.queues {
-		if o.blocked == bp.round {
+		if o.blockedRound == bp.round {
 			continue
 		}
 		if head := o.waiting.Front().Value.(*Waiter); w == nil || head.seq < w.seq {
@@ -166,12 +166,12 @@ func (bp *backendPool) nextWaiter() (w *Waiter, up *userPool) {
 func (bp *backendPool) startLogins() {
 	for bp.logins.Len() > 0 && bp.opening < max(bp.parent.mu.cfg.Connects, 1) {
 		w := bp.logins.Front().Value.(*Waiter)
-		if bp.backoff.on && !bp.backoff.probe(bp.parent.mu.cfg.Retry) {
+		if bp.backoff.active && !bp.backoff.allowAttempt(bp.parent.mu.cfg.Retry) {
 			return
 		}
 		up := bp.userPool(w.request.User)
 		bp.dequeue(w)
-		bp.enterPlace(up) // keep the reservation, which dequeue released, for the new connection
+		bp.addReservation(up) // keep the reservation, which dequeue released, for the new connection
 		bp.opening++
 		bp.grant(w, nil)
 	}
@@ -180,7 +180,7 @@ func (bp *backendPool) startLogins() {
 // grant gives w the connection c or, if c is nil, permission to open a new one.
 func (bp *backendPool) grant(w *Waiter, c *BackendConn) {
 	if c != nil {
-		c.use = connLent
+		c.status = connCheckedOut
 	}
 	w.deliver(bp.newGrant(c))
 }
@@ -201,14 +201,14 @@ func (bp *backendPool) newGrant(c *BackendConn) grant {
 // the connections that the caller must close.
 func (bp *backendPool) grantOrKeep(c *BackendConn) (out []*BackendConn) {
 	up := c.userPool
-	if bp.met(up, 0) != boundNone { // the pool is over a limit, for example after the limit was lowered
-		bp.drop(c)
+	if bp.exceededBound(up, 0) != boundNone { // the pool is over a limit, for example after the limit was lowered
+		bp.forget(c)
 		return append(bp.dispatch(), c)
 	}
-	c.use = connIdle
+	c.status = connIdle
 	if up.pending > 0 {
 		for at := bp.logins.Front(); at != nil; at = at.Next() {
-			if w := at.Value.(*Waiter); w.request.User == up.key && w.request.takes(c) {
+			if w := at.Value.(*Waiter); w.request.User == up.key && w.request.accepts(c) {
 				bp.dequeue(w)
 				bp.grant(w, c)
 				return bp.dispatch()
@@ -229,7 +229,7 @@ func (bp *backendPool) grantOrKeep(c *BackendConn) (out []*BackendConn) {
 }
 
 // maxOvertakes limits how many later waiters may be served ahead of the first waiter in a queue.
-const maxPassed = 8
+const maxOvertakes = 8
 
 // overtaker returns a later waiter that can use c if the state left in c does not suit the first waiter in
 // the queue. Without overtaking, both waiters would need a new connection. It returns nil if the first waiter
@@ -240,15 +240,15 @@ func (bp *backendPool) overtaker(c *BackendConn) *Waiter {
 		return nil
 	}
 	first := at.Value.(*Waiter)
-	if c.Key != first.request.Key || first.request.takes(c) || first.passed >= maxPassed {
+	if c.Key != first.request.Key || first.request.accepts(c) || first.overtaken >= maxOvertakes {
 		return nil
 	}
-	for range maxPassed {
+	for range maxOvertakes {
 		if at = at.Next(); at == nil {
 			return nil
 		}
-		if w := at.Value.(*Waiter); w.request.takes(c) {
-			first.passed++
+		if w := at.Value.(*Waiter); w.request.accepts(c) {
+			first.overtaken++
 			return w
 		}
 	}
@@ -288,7 +288,7 @@ func (p *Pool) ServesMore(of User) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, bp := range p.mu.byName {
-		if up := bp.users[of]; up != nil && (len(up.idle) > 0 || bp.met(up, 1) != boundNone) {
+		if up := bp.users[of]; up != nil && (len(up.idle) > 0 || bp.exceededBound(up, 1) != boundNone) {
 			return true
 		}
 	}
@@ -302,13 +302,13 @@ func (p *Pool) Awaited(lc *LeasedConn) bool {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return lc.userPool.awaits(lc.BackendConn)
+	return lc.userPool.firstWaiterAccepts(lc.BackendConn)
 }
 
 // firstWaiterAccepts reports whether the first waiter in the queue can use c.
-func (up *userPool) awaits(c *BackendConn) bool {
+func (up *userPool) firstWaiterAccepts(c *BackendConn) bool {
 	at := up.waiting.Front()
-	return at != nil && at.Value.(*Waiter).request.takes(c)
+	return at != nil && at.Value.(*Waiter).request.accepts(c)
 }
 
 // userPoolOn returns the user's pool on the named backend, or nil.
@@ -321,4 +321,4 @@ func (p *Pool) userPoolOn(backend string, of User) *userPool {
 }
 
 // crowded reports whether up has more waiters than connections.
-func (up *userPool) crowded() bool { return up != nil && up.waiting.Len() > max(up.open, 1) }
+func (up *userPool) crowded() bool { return up != nil && up.waiting.Len() > max(up.reserved, 1) }

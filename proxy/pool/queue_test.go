@@ -19,7 +19,7 @@ import (
 // pipePools is a Pool whose connections are in-memory pipes, for use in synctest bubbles.
 type pipePools struct {
 	*Pool
-	stage *stage
+	stage *fakeCluster
 
 	mu struct {
 		sync.Mutex
@@ -31,7 +31,7 @@ type pipePools struct {
 }
 
 func newPipePools(cfg Settings, state cluster.State) *pipePools {
-	pp := &pipePools{stage: newStage(state)}
+	pp := &pipePools{stage: newFakeCluster(state)}
 	pp.Pool = New(cfg, testDeps(pp.stage, pp.pipe))
 	return pp
 }

@@ -23,8 +23,8 @@ func (p *Pool) Run(ctx context.Context) {
 		p.locked(func() []*BackendConn { return append(p.reconcile(), p.retryDue()...) })
 		p.acknowledge()
 		p.warm()
-		lease.Reset(p.nextEnd())
-		if e := upkeepOf(p.bounds()); e != every {
+		lease.Reset(p.nextWakeup())
+		if e := expiryInterval(p.settings()); e != every {
 			every = e
 			upkeep.Reset(e)
 		}
@@ -45,7 +45,7 @@ func (p *Pool) Run(ctx context.Context) {
 }
 
 // expiryInterval returns the interval between calls of expire.
-func upkeepOf(cfg Settings) time.Duration {
+func expiryInterval(cfg Settings) time.Duration {
 	every := min(cfg.Idle/2, time.Minute)
 	if cfg.Lifetime > 0 {
 		every = min(every, cfg.Lifetime/20)
@@ -54,7 +54,7 @@ func upkeepOf(cfg Settings) time.Duration {
 }
 
 // nextWakeup returns the time until the lease expires or the next login attempt is due, whichever is first.
-func (p *Pool) nextEnd() time.Duration {
+func (p *Pool) nextWakeup() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	next := time.Hour
@@ -62,7 +62,7 @@ func (p *Pool) nextEnd() time.Duration {
 		next = p.mu.term.remaining()
 	}
 	for _, bp := range p.mu.byName {
-		if bp.backoff.on && bp.logins.Len() > 0 {
+		if bp.backoff.active && bp.logins.Len() > 0 {
 			next = min(next, max(time.Until(bp.backoff.next), time.Millisecond))
 		}
 		if try := bp.nextTry(); !try.IsZero() {
@@ -78,7 +78,7 @@ func (p *Pool) acknowledge() {
 	p.mu.Lock()
 	state, leaving := p.mu.state, slices.Clone(p.mu.leaving)
 	p.mu.Unlock()
-	p.finish(leaving)
+	p.closeTerms(leaving)
 	if state.Operation.BarrierBegun() && p.acknowledged.Swap(state.Operation.ID) != state.Operation.ID {
 		p.deps.Nudge()
 	}
@@ -96,7 +96,7 @@ func (p *Pool) locked(f func() []*BackendConn) {
 	out := f()
 	leaving := slices.Clone(p.mu.leaving)
 	p.mu.Unlock()
-	p.finish(leaving)
+	p.closeTerms(leaving)
 	terminate(out)
 }
 
@@ -108,13 +108,13 @@ func terminate(conns []*BackendConn) {
 }
 
 // closeTerms closes all connections of the given terms and waits until they are closed.
-func (p *Pool) finish(leaving []*PrimaryTerm) {
+func (p *Pool) closeTerms(leaving []*PrimaryTerm) {
 	if len(leaving) == 0 {
 		return
 	}
 	for _, t := range leaving {
 		t.end()
-		t.report(p.deps.Log)
+		t.logEnd(p.deps.Log)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -135,7 +135,7 @@ func (p *Pool) reconcile() []*BackendConn {
 	if p.mu.shutdown {
 		return nil
 	}
-	return append(p.reconcileBackends(), p.resume()...)
+	return append(p.reconcileBackends(), p.requeueForPrimary()...)
 }
 
 func (p *Pool) reconcileBackends() (out []*BackendConn) {
@@ -169,7 +169,7 @@ func (p *Pool) reconcileBackends() (out []*BackendConn) {
 			bp.genCtx, bp.endGen = context.WithCancelCause(context.Background())
 			p.mu.byName[b.Name] = bp
 			if primary {
-				bp.inherit()
+				bp.inheritUserPools()
 			}
 			continue
 		}
@@ -188,18 +188,18 @@ func (p *Pool) reconcileBackends() (out []*BackendConn) {
 			bp.backoff = backoff{}
 		}
 		if promoted {
-			bp.inherit()
+			bp.inheritUserPools()
 		}
 		if primary && state.PrimaryBlocked() {
-			bp.suspend()
+			bp.suspendPrimaryWaiters()
 		}
-		out = append(out, bp.adjust()...) // the backend's max_connections may have changed
+		out = append(out, bp.applyLimits()...) // the backend's max_connections may have changed
 	}
 	return out
 }
 
 // settings returns the current settings.
-func (p *Pool) bounds() Settings {
+func (p *Pool) settings() Settings {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.mu.cfg
@@ -233,7 +233,7 @@ func (p *Pool) available(b cluster.Backend) *backendPool {
 // usablePool returns the pool for b, or an error if the backend no longer has the address and role given in
 // b. For the primary it starts a term if there is none, which requires a lease. The caller must have just
 // called reconcile.
-func (p *Pool) enter(b cluster.Backend) (*backendPool, error) {
+func (p *Pool) usablePool(b cluster.Backend) (*backendPool, error) {
 	bp := p.mu.byName[b.Name]
 	switch {
 	case bp == nil || bp.backend.Address != b.Address || p.mu.shutdown:
@@ -270,7 +270,7 @@ func (p *Pool) Term(b cluster.Backend) (t *PrimaryTerm, err error) {
 	p.locked(func() []*BackendConn {
 		out := p.reconcile()
 		var bp *backendPool
-		if bp, err = p.enter(b); err == nil && bp.primary {
+		if bp, err = p.usablePool(b); err == nil && bp.primary {
 			t = p.mu.term
 		}
 		return out
@@ -287,7 +287,7 @@ func (bp *backendPool) retire(hard bool) (out []*BackendConn) {
 	bp.genCtx, bp.endGen = context.WithCancelCause(context.Background())
 	bp.evictAll(&out)
 	for c := range bp.conns {
-		if c.loan != nil && hard {
+		if c.checkout != nil && hard {
 			// LeasedConn.Close would take the pool's lock. The holder gets an I/O error and ends the
 			// checkout.
 			_ = Abandon(c.Raw)
@@ -312,7 +312,7 @@ func (p *Pool) CloseIdle(backend string) {
 
 func (bp *backendPool) evictAll(out *[]*BackendConn) {
 	for c := range bp.conns {
-		if c.use == connIdle {
+		if c.status == connIdle {
 			bp.evict(c, out)
 		}
 	}

@@ -25,23 +25,23 @@ func (p *Pool) Release(lc *LeasedConn, leftClean bool) {
 		return
 	}
 	bp, c := lc.pool, lc.BackendConn
-	if leftClean && len(c.changed) > 0 {
+	if leftClean && len(c.changedParams) > 0 {
 		p.learnDefaults(bp, c)
 	}
-	dirty := !leftClean || lc.Tx != pgwire.TxIdle || len(c.changed) > 0 && c.State == nil
+	dirty := !leftClean || lc.Tx != pgwire.TxIdle || len(c.changedParams) > 0 && c.State == nil
 	left := c.State.NeedsReset()
 	if !dirty && cancelsDone == nil && p.store(bp, c, left) {
 		return
 	}
 	dirty = dirty || left
 	p.mu.Lock()
-	c.endLoan()
+	c.endCheckout()
 	if c.gen != bp.gen || p.mu.shutdown || c.Key == "" {
 		p.mu.Unlock()
 		p.discard(bp, c)
 		return
 	}
-	c.use = connCleaning
+	c.status = connCleaning
 	p.background.Add(1) // added under the lock, so that shutdown waits for the goroutine
 	p.mu.Unlock()
 	go p.clean(bp, c, lc.Tx, dirty, cancelsDone)
@@ -60,7 +60,7 @@ func (p *Pool) clean(bp *backendPool, c *BackendConn, tx byte, dirty bool, cance
 	if dirty {
 		err = reset(c, tx)
 	} else {
-		err = absorb(c)
+		err = absorbCancel(c)
 	}
 	if err != nil {
 		p.deps.Log.Debug("server connection not reused", "backend", c.Backend, "error", err)
@@ -73,23 +73,23 @@ func (p *Pool) clean(bp *backendPool, c *BackendConn, tx byte, dirty bool, cance
 
 // store returns c to the pool, or closes it if it is no longer needed. If needsReset is true, the next holder
 // must reset c. In that case store does nothing and returns false unless the first waiter can use c.
-func (p *Pool) store(bp *backendPool, c *BackendConn, passing bool) bool {
+func (p *Pool) store(bp *backendPool, c *BackendConn, needsReset bool) bool {
 	_ = c.SetDeadline(time.Time{}) // fails only on a closed connection, which quiet detects later
 	now := time.Now()
 	p.mu.Lock()
-	if passing && !c.userPool.awaits(c) {
+	if needsReset && !c.userPool.firstWaiterAccepts(c) {
 		p.mu.Unlock()
 		return false
 	}
-	c.endLoan()
-	if c.gen != bp.gen || p.mu.shutdown || c.Key == "" || c.aged(now, p.mu.cfg.Lifetime) {
+	c.endCheckout()
+	if c.gen != bp.gen || p.mu.shutdown || c.Key == "" || c.exceedsLifetime(now, p.mu.cfg.Lifetime) {
 		p.mu.Unlock()
 		p.discard(bp, c)
 		return true
 	}
 	c.idleSince = now
 	if c.Uses > 0 {
-		c.userPool.used = now
+		c.userPool.lastUsed = now
 	}
 	out := bp.grantOrKeep(c)
 	p.mu.Unlock()
@@ -105,18 +105,18 @@ func (p *Pool) expire() (out []*BackendConn) {
 	limit := now.Add(-cfg.Idle)
 	for _, bp := range p.mu.byName {
 		for key, up := range bp.users {
-			for len(up.idle) > up.ready(now) && up.idle[0].idleSince.Before(limit) {
+			for len(up.idle) > up.minIdle(now) && up.idle[0].idleSince.Before(limit) {
 				bp.evict(up.idle[0], &out)
 			}
 			for _, c := range slices.Clone(up.idle) {
-				if c.aged(now, cfg.Lifetime) {
+				if c.exceedsLifetime(now, cfg.Lifetime) {
 					bp.evict(c, &out)
 				}
 			}
 			if r := up.refusal; r != nil && !r.closing && now.Sub(r.at) > refusalAge {
 				up.refusal = nil
 			}
-			if up.open == 0 && up.waiting.Len() == 0 && up.used.Before(limit) {
+			if up.reserved == 0 && up.waiting.Len() == 0 && up.lastUsed.Before(limit) {
 				delete(bp.users, key)
 			}
 		}
@@ -126,16 +126,16 @@ func (p *Pool) expire() (out []*BackendConn) {
 
 // minIdle returns the number of idle connections to keep open: pool.min if the user pool was used recently,
 // and otherwise 0.
-func (up *userPool) ready(now time.Time) int {
+func (up *userPool) minIdle(now time.Time) int {
 	cfg := &up.pool.parent.mu.cfg
-	if now.Sub(up.used) < cfg.Idle {
+	if now.Sub(up.lastUsed) < cfg.Idle {
 		return cfg.Min
 	}
 	return 0
 }
 
 // exceedsLifetime reports whether c is older than lifetime, reduced by the jitter of c.
-func (c *BackendConn) aged(now time.Time, lifetime time.Duration) bool {
+func (c *BackendConn) exceedsLifetime(now time.Time, lifetime time.Duration) bool {
 	return lifetime > 0 && now.Sub(c.Created) > lifetime-time.Duration(c.jitter*float64(lifetime))
 }
 
@@ -156,7 +156,7 @@ func reset(c *BackendConn, tx byte) error {
 		return fmt.Errorf("reset: %w", err)
 	case failed != "":
 		return fmt.Errorf("reset: server says %s", failed)
-	case len(c.changed) > 0:
+	case len(c.changedParams) > 0:
 		return errors.New("reset: a reported setting differs from the one at login")
 	}
 	return nil
@@ -164,7 +164,7 @@ func reset(c *BackendConn, tx byte) error {
 
 // absorbCancel sends an empty query so that the server process consumes a pending cancel signal. An error
 // response to that query is ignored.
-func absorb(c *BackendConn) error {
+func absorbCancel(c *BackendConn) error {
 	if _, err := roundTrip(c, pgwire.AppendQuery(nil, ""), 1); err != nil {
 		return fmt.Errorf("absorb a cancel request: %w", err)
 	}

@@ -10,8 +10,8 @@ import (
 // one for each database and user.
 type Request struct {
 	*Requester
-	wants  session.Wants // the session's requirements on the state left in the connection
-	choosy bool          // if false, wants is unset and any leftover state is acceptable
+	wants    session.Wants // the session's requirements on the state left in the connection
+	hasWants bool          // if false, wants is unset and any leftover state is acceptable
 }
 
 // Requester identifies the client for which connections are requested. It is immutable.
@@ -37,22 +37,22 @@ func NewRequest(by Requester) *Request { return &Request{Requester: &by} }
 
 // LookingFor returns a request for the same client with the requirements w. It does not modify r.
 func (r *Request) LookingFor(w session.Wants) *Request {
-	if r.choosy && r.wants == w {
+	if r.hasWants && r.wants == w {
 		return r
 	}
-	return &Request{Requester: r.Requester, wants: w, choosy: true}
+	return &Request{Requester: r.Requester, wants: w, hasWants: true}
 }
 
 // accepts reports whether c can serve r. The state left in c must suit the session, and the keys must match.
 // The server-side settings of the role and database may differ only if c is newer than the client's lookup of
 // them. A new login would not have the client's values either, so they must be applied with SET.
-func (r *Request) takes(c *BackendConn) bool {
+func (r *Request) accepts(c *BackendConn) bool {
 	return (c.Key == r.Key || c.Basis == r.Basis && c.Created.After(r.Since)) && r.fit(c) != session.FitNone
 }
 
 // fit rates how well the state left in the idle connection c suits the session.
 func (r *Request) fit(c *BackendConn) session.Fit {
-	if !r.choosy {
+	if !r.hasWants {
 		return session.FitBest
 	}
 	return r.wants.Fit(c.State)
@@ -63,8 +63,8 @@ func (p *Pool) Renew(old, now *Request) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, bp := range p.mu.byName {
-		if up := bp.users[old.User]; up != nil && up.last == old {
-			up.last = now
+		if up := bp.users[old.User]; up != nil && up.lastRequest == old {
+			up.lastRequest = now
 		}
 	}
 }

@@ -54,7 +54,7 @@ func scopeOf(code, routine string) limitScope {
 
 // blocksOnlyNewLogins reports whether err means that the role, database or password no longer permits logins,
 // while existing connections keep working.
-func barsNewOnly(err error) bool {
+func blocksOnlyNewLogins(err error) bool {
 	if pgwire.RefusesPassword(err) {
 		return true
 	}
@@ -76,7 +76,7 @@ type serverRefusal struct {
 	scope   limitScope
 	err     error         // the server's most recent error
 	at      time.Time     // when err was received
-	most    int           // number of connections that the server is known to allow this user pool
+	allowed int           // number of connections that the server is known to allow this user pool
 	next    time.Time     // earliest time to attempt a login beyond allowed
 	pause   time.Duration // interval between login attempts; doubles with each refusal
 	closing bool          // true while an idle connection is being closed to free a slot
@@ -85,8 +85,8 @@ type serverRefusal struct {
 const (
 	// minLoginPause and maxLoginPause are the range of serverRefusal.pause. Attempts are paced because each
 	// refusal writes a line to the server log.
-	leastPause = 50 * time.Millisecond
-	mostPause  = 5 * time.Second
+	minLoginPause = 50 * time.Millisecond
+	maxLoginPause = 5 * time.Second
 	// exitTime is the time within which a server process normally exits.
 	exitTime = 20 * time.Millisecond
 	// exitTimeout limits the wait for a server process to exit.
@@ -98,22 +98,22 @@ const (
 // handleRefusal processes the error of a failed login and reports whether the waiter should go back to
 // waiting. starting is true for a client that is still logging in. Such a client has the newest credentials,
 // so it does not wait for a new password.
-func (bp *backendPool) refused(up *userPool, err error, starting bool) (again bool) {
+func (bp *backendPool) handleRefusal(up *userPool, err error, starting bool) (again bool) {
 	refused, _ := errors.AsType[*pgwire.ServerError](err)
 	scope := limitNone
 	if refused != nil {
 		scope = scopeOf(refused.Code, refused.Routine())
 	}
-	if up.key.Replication || scope == limitNone && !barsNewOnly(err) {
+	if up.key.Replication || scope == limitNone && !blocksOnlyNewLogins(err) {
 		return false
 	}
 	if !bp.connected(up) {
-		hope := bp.primary || bp.spare(up.key, scope) != nil // otherwise the read can run on another server
+		worthWaiting := bp.primary || bp.evictionCandidate(up.key, scope) != nil // otherwise the read can run on another server
 		if scope == limitNone {
 			// another client may log in with the new password
-			hope = bp.primary && !starting && pgwire.RefusesPassword(err)
+			worthWaiting = bp.primary && !starting && pgwire.RefusesPassword(err)
 		}
-		if !hope {
+		if !worthWaiting {
 			up.refusal = nil
 			return false
 		}
@@ -121,30 +121,30 @@ func (bp *backendPool) refused(up *userPool, err error, starting bool) (again bo
 	now := time.Now()
 	r := up.refusal
 	if r == nil {
-		r = &serverRefusal{pause: leastPause / 2}
+		r = &serverRefusal{pause: minLoginPause / 2}
 		up.refusal = r
 	}
 	r.scope, r.err, r.at = scope, err, now
-	r.pause = min(2*r.pause, mostPause, max(bp.parent.mu.cfg.Wait/4, leastPause))
+	r.pause = min(2*r.pause, maxLoginPause, max(bp.parent.mu.cfg.Wait/4, minLoginPause))
 	r.next = now.Add(r.pause)
-	bp.unplace(up)
+	bp.cancelReservations(up)
 	bp.parent.wake.Set()
 	return true
 }
 
 // cancelReservations moves the pending logins of up back to its queue, because the server would refuse them
 // too.
-func (bp *backendPool) unplace(up *userPool) {
+func (bp *backendPool) cancelReservations(up *userPool) {
 	for at := bp.logins.Front(); at != nil && up.pending > 0; {
 		w := at.Value.(*Waiter)
 		at = at.Next()
 		if w.request.User == up.key {
 			bp.dequeue(w)
-			w.again = true
+			w.requeued = true
 			bp.enqueue(w)
 		}
 	}
-	up.refusal.most = up.open
+	up.refusal.allowed = up.reserved
 }
 
 // connected reports whether up has at least one established connection.
@@ -159,24 +159,26 @@ func (bp *backendPool) connected(up *userPool) bool {
 
 // noteLoginSuccess updates the refusal state after a successful login. If requests are still waiting, the
 // next login may be attempted immediately.
-func (up *userPool) accepted() {
+func (up *userPool) noteLoginSuccess() {
 	r := up.refusal
 	switch {
 	case r == nil:
 	case up.waiting.Len() == 0:
 		up.refusal = nil
 	default:
-		r.most, r.pause, r.next = max(r.most, up.open), leastPause, time.Now()
+		r.allowed, r.pause, r.next = max(r.allowed, up.reserved), minLoginPause, time.Now()
 	}
 }
 
 // exceedsServerLimit reports whether n more connections would exceed the number that the server is known to
 // allow.
-func (up *userPool) refuses(n int) bool { return up.refusal != nil && up.open+n > up.refusal.most }
+func (up *userPool) exceedsServerLimit(n int) bool {
+	return up.refusal != nil && up.reserved+n > up.refusal.allowed
+}
 
 // mayExceedServerLimit reports whether it is time to attempt a login beyond the number that the server is
 // known to allow. If not, it may start closing an idle connection that counts against the same limit.
-func (bp *backendPool) roomOnServer(up *userPool) bool {
+func (bp *backendPool) mayExceedServerLimit(up *userPool) bool {
 	r, now := up.refusal, time.Now()
 	if r.closing {
 		return false
@@ -185,14 +187,14 @@ func (bp *backendPool) roomOnServer(up *userPool) bool {
 		r.next = now.Add(r.pause)
 		return true
 	}
-	if soon := bp.ended.Add(exitTime); now.Before(soon) { // a connection was just closed, and its slot may be enough
+	if soon := bp.lastClosed.Add(exitTime); now.Before(soon) { // a connection was just closed, and its slot may be enough
 		if soon.Before(r.next) {
 			r.next = soon
 			bp.parent.wake.Set()
 		}
 		return false
 	}
-	if c := bp.spare(up.key, r.scope); c != nil {
+	if c := bp.evictionCandidate(up.key, r.scope); c != nil {
 		r.closing = true
 		bp.closeAndWait(c, func() { r.closing, r.next = false, time.Now() })
 	}
@@ -209,7 +211,7 @@ func (p *Pool) MakeRoom(backend string, of User, code, routine string) bool {
 		if scope == limitNone || bp == nil || p.mu.shutdown {
 			return nil
 		}
-		if c := bp.spare(of, scope); c != nil {
+		if c := bp.evictionCandidate(of, scope); c != nil {
 			closed = make(chan struct{})
 			bp.closeAndWait(c, func() { close(closed) })
 		}
@@ -224,7 +226,7 @@ func (p *Pool) MakeRoom(backend string, of User, code, routine string) bool {
 
 // evictionCandidate returns the longest-idle connection that counts against the same server limit as the
 // given user, or nil.
-func (bp *backendPool) spare(of User, scope limitScope) *BackendConn {
+func (bp *backendPool) evictionCandidate(of User, scope limitScope) *BackendConn {
 	return bp.longestIdle(func(o *userPool) bool { return scope.covers(of, o.key) })
 }
 
@@ -246,12 +248,12 @@ func (s limitScope) covers(a, b User) bool {
 // freed its slot. The callback then runs with Pool.mu held.
 func (bp *backendPool) closeAndWait(c *BackendConn, then func()) {
 	c.userPool.remove(c.userPool.indexOf(c))
-	c.use = connCleaning
+	c.status = connCleaning
 	p := bp.parent
 	p.background.Go(func() {
 		c.terminateAndWait()
 		p.locked(func() []*BackendConn {
-			bp.drop(c)
+			bp.forget(c)
 			then()
 			return bp.dispatch()
 		})
@@ -260,7 +262,7 @@ func (bp *backendPool) closeAndWait(c *BackendConn, then func()) {
 
 // atServerLimit reports whether the server is refusing further connections for the user pool of c, so that c
 // must be closed before it can be replaced.
-func (p *Pool) scarce(c *BackendConn) bool {
+func (p *Pool) atServerLimit(c *BackendConn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return c.userPool.refusal != nil
@@ -294,15 +296,15 @@ func (p *Pool) Retry(user string) {
 
 // noteSlotFreed records that a connection was closed, and schedules an early login attempt for the refused
 // waiters that may benefit.
-func (bp *backendPool) freed(of *userPool) {
-	bp.ended = time.Now()
+func (bp *backendPool) noteSlotFreed(of *userPool) {
+	bp.lastClosed = time.Now()
 	for _, up := range bp.queues {
 		r := up.refusal
 		if r == nil || r.closing || r.scope == limitNone && up != of {
 			continue
 		}
-		if soon := bp.ended.Add(exitTime); soon.Before(r.next) {
-			r.pause, r.next = leastPause, soon
+		if soon := bp.lastClosed.Add(exitTime); soon.Before(r.next) {
+			r.pause, r.next = minLoginPause, soon
 			bp.parent.wake.Set()
 		}
 	}
@@ -312,7 +314,7 @@ func (bp *backendPool) freed(of *userPool) {
 // zero if there are none.
 func (bp *backendPool) nextTry() (next time.Time) {
 	for _, up := range bp.queues {
-		if r := up.refusal; r != nil && !r.closing && bp.met(up, 1) == boundServer && (next.IsZero() || r.next.Before(next)) {
+		if r := up.refusal; r != nil && !r.closing && bp.exceededBound(up, 1) == boundServer && (next.IsZero() || r.next.Before(next)) {
 			next = r.next
 		}
 	}

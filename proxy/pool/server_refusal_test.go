@@ -91,7 +91,7 @@ func withFullServer(t *testing.T, cfg Config, limits map[limitScope]int, f func(
 	synctest.Test(t, func(t *testing.T) {
 		s := &fullServer{}
 		s.mu.limits = limits
-		pp := &pipePools{stage: newStage(oneBackend(0))}
+		pp := &pipePools{stage: newFakeCluster(oneBackend(0))}
 		pp.Pool = New(testSettings(cfg), testDeps(pp.stage, s.connect))
 		ctx, stop := context.WithCancel(context.Background())
 		ended := make(chan struct{})
@@ -144,7 +144,7 @@ func TestServerLimitIsShared(t *testing.T) {
 				for range 5 {
 					lent = append(lent, pp.wantOn(0, testRequest("u")))
 				}
-				advance(2 * mostPause)
+				advance(2 * maxLoginPause)
 				for _, w := range lent {
 					if !w.done.Load() || w.err != nil {
 						t.Fatalf("not served: %v", w.err)

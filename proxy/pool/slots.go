@@ -14,10 +14,10 @@ import "time"
 //     connection is closed first.
 //  4. The connections required by pool.min stay open.
 const (
-	fewestSlots = 3  // the reserve of free slots is at least this number
-	slotsShare  = 20 // the reserve is also at least the total number of slots divided by this number
-	aWhile      = 5 * time.Second
-	longAgo     = time.Minute
+	minFreeSlots     = 3  // the reserve of free slots is at least this number
+	freeSlotsDivisor = 20 // the reserve is also at least the total number of slots divided by this number
+	idleAgeWhenFull  = 5 * time.Second
+	idleAgeWhenLow   = time.Minute
 )
 
 // KeepRoom closes idle connections if a backend is short of connection slots. slots is the number of slots
@@ -30,14 +30,14 @@ func (p *Pool) KeepRoom(backend string, slots, free int) {
 		}
 		free = max(free, 0)
 		if free > 0 {
-			bp.slotsFree()
+			bp.retrySlotRefusals()
 		}
-		age := longAgo
+		age := idleAgeWhenLow
 		if free == 0 {
-			age = aWhile
+			age = idleAgeWhenFull
 		}
 		now := time.Now()
-		for few := max(slots/slotsShare, fewestSlots); free < few; free++ {
+		for few := max(slots/freeSlotsDivisor, minFreeSlots); free < few; free++ {
 			c := bp.unused(now, age)
 			if c == nil {
 				break
@@ -56,10 +56,10 @@ func (p *Pool) KeepRoom(backend string, slots, free int) {
 func (bp *backendPool) unused(now time.Time, age time.Duration) *BackendConn {
 	var first *BackendConn
 	for _, up := range bp.users {
-		if len(up.idle) <= up.ready(now) || now.Sub(up.idle[0].idleSince) < age {
+		if len(up.idle) <= up.minIdle(now) || now.Sub(up.idle[0].idleSince) < age {
 			continue
 		}
-		if c := up.idle[0]; first == nil || c.goesBefore(first) {
+		if c := up.idle[0]; first == nil || c.closesBefore(first) {
 			first = c
 		}
 	}
@@ -67,8 +67,8 @@ func (bp *backendPool) unused(now time.Time, age time.Duration) *BackendConn {
 }
 
 // closesBefore reports whether the idle connection c should be closed before o, according to rule 3 above.
-func (c *BackendConn) goesBefore(o *BackendConn) bool {
-	if last, others := c.userPool.open == 1, o.userPool.open == 1; last != others {
+func (c *BackendConn) closesBefore(o *BackendConn) bool {
+	if last, others := c.userPool.reserved == 1, o.userPool.reserved == 1; last != others {
 		return others
 	}
 	return c.idleSince.Before(o.idleSince)
@@ -76,7 +76,7 @@ func (c *BackendConn) goesBefore(o *BackendConn) bool {
 
 // retrySlotRefusals triggers an immediate login attempt for the waiters that were refused because of the
 // server's max_connections.
-func (bp *backendPool) slotsFree() {
+func (bp *backendPool) retrySlotRefusals() {
 	for _, up := range bp.queues {
 		if r := up.refusal; r != nil && r.scope == limitServer {
 			r.next = time.Now()

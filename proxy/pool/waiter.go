@@ -32,9 +32,9 @@ type Waiter struct {
 	state          waiterState
 	servedFrom     waiterState // state before the waiter was served
 	starting       bool        // true if the client is still logging in
-	again          bool        // true if the request is waiting again after a refused login; queuedAt is then not reset
-	passed         int         // number of later waiters that were served first
-	queued         time.Time   // when the request started waiting for a connection
+	requeued       bool        // true if the request is waiting again after a refused login; queuedAt is then not reset
+	overtaken      int         // number of later waiters that were served first
+	queuedAt       time.Time   // when the request started waiting for a connection
 	noPrimarySince time.Time   // when the request first had to wait for a primary; zero if it never has
 }
 
@@ -88,7 +88,7 @@ func (w *Waiter) Wait(ctx context.Context) (*LeasedConn, error) {
 // awaitGrant waits for an idle connection or for permission to open one. If unusable is not nil, it is a
 // previously granted connection, which is closed. The freed capacity goes to the earliest waiter, which may
 // still be w.
-func (p *Pool) awaitGrant(ctx context.Context, w *Waiter, useless *BackendConn) grant {
+func (p *Pool) awaitGrant(ctx context.Context, w *Waiter, unusable *BackendConn) grant {
 	select {
 	case g := <-w.grant: // w was queued and served before this call
 		return g
@@ -97,15 +97,15 @@ func (p *Pool) awaitGrant(ctx context.Context, w *Waiter, useless *BackendConn) 
 	var tick time.Duration
 	p.locked(func() []*BackendConn {
 		out := p.reconcile()
-		if useless != nil {
-			useless.userPool.pool.suspectIdle(useless)
-			useless.userPool.pool.drop(useless)
-			out = append(out, useless)
+		if unusable != nil {
+			unusable.userPool.pool.suspectIdle(unusable)
+			unusable.userPool.pool.forget(unusable)
+			out = append(out, unusable)
 		}
 		if !w.state.waits() && len(w.grant) == 0 { // join only if w was not queued before this call
 			more, err := p.join(w)
-			if useless != nil {
-				more = append(more, useless.userPool.pool.dispatch()...)
+			if unusable != nil {
+				more = append(more, unusable.userPool.pool.dispatch()...)
 			}
 			if err != nil {
 				w.deliver(grant{err: err})
@@ -113,7 +113,7 @@ func (p *Pool) awaitGrant(ctx context.Context, w *Waiter, useless *BackendConn) 
 			out = append(out, more...)
 		}
 		if w.state.waits() {
-			tick = p.tick(time.Until(p.deadline(w)))
+			tick = p.recheckDelay(time.Until(p.deadline(w)))
 		}
 		return out
 	})
@@ -140,7 +140,7 @@ func (p *Pool) awaitGrant(ctx context.Context, w *Waiter, useless *BackendConn) 
 			g, over = p.endWait(w, func() error { return context.Cause(ctx) })
 		}
 		if over {
-			w.observe()
+			w.recordWaitTime()
 			return g
 		}
 	}
@@ -163,10 +163,10 @@ func (w *Waiter) end() { w.servedFrom, w.state, w.at = w.state, waiterServed, ni
 
 // recordWaitTime reports the time that w waited for a connection to Deps.Waited. It reports nothing if w was
 // waiting for a primary when its wait ended.
-func (w *Waiter) observe() {
+func (w *Waiter) recordWaitTime() {
 	switch w.servedFrom {
 	case awaitsConn, awaitsLogin:
-		w.parent.deps.Waited(time.Since(w.queued))
+		w.parent.deps.Waited(time.Since(w.queuedAt))
 	case waiterNew, awaitsPrimary, waiterServed:
 	}
 }
@@ -174,17 +174,17 @@ func (w *Waiter) observe() {
 // recheckDelay returns how long to sleep before checking a waiter whose deadline is left away. The delay may
 // be shorter than left, because the waiter may switch between pool.wait and hold.timeout in the meantime.
 // Either timeout may be 0.
-func (p *Pool) tick(left time.Duration) time.Duration {
+func (p *Pool) recheckDelay(left time.Duration) time.Duration {
 	return min(left, max(min(p.mu.cfg.Wait, p.mu.cfg.Hold.Timeout), time.Millisecond))
 }
 
 // deadline returns the time at which w times out. hold.timeout applies while w waits for a primary, and
 // pool.wait otherwise.
 func (p *Pool) deadline(w *Waiter) time.Time {
-	if w.lacksPrimary() {
+	if w.waitsForPrimary() {
 		return w.noPrimarySince.Add(p.mu.cfg.Hold.Timeout)
 	}
-	since := w.queued
+	since := w.queuedAt
 	if w.primary && w.pool.backoff.ended.After(since) {
 		since = w.pool.backoff.ended
 	}
@@ -196,24 +196,24 @@ func (p *Pool) deadline(w *Waiter) time.Time {
 func (p *Pool) overdue(w *Waiter, tick *time.Duration) error {
 	left := time.Until(p.deadline(w))
 	if left > 0 {
-		*tick = p.tick(left)
+		*tick = p.recheckDelay(left)
 		return nil
 	}
-	if w.lacksPrimary() {
+	if w.waitsForPrimary() {
 		return p.Refuse(p.mu.cfg.Hold.Timeout)
 	}
 	bp := w.pool
 	up := bp.userPool(w.request.User)
 	b := boundConnects
 	if w.state == awaitsConn {
-		b = bp.met(up, 1)
+		b = bp.exceededBound(up, 1)
 	}
 	if b == boundServer {
 		return up.refusal.err // pass on the server's own error, which operators recognize
 	}
 	return &pgwire.Error{Code: pgerrcode.TooManyConnections, Message: fmt.Sprintf(
 		"pgproxy: no server connection to %q for database %q, user %q within %v: %s",
-		bp.backend.Name, up.key.Database, up.key.Name, p.mu.cfg.Wait, bp.describe(up, b))}
+		bp.backend.Name, up.key.Database, up.key.Name, p.mu.cfg.Wait, bp.describeBound(up, b))}
 }
 
 // endWait removes w from its queue if why returns an error. If w has just been served, it returns that grant
@@ -267,16 +267,16 @@ func (w *Waiter) Enqueue(b cluster.Backend, r *Request) bool {
 	p := w.parent
 	p.mu.Lock()
 	bp := p.available(b)
-	if bp == nil || bp.backoff.on {
+	if bp == nil || bp.backoff.active {
 		p.mu.Unlock()
 		return false
 	}
 	p.mu.arrivals++
-	w.backend, w.primary, w.request, w.seq, w.noPrimarySince, w.again = b, bp.primary, r, p.mu.arrivals, time.Time{}, false
+	w.backend, w.primary, w.request, w.seq, w.noPrimarySince, w.requeued = b, bp.primary, r, p.mu.arrivals, time.Time{}, false
 	bp.enqueue(w)
 	out := bp.dispatch()
 	if w.state.waits() {
-		w.setTimer(p.tick(p.mu.cfg.Wait))
+		w.setTimer(p.recheckDelay(p.mu.cfg.Wait))
 	}
 	p.mu.Unlock()
 	terminate(out)
@@ -331,10 +331,10 @@ func (p *Pool) fail(w *Waiter, why error) []*BackendConn {
 // left in it. Call it after onGrant; it then does not block. If it returns false, the caller must call Wait
 // and cannot reuse w afterwards.
 func (w *Waiter) Take(suits func(left *session.ConnState) bool) (lc *LeasedConn, ok bool) {
-	w.observe()
+	w.recordWaitTime()
 	g := <-w.grant
 	if g.conn != nil && suits(g.conn.State) {
-		if lc, ok = w.parent.lendNow(g); ok {
+		if lc, ok = w.parent.tryCheckOut(g); ok {
 			return lc, true
 		}
 	}
@@ -345,11 +345,11 @@ func (w *Waiter) Take(suits func(left *session.ConnState) bool) (lc *LeasedConn,
 
 // tryCheckOut checks out the connection in g if it can be used without a liveness check. If it returns false,
 // the caller must still consume g.
-func (p *Pool) lendNow(g grant) (lc *LeasedConn, ok bool) {
+func (p *Pool) tryCheckOut(g grant) (lc *LeasedConn, ok bool) {
 	c := g.conn
-	if g.check != nil || time.Since(c.idleSince) >= trustedFor && !c.quiet() {
+	if g.check != nil || time.Since(c.idleSince) >= socketCheckAfter && !c.quiet() {
 		return nil, false
 	}
-	lc = p.lend(g.pool, c, false)
+	lc = p.checkOutIfCurrent(g.pool, c, false)
 	return lc, lc != nil
 }

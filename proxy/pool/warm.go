@@ -20,11 +20,11 @@ func (p *Pool) warm() {
 				continue
 			}
 			for _, up := range bp.users {
-				for up.last != nil && up.used.After(limit) && bp.short(up) && bp.opening < p.mu.cfg.Connects {
-					bp.enterPlace(up)
+				for up.lastRequest != nil && up.lastUsed.After(limit) && bp.belowMinIdle(up) && bp.opening < p.mu.cfg.Connects {
+					bp.addReservation(up)
 					bp.opening++
 					up.warming++
-					grant, r := bp.newGrant(nil), up.last
+					grant, r := bp.newGrant(nil), up.lastRequest
 					p.background.Go(func() { p.warmOne(up, grant, r) })
 				}
 			}
@@ -35,19 +35,19 @@ func (p *Pool) warm() {
 
 // mayWarm reports whether connections for pool.min may be opened on bp now.
 func (p *Pool) mayWarm(bp *backendPool) bool {
-	if bp.backoff.on || bp.logins.Len() > 0 || len(bp.queues) > 0 || bp.backend.Status != cluster.StatusUp {
+	if bp.backoff.active || bp.logins.Len() > 0 || len(bp.queues) > 0 || bp.backend.Status != cluster.StatusUp {
 		return false
 	}
 	if !bp.primary {
 		return bp.backend.Role == cluster.RoleStandby
 	}
-	_, err := p.primary()
+	_, err := p.primaryPool()
 	return err == nil && !p.mu.state.PrimaryBlocked()
 }
 
 // belowMinIdle reports whether up has fewer than pool.min idle connections and its limits allow another one.
-func (bp *backendPool) short(up *userPool) bool {
-	return len(up.idle)+up.warming < bp.parent.mu.cfg.Min && !up.key.Replication && bp.met(up, 1) == boundNone
+func (bp *backendPool) belowMinIdle(up *userPool) bool {
+	return len(up.idle)+up.warming < bp.parent.mu.cfg.Min && !up.key.Replication && bp.exceededBound(up, 1) == boundNone
 }
 
 // warmOne opens one connection using the request r and adds it to the pool.
@@ -58,8 +58,8 @@ func (p *Pool) warmOne(up *userPool, grant grant, r *Request) {
 	}
 	p.mu.Lock()
 	up.warming-- // decremented only after store, or warm would open one connection too many
-	if err != nil && up.last == r {
-		up.last = nil // stop warming this user pool until its next request
+	if err != nil && up.lastRequest == r {
+		up.lastRequest = nil // stop warming this user pool until its next request
 	}
 	p.mu.Unlock()
 	if err != nil {
@@ -71,14 +71,14 @@ func (p *Pool) warmOne(up *userPool, grant grant, r *Request) {
 
 // inheritUserPools copies the most recent requests from the other backends to a new primary, so that warm
 // opens connections for the clients that are about to arrive.
-func (bp *backendPool) inherit() {
+func (bp *backendPool) inheritUserPools() {
 	for _, other := range bp.parent.mu.byName {
 		for key, up := range other.users {
-			if other == bp || up.last == nil {
+			if other == bp || up.lastRequest == nil {
 				continue
 			}
-			if own := bp.userPool(key); own.used.Before(up.used) {
-				own.last, own.used = up.last, up.used
+			if own := bp.userPool(key); own.lastUsed.Before(up.lastUsed) {
+				own.lastRequest, own.lastUsed = up.lastRequest, up.lastUsed
 			}
 		}
 	}

@@ -18,28 +18,28 @@ type User struct {
 // userPool holds the connections and waiters for one database and user on one backend, regardless of their
 // startup parameters. All fields are guarded by Pool.mu.
 type userPool struct {
-	key        User
-	pool       *backendPool
-	limit      int               // index of the applicable entry of `limits`, or -1
-	open       int               // number of open connections plus logins that are running or about to start
-	idle       []*BackendConn    // idle connections, most recently released last
-	waiting    list.List         // each *Waiter that has no reservation, in order of arrival
-	pending    int               // number of this pool's waiters in backendPool.logins
-	warming    int               // number of connections being opened for pool.min
-	kept       int               // number of connections that pinned sessions keep between transactions
-	blocked    uint64            // last round of dispatch in which the first waiter could not be served
-	refusal    *serverRefusal    // nil unless the server is refusing further connections
-	last       *Request          // most recent request; used to open connections for pool.min
-	account    any               // Account of the most recent login; connections with another one are outdated
-	used       time.Time         // when a connection was last requested or released
-	unreplaced [loginReasons]int // closed connections that have not been replaced yet, by reason
+	key          User
+	pool         *backendPool
+	limit        int               // index of the applicable entry of `limits`, or -1
+	reserved     int               // number of open connections plus logins that are running or about to start
+	idle         []*BackendConn    // idle connections, most recently released last
+	waiting      list.List         // each *Waiter that has no reservation, in order of arrival
+	pending      int               // number of this pool's waiters in backendPool.logins
+	warming      int               // number of connections being opened for pool.min
+	pinned       int               // number of connections that pinned sessions keep between transactions
+	blockedRound uint64            // last round of dispatch in which the first waiter could not be served
+	refusal      *serverRefusal    // nil unless the server is refusing further connections
+	lastRequest  *Request          // most recent request; used to open connections for pool.min
+	account      any               // Account of the most recent login; connections with another one are outdated
+	lastUsed     time.Time         // when a connection was last requested or released
+	unreplaced   [loginReasons]int // closed connections that have not been replaced yet, by reason
 }
 
 // userPool returns the user pool for key, creating it if necessary.
 func (bp *backendPool) userPool(key User) *userPool {
 	up := bp.users[key]
 	if up == nil {
-		up = &userPool{key: key, pool: bp, limit: limitOf(bp.parent.mu.cfg.Limits, key)}
+		up = &userPool{key: key, pool: bp, limit: limitIndex(bp.parent.mu.cfg.Limits, key)}
 		bp.users[key] = up
 	}
 	return up
@@ -51,7 +51,7 @@ func (up *userPool) take(r *Request) *BackendConn { return up.remove(up.best(r))
 
 // takeUnlessSuspect is like take, but returns nil if the best connection is waiting for a liveness check. It
 // tries no others, because they usually are too.
-func (up *userPool) takeKnown(r *Request) *BackendConn {
+func (up *userPool) takeUnlessSuspect(r *Request) *BackendConn {
 	i := up.best(r)
 	if i >= 0 && up.pool.pendingCheck(up.idle[i]) != nil {
 		return nil
@@ -62,7 +62,7 @@ func (up *userPool) takeKnown(r *Request) *BackendConn {
 // takeExact removes and returns the idle connection with the given ID, if its Uses equals uses and it can
 // serve r. Otherwise it returns nil.
 func (up *userPool) takeExact(r *Request, id, uses uint64) *BackendConn {
-	return up.remove(slices.IndexFunc(up.idle, func(c *BackendConn) bool { return c.ID == id && c.Uses == uses && r.takes(c) }))
+	return up.remove(slices.IndexFunc(up.idle, func(c *BackendConn) bool { return c.ID == id && c.Uses == uses && r.accepts(c) }))
 }
 
 // best returns the index of the best idle connection for r, or -1 if there is none. In order of importance,
@@ -76,7 +76,7 @@ func (up *userPool) best(r *Request) int {
 	best, most := -1, 0
 	for i := len(up.idle) - 1; i >= 0; i-- {
 		c := up.idle[i]
-		if !r.takes(c) {
+		if !r.accepts(c) {
 			continue
 		}
 		points := 1
@@ -110,23 +110,23 @@ func (up *userPool) remove(i int) *BackendConn {
 }
 
 // addReservation counts one more connection of up against the limits.
-func (bp *backendPool) enterPlace(up *userPool) { bp.places(up, 1) }
+func (bp *backendPool) addReservation(up *userPool) { bp.adjustReservations(up, 1) }
 
-func (bp *backendPool) leavePlace(up *userPool) { bp.places(up, -1) }
+func (bp *backendPool) releaseReservation(up *userPool) { bp.adjustReservations(up, -1) }
 
-func (bp *backendPool) places(up *userPool, n int) {
-	bp.open += n
-	up.open += n
+func (bp *backendPool) adjustReservations(up *userPool, n int) {
+	bp.reserved += n
+	up.reserved += n
 	if up.limit >= 0 {
 		bp.byLimit[up.limit] += n
 	}
 }
 
 // bound identifies a limit that can prevent a user pool from opening a connection.
-type ceiling int
+type bound int
 
 const (
-	boundNone ceiling = iota
+	boundNone bound = iota
 	boundSize
 	boundLimit
 	boundBackend
@@ -135,16 +135,16 @@ const (
 )
 
 // exceededBound returns the most specific limit that n more connections in up would exceed, or boundNone.
-func (bp *backendPool) met(up *userPool, n int) ceiling {
+func (bp *backendPool) exceededBound(up *userPool, n int) bound {
 	p := bp.parent
 	switch limit := bp.backend.MaxConnections; {
-	case p.mu.cfg.Mode == Transaction && !up.key.Replication && up.open+n > p.mu.cfg.Size+min(up.kept, p.mu.cfg.Size):
+	case p.mu.cfg.Mode == Transaction && !up.key.Replication && up.reserved+n > p.mu.cfg.Size+min(up.pinned, p.mu.cfg.Size):
 		return boundSize
 	case up.limit >= 0 && bp.byLimit[up.limit]+n > p.mu.cfg.Limits[up.limit].MaxConnections:
 		return boundLimit
-	case limit > 0 && bp.open+n > limit:
+	case limit > 0 && bp.reserved+n > limit:
 		return boundBackend
-	case n > 0 && up.refuses(n):
+	case n > 0 && up.exceedsServerLimit(n):
 		return boundServer
 	}
 	return boundNone
@@ -156,21 +156,21 @@ func (bp *backendPool) met(up *userPool, n int) ceiling {
 func (p *Pool) SetKept(lc *LeasedConn, kept bool) {
 	c := lc.BackendConn
 	p.locked(func() []*BackendConn {
-		if c.kept == kept {
+		if c.pinned == kept {
 			return nil
 		}
-		c.kept = kept
+		c.pinned = kept
 		if !kept {
-			c.userPool.kept--
+			c.userPool.pinned--
 			return nil
 		}
-		c.userPool.kept++
+		c.userPool.pinned++
 		return c.userPool.pool.dispatch()
 	})
 }
 
 // describeBound names the limit b for an error message, using its configuration key if it has one.
-func (bp *backendPool) describe(up *userPool, b ceiling) string {
+func (bp *backendPool) describeBound(up *userPool, b bound) string {
 	cfg := &bp.parent.mu.cfg
 	switch b {
 	case boundSize:
@@ -191,14 +191,14 @@ func (bp *backendPool) describe(up *userPool, b ceiling) string {
 
 // ensureCapacity reports whether up may open another connection. If a limit is reached, it evicts the
 // longest-idle connections that count against that limit and appends them to out.
-func (bp *backendPool) room(up *userPool, out *[]*BackendConn) bool {
+func (bp *backendPool) ensureCapacity(up *userPool, out *[]*BackendConn) bool {
 	for {
-		b := bp.met(up, 1)
+		b := bp.exceededBound(up, 1)
 		switch b {
 		case boundNone:
 			return true
 		case boundServer:
-			return bp.roomOnServer(up)
+			return bp.mayExceedServerLimit(up)
 		case boundSize, boundLimit, boundBackend, boundConnects:
 		}
 		c := bp.oldest(up, b)
@@ -213,7 +213,7 @@ func (bp *backendPool) room(up *userPool, out *[]*BackendConn) bool {
 // from other user pools that share the limit.
 func (bp *backendPool) trim(up *userPool, out *[]*BackendConn) {
 	for {
-		b := bp.met(up, 0)
+		b := bp.exceededBound(up, 0)
 		if b == boundNone {
 			break
 		}
@@ -231,14 +231,14 @@ func (bp *backendPool) trim(up *userPool, out *[]*BackendConn) {
 // evict removes the idle connection c from the pool and appends it to out for closing.
 func (bp *backendPool) evict(c *BackendConn, out *[]*BackendConn) {
 	c.userPool.remove(c.userPool.indexOf(c))
-	bp.drop(c)
+	bp.forget(c)
 	*out = append(*out, c)
 }
 
 // oldest returns the idle connection to evict when up has reached the limit b, or nil. It prefers an outdated
 // connection of up, and otherwise takes the longest-idle connection that counts against b. Its cost is linear
 // in the number of user pools.
-func (bp *backendPool) oldest(up *userPool, b ceiling) *BackendConn {
+func (bp *backendPool) oldest(up *userPool, b bound) *BackendConn {
 	if c := up.outdated(); c != nil {
 		return c
 	}
@@ -281,18 +281,18 @@ func (p *Pool) Configure(cfg Settings) {
 		for _, bp := range p.mu.byName {
 			bp.byLimit = make([]int, len(cfg.Limits))
 			for _, up := range bp.users {
-				if up.limit = limitOf(cfg.Limits, up.key); up.limit >= 0 {
-					bp.byLimit[up.limit] += up.open
+				if up.limit = limitIndex(cfg.Limits, up.key); up.limit >= 0 {
+					bp.byLimit[up.limit] += up.reserved
 				}
 			}
-			out = append(out, bp.adjust()...)
+			out = append(out, bp.applyLimits()...)
 		}
 		return out
 	})
 }
 
 // applyLimits evicts excess idle connections and serves waiters after the limits have changed.
-func (bp *backendPool) adjust() (out []*BackendConn) {
+func (bp *backendPool) applyLimits() (out []*BackendConn) {
 	for _, up := range bp.users {
 		bp.trim(up, &out)
 	}

@@ -17,9 +17,9 @@ import (
 // fallbackLogin holds a client's credentials for reading the catalog of a database to which the monitor role
 // may not connect, for example after REVOKE CONNECT ... FROM PUBLIC. Any role can read the catalog. Only the
 // field refused is mutable.
-type guest struct {
-	who     *Identity
-	refused atomic.Pointer[time.Time] // when the monitor was last refused, or nil if it never was
+type fallbackLogin struct {
+	identity *Identity
+	refused  atomic.Pointer[time.Time] // when the monitor was last refused, or nil if it never was
 }
 
 // monitorRetry is how long to wait before trying the monitor role again on a database that refused it. Each
@@ -29,18 +29,18 @@ const monitorRetry = time.Minute
 // OfferGuest registers a client's credentials as the fallback for reading the catalog of a database if the
 // monitor role may not connect. It does nothing if the database already has a fallback.
 func (c *Connector) OfferGuest(user, database string, cred *auth.Credential) {
-	if _, ok := c.monitor.guests.Load(database); !ok {
-		c.monitor.guests.Store(database, &guest{who: &Identity{User: user, Database: database, Credential: cred}})
+	if _, ok := c.monitor.fallbackLogins.Load(database); !ok {
+		c.monitor.fallbackLogins.Store(database, &fallbackLogin{identity: &Identity{User: user, Database: database, Credential: cred}})
 	}
 }
 
 // connectToRead opens a connection for reading the catalog of a database. It logs in as the monitor role or,
 // if the server refuses that role, with the credentials of a client of the database.
 func (m *monitor) connectToRead(ctx context.Context, b cluster.Backend, t Term, database string) (*MonitorConn, error) {
-	found, _ := m.guests.Load(database)
-	g, _ := found.(*guest)
+	found, _ := m.fallbackLogins.Load(database)
+	g, _ := found.(*fallbackLogin)
 	var refused error
-	if g == nil || g.asksMonitor() {
+	if g == nil || g.shouldTryMonitor() {
 		conn, err := m.connect(ctx, b, t, database, CatalogTimeout)
 		if err == nil || g == nil || !RefusesRole(err) {
 			return conn, err
@@ -48,15 +48,15 @@ func (m *monitor) connectToRead(ctx context.Context, b cluster.Backend, t Term, 
 		g.refused.Store(new(time.Now()))
 		refused = err
 	}
-	conn, err := m.connectAs(ctx, g.who, b, t, database, CatalogTimeout)
+	conn, err := m.connectAs(ctx, g.identity, b, t, database, CatalogTimeout)
 	if err != nil {
-		m.guests.CompareAndDelete(database, g) // the password may have changed, so let the next client replace it
+		m.fallbackLogins.CompareAndDelete(database, g) // the password may have changed, so let the next client replace it
 		return nil, errors.Join(refused, fmt.Errorf("connect as a client: %w", err))
 	}
 	return conn, nil
 }
 
-func (g *guest) asksMonitor() bool {
+func (g *fallbackLogin) shouldTryMonitor() bool {
 	refused := g.refused.Load()
 	return refused == nil || time.Since(*refused) > monitorRetry
 }

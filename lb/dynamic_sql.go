@@ -7,7 +7,7 @@ import "strings"
 const placeholder = "\xff"
 
 // readExecute analyzes a PL/pgSQL EXECUTE whose string expression starts at token i.
-func (b *body) executes(i int) {
+func (b *body) readExecute(i int) {
 	end := i
 	for depth := 0; end < len(b.ts); end++ {
 		t := b.ts[end]
@@ -20,27 +20,27 @@ func (b *body) executes(i int) {
 			break
 		}
 	}
-	b.runs(b.ts[i:end], 0)
+	b.readDynamicSQL(b.ts[i:end], 0)
 }
 
 // readDynamicSQL analyzes the SQL that the string expression e produces. followed is the number of variables
 // that were traced to reach e.
-func (b *body) runs(e statement, followed int) {
-	for b.budget.spend(len(e)) && len(e) > 1 && e[0].self('(') && e[0].match >= 0 && e[len(e)-1].self(')') && b.ts[e[0].match].self(')') && len(e.first()) == len(e)-1 {
+func (b *body) readDynamicSQL(e statement, followed int) {
+	for b.budget.spend(len(e)) && len(e) > 1 && e[0].self('(') && e[0].match >= 0 && e[len(e)-1].self(')') && b.ts[e[0].match].self(')') && len(e.parenthesized()) == len(e)-1 {
 		e = e[1 : len(e)-1]
 	}
 	if len(e) == 1 && e[0].ident() {
-		b.variable(e[0].text, followed)
+		b.readAssignments(e[0].text, followed)
 		return
 	}
-	text := b.text(e)
+	text := b.buildString(e)
 	if !b.budget.spend(len(text)) {
 		return
 	}
 	if first := strings.TrimSpace(text); first == "" || strings.HasPrefix(first, placeholder) {
 		if len(e) > 2 && e[0].ident() && e[1].self('|') { // a variable with something appended, as in: sql || ' more'
 			b.u.facts |= factsAnyTable
-			b.variable(e[0].text, followed)
+			b.readAssignments(e[0].text, followed)
 			return
 		}
 		b.u.facts |= factsAnything
@@ -49,15 +49,15 @@ func (b *body) runs(e statement, followed int) {
 	if strings.Contains(text, placeholder) {
 		b.u.facts |= factsAnyTable
 	}
-	b.inner(text, "sql")
+	b.readNested(text, "sql")
 }
 
 // readAssignments handles EXECUTE of a variable by analyzing every expression that is assigned to the
 // variable. If there is no assignment, as for a parameter, the routine is assumed to do anything.
-func (b *body) variable(name string, followed int) {
+func (b *body) readAssignments(name string, followed int) {
 	const maxFollowed = 100 // limits the recursion depth
 	// The variable may be a parameter that is assigned on only some code paths.
-	b.u.facts |= factEscapes
+	b.u.facts |= factEscapesReadOnly
 	if followed == maxFollowed {
 		b.u.facts |= factsAnything
 		return
@@ -83,16 +83,16 @@ func (b *body) variable(name string, followed int) {
 		switch {
 		case b.ts.at(from).self(':') && b.ts.at(from+1).self('='):
 			from += 2
-		case b.ts.at(from).self('=') && (b.starts(i) || declared), b.ts.at(from).is("default"):
+		case b.ts.at(from).self('=') && (b.startsStatement(i) || declared), b.ts.at(from).is("default"):
 			from++
-		case b.given(i):
+		case b.assignedByQuery(i):
 			b.u.facts |= factsAnything
 			return
 		default:
 			continue
 		}
 		found = true
-		b.runs(b.ts[from:b.end(from)], followed+1)
+		b.readDynamicSQL(b.ts[from:b.statementEnd(from)], followed+1)
 	}
 	if !found {
 		b.u.facts |= factsAnything
@@ -120,7 +120,7 @@ func mentionsIn(ts statement) map[string][]mention {
 
 // assignedByQuery reports whether the variable at i receives its value from a query or loop, as in INTO a, b
 // or FOR a IN.
-func (b *body) given(i int) bool {
+func (b *body) assignedByQuery(i int) bool {
 	if b.ts.at(i-1).is("for") || b.ts.at(i-1).is("foreach") {
 		return true
 	}
@@ -134,7 +134,7 @@ func (b *body) given(i int) bool {
 
 // buildString returns the string that the expression e produces, with a placeholder for each part that is not
 // a constant.
-func (b *body) text(e statement) string {
+func (b *body) buildString(e statement) string {
 	var out strings.Builder
 	unknown := func() {
 		if !strings.HasSuffix(out.String(), placeholder) {
@@ -147,16 +147,16 @@ func (b *body) text(e statement) string {
 			out.WriteString(t.value)
 		case t.self('|'), t.self('('), t.self(')'):
 		case t.is("format") && e.at(i+1).self('('):
-			args := e[i+1:].first().arguments()
+			args := e[i+1:].parenthesized().arguments()
 			if len(args[0]) != 1 || args[0][0].kind != kindText {
 				unknown()
 			} else {
-				out.WriteString(formatted(args[0][0].value))
+				out.WriteString(expandFormat(args[0][0].value))
 			}
-			i += len(e[i+1:].first())
+			i += len(e[i+1:].parenthesized())
 		case t.ident() && e.at(i+1).self('('): // the result of a function call
 			unknown()
-			i += len(e[i+1:].first())
+			i += len(e[i+1:].parenthesized())
 		default:
 			unknown()
 		}
@@ -166,7 +166,7 @@ func (b *body) text(e statement) string {
 
 // parenthesized returns the tokens from the opening parenthesis at the start of s up to, but not including,
 // the matching closing parenthesis.
-func (s statement) first() statement {
+func (s statement) parenthesized() statement {
 	depth := 0
 	for i, t := range s {
 		if t.self('(') {
@@ -183,7 +183,7 @@ func (s statement) first() statement {
 
 // expandFormat expands a format string of the SQL function format. It replaces %L with an empty string
 // literal and other specifiers with a placeholder.
-func formatted(f string) string {
+func expandFormat(f string) string {
 	var out strings.Builder
 	for i := 0; i < len(f); i++ {
 		if f[i] != '%' || i+1 == len(f) {

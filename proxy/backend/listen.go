@@ -20,7 +20,7 @@ func (c *Connector) OpenListener(ctx context.Context, b cluster.Backend, t Term,
 	if oid == 0 || !NoDatabase(err) {
 		return conn, err
 	}
-	now, fail := c.monitor.names(ctx, &auth.Account{Database: oid})
+	now, fail := c.monitor.currentNames(ctx, &auth.Account{Database: oid})
 	if fail != nil {
 		return nil, fail
 	}

@@ -10,12 +10,12 @@ func (p *classification) call(st statement) {
 	}
 	name := st.at(i).text
 	switch {
-	case p.c.vouchedFor(name) && (p.cat == nil || p.cat.closure.procs[name] == nil):
+	case p.c.declaredSessionNeutral(name) && (p.cat == nil || p.cat.closure.procs[name] == nil):
 	case p.cat == nil, p.cat.closure.procs[name] == nil, len(name) > maxName, !ascii(name):
 		p.effects |= EffectMayChangeState | EffectSurvivesReset
 		p.unknown = true
 	default:
-		p.runs(&uses{procedures: []string{name}})
+		p.addRoutine(&uses{procedures: []string{name}})
 	}
 	if i+1 < len(st) {
 		p.scan(st.part(i+1, len(st)), true)
@@ -52,14 +52,14 @@ func (p *classification) do(st statement) {
 		return
 	}
 	body := readBody(source.value, "plpgsql", p.budget)
-	p.runs(&body)
-	if body.facts&factDefines != 0 {
+	p.addRoutine(&body)
+	if body.facts&factDDL != 0 {
 		p.effects |= EffectDDL
 	}
 }
 
 // addRoutine adds the facts and effects of a procedure or DO block that the statement runs.
-func (p *classification) runs(u *uses) {
+func (p *classification) addRoutine(u *uses) {
 	done := p.follow(u, false)
 	p.effects |= done.facts.effects()
 	p.proof.add(&done)

@@ -50,7 +50,7 @@ var notFunctionAfter = map[string]map[string]bool{
 // serverDependentFunctions lists the built-in and contrib functions that write or whose result depends on the
 // server. The value holds any additional effects on the session. Most of these functions are also declared
 // VOLATILE.
-var differing = map[string]Effect{
+var serverDependentFunctions = map[string]Effect{
 	"version": 0, "current_setting": 0,
 	"inet_server_addr": 0, "inet_server_port": 0, "inet_client_addr": 0, "inet_client_port": 0,
 	"nextval": 0, "currval": EffectLastValue, "lastval": EffectLastValue, "setval": 0,
@@ -79,7 +79,7 @@ var differing = map[string]Effect{
 }
 
 // sideEffectFreeFunctions lists the server-dependent functions that only return a value.
-var quiet = map[string]bool{
+var sideEffectFreeFunctions = map[string]bool{
 	"version": true, "current_setting": true, "pg_is_in_recovery": true, "pg_backend_pid": true,
 	"inet_server_addr": true, "inet_server_port": true, "inet_client_addr": true, "inet_client_port": true,
 	"clock_timestamp": true, "timeofday": true, "random": true, "gen_random_uuid": true,
@@ -87,7 +87,7 @@ var quiet = map[string]bool{
 
 // runsSQL reports whether a built-in or contrib function takes an SQL string, or the name of a table that may
 // be a view. Such a function may do anything.
-func runsText(name string) bool {
+func runsSQL(name string) bool {
 	for _, prefix := range []string{
 		"query_to_xml", "cursor_to_xml", "table_to_xml", "schema_to_xml", "database_to_xml", "ts_stat", "ts_rewrite",
 		"crosstab", "connectby", "xpath_table", "dblink",
@@ -101,21 +101,21 @@ func runsText(name string) bool {
 
 // serverDependent returns the session effects of the named function, and reports whether its name alone shows
 // that it must run on the primary.
-func differs(name string) (Effect, bool) {
-	if alike[name] {
+func serverDependent(name string) (Effect, bool) {
+	if serverIndependentNames[name] {
 		return 0, false
 	}
-	if e, ok := differing[name]; ok {
+	if e, ok := serverDependentFunctions[name]; ok {
 		return e, true
 	}
-	if runsText(name) {
+	if runsSQL(name) {
 		return EffectMayChangeState | EffectSurvivesReset, true
 	}
 	return 0, strings.HasPrefix(name, "pg_") || strings.HasPrefix(name, "txid_")
 }
 
 // serverIndependentNames lists the names with the prefix pg_ that give the same result on every server.
-var alike = set(`pg_catalog pg_typeof pg_size_pretty pg_size_bytes pg_input_is_valid
+var serverIndependentNames = set(`pg_catalog pg_typeof pg_size_pretty pg_size_bytes pg_input_is_valid
 	pg_char_to_encoding pg_encoding_to_char`)
 
 // systemName reports whether name refers to a system object whose contents may differ between servers. These
@@ -126,11 +126,11 @@ func systemName(name string) bool {
 	case "information_schema", "xmin", "xmax", "cmin", "cmax":
 		return true
 	}
-	return strings.HasPrefix(name, "pg_") && !alike[name]
+	return strings.HasPrefix(name, "pg_") && !serverIndependentNames[name]
 }
 
 // proxyShowNames lists the arguments of SHOW that pgproxy handles itself.
-var shows = set(`pool_nodes pool_version pool_backend_stats pool_pools pool_processes
+var proxyShowNames = set(`pool_nodes pool_version pool_backend_stats pool_pools pool_processes
 	pool_health_check_stats pool_status pool_cache pgproxy_route
 	pools clients servers stats`)
 

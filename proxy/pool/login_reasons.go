@@ -52,7 +52,7 @@ func (up *userPool) noteClosed(c *BackendConn) {
 	why := LoginReason(c.closedFor.Load())
 	switch {
 	case why != LoginDemand:
-	case c.loan != nil: // the holder closed it because it was broken or the lease had ended
+	case c.checkout != nil: // the holder closed it because it was broken or the lease had ended
 		why = LoginLost
 	default:
 		why = LoginRetired

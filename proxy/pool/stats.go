@@ -8,11 +8,11 @@ import (
 )
 
 // connStatus is the state of a connection, as an index into States. It is guarded by Pool.mu.
-type connUse int
+type connStatus int
 
 const (
-	connIdle connUse = iota
-	connLent
+	connIdle connStatus = iota
+	connCheckedOut
 	connCleaning
 )
 
@@ -33,12 +33,12 @@ func (p *Pool) Conns() (conns []ConnInfo) {
 	defer p.mu.Unlock()
 	for _, bp := range p.mu.byName {
 		for c := range bp.conns {
-			if c.use == connCleaning {
+			if c.status == connCleaning {
 				continue
 			}
 			conns = append(conns, ConnInfo{
 				ID: c.ID, Backend: c.Backend, Database: c.Database, User: c.User,
-				PID: c.PID, Created: c.Created, IdleSince: c.idleSince, Uses: c.Uses, Lent: c.use == connLent,
+				PID: c.PID, Created: c.Created, IdleSince: c.idleSince, Uses: c.Uses, Lent: c.status == connCheckedOut,
 			})
 		}
 	}
@@ -50,7 +50,7 @@ func (p *Pool) Open() (n int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, bp := range p.mu.byName {
-		n += bp.open
+		n += bp.reserved
 	}
 	return n
 }
@@ -75,7 +75,7 @@ func (p *Pool) Users() []Info {
 				all[of] = &Info{Backend: name, Database: key.Database, User: key.Name}
 			}
 			all[of].Waiting += up.waiting.Len() + up.pending
-			all[of].Opening += up.open // the loop below subtracts the established connections
+			all[of].Opening += up.reserved // the loop below subtracts the established connections
 			if p.mu.cfg.Mode == Transaction && !key.Replication {
 				all[of].Size = p.mu.cfg.Size
 			}
@@ -83,8 +83,8 @@ func (p *Pool) Users() []Info {
 		for c := range bp.conns {
 			info := all[[3]string{name, c.Database, c.User}]
 			info.Opening--
-			switch c.use {
-			case connLent:
+			switch c.status {
+			case connCheckedOut:
 				info.Used++
 			case connIdle:
 				info.Idle++
@@ -117,7 +117,7 @@ func (p *Pool) Counts() map[string][len(States)]int {
 	for name, bp := range p.mu.byName {
 		var n [len(States)]int
 		for c := range bp.conns {
-			n[c.use]++
+			n[c.status]++
 		}
 		n[len(n)-1] = bp.opening
 		all[name] = n
