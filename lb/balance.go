@@ -107,7 +107,7 @@ func (w *WeightedRoundRobin) Next(candidates []Candidate) int {
 		}
 		at -= candidates[i].Weight
 	}
-	panic("BUG: a place on the circle that belongs to no backend")
+	panic("BUG: round-robin position belongs to no backend")
 }
 
 // coprimeStep returns a step size that is coprime with places and as close as possible to places divided by

@@ -127,7 +127,7 @@ func (s *scan) addProof(proven *proof) {
 	s.sideEffects = s.sideEffects || proven.facts&factSideEffects != 0
 	const session = factAsks | factUnqueryable | factSurvivesReset
 	if proven.facts&(factPrimary|session) != 0 && s.softReason == "" {
-		s.softReason = cmp.Or(proven.why, "what it reads or calls is not known")
+		s.softReason = cmp.Or(proven.why, "reads or calls an object that could not be analyzed")
 	}
 	if proven.facts&session != 0 && s.hardReason == "" { // a hint cannot turn a session change into a read
 		s.hardReason = s.softReason

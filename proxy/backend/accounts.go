@@ -179,7 +179,7 @@ func (a *accountQueries) resolve(q *accountQuery) {
 			a.deliver(q, found, primary, asked)
 			return
 		}
-		a.monitor.connector.deps.Log.Debug("roles not looked up", "backend", b.Name, "error", err)
+		a.monitor.connector.deps.Log.Debug("could not look up roles", "backend", b.Name, "error", err)
 		if primary && time.Since(asked) >= a.monitor.connector.Patience {
 			a.mu.Lock()
 			a.mu.primaryTimedOut = time.Now()
@@ -263,7 +263,7 @@ var accountSQL = `SELECT SESSION_USER::text, current_database()::text, r.oid, r.
 const readsVerifiersSQL = `EXISTS (SELECT FROM pg_proc AS p, aclexplode(p.proacl) AS a` +
 	` WHERE p.proname = 'user_lookup' AND p.pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = 'pgproxy') AND a.grantee = r.oid)`
 
-var errRenamed = errors.New("the monitor's role or database is another one now")
+var errRenamed = errors.New("the monitor's role or database has been renamed")
 
 // query looks up names on the persistent connection, and closes the connection if it has become unusable. It
 // sends the auth query in the same batch, unless that failed recently, so that a password change takes effect
@@ -375,7 +375,7 @@ func (a *accountQueries) read(rows pgx.Rows, names []auth.AccountName) ([]*auth.
 		return nil, err
 	}
 	if len(found) != len(names) {
-		return nil, fmt.Errorf("%d answers for %d names", len(found), len(names))
+		return nil, fmt.Errorf("server returned %d rows for %d names", len(found), len(names))
 	}
 	if a.conn.user == "" {
 		a.conn.user, a.conn.database = monitor, at

@@ -61,7 +61,7 @@ func (c *Connector) catalogOn(ctx context.Context, b cluster.Backend, database s
 		return nil, err
 	}
 	if _, err := conn.Exec(ctx, flushWALSQL); err != nil {
-		return nil, fmt.Errorf("have the primary send its WAL: %w", err)
+		return nil, fmt.Errorf("flush WAL after reading the catalog: %w", err)
 	}
 	return cat, nil
 }

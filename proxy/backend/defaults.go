@@ -55,7 +55,7 @@ func (d *defaultsQueries) of(ctx context.Context, a *auth.Account) auth.SettingD
 	}
 	read, err := d.monitor.settingDefaults(ctx, names)
 	if err != nil {
-		d.monitor.connector.deps.Log.Debug("defaults of settings not read", "error", err)
+		d.monitor.connector.deps.Log.Debug("could not read the default values of settings", "error", err)
 		return known
 	}
 	d.mu.Lock()
@@ -97,12 +97,12 @@ func (m *monitor) settingDefaultsOf(ctx context.Context, b cluster.Backend, name
 	}
 	conn, err := m.logIn(ctx, b.Name, config)
 	if err != nil {
-		return nil, fmt.Errorf("read defaults of settings: %w", err)
+		return nil, fmt.Errorf("read default values of settings: %w", err)
 	}
 	defer closeAll(&MonitorConn{Conn: conn})
 	rows, err := conn.Query(ctx, defaultsSQL, names)
 	if err != nil {
-		return nil, fmt.Errorf("read defaults of settings: %w", err)
+		return nil, fmt.Errorf("read default values of settings: %w", err)
 	}
 	all := make(auth.SettingDefaults)
 	var name string
@@ -113,7 +113,7 @@ func (m *monitor) settingDefaultsOf(ctx context.Context, b cluster.Backend, name
 		return nil
 	})
 	if err != nil {
-		return nil, fmt.Errorf("read defaults of settings: %w", err)
+		return nil, fmt.Errorf("read default values of settings: %w", err)
 	}
 	return all, nil
 }

@@ -61,7 +61,7 @@ var errNoLogin net.Error = noLogin{}
 
 type noLogin struct{}
 
-func (noLogin) Error() string   { return "the server does not let anybody log in" }
+func (noLogin) Error() string   { return "the server is not accepting connections" }
 func (noLogin) Timeout() bool   { return false }
 func (noLogin) Temporary() bool { return true }
 
@@ -93,18 +93,18 @@ func (s *serverTLS) secure(ctx context.Context, raw net.Conn, below func(net.Con
 	case err != nil:
 		return nil, fmt.Errorf("request TLS: %w", err)
 	case answer[0] == 'S' && n > 1:
-		return nil, errors.New("request TLS: received unencrypted data after the answer")
+		return nil, errors.New("request TLS: received unencrypted data after the server's response")
 	case answer[0] != 'S' && n > 1:
 		// This is the error message of a server process that cannot continue, for example because the
 		// postmaster has just died. The text is not authenticated, so it is ignored, as in libpq
 		// (CVE-2024-10977).
-		return nil, fmt.Errorf("request TLS: %w, answer %q", errNoLogin, answer[0])
+		return nil, fmt.Errorf("request TLS: %w (response %q)", errNoLogin, answer[0])
 	case answer[0] == 'N' && s.mode == SSLPrefer:
 		return &dialed{Conn: raw, raw: raw}, nil
 	case answer[0] == 'N':
 		return nil, fmt.Errorf("request TLS: %w, backend_tls.mode is %s", errNoTLS, s.mode)
 	case answer[0] != 'S':
-		return nil, fmt.Errorf("request TLS: unexpected answer %q", answer[0])
+		return nil, fmt.Errorf("request TLS: unexpected response %q", answer[0])
 	}
 	conn := tls.Client(below(raw), config)
 	if err := conn.HandshakeContext(ctx); err != nil {

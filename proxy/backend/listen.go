@@ -40,11 +40,11 @@ func (m *monitor) connectTo(ctx context.Context, b cluster.Backend, t Term, data
 	var is uint32
 	if err := conn.QueryRow(ctx, "SELECT oid FROM pg_database WHERE datname = current_database()").Scan(&is); err != nil {
 		conn.Close()
-		return nil, fmt.Errorf("ask for the OID of a database: %w", err)
+		return nil, fmt.Errorf("query database OID: %w", err)
 	}
 	if is != oid {
 		conn.Close()
-		return nil, &pgconn.PgError{Severity: "FATAL", Code: pgerrcode.InvalidCatalogName, Message: fmt.Sprintf("database %q is another one now", database)}
+		return nil, &pgconn.PgError{Severity: "FATAL", Code: pgerrcode.InvalidCatalogName, Message: fmt.Sprintf("database %q has been replaced by another database with the same name", database)}
 	}
 	return conn, nil
 }

@@ -139,7 +139,7 @@ func (c *Conn) startup(params []pgwire.Parameter, login *auth.Login) error {
 			}
 		case pgwire.ReadyForQuery:
 			if !authenticated || c.PID == 0 {
-				return errors.New("server is ready before it has authenticated or given its key")
+				return errors.New("server sent ReadyForQuery before AuthenticationOk or BackendKeyData")
 			}
 			return nil
 		default:
@@ -191,13 +191,13 @@ func (c *Connector) identify(ctx context.Context, conn *Conn, as auth.AccountNam
 // its SQLSTATE.
 func (c *Conn) queryIdentity(sql string) (failed string, err error) {
 	if _, err := c.Write(pgwire.AppendQuery(nil, sql)); err != nil {
-		return "", fmt.Errorf("ask what the login has found: %w", err)
+		return "", fmt.Errorf("query session identity after login: %w", err)
 	}
 	var buf []byte
 	for {
 		typ, body, err := pgwire.ReadMessage(c, &buf, maxLoginMessage)
 		if err != nil {
-			return "", fmt.Errorf("ask what the login has found: %w", err)
+			return "", fmt.Errorf("query session identity after login: %w", err)
 		}
 		switch typ {
 		case pgwire.DataRow:

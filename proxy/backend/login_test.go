@@ -127,8 +127,8 @@ func TestLoginRejectsBadServers(t *testing.T) {
 		answer []byte
 		text   string
 	}{
-		"ready at once":     {ready, "ready before"},
-		"no key":            {append(ok[:len(ok):len(ok)], ready...), "ready before"},
+		"ready at once":     {ready, "ReadyForQuery before"},
+		"no key":            {append(ok[:len(ok):len(ok)], ready...), "ReadyForQuery before"},
 		"row":               {append(ok[:len(ok):len(ok)], pgwire.AppendEmpty(nil, pgwire.DataRow)...), "unexpected message"},
 		"key before auth":   {pgwire.AppendBackendKeyData(nil, 1, []byte("abcd")), "before authentication"},
 		"short key":         {append(ok[:len(ok):len(ok)], pgwire.AppendMessage(nil, 'K', []byte("abcd"))...), "BackendKeyData"},

@@ -15,7 +15,7 @@ import (
 
 // ErrOtherAccount means that, on some server, the name of the client's role or database refers to a different
 // object. A retry may succeed, because the server may be lagging.
-var ErrOtherAccount = errors.New("has another role or database of that name")
+var ErrOtherAccount = errors.New("has a different role or database with that name")
 
 // LogIn opens a connection to b for a client. t is the primary's term, or nil for a standby. It logs in to
 // the role and database that the client originally connected to, using their new names if they have been
@@ -105,7 +105,7 @@ func (m *monitor) currentNames(ctx context.Context, a *auth.Account) (now auth.A
 			" (SELECT datname::text FROM pg_database WHERE oid = $2)", a.Role, a.Database).Scan(&role, &database)
 		now = auth.AccountName{User: role.String, Database: database.String}
 		if err == nil && conn.term == nil && !(role.Valid && database.Valid) {
-			return fmt.Errorf("the standby at %s lacks the role or the database, or %w", conn.address, ErrOtherAccount)
+			return fmt.Errorf("the standby at %s does not have the role or database yet, or %w", conn.address, ErrOtherAccount)
 		}
 		return err
 	})

@@ -42,7 +42,7 @@ func newServerTLS(cfg TLSConfig) (*serverTLS, error) {
 			return nil, fmt.Errorf("backend_tls.mode %s: backend_tls.ca_file is missing", cfg.Mode)
 		}
 	default:
-		return nil, fmt.Errorf("backend_tls.mode %q is not known", cfg.Mode)
+		return nil, fmt.Errorf("unknown backend_tls.mode %q", cfg.Mode)
 	}
 	_, err := s.loadFiles()
 	return s, err
@@ -52,7 +52,7 @@ func newServerTLS(cfg TLSConfig) (*serverTLS, error) {
 func (s *serverTLS) loadFiles() (*tlsFiles, error) {
 	now, err := certfile.StampsOf(s.cfg.CertFile, s.cfg.KeyFile, s.cfg.CAFile)
 	if err != nil {
-		return nil, fmt.Errorf("read files of backend_tls: %w", err)
+		return nil, fmt.Errorf("read backend_tls files: %w", err)
 	}
 	if t := s.current.Load(); t != nil && t.stamps == now {
 		return t, nil

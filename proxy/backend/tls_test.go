@@ -97,8 +97,8 @@ func TestBackendRefusesTLS(t *testing.T) {
 func TestBytesAfterTheServersAnswer(t *testing.T) {
 	for answer, text := range map[string]string{
 		"S" + string(fake.Greeting()): "unencrypted data",
-		"N" + string(fake.Greeting()): "does not let anybody log in",
-		"E":                           "unexpected answer",
+		"N" + string(fake.Greeting()): "is not accepting connections",
+		"E":                           "unexpected response",
 	} {
 		f := fake.NewServer(t, func(conn net.Conn) {
 			fake.ReadStartup(conn)

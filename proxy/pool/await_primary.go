@@ -104,7 +104,7 @@ func (p *Pool) joinPrimary(w *Waiter) ([]*BackendConn, error) {
 	if (err != nil || bp.backoff.active) && w.noPrimarySince.IsZero() && p.countAwaitingPrimary() >= p.mu.cfg.Hold.MaxClients {
 		p.refused.Add(1)
 		return nil, &pgwire.Error{Code: pgerrcode.CannotConnectNow, Message: fmt.Sprintf(
-			"pgproxy: no primary, and hold.max_clients %d wait for one", p.mu.cfg.Hold.MaxClients)}
+			"pgproxy: no primary, and too many clients are already waiting for one (hold.max_clients %d)", p.mu.cfg.Hold.MaxClients)}
 	}
 	if err != nil {
 		p.awaitPrimary(w)

@@ -117,7 +117,7 @@ func TestHoldIsBounded(t *testing.T) {
 		b := pp.wantPrimary("b")
 		c := pp.wantPrimary("c")
 		if r, ok := errors.AsType[*pgwire.Error](c.err); !ok || r.Code != "57P03" ||
-			r.Message != "pgproxy: no primary, and hold.max_clients 2 wait for one" {
+			r.Message != "pgproxy: no primary, and too many clients are already waiting for one (hold.max_clients 2)" {
 			t.Errorf("beyond hold.max_clients: %v", c.err)
 		}
 		for i, w := range []*want{a, b} {

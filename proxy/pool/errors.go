@@ -16,7 +16,7 @@ import (
 // ErrRetryable is wrapped by every error that a change of the cluster state or the lease can resolve. On its
 // own, it means that the backend was removed, went down or changed its role while a connection to it was
 // being acquired.
-var ErrRetryable = errors.New("backend is not in use any more")
+var ErrRetryable = errors.New("backend is currently unavailable")
 
 var (
 	// errNoPrimary means that the cluster state has no primary.
@@ -24,9 +24,9 @@ var (
 	// errDraining means that the primary is paused or being replaced, so no new work may start on it.
 	errDraining = fmt.Errorf("the primary is paused or being replaced: %w", ErrRetryable)
 	// errBackoff means that the primary is currently not accepting logins.
-	errBackoff = fmt.Errorf("the primary could not be reached a moment ago: %w", ErrRetryable)
+	errBackoff = fmt.Errorf("a recent login on the primary failed: %w", ErrRetryable)
 	// ErrNoLease means that this member holds no lease and so may not use the primary.
-	ErrNoLease = fmt.Errorf("this member has no lease of the primary: %w", ErrRetryable)
+	ErrNoLease = fmt.Errorf("this member holds no lease on the primary: %w", ErrRetryable)
 )
 
 // NoPrimary returns the error for a client whose statement has waited longer than hold.timeout for a primary.

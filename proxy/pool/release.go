@@ -155,9 +155,9 @@ func reset(c *BackendConn, tx byte) error {
 	case err != nil:
 		return fmt.Errorf("reset: %w", err)
 	case failed != "":
-		return fmt.Errorf("reset: server says %s", failed)
+		return fmt.Errorf("reset: server reported an error: %s", failed)
 	case len(c.changedParams) > 0:
-		return errors.New("reset: a reported setting differs from the one at login")
+		return errors.New("reset: a server parameter still differs from its value at login")
 	}
 	return nil
 }

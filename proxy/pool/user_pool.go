@@ -181,12 +181,12 @@ func (bp *backendPool) describeBound(up *userPool, b bound) string {
 	case boundBackend:
 		return fmt.Sprintf("backends.max_connections %d", bp.backend.MaxConnections)
 	case boundServer:
-		return "what the server gives"
+		return "the server's own connection limit"
 	case boundConnects:
 		return fmt.Sprintf("pool.connects %d", cfg.Connects)
 	case boundNone:
 	}
-	return "those who came before"
+	return "earlier requests are still queued"
 }
 
 // ensureCapacity reports whether up may open another connection. If a limit is reached, it evicts the

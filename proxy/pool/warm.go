@@ -63,7 +63,7 @@ func (p *Pool) warmOne(up *userPool, grant grant, r *Request) {
 	}
 	p.mu.Unlock()
 	if err != nil {
-		p.deps.Log.Debug("no connection opened ahead", "backend", grant.backend.Name, "error", err)
+		p.deps.Log.Debug("could not open a connection for pool.min", "backend", grant.backend.Name, "error", err)
 		return
 	}
 	p.wake.Set() // more connections may be needed
