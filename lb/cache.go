@@ -10,7 +10,7 @@ import (
 // hit takes no lock and allocates nothing. The total size of the entries is limited. Eviction uses the CLOCK
 // algorithm: a hand sweeps over the slots and removes the entries that have had no hit since its last pass.
 type cache struct {
-	slots []atomic.Pointer[entry] // all sets in sequence; the constant ways is the number of slots in a set
+	slots []atomic.Pointer[entry] // the slots of all sets, stored one set after another
 	mask  uint64                  // number of sets - 1
 	limit int                     // maximum total size of the entries, in bytes
 

@@ -534,7 +534,7 @@ func (l *lexer) quotedIdent(i int) int {
 	return len(s)
 }
 
-// dollar reads a parameter or a dollar-quoted constant.
+// dollar reads a parameter such as $1 or a dollar-quoted string constant.
 func (l *lexer) dollar(i int) int {
 	s := l.s
 	j := i + 1

@@ -26,7 +26,7 @@ type Verdict struct {
 	// Statements is the number of statements (0 for an empty query).
 	Statements int
 	Effects    Effect
-	// Hint is the target requested by a pgproxy: comment in the query string, or ToAny if there is none.
+	// Hint is the target requested by a comment such as /* pgproxy:primary */, or ToAny if there is none.
 	Hint Target
 	// Show is the argument of a SHOW command that pgproxy handles itself, such as "pool_nodes". It is set
 	// only if SHOW is the only statement.

@@ -107,7 +107,7 @@ type tableScan struct {
 	upserts             int     // u.inserts[:upserts] have already been added to u.updates
 }
 
-// level is the state of the scan inside one pair of parentheses.
+// level is the state of a tableScan inside one pair of parentheses.
 type level struct {
 	list       bool // true inside a FROM or USING list, where a table follows each comma
 	expression bool // true if FROM is part of a function call such as extract

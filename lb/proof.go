@@ -24,7 +24,7 @@ type proof struct {
 	why           string
 	settings      []string
 	reads, writes []uint16
-	schema        bool // becomes Tables.Schema
+	schema        bool // the result depends on the schema; see Tables.Schema
 	missing       bool // the statement names a table that is not in the catalog
 }
 

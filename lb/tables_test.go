@@ -132,7 +132,8 @@ ALTER EXTENSION postgis ADD FUNCTION st_transform`)
 		"ALTER GROUP staff DROP USER bob": true, "DROP OWNED BY bob": true, "ALTER DATABASE x SET TimeZone = 'UTC'": true,
 		"CREATE DATABASE x": true, "DROP TABLESPACE x": true, "REVOKE CONNECT ON DATABASE x FROM bob": true, "SELECT 1; DROP ROLE x": true,
 		"GRANT SET ON PARAMETER log_statement TO bob": true, "DO $$ BEGIN REVOKE staff FROM bob; END $$": true,
-		"SELECT revokes('bob')": true, "SELECT runs('DROP ROLE bob')": false, // the SQL that runs executes is not known
+		// the function executes dynamic SQL, which is not known
+		"SELECT revokes('bob')": true, "SELECT runs('DROP ROLE bob')": false,
 		"GRANT SELECT ON a TO bob": false, "CREATE TABLE x (id int)": false, "ANALYZE": false, "SELECT dynamic('a')": false,
 		"DO $$ BEGIN CREATE TABLE x (id int); END $$": false, "DELETE FROM a": false, "SELECT 1": false,
 	} {

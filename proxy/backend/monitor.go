@@ -227,7 +227,7 @@ func (m *monitor) connect(ctx context.Context, b cluster.Backend, t Term, databa
 	return m.connectAs(ctx, nil, b, t, database, timeout)
 }
 
-// connectAs is like connect, but uses the role and credential of the client who, unless who is nil.
+// connectAs is like connect, but logs in with a client's role and credential if who is not nil.
 func (m *monitor) connectAs(ctx context.Context, who *Identity, b cluster.Backend, t Term, database string, timeout time.Duration) (*MonitorConn, error) {
 	rules := m.connector.rules.Load()
 	config, err := m.config(b.Address, database, t)

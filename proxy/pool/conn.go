@@ -13,7 +13,7 @@ import (
 // BackendConn is an authenticated connection to a server. The pool owns it while it is not checked out. A
 // caller uses it through a LeasedConn.
 type BackendConn struct {
-	// Deps.Connect sets the following fields.
+	// Deps.Connect sets the following fields. Only Params and Notices are replaced later, by the pool.
 
 	net.Conn                    // must implement Socket if the connection is reusable; no data is buffered outside of it
 	Raw      net.Conn           // underlying TCP or Unix connection; closing it also ends Conn

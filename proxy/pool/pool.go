@@ -32,8 +32,8 @@ type Deps struct {
 	Connect func(ctx context.Context, b cluster.Backend, t *PrimaryTerm, r *Request) (*BackendConn, error)
 	// RequestProbe requests a health probe of a backend after a connection to it has failed.
 	RequestProbe func(backend string)
-	// GoesOn reports whether the server that started at the time began (BackendConn.Started) is still
-	// running. It must apply its own timeout.
+	// GoesOn reports whether a server is still running and has not been restarted. began is its start time,
+	// from BackendConn.Started. GoesOn must apply its own timeout.
 	GoesOn func(ctx context.Context, backend string, began uint64) bool
 	Waited func(time.Duration) // records how long a request waited for its connection
 	Nudge  func()              // called when the result of BarrierAcknowledged changes; must not block

@@ -171,8 +171,8 @@ func absorbCancel(c *BackendConn) error {
 	return nil
 }
 
-// roundTrip sends queries and reads until it has received answers ReadyForQuery messages. failed is the
-// message of the last error that the server reported.
+// roundTrip sends queries and reads the responses. answers is the number of ReadyForQuery messages to wait
+// for. failed is the message of the last error that the server reported.
 func roundTrip(c *BackendConn, queries []byte, answers int) (failed string, err error) {
 	if err := c.SetDeadline(time.Now().Add(resetTimeout)); err != nil {
 		return "", err

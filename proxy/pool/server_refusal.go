@@ -77,7 +77,7 @@ type serverRefusal struct {
 	err     error         // the server's most recent error
 	at      time.Time     // when err was received
 	allowed int           // number of connections that the server is known to allow this user pool
-	next    time.Time     // earliest time to attempt a login beyond allowed
+	next    time.Time     // earliest time to try opening one more connection
 	pause   time.Duration // interval between login attempts; doubles with each refusal
 	closing bool          // true while an idle connection is being closed to free a slot
 }

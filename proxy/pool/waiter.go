@@ -171,9 +171,9 @@ func (w *Waiter) recordWaitTime() {
 	}
 }
 
-// recheckDelay returns how long to sleep before checking a waiter whose deadline is left away. The delay may
-// be shorter than left, because the waiter may switch between pool.wait and hold.timeout in the meantime.
-// Either timeout may be 0.
+// recheckDelay returns how long to sleep before checking a waiter again. left is the time until its current
+// deadline. The delay may be shorter, because the waiter may switch between pool.wait and hold.timeout in the
+// meantime. Either timeout may be 0.
 func (p *Pool) recheckDelay(left time.Duration) time.Duration {
 	return min(left, max(min(p.mu.cfg.Wait, p.mu.cfg.Hold.Timeout), time.Millisecond))
 }
