@@ -9,34 +9,34 @@ import (
 	"strings"
 )
 
-// Classifier tells reads from everything else. It is safe for concurrent use.
+// Classifier distinguishes reads from all other statements. It is safe for concurrent use.
 type Classifier struct {
-	reads, writes map[string]bool
-	harmless      map[string]bool // they leave the session as it was
-	patterns      []*regexp.Regexp
-	seed          maphash.Seed
-	cache         *cache
-	denylist      denylist
+	readFunctions, writeFunctions map[string]bool
+	sessionFunctions              map[string]bool // functions that are configured as leaving the session unchanged
+	patterns                      []*regexp.Regexp
+	seed                          maphash.Seed
+	cache                         *cache
+	denylist                      denylist
 }
 
-// NewClassifier returns a classifier for the lists, patterns and cache size of cfg.
-// Its error names every pattern that is not a regular expression.
+// NewClassifier returns a classifier that uses the function lists, patterns and cache size in cfg. The error
+// lists every pattern that is not a valid regular expression.
 func NewClassifier(cfg Config) (*Classifier, error) {
 	c := &Classifier{
-		reads:    make(map[string]bool),
-		writes:   make(map[string]bool),
-		harmless: make(map[string]bool),
-		seed:     maphash.MakeSeed(),
-		cache:    newCache(cfg.CacheSize),
+		readFunctions:    make(map[string]bool),
+		writeFunctions:   make(map[string]bool),
+		sessionFunctions: make(map[string]bool),
+		seed:             maphash.MakeSeed(),
+		cache:            newCache(cfg.CacheSize),
 	}
 	for _, f := range cfg.SessionFunctions {
-		c.harmless[f] = true
+		c.sessionFunctions[f] = true
 	}
 	for _, f := range cfg.ReadFunctions {
-		c.reads[f] = true
+		c.readFunctions[f] = true
 	}
 	for _, f := range cfg.WriteFunctions {
-		c.writes[f] = true
+		c.writeFunctions[f] = true
 	}
 	var errs []error
 	for i, p := range cfg.PrimaryPatterns {
@@ -53,24 +53,26 @@ func NewClassifier(cfg Config) (*Classifier, error) {
 	return c, nil
 }
 
-// vouchedFor tells whether the operator says that a function or procedure leaves the
-// session as it was.
-func (c *Classifier) vouchedFor(name string) bool { return c.harmless[name] || c.reads[name] }
-
-// Scratch is a buffer that is reused between calls, by one goroutine at a time. The zero value is
-// ready. Denied reads the fingerprint that the last Classify left in it.
-type Scratch struct {
-	key         []byte // fingerprint, its flags, the catalog's identity
-	fingerprint int    // length of the fingerprint with its flags
+// declaredSessionNeutral reports whether the configuration declares that the named function or procedure
+// leaves the session unchanged.
+func (c *Classifier) declaredSessionNeutral(name string) bool {
+	return c.sessionFunctions[name] || c.readFunctions[name]
 }
 
-// noCatalog is the identity of a catalog that is not loaded.
+// Scratch is a buffer that is reused between calls. Only one goroutine may use it at a time. The zero value
+// is ready to use. Denied reads the fingerprint that the last call of Classify stored in it.
+type Scratch struct {
+	key         []byte // cache key: the fingerprint, its flags byte and the catalog ID
+	fingerprint int    // length of the fingerprint in key, including the flags byte
+}
+
+// noCatalog is the catalog ID that is used while no catalog is loaded.
 var noCatalog [16]byte
 
-// maxScratch is the size above which a buffer is not kept.
+// maxScratch is the capacity in bytes above which a Scratch buffer is not reused.
 const maxScratch = 64 << 10
 
-// fill computes the key of a text.
+// fill computes the cache key for sql.
 func (s *Scratch) fill(cat *Catalog, settings LexSettings, sql []byte) {
 	if cap(s.key) > maxScratch {
 		s.key = nil
@@ -84,9 +86,9 @@ func (s *Scratch) fill(cat *Catalog, settings LexSettings, sql []byte) {
 	}
 }
 
-// Classify classifies sql, the text of a simple query or of a Parse message without its
-// trailing NUL. cat is nil while the catalog of the session's database is not
-// loaded. The verdict is shared and must not be changed.
+// Classify returns the verdict for sql, which is the query string of a Query or Parse message without the
+// trailing NUL. cat is nil if the catalog of the session's database is not loaded. The verdict is shared and
+// must not be modified.
 func (c *Classifier) Classify(cat *Catalog, settings LexSettings, sql []byte, scratch *Scratch) *Verdict {
 	scratch.fill(cat, settings, sql)
 	hash := maphash.Bytes(c.seed, scratch.key)
@@ -95,22 +97,23 @@ func (c *Classifier) Classify(cat *Catalog, settings LexSettings, sql []byte, sc
 		e = newEntry(hash, scratch.key, c.verdict(cat, scratch.key[:scratch.fingerprint]))
 		c.cache.put(e)
 	}
-	// A pattern may look at literals and comments, which the fingerprint lacks.
+	// Patterns are matched on every call, because they may depend on literals and comments, which the
+	// fingerprint omits.
 	if e.verdict.Read {
 		for _, p := range c.patterns {
 			if p.Match(sql) {
-				return &e.matched
+				return &e.patternVerdict
 			}
 		}
 	}
 	return &e.verdict
 }
 
-// inSession are the effects after which a session that cannot tell which statement
-// of several had them has lost track of its names and settings.
-const inSession = EffectPrepare | EffectDeallocate | EffectSet | EffectResetAll | EffectDiscardAll
+// trackedStateEffects are the effects that change prepared statements or settings. In a query string with
+// several statements, the session can track these changes only if it knows which statement made them.
+const trackedStateEffects = EffectPrepare | EffectDeallocate | EffectSet | EffectResetAll | EffectDiscardAll
 
-// verdict classifies the statements of a fingerprint.
+// verdict classifies all statements in a fingerprint and combines the results.
 func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 	flags := fingerprint[len(fingerprint)-1]
 	fingerprint = fingerprint[:len(fingerprint)-1]
@@ -124,31 +127,31 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 		v.Hint = ToStandby
 	}
 	settings := true
-	proven := proof{covers: flags&unsure == 0}
-	if flags&flagMoment != 0 {
+	proven := proof{complete: flags&unreliableTokenFlags == 0}
+	if flags&flagRelativeTime != 0 {
 		proven.facts |= factClock
 	}
-	v.Quiet = flags&(flagBroken|flagDoubtful|flagUnsafe|flagNames|flagEncoding) == 0
+	v.Quiet = flags&(flagBroken|flagAmbiguousString|flagUnsafeEncoding|flagUnicodeName|flagUnsafeBytes) == 0
 	for _, st := range statements {
 		if b.exceeded = b.exceeded || b.visits < 0; b.exceeded {
 			break
 		}
-		p := classification{c: c, cat: cat, budget: b, vouched: v.Hint == ToStandby}
+		p := classification{c: c, cat: cat, budget: b, standbyHint: v.Hint == ToStandby}
 		p.statement(st)
 		b.visits -= len(p.proof.settings)
 		v.ReadWriteDefault = v.ReadWriteDefault || st.setsReadWriteDefault()
 		if p.effects&(EffectPrepare|EffectDeallocate) != 0 && p.name != "" {
 			v.Named = append(v.Named, p.name)
 		}
-		v.ReadWrite = v.ReadWrite || st.readWrite(flags&flagNames != 0)
+		v.ReadWrite = v.ReadWrite || st.readWrite(flags&flagUnicodeName != 0)
 		proven.add(&p.proof)
-		proven.covers = proven.covers && p.covers
+		proven.complete = proven.complete && p.complete
 		v.Effects |= p.effects
 		v.Custom = append(v.Custom, p.custom...)
 		v.Executes = append(v.Executes, p.executes...)
 		v.Settings = append(v.Settings, p.settings...)
 		settings = settings && p.effects&EffectSet != 0
-		certain := v.Quiet // that the text was understood
+		certain := v.Quiet // true unless the query string is invalid or ambiguous
 		v.Quiet = v.Quiet && p.quiet
 		v.Unknown = v.Unknown || p.unknown
 		v.Evaluates = v.Evaluates || p.evaluates
@@ -162,25 +165,25 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 		}
 	}
 	if b.exceeded {
-		return unread(cat, fingerprint, flags)
+		return unclassifiedVerdict(cat, fingerprint, flags)
 	}
 	v.Executes, v.Named = sorted(v.Executes), sorted(append(v.Named, v.Executes...))
 	v.Missing = v.Unknown || proven.missing
-	v.confined = flags&(flagBroken|flagEncoding|flagNames) == 0 && proven.facts&factEscapes == 0 && v.Effects&(EffectDDL|EffectTemp) == 0
+	v.confined = flags&(flagBroken|flagUnsafeBytes|flagUnicodeName) == 0 && proven.facts&factEscapesReadOnly == 0 && v.Effects&(EffectDDL|EffectTemp) == 0
 	v.namesSetConfig = bytes.Contains(fingerprint, []byte("set_config"))
 	switch {
 	case flags&flagBroken != 0:
 		v.deny("not lexically valid")
-	case flags&(flagDoubtful|flagUnsafe|flagNames) != 0:
+	case flags&(flagAmbiguousString|flagUnsafeEncoding|flagUnicodeName) != 0:
 		v.deny("ambiguous text")
 	case v.Hint == ToPrimary:
 		v.deny("hint")
 	}
-	if flags&(flagEncoding|flagNames) != 0 {
+	if flags&(flagUnsafeBytes|flagUnicodeName) != 0 {
 		v.Effects |= EffectMayChangeState | EffectUnknownInSession
 		v.Savepoint = NoSavepoint
 	}
-	if len(statements) == 1 && flags&unsure == 0 && v.Effects&EffectSetConfig != 0 {
+	if len(statements) == 1 && flags&unreliableTokenFlags == 0 && v.Effects&EffectSetConfig != 0 {
 		if _, ok := statements[0].setConfig(false); ok {
 			v.Effects &^= EffectMayChangeState | EffectSurvivesReset
 		}
@@ -188,10 +191,11 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 	v.conclude(&proven)
 	switch {
 	case !settings || len(v.Settings) == 0 || v.Effects&EffectUnknownInSession != 0,
-		len(statements) > 1 && v.Effects&EffectToDefault != 0: // which of them it is about only Steps tells
+		// only Steps can determine which settings return to their defaults
+		len(statements) > 1 && v.Effects&EffectToDefault != 0:
 		v.Settings = nil
-		v.Steps = v.steps(statements, flags)
-		if len(statements) > 1 && v.Effects&inSession != 0 && !v.Steps {
+		v.Steps = v.hasSteps(statements, flags)
+		if len(statements) > 1 && v.Effects&trackedStateEffects != 0 && !v.Steps {
 			v.Effects |= EffectUnknownInSession
 		}
 	case len(v.Settings) == 1:
@@ -200,20 +204,21 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 	return v
 }
 
-// deny makes the text no read.
+// deny marks the verdict as not being a read, for the given reason.
 func (v *Verdict) deny(why string) {
 	v.Read, v.Inner = false, false
 	v.Why = why
 }
 
-// classification is the verdict on one statement in the making.
+// classification collects the verdict for a single statement.
 type classification struct {
-	c       *Classifier
-	cat     *Catalog
-	budget  *budget
-	nested  bool // it is the statement inside of EXPLAIN or PREPARE
-	vouched bool // by the hint for a standby
-	// parameters are the types that PREPARE gives them: their checks run with the statement.
+	c           *Classifier
+	cat         *Catalog
+	budget      *budget
+	nested      bool // true for the statement inside EXPLAIN or PREPARE
+	standbyHint bool // true if the query string has the comment hint pgproxy:standby
+	// parameters lists the parameter types declared by PREPARE. Their domain constraints run when the
+	// statement is executed.
 	parameters []string
 
 	read, unknown, inner bool
@@ -229,10 +234,10 @@ type classification struct {
 	proof
 }
 
-// no says why the statement is not a read.
-func (p *classification) no(why string) { p.read, p.reason = false, why }
+// markNotRead records that the statement is not a read, for the given reason.
+func (p *classification) markNotRead(why string) { p.read, p.reason = false, why }
 
-// scan scans st and adds its effects. A call of a function that the catalog lacks may
+// scan scans st and adds its effects to p. A call of a function that is not in the catalog is assumed to
 // change the session.
 func (p *classification) scan(st statement, queries bool) scan {
 	s := scan{c: p.c, cat: p.cat, queries: queries}
@@ -242,45 +247,46 @@ func (p *classification) scan(st statement, queries bool) scan {
 		u.collect(st, false, p.budget)
 		u.typeNames = append(u.typeNames, p.parameters...)
 		proven := p.follow(&u, true)
-		proven.schema = proven.schema || !ownNamesOnly(st)
+		proven.schema = proven.schema || !schemaIndependent(st)
 		s.addProof(&proven)
 		p.proof.add(&proven)
 	}
 	p.effects |= s.effects
 	p.evaluates = true
 	p.unknown = p.unknown || s.unknown != "" || p.cat == nil
-	if s.unknown != "" && !p.vouched {
+	if s.unknown != "" && !p.standbyHint {
 		p.effects |= EffectMayChangeState
 	}
 	return s
 }
 
-// query classifies a SELECT, VALUES, TABLE or WITH, parenthesised or not, or a list of
+// query classifies a SELECT, VALUES, TABLE or WITH statement, possibly in parentheses, or a list of
 // expressions.
 func (p *classification) query(st statement) {
 	s := p.scan(st, true)
 	if s.unknown == "" && p.cat == nil {
 		s.unknown = "the catalog"
 	}
-	p.quiet = s.structure == "" && s.unknown == "" && !s.sideEffects && p.effects == 0
+	p.quiet = s.hardReason == "" && s.unknown == "" && !s.sideEffects && p.effects == 0
 	switch {
-	case s.structure != "":
-		p.no(s.structure)
+	case s.hardReason != "":
+		p.markNotRead(s.hardReason)
 		p.into(st)
-	case p.vouched:
+	case p.standbyHint:
 		p.read, p.unknown = true, false
-	case s.doubt != "":
-		p.no(s.doubt)
+	case s.softReason != "":
+		p.markNotRead(s.softReason)
 	case s.unknown != "":
-		p.no(s.unknown + " is not known")
+		p.markNotRead(s.unknown + " is not known")
 	default:
 		p.read = true
 	}
 }
 
-// into finds what SELECT INTO creates. After SELECT, the words insert and merge before INTO are names of columns.
+// into records whether SELECT INTO creates a temporary or a permanent table. Inside a SELECT, the words
+// insert and merge before INTO are column names.
 func (p *classification) into(st statement) {
-	depth, selectAt := 0, -1 // selectAt is the depth of the outermost open SELECT
+	depth, selectAt := 0, -1 // selectAt is the parenthesis depth of the outermost open SELECT, or -1
 	for i, t := range st {
 		switch {
 		case t.self('('):

@@ -2,11 +2,12 @@ package lb
 
 import "strings"
 
-// What functions do that have no source in SQL or PL/pgSQL: those of PostgreSQL and of extensions.
+// This file describes the built-in and extension functions that have no SQL or PL/pgSQL source code to
+// analyze.
 
-// leavesNothing are the volatile functions of PostgreSQL (pg_proc.provolatile, versions 13 to 18)
-// after which the session is as it was, but for what their facts say.
-var leavesNothing = set(`
+// sessionNeutralFunctions lists the volatile built-in functions (pg_proc.provolatile, PostgreSQL 13 to 18)
+// that leave the session unchanged, apart from effects that are tracked separately.
+var sessionNeutralFunctions = set(`
 	random random_normal gen_random_uuid uuidv4 uuidv7 clock_timestamp timeofday
 	nextval setval currval lastval current_query currtid currtid2
 	pg_sleep pg_sleep_for pg_sleep_until pg_notify
@@ -23,42 +24,43 @@ var leavesNothing = set(`
 	lo_close lo_creat lo_create lo_export lo_from_bytea lo_get lo_import lo_lseek lo_lseek64 lo_open lo_put
 	lo_tell lo_tell64 lo_truncate lo_truncate64 lo_unlink loread lowrite`)
 
-// clockFunctions are those of PostgreSQL whose answer depends on the clock.
+// clockFunctions lists the built-in functions whose result depends on the clock.
 var clockFunctions = set(`now transaction_timestamp statement_timestamp clock_timestamp timeofday age`)
 
-// settingFunctions are those that read a setting.
+// settingFunctions lists the built-in functions that read a setting.
 var settingFunctions = set(`current_setting current_schema current_schemas`)
 
-// builtin tells what a function of PostgreSQL does. Those that are not volatile do nothing.
-func builtin(name string, volatile bool) facts {
+// builtinFacts returns the facts of a built-in function. A function that is not volatile and is on none of
+// the lists has no facts.
+func builtinFacts(name string, volatile bool) facts {
 	var f facts
-	effects, differing := differs(name)
+	effects, differing := serverDependent(name)
 	if differing {
 		f |= factPrimary
-		if volatile && !quiet[name] {
+		if volatile && !sideEffectFreeFunctions[name] {
 			f |= factSideEffects
 		}
 	}
 	if volatile {
 		f |= factPrimary
-		if !leavesNothing[name] {
+		if !sessionNeutralFunctions[name] {
 			f |= factUnproven | factSideEffects
 		}
 	}
 	if writesInReadOnly[name] || volatile && !harmlessInReadOnly(name) {
-		f |= factEscapes
+		f |= factEscapesReadOnly
 	}
 	if effects&EffectMayChangeState != 0 && name != "set_config" {
-		f |= factComputes | factUnproven
+		f |= factUnqueryable | factUnproven
 	}
 	if effects&EffectSurvivesReset != 0 && name != "set_config" {
-		f |= factLeaves | factUnproven
+		f |= factSurvivesReset | factUnproven
 	}
-	if runsText(name) {
+	if runsSQL(name) {
 		f |= factsAnything
 	}
 	if effects&(EffectSessionLock|EffectUnpin) != 0 {
-		f |= factAsks | factBinds | factUnproven
+		f |= factAsks | factPins | factUnproven
 	}
 	if clockFunctions[name] {
 		f |= factClock
@@ -68,32 +70,32 @@ func builtin(name string, volatile bool) facts {
 	}
 	switch name {
 	case "nextval", "setval":
-		f |= factDraws | factDrawsAny
+		f |= factNextval | factAnySequence
 	case "currval", "lastval":
-		f |= factRecalls
+		f |= factCurrval
 	}
 	return f
 }
 
-// extension says what the functions of one extension do.
+// extension describes the behavior of the functions of one extension.
 type extension struct {
-	listed   bool // all but the exceptions leave nothing
-	harmful  bool // each may leave what no reset reaches
-	named    bool // they are given the names of tables
-	function map[string]extensionFunction
+	listed          bool // the functions leave no session state, apart from the exceptions
+	survivesReset   bool // any function may leave state that DISCARD ALL does not remove
+	takesTableNames bool // the functions take table names as arguments
+	exceptions      map[string]extensionFunction
 }
 
-// extensionFunction is an exception.
+// extensionFunction describes one function of an extension.
 type extensionFunction struct {
 	facts   facts
-	setting string // that it changes
-	table   string // that it reads
+	setting string // name of the setting that the function changes, if any
+	table   string // name of the table that the function reads, if any
 }
 
-// factsVolatile are those of a volatile function that leaves the session alone.
+// factsVolatile are the facts of a volatile function that leaves the session unchanged.
 const factsVolatile = factPrimary | factSideEffects
 
-// extensions are those of contrib and common others.
+// extensions describes the contrib modules and other common extensions, by name.
 var extensions = func() map[string]extension {
 	m := make(map[string]extension)
 	for name := range set(`plpgsql pgcrypto uuid-ossp citext hstore ltree cube seg earthdistance intarray intagg btree_gin
@@ -104,39 +106,41 @@ var extensions = func() map[string]extension {
 	}
 	for name := range set(`amcheck pageinspect pg_freespacemap pg_prewarm pg_surgery pg_visibility pgrowlocks pgstattuple
 		postgis_topology`) {
-		m[name] = extension{listed: true, named: true}
+		m[name] = extension{listed: true, takesTableNames: true}
 	}
 	for name := range set(`dblink postgres_fdw pg_background pg_cron pg_variables pgtt orafce set_user age pglogical bdr
 		session_variable session_variables hypopg pgrouting`) {
-		m[name] = extension{harmful: true}
+		m[name] = extension{survivesReset: true}
 	}
 	special := func(name string, functions map[string]extensionFunction) {
-		m[name] = extension{listed: true, function: functions}
+		m[name] = extension{listed: true, exceptions: functions}
 	}
 	special("pg_trgm", map[string]extensionFunction{
 		"set_limit":  {facts: factAsks | factUnproven | factsVolatile, setting: "pg_trgm.similarity_threshold"},
 		"show_limit": {facts: factSetting | factPrimary},
 	})
-	const variable = factComputes | factLeaves | factUnproven | factsVolatile
+	const variable = factUnqueryable | factSurvivesReset | factUnproven | factsVolatile
 	special("isn", map[string]extensionFunction{"isn_weak": {facts: variable}})
 	special("hll", map[string]extensionFunction{
 		"hll_set_defaults": {facts: variable}, "hll_set_output_version": {facts: variable},
 		"hll_set_max_sparse": {facts: variable},
 	})
 	special("temporal_tables", map[string]extensionFunction{
-		"set_system_time": {facts: variable}, "versioning": {facts: factsAnyTable}, // it writes to the table of its argument
+		// versioning writes to the table named by its argument
+		"set_system_time": {facts: variable}, "versioning": {facts: factsAnyTable},
 	})
-	special("autoinc", map[string]extensionFunction{"autoinc": {facts: factDraws | factDrawsAny | factsVolatile}})
-	special("refint", map[string]extensionFunction{ // they are given the names of tables
+	special("autoinc", map[string]extensionFunction{"autoinc": {facts: factNextval | factAnySequence | factsVolatile}})
+	special("refint", map[string]extensionFunction{ // these functions take table names as arguments
 		"check_foreign_key": {facts: factsAnyTable}, "check_primary_key": {facts: factUnproven | factReadsAny},
 	})
-	special("address_standardizer", map[string]extensionFunction{ // IMMUTABLE, but they are given the names of tables
+	// these functions are IMMUTABLE, but read the tables named by their arguments
+	special("address_standardizer", map[string]extensionFunction{
 		"standardize_address": {facts: factUnproven | factReadsAny}, "debug_standardize_address": {facts: factUnproven | factReadsAny},
 	})
 	special("postgis", map[string]extensionFunction{
 		"st_transform": {table: "spatial_ref_sys"}, "postgis_transform_geometry": {table: "spatial_ref_sys"},
 	})
-	runs := extensionFunction{facts: factsAnything} // a text that it is given
+	runs := extensionFunction{facts: factsAnything} // a function that runs SQL passed as an argument
 	special("postgis_raster", map[string]extensionFunction{"st_mapalgebra": runs, "_st_mapalgebra": runs})
 	special("tablefunc", map[string]extensionFunction{
 		"crosstab": runs, "crosstab2": runs, "crosstab3": runs, "crosstab4": runs, "crosstab_hash": runs, "connectby": runs,
@@ -145,27 +149,27 @@ var extensions = func() map[string]extension {
 	return m
 }()
 
-// extended tells what a function of an extension does that is not written in SQL or PL/pgSQL. Of
-// an extension that is not listed, only the volatile ones are taken to leave something:
-// a type's operators would keep each session on its connection.
-func extended(ext string, o *object) extensionFunction {
+// extensionFacts describes a function of extension ext that is not written in SQL or PL/pgSQL. If the
+// extension is not listed, only its volatile functions are assumed to leave lasting session state. Otherwise
+// the operators of an extension's data type would pin every session to its connection.
+func extensionFacts(ext string, o *object) extensionFunction {
 	e, ok := extensions[ext]
 	if strings.HasPrefix(ext, "pl") && ext != "plpgsql" && !ok {
-		e.harmful = true // a language
+		e.survivesReset = true // probably a procedural language
 	}
-	f := e.function[o.name]
+	f := e.exceptions[o.name]
 	if o.volatile {
 		f.facts |= factsVolatile
 	}
-	switch _, exception := e.function[o.name]; {
+	switch _, exception := e.exceptions[o.name]; {
 	case exception:
-	case e.harmful && o.immutable: // such as an operator, which any query with that symbol may call
-		f.facts |= factsAnything &^ factEscapes
-	case e.harmful, !e.listed && o.volatile:
+	case e.survivesReset && o.immutable: // for example the function of an operator, which any query with that symbol may call
+		f.facts |= factsAnything &^ factEscapesReadOnly
+	case e.survivesReset, !e.listed && o.volatile:
 		f.facts |= factsAnything
-	case e.named && o.volatile:
+	case e.takesTableNames && o.volatile:
 		f.facts |= factsAnyTable
-	case e.named, !e.listed:
+	case e.takesTableNames, !e.listed:
 		f.facts |= factUnproven
 		if !o.immutable {
 			f.facts |= factReadsAny

@@ -2,32 +2,33 @@ package lb
 
 import "slices"
 
-// vouch tells what the operator says about a function.
-func (c *Classifier) vouch(name string) vouch {
+// override returns the configured override for the named function.
+func (c *Classifier) override(name string) override {
 	switch {
-	case c.writes[name]:
-		return vouchedWrite
-	case c.reads[name]:
-		return vouchedRead
-	case c.harmless[name]:
-		return vouchedSession
+	case c.writeFunctions[name]:
+		return overrideWrite
+	case c.readFunctions[name]:
+		return overrideRead
+	case c.sessionFunctions[name]:
+		return overrideSession
 	}
-	return vouchedNothing
+	return overrideNone
 }
 
-// proof is what the catalog proves of a statement.
+// proof collects the facts, settings and tables that the catalog yields for a statement.
 type proof struct {
-	// covers: all that the statement runs was scanned. Else nothing is proven.
-	covers        bool
+	// complete is true if all code that the statement runs was analyzed. If it is false, the absence of a
+	// fact proves nothing.
+	complete      bool
 	facts         facts
 	why           string
 	settings      []string
 	reads, writes []uint16
-	schema        bool // Tables.Schema
-	missing       bool // the text names a table that the catalog lacks
+	schema        bool // the result depends on the schema; see Tables.Schema
+	missing       bool // the statement names a table that is not in the catalog
 }
 
-// add adds what another part of the statement does.
+// add merges o, the proof for another statement or part of a statement, into p.
 func (p *proof) add(o *proof) {
 	p.facts |= o.facts
 	if p.why == "" {
@@ -44,8 +45,9 @@ func (p *proof) add(o *proof) {
 // name may stand for a table in each of thousands of schemas.
 const manyNames = 256
 
-// follow finds out what a text leads to by what it uses. direct: it is the client's own, so that
-// the effects of PostgreSQL's functions in it are among the verdict's.
+// follow walks the graph from the names in u and returns what it finds. direct is true if u comes from the
+// client's statement itself and not from a routine. The scan has then already recorded the session effects of
+// the built-in functions in u.
 func (p *classification) follow(u *uses, direct bool) proof {
 	out := proof{facts: u.facts, settings: u.settings}
 	if p.cat == nil {
@@ -56,22 +58,22 @@ func (p *classification) follow(u *uses, direct bool) proof {
 	if len(u.names) > manyNames {
 		u.compact()
 	}
-	nodes, f := g.start(u)
+	nodes, f := g.startNodes(u)
 	out.facts |= f
 	out.missing = f&factReadsAny != 0
-	for _, name := range u.perhaps { // start has taken them for functions of users only
+	for _, name := range u.possibleCalls { // startNodes looked these names up only among user-defined functions
 		for _, n := range g.builtins.functions[name] {
-			out.facts |= g.at(n).facts & factEscapes
+			out.facts |= g.at(n).facts & factEscapesReadOnly
 		}
 	}
-	out.schema = slices.ContainsFunc(u.typeNames, g.hasType) // which may hide one of PostgreSQL's own
+	out.schema = slices.ContainsFunc(u.typeNames, g.hasType) // a user-defined type may shadow a built-in one
 	for _, name := range u.calls {
-		effects, _ := differs(name)
-		called, unseen := g.called(name)
+		effects, _ := serverDependent(name)
+		called, unseen := g.resolveCall(name)
 		if direct && effects != 0 {
 			unseen &^= factsOfSession
 		}
-		if p.c.vouch(name) == vouchedRead {
+		if p.c.override(name) == overrideRead {
 			unseen &^= factsNotOfRead
 		}
 		out.facts |= unseen
@@ -83,31 +85,32 @@ func (p *classification) follow(u *uses, direct bool) proof {
 			}
 		}
 	}
-	found := g.follow(nodes, p.c.vouch)
+	found := g.follow(nodes, p.c.override)
 	p.budget.visits -= found.visits + len(g.operators)
 	out.facts |= found.facts
 	out.why = found.why
 	out.settings = append(out.settings, found.settings...)
 	out.reads, out.writes = found.reads, found.writes
-	out.settings = g.complete(&out.facts, out.settings)
+	out.settings = g.expandFacts(&out.facts, out.settings)
 	return out
 }
 
-// effects are those of the session that the facts mean.
+// effects returns the session effects that f implies.
 func (f facts) effects() (e Effect) {
-	if f&factComputes != 0 {
+	if f&factUnqueryable != 0 {
 		e |= EffectMayChangeState
 	}
-	if f&factLeaves != 0 {
+	if f&factSurvivesReset != 0 {
 		e |= EffectSurvivesReset
 	}
-	if f&factRecalls != 0 {
+	if f&factCurrval != 0 {
 		e |= EffectLastValue
 	}
 	return e
 }
 
-// conclude writes what is proven of all statements of a text into its verdict.
+// conclude fills in the fields of v that are derived from the catalog. p is the combined proof for all
+// statements.
 func (v *Verdict) conclude(p *proof) {
 	const state = EffectMayChangeState | EffectSurvivesReset
 	f := p.facts
@@ -116,18 +119,18 @@ func (v *Verdict) conclude(p *proof) {
 		v.AskedSettings = sorted(p.settings)
 	}
 	v.Clock = f&factClock != 0
-	v.OtherPath, v.MovesPath = f&factPath != 0, f&factMovesPath != 0
+	v.OtherPath, v.MovesPath = f&factOwnPath != 0, f&factMovesPath != 0
 	v.MovesMeaning = f&factMovesMeaning != 0
 	v.Writes.Shared = f&factShared != 0
-	if !p.covers || v.Unknown {
+	if !p.complete || v.Unknown {
 		return
 	}
-	v.OnlySettings = v.Asks && f&(factBinds|factUnknown) == 0
+	v.OnlySettings = v.Asks && f&(factPins|factUnknown) == 0
 	v.Clean = f&factsOfSession == 0 && v.Effects&state == 0
-	v.Untyped = f&(factTypes|factUnknown) == 0
+	v.Untyped = f&(factPathDependentTypes|factUnknown) == 0
 	v.NoPlans = f&(factPlans|factUnknown) == 0
-	v.NoNextval = f&(factDraws|factUnknown) == 0
-	v.NoCurrval = f&(factRecalls|factCaches|factUnknown) == 0
+	v.NoNextval = f&(factNextval|factUnknown) == 0
+	v.NoCurrval = f&(factCurrval|factCachedSequence|factUnknown) == 0
 	if f&factReadsAny == 0 {
 		v.Reads = Tables{Known: true, Buckets: sorted(p.reads), Schema: p.schema}
 	}
@@ -136,7 +139,7 @@ func (v *Verdict) conclude(p *proof) {
 	}
 }
 
-// sorted returns a sorted copy with each value once, nil when there is none.
+// sorted returns a sorted copy of values without duplicates, or nil if values is empty.
 func sorted[T string | uint16](values []T) []T {
 	if len(values) == 0 {
 		return nil

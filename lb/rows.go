@@ -2,7 +2,7 @@ package lb
 
 import "strings"
 
-// parse makes objects of a row. The queries of its kinds say what its fields are.
+// parse converts a catalog row into objects. rowsQueries documents the fields of each kind of row.
 func parse(kind byte, row *Row) []*object {
 	o := &object{oid: row.OID, of: row.Of, name: row.Name}
 	ref := func(i int) uint32 {
@@ -28,8 +28,8 @@ func parse(kind byte, row *Row) []*object {
 		o.parseFunction(row, text)
 	case 'r':
 		o.kind, o.schema, o.rowType, o.arrayType = objectRelation, row.Of, ref(0), ref(1)
-		o.stored, o.divided = text(0) == "m", text(0) == "p"
-		o.secured, o.composite = text(2) == "true", text(0) == "c"
+		o.materialized, o.partitioned = text(0) == "m", text(0) == "p"
+		o.rowSecurity, o.composite = text(2) == "true", text(0) == "c"
 		switch {
 		case text(0) == "S":
 			o.why = aSequence
@@ -48,11 +48,11 @@ func parse(kind byte, row *Row) []*object {
 	case 'o':
 		o.kind, o.uses.functions = objectOperator, row.Refs
 	case 'c':
-		o.kind, o.about = objectCast, []uint32{ref(1), ref(2)}
+		o.kind, o.operandTypes = objectCast, []uint32{ref(1), ref(2)}
 		o.uses.function(ref(0))
 	case 'd':
 		o.kind, o.when = objectPart, onInsert
-		if text(0) != "" { // a generated column, in 18 also when it is read
+		if text(0) != "" { // A generated column is computed on writes, and since PostgreSQL 18 possibly on reads.
 			o.when = onInsert | onUpdate | onRead
 		}
 		trees(text(1))
@@ -81,7 +81,7 @@ func parse(kind byte, row *Row) []*object {
 	case 's':
 		o.kind, o.to, o.caches = objectSequence, ref(0), text(0) != "1"
 	case 'm':
-		o.kind, o.about = objectSupport, []uint32{ref(1), ref(2)}
+		o.kind, o.operandTypes = objectSupport, []uint32{ref(1), ref(2)}
 		o.uses.function(ref(0))
 	case 'x':
 		o.kind = objectExtension
@@ -89,7 +89,7 @@ func parse(kind byte, row *Row) []*object {
 	return []*object{o}
 }
 
-// aggregateFunctions is how many functions a row of pg_aggregate has.
+// aggregateFunctions is the number of support functions in a row of pg_aggregate.
 const aggregateFunctions = 8
 
 func (o *object) parseFunction(row *Row, text func(int) string) {
@@ -97,9 +97,9 @@ func (o *object) parseFunction(row *Row, text func(int) string) {
 	o.kind, o.schema = objectFunction, row.Of
 	o.builtin = row.OID < firstUserOID
 	o.volatile, o.immutable = volatility == "v", volatility == "i"
-	o.argument = text(4) != ""
+	o.hasArguments = text(4) != ""
 	if row.Refs[0] >= firstUserOID {
-		result = "" // a type of users may be called like one of PostgreSQL's
+		result = "" // a user-defined type may have the same name as a built-in one, such as trigger
 	}
 	switch {
 	case kind == "p":
@@ -116,27 +116,28 @@ func (o *object) parseFunction(row *Row, text func(int) string) {
 	types := row.Refs
 	switch source, tree := text(7), text(8); {
 	case kind == "a":
-		o.source = true
+		o.analyzed = true
 		types = row.Refs[:len(row.Refs)-aggregateFunctions]
 		for _, f := range row.Refs[len(types):] {
 			o.uses.function(f)
 		}
 	case language == "internal":
-		// The constructors of ranges and multiranges, which CREATE TYPE makes.
-		o.source = strings.Contains(source, "range_constructor")
-		o.opaque = !o.source
+		// The only known internal functions are the range and multirange constructors that CREATE TYPE
+		// generates.
+		o.analyzed = strings.Contains(source, "range_constructor")
+		o.opaque = !o.analyzed
 	case source != "":
-		o.source = true
+		o.analyzed = true
 		o.uses = readBody(source, language, newBudget(len(source)))
 		o.uses.facts |= factPlans
 		if language == "plpgsql" && text(6) == "" {
-			o.declared = declaredTypes(source)
+			o.declaredTypes = declaredTypes(source)
 		}
 		if text(6) != "" {
-			o.uses.facts |= factPath
+			o.uses.facts |= factOwnPath
 		}
 	case tree != "":
-		o.source = true
+		o.analyzed = true
 		o.uses = readTree(tree)
 		o.uses.facts |= factPlans
 	default:
@@ -189,12 +190,12 @@ func (o *object) parseTrigger(text func(int) string) {
 	if kind&triggerTruncate != 0 {
 		o.when |= onTruncate
 	}
-	if text(1) == "D" { // disabled
+	if text(1) == "D" { // the trigger is disabled
 		o.when = 0
 	}
 	for _, name := range []string{text(3), text(4)} {
 		if name != "" {
-			o.transient = append(o.transient, name)
+			o.transitionTables = append(o.transitionTables, name)
 		}
 	}
 }

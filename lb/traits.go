@@ -2,30 +2,31 @@ package lb
 
 import "slices"
 
-// traits finds those of the database.
+// traits computes the Traits of the database.
 func (g *graph) traits(objects []*object, typed map[*object]bool) Traits {
 	var t Traits
 	var types []int32
 	for _, nodes := range g.types {
 		types = append(types, nodes...)
 	}
-	t.TypesEscape = g.follow(types, nobody).facts&factEscapes != 0
+	t.TypesEscape = g.follow(types, noOverrides).facts&factEscapesReadOnly != 0
 	for _, o := range objects {
 		if o.kind != objectFunction || o.builtin {
 			continue
 		}
 		t.TypesByPath = t.TypesByPath || typed[o]
-		if o.immutable && o.source && !t.FoldsSettings {
+		if o.immutable && o.analyzed && !t.FoldsSettings {
 			nodes, _ := g.functionsOf(o.name)
-			t.FoldsSettings = g.follow(nodes, nobody).facts&factSetting != 0
+			t.FoldsSettings = g.follow(nodes, noOverrides).facts&factSetting != 0
 		}
 	}
 	return t
 }
 
-// findTypes returns the functions that declare variables of types of which several schemas have one.
-func findTypes(objects []*object) map[*object]bool {
-	schemas := make(map[string]uint32) // of the relations and types of each name
+// pathDependentFunctions returns the functions that declare a variable with an unqualified type name that
+// exists in several schemas.
+func pathDependentFunctions(objects []*object) map[*object]bool {
+	schemas := make(map[string]uint32) // last schema in which each relation or type name was seen
 	several := make(map[string]bool)
 	for _, o := range objects {
 		if o.kind != objectRelation && o.kind != objectType {
@@ -38,14 +39,15 @@ func findTypes(objects []*object) map[*object]bool {
 	}
 	typed := make(map[*object]bool)
 	for _, o := range objects {
-		if slices.ContainsFunc(o.declared, func(name string) bool { return several[name] }) {
+		if slices.ContainsFunc(o.declaredTypes, func(name string) bool { return several[name] }) {
 			typed[o] = true
 		}
 	}
 	return typed
 }
 
-// declaredTypes are the types without a schema that a source in PL/pgSQL gives to its variables.
+// declaredTypes returns the unqualified names that may be types in the declarations and casts of PL/pgSQL
+// source code.
 func declaredTypes(source string) []string {
 	ts, _, ok := bodyTokens(source, newBudget(len(source)))
 	if !ok {
@@ -69,7 +71,7 @@ func declaredTypes(source string) []string {
 	return names
 }
 
-// copiesType tells whether t%ROWTYPE or t.a%TYPE stands at i.
+// copiesType reports whether the tokens at i have the form t%ROWTYPE or t.a%TYPE.
 func (s statement) copiesType(i int) bool {
 	if s.at(i+1).self('.') && s.at(i+2).ident() {
 		i += 2

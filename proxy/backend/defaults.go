@@ -14,7 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// defaultsQueries reads what settings are where neither role nor database has one. It is safe for concurrent use.
+// defaultsQueries reads and caches the server's default values of settings, which apply if neither the role
+// nor the database overrides them. It is safe for concurrent use.
 type defaultsQueries struct {
 	monitor *monitor
 
@@ -25,11 +26,11 @@ type defaultsQueries struct {
 	}
 }
 
-// defaultsAge is how old the defaults may be: they change with the server's configuration.
+// defaultsAge is how long the defaults are cached. They can change with the server's configuration.
 const defaultsAge = time.Minute
 
-// of returns the defaults of at least the settings that an account has; nil: it has none, or
-// nobody can say.
+// of returns the server's defaults for at least the settings that a overrides. It returns nil if a overrides
+// none. If no server responds, it returns the cached defaults, which may be incomplete or nil.
 func (d *defaultsQueries) of(ctx context.Context, a *auth.Account) auth.SettingDefaults {
 	settings := a.SettingList()
 	if len(settings) == 0 {
@@ -54,7 +55,7 @@ func (d *defaultsQueries) of(ctx context.Context, a *auth.Account) auth.SettingD
 	}
 	read, err := d.monitor.settingDefaults(ctx, names)
 	if err != nil {
-		d.monitor.to.deps.Log.Debug("defaults of settings not read", "error", err)
+		d.monitor.connector.deps.Log.Debug("could not read the default values of settings", "error", err)
 		return known
 	}
 	d.mu.Lock()
@@ -63,14 +64,16 @@ func (d *defaultsQueries) of(ctx context.Context, a *auth.Account) auth.SettingD
 	return read
 }
 
-// defaultsSQL reads what a connection has that was opened without settings of its own. Where the
-// monitor's role or database has one, or all roles, what is compiled in has to do.
+// defaultsSQL reads the values that settings have in a connection without overrides. If the monitor's own
+// value comes from ALTER ROLE or ALTER DATABASE, the configured value is not visible, and the compiled-in
+// default is used instead.
 const defaultsSQL = `SELECT n, CASE WHEN s.source OPERATOR(pg_catalog.~) 'global|database|^user' THEN s.boot_val ELSE s.reset_val END,` +
 	` s.context OPERATOR(pg_catalog.<>) 'user' FROM pg_catalog.unnest($1::pg_catalog.text[]) AS n LEFT JOIN pg_catalog.pg_settings AS s ON pg_catalog.lower(s.name) OPERATOR(pg_catalog.=) n`
 
-// settingDefaults asks the primary, or without one a standby, on a connection of its own.
+// settingDefaults reads the defaults from the primary or, if that fails, from a standby. It opens a separate
+// connection.
 func (m *monitor) settingDefaults(ctx context.Context, names []string) (auth.SettingDefaults, error) {
-	state := m.to.deps.State()
+	state := m.connector.deps.State()
 	err := noServer(state)
 	for _, b := range usable(state) {
 		var d auth.SettingDefaults
@@ -82,24 +85,24 @@ func (m *monitor) settingDefaults(ctx context.Context, names []string) (auth.Set
 }
 
 func (m *monitor) settingDefaultsOf(ctx context.Context, b cluster.Backend, names []string) (auth.SettingDefaults, error) {
-	t, err := m.to.deps.Term(b)
+	t, err := m.connector.deps.Term(b)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, m.to.Patience)
+	ctx, cancel := context.WithTimeout(ctx, m.connector.Patience)
 	defer cancel()
-	config, err := m.config(b.Address, m.to.rules.Load().monitor.Database, t)
+	config, err := m.config(b.Address, m.connector.rules.Load().monitor.Database, t)
 	if err != nil {
 		return nil, err
 	}
 	conn, err := m.logIn(ctx, b.Name, config)
 	if err != nil {
-		return nil, fmt.Errorf("read defaults of settings: %w", err)
+		return nil, fmt.Errorf("read default values of settings: %w", err)
 	}
 	defer closeAll(&MonitorConn{Conn: conn})
 	rows, err := conn.Query(ctx, defaultsSQL, names)
 	if err != nil {
-		return nil, fmt.Errorf("read defaults of settings: %w", err)
+		return nil, fmt.Errorf("read default values of settings: %w", err)
 	}
 	all := make(auth.SettingDefaults)
 	var name string
@@ -110,7 +113,7 @@ func (m *monitor) settingDefaultsOf(ctx context.Context, b cluster.Backend, name
 		return nil
 	})
 	if err != nil {
-		return nil, fmt.Errorf("read defaults of settings: %w", err)
+		return nil, fmt.Errorf("read default values of settings: %w", err)
 	}
 	return all, nil
 }

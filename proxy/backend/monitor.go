@@ -23,56 +23,59 @@ import (
 )
 
 const (
-	// MaxAuthQueries bounds the auth queries that are under way, and so the monitor's connections for them.
+	// MaxAuthQueries limits the number of concurrent auth queries, and therefore the monitor connections that
+	// they use.
 	MaxAuthQueries = 4
-	// maxKept is for how long a connection is kept while other servers are asked.
-	maxKept = time.Minute
-	// authQueryTimeout bounds one auth query on the server.
+	// maxIdleTime is how long an idle monitor connection is kept while queries go to other servers.
+	maxIdleTime = time.Minute
+	// authQueryTimeout is the statement_timeout of an auth query.
 	authQueryTimeout = 5 * time.Second
 )
 
-// monitor asks servers as the monitor role, on connections that it keeps. It is safe for
+// monitor runs queries on the servers as the monitor role and keeps its connections for reuse. It is safe for
 // concurrent use.
 type monitor struct {
-	to       *Connector
-	slots    chan struct{}
-	defaults func() (*pgx.ConnConfig, error) // read once: the files that libpq knows are looked for
-	guests   sync.Map                        // database -> *guest
-	refusal  atomic.Pointer[string]          // see MonitorRefusal
-	major    atomic.Int64                    // see ServerMajor
+	connector      *Connector
+	slots          chan struct{}
+	defaults       func() (*pgx.ConnConfig, error) // computed once, because pgx.ParseConfig searches for libpq's files
+	fallbackLogins sync.Map                        // maps a database name to its *fallbackLogin
+	refusal        atomic.Pointer[string]          // server's message if the last monitor login was refused, or nil
+	major          atomic.Int64                    // major version of the server at the last login
 
 	mu struct {
 		sync.Mutex
-		kept []*MonitorConn // the one used last at the end
+		kept []*MonitorConn // idle connections, most recently used last
 	}
 }
 
-// MonitorConn is a connection that the monitor was logged in on, or a client in its place.
+// MonitorConn is a connection for pgproxy's own queries. It is logged in as the monitor role or, as a
+// fallback, as a client.
 type MonitorConn struct {
 	*pgx.Conn
-	to      *Connector
-	address string
-	term    Term // of the primary that it was made to; nil: of a standby
-	rules   *Rules
-	used    time.Time // when the monitor has kept it
+	connector *Connector
+	address   string
+	term      Term // term of the primary; nil for a connection to a standby
+	rules     *Rules
+	used      time.Time // when the connection last became idle
 }
 
-// Current reports that the connection is open, of that term, and made by the rules in force.
+// Current reports whether the connection is open, belongs to term t, and was opened with the current rules.
 func (conn *MonitorConn) Current(t Term) bool {
-	return !conn.IsClosed() && conn.term == t && conn.rules == conn.to.rules.Load()
+	return !conn.IsClosed() && conn.term == t && conn.rules == conn.connector.rules.Load()
 }
 
-// Close closes the connection. It waits for a second at most.
+// Close closes the connection, waiting at most one second.
 func (conn *MonitorConn) Close() { closeAll(conn) }
 
 func newMonitor(to *Connector) *monitor {
 	return &monitor{
-		to: to, slots: make(chan struct{}, MaxAuthQueries),
+		connector: to, slots: make(chan struct{}, MaxAuthQueries),
 		defaults: sync.OnceValues(func() (*pgx.ConnConfig, error) { return pgx.ParseConfig("sslmode=disable") }),
 	}
 }
 
-// onAny runs a query on the primary, or without one on a standby.
+// onAny runs query on the primary or, if there is none or it fails, on each usable standby in turn until one
+// succeeds.
 func (m *monitor) onAny(ctx context.Context, query func(context.Context, *MonitorConn) error) error {
 	select {
 	case m.slots <- struct{}{}:
@@ -80,28 +83,28 @@ func (m *monitor) onAny(ctx context.Context, query func(context.Context, *Monito
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	state := m.to.deps.State()
+	state := m.connector.deps.State()
 	servers, err := usable(state), noServer(state)
 	for i, b := range servers {
-		if err = m.askWithin(ctx, b, query, i < len(servers)-1); err == nil || ctx.Err() != nil {
+		if err = m.runOnWithTimeout(ctx, b, query, i < len(servers)-1); err == nil || ctx.Err() != nil {
 			break
 		}
 	}
 	return err
 }
 
-// noServer is the error where no backend may be asked.
+// noServer returns the error to report if no server is usable.
 func noServer(s *cluster.State) error {
 	for _, p := range s.Problems {
 		if p.Kind == cluster.ProblemLoginRefused {
-			_, why, _ := strings.Cut(p.Detail, ": ") // behind the members
+			_, why, _ := strings.Cut(p.Detail, ": ") // strip the list of members from the start
 			return &auth.MonitorRefusedError{Why: why}
 		}
 	}
 	return auth.ErrNoServer
 }
 
-// usable returns the backends that may be asked, the primary first.
+// usable returns the backends that the monitor may query, with the primary first.
 func usable(s *cluster.State) []cluster.Backend {
 	var servers []cluster.Backend
 	if b := s.Backend(s.Primary); b != nil {
@@ -115,37 +118,38 @@ func usable(s *cluster.State) []cluster.Backend {
 	return servers
 }
 
-// askWithin is ask; where there is another server to ask, this one has Connector.Patience only.
-func (m *monitor) askWithin(ctx context.Context, b cluster.Backend, query func(context.Context, *MonitorConn) error, another bool) error {
+// runOnWithTimeout is like runOn. If another server remains to be tried, it gives this one only
+// Connector.Patience.
+func (m *monitor) runOnWithTimeout(ctx context.Context, b cluster.Backend, query func(context.Context, *MonitorConn) error, another bool) error {
 	if another {
-		within, cancel := context.WithTimeout(ctx, m.to.Patience)
+		within, cancel := context.WithTimeout(ctx, m.connector.Patience)
 		defer cancel()
 		ctx = within
 	}
-	return m.ask(ctx, b, query)
+	return m.runOn(ctx, b, query)
 }
 
-// ask runs the query on one server: on a kept connection, and when that turns out
-// to be broken on a new one.
-func (m *monitor) ask(ctx context.Context, b cluster.Backend, query func(context.Context, *MonitorConn) error) error {
-	t, err := m.to.deps.Term(b)
+// runOn runs query on b. It uses an idle connection if there is one, and retries on a new connection if that
+// one is broken.
+func (m *monitor) runOn(ctx context.Context, b cluster.Backend, query func(context.Context, *MonitorConn) error) error {
+	t, err := m.connector.deps.Term(b)
 	if err != nil {
 		return err
 	}
-	if conn := m.takeKept(b.Address, t); conn != nil {
+	if conn := m.takeIdle(b.Address, t); conn != nil {
 		err := m.run(ctx, conn, query)
 		if err == nil || !conn.IsClosed() || ctx.Err() != nil {
 			return err
 		}
 	}
-	conn, err := m.connect(ctx, b, t, m.to.rules.Load().monitor.Database, authQueryTimeout)
+	conn, err := m.connect(ctx, b, t, m.connector.rules.Load().monitor.Database, authQueryTimeout)
 	if err != nil {
 		return err
 	}
 	return m.run(ctx, conn, query)
 }
 
-// run runs the query and keeps the connection unless it broke.
+// run runs query on conn and then keeps conn for reuse, unless it is broken.
 func (m *monitor) run(ctx context.Context, conn *MonitorConn, query func(context.Context, *MonitorConn) error) error {
 	err := query(ctx, conn)
 	if conn.IsClosed() {
@@ -158,14 +162,15 @@ func (m *monitor) run(ctx context.Context, conn *MonitorConn, query func(context
 	return err
 }
 
-// takeKept returns a kept connection to that server in that term, made by the rules in force. It closes those that are of
-// no use any more: the primary has changed, or a standby has become it (S1). Those to other servers stay, since
-// questions to several standbys take turns.
-func (m *monitor) takeKept(address string, t Term) *MonitorConn {
+// takeIdle removes and returns an idle connection to address that belongs to term t and uses the current
+// rules, or nil. It closes connections that have become stale, for example because the primary has changed
+// (rule S1 in docs/failover.md). Recently used connections to other servers are kept, since queries alternate
+// between standbys.
+func (m *monitor) takeIdle(address string, t Term) *MonitorConn {
 	m.mu.Lock()
 	var found *MonitorConn
 	var old []*MonitorConn
-	rules := m.to.rules.Load()
+	rules := m.connector.rules.Load()
 	for i := len(m.mu.kept) - 1; i >= 0; i-- {
 		conn := m.mu.kept[i]
 		switch {
@@ -174,7 +179,7 @@ func (m *monitor) takeKept(address string, t Term) *MonitorConn {
 				continue
 			}
 			found = conn
-		case conn.rules == rules && conn.address != address && (conn.term == nil || t == nil) && time.Since(conn.used) < maxKept:
+		case conn.rules == rules && conn.address != address && (conn.term == nil || t == nil) && time.Since(conn.used) < maxIdleTime:
 			continue
 		default:
 			old = append(old, conn)
@@ -186,10 +191,10 @@ func (m *monitor) takeKept(address string, t Term) *MonitorConn {
 	return found
 }
 
-// Ask runs a query on a backend as the monitor and returns the rows, which have one column. The caller bounds the time,
-// and how many are under way.
+// Ask runs sql on b as the monitor role and returns the first column of each row. The caller must limit the
+// duration and the number of concurrent calls.
 func (c *Connector) Ask(ctx context.Context, b cluster.Backend, sql string) (rows []string, err error) {
-	err = c.monitor.ask(ctx, b, func(ctx context.Context, conn *MonitorConn) error {
+	err = c.monitor.runOn(ctx, b, func(ctx context.Context, conn *MonitorConn) error {
 		results, err := conn.PgConn().Exec(ctx, sql).ReadAll()
 		if err != nil {
 			return err
@@ -203,8 +208,9 @@ func (c *Connector) Ask(ctx context.Context, b cluster.Backend, sql string) (row
 	return rows, err
 }
 
-// OpenMonitor logs the monitor in on a backend, as the primary of that term unless that is nil, for
-// questions that take so long at most; database "": the monitor's own. The caller ends the connection.
+// OpenMonitor opens a connection to b as the monitor role, with timeout as its statement_timeout. t is the
+// primary's term, or nil for a standby. If database is "", monitor.database is used. The caller must close
+// the connection.
 func (c *Connector) OpenMonitor(ctx context.Context, b cluster.Backend, t Term, database string, timeout time.Duration) (*MonitorConn, error) {
 	if database == "" {
 		database = c.rules.Load().monitor.Database
@@ -212,32 +218,33 @@ func (c *Connector) OpenMonitor(ctx context.Context, b cluster.Backend, t Term, 
 	return c.monitor.connect(ctx, b, t, database, timeout)
 }
 
-// MonitorUser is the monitor role.
+// MonitorUser returns the name of the monitor role.
 func (c *Connector) MonitorUser() string { return c.rules.Load().monitor.User }
 
-// connect logs the monitor in. The search_path is fixed, so that no object that
-// somebody made is taken for one of the query's.
+// connect logs in as the monitor role. It sets search_path to pg_catalog, so that no user-defined object can
+// shadow one that a query uses.
 func (m *monitor) connect(ctx context.Context, b cluster.Backend, t Term, database string, timeout time.Duration) (*MonitorConn, error) {
 	return m.connectAs(ctx, nil, b, t, database, timeout)
 }
 
-// connectAs does so with a client's role and credential. If who is nil, they are the monitor's.
+// connectAs is like connect, but logs in with a client's role and credential if who is not nil.
 func (m *monitor) connectAs(ctx context.Context, who *Identity, b cluster.Backend, t Term, database string, timeout time.Duration) (*MonitorConn, error) {
-	rules := m.to.rules.Load()
+	rules := m.connector.rules.Load()
 	config, err := m.config(b.Address, database, t)
 	if err != nil {
 		return nil, err
 	}
 	if who != nil {
 		config.User = who.User
-		m.to.route(b.Address, t).drive(&config.Config, func(d *dialed) *auth.Login {
-			return d.login(m.to.credential(b.Address, who, who.Credential), who.User, auth.TrustMD5)
+		m.connector.route(b.Address, t).configureDriver(&config.Config, func(d *dialed) *auth.Login {
+			return d.login(m.connector.credential(b.Address, who, who.Credential), who.User, auth.TrustMD5)
 		})
 	}
 	config.ConnectTimeout = authQueryTimeout
 	config.RuntimeParams["search_path"] = "pg_catalog"
-	config.RuntimeParams["jit"] = "off" // it costs seconds where the planner guesses wrong
-	// A question with a parameter is planned once, and asked in one snapshot with its role's OID.
+	config.RuntimeParams["jit"] = "off" // JIT compilation takes seconds if the planner overestimates a query's cost
+	// Plan each parameterized query only once, and run the auth query in the same snapshot as the lookup of
+	// the role's OID.
 	config.RuntimeParams["plan_cache_mode"] = "force_generic_plan"
 	config.RuntimeParams["default_transaction_isolation"] = "repeatable read"
 	config.RuntimeParams["statement_timeout"] = strconv.FormatInt(timeout.Milliseconds(), 10)
@@ -249,7 +256,7 @@ func (m *monitor) connectAs(ctx context.Context, who *Identity, b cluster.Backen
 		return nil, err
 	}
 	m.noteVersion(conn.PgConn().ParameterStatus("server_version"))
-	return &MonitorConn{Conn: conn, to: m.to, address: b.Address, term: t, rules: rules}, nil
+	return &MonitorConn{Conn: conn, connector: m.connector, address: b.Address, term: t, rules: rules}, nil
 }
 
 // noteRefusal records the result of a login of the monitor role.
@@ -277,27 +284,29 @@ func (m *monitor) noteVersion(version string) {
 	}
 }
 
-// ServerMajor returns the major version of the server that the monitor has last logged in on, or 0.
+// ServerMajor returns the major version of the server on which the monitor last logged in, or 0 if it has not
+// logged in yet.
 func (c *Connector) ServerMajor() int { return int(c.monitor.major.Load()) }
 
-// maxRooms bounds how often room is made for one login: others may be faster.
-const maxRooms = 3
+// maxEvictions limits how many idle client connections are closed for one monitor login. More than one may be
+// needed, because another login can take the freed slot first.
+const maxEvictions = 3
 
-// logIn connects to a server. Where that has no slot left, an idle connection of clients makes room.
+// logIn connects to a server. If the server has no free connection slot, logIn has an idle client connection
+// closed and tries again.
 func (m *monitor) logIn(ctx context.Context, backend string, config *pgx.ConnConfig) (*pgx.Conn, error) {
-	for rooms := 0; ; rooms++ {
+	for evictions := 0; ; evictions++ {
 		conn, err := pgx.ConnectConfig(ctx, config)
 		refused, ok := errors.AsType[*pgconn.PgError](err)
 		as := auth.AccountName{User: config.User, Database: config.Database}
-		if !ok || rooms == maxRooms || !m.to.deps.MakeRoom(backend, as, refused.Code, refused.Routine) {
+		if !ok || evictions == maxEvictions || !m.connector.deps.MakeRoom(backend, as, refused.Code, refused.Routine) {
 			return conn, err
 		}
 	}
 }
 
-// config is how the monitor connects to a server, as the primary of that term
-// unless it is nil: by the rules of backend_tls, and by nothing that stands in the
-// environment.
+// config returns the settings for a monitor connection to address. t is the primary's term, or nil. TLS
+// follows backend_tls and not libpq's environment variables.
 func (m *monitor) config(address, database string, t Term) (*pgx.ConnConfig, error) {
 	defaults, err := m.defaults()
 	if err != nil {
@@ -313,24 +322,27 @@ func (m *monitor) config(address, database string, t Term) (*pgx.ConnConfig, err
 		return nil, fmt.Errorf("address %q: %w", address, err)
 	}
 	config.Host, config.Port = to.Host, uint16(n)
-	r := m.to.rules.Load()
+	r := m.connector.rules.Load()
 	config.User, config.Database = r.monitor.User, database
-	config.Password, config.RequireAuth, config.ChannelBinding = "", "", "disable" // see driverConn
+	// pgconn does not authenticate; see driverConn
+	config.Password, config.RequireAuth, config.ChannelBinding = "", "", "disable"
 	config.Fallbacks = nil
 	config.RuntimeParams = map[string]string{
-		"application_name":              "pgproxy",
-		"default_transaction_isolation": "read committed", // a standby refuses serializable, which an operator may have set for all
+		"application_name": "pgproxy",
+		// the configured default may be serializable, which a standby rejects
+		"default_transaction_isolation": "read committed",
 	}
 	config.LookupFunc = func(context.Context, string) ([]string, error) { return []string{to.Host}, nil }
-	config.MinProtocolVersion, config.MaxProtocolVersion = "3.0", "3.0" // see logInDriver
+	// logInDriver sends a version 3.0 startup message
+	config.MinProtocolVersion, config.MaxProtocolVersion = "3.0", "3.0"
 	pgprobe.CleanFatalErrors(&config.Config)
-	m.to.route(address, t).drive(&config.Config, r.monitorLogin)
+	m.connector.route(address, t).configureDriver(&config.Config, r.monitorLogin)
 	return config, nil
 }
 
-// ProbeConfig is how the monitor connects for health checks: DialFunc opens a connection on which
-// nothing has been said, and TLS comes afterwards by AfterNetConnect. pgconn would send cancel requests
-// without it. Who connects bounds the time that this takes.
+// ProbeConfig returns the settings with which health checks connect as the monitor role. DialFunc opens a
+// plain connection and sends nothing. AfterNetConnect negotiates TLS and authenticates, so a cancel request
+// from pgconn would not use TLS. The caller must apply a timeout.
 func (c *Connector) ProbeConfig(address string) (*pgconn.Config, error) {
 	r := c.rules.Load()
 	config, err := c.monitor.config(address, r.monitor.Database, nil)
@@ -341,19 +353,20 @@ func (c *Connector) ProbeConfig(address string) (*pgconn.Config, error) {
 		return c.open(ctx, address, nil)
 	}
 	config.AfterNetConnect = func(ctx context.Context, config *pgconn.Config, raw net.Conn) (net.Conn, error) {
-		way := c.route(address, nil)
-		way.open = func(ctx context.Context) (net.Conn, error) { return config.DialFunc(ctx, "", "") } // the caller may have wrapped it
-		d, err := way.secure(ctx, raw)
+		route := c.route(address, nil)
+		// the caller may have wrapped DialFunc
+		route.open = func(ctx context.Context) (net.Conn, error) { return config.DialFunc(ctx, "", "") }
+		d, err := route.secure(ctx, raw)
 		if err != nil {
 			return raw, err // pgconn needs a connection to close
 		}
-		return way.logInDriver(ctx, d, config, r.monitorLogin)
+		return route.logInDriver(ctx, d, config, r.monitorLogin)
 	}
 	return &config.Config, nil
 }
 
-// closeKept closes the kept connections.
-func (m *monitor) closeKept() {
+// closeIdle closes all idle connections.
+func (m *monitor) closeIdle() {
 	m.mu.Lock()
 	old := m.mu.kept
 	m.mu.kept = nil
@@ -361,16 +374,15 @@ func (m *monitor) closeKept() {
 	closeAll(old...)
 }
 
-// close waits for the queries under way, lets no other one begin, and closes the
-// kept connections.
+// close waits for the running calls of onAny, blocks further ones, and closes the idle connections.
 func (m *monitor) close() {
 	for range MaxAuthQueries {
 		m.slots <- struct{}{}
 	}
-	m.closeKept()
+	m.closeIdle()
 }
 
-// closeAll closes connections within a second.
+// closeAll closes the connections, waiting at most one second in total.
 func closeAll(conns ...*MonitorConn) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()

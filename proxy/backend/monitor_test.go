@@ -10,8 +10,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
 
-// TestStandbysTakeTurns: sessions that wait for the answer ask the standbys in turn. So the monitor does not log in again
-// for each question.
+// TestStandbysTakeTurns checks that the monitor reuses its connections when queries alternate between
+// standbys.
 func TestStandbysTakeTurns(t *testing.T) {
 	var logins atomic.Int32
 	serve := func(conn net.Conn) {
@@ -33,7 +33,7 @@ func TestStandbysTakeTurns(t *testing.T) {
 	}
 	c := newTest(t, Config{TLS: TLSConfig{Mode: SSLDisable}, Monitor: MonitorConfig{User: "monitor"}})
 	standbys := []cluster.Backend{{Name: "h2", Address: fake.NewServer(t, serve).Address}, {Name: "h3", Address: fake.NewServer(t, serve).Address}}
-	t.Cleanup(c.monitor.closeKept)
+	t.Cleanup(c.monitor.closeIdle)
 	for range 3 {
 		for _, b := range standbys {
 			rows, err := c.Ask(t.Context(), b, "SELECT 7")

@@ -10,24 +10,25 @@ import (
 	"github.com/pgproxy/pgproxy/internal/certfile"
 )
 
-// maxTickets bounds the servers whose session tickets are kept.
+// maxTickets limits the number of servers for which TLS session tickets are cached.
 const maxTickets = 100
 
-// serverTLS is TLS towards the backends. New files are taken for the next handshake.
+// serverTLS holds the TLS settings for connections to servers. Changed certificate files take effect at the
+// next handshake.
 type serverTLS struct {
 	mode    SSLMode
 	cfg     TLSConfig
-	current atomic.Pointer[trust]
-	warned  sync.Map // the addresses of which the log has said that TLS failed
+	current atomic.Pointer[tlsFiles]
+	warned  sync.Map // set of the addresses for which a TLS failure has been logged
 }
 
-// trust is what is shown to servers, what is demanded of them, and the sessions with them
-// that can be resumed. It is immutable but for those.
-type trust struct {
+// tlsFiles holds the loaded client certificate and CA certificates, and the resumable TLS sessions that were
+// established with them. Only the session cache is mutable.
+type tlsFiles struct {
 	certs    []tls.Certificate
-	roots    *x509.CertPool // nil: the chain is not looked at
+	roots    *x509.CertPool // nil if server certificates are not verified
 	sessions tls.ClientSessionCache
-	read     certfile.Stamps
+	stamps   certfile.Stamps
 }
 
 func newServerTLS(cfg TLSConfig) (*serverTLS, error) {
@@ -41,22 +42,22 @@ func newServerTLS(cfg TLSConfig) (*serverTLS, error) {
 			return nil, fmt.Errorf("backend_tls.mode %s: backend_tls.ca_file is missing", cfg.Mode)
 		}
 	default:
-		return nil, fmt.Errorf("backend_tls.mode %q is not known", cfg.Mode)
+		return nil, fmt.Errorf("unknown backend_tls.mode %q", cfg.Mode)
 	}
-	_, err := s.trust()
+	_, err := s.loadFiles()
 	return s, err
 }
 
-// trust returns what the files hold, and reads them where they are not those of before.
-func (s *serverTLS) trust() (*trust, error) {
+// loadFiles returns the contents of the certificate files, reading them again if they have changed.
+func (s *serverTLS) loadFiles() (*tlsFiles, error) {
 	now, err := certfile.StampsOf(s.cfg.CertFile, s.cfg.KeyFile, s.cfg.CAFile)
 	if err != nil {
-		return nil, fmt.Errorf("read files of backend_tls: %w", err)
+		return nil, fmt.Errorf("read backend_tls files: %w", err)
 	}
-	if t := s.current.Load(); t != nil && t.read == now {
+	if t := s.current.Load(); t != nil && t.stamps == now {
 		return t, nil
 	}
-	t := &trust{sessions: tls.NewLRUClientSessionCache(maxTickets), read: now}
+	t := &tlsFiles{sessions: tls.NewLRUClientSessionCache(maxTickets), stamps: now}
 	if s.cfg.CertFile != "" {
 		cert, err := certfile.LoadKeyPair(s.cfg.CertFile, s.cfg.KeyFile)
 		if err != nil {
@@ -73,33 +74,33 @@ func (s *serverTLS) trust() (*trust, error) {
 	return t, nil
 }
 
-// sessionsOf are the sessions with one server. Without it all servers of a host would
-// have one, whatever their ports.
-type sessionsOf struct {
+// serverSessionCache is a TLS session cache keyed by server address. The default key is the host name, so
+// servers on different ports of one host would share an entry.
+type serverSessionCache struct {
 	tls.ClientSessionCache
 	address string
 }
 
-// Get returns the last session with the server.
-func (s sessionsOf) Get(string) (*tls.ClientSessionState, bool) {
+// Get returns the cached TLS session for the server.
+func (s serverSessionCache) Get(string) (*tls.ClientSessionState, bool) {
 	return s.ClientSessionCache.Get(s.address)
 }
 
-// Put keeps a session with the server.
-func (s sessionsOf) Put(_ string, state *tls.ClientSessionState) {
+// Put caches a TLS session for the server.
+func (s serverSessionCache) Put(_ string, state *tls.ClientSessionState) {
 	s.ClientSessionCache.Put(s.address, state)
 }
 
-// config returns what a handshake with that host demands, where the server is known by
-// address. As in libpq, every mode checks the chain if there is a CA file.
+// config returns the TLS configuration for a handshake with the server at address, whose host name is host.
+// As in libpq, every mode verifies the certificate chain if a CA file is configured.
 func (s *serverTLS) config(address, host string) (*tls.Config, error) {
-	t, err := s.trust()
+	t, err := s.loadFiles()
 	if err != nil {
 		return nil, err
 	}
 	config := &tls.Config{
 		MinVersion: tls.VersionTLS12, ServerName: host, Certificates: t.certs, RootCAs: t.roots,
-		ClientSessionCache: sessionsOf{t.sessions, address}, DynamicRecordSizingDisabled: true,
+		ClientSessionCache: serverSessionCache{t.sessions, address}, DynamicRecordSizingDisabled: true,
 	}
 	config.InsecureSkipVerify = true // verifyServer replaces the standard library's check
 	if s.mode != SSLVerifyFull {

@@ -8,10 +8,10 @@ import (
 	"testing"
 )
 
-// guard makes a connection one of a term whose lease is held.
-func guard(t *testing.T, client net.Conn) (*stage, *PrimaryTerm, net.Conn) {
+// guard adds a connection to a new term whose lease is held.
+func guard(t *testing.T, client net.Conn) (*fakeCluster, *PrimaryTerm, net.Conn) {
 	t.Helper()
-	st := newStage(testState("h:1"))
+	st := newFakeCluster(testState("h:1"))
 	tn := NewPrimaryTerm("h1", 1, st, st)
 	conn, err := tn.Guard(client)
 	if err != nil {
@@ -20,19 +20,19 @@ func guard(t *testing.T, client net.Conn) (*stage, *PrimaryTerm, net.Conn) {
 	return st, tn, conn
 }
 
-// TestTermTakesBackWhatWasNotTaken: a server that takes nothing, as behind a cut link, does not get what waits for
-// it when the lease is over.
+// TestTermTakesBackWhatWasNotTaken checks that data that the server has not acknowledged, as during a network
+// partition, is discarded when the lease ends.
 func TestTermTakesBackWhatWasNotTaken(t *testing.T) {
-	for what, over := range map[string]func(*stage, *PrimaryTerm, io.Writer){
-		"end of the term": func(_ *stage, tn *PrimaryTerm, _ io.Writer) { tn.end() },
-		"write without a lease": func(st *stage, _ *PrimaryTerm, conn io.Writer) {
+	for what, over := range map[string]func(*fakeCluster, *PrimaryTerm, io.Writer){
+		"end of the term": func(_ *fakeCluster, tn *PrimaryTerm, _ io.Writer) { tn.end() },
+		"write without a lease": func(st *fakeCluster, _ *PrimaryTerm, conn io.Writer) {
 			st.lapse()
 			_, _ = conn.Write([]byte("x"))
 		},
 	} {
 		server, client := tcpPair(t)
 		st, tn, conn := guard(t, client)
-		// More than the server's buffer takes, and less than both.
+		// Write more than the server's buffer holds, but less than both buffers together.
 		if err := errors.Join(server.(*net.TCPConn).SetReadBuffer(8<<10), client.(*net.TCPConn).SetWriteBuffer(200<<10)); err != nil {
 			t.Fatal(err)
 		}

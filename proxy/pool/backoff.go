@@ -2,19 +2,19 @@ package pool
 
 import "time"
 
-// RetryPrimary is for Settings.Retry. Tests have other values.
+// RetryPrimary is the value of Settings.Retry outside of tests.
 const RetryPrimary = 250 * time.Millisecond
 
-// backoff is a time in which the primary takes no logins though the State names it:
-// nobody answers, or it is starting or stopping. One login at a time finds out.
+// backoff paces the logins on a primary that does not accept them because it is unreachable, starting or
+// stopping. While the backoff is active, only one login is started per retry interval.
 type backoff struct {
-	on    bool
-	ended time.Time // of the last one
-	next  time.Time // when the next login may be tried
+	active bool
+	ended  time.Time // when the last backoff ended
+	next   time.Time // earliest time for the next login attempt
 }
 
-// probe reports that a login may be tried now, which is then under way.
-func (b *backoff) probe(every time.Duration) bool {
+// allowAttempt reports whether a login may be attempted now. If so, it delays the next attempt by every.
+func (b *backoff) allowAttempt(every time.Duration) bool {
 	now := time.Now()
 	if now.Before(b.next) {
 		return false
@@ -23,28 +23,29 @@ func (b *backoff) probe(every time.Duration) bool {
 	return true
 }
 
-// backOff begins or prolongs a backoff: a login on the primary has failed.
+// backOff starts or extends the backoff after a failed login on the primary.
 func (bp *backendPool) backOff() {
 	now := time.Now()
-	if !bp.backoff.on {
-		bp.backoff.on = true
+	if !bp.backoff.active {
+		bp.backoff.active = true
 		bp.eachWaiter(func(w *Waiter) { w.noteNoPrimary(now) })
 	}
 	bp.backoff.next = now.Add(bp.parent.mu.cfg.Retry)
 	bp.parent.wake.Set()
 }
 
-// recover ends a backoff: a login has succeeded.
-func (bp *backendPool) recover() {
-	if bp.backoff.on {
+// endBackoff ends the backoff after a successful login.
+func (bp *backendPool) endBackoff() {
+	if bp.backoff.active {
 		bp.backoff = backoff{ended: time.Now()}
 	}
 }
 
-// retryNow has a login tried at once where there is a backoff: something has changed.
+// retryNow allows an immediate login attempt on every backend that is in backoff. It is called when the
+// cluster state or the lease changes.
 func (p *Pool) retryNow() (out []*BackendConn) {
 	for _, bp := range p.mu.byName {
-		if bp.backoff.on {
+		if bp.backoff.active {
 			bp.backoff.next = time.Time{}
 			out = append(out, bp.dispatch()...)
 		}
@@ -52,12 +53,12 @@ func (p *Pool) retryNow() (out []*BackendConn) {
 	return out
 }
 
-// retryDue does the same where it is time, also where the server gives no further connection.
+// retryDue starts the login attempts that are due, after a backoff or after a server has refused a login.
 func (p *Pool) retryDue() (out []*BackendConn) {
 	now := time.Now()
 	for _, bp := range p.mu.byName {
 		try := bp.nextTry()
-		if bp.backoff.on && !now.Before(bp.backoff.next) || !try.IsZero() && !now.Before(try) {
+		if bp.backoff.active && !now.Before(bp.backoff.next) || !try.IsZero() && !now.Before(try) {
 			out = append(out, bp.dispatch()...)
 		}
 	}

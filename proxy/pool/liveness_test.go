@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// suspectPool is a pool of user u with three idle connections beside one that is lent, a
-// minute after their logins. Checks of the server are answered by checks.
+// suspectPool returns a pool in which user u has three idle connections and one that is checked out, all a
+// minute old. The channel checks supplies the results of liveness checks.
 func suspectPool(t *testing.T) (pp *pipePools, checks chan bool, lent *LeasedConn, idle []uint64) {
 	t.Helper()
 	cfg := transactionPool()
@@ -16,7 +16,7 @@ func suspectPool(t *testing.T) (pp *pipePools, checks chan bool, lent *LeasedCon
 	pp = newPipePools(testSettings(cfg), oneBackend(0))
 	t.Cleanup(func() {
 		pp.shutdown()
-		for c := range pp.Pool.mu.byName["h1"].conns { // what the test has not given back
+		for c := range pp.Pool.mu.byName["h1"].conns { // close the connections that the test has not released
 			_ = c.Raw.Close()
 		}
 	})
@@ -41,8 +41,8 @@ func suspectPool(t *testing.T) (pp *pipePools, checks chan bool, lent *LeasedCon
 	return pp, checks, loans[0], idle
 }
 
-// ended is what a session does with a connection that its server has ended.
-func ended(lc *LeasedConn) {
+// reportBroken handles lc as a session does after the server has closed the connection.
+func reportBroken(lc *LeasedConn) {
 	lc.MarkBroken()
 	lc.Close()
 }
@@ -51,7 +51,7 @@ func TestPoolChecksBeforeItLendsBesideAnEndedConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pp, checks, lent, idle := suspectPool(t)
 		r, b := testRequest("u"), pp.backend(0)
-		ended(lent)
+		reportBroken(lent)
 		if pp.tryAcquire(b, r) != nil {
 			t.Fatal("lent without a check")
 		}
@@ -74,7 +74,7 @@ func TestPoolChecksBeforeItLendsBesideAnEndedConnection(t *testing.T) {
 func TestPoolClosesWhatIsIdleWhenTheServerDoesNotGoOn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pp, checks, lent, idle := suspectPool(t)
-		ended(lent)
+		reportBroken(lent)
 		w := pp.wantOn(0, testRequest("u"))
 		exact := pp.ask(testRequest("u"), func(ctx context.Context) (*LeasedConn, error) {
 			return pp.AcquireExact(ctx, pp.backend(0), testRequest("u"), idle[0], 1), nil
@@ -93,18 +93,19 @@ func TestPoolClosesWhatIsIdleWhenTheServerDoesNotGoOn(t *testing.T) {
 	})
 }
 
-// While servers are dying one may give an answer and end.
+// TestPoolSuspectsWhatIsGivenBackBesideAnEndedConnection checks that a connection released just after another
+// was lost is suspect too. A dying server process may still send one response.
 func TestPoolSuspectsWhatIsGivenBackBesideAnEndedConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pp, checks, lent, idle := suspectPool(t)
 		r, b := testRequest("u"), pp.backend(0)
 		early, late := pp.tryAcquire(b, r), pp.tryAcquire(b, r)
-		ended(lent)
+		reportBroken(lent)
 		pp.Release(early, true)
 		if pp.tryAcquire(b, r) != nil {
 			t.Error("given back at that moment and lent without a check")
 		}
-		advance(dying)
+		advance(suspectGracePeriod)
 		pp.Release(late, true)
 		if lc := pp.tryAcquire(b, r); lc == nil || lc.ID != idle[1] {
 			t.Error("what has answered later is not lent")
@@ -113,17 +114,18 @@ func TestPoolSuspectsWhatIsGivenBackBesideAnEndedConnection(t *testing.T) {
 	})
 }
 
-// A client that has its own server process ended all the time.
+// TestPoolOfAClientThatEndsItsServersIsUsable checks that the pool stays usable if a client keeps terminating
+// its own server process.
 func TestPoolOfAClientThatEndsItsServersIsUsable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pp, checks, lent, idle := suspectPool(t)
 		r, b := testRequest("u"), pp.backend(0)
 		other := pp.tryAcquire(b, r)
-		ended(lent)
+		reportBroken(lent)
 		checks <- true
 		synctest.Wait()
 		pp.Release(other, true)
-		for step := 10 * time.Millisecond; step < livenessGap; step += 10 * time.Millisecond {
+		for step := 10 * time.Millisecond; step < minLivenessInterval; step += 10 * time.Millisecond {
 			advance(10 * time.Millisecond)
 			if other = pp.tryAcquire(b, r); other == nil || other.ID != idle[2] {
 				t.Fatalf("%v after the first one", step)
@@ -133,11 +135,11 @@ func TestPoolOfAClientThatEndsItsServersIsUsable(t *testing.T) {
 				victim = pp.wantOn(0, r).lc
 			}
 			pp.Release(other, true)
-			ended(victim)
+			reportBroken(victim)
 		}
-		advance(livenessGap)
+		advance(minLivenessInterval)
 		victim := pp.wantOn(0, r).lc
-		ended(victim)
-		checks <- true // once a second
+		reportBroken(victim)
+		checks <- true // there is one check per second
 	})
 }

@@ -10,58 +10,57 @@ import (
 )
 
 const (
-	// resetTimeout bounds the cleaning of a server connection after its release.
+	// resetTimeout limits the time for resetting a released connection.
 	resetTimeout = 5 * time.Second
-	// maxResetMessage bounds one message of the server meanwhile, in bytes.
+	// maxResetMessage limits the size of a server message during a reset, in bytes.
 	maxResetMessage = 1 << 20
 )
 
-// Release ends a loan whose server waits for a query. leftClean: the session
-// changed nothing that outlives it but what State tells; otherwise the connection is
-// cleaned in the background before anybody else gets it.
+// Release returns a connection to the pool. The server must be ready for a query. leftClean is true if
+// lc.State describes all the state that the session has left in the connection. Otherwise the connection is
+// reset in the background before it is reused.
 func (p *Pool) Release(lc *LeasedConn, leftClean bool) {
 	cancelsDone, ok := lc.end()
 	if !ok {
 		return
 	}
 	bp, c := lc.pool, lc.BackendConn
-	if leftClean && len(c.changed) > 0 {
+	if leftClean && len(c.changedParams) > 0 {
 		p.learnDefaults(bp, c)
 	}
-	dirty := !leftClean || lc.Tx != pgwire.TxIdle || len(c.changed) > 0 && c.State == nil
+	dirty := !leftClean || lc.Tx != pgwire.TxIdle || len(c.changedParams) > 0 && c.State == nil
 	left := c.State.NeedsReset()
 	if !dirty && cancelsDone == nil && p.store(bp, c, left) {
 		return
 	}
 	dirty = dirty || left
 	p.mu.Lock()
-	c.endLoan()
+	c.endCheckout()
 	if c.gen != bp.gen || p.mu.shutdown || c.Key == "" {
 		p.mu.Unlock()
 		p.discard(bp, c)
 		return
 	}
-	c.use = connCleaning
-	p.background.Add(1) // under the lock, so that shutdown waits for it
+	c.status = connCleaning
+	p.background.Add(1) // added under the lock, so that shutdown waits for the goroutine
 	p.mu.Unlock()
 	go p.clean(bp, c, lc.Tx, dirty, cancelsDone)
 }
 
-// clean makes a connection fit for somebody else and puts it among the idle ones, or closes
-// it. cancelsDone is closed when no cancel request is under way, and nil if there was none.
+// clean prepares c for reuse and returns it to the pool, or closes it on failure. cancelsDone is closed when
+// all CancelRequests for c have finished. It is nil if there were none.
 func (p *Pool) clean(bp *backendPool, c *BackendConn, tx byte, dirty bool, cancelsDone <-chan struct{}) {
 	defer p.background.Done()
 	if cancelsDone != nil {
-		// A cancel that arrives late must not hit the next holder. The server has sent
-		// the signal before it closes the cancel's connection, and the query that follows
-		// takes it.
+		// A late cancellation must not hit the next holder. The server sends the signal before it closes the
+		// connection of the CancelRequest, so the query below consumes the signal.
 		<-cancelsDone
 	}
 	var err error
 	if dirty {
 		err = reset(c, tx)
 	} else {
-		err = absorb(c)
+		err = absorbCancel(c)
 	}
 	if err != nil {
 		p.deps.Log.Debug("server connection not reused", "backend", c.Backend, "error", err)
@@ -72,25 +71,25 @@ func (p *Pool) clean(bp *backendPool, c *BackendConn, tx byte, dirty bool, cance
 	p.store(bp, c, false)
 }
 
-// store puts a clean connection among the idle ones, or closes it when there are enough. With
-// passing it is to be reset by whoever uses it next. Then store returns false if nobody waits for it.
-func (p *Pool) store(bp *backendPool, c *BackendConn, passing bool) bool {
-	_ = c.SetDeadline(time.Time{}) // fails only on a closed one, which quiet finds
+// store returns c to the pool, or closes it if it is no longer needed. If needsReset is true, the next holder
+// must reset c. In that case store does nothing and returns false unless the first waiter can use c.
+func (p *Pool) store(bp *backendPool, c *BackendConn, needsReset bool) bool {
+	_ = c.SetDeadline(time.Time{}) // fails only on a closed connection, which quiet detects later
 	now := time.Now()
 	p.mu.Lock()
-	if passing && !c.userPool.awaits(c) {
+	if needsReset && !c.userPool.firstWaiterAccepts(c) {
 		p.mu.Unlock()
 		return false
 	}
-	c.endLoan()
-	if c.gen != bp.gen || p.mu.shutdown || c.Key == "" || c.aged(now, p.mu.cfg.Lifetime) {
+	c.endCheckout()
+	if c.gen != bp.gen || p.mu.shutdown || c.Key == "" || c.exceedsLifetime(now, p.mu.cfg.Lifetime) {
 		p.mu.Unlock()
 		p.discard(bp, c)
 		return true
 	}
 	c.idleSince = now
 	if c.Uses > 0 {
-		c.userPool.used = now
+		c.userPool.lastUsed = now
 	}
 	out := bp.grantOrKeep(c)
 	p.mu.Unlock()
@@ -98,25 +97,26 @@ func (p *Pool) store(bp *backendPool, c *BackendConn, passing bool) bool {
 	return true
 }
 
-// expire takes out what has been idle for too long, but pool.min of what is in use, and
-// what is too old, and forgets user pools that nobody uses.
+// expire evicts the idle connections that have exceeded pool.idle or pool.lifetime and returns them for
+// closing. An active user pool keeps pool.min connections regardless of pool.idle. It also deletes unused
+// user pools.
 func (p *Pool) expire() (out []*BackendConn) {
 	cfg, now := &p.mu.cfg, time.Now()
 	limit := now.Add(-cfg.Idle)
 	for _, bp := range p.mu.byName {
 		for key, up := range bp.users {
-			for len(up.idle) > up.ready(now) && up.idle[0].idleSince.Before(limit) {
+			for len(up.idle) > up.minIdle(now) && up.idle[0].idleSince.Before(limit) {
 				bp.evict(up.idle[0], &out)
 			}
 			for _, c := range slices.Clone(up.idle) {
-				if c.aged(now, cfg.Lifetime) {
+				if c.exceedsLifetime(now, cfg.Lifetime) {
 					bp.evict(c, &out)
 				}
 			}
 			if r := up.refusal; r != nil && !r.closing && now.Sub(r.at) > refusalAge {
 				up.refusal = nil
 			}
-			if up.open == 0 && up.waiting.Len() == 0 && up.used.Before(limit) {
+			if up.reserved == 0 && up.waiting.Len() == 0 && up.lastUsed.Before(limit) {
 				delete(bp.users, key)
 			}
 		}
@@ -124,28 +124,29 @@ func (p *Pool) expire() (out []*BackendConn) {
 	return out
 }
 
-// ready is how many idle connections are kept ready for whoever comes.
-func (up *userPool) ready(now time.Time) int {
+// minIdle returns the number of idle connections to keep open: pool.min if the user pool was used recently,
+// and otherwise 0.
+func (up *userPool) minIdle(now time.Time) int {
 	cfg := &up.pool.parent.mu.cfg
-	if now.Sub(up.used) < cfg.Idle {
+	if now.Sub(up.lastUsed) < cfg.Idle {
 		return cfg.Min
 	}
 	return 0
 }
 
-// aged reports that a connection has lived for as long as it may.
-func (c *BackendConn) aged(now time.Time, lifetime time.Duration) bool {
+// exceedsLifetime reports whether c is older than lifetime, reduced by the jitter of c.
+func (c *BackendConn) exceedsLifetime(now time.Time, lifetime time.Duration) bool {
 	return lifetime > 0 && now.Sub(c.Created) > lifetime-time.Duration(c.jitter*float64(lifetime))
 }
 
-// reset brings a connection whose server waits for a query back to the state after its
-// login. What DISCARD ALL does not undo is the business of whoever released it.
+// reset restores a connection to its state after login. The server must be ready for a query. The caller of
+// Release is responsible for any state that DISCARD ALL does not remove.
 func reset(c *BackendConn, tx byte) error {
 	c.State = c.State.Discard()
 	var out []byte
 	answers := 1
 	if tx != pgwire.TxIdle {
-		// Not always: outside a transaction it would write a warning to the server's log.
+		// ROLLBACK outside a transaction would write a warning to the server log.
 		out = pgwire.AppendQuery(out, "ROLLBACK")
 		answers++
 	}
@@ -154,24 +155,24 @@ func reset(c *BackendConn, tx byte) error {
 	case err != nil:
 		return fmt.Errorf("reset: %w", err)
 	case failed != "":
-		return fmt.Errorf("reset: server says %s", failed)
-	case len(c.changed) > 0:
-		return errors.New("reset: a reported setting differs from the one at login")
+		return fmt.Errorf("reset: server reported an error: %s", failed)
+	case len(c.changedParams) > 0:
+		return errors.New("reset: a server parameter still differs from its value at login")
 	}
 	return nil
 }
 
-// absorb has the server take a signal that it has been sent: by an empty query, which
-// may fail for it.
-func absorb(c *BackendConn) error {
+// absorbCancel sends an empty query so that the server process consumes a pending cancel signal. An error
+// response to that query is ignored.
+func absorbCancel(c *BackendConn) error {
 	if _, err := roundTrip(c, pgwire.AppendQuery(nil, ""), 1); err != nil {
 		return fmt.Errorf("absorb a cancel request: %w", err)
 	}
 	return nil
 }
 
-// roundTrip sends queries and reads their answers. failed is the last error that the
-// server has reported.
+// roundTrip sends queries and reads the responses. answers is the number of ReadyForQuery messages to wait
+// for. failed is the message of the last error that the server reported.
 func roundTrip(c *BackendConn, queries []byte, answers int) (failed string, err error) {
 	if err := c.SetDeadline(time.Now().Add(resetTimeout)); err != nil {
 		return "", err

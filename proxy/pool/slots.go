@@ -2,24 +2,26 @@ package pool
 
 import "time"
 
-// Several pgproxies use one server, and none knows what the others keep. So each reads with every probe how many
-// slots the server has left (KeepRoom). Where these are few, it closes idle connections:
+// Several pgproxy processes can use one server without knowing each other's pools. Each therefore learns from
+// every probe how many slots the server has left (KeepRoom). If few are left, it closes idle connections by
+// these rules:
 //
-//  1. As many as are missing, at each probe.
-//  2. While some slots are free, only a connection that nobody has used for longAgo. Without any, one that nobody
-//     has used for a while is enough, since somebody may wait. What is in use stays, so that two pgproxies do
-//     not have each other log in again and again.
-//  3. The last connection of a user goes after all others, and that of the user who has been away for longest first.
-//  4. What pool.min keeps ready stays.
+//  1. At each probe, it closes as many as are needed to restore the reserve of free slots.
+//  2. While some slots are free, a connection must have been idle for idleAgeWhenLow. If none is free,
+//     idleAgeWhenFull is enough, because a client may be waiting. Recently used connections stay open, so
+//     that two pgproxy processes do not force each other to reconnect repeatedly.
+//  3. A user's last connection is closed only after all other candidates. Apart from that, the longest-idle
+//     connection is closed first.
+//  4. The connections required by pool.min stay open.
 const (
-	fewestSlots = 3  // fewer free ones are few
-	slotsShare  = 20 // so are fewer than one in that many
-	aWhile      = 5 * time.Second
-	longAgo     = time.Minute
+	minFreeSlots     = 3  // the reserve of free slots is at least this number
+	freeSlotsDivisor = 20 // the reserve is also at least the total number of slots divided by this number
+	idleAgeWhenFull  = 5 * time.Second
+	idleAgeWhenLow   = time.Minute
 )
 
-// KeepRoom tells the pool how many slots a backend has for its clients, and how many of them are free. It is
-// called once for each probe.
+// KeepRoom closes idle connections if a backend is short of connection slots. slots is the number of slots
+// available to clients, and free is the number that are unused. It is called once per probe.
 func (p *Pool) KeepRoom(backend string, slots, free int) {
 	p.locked(func() (out []*BackendConn) {
 		bp := p.mu.byName[backend]
@@ -28,14 +30,14 @@ func (p *Pool) KeepRoom(backend string, slots, free int) {
 		}
 		free = max(free, 0)
 		if free > 0 {
-			bp.slotsFree()
+			bp.retrySlotRefusals()
 		}
-		age := longAgo
+		age := idleAgeWhenLow
 		if free == 0 {
-			age = aWhile
+			age = idleAgeWhenFull
 		}
 		now := time.Now()
-		for few := max(slots/slotsShare, fewestSlots); free < few; free++ {
+		for few := max(slots/freeSlotsDivisor, minFreeSlots); free < few; free++ {
 			c := bp.unused(now, age)
 			if c == nil {
 				break
@@ -49,31 +51,32 @@ func (p *Pool) KeepRoom(backend string, slots, free int) {
 	})
 }
 
-// unused returns the idle connection that is to be closed first among those that nobody has used for that long;
-// nil: there is none.
+// unused returns the connection to close first among those that have been idle for at least age, or nil if
+// there is none.
 func (bp *backendPool) unused(now time.Time, age time.Duration) *BackendConn {
 	var first *BackendConn
 	for _, up := range bp.users {
-		if len(up.idle) <= up.ready(now) || now.Sub(up.idle[0].idleSince) < age {
+		if len(up.idle) <= up.minIdle(now) || now.Sub(up.idle[0].idleSince) < age {
 			continue
 		}
-		if c := up.idle[0]; first == nil || c.goesBefore(first) {
+		if c := up.idle[0]; first == nil || c.closesBefore(first) {
 			first = c
 		}
 	}
 	return first
 }
 
-// goesBefore compares two idle connections by rule 3.
-func (c *BackendConn) goesBefore(o *BackendConn) bool {
-	if last, others := c.userPool.open == 1, o.userPool.open == 1; last != others {
+// closesBefore reports whether the idle connection c should be closed before o, according to rule 3 above.
+func (c *BackendConn) closesBefore(o *BackendConn) bool {
+	if last, others := c.userPool.reserved == 1, o.userPool.reserved == 1; last != others {
 		return others
 	}
 	return c.idleSince.Before(o.idleSince)
 }
 
-// slotsFree has a login tried at once for those to whom the server has given no slot.
-func (bp *backendPool) slotsFree() {
+// retrySlotRefusals triggers an immediate login attempt for the waiters that were refused because of the
+// server's max_connections.
+func (bp *backendPool) retrySlotRefusals() {
 	for _, up := range bp.queues {
 		if r := up.refusal; r != nil && r.scope == limitServer {
 			r.next = time.Now()

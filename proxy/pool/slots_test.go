@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// TestFewSlotsAreLeft: what nobody uses makes room for the clients of others, and who works keeps what he has.
+// TestFewSlotsAreLeft checks that unused connections are closed when the server is short of slots, and that
+// recently used ones stay open.
 func TestFewSlotsAreLeft(t *testing.T) {
 	withFullServer(t, Default(), map[limitScope]int{}, func(t *testing.T, pp *pipePools, _ *fullServer) {
 		away, burst, works := testRequest("away"), testRequest("burst"), testRequest("works")
@@ -35,20 +36,20 @@ func TestFewSlotsAreLeft(t *testing.T) {
 		use(away, 1)
 		advance(time.Second)
 		use(burst, 9)
-		advance(longAgo)
+		advance(idleAgeWhenLow)
 		use(works, 1)
 		expect("enough are free", 5, map[string]int{"away": 1, "burst": 9, "works": 1})
 		expect("one is missing, and the oldest is the last of its user", 4, map[string]int{"away": 1, "burst": 8, "works": 1})
 		expect("none is free", -1, map[string]int{"away": 1, "burst": 3, "works": 1})
-		advance(aWhile - time.Second)
+		advance(idleAgeWhenFull - time.Second)
 		expect("still none is free", 0, map[string]int{"away": 0, "burst": 0, "works": 1})
-		advance(longAgo - aWhile)
+		advance(idleAgeWhenLow - idleAgeWhenFull)
 		expect("some are free", 1, map[string]int{"works": 1})
 		expect("none is free again", 0, map[string]int{"works": 0})
 	})
 }
 
-// TestAFreeSlotIsUsed: who waits for one has it when a probe has seen it.
+// TestAFreeSlotIsUsed checks that a waiter is served as soon as a probe reports a free slot.
 func TestAFreeSlotIsUsed(t *testing.T) {
 	withFullServer(t, Default(), map[limitScope]int{limitServer: 1}, func(t *testing.T, pp *pipePools, s *fullServer) {
 		other := User{Name: "psql"}

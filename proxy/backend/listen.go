@@ -11,15 +11,16 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// OpenListener opens a connection on which somebody can LISTEN in a database, to the primary of that term: the
-// monitor's, or where the server refuses that, one of a client of the database. oid is the database's, 0 if it is not
-// known: by now it may have another name. The caller ends the connection.
+// OpenListener opens a connection for LISTEN to a database on the primary of term t. It logs in as the
+// monitor role or, if the server refuses that role, as a client of the database. oid is the OID of the
+// database, or 0 if unknown. It is used to find the database if it has been renamed. The caller must close
+// the connection.
 func (c *Connector) OpenListener(ctx context.Context, b cluster.Backend, t Term, database string, oid uint32) (*MonitorConn, error) {
 	conn, err := c.monitor.connectTo(ctx, b, t, database, oid)
 	if oid == 0 || !NoDatabase(err) {
 		return conn, err
 	}
-	now, fail := c.monitor.names(ctx, &auth.Account{Database: oid})
+	now, fail := c.monitor.currentNames(ctx, &auth.Account{Database: oid})
 	if fail != nil {
 		return nil, fail
 	}
@@ -29,7 +30,8 @@ func (c *Connector) OpenListener(ctx context.Context, b cluster.Backend, t Term,
 	return c.monitor.connectTo(ctx, b, t, now.Database, oid)
 }
 
-// connectTo calls connectToRead. If the database of that name is another one than oid, there is none.
+// connectTo is like connectToRead, but reports that the database does not exist if oid is nonzero and the
+// named database has a different OID.
 func (m *monitor) connectTo(ctx context.Context, b cluster.Backend, t Term, database string, oid uint32) (*MonitorConn, error) {
 	conn, err := m.connectToRead(ctx, b, t, database)
 	if err != nil || oid == 0 {
@@ -38,11 +40,11 @@ func (m *monitor) connectTo(ctx context.Context, b cluster.Backend, t Term, data
 	var is uint32
 	if err := conn.QueryRow(ctx, "SELECT oid FROM pg_database WHERE datname = current_database()").Scan(&is); err != nil {
 		conn.Close()
-		return nil, fmt.Errorf("ask for the OID of a database: %w", err)
+		return nil, fmt.Errorf("query database OID: %w", err)
 	}
 	if is != oid {
 		conn.Close()
-		return nil, &pgconn.PgError{Severity: "FATAL", Code: pgerrcode.InvalidCatalogName, Message: fmt.Sprintf("database %q is another one now", database)}
+		return nil, &pgconn.PgError{Severity: "FATAL", Code: pgerrcode.InvalidCatalogName, Message: fmt.Sprintf("database %q has been replaced by another database with the same name", database)}
 	}
 	return conn, nil
 }

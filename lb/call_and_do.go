@@ -1,6 +1,6 @@
 package lb
 
-// call classifies CALL by the name of the procedure.
+// call classifies a CALL statement by looking up the procedure in the catalog.
 func (p *classification) call(st statement) {
 	p.effects |= EffectCall
 	p.evaluates = true
@@ -10,19 +10,19 @@ func (p *classification) call(st statement) {
 	}
 	name := st.at(i).text
 	switch {
-	case p.c.vouchedFor(name) && (p.cat == nil || p.cat.closure.procs[name] == nil):
+	case p.c.declaredSessionNeutral(name) && (p.cat == nil || p.cat.closure.procs[name] == nil):
 	case p.cat == nil, p.cat.closure.procs[name] == nil, len(name) > maxName, !ascii(name):
 		p.effects |= EffectMayChangeState | EffectSurvivesReset
 		p.unknown = true
 	default:
-		p.runs(&uses{procedures: []string{name}})
+		p.addRoutine(&uses{procedures: []string{name}})
 	}
 	if i+1 < len(st) {
 		p.scan(st.part(i+1, len(st)), true)
 	}
 }
 
-// do classifies DO by its source, which the fingerprint has in full.
+// do classifies a DO statement by analyzing its code, which the fingerprint contains in full.
 func (p *classification) do(st statement) {
 	p.effects |= EffectCall
 	p.evaluates = true
@@ -38,7 +38,7 @@ func (p *classification) do(st statement) {
 		case st[i].is("language") && st.at(i+1).kind == kindText:
 			i++
 			language = st[i].value
-		default: // an escape string, or a syntax error
+		default: // a string with escapes, or a syntax error
 			plain = false
 		}
 	}
@@ -52,14 +52,14 @@ func (p *classification) do(st statement) {
 		return
 	}
 	body := readBody(source.value, "plpgsql", p.budget)
-	p.runs(&body)
-	if body.facts&factDefines != 0 {
+	p.addRoutine(&body)
+	if body.facts&factDDL != 0 {
 		p.effects |= EffectDDL
 	}
 }
 
-// runs adds what a routine that the statement runs does.
-func (p *classification) runs(u *uses) {
+// addRoutine adds the facts and effects of a procedure or DO block that the statement runs.
+func (p *classification) addRoutine(u *uses) {
 	done := p.follow(u, false)
 	p.effects |= done.facts.effects()
 	p.proof.add(&done)

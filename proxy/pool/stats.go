@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-// connUse says where a connection is: an index of States. It is guarded by Pool.mu.
-type connUse int
+// connStatus is the state of a connection, as an index into States. It is guarded by Pool.mu.
+type connStatus int
 
 const (
-	connIdle connUse = iota
-	connLent
+	connIdle connStatus = iota
+	connCheckedOut
 	connCleaning
 )
 
@@ -22,35 +22,35 @@ type ConnInfo struct {
 	Backend, Database, User string
 	PID                     uint32
 	Created                 time.Time
-	IdleSince               time.Time // zero: never idle yet; of the last time when lent
+	IdleSince               time.Time // when the connection last became idle; zero if it never has
 	Uses                    uint64
 	Lent                    bool
 }
 
-// Conns describes all connections that are lent or idle.
+// Conns returns a description of every connection that is checked out or idle.
 func (p *Pool) Conns() (conns []ConnInfo) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, bp := range p.mu.byName {
 		for c := range bp.conns {
-			if c.use == connCleaning {
+			if c.status == connCleaning {
 				continue
 			}
 			conns = append(conns, ConnInfo{
 				ID: c.ID, Backend: c.Backend, Database: c.Database, User: c.User,
-				PID: c.PID, Created: c.Created, IdleSince: c.idleSince, Uses: c.Uses, Lent: c.use == connLent,
+				PID: c.PID, Created: c.Created, IdleSince: c.idleSince, Uses: c.Uses, Lent: c.status == connCheckedOut,
 			})
 		}
 	}
 	return conns
 }
 
-// Open returns how many connections to servers there are, with those that are being opened.
+// Open returns the number of server connections, including those that are being opened.
 func (p *Pool) Open() (n int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, bp := range p.mu.byName {
-		n += bp.open
+		n += bp.reserved
 	}
 	return n
 }
@@ -60,23 +60,22 @@ type Info struct {
 	Backend, Database, User string
 	Idle, Used              int
 	Cleaning, Opening       int
-	Waiting                 int // clients that wait for one
-	Size                    int // how many there may be; 0: as many as are asked for
+	Waiting                 int // number of clients waiting for a connection
+	Size                    int // pool.size in transaction mode; 0 if pool.size does not limit these connections
 }
 
-// Users describes all user pools that have a connection or a waiter, in the order of
-// their names.
+// Users describes all user pools that have a connection or a waiter, sorted by backend, database and user.
 func (p *Pool) Users() []Info {
 	p.mu.Lock()
 	all := make(map[[3]string]*Info)
 	for name, bp := range p.mu.byName {
 		for key, up := range bp.users {
 			of := [3]string{name, key.Database, key.Name}
-			if all[of] == nil { // replication connections are shown together with the others
+			if all[of] == nil { // replication and ordinary connections share one entry
 				all[of] = &Info{Backend: name, Database: key.Database, User: key.Name}
 			}
 			all[of].Waiting += up.waiting.Len() + up.pending
-			all[of].Opening += up.open // without the connections that are there, see below
+			all[of].Opening += up.reserved // the loop below subtracts the established connections
 			if p.mu.cfg.Mode == Transaction && !key.Replication {
 				all[of].Size = p.mu.cfg.Size
 			}
@@ -84,8 +83,8 @@ func (p *Pool) Users() []Info {
 		for c := range bp.conns {
 			info := all[[3]string{name, c.Database, c.User}]
 			info.Opening--
-			switch c.use {
-			case connLent:
+			switch c.status {
+			case connCheckedOut:
 				info.Used++
 			case connIdle:
 				info.Idle++
@@ -107,10 +106,10 @@ func (p *Pool) Users() []Info {
 	return infos
 }
 
-// States are the states in which a server connection is counted.
+// States lists the names of the states that a server connection can be in.
 var States = [...]string{"idle", "used", "cleaning", "opening"}
 
-// Counts counts the connections of each backend by States.
+// Counts returns the number of connections in each of the States, by backend name.
 func (p *Pool) Counts() map[string][len(States)]int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -118,7 +117,7 @@ func (p *Pool) Counts() map[string][len(States)]int {
 	for name, bp := range p.mu.byName {
 		var n [len(States)]int
 		for c := range bp.conns {
-			n[c.use]++
+			n[c.status]++
 		}
 		n[len(n)-1] = bp.opening
 		all[name] = n

@@ -1,0 +1,300 @@
+package pool
+
+import (
+	"container/list"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/proxy/session"
+)
+
+// User identifies a user pool, which is the group of connections to one backend to which pool.size applies.
+type User struct {
+	Database, Name string
+	Replication    bool // replication connections are not reused and not limited by pool.size
+}
+
+// userPool holds the connections and waiters for one database and user on one backend, regardless of their
+// startup parameters. All fields are guarded by Pool.mu.
+type userPool struct {
+	key          User
+	pool         *backendPool
+	limit        int               // index of the applicable entry of `limits`, or -1
+	reserved     int               // number of open connections plus logins that are running or about to start
+	idle         []*BackendConn    // idle connections, most recently released last
+	waiting      list.List         // each *Waiter that has no reservation, in order of arrival
+	pending      int               // number of this pool's waiters in backendPool.logins
+	warming      int               // number of connections being opened for pool.min
+	pinned       int               // number of connections that pinned sessions keep between transactions
+	blockedRound uint64            // last round of dispatch in which the first waiter could not be served
+	refusal      *serverRefusal    // nil unless the server is refusing further connections
+	lastRequest  *Request          // most recent request; used to open connections for pool.min
+	account      any               // Account of the most recent login; connections with another one are outdated
+	lastUsed     time.Time         // when a connection was last requested or released
+	unreplaced   [loginReasons]int // closed connections that have not been replaced yet, by reason
+}
+
+// userPool returns the user pool for key, creating it if necessary.
+func (bp *backendPool) userPool(key User) *userPool {
+	up := bp.users[key]
+	if up == nil {
+		up = &userPool{key: key, pool: bp, limit: limitIndex(bp.parent.mu.cfg.Limits, key)}
+		bp.users[key] = up
+	}
+	return up
+}
+
+// take removes and returns the best idle connection for r, or nil. It prefers recently used connections, so
+// that the others can expire.
+func (up *userPool) take(r *Request) *BackendConn { return up.remove(up.best(r)) }
+
+// takeUnlessSuspect is like take, but returns nil if the best connection is waiting for a liveness check. It
+// tries no others, because they usually are too.
+func (up *userPool) takeUnlessSuspect(r *Request) *BackendConn {
+	i := up.best(r)
+	if i >= 0 && up.pool.pendingCheck(up.idle[i]) != nil {
+		return nil
+	}
+	return up.remove(i)
+}
+
+// takeExact removes and returns the idle connection with the given ID, if its Uses equals uses and it can
+// serve r. Otherwise it returns nil.
+func (up *userPool) takeExact(r *Request, id, uses uint64) *BackendConn {
+	return up.remove(slices.IndexFunc(up.idle, func(c *BackendConn) bool { return c.ID == id && c.Uses == uses && r.accepts(c) }))
+}
+
+// best returns the index of the best idle connection for r, or -1 if there is none. In order of importance,
+// it prefers a connection that:
+//
+//  1. has exactly the key of r,
+//  2. has leftover state that best fits the session,
+//  3. is served by the client's own worker, which avoids contention between workers,
+//  4. was used most recently.
+func (up *userPool) best(r *Request) int {
+	best, most := -1, 0
+	for i := len(up.idle) - 1; i >= 0; i-- {
+		c := up.idle[i]
+		if !r.accepts(c) {
+			continue
+		}
+		points := 1
+		if c.Key == r.Key {
+			points += 1 + 2*int(r.fit(c))
+			if r.Worker == nil || c.sock.ServedBy(r.Worker) {
+				points++
+			}
+		}
+		if points == 3+2*int(session.FitBest) {
+			return i
+		}
+		if points > most {
+			best, most = i, points
+		}
+	}
+	return best
+}
+
+// indexOf returns the index of c in up.idle.
+func (up *userPool) indexOf(c *BackendConn) int { return slices.Index(up.idle, c) }
+
+// remove removes and returns the idle connection at index i. It returns nil if i is -1.
+func (up *userPool) remove(i int) *BackendConn {
+	if i < 0 {
+		return nil
+	}
+	c := up.idle[i]
+	up.idle = slices.Delete(up.idle, i, i+1)
+	return c
+}
+
+// addReservation counts one more connection of up against the limits.
+func (bp *backendPool) addReservation(up *userPool) { bp.adjustReservations(up, 1) }
+
+func (bp *backendPool) releaseReservation(up *userPool) { bp.adjustReservations(up, -1) }
+
+func (bp *backendPool) adjustReservations(up *userPool, n int) {
+	bp.reserved += n
+	up.reserved += n
+	if up.limit >= 0 {
+		bp.byLimit[up.limit] += n
+	}
+}
+
+// bound identifies a limit that can prevent a user pool from opening a connection.
+type bound int
+
+const (
+	boundNone bound = iota
+	boundSize
+	boundLimit
+	boundBackend
+	boundServer // the number of connections that the server is known to allow
+	boundConnects
+)
+
+// exceededBound returns the most specific limit that n more connections in up would exceed, or boundNone.
+func (bp *backendPool) exceededBound(up *userPool, n int) bound {
+	p := bp.parent
+	switch limit := bp.backend.MaxConnections; {
+	case p.mu.cfg.Mode == Transaction && !up.key.Replication && up.reserved+n > p.mu.cfg.Size+min(up.pinned, p.mu.cfg.Size):
+		return boundSize
+	case up.limit >= 0 && bp.byLimit[up.limit]+n > p.mu.cfg.Limits[up.limit].MaxConnections:
+		return boundLimit
+	case limit > 0 && bp.reserved+n > limit:
+		return boundBackend
+	case n > 0 && up.exceedsServerLimit(n):
+		return boundServer
+	}
+	return boundNone
+}
+
+// SetKept records whether a session is pinned to lc, which means that it keeps lc between transactions. A
+// pinned connection cannot serve other sessions, so the pool may open an extra one for each, up to pool.size
+// extra connections.
+func (p *Pool) SetKept(lc *LeasedConn, kept bool) {
+	c := lc.BackendConn
+	p.locked(func() []*BackendConn {
+		if c.pinned == kept {
+			return nil
+		}
+		c.pinned = kept
+		if !kept {
+			c.userPool.pinned--
+			return nil
+		}
+		c.userPool.pinned++
+		return c.userPool.pool.dispatch()
+	})
+}
+
+// describeBound names the limit b for an error message, using its configuration key if it has one.
+func (bp *backendPool) describeBound(up *userPool, b bound) string {
+	cfg := &bp.parent.mu.cfg
+	switch b {
+	case boundSize:
+		return fmt.Sprintf("pool.size %d", cfg.Size)
+	case boundLimit:
+		e := &bp.parent.mu.cfg.Limits[up.limit]
+		return fmt.Sprintf("limits.max_connections %d%s", e.MaxConnections, e.Scope())
+	case boundBackend:
+		return fmt.Sprintf("backends.max_connections %d", bp.backend.MaxConnections)
+	case boundServer:
+		return "the server's own connection limit"
+	case boundConnects:
+		return fmt.Sprintf("pool.connects %d", cfg.Connects)
+	case boundNone:
+	}
+	return "earlier requests are still queued"
+}
+
+// ensureCapacity reports whether up may open another connection. If a limit is reached, it evicts the
+// longest-idle connections that count against that limit and appends them to out.
+func (bp *backendPool) ensureCapacity(up *userPool, out *[]*BackendConn) bool {
+	for {
+		b := bp.exceededBound(up, 1)
+		switch b {
+		case boundNone:
+			return true
+		case boundServer:
+			return bp.mayExceedServerLimit(up)
+		case boundSize, boundLimit, boundBackend, boundConnects:
+		}
+		c := bp.oldest(up, b)
+		if c == nil {
+			return false
+		}
+		bp.evict(c, out)
+	}
+}
+
+// trim evicts idle connections while up is over one of its limits, and appends them to out. They may come
+// from other user pools that share the limit.
+func (bp *backendPool) trim(up *userPool, out *[]*BackendConn) {
+	for {
+		b := bp.exceededBound(up, 0)
+		if b == boundNone {
+			break
+		}
+		c := bp.oldest(up, b)
+		if c == nil {
+			break
+		}
+		bp.evict(c, out)
+	}
+	for len(up.idle) > bp.parent.mu.cfg.Size { // in session mode, pool.size limits only the idle connections
+		bp.evict(up.idle[0], out)
+	}
+}
+
+// evict removes the idle connection c from the pool and appends it to out for closing.
+func (bp *backendPool) evict(c *BackendConn, out *[]*BackendConn) {
+	c.userPool.remove(c.userPool.indexOf(c))
+	bp.forget(c)
+	*out = append(*out, c)
+}
+
+// oldest returns the idle connection to evict when up has reached the limit b, or nil. It prefers an outdated
+// connection of up, and otherwise takes the longest-idle connection that counts against b. Its cost is linear
+// in the number of user pools.
+func (bp *backendPool) oldest(up *userPool, b bound) *BackendConn {
+	if c := up.outdated(); c != nil {
+		return c
+	}
+	if b == boundSize {
+		if len(up.idle) == 0 {
+			return nil
+		}
+		return up.idle[0]
+	}
+	return bp.longestIdle(func(o *userPool) bool { return b != boundLimit || o.limit == up.limit })
+}
+
+// longestIdle returns the longest-idle connection among the user pools for which counts returns true, or nil.
+func (bp *backendPool) longestIdle(counts func(*userPool) bool) (oldest *BackendConn) {
+	for _, o := range bp.users {
+		if len(o.idle) == 0 || !counts(o) {
+			continue
+		}
+		if c := o.idle[0]; oldest == nil || c.idleSince.Before(oldest.idleSince) {
+			oldest = c
+		}
+	}
+	return oldest
+}
+
+// outdated returns an idle connection whose Account differs from that of the most recent login, or nil if
+// there is none.
+func (up *userPool) outdated() *BackendConn {
+	if i := slices.IndexFunc(up.idle, func(c *BackendConn) bool { return c.Account != up.account }); i >= 0 {
+		return up.idle[i]
+	}
+	return nil
+}
+
+// Configure applies new settings. Excess idle connections are closed immediately, and excess checked-out
+// connections when they are released.
+func (p *Pool) Configure(cfg Settings) {
+	p.locked(func() (out []*BackendConn) {
+		p.mu.cfg = cfg
+		for _, bp := range p.mu.byName {
+			bp.byLimit = make([]int, len(cfg.Limits))
+			for _, up := range bp.users {
+				if up.limit = limitIndex(cfg.Limits, up.key); up.limit >= 0 {
+					bp.byLimit[up.limit] += up.reserved
+				}
+			}
+			out = append(out, bp.applyLimits()...)
+		}
+		return out
+	})
+}
+
+// applyLimits evicts excess idle connections and serves waiters after the limits have changed.
+func (bp *backendPool) applyLimits() (out []*BackendConn) {
+	for _, up := range bp.users {
+		bp.trim(up, &out)
+	}
+	return append(out, bp.dispatch()...)
+}
