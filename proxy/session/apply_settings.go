@@ -24,54 +24,54 @@ func (own *settings) missing(key string) ([]setting, bool) {
 
 // loginSettings returns the key of a connection as it is after a login with that application_name.
 func (own *settings) loginSettings(opener string) string {
-	if own.name == "" {
+	if own.appNameSQL == "" {
 		return ""
 	}
-	return setName(opener)
+	return setAppNameSQL(opener)
 }
 
 // apply gives a connection the session's settings.
 func (own *settings) apply(s *server) {
-	if s.settings == own.key && !slices.ContainsFunc(own.custom, s.lacks) {
+	if s.settings == own.key && !slices.ContainsFunc(own.custom, s.lacksCustom) {
 		return
 	}
 	more, ok := own.missing(s.settings)
 	switch {
 	case ok:
-	case s.settings == own.loginSettings(s.opener): // of its settings only the name is another client's
+	case s.settings == own.loginSettings(s.loginAppName): // of its settings only the name is another client's
 		more = own.entries
 	default:
 		s.applySetting(resetSettings)
-		s.setsMessages(nil)
+		s.noteMinMessages(nil)
 		more = own.entries
 	}
 	for _, name := range own.custom {
-		if !s.lacks(name) {
+		if !s.lacksCustom(name) {
 			continue
 		}
-		s.define(name)
-		if !slices.ContainsFunc(more, func(e setting) bool { return e.about(name) }) {
+		s.defineCustom(name)
+		if !slices.ContainsFunc(more, func(e setting) bool { return e.sets(name) }) {
 			// The setting gets the value of a RESET, which is empty unless an extension has defined it.
 			// An error does not matter.
 			s.injectQuery("RESET "+quoteSetting(name), purposeNone)
 		}
 	}
 	for i := range more {
-		if more[i].about("temp_buffers") { // refused where others have used temporary tables, and no reason to end the session
+		if more[i].sets("temp_buffers") { // refused where others have used temporary tables, and no reason to end the session
 			s.injectQuery(more[i].sql, purposeNone)
 			continue
 		}
 		s.applySetting(more[i].sql)
 	}
 	s.settings = own.key
-	s.leaves(connResettable)
+	s.markDirty(connResettable)
 }
 
 // lacks reports that no session has named that custom setting on the connection.
-func (s *server) lacks(name string) bool { return !s.custom[name] }
+func (s *server) lacksCustom(name string) bool { return !s.custom[name] }
 
 // define notes that the connection knows a custom setting.
-func (s *server) define(name string) {
+func (s *server) defineCustom(name string) {
 	if s.custom == nil {
 		s.custom = make(map[string]bool)
 	}
@@ -86,8 +86,8 @@ func (s *server) applySetting(text string) {
 		sql = failClosed + sql
 	}
 	s.sendSetup(sql, purposeSetting)
-	s.setsMessages([]byte(text))
-	s.ring[len(s.ring)-1].name = text
+	s.noteMinMessages([]byte(text))
+	s.responses[len(s.responses)-1].name = text
 }
 
 // dropSetting forgets a custom setting that a connection has refused, and returns true if the text was one.
@@ -121,12 +121,12 @@ func (own *settings) noteCustom(s *server, names []string) {
 		if !slices.Contains(own.custom, name) {
 			if len(own.custom) == lb.MaxCustom {
 				own.pins |= pinUnknown
-				s.leaves(connSpoilt)
+				s.markDirty(connUnusable)
 				return
 			}
-			own.writeRare()
+			own.ensureRare()
 			own.custom = append(own.custom, name)
 		}
-		s.define(name)
+		s.defineCustom(name)
 	}
 }

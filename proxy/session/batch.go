@@ -10,23 +10,23 @@ type batch struct {
 	state batchState
 	slot  Slot // None: not known yet
 
-	asksChannels bool   // it may ask the server to what the session listens,
-	asksNames    bool   // and which statements the session has prepared
-	leaves       bool   // something that was sent of it may leave something in the session
-	began        uint64 // names.seq when its first message was classified
+	queriesChannels bool   // it may ask the server to what the session listens,
+	queriesPrepared bool   // and which statements the session has prepared
+	leavesState     bool   // something that was sent of it may leave something in the session
+	startSeq        uint64 // names.seq when its first message was classified
 
-	why     string // what of its first statement that may be no read needs the primary; "" nobody has said
-	kind    batchKind
-	control bool // a read-only transaction on a standby can run all of it
-	execute bool // it has Bind, Execute or Query
-	large   bool // it is too large to be queued or repeated
-	flushed bool // a standby has answered its start, up to a Flush, and keeps its connection for the rest
+	primaryReason string // what of its first statement that may be no read needs the primary; "" nobody has said
+	kind          batchKind
+	fitsStandbyTx bool // a read-only transaction on a standby can run all of it
+	execute       bool // it has Bind, Execute or Query
+	large         bool // it is too large to be queued or repeated
+	flushed       bool // a standby has answered its start, up to a Flush, and keeps its connection for the rest
 
-	hint           lb.Target
-	data           bool  // something in it needs data
-	lacking        uint8 // how often the primary has lacked what a standby has shown, see monotonicRead
-	readsOnPrimary bool  // no standby takes its reads
-	refused        uint8 // connections to standbys that could not be had
+	hint               lb.Target
+	needsData          bool  // something in it needs data
+	visibilityFailures uint8 // how often the primary has lacked what a standby has shown, see monotonicRead
+	readsOnPrimary     bool  // no standby takes its reads
+	connectFailures    uint8 // connections to standbys that could not be had
 
 	failure []byte // the client gets this error instead, since its transaction cannot go on; nil: none
 	// writesRound is the round of sampling that a standby must have replayed for the batch's reads, see
@@ -39,7 +39,7 @@ type batch struct {
 
 // maxRefused is how many connections to standbys are tried for a batch while nothing may begin on the
 // primary. All standbys may refuse.
-const maxRefused = 8
+const maxConnectFailures = 8
 
 // batchKind tells what a batch asks of its server. It only goes up with its messages.
 type batchKind uint8

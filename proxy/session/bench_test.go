@@ -78,7 +78,7 @@ func extendedBatch(t testing.TB, sql, tag, tx string) roundTrip {
 // benchSession is a session with its driver, and the connection that waits in the pool.
 type benchSession struct {
 	core    *Core
-	idle    [slots]Attachment
+	idle    [numSlots]Attachment
 	pieces  [][]byte
 	written int // bytes for the client
 }

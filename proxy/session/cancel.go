@@ -14,8 +14,8 @@ func (c *Core) MayCommit() bool {
 func (c *Core) AwaitsServer() bool {
 	slot := c.exchange.busy()
 	if slot == None {
-		return c.exchange.replays() || c.input.decided()
+		return c.exchange.replayPending() || c.input.routable()
 	}
 	all := lostBatches(c.exchange.conn(slot), false)
-	return len(all) > 0 && !all[0].live
+	return len(all) > 0 && !all[0].fromClient
 }

@@ -11,8 +11,8 @@ import (
 const maxChannels = 1024
 
 // listen adds a LISTEN, or an UNLISTEN, to what the open transaction has set.
-func (own *settings) listen(kind lb.Effect, name string) {
-	count := int(own.listenings)
+func (own *settings) addListen(kind lb.Effect, name string) {
+	count := int(own.listenCount)
 	if kind == lb.EffectListen {
 		count += len(own.channels)
 	} else {
@@ -23,7 +23,7 @@ func (own *settings) listen(kind lb.Effect, name string) {
 		own.pins |= pinListen
 		return
 	}
-	own.listenings++
+	own.listenCount++
 	own.uncommitted = append(own.uncommitted, setting{kind: kind, names: []string{name}})
 }
 
@@ -41,14 +41,14 @@ func (own *settings) noteListen(v *lb.Verdict, tag []byte) {
 	if v != nil && v.Statements == 1 {
 		name = v.Name
 	}
-	own.listen(kind, name)
+	own.addListen(kind, name)
 }
 
 // appliedTo returns the channels to which a session listens behind a LISTEN, an UNLISTEN or a DISCARD ALL.
 func (e *setting) appliedTo(channels []string) []string {
 	switch {
 	case e.kind != lb.EffectListen:
-		return slices.DeleteFunc(slices.Clone(channels), func(name string) bool { return e.kind == lb.EffectDiscardAll || e.about(allChannels) || e.about(name) })
+		return slices.DeleteFunc(slices.Clone(channels), func(name string) bool { return e.kind == lb.EffectDiscardAll || e.sets(allChannels) || e.sets(name) })
 	case !slices.Contains(channels, e.names[0]):
 		return append(slices.Clip(channels), e.names[0])
 	}
@@ -56,12 +56,12 @@ func (e *setting) appliedTo(channels []string) []string {
 }
 
 // listensTo returns the channels that the shared connection is to listen to for the session. Those of the open transaction are among them.
-func (own *settings) listensTo() []string {
+func (own *settings) wantedChannels() []string {
 	if !own.sharesListens {
 		return nil
 	}
 	channels := slices.Clone(own.channels)
-	if own.listenings == 0 {
+	if own.listenCount == 0 {
 		return channels
 	}
 	var added []string
@@ -90,11 +90,11 @@ func Without(channels, others []string) (rest []string) {
 
 // listened returns the channels that the session listens to by its committed statements. knowsChannels reports that it listens
 // to no others.
-func (own *settings) listened() []string  { return own.channels }
-func (own *settings) knowsChannels() bool { return !own.unknownChannels }
+func (own *settings) committedChannels() []string { return own.channels }
+func (own *settings) knowsChannels() bool         { return !own.unknownChannels }
 
 // listenAgain has the session's own connection listen to all channels. listensAlone reports that it is to do so, listening is
 // called when it does.
-func (own *settings) listenAgain()       { own.alone = true }
-func (own *settings) listensAlone() bool { return own.alone }
-func (own *settings) listening()         { own.alone = false }
+func (own *settings) requireOwnListen()       { own.needsOwnListen = true }
+func (own *settings) ownListenRequired() bool { return own.needsOwnListen }
+func (own *settings) clearOwnListen()         { own.needsOwnListen = false }

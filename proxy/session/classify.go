@@ -46,7 +46,7 @@ func (n *statements) classify(typ byte, b []byte, idle bool) message {
 		m.st = n.lookup(name)
 		m.name = m.st.nameOr(name)
 		if typ == pgwire.Close {
-			m.op = n.change(m.name, nil)
+			m.changeSeq = n.change(m.name, nil)
 		}
 	case pgwire.Execute:
 		if portal, _, ok := pgwire.CString(body); ok {
@@ -68,17 +68,17 @@ func (st *statement) nameOr(name []byte) string {
 }
 
 // unsafeText is the verdict on a text of which the end was not seen.
-var unsafeText = &lb.Verdict{Statements: 2, Effects: lb.EffectMayChangeState | lb.EffectUnknownInSession}
+var unsafeVerdict = &lb.Verdict{Statements: 2, Effects: lb.EffectMayChangeState | lb.EffectUnknownInSession}
 
 func (n *statements) classifyQuery(m *message, body []byte) {
-	m.verdict = unsafeText
+	m.verdict = unsafeVerdict
 	if sql, _, whole := pgwire.CString(body); whole {
 		m.verdict = n.withExecuted(n.env.Classify(sql))
-		m.lastValue = n.store != nil && asksLastValue(m.verdict, sql)
+		m.lastValue = n.store != nil && isLastvalQuery(m.verdict, sql)
 	}
-	m.op = n.dropUnnamed()
+	m.changeSeq = n.dropUnnamed()
 	if m.verdict.Show != "" {
-		m.text = pgwire.AppendQuery(nil, n.env.Show(m.verdict.Show))
+		m.replacement = pgwire.AppendQuery(nil, n.env.Show(m.verdict.Show))
 	}
 }
 
@@ -91,7 +91,7 @@ func (n *statements) classifyParse(m *message, b []byte, idle bool) {
 	if sql, types, whole := pgwire.CString(rest); whole {
 		st.verdict, st.schema = n.env.Classify(sql), n.schema
 		st.userTypes = hasUserType(types)
-		st.lastValue = n.store != nil && asksLastValue(st.verdict, sql)
+		st.lastValue = n.store != nil && isLastvalQuery(st.verdict, sql)
 		if _, size, _, _ := pgwire.Header(b); size == len(b) {
 			n.retainParse(st, b)
 		}
@@ -101,11 +101,11 @@ func (n *statements) classifyParse(m *message, b []byte, idle bool) {
 	}
 	m.st, m.verdict, m.name = st, st.verdict, st.name
 	m.prev, m.renamed = n.lookup(name), n.renames
-	m.op = n.change(st.name, st)
+	m.changeSeq = n.change(st.name, st)
 	if st.verdict.Show != "" && st.parse != nil {
 		st.show = st.verdict.Show
 		n.renewShow(st)
-		m.text = st.parse
+		m.replacement = st.parse
 	}
 }
 
@@ -122,11 +122,11 @@ func hasUserType(types []byte) bool {
 
 // retainParse keeps the Parse message, to prepare the statement on other servers.
 func (n *statements) retainParse(st *statement, b []byte) {
-	if st.name != "" && !n.room(len(b)) {
+	if st.name != "" && !n.hasRoom(len(b)) {
 		return
 	}
 	if n.store != nil && st.name != "" && st.verdict.Show == "" {
-		if st.shared = n.store.get(b, n.meaning); st.shared != nil {
+		if st.shared = n.store.get(b, n.parseKey); st.shared != nil {
 			st.parse, st.version = st.shared.parse, st.shared.version
 			return
 		}
@@ -172,12 +172,12 @@ func (n *statements) withExecuted(v *lb.Verdict) *lb.Verdict {
 		w.InnerQuiet = false
 		v = &w
 	}
-	n.renames = n.renames || v.Effects&renaming != 0
+	n.renames = n.renames || v.Effects&renamingEffects != 0
 	return v
 }
 
 // readQuery reports whether a standby can run a text. onStandby: its read-only transaction has begun on one.
-func (n *statements) readQuery(v *lb.Verdict, onStandby bool) bool {
+func (n *statements) standbyCanRun(v *lb.Verdict, onStandby bool) bool {
 	if v.Read || v.Show != "" || beginsReadOnly(v) {
 		return true
 	}
@@ -197,11 +197,11 @@ func (n *statements) kindOf(m *message, onStandby bool) batchKind {
 	switch m.typ {
 	case pgwire.Query:
 		switch {
-		case !n.readQuery(m.verdict, onStandby):
+		case !n.standbyCanRun(m.verdict, onStandby):
 			return batchWrites
 		case m.verdict.Show != "":
 			return batchShows
-		case m.begins():
+		case m.beginsReadOnlyTx():
 			return batchBegins
 		}
 		return batchReads
@@ -219,7 +219,7 @@ func (n *statements) kindOf(m *message, onStandby bool) batchKind {
 		}
 		return batchNeutral
 	case pgwire.Execute:
-		if m.begins() {
+		if m.beginsReadOnlyTx() {
 			return batchBegins
 		}
 		return batchNeutral
@@ -230,7 +230,7 @@ func (n *statements) kindOf(m *message, onStandby bool) batchKind {
 }
 
 // refuseWrites is told when the session is read-only.
-func (n *statements) refuseWrites() { n.quiet = true }
+func (n *statements) refuseWrites() { n.readOnly = true }
 
 // commandOf returns what a message does that executes a statement.
 func (n *statements) commandOf(m *message) txCommand {
@@ -243,7 +243,7 @@ func (n *statements) commandOf(m *message) txCommand {
 	switch {
 	case v == nil:
 		return commandUnknown
-	case v.Statements == 0, n.provenQuiet(v), n.quiet && v.Statements == 1 && v.Effects&(lb.EffectBegin|lb.EffectEnd|lb.EffectSavepoint) == 0:
+	case v.Statements == 0, n.provenQuiet(v), n.readOnly && v.Statements == 1 && v.Effects&(lb.EffectBegin|lb.EffectEnd|lb.EffectSavepoint) == 0:
 		return commandNone
 	case v.Statements != 1, v.Effects&lb.EffectCall != 0:
 		return commandUnknown
@@ -280,7 +280,7 @@ func (n *statements) provenQuiet(v *lb.Verdict) bool {
 // repeatable reports a message that may run on another server if this one is lost, because it changes
 // nothing outside of the session.
 func (n *statements) repeatable(m *message) bool {
-	if m.have < m.n {
+	if m.received < m.n {
 		return false
 	}
 	switch m.typ {
@@ -296,7 +296,7 @@ func (n *statements) repeatable(m *message) bool {
 // newStatement returns a statement of that name. An unnamed one reuses the memory of the unnamed one
 // before, if nothing refers to that. idle: no message of the client is kept.
 func (n *statements) newStatement(name []byte, idle bool) (st *statement) {
-	if old := n.spare; len(name) > 0 || old == nil || !idle || old == n.portal || len(n.portals) > 0 || !n.ops.empty() {
+	if old := n.spare; len(name) > 0 || old == nil || !idle || old == n.portal || len(n.portals) > 0 || !n.changeList.empty() {
 		st = &statement{name: string(name)}
 	} else {
 		n.spare = nil
@@ -306,6 +306,6 @@ func (n *statements) newStatement(name []byte, idle bool) (st *statement) {
 		}
 		st = old
 	}
-	st.version, st.verdict = n.nextVersion(), unsafeText
+	st.version, st.verdict = n.nextVersion(), unsafeVerdict
 	return st
 }

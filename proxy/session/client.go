@@ -28,7 +28,7 @@ func (c *Core) Client(b []byte) int {
 				return pos
 			}
 			c.input.body.to = None
-		case c.input.decided():
+		case c.input.routable():
 			if sent, ok := c.dispatch(b, pos); !ok {
 				return pos + sent
 			}
@@ -60,7 +60,7 @@ func (c *Core) Client(b []byte) int {
 
 // Paused reports that the session waits for a server and takes nothing from its client.
 func (c *Core) Paused() bool {
-	return c.placing.wants() != None || c.exchange.replays() || c.stalled || c.input.decided()
+	return c.router.requestedSlot() != None || c.exchange.replayPending() || c.stalled || c.input.routable()
 }
 
 // classifyNext classifies and queues the next message of b. It returns false if the message is not
@@ -71,12 +71,12 @@ func (c *Core) classifyNext(b []byte) bool {
 	if !ok {
 		return false
 	}
-	c.borrow()
+	c.acquireBuffers()
 	limit, known := pgwire.ClientLimit(typ)
 	if err != nil || !known || n-pgwire.HeaderLen > limit {
 		// The server gets it and says what is wrong. Nothing behind it can be understood.
 		c.input.malformed = true
-		c.input.queue(message{off: at, n: pgwire.MaxBody, have: len(b) - at})
+		c.input.queue(message{off: at, n: pgwire.MaxBody, received: len(b) - at})
 		c.input.batch.kind, c.input.batch.state = batchWrites, max(c.input.batch.state, batchRoutable)
 		return true
 	}
@@ -84,9 +84,9 @@ func (c *Core) classifyNext(b []byte) bool {
 	if have < n {
 		bound := maxQueued - c.input.queuedLen
 		if typ != pgwire.Query && typ != pgwire.Parse && (c.input.batch.slot == Primary || typ == pgwire.CopyData) {
-			bound = maxWhole
+			bound = maxWholeMessage
 		}
-		if n <= bound || have < min(n, maxWhole) {
+		if n <= bound || have < min(n, maxWholeMessage) {
 			return false
 		}
 	}
@@ -98,41 +98,41 @@ func (c *Core) classifyNext(b []byte) bool {
 		c.queueCopy(typ, at, n, have)
 		return true
 	}
-	if c.input.skips || typ == pgwire.Sync && c.input.batch.flushed && !c.input.batch.open && c.exchange.busy() == None { // it ends nothing more
-		c.exchange.skipOver(typ, n, have)
+	if c.input.skipsToSync || typ == pgwire.Sync && c.input.batch.flushed && !c.input.batch.open && c.exchange.busy() == None { // it ends nothing more
+		c.exchange.skipMessage(typ, n, have)
 		return true
 	}
 	if c.exchange.inLostTx() {
-		if c.stalled = c.exchange.busy() != None || c.exchange.replays(); c.stalled {
+		if c.stalled = c.exchange.busy() != None || c.exchange.replayPending(); c.stalled {
 			return false
 		}
 		if c.exchange.answerLostTx(typ, b[at:at+have], n) {
 			return true
 		}
 	}
-	if c.stalled = c.rare.listens.defers() || c.exchange.awaitsRoom() || c.exchange.awaitsFacts(typ, b[at+pgwire.HeaderLen:at+have]); c.stalled {
+	if c.stalled = c.rare.listens.defersReady() || c.exchange.awaitsPipelineRoom() || c.exchange.awaitsEarlierBatches(typ, b[at+pgwire.HeaderLen:at+have]); c.stalled {
 		return false
 	}
 	if !c.input.batch.open {
-		c.exchange.sharedUnder(c.env.Sharing()) // before the batch's first verdict, see Sharing
-		c.input.batch.began = c.statements.beginBatch()
+		c.exchange.setSharing(c.env.Sharing()) // before the batch's first verdict, see Sharing
+		c.input.batch.startSeq = c.statements.beginBatch()
 	}
 	m := c.classify(typ, b[at:at+have])
-	m.off, m.n, m.have = at, n, have
+	m.off, m.n, m.received = at, n, have
 	if c.listensShared() {
-		c.input.batch.asksChannels = c.input.batch.asksChannels || asksChannels(m.sqlText(b))
+		c.input.batch.queriesChannels = c.input.batch.queriesChannels || queriesChannels(m.sqlText(b))
 	}
-	c.input.batch.asksNames = c.input.batch.asksNames || c.statements.asksNames(&m, b)
+	c.input.batch.queriesPrepared = c.input.batch.queriesPrepared || c.statements.queriesPrepared(&m, b)
 	c.input.queue(m)
-	c.placing.addToBatch(&c.input.queued[len(c.input.queued)-1])
+	c.router.addToBatch(&c.input.queued[len(c.input.queued)-1])
 	return true
 }
 
 // classify finds out what a message means for the session.
 func (c *Core) classify(typ byte, b []byte) message {
-	c.statements.readUnder(c.exchange.shares().Schema, c.settings.between())
-	m := c.statements.classify(typ, b, typ == pgwire.Parse && c.exchange.nothingUnderWay())
-	c.sequences.noteAsked(&m)
+	c.statements.setParseContext(c.exchange.batchSharing().Schema, c.settings.sessionParseKey())
+	m := c.statements.classify(typ, b, typ == pgwire.Parse && c.exchange.holdsNoMessages())
+	c.sequences.noteLastvalQuery(&m)
 	return m
 }
 
@@ -152,12 +152,12 @@ func (c *Core) handleTerminate(raw []byte) {
 // queueCopy handles CopyData, CopyDone and CopyFail. A server ignores them outside of COPY FROM STDIN,
 // so they are dropped if the primary does nothing. A standby never runs such a COPY.
 func (c *Core) queueCopy(typ byte, at, n, have int) {
-	if len(c.input.queued) == 0 && (c.input.batch.slot == None && c.exchange.busy() != Primary || c.input.batch.slot == Standby || c.input.skips) {
+	if len(c.input.queued) == 0 && (c.input.batch.slot == None && c.exchange.busy() != Primary || c.input.batch.slot == Standby || c.input.skipsToSync) {
 		c.input.queuedLen += have
 		c.input.body.left, c.input.body.to = n-have, None
 		return
 	}
-	m := message{typ: typ, off: at, n: n, have: have}
+	m := message{typ: typ, off: at, n: n, received: have}
 	open := c.input.batch.open
 	c.input.queue(m)
 	c.input.batch.open = open // a COPY does not open a batch
@@ -167,11 +167,11 @@ func (c *Core) queueCopy(typ byte, at, n, have int) {
 }
 
 // skipOver drops a message behind an error, as a server does up to Sync, which it answers.
-func (x *exchange) skipOver(typ byte, n, have int) {
+func (x *exchange) skipMessage(typ byte, n, have int) {
 	x.input.queuedLen += have
 	x.input.body.left, x.input.body.to = n-have, None
 	if typ == pgwire.Sync {
-		x.input.skips, x.input.batch.flushed = false, false
+		x.input.skipsToSync, x.input.batch.flushed = false, false
 		x.sendReady()
 	}
 }

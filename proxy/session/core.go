@@ -17,7 +17,7 @@ const (
 )
 
 // slots is the size of arrays that are indexed by Slot.
-const slots = 3
+const numSlots = 3
 
 // String returns the slot's name in scripts and logs.
 func (s Slot) String() string { return [...]string{"none", "primary", "standby"}[s] }
@@ -27,10 +27,10 @@ const (
 	// maxQueued bounds how much of a batch is queued before it is routed, and how much replayLog keeps.
 	maxQueued = 64 << 10
 	// maxWhole is the largest server message that the core waits for as a whole.
-	maxWhole = 8 << 10
+	maxWholeMessage = 8 << 10
 	// errorStart is how much of a longer ErrorResponse the core waits for. The first fields hold its
 	// SQLSTATE.
-	errorStart = 512
+	errorPrefixLen = 512
 )
 
 // MinBuffer is the size in bytes to which a driver must let its read buffer of the client grow. With a
@@ -43,19 +43,19 @@ type Core struct {
 	env Env
 
 	input      input    // what the client has sent and no server has
-	placing    placing  // where that goes
+	router     router   // where that goes
 	exchange   exchange // what the servers are answering
 	statements statements
 	settings   settings
 	sequences  sequences
 	rare       *rareState // noRareState for most sessions
 
-	detached   []Detachment
-	released   int32    // so many of detached were there when the core has settled
-	buffers    *buffers // those of input and exchange; nil: both are empty
-	stalled    bool     // the next message waits for answers that are in flight
-	phase      phase
-	clientLeft bool // it has ended the session by itself
+	detached      []Detachment
+	releasedCount int32    // so many of detached were there when the core has settled
+	buffers       *buffers // those of input and exchange; nil: both are empty
+	stalled       bool     // the next message waits for answers that are in flight
+	phase         phase
+	clientLeft    bool // it has ended the session by itself
 }
 
 // phase tells whether a session goes on.
@@ -82,64 +82,64 @@ func (c *Core) Attach(slot Slot, a Attachment) {
 	if len(a.Restores) > 0 {
 		c.settings.restoreLogin(a.Restores)
 	}
-	c.exchange.toClient(None, c.settings.tellDefaults(slot, a.Defaults))
+	c.exchange.toClient(None, c.settings.reportDefaults(slot, a.Defaults))
 	if !c.sequences.isNextUse(s.use) { // else the residue is that of another session
 		s.residue, s.inherited = 0, s.inherited|s.residue
 	}
 	c.statements.forgetRejections()
-	if c.placing.wants() == slot {
-		c.placing.met()
+	if c.router.requestedSlot() == slot {
+		c.router.clearRequest()
 	}
-	if c.exchange.replays() && slot == Primary {
-		c.listenAlone() // in front of what runs again
+	if c.exchange.replayPending() && slot == Primary {
+		c.listenOnOwnConn() // in front of what runs again
 		c.sendReplay()
 	}
-	c.listenAlone()
+	c.listenOnOwnConn()
 }
 
 // AttachFailed tells the core that it cannot have the connection it wants. raw is the ErrorResponse for
 // the client if that was one to the primary. Where a standby cannot be had, the primary takes its
 // place, or another standby while nothing may begin on the primary.
 func (c *Core) AttachFailed(slot Slot, raw []byte) {
-	c.placing.met()
+	c.router.clearRequest()
 	switch {
-	case slot == Primary && c.settings.listensAlone() && len(c.input.queued) == 0 && !c.exchange.replays(): // it was only to listen
+	case slot == Primary && c.settings.ownListenRequired() && len(c.input.queued) == 0 && !c.exchange.replayPending(): // it was only to listen
 		c.End(pinListen.lostError())
 	case slot == Standby:
 		if b := &c.input.batch; b.slot == Standby {
 			b.slot, b.state, b.candidate = None, max(b.state, batchRoutable), ""
-			b.refused++
-			b.readsOnPrimary = !c.placing.drains() || b.refused >= maxRefused
+			b.connectFailures++
+			b.readsOnPrimary = !c.router.isDraining() || b.connectFailures >= maxConnectFailures
 		}
-	case c.exchange.replays():
+	case c.exchange.replayPending():
 		c.exchange.failReplay(raw)
 	default:
 		c.exchange.failBatch(raw)
 	}
-	c.listenAlone()
+	c.listenOnOwnConn()
 }
 
 // Settle is called when the core has got all that has come, before its outputs are written and its requests are met: it
 // releases what the session does not need now. What Requests has told since the last call counts as done.
 func (c *Core) Settle() {
-	if c.released > 0 {
-		c.detached = slices.Delete(c.detached, 0, int(c.released))
+	if c.releasedCount > 0 {
+		c.detached = slices.Delete(c.detached, 0, int(c.releasedCount))
 	}
 	c.rare.listens.settle()
 	c.releaseIdle()
 	// Nothing of our own may have to be answered either before the connections can go back to the pool.
-	answered := !c.awaitsProtocolError() && c.exchange.busy() == None && !c.exchange.replays() && c.exchange.conn(Primary).pending() == 0 &&
+	answered := !c.awaitsProtocolError() && c.exchange.busy() == None && !c.exchange.replayPending() && c.exchange.conn(Primary).pending() == 0 &&
 		(!c.exchange.pooled() || c.exchange.conn(Standby).pending() == 0)
 	if c.phase == clientGone && answered {
 		c.phase = sessionClosed
 	}
-	c.giveBuffersBack()
-	c.released = int32(len(c.detached))
+	c.releaseBuffers()
+	c.releasedCount = int32(len(c.detached))
 }
 
 // End sends the client an ErrorResponse and ends the session at once, whatever it does.
 func (c *Core) End(raw []byte) {
-	c.exchange.lastError(raw)
+	c.exchange.sendFinalError(raw)
 	c.phase = sessionClosed
 }
 
@@ -169,12 +169,12 @@ func (c *Core) awaitsProtocolError() bool {
 
 // Idle reports that nothing is in flight and no transaction is open.
 func (c *Core) Idle() bool {
-	return c.answeredAll() && !c.InTransaction() && !c.exchange.inStandbyTx() && !c.exchange.conn(Primary).unsynced && !c.rare.listens.defers()
+	return c.allAnswered() && !c.InTransaction() && !c.exchange.inStandbyTx() && !c.exchange.conn(Primary).unsynced && !c.rare.listens.defersReady()
 }
 
 // answeredAll reports that the client waits for nothing.
-func (c *Core) answeredAll() bool {
-	return !c.input.batch.open && len(c.input.queued) == 0 && c.input.body.left == 0 && !c.exchange.replays() && c.exchange.busy() == None
+func (c *Core) allAnswered() bool {
+	return !c.input.batch.open && len(c.input.queued) == 0 && c.input.body.left == 0 && !c.exchange.replayPending() && c.exchange.busy() == None
 }
 
 // Shutdown ends the session with an ErrorResponse if it is idle. Else it does nothing and returns
@@ -192,13 +192,13 @@ func (c *Core) Shutdown(raw []byte) bool {
 func (c *Core) Busy() Slot { return c.exchange.busy() }
 
 // ownError returns an ErrorResponse of severity ERROR whose text says that it comes from pgproxy.
-func ownError(code, text string) []byte {
+func proxyError(code, text string) []byte {
 	return pgwire.AppendError(nil, pgwire.SeverityError, code, "pgproxy: "+text, "", "")
 }
 
 // rareState is state that few sessions ever need.
 type rareState struct {
-	listens       listens
+	listens       listenState
 	shutdownCheck shutdownCheck
 }
 

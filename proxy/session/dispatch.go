@@ -29,7 +29,7 @@ func (c *Core) dispatch(b []byte, pos int) (done int, ok bool) {
 
 // routeQueued chooses the slot of the queued messages, which base begins with.
 func (c *Core) routeQueued(base []byte) sendStep {
-	if c.placing.wants() != None || c.exchange.replays() || c.rare.shutdownCheck.open {
+	if c.router.requestedSlot() != None || c.exchange.replayPending() || c.rare.shutdownCheck.open {
 		return sendLater
 	}
 	switch {
@@ -37,9 +37,9 @@ func (c *Core) routeQueued(base []byte) sendStep {
 	case c.exchange.queuedCopy():
 		c.input.batch.slot = c.exchange.busy()
 	default:
-		where := place(c.placing.situation())
+		where := place(c.router.routeFacts())
 		if where == placeNowhere {
-			c.exchange.failReadOnly()
+			c.exchange.failStandbyTx()
 			return sendNothing
 		}
 		slot := c.route(where)
@@ -47,7 +47,7 @@ func (c *Core) routeQueued(base []byte) sendStep {
 			return sendLater
 		}
 		c.input.batch.slot = slot
-		c.placing.noteRoute(slot)
+		c.router.noteRoute(slot)
 		c.env.Routed(slot)
 	}
 	if busy := c.exchange.busy(); busy != None && busy != c.input.batch.slot {
@@ -65,51 +65,51 @@ func (c *Core) prepareServer(base []byte) sendStep {
 	s := c.exchange.conn(slot)
 	switch {
 	case !s.attached():
-		c.placing.want(slot)
+		c.router.requestConn(slot)
 		if slot == Primary && begins {
-			c.placing.awaitsShown() // the answer may come before the connection
+			c.router.awaitsVisibility() // the answer may come before the connection
 		}
 		// Values of sequences that the messages ask for are in the connection of the last write.
-		c.placing.wantLastWrite(slot == Primary && c.exchange.pooled() && c.sequences.wantsConn(c.input.queued))
+		c.router.wantLastWrite(slot == Primary && c.exchange.pooled() && c.sequences.wantsConn(c.input.queued))
 		return sendLater
 	case s.status != serverReady: // the server is about to close it
 		return sendLater
-	case c.placing.restarted():
+	case c.router.standbyMayHaveRestarted():
 		c.input.batch.standbyRun, c.input.batch.slot = s.run, None // do so once only
 		return sendRoute
-	case slot == Primary && begins && c.placing.awaitsShown():
+	case slot == Primary && begins && c.router.awaitsVisibility():
 		return sendLater
 	}
 	if begins {
-		s.beginProof(c.exchange.shares().Proof)
-		c.sequences.batchSent(asksConnection(c.input.queued))
+		s.beginProof(c.exchange.batchSharing().Proof)
+		c.sequences.batchSent(needsLastWriteConn(c.input.queued))
 	}
-	if s.live == 0 {
+	if s.clientPending == 0 {
 		c.exchange.applySettings(slot)
-		if slot == Primary && c.input.batch.asksChannels && s.tx == pgwire.TxIdle {
-			s.injectQuery(listenTo(c.settings.listened()), purposeNone)
+		if slot == Primary && c.input.batch.queriesChannels && s.tx == pgwire.TxIdle {
+			s.injectQuery(listenTo(c.settings.committedChannels()), purposeNone)
 			s.residue |= residueAny
 		}
-		if slot == Primary && c.input.batch.asksNames && s.tx == pgwire.TxIdle {
+		if slot == Primary && c.input.batch.queriesPrepared && s.tx == pgwire.TxIdle {
 			c.exchange.preparer(slot).prepareAll()
 		}
 	}
 	if begins && !c.exchange.queuedCopy() && s.input != inputCopy {
-		c.sequences.own(s, c.input.queued)
+		c.sequences.discardForeign(s, c.input.queued)
 		if s.plans.inherited {
-			s.ownPlans(c.env, c.input.queued, c.settings.now(s))
+			s.discardForeignPlans(c.env, c.input.queued, c.settings.currentParseKey(s))
 		}
 	}
 	switch {
-	case s.setupPending > 0 && !c.exchange.repeatsAll():
+	case s.setupPending > 0 && !c.exchange.canReplayQueued():
 		// Only what can run again on another connection follows a setup that is not answered. Under other settings or
 		// another role a write could be a different one.
 		return sendLater
-	case slot == Primary && c.placing.drains() && !c.exchange.continues():
+	case slot == Primary && c.router.isDraining() && !c.exchange.continuesOnPrimary():
 		return sendLater
 	}
 	switch {
-	case c.exchange.isUndecided(): // whether the transaction can go on
+	case c.exchange.awaitsTxCheck(): // whether the transaction can go on
 		return sendLater
 	case c.input.batch.failure != nil:
 		c.exchange.failBatch(c.input.batch.failure)
@@ -126,15 +126,15 @@ func (c *Core) prepareServer(base []byte) sendStep {
 // it.
 func (c *Core) replaceStaleTypes(base []byte) sendStep {
 	slot := c.input.batch.slot
-	if !c.exchange.shares().TypesByPath || !c.exchange.pooled() || !c.placing.hasStaleTypes(slot, base) {
+	if !c.exchange.batchSharing().TypesByPath || !c.exchange.pooled() || !c.router.hasStaleTypes(slot, base) {
 		return sendNow
 	}
 	s := c.exchange.conn(slot)
-	if s.status != serverReady || s.left > 0 || s.pending() > 0 && !c.input.batch.begun() {
+	if s.status != serverReady || s.bytesLeft > 0 || s.pending() > 0 && !c.input.batch.begun() {
 		return sendLater
 	}
 	if s.tx != pgwire.TxIdle || c.input.batch.begun() {
-		c.placing.noteMovedPath()
+		c.router.noteMovedPath()
 	}
 	if c.closeConn(slot, "functions on the server connection were compiled for another search_path"); len(c.input.queued) > 0 && c.phase != sessionClosed {
 		return sendRoute
@@ -152,7 +152,7 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 	ends, flushed := false, false
 	for i := range c.input.queued {
 		m := &c.input.queued[i]
-		raw := b[pos+m.off : pos+m.off+m.have]
+		raw := b[pos+m.off : pos+m.off+m.received]
 		if c.exchange.refusesWrites() && !c.exchange.checkReadOnly(m, raw) ||
 			m.usesStatement() && m.refused == notRefused && !c.exchange.preparer(slot).statementReady(m) {
 			return c.input.dropSent(i), false
@@ -160,31 +160,31 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 		c.input.batch.state = max(c.input.batch.state, begun)
 		flushed = slot == Standby && m.typ == pgwire.Flush
 		if flushed {
-			m.syncs()
+			m.replaceFlushWithSync()
 		}
 		if slot == Standby {
 			c.exchange.recordOnStandby(m, raw)
 		} else {
-			c.exchange.recordRead(m, raw)
+			c.exchange.recordOnPrimary(m, raw)
 		}
 		if c.listensShared() && m.mayNotify() {
 			c.rare.listens.noteNotify()
 		}
 		c.exchange.send(slot, m, raw, pos+m.off, false)
-		if m.have < m.n {
-			c.input.body.left, c.input.body.to = m.n-m.have, slot
+		if m.received < m.n {
+			c.input.body.left, c.input.body.to = m.n-m.received, slot
 			if m.refused != notRefused {
 				c.input.body.to = None
 			}
 		}
-		c.input.batch.leaves = c.input.batch.leaves || m.leaves()
+		c.input.batch.leavesState = c.input.batch.leavesState || m.mayLeaveState()
 		ends = ends || m.endsBatch() && s.input != inputSkipped // else only Sync does
 	}
 	if slot == Primary && s.writing && len(s.writes) > 0 {
 		c.env.SetWritesInFlight(s.writes)
 	}
 	if ends && s.pending() > 0 {
-		c.exchange.noteLeft(s, c.listensShared())
+		c.exchange.noteBatchEffect(s, c.listensShared())
 	}
 	if ends || !c.input.batch.open {
 		c.input.batch = batch{flushed: flushed}

@@ -9,26 +9,26 @@ import (
 // runs, unless it has state there. Batches that come meanwhile are queued for another connection. A read that
 // waits for one already may go to a standby instead: then the core does not want that connection any more.
 func (c *Core) SetDraining(on bool) {
-	c.placing.drain(on)
-	if on && c.exchange.conn(Primary).attached() && !c.OnPrimary() && !c.settings.pinned(pinBound) && c.statements.keepsAll(false) {
+	c.router.setDraining(on)
+	if on && c.exchange.conn(Primary).attached() && !c.OnPrimary() && !c.settings.pinned(pinBound) && c.statements.allRetained(false) {
 		c.releaseConn(Primary)
 	}
 }
 
 // drain notes that. drains reports it.
-func (pl *placing) drain(on bool) {
+func (pl *router) setDraining(on bool) {
 	if on && !pl.draining {
 		pl.rerouteRead()
 	}
 	pl.draining = on
 }
 
-func (pl *placing) drains() bool { return pl.draining }
+func (pl *router) isDraining() bool { return pl.draining }
 
 // rerouteRead has a read that waits for a connection to the primary routed again, if there is a standby.
-func (pl *placing) rerouteRead() {
+func (pl *router) rerouteRead() {
 	b := &pl.input.batch
-	if pl.attaching != Primary || b.slot != Primary || b.begun() || b.kind != batchReads && b.kind != batchBegins || pl.exchange.replays() || pl.exchange.inStandbyTx() {
+	if pl.attaching != Primary || b.slot != Primary || b.begun() || b.kind != batchReads && b.kind != batchBegins || pl.exchange.replayPending() || pl.exchange.inStandbyTx() {
 		return
 	}
 	if b.candidate = pl.env.Choose("", b.hint); b.candidate != "" {
@@ -39,7 +39,7 @@ func (pl *placing) rerouteRead() {
 // OnPrimary reports that a batch, an answer or a transaction is unfinished on the primary.
 func (c *Core) OnPrimary() bool {
 	s := c.exchange.conn(Primary)
-	return s.attached() && (s.pending() > 0 || s.left > 0 || s.tx != pgwire.TxIdle || s.unsynced || s.input == inputCopy || s.status != serverReady ||
+	return s.attached() && (s.pending() > 0 || s.bytesLeft > 0 || s.tx != pgwire.TxIdle || s.unsynced || s.input == inputCopy || s.status != serverReady ||
 		c.input.batch.open && c.input.batch.slot == Primary && c.input.batch.state == batchOnPrimary || c.input.body.left > 0 && c.input.body.to == Primary || c.input.malformed)
 }
 
@@ -49,14 +49,14 @@ func (c *Core) KeepsIdle() bool { return c.exchange.conn(Primary).attached() && 
 // Queued reports that a batch waits because nothing may begin on the primary, and that it does not wait for a
 // connection: the session has one, or a standby is to catch up.
 func (c *Core) Queued() bool {
-	return c.placing.readQueued() || c.placing.drains() && len(c.input.queued) > 0 && c.input.batch.slot == Primary && c.placing.wants() == None && !c.exchange.replays() &&
-		c.exchange.conn(Primary).attached() && c.exchange.busy() == None && !c.exchange.continues()
+	return c.router.readQueued() || c.router.isDraining() && len(c.input.queued) > 0 && c.input.batch.slot == Primary && c.router.requestedSlot() == None && !c.exchange.replayPending() &&
+		c.exchange.conn(Primary).attached() && c.exchange.busy() == None && !c.exchange.continuesOnPrimary()
 }
 
 // FailQueued answers such a batch with an ErrorResponse. It does nothing if there is none.
 func (c *Core) FailQueued(raw []byte) {
 	if c.Queued() {
-		c.placing.waitForSample(false)
+		c.router.waitForSample(false)
 		c.exchange.failBatch(raw)
 	}
 }
@@ -64,7 +64,7 @@ func (c *Core) FailQueued(raw []byte) {
 // continues reports that the queued messages belong to what runs on the primary already: a batch, a
 // transaction or a COPY. Whether a transaction is open is certain only once everything in flight was
 // answered.
-func (x *exchange) continues() bool {
+func (x *exchange) continuesOnPrimary() bool {
 	p := x.server[Primary]
 	return x.input.batch.state == batchOnPrimary || p.tx != pgwire.TxIdle || p.unsynced || p.input == inputCopy || x.queuedCopy()
 }

@@ -11,15 +11,15 @@ type exchange struct {
 	sequences  *sequences
 	input      *input
 
-	server [slots]*server // noServer in an empty slot
-	out    [slots]Output  // for the client (None), and for the servers
-	log    replayLog
+	server [numSlots]*server // noServer in an empty slot
+	out    [numSlots]Output  // for the client (None), and for the servers
+	replay replayBuffer
 
-	readOnly     readOnly
-	left         leftBehind // by the batches in flight
-	readsOnly    readOnlySession
-	undecided    bool // whether its transaction on the primary can go on is being asked
-	partialReply Slot // the slot of which the client has a part of a message; None: neither
+	readOnlyTx      standbyTransaction
+	inFlightEffect  batchEffect // by the batches in flight
+	readOnlySession readOnlySession
+	txCheckPending  bool // whether its transaction on the primary can go on is being asked
+	partialReply    Slot // the slot of which the client has a part of a message; None: neither
 
 	reportedPID uint32     // the process id that the client was told; 0: its server's
 	sharing     Sharing    // as it was when the last batch was classified
@@ -29,9 +29,9 @@ type exchange struct {
 // coldState is state that few sessions ever need.
 type coldState struct {
 	lostTx   lostTx
-	retimed  retimed
-	long     *longText // the long statement that is passing through; nil: none
-	deferred []byte    // messages for the client that wait for the end of partialReply
+	retimed  retimedTx
+	long     *longStatement // the long statement that is passing through; nil: none
+	deferred []byte         // messages for the client that wait for the end of partialReply
 }
 
 // noColdState stands for a coldState in which nothing is set. It is never written to.
@@ -47,7 +47,7 @@ func (x *exchange) writableCold() *coldState {
 
 // begin notes how the session begins.
 func (x *exchange) begin(s *Start) {
-	x.reportedPID, x.readsOnly.on = s.PID, s.ReadOnly
+	x.reportedPID, x.readOnlySession.on = s.PID, s.ReadOnly
 	if s.ReadOnly {
 		x.statements.refuseWrites()
 	}
@@ -62,7 +62,7 @@ func (x *exchange) attach(slot Slot, a Attachment) *server {
 	if s.settings == "" {
 		s.settings = x.settings.loginSettings(a.Name)
 	}
-	s.lease(slot, a, &x.out[slot])
+	s.beginUse(slot, a, &x.out[slot])
 	x.server[slot] = s
 	return s
 }
@@ -74,26 +74,26 @@ func (x *exchange) conn(slot Slot) *server { return x.server[slot] }
 func (x *exchange) output(slot Slot) *Output { return &x.out[slot] }
 
 // inStandbyTx reports that a read-only transaction is open on the standby.
-func (x *exchange) inStandbyTx() bool { return x.readOnly.open }
+func (x *exchange) inStandbyTx() bool { return x.readOnlyTx.open }
 
 // standbyTx returns what is known of that transaction.
-func (x *exchange) standbyTx() *readOnly { return &x.readOnly }
+func (x *exchange) standbyTx() *standbyTransaction { return &x.readOnlyTx }
 
 // isUndecided reports that it is being asked whether the transaction on the primary can go on.
-func (x *exchange) isUndecided() bool { return x.undecided }
+func (x *exchange) awaitsTxCheck() bool { return x.txCheckPending }
 
 // refusesWrites reports a read-only session.
-func (x *exchange) refusesWrites() bool { return x.readsOnly.on }
+func (x *exchange) refusesWrites() bool { return x.readOnlySession.on }
 
 // inLostTx reports that the client has not ended a transaction yet that was lost with its server.
 func (x *exchange) inLostTx() bool { return x.cold.lostTx.open() }
 
 // sharedUnder notes under what conditions the next batch is classified. shares returns them.
-func (x *exchange) sharedUnder(s Sharing) { x.sharing = s }
-func (x *exchange) shares() *Sharing      { return &x.sharing }
+func (x *exchange) setSharing(s Sharing)   { x.sharing = s }
+func (x *exchange) batchSharing() *Sharing { return &x.sharing }
 
 // lastError tells the client why the session ends, unless it has a part of a message: the error would stand inside of that.
-func (x *exchange) lastError(raw []byte) {
+func (x *exchange) sendFinalError(raw []byte) {
 	if x.partialReply == None {
 		x.toClient(None, raw)
 	}
@@ -102,9 +102,9 @@ func (x *exchange) lastError(raw []byte) {
 // busy returns the slot whose server owes answers to the client, None when neither does. At most one does.
 func (x *exchange) busy() Slot {
 	switch {
-	case x.server[Primary].live > 0:
+	case x.server[Primary].clientPending > 0:
 		return Primary
-	case x.server[Standby].live > 0:
+	case x.server[Standby].clientPending > 0:
 		return Standby
 	}
 	return None
@@ -146,4 +146,4 @@ func (x *exchange) status() byte {
 func (x *exchange) sendReady() { x.toClient(None, pgwire.AppendReadyForQuery(nil, x.status())) }
 
 // pooled reports that the session is in transaction mode.
-func (x *exchange) pooled() bool { return x.statements.shares() }
+func (x *exchange) pooled() bool { return x.statements.hasStore() }

@@ -92,7 +92,7 @@ func compareFeeds(t *testing.T, pooled bool, client, primary, standby, order []b
 }
 
 // wantNothing wants what stands for nothing unchanged.
-func wantNothing(t *testing.T) {
+func checkPlaceholders(t *testing.T) {
 	t.Helper()
 	if !reflect.DeepEqual(noServer, &server{}) || !reflect.DeepEqual(noColdState, &coldState{}) {
 		t.Fatalf("something was noted of nothing: %+v, %+v", noServer, noColdState)
@@ -127,7 +127,7 @@ func (f *feed) step(t *testing.T, o byte) string {
 		}
 	case 6:
 		if slot := f.core.Requests().Conn.Slot; slot != None {
-			f.core.AttachFailed(slot, ownError("57P03", "no server"))
+			f.core.AttachFailed(slot, proxyError("57P03", "no server"))
 		}
 	case 7:
 		f.env.mark++
@@ -150,20 +150,20 @@ func (f *feed) step(t *testing.T, o byte) string {
 func (f *feed) inside(t *testing.T) string {
 	c := f.core
 	for _, slot := range []Slot{Primary, Standby} {
-		if s := c.exchange.server[slot]; s.live < 0 || s.live > s.pending() {
-			t.Fatalf("%v: %d of %d answers are the client's", slot, s.live, s.pending())
+		if s := c.exchange.server[slot]; s.clientPending < 0 || s.clientPending > s.pending() {
+			t.Fatalf("%v: %d of %d answers are the client's", slot, s.clientPending, s.pending())
 		}
 	}
-	wantNothing(t)
-	if len(c.exchange.log.buf) > 2*maxQueued {
-		t.Fatalf("%d bytes are kept for the primary", len(c.exchange.log.buf))
+	checkPlaceholders(t)
+	if len(c.exchange.replay.buf) > 2*maxQueued {
+		t.Fatalf("%d bytes are kept for the primary", len(c.exchange.replay.buf))
 	}
 	if c.input.malformed {
 		return "" // what is no message is taken as it comes
 	}
-	readOnly, first := c.exchange.readOnly, c.exchange.readOnly.first
+	readOnly, first := c.exchange.readOnlyTx, c.exchange.readOnlyTx.first
 	readOnly.first = nil // each session has it at another address
 	return fmt.Sprintf("%d queued, log %x %d told %t incomplete %t %d %d, read only %v, first %v",
-		c.input.queuedLen, crc32.ChecksumIEEE(c.exchange.log.buf), len(c.exchange.log.messages), c.exchange.log.told, c.exchange.log.incomplete, c.exchange.log.forwarded.answers, c.exchange.log.skipAnswers.answers,
+		c.input.queuedLen, crc32.ChecksumIEEE(c.exchange.replay.buf), len(c.exchange.replay.messages), c.exchange.replay.resultSent, c.exchange.replay.incomplete, c.exchange.replay.forwarded.responses, c.exchange.replay.toSkip.responses,
 		readOnly, first)
 }

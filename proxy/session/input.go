@@ -16,25 +16,27 @@ type message struct {
 	lastValue bool
 	refused   refusal // see checkReadOnly
 	off, n    int     // its place and size in the input
-	have      int     // how much of it was there: all, or the start of a large one
+	received  int     // how much of it was there: all, or the start of a large one
 
-	verdict *lb.Verdict // of Query and Parse, and of the statement that Execute runs
-	st      *statement  // Parse: the new one; Bind, Describe, Close, Execute: the one it uses
-	prev    *statement  // Parse: the statement that had the name before
-	renamed bool        // Parse: SQL in front of it in the batch may have freed the name
-	name    string      // Parse, Bind, Describe, Close: name of the statement
-	portal  *statement  // Describe of a portal: the statement that the portal runs
-	seq     uint64      // last change of the session's names before it
-	op      uint64      // Parse, Close, Query: its own change of the session's names
-	text    []byte      // what the server gets instead; nil: the message itself
-	flush   bool        // it is a Sync in the place of the client's Flush
+	verdict       *lb.Verdict // of Query and Parse, and of the statement that Execute runs
+	st            *statement  // Parse: the new one; Bind, Describe, Close, Execute: the one it uses
+	prev          *statement  // Parse: the statement that had the name before
+	renamed       bool        // Parse: SQL in front of it in the batch may have freed the name
+	name          string      // Parse, Bind, Describe, Close: name of the statement
+	portal        *statement  // Describe of a portal: the statement that the portal runs
+	seq           uint64      // last change of the session's names before it
+	changeSeq     uint64      // Parse, Close, Query: its own change of the session's names
+	replacement   []byte      // what the server gets instead; nil: the message itself
+	replacesFlush bool        // it is a Sync in the place of the client's Flush
 }
 
 // syncs has a standby get a Sync in the place of a Flush. So what follows is a batch of its own, which may go to another
 // server. Nothing is lost by that: outside of a transaction a portal goes to a standby only together with the end of its batch.
-func (m *message) syncs() { m.typ, m.text, m.flush = pgwire.Sync, pgwire.AppendSync(nil), true }
+func (m *message) replaceFlushWithSync() {
+	m.typ, m.replacement, m.replacesFlush = pgwire.Sync, pgwire.AppendSync(nil), true
+}
 
-func (m *message) bytes(base []byte) []byte { return base[m.off : m.off+m.have] }
+func (m *message) bytes(base []byte) []byte { return base[m.off : m.off+m.received] }
 
 // sqlText returns the text that a Query has, or that an Execute runs; nil if it is not known.
 func (m *message) sqlText(base []byte) []byte {
@@ -50,7 +52,7 @@ func (m *message) endsBatch() bool {
 }
 
 // begins reports that the message opens a read-only transaction.
-func (m *message) begins() bool {
+func (m *message) beginsReadOnlyTx() bool {
 	const begin = lb.EffectBegin | lb.EffectReadOnly
 	return m.typ != pgwire.Parse && m.verdict != nil && m.verdict.Effects&begin == begin && m.verdict.Statements == 1
 }
@@ -65,12 +67,12 @@ type input struct {
 		left int
 		to   Slot // where it goes; None: it is dropped
 	}
-	skips     bool // an error of our own was raised inside a batch: ignore the rest of it
-	malformed bool // the client has sent what is no message; the primary gets its bytes as they are
+	skipsToSync bool // an error of our own was raised inside a batch: ignore the rest of it
+	malformed   bool // the client has sent what is no message; the primary gets its bytes as they are
 }
 
 // decided reports that the queued messages can be routed.
-func (in *input) decided() bool {
+func (in *input) routable() bool {
 	return len(in.queued) > 0 && in.batch.state != batchCollecting
 }
 
@@ -82,7 +84,7 @@ func (in *input) clearQueue() {
 
 func (in *input) queue(m message) {
 	in.queued = append(in.queued, m)
-	in.queuedLen += m.have
+	in.queuedLen += m.received
 	in.batch.open = true
 }
 
@@ -101,7 +103,7 @@ func (in *input) dropSent(n int) (size int) {
 // now.
 func (in *input) requeue(n *statements) {
 	for i := len(in.queued) - 1; i >= 0; i-- {
-		n.cancel(in.queued[i].op)
+		n.cancel(in.queued[i].changeSeq)
 	}
 	if len(in.queued) > 0 {
 		in.clearQueue()

@@ -27,17 +27,17 @@ import (
 // connection.
 
 // listens is what the shared connection does for the session.
-type listens struct {
-	shared    []string // the channels that it listens to for the session
-	wanted    []string // those that it is to listen to
-	changed   bool     // the driver was not told of wanted yet, or is to answer
-	asks      bool     // the same, as it was when the core has settled
-	joins     bool     // the session waits for the driver's answer
-	mayNotify bool     // the client may have notified since its last transaction
-	ready     byte     // transaction status of the ReadyForQuery that waits; 0: none does
-	lost      bool     // notifications are lost, so that the session is to end
-	pending   [][]byte // notifications that wait for the end of a transaction, oldest first
-	size      int      // of them in bytes
+type listenState struct {
+	shared         []string // the channels that it listens to for the session
+	wanted         []string // those that it is to listen to
+	changed        bool     // the driver was not told of wanted yet, or is to answer
+	requested      bool     // the same, as it was when the core has settled
+	joining        bool     // the session waits for the driver's answer
+	mayNotify      bool     // the client may have notified since its last transaction
+	deferredStatus byte     // transaction status of the ReadyForQuery that waits; 0: none does
+	lost           bool     // notifications are lost, so that the session is to end
+	pending        [][]byte // notifications that wait for the end of a transaction, oldest first
+	size           int      // of them in bytes
 }
 
 const (
@@ -48,48 +48,48 @@ const (
 )
 
 // brings reports that the shared connection notifies the client of that channel, or is about to.
-func (l *listens) brings(channel string) bool {
-	return slices.Contains(l.shared, channel) || l.joins && slices.Contains(l.wanted, channel)
+func (l *listenState) delivers(channel string) bool {
+	return slices.Contains(l.shared, channel) || l.joining && slices.Contains(l.wanted, channel)
 }
 
 // want is called with the channels that the shared connection is to listen to. ended: no transaction is open.
-func (l *listens) want(channels []string, ended bool) {
+func (l *listenState) want(channels []string, ended bool) {
 	if !slices.Equal(channels, l.wanted) {
-		l.joins = len(Without(channels, l.wanted)) > 0
+		l.joining = len(Without(channels, l.wanted)) > 0
 		l.wanted, l.changed = channels, true
 		l.shared = Without(l.shared, Without(l.shared, channels))
 	}
 	if ended && l.mayNotify {
 		if l.mayNotify = false; len(l.shared) > 0 {
-			l.joins, l.changed = true, true
+			l.joining, l.changed = true, true
 		}
 	}
 }
 
 // settle has the driver asked if there is something to ask.
-func (l *listens) settle() {
-	if l.asks || l.changed {
-		l.asks, l.changed = l.changed, false
+func (l *listenState) settle() {
+	if l.requested || l.changed {
+		l.requested, l.changed = l.changed, false
 	}
 }
 
 // joined is called when the driver has answered.
-func (l *listens) joined(ok bool) {
-	l.joins = false
+func (l *listenState) joined(ok bool) {
+	l.joining = false
 	if l.shared = nil; ok {
 		l.shared = slices.Clone(l.wanted)
 	}
 }
 
 // add takes a notification, which waits until take. It returns false if too much waits.
-func (l *listens) add(body []byte) bool {
+func (l *listenState) add(body []byte) bool {
 	l.pending = append(l.pending, body)
 	l.size += len(body)
 	return l.size <= maxPendingNotifications
 }
 
 // take returns the notifications that have waited, as messages for a client that listens to these channels.
-func (l *listens) take(channels []string) (messages []byte) {
+func (l *listenState) take(channels []string) (messages []byte) {
 	for _, body := range l.pending {
 		if slices.Contains(channels, channelOf(body)) {
 			messages = pgwire.AppendMessage(messages, pgwire.NotificationResponse, body)
@@ -105,20 +105,20 @@ func (c *Core) listensShared() bool { return len(c.rare.listens.shared) > 0 }
 // deferReady is called when the client is about to get a ReadyForQuery. It returns true if that waits for the shared
 // connection.
 func (c *Core) deferReady(slot Slot) bool {
-	channels := c.settings.listensTo()
+	channels := c.settings.wantedChannels()
 	if c.rare == noRareState && len(channels) == 0 {
 		return false
 	}
 	l := &c.writableRare().listens
 	if slot == Primary && c.phase == sessionOpen && !l.lost {
 		l.want(channels, !c.InTransaction())
-		c.listenAlone()
-		if l.joins {
-			l.ready = c.exchange.conn(Primary).tx
+		c.listenOnOwnConn()
+		if l.joining {
+			l.deferredStatus = c.exchange.conn(Primary).tx
 			return true
 		}
 	}
-	c.sendPending()
+	c.sendNotifications()
 	return false
 }
 
@@ -126,40 +126,40 @@ func (c *Core) deferReady(slot Slot) bool {
 // notified before. ok is false if it cannot listen: then it does not listen for this session at all.
 func (c *Core) ChannelsJoined(ok bool) {
 	l := &c.rare.listens
-	if !l.joins || c.phase == sessionClosed {
+	if !l.joining || c.phase == sessionClosed {
 		return
 	}
 	if l.joined(ok); ok {
-		c.settings.listening()
+		c.settings.clearOwnListen()
 		c.settings.recheck(pinListen)
 	} else {
-		c.settings.listenAgain()
+		c.settings.requireOwnListen()
 		c.settings.pin(pinListen)
-		c.listenAlone()
+		c.listenOnOwnConn()
 	}
-	c.tendListens()
+	c.flushListens()
 }
 
 // ListensLost tells the core that notifications are lost. The session ends, but has the answer to what is under way first.
 func (c *Core) ListensLost() {
-	if l := &c.rare.listens; c.phase != sessionClosed && (c.listensShared() || l.joins) {
-		l.lost, l.joins = true, false
-		c.tendListens()
+	if l := &c.rare.listens; c.phase != sessionClosed && (c.listensShared() || l.joining) {
+		l.lost, l.joining = true, false
+		c.flushListens()
 	}
 }
 
 // tendListens gives the client what had to wait: for the shared connection, or for the end of a transaction.
-func (c *Core) tendListens() {
+func (c *Core) flushListens() {
 	l := &c.rare.listens
-	if ready := l.ready; ready != 0 && !l.joins {
-		l.ready = 0
-		c.sendPending()
+	if ready := l.deferredStatus; ready != 0 && !l.joining {
+		l.deferredStatus = 0
+		c.sendNotifications()
 		c.exchange.toClient(None, pgwire.AppendReadyForQuery(nil, ready))
 	}
-	if l.ready != 0 || c.exchange.busy() != None {
+	if l.deferredStatus != 0 || c.exchange.busy() != None {
 		return
 	}
-	if c.sendPending(); l.lost && c.phase == sessionOpen && !c.InTransaction() {
+	if c.sendNotifications(); l.lost && c.phase == sessionOpen && !c.InTransaction() {
 		c.End(pinListen.lostError())
 	}
 }
@@ -170,16 +170,16 @@ func (c *Core) Notify(body []byte) {
 	if c.phase == sessionClosed || !slices.Contains(l.shared, channelOf(body)) {
 		return
 	}
-	if !l.add(c.exchange.asOwn(body)) {
+	if !l.add(c.exchange.withReportedPID(body)) {
 		c.End(tooManyNotifications())
 		return
 	}
-	c.tendListens()
+	c.flushListens()
 }
 
 // asOwn returns a copy of the body of a NotificationResponse. One of the session itself has the process id that the client
 // knows.
-func (x *exchange) asOwn(body []byte) []byte {
+func (x *exchange) withReportedPID(body []byte) []byte {
 	body = bytes.Clone(body)
 	if p := x.server[Primary]; p.attached() && x.reportedPID != 0 && len(body) >= 4 && binary.BigEndian.Uint32(body) == p.pid {
 		binary.BigEndian.PutUint32(body, x.reportedPID)
@@ -188,29 +188,29 @@ func (x *exchange) asOwn(body []byte) []byte {
 }
 
 // sendPending gives the client the notifications that have waited, unless a transaction is open.
-func (c *Core) sendPending() {
+func (c *Core) sendNotifications() {
 	if l := &c.rare.listens; len(l.pending) > 0 && !c.InTransaction() {
-		c.exchange.toClient(None, l.take(c.settings.listened()))
-		c.placing.notified()
+		c.exchange.toClient(None, l.take(c.settings.committedChannels()))
+		c.router.noteNotification()
 	}
 }
 
 // listenAlone has the session's own connection listen to all channels if the shared one does not, or if the last one was
 // lost. It asks for a connection although the client has sent nothing.
-func (c *Core) listenAlone() {
-	p, channels := c.exchange.conn(Primary), c.settings.listened()
+func (c *Core) listenOnOwnConn() {
+	p, channels := c.exchange.conn(Primary), c.settings.committedChannels()
 	switch {
-	case !c.settings.listensAlone() || c.phase == sessionClosed || p.attached() && p.tx != pgwire.TxIdle:
+	case !c.settings.ownListenRequired() || c.phase == sessionClosed || p.attached() && p.tx != pgwire.TxIdle:
 	case len(channels) == 0: // the transaction that was to listen is undone
-		c.settings.listening()
+		c.settings.clearOwnListen()
 		c.settings.recheck(pinListen)
 	case p.attached():
-		c.settings.listening()
+		c.settings.clearOwnListen()
 		p.injectQuery(listenTo(channels), purposeNone)
-		p.leaves(connResettable)
+		p.markDirty(connResettable)
 		c.settings.pin(pinListen)
-	case c.placing.wants() == None:
-		c.placing.want(Primary)
+	case c.router.requestedSlot() == None:
+		c.router.requestConn(Primary)
 	}
 }
 
@@ -228,7 +228,7 @@ func tooManyNotifications() []byte {
 
 // asksChannels reports a text that may call pg_listening_channels. The server's answer is about the connection, so that this
 // listens before.
-func asksChannels(sql []byte) bool {
+func queriesChannels(sql []byte) bool {
 	return bytes.Contains(bytes.ToLower(sql), []byte("listening_channels"))
 }
 
@@ -245,7 +245,7 @@ func ForChannels(command string, channels []string) string {
 }
 
 // unsharedOnly changes queryPins so that it does not ask for the channels of the shared connection.
-func (l *listens) unsharedOnly(sql string) string {
+func (l *listenState) excludeShared(sql string) string {
 	if len(l.shared) == 0 {
 		return sql
 	}
@@ -267,7 +267,7 @@ func (m *message) mayNotify() bool {
 }
 
 // defers reports that a ReadyForQuery waits for the shared connection.
-func (l *listens) defers() bool { return l.ready != 0 }
+func (l *listenState) defersReady() bool { return l.deferredStatus != 0 }
 
 // noteNotify notes that the client may have notified.
-func (l *listens) noteNotify() { l.mayNotify = true }
+func (l *listenState) noteNotify() { l.mayNotify = true }

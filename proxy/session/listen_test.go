@@ -28,9 +28,9 @@ func TestLongNotificationWaitsWhole(t *testing.T) {
 
 // TestListensWait: notifications wait until they are taken, and those of other channels are dropped.
 func TestListensWait(t *testing.T) {
-	l := &listens{}
+	l := &listenState{}
 	l.want([]string{"news"}, true)
-	if !l.joins || l.brings("gossip") || !l.brings("news") {
+	if !l.joining || l.delivers("gossip") || !l.delivers("news") {
 		t.Errorf("the shared connection is to listen to %q", l.wanted)
 	}
 	l.joined(true)

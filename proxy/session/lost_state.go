@@ -36,7 +36,7 @@ var pinNames = []struct {
 	{pinTemporary, "temporary table", false},
 	{pinCursor, "WITH HOLD cursor", false},
 	{pinListen, "notifications", true},
-	{pinUnknown | pinUnclassified | pinAsk, "state", false},
+	{pinUnknown | pinUnclassified | pinNeedsQuery, "state", false},
 }
 
 // lostError returns the error for a session that ends because it has lost these.
@@ -72,20 +72,20 @@ func (x *exchange) stateLost(gone *server, open bool, l lossError) []byte {
 	}
 	all := lostBatches(gone, open)
 	from := firstUncertain(all, txStateOf(gone.tx))
-	lost := x.settings.lose(from == len(all) && gone.txState != txOutside)           // rule 1
+	lost := x.settings.dropLostPins(from == len(all) && gone.txState != txOutside)   // rule 1
 	if lost&pinListen != 0 && x.env.KeepsListening() && x.settings.knowsChannels() { // rule 2
 		lost &^= pinListen
-		x.settings.listenAgain()
+		x.settings.requireOwnListen()
 		x.settings.pin(pinListen)
 	}
-	statement := !x.statements.keepsAll(true) // rule 3
+	statement := !x.statements.allRetained(true) // rule 3
 	if lost == 0 && !statement {
 		return nil
 	}
 	raw := stateLostError(lost, statement)
 	for i := range all {
 		b := &all[i]
-		if from == len(all) || !b.live {
+		if from == len(all) || !b.fromClient {
 			continue
 		}
 		if !b.failed { // rule 4

@@ -51,8 +51,8 @@ func (c *Core) serverLost(slot Slot, why string) {
 	if refused { // nothing behind the setup has run
 		c.settings.unpin(pinBound)
 	}
-	if s.live > 0 || s.writing || s.input == inputSkipped || s.unsynced {
-		c.placing.noteAnswer(slot) // the server may have done it, or a part of it
+	if s.clientPending > 0 || s.writing || s.input == inputSkipped || s.unsynced {
+		c.router.noteResponse(slot) // the server may have done it, or a part of it
 	}
 	if slot == Primary {
 		c.exchange.conn(Primary).reportLostWrites(c.env)
@@ -65,10 +65,10 @@ func (c *Core) serverLost(slot Slot, why string) {
 	switch {
 	case c.phase == sessionClosed:
 		return
-	case s.left > 0 && !s.dropping, slot == Primary && c.input.malformed:
+	case s.bytesLeft > 0 && !s.dropping, slot == Primary && c.input.malformed:
 		c.phase = sessionClosed
 		return
-	case slot == Standby && c.exchange.replays():
+	case slot == Standby && c.exchange.replayPending():
 		return // the batches wait for the primary already
 	}
 	open := s.unsynced || c.input.batch.open && c.input.batch.slot == slot && c.input.batch.begun()
@@ -95,36 +95,36 @@ func (c *Core) serverLost(slot Slot, why string) {
 		c.replayOnPrimary()
 	}
 	c.resumeReplay() // also where the client has gone, and sends nothing more
-	c.listenAlone()
+	c.listenOnOwnConn()
 }
 
 // recheckWrites classifies again what rule 2 would repeat. The schema may have changed since, so that a
 // supposed read has written: the outcome of that is unknown.
 func (x *exchange) recheckWrites(gone *server) {
-	log := &x.log
-	if log.slot != Primary || log.incomplete || !slices.ContainsFunc(log.messages[log.done:], func(m message) bool { return log.mayWriteNow(x.statements, m) }) {
+	replay := &x.replay
+	if replay.slot != Primary || replay.incomplete || !slices.ContainsFunc(replay.messages[replay.done:], func(m message) bool { return replay.mayWriteNow(x.statements, m) }) {
 		return
 	}
-	log.incomplete = true
+	replay.incomplete = true
 	gone.openOutcome.assumeWrite()
-	for i := gone.head; i < len(gone.ring); i++ {
-		gone.ring[i].outcome.assumeWrite()
+	for i := gone.head; i < len(gone.responses); i++ {
+		gone.responses[i].outcome.assumeWrite()
 	}
 }
 
 // recoverBatches applies rules 2 to 4 to what a lost server has not answered. open: the end of the last
 // batch was not sent. It returns true if what the log has runs again on the primary.
 func (x *exchange) recoverBatches(slot Slot, gone *server, open bool, l lossError) (again bool) {
-	log := &x.log
-	unfinished := gone.live > 0 || open
-	repeatable := !log.incomplete && !log.told
+	replay := &x.replay
+	unfinished := gone.clientPending > 0 || open
+	repeatable := !replay.incomplete && !replay.resultSent
 	switch {
 	case slot == Primary:
-		unfinished = unfinished || gone.tx != pgwire.TxIdle || x.moves()
+		unfinished = unfinished || gone.tx != pgwire.TxIdle || x.txMoving()
 		repeatable = repeatable && gone.tx == pgwire.TxIdle
-	case x.readOnly.open:
+	case x.readOnlyTx.open:
 		unfinished = true
-		repeatable = repeatable && !x.standbyBound()
+		repeatable = repeatable && !x.boundToStandby()
 	default:
 		unfinished = unfinished || x.input.batch.open && x.input.batch.slot == Standby
 	}
@@ -145,16 +145,16 @@ type lossError struct{ text string }
 // error returns the error for a batch. code is 08007 or 40001.
 func (l lossError) error(code string) []byte {
 	if code == pgerrcode.TransactionResolutionUnknown {
-		return ownError(code, l.text+", the outcome of the statement is unknown")
+		return proxyError(code, l.text+", the outcome of the statement is unknown")
 	}
-	return ownError(code, l.text+", try again")
+	return proxyError(code, l.text+", try again")
 }
 
 // lostBatch is a batch that a lost server has not answered to its end.
 type lostBatch struct {
-	owed       []expect
+	responses  []pendingResponse
 	outcome    txOutcome
-	live       bool    // it is the client's, not our own
+	fromClient bool    // it is the client's, not our own
 	open       bool    // its end was not sent
 	failed     bool    // the client has an error of it,
 	errorState txState // which has come in this state
@@ -163,19 +163,19 @@ type lostBatch struct {
 // lostBatches returns the batches that a server has not answered.
 func lostBatches(gone *server, open bool) (all []lostBatch) {
 	b := lostBatch{}
-	for i := gone.head; i < len(gone.ring); i++ {
-		e := &gone.ring[i]
-		b.owed = gone.ring[i-len(b.owed) : i+1]
-		b.live = b.live || !e.inject && e.kind != copyEnd
+	for i := gone.head; i < len(gone.responses); i++ {
+		e := &gone.responses[i]
+		b.responses = gone.responses[i-len(b.responses) : i+1]
+		b.fromClient = b.fromClient || !e.hidden && e.kind != copyEnd
 		switch e.kind {
 		case pgwire.Query, pgwire.FunctionCall, pgwire.Sync:
-			b.outcome, b.failed, b.open, b.errorState = e.outcome, e.failed, b.live && e.inject || e.flush, gone.txState
+			b.outcome, b.failed, b.open, b.errorState = e.outcome, e.failed, b.fromClient && e.hidden || e.replacesFlush, gone.txState
 			all = append(all, b)
 			b = lostBatch{}
 		}
 	}
-	if b.live || open {
-		b.live, b.open, b.outcome, b.failed, b.errorState = true, true, gone.openOutcome, gone.input == inputSkipped, gone.txState
+	if b.fromClient || open {
+		b.fromClient, b.open, b.outcome, b.failed, b.errorState = true, true, gone.openOutcome, gone.input == inputSkipped, gone.txState
 		all = append(all, b)
 	}
 	return all
@@ -201,7 +201,7 @@ func firstUncertain(all []lostBatch, state txState) int {
 		if state == txOutside {
 			began = i
 		}
-		if !b.failed && b.live && b.outcome.commits[state] {
+		if !b.failed && b.fromClient && b.outcome.commits[state] {
 			return began
 		}
 		state = b.stateAfter(state)
@@ -227,7 +227,7 @@ func (x *exchange) failLostBatches(slot Slot, gone *server, open bool, l lossErr
 			here = gone.txState
 		}
 		switch {
-		case !b.live:
+		case !b.fromClient:
 			state = b.stateAfter(state)
 			continue
 		case i >= from: // rule 3
@@ -248,9 +248,9 @@ func (x *exchange) failLostBatches(slot Slot, gone *server, open bool, l lossErr
 				state, reported = txFailed, true
 			}
 		}
-		x.cold.lostTx.lose(state, nil)
-		for _, e := range b.owed {
-			x.statements.cancel(e.op)
+		x.cold.lostTx.set(state, nil)
+		for _, e := range b.responses {
+			x.statements.cancel(e.changeSeq)
 		}
 		if b.open {
 			x.skipQueued()
@@ -258,8 +258,8 @@ func (x *exchange) failLostBatches(slot Slot, gone *server, open bool, l lossErr
 			x.sendReady()
 		}
 	}
-	if x.cold.lostTx.lose(state, nil); state != txOutside && !reported {
-		x.cold.lostTx.lose(state, l.error(pgerrcode.SerializationFailure))
+	if x.cold.lostTx.set(state, nil); state != txOutside && !reported {
+		x.cold.lostTx.set(state, l.error(pgerrcode.SerializationFailure))
 	}
 	if state != txOutside || x.input.batch.slot == slot || !x.input.batch.begun() { // they mean something else now
 		x.input.requeue(x.statements)
@@ -271,8 +271,8 @@ func (x *exchange) forgetTransaction(slot Slot) {
 	if x.input.body.left > 0 && x.input.body.to == slot {
 		x.input.body.to = None
 	}
-	x.log.reset(replayLog{})
-	x.readOnly = readOnly{}
+	x.replay.reset(replayBuffer{})
+	x.readOnlyTx = standbyTransaction{}
 	x.endRetimed()
 	x.statements.forgetPortals()
 	x.statements.bindPortal(nil, nil)

@@ -28,7 +28,7 @@ const (
 )
 
 // lose notes in what state the transaction is that was lost; unreported is as in lostTx.
-func (l *lostTx) lose(state txState, unreported []byte) {
+func (l *lostTx) set(state txState, unreported []byte) {
 	l.state, l.unreported = lostTxNone, unreported
 	if state != txOutside {
 		l.state = lostTxFailed
@@ -51,7 +51,7 @@ func (l *lostTx) refuse(raw []byte) []byte {
 // left to go on with. A COMMIT is refused if the client does not know yet that there is nothing to commit.
 func (l *lostTx) end(v *lb.Verdict) (answer []byte, ok bool) {
 	if v.Effects&lb.EffectEnd == 0 || v.Effects&lb.EffectChain != 0 {
-		return l.refuse(ownError(pgerrcode.SerializationFailure, "the transaction was lost with its server, try again")), false
+		return l.refuse(proxyError(pgerrcode.SerializationFailure, "the transaction was lost with its server, try again")), false
 	}
 	l.state = lostTxNone
 	if raw := l.refuse(nil); raw != nil && !v.Rollback {
@@ -67,8 +67,8 @@ func (x *exchange) answerLostTx(typ byte, b []byte, n int) bool {
 	taken := typ == pgwire.Sync || typ == pgwire.Flush
 	switch {
 	case l.state == lostTxFailed:
-		x.statements.readUnder(x.sharing.Schema, x.settings.between())
-		taken = x.answerFailed(typ, b)
+		x.statements.setParseContext(x.sharing.Schema, x.settings.sessionParseKey())
+		taken = x.answerInFailedTx(typ, b)
 	case typ != pgwire.Flush:
 		if l.state = lostTxNone; taken {
 			x.sendReady()
@@ -83,7 +83,7 @@ func (x *exchange) answerLostTx(typ byte, b []byte, n int) bool {
 
 // answerFailed answers a message in the failed transaction. It returns false if the message ends the
 // transaction and is for a server.
-func (x *exchange) answerFailed(typ byte, b []byte) bool {
+func (x *exchange) answerInFailedTx(typ byte, b []byte) bool {
 	l := &x.cold.lostTx
 	m := x.statements.classify(typ, b, false)
 	v := m.verdict
@@ -99,7 +99,7 @@ func (x *exchange) answerFailed(typ byte, b []byte) bool {
 		return true
 	case typ == pgwire.Close:
 		answer = pgwire.AppendEmpty(nil, pgwire.CloseComplete)
-	case typ == pgwire.Query && v.Statements > 1 && l.unreported == nil && x.statements.endsFirst(b):
+	case typ == pgwire.Query && v.Statements > 1 && l.unreported == nil && x.statements.startsWithTxEnd(b):
 		l.state = lostTxNone // the server warns that no transaction is open, and runs the others
 		return false
 	case v == nil || !runsInFailedTx(v) || typ == pgwire.Parse && m.prev != nil && m.name != "":
@@ -118,16 +118,16 @@ func (x *exchange) answerFailed(typ byte, b []byte) bool {
 	x.toClient(None, answer)
 	switch {
 	case ok || typ == pgwire.Query:
-		x.statements.confirm(m.op)
+		x.statements.confirm(m.changeSeq)
 	case m.name == "": // the old one is dropped before the new one is parsed
-		x.statements.confirmNone(m.op)
+		x.statements.confirmDropped(m.changeSeq)
 	default:
-		x.statements.cancel(m.op)
+		x.statements.cancel(m.changeSeq)
 	}
 	if typ == pgwire.Query || typ == pgwire.FunctionCall {
 		x.sendReady()
 	} else {
-		x.input.skips = !ok
+		x.input.skipsToSync = !ok
 	}
 	return true
 }
@@ -145,7 +145,7 @@ func runsInFailedTx(v *lb.Verdict) bool {
 }
 
 // endsFirst reports a Query of several statements of which the first ends the transaction.
-func (n *statements) endsFirst(b []byte) bool {
+func (n *statements) startsWithTxEnd(b []byte) bool {
 	sql, _, whole := pgwire.CString(b[pgwire.HeaderLen:])
 	first, _, several := bytes.Cut(sql, []byte(";"))
 	if !whole || !several {

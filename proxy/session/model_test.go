@@ -102,7 +102,7 @@ func (s *modelServer) changed(name string) bool {
 	return s.results[name] != s.result(s.statements[name])
 }
 
-func (s *modelServer) say(typ byte, body string) {
+func (s *modelServer) send(typ byte, body string) {
 	s.out = pgwire.AppendMessage(s.out, typ, []byte(body))
 }
 
@@ -160,7 +160,7 @@ func (s *modelServer) take(typ byte, body []byte) {
 		} else {
 			delete(s.portals, string(first[1:]))
 		}
-		s.say(pgwire.CloseComplete, "")
+		s.send(pgwire.CloseComplete, "")
 	}
 	if code != "" {
 		s.fail(code)
@@ -203,7 +203,7 @@ func (s *modelServer) fail(code string) {
 	if code == "25006" && s.readOnly {
 		routine = "RPreventCommandIfReadOnly\x00"
 	}
-	s.say(pgwire.ErrorResponse, "SERROR\x00VERROR\x00C"+code+"\x00Mtext\x00"+routine+"\x00")
+	s.send(pgwire.ErrorResponse, "SERROR\x00VERROR\x00C"+code+"\x00Mtext\x00"+routine+"\x00")
 }
 
 // failed ends what is open after an error.
@@ -282,7 +282,7 @@ func (s *modelServer) parse(name, sql string) string {
 		return "42P05"
 	}
 	s.statements[name], s.results[name] = sql, s.result(sql)
-	s.say(pgwire.ParseComplete, "")
+	s.send(pgwire.ParseComplete, "")
 	return ""
 }
 
@@ -302,7 +302,7 @@ func (s *modelServer) bind(portal, name string) string {
 	}
 	s.start()
 	s.portals[portal] = &modelPortal{sql: sql, row: s.answer(sql), told: s.result(sql)}
-	s.say(pgwire.BindComplete, "")
+	s.send(pgwire.BindComplete, "")
 	return ""
 }
 
@@ -326,15 +326,15 @@ func (s *modelServer) describe(kind byte, name string) string {
 	if kind == 'P' {
 		told = s.portals[name].told
 	} else {
-		s.say('t', "\x00\x00")
+		s.send('t', "\x00\x00")
 		if s.changed(name) {
 			return "0A000"
 		}
 	}
 	if strings.HasPrefix(sql, "SELECT") {
-		s.say(pgwire.RowDescription, told)
+		s.send(pgwire.RowDescription, told)
 	} else {
-		s.say(pgwire.NoData, "")
+		s.send(pgwire.NoData, "")
 	}
 	return ""
 }
@@ -403,9 +403,9 @@ func (s *modelServer) run(p *modelPortal, describe bool) (code string) {
 		}
 		s.locked = s.locked || p.sql == modelLock
 		if describe {
-			s.say(pgwire.RowDescription, s.result(p.sql))
+			s.send(pgwire.RowDescription, s.result(p.sql))
 		}
-		s.say(pgwire.DataRow, p.row)
+		s.send(pgwire.DataRow, p.row)
 		tag = "SELECT 1"
 	case "INSERT", "COPY":
 		if s.readOnly || s.replayed != nil {
@@ -413,7 +413,7 @@ func (s *modelServer) run(p *modelPortal, describe bool) (code string) {
 		}
 		if word == "COPY" {
 			s.copying = true
-			s.say(pgwire.CopyInResponse, "")
+			s.send(pgwire.CopyInResponse, "")
 			return ""
 		}
 		s.added++
@@ -421,7 +421,7 @@ func (s *modelServer) run(p *modelPortal, describe bool) (code string) {
 			s.ids = append(s.ids, id)
 		}
 		if strings.HasSuffix(rest, "RETURNING n") {
-			s.say(pgwire.DataRow, p.row)
+			s.send(pgwire.DataRow, p.row)
 		}
 		tag = "INSERT 0 1"
 	case "ALTER":

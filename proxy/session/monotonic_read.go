@@ -21,15 +21,15 @@ type monotonicRead struct {
 }
 
 // maxLacking is how often the driver is asked for one batch, at intervals of one wait for a sample.
-const maxLacking = 10
+const maxVisibilityFailures = 10
 
 // awaitsShown reports that the primary must not answer the queued messages yet, and has the driver ask.
-func (pl *placing) awaitsShown() bool {
+func (pl *router) awaitsVisibility() bool {
 	m := &pl.monotonic
-	if !m.unconfirmed || !pl.input.batch.data && !pl.exchange.replays() || pl.input.batch.failure != nil || pl.exchange.conn(Primary).tx == pgwire.TxFailed {
+	if !m.unconfirmed || !pl.input.batch.needsData && !pl.exchange.replayPending() || pl.input.batch.failure != nil || pl.exchange.conn(Primary).tx == pgwire.TxFailed {
 		return false
 	}
-	if !m.asking && !pl.lacksShown() {
+	if !m.asking && !pl.awaitsVisibilityRetry() {
 		m.asking, m.number = true, m.number+1
 	}
 	return true
@@ -37,17 +37,19 @@ func (pl *placing) awaitsShown() bool {
 
 // lacksShown reports that the primary lacked a commit a moment ago. The driver asks again after the next wait for a
 // sample.
-func (pl *placing) lacksShown() bool { return pl.input.batch.lacking > 0 && pl.readPosition.waiting }
+func (pl *router) awaitsVisibilityRetry() bool {
+	return pl.input.batch.visibilityFailures > 0 && pl.readPosition.waiting
+}
 
 // ShownChecked answers the question of that number.
 func (c *Core) ShownChecked(number uint32, shows bool) {
-	if c.placing.shownChecked(number, shows) {
+	if c.router.visibilityChecked(number, shows) {
 		c.resumeReplay() // the client may have sent all
 	}
 }
 
 // shownChecked returns false if the question is not asked any more.
-func (pl *placing) shownChecked(number uint32, shows bool) bool {
+func (pl *router) visibilityChecked(number uint32, shows bool) bool {
 	m, b := &pl.monotonic, &pl.input.batch
 	if !m.asking || number != m.number {
 		return false
@@ -56,16 +58,16 @@ func (pl *placing) shownChecked(number uint32, shows bool) bool {
 	switch {
 	case shows:
 		m.unconfirmed = false
-	case pl.attaching != None || len(pl.input.queued) == 0 && !pl.exchange.replays(): // the batch asks again when it has a connection
-	case b.lacking == maxLacking && pl.exchange.busy() == None:
-		b.failure = ownError(pgerrcode.SerializationFailure, "a commit that a standby has shown may still wait on the primary, try again")
+	case pl.attaching != None || len(pl.input.queued) == 0 && !pl.exchange.replayPending(): // the batch asks again when it has a connection
+	case b.visibilityFailures == maxVisibilityFailures && pl.exchange.busy() == None:
+		b.failure = proxyError(pgerrcode.SerializationFailure, "a commit that a standby has shown may still wait on the primary, try again")
 		if pl.exchange.conn(Primary).tx == pgwire.TxInTransaction {
 			pl.exchange.failTransaction(Primary)
 		}
 	default:
-		b.lacking = min(b.lacking+1, maxLacking)
+		b.visibilityFailures = min(b.visibilityFailures+1, maxVisibilityFailures)
 		pl.readPosition.waiting = true // the driver calls the core with each sample, and StopWaiting in the end
-		if !pl.exchange.replays() {
+		if !pl.exchange.replayPending() {
 			b.slot, b.readsOnPrimary, b.candidate = None, false, pl.readPosition.standby
 		}
 	}
@@ -76,5 +78,5 @@ func (pl *placing) shownChecked(number uint32, shows bool) bool {
 // client gets.
 func (x *exchange) failTransaction(slot Slot) {
 	x.server[slot].injectQuery("a statement that could not be run", purposeFailTx)
-	x.undecided = true
+	x.txCheckPending = true
 }

@@ -1,7 +1,7 @@
 package session
 
 // op is a change of the session's names by a message that has not been answered.
-type op struct {
+type nameChange struct {
 	seq  uint64 // orders the changes, and identifies this one; never 0
 	name string
 	st   *statement // nil: the name becomes free
@@ -11,20 +11,20 @@ type op struct {
 
 // nameChanges are the changes in flight. A pipeline may have a hundred thousand of them, so no method searches the list.
 type nameChanges struct {
-	ops     []op // from head on, with consecutive numbers; the first of them is not done
+	list    []nameChange // from head on, with consecutive numbers; the first of them is not done
 	head    int
 	unnamed uint64            // the last change of the unnamed statement
 	named   map[string]uint64 // the last change of each other name
 }
 
-func (c *nameChanges) empty() bool { return c == nil || len(c.ops) == 0 }
+func (c *nameChanges) empty() bool { return c == nil || len(c.list) == 0 }
 
 // at returns the change of that number, or nil if it has left the list.
-func (c *nameChanges) at(seq uint64) *op {
-	if c.empty() || seq < c.ops[c.head].seq || seq > c.ops[len(c.ops)-1].seq {
+func (c *nameChanges) at(seq uint64) *nameChange {
+	if c.empty() || seq < c.list[c.head].seq || seq > c.list[len(c.list)-1].seq {
 		return nil
 	}
-	return &c.ops[seq-c.ops[0].seq]
+	return &c.list[seq-c.list[0].seq]
 }
 
 func (c *nameChanges) last(name string) uint64 {
@@ -49,7 +49,7 @@ func (c *nameChanges) setLast(name string, seq uint64) {
 
 // inFlight follows the changes of one name back from seq. It returns the first that is not done and not later than
 // limit, or nil.
-func (c *nameChanges) inFlight(seq, limit uint64) *op {
+func (c *nameChanges) inFlight(seq, limit uint64) *nameChange {
 	o := c.at(seq)
 	for o != nil && (o.done || o.seq > limit) {
 		o = c.at(o.prev)
@@ -58,7 +58,7 @@ func (c *nameChanges) inFlight(seq, limit uint64) *op {
 }
 
 // find returns the last change of a name that is not later than limit, or nil.
-func (c *nameChanges) find(name []byte, limit uint64) *op {
+func (c *nameChanges) find(name []byte, limit uint64) *nameChange {
 	switch {
 	case c.empty():
 		return nil
@@ -70,15 +70,15 @@ func (c *nameChanges) find(name []byte, limit uint64) *op {
 
 // add appends a change. seq must be the next number.
 func (c *nameChanges) add(seq uint64, name string, st *statement) {
-	c.ops = append(c.ops, op{seq: seq, name: name, st: st, prev: c.last(name)})
+	c.list = append(c.list, nameChange{seq: seq, name: name, st: st, prev: c.last(name)})
 	c.setLast(name, seq)
 }
 
 // remove takes a change off the list. It returns false if the change is not in flight.
-func (c *nameChanges) remove(seq uint64) (removed op, ok bool) {
+func (c *nameChanges) remove(seq uint64) (removed nameChange, ok bool) {
 	o := c.at(seq)
 	if o == nil || o.done {
-		return op{}, false
+		return nameChange{}, false
 	}
 	removed = *o
 	o.done, o.st = true, nil
@@ -89,19 +89,19 @@ func (c *nameChanges) remove(seq uint64) (removed op, ok bool) {
 		}
 		c.setLast(o.name, before)
 	}
-	for c.head < len(c.ops) && c.ops[c.head].done {
+	for c.head < len(c.list) && c.list[c.head].done {
 		c.head++
 	}
 	const few = 64
 	switch {
-	case c.head == len(c.ops) && cap(c.ops) > few:
+	case c.head == len(c.list) && cap(c.list) > few:
 		*c = nameChanges{}
-	case c.head == len(c.ops):
-		c.ops, c.head = c.ops[:0], 0
-	case c.head >= few && 2*c.head >= len(c.ops): // a pipeline may never be empty
-		n := copy(c.ops, c.ops[c.head:])
-		clear(c.ops[n:])
-		c.ops, c.head = c.ops[:n], 0
+	case c.head == len(c.list):
+		c.list, c.head = c.list[:0], 0
+	case c.head >= few && 2*c.head >= len(c.list): // a pipeline may never be empty
+		n := copy(c.list, c.list[c.head:])
+		clear(c.list[n:])
+		c.list, c.head = c.list[:n], 0
 	}
 	return removed, true
 }

@@ -3,12 +3,12 @@ package session
 // Output collects what one call of the core has for one peer. It refers to ranges of the input, and has
 // a copy of what the core has made itself.
 type Output struct {
-	runs []run
-	own  []byte // its bytes stay valid until something is added after Take
+	ranges []outputRange
+	own    []byte // its bytes stay valid until something is added after Take
 }
 
 // run is a range of the input or, if own is set, of Output.own.
-type run struct {
+type outputRange struct {
 	from, to int
 	own      bool
 }
@@ -17,21 +17,21 @@ type run struct {
 const maxSpare = 4 << 10
 
 // Empty reports whether there is nothing to write.
-func (o *Output) Empty() bool { return len(o.runs) == 0 }
+func (o *Output) Empty() bool { return len(o.ranges) == 0 }
 
 // Take appends the pieces to write to dst, in order, and empties the output. input is the slice that
 // was given to the call which filled the output. The pieces refer to it and to a buffer of the output,
 // and are valid until the next call of the core. A driver that writes later takes the buffer over by
 // Swap.
 func (o *Output) Take(dst [][]byte, input []byte) [][]byte {
-	for _, r := range o.runs {
+	for _, r := range o.ranges {
 		if r.own {
 			dst = append(dst, o.own[r.from:r.to])
 		} else {
 			dst = append(dst, input[r.from:r.to])
 		}
 	}
-	o.runs = o.runs[:0]
+	o.ranges = o.ranges[:0]
 	return dst
 }
 
@@ -43,23 +43,23 @@ func (o *Output) Swap(spare []byte) (own []byte) {
 }
 
 // discard empties the output.
-func (o *Output) discard() { o.runs = o.runs[:0] }
+func (o *Output) discard() { o.ranges = o.ranges[:0] }
 
 // outputEnd is a place up to which an output can be cut.
-type outputEnd struct{ runs, to int }
+type outputEnd struct{ ranges, to int }
 
 func (o *Output) end() outputEnd {
-	if n := len(o.runs); n > 0 {
-		return outputEnd{runs: n, to: o.runs[n-1].to}
+	if n := len(o.ranges); n > 0 {
+		return outputEnd{ranges: n, to: o.ranges[n-1].to}
 	}
 	return outputEnd{}
 }
 
 // cut drops what was put out behind that end. Nothing was taken since.
-func (o *Output) cut(to outputEnd) {
-	o.runs = o.runs[:to.runs]
-	if to.runs > 0 {
-		o.runs[to.runs-1].to = to.to
+func (o *Output) truncate(to outputEnd) {
+	o.ranges = o.ranges[:to.ranges]
+	if to.ranges > 0 {
+		o.ranges[to.ranges-1].to = to.to
 	}
 }
 
@@ -72,7 +72,7 @@ func (o *Output) write(b []byte) { o.written(append(o.buffer(), b...)) }
 // buffer returns the buffer to which the core appends what it makes itself. written must follow.
 func (o *Output) buffer() []byte {
 	switch {
-	case len(o.runs) > 0:
+	case len(o.ranges) > 0:
 	case cap(o.own) > maxSpare:
 		o.own = nil
 	default:
@@ -92,9 +92,9 @@ func (o *Output) add(from, to int, own bool) {
 	if from == to {
 		return
 	}
-	if k := len(o.runs) - 1; k >= 0 && o.runs[k].own == own && o.runs[k].to == from {
-		o.runs[k].to = to
+	if k := len(o.ranges) - 1; k >= 0 && o.ranges[k].own == own && o.ranges[k].to == from {
+		o.ranges[k].to = to
 		return
 	}
-	o.runs = append(o.runs, run{from, to, own})
+	o.ranges = append(o.ranges, outputRange{from, to, own})
 }

@@ -13,17 +13,17 @@ import (
 
 // owners are the parts of a session, with the files that may use their fields. All others call their functions.
 var owners = map[string][]string{
-	"statements":   {"names.go", "classify.go", "prepare.go", "reprepare.go"},
-	"settings":     {"settings.go", "apply_settings.go", "channels.go", "state_query.go", "reported_params.go", "pins.go", "paths.go", "plans.go", "fit.go"},
-	"rareSettings": {"settings.go", "apply_settings.go", "channels.go", "state_query.go", "reported_params.go", "pins.go", "paths.go", "plans.go"},
+	"statements":   {"statements.go", "classify.go", "prepare.go", "reprepare.go"},
+	"settings":     {"settings.go", "apply_settings.go", "channels.go", "state_query.go", "reported_params.go", "pins.go", "search_path.go", "plans.go", "conn_fit.go"},
+	"rareSettings": {"settings.go", "apply_settings.go", "channels.go", "state_query.go", "reported_params.go", "pins.go", "search_path.go", "plans.go"},
 	"sequences":    {"sequences.go"},
-	"listens":      {"listen.go", "requests.go"},
+	"listenState":  {"listen.go", "requests.go"},
 	"lostTx":       {"lost_tx.go"},
-	"situation":    {"place.go"},
+	"routeFacts":   {"place.go"},
 }
 
 // alone are owners whose fields only their own methods use, in whatever file these are.
-var alone = []string{"exchange", "placing"}
+var methodOnlyOwners = []string{"exchange", "router"}
 
 // TestOwners: no part of a session reads the fields of another one.
 func TestOwners(t *testing.T) {
@@ -61,7 +61,7 @@ func TestOwners(t *testing.T) {
 				}
 				owner := ownerOf(s)
 				may, inFiles := owners[owner]
-				if !inFiles && !slices.Contains(alone, owner) {
+				if !inFiles && !slices.Contains(methodOnlyOwners, owner) {
 					return true
 				}
 				found++

@@ -23,10 +23,10 @@ const (
 	pinCursor                       // cursors WITH HOLD
 	pinSettings                     // a standby cannot have its settings
 	pinUnclassified                 // the catalog must be read to tell whether there is a pinUnknown
-	pinAsk                          // the server must be asked which pins there are, and for settings
+	pinNeedsQuery                   // the server must be asked which pins there are, and for settings
 
-	pinReads = pinUnknown | pinTemporary | pinIsolation | pinSettings | pinUnclassified | pinAsk
-	pinBound = pinUnknown | pinUnclassified | pinAsk | pinTemporary | pinListen | pinLock | pinCursor
+	pinReads = pinUnknown | pinTemporary | pinIsolation | pinSettings | pinUnclassified | pinNeedsQuery
+	pinBound = pinUnknown | pinUnclassified | pinNeedsQuery | pinTemporary | pinListen | pinLock | pinCursor
 )
 
 // largeObjects are the functions that libpq calls by FunctionCall (fe-lobj.c), by their OIDs in
@@ -57,7 +57,7 @@ func (own *settings) predictPins(s *server, v *lb.Verdict) {
 	if v == nil {
 		return
 	}
-	s.parseSettingsDiffer = s.parseSettingsDiffer || changesMeaning(v)
+	s.parseSettingsDiffer = s.parseSettingsDiffer || changesParseSettings(v)
 	if v.Effects == 0 && !v.Asks {
 		return
 	}
@@ -65,9 +65,9 @@ func (own *settings) predictPins(s *server, v *lb.Verdict) {
 		own.scheduleStateQuery(s, v)
 	}
 	if v.Unread {
-		own.writeRare()
+		own.ensureRare()
 		own.query.changed = true
-		s.leaves(connSpoilt) // no query tells of a PREPARE or of setseed
+		s.markDirty(connUnusable) // no query tells of a PREPARE or of setseed
 	}
 	if v.Effects&(lb.EffectUnpin|lb.EffectTemp|lb.EffectListen|lb.EffectSessionLock|lb.EffectWithHold) != 0 {
 		own.recheckPins = true
@@ -88,7 +88,7 @@ func (own *settings) predictPins(s *server, v *lb.Verdict) {
 		own.pins |= pinUnknown
 	}
 	if v.Effects&(lb.EffectMayChangeState|lb.EffectSurvivesReset) != 0 {
-		s.leaves(connSpoilt)
+		s.markDirty(connUnusable)
 	}
 	if v.Effects&lb.EffectCustom != 0 {
 		own.noteCustom(s, v.Custom)
@@ -109,19 +109,19 @@ func (own *settings) scheduleStateQuery(s *server, v *lb.Verdict) {
 }
 
 // maxAsked bounds the settings that one query asks for. PostgreSQL allows 1664 columns.
-const maxAsked = 1024
+const maxQueriedSettings = 1024
 
 // querySettings has the server asked, after the transaction, for the session's pins and for these
 // settings.
 func (own *settings) querySettings(names ...string) {
-	own.pins |= pinAsk
+	own.pins |= pinNeedsQuery
 	own.recheckPins = true
-	own.writeRare()
+	own.ensureRare()
 	if slices.Contains(names, sessionAuthorization) { // noting it forgets the role, see setting.hides
 		names = append(slices.Clone(names), "role")
 	}
 	for _, name := range names {
-		if len(own.query.settings) >= maxAsked {
+		if len(own.query.settings) >= maxQueriedSettings {
 			own.pins |= pinUnknown
 			return
 		}
@@ -159,9 +159,9 @@ func (own *settings) predictTextPins(s *server, v *lb.Verdict, st *statement, sq
 	}
 	s.movedPath = s.movedPath || own.setsPath(v, sql)
 	if v.Effects&(lb.EffectResetAll|lb.EffectDiscardAll|lb.EffectUnknownInSession) != 0 {
-		s.setsMessages(nil)
+		s.noteMinMessages(nil)
 	} else if v.Effects&(lb.EffectSet|lb.EffectSetLocal|lb.EffectSetConfig) != 0 {
-		s.setsMessages(sql)
+		s.noteMinMessages(sql)
 	}
 	if v.Effects&lb.EffectSetConfig == 0 {
 		return
@@ -170,13 +170,13 @@ func (own *settings) predictTextPins(s *server, v *lb.Verdict, st *statement, sq
 	if !ok {
 		own.pins |= pinUnknown
 		s.parseSettingsDiffer = true
-		s.setsMessages(nil)
-		s.leaves(connSpoilt)
+		s.noteMinMessages(nil)
+		s.markDirty(connUnusable)
 		return
 	}
 	pathChecked := false
 	for _, change := range changes {
-		s.movedPath = s.movedPath || decidesPath(change.Name)
+		s.movedPath = s.movedPath || affectsPath(change.Name)
 		switch {
 		case strings.Contains(change.Name, "."):
 			own.noteCustom(s, []string{change.Name}) // the meaning of no text depends on it
@@ -200,7 +200,7 @@ func mayNameTemp(sql []byte) bool {
 // recheckLater has a statement classified again when the catalog was read. It returns false if that is
 // not possible.
 func (own *settings) recheckLater(sql []byte) bool {
-	own.writeRare()
+	own.ensureRare()
 	if !slices.ContainsFunc(own.unclassified, func(u unclassified) bool { return bytes.Equal(u.sql, sql) }) {
 		if len(sql) == 0 || len(own.unclassified) == maxUnclassified {
 			return false
@@ -227,10 +227,10 @@ func (own *settings) recheckUnclassified(primary *server) {
 		case v.Effects&lb.EffectMayChangeState != 0 && !v.Unknown:
 			found = pinUnknown
 			if primary.attached() {
-				primary.leaves(connSpoilt)
+				primary.markDirty(connUnusable)
 			}
 		case v.Effects&lb.EffectMayChangeState != 0, v.Asks:
-			found = pinAsk
+			found = pinNeedsQuery
 			own.scheduleStateQuery(primary, v)
 		}
 		own.pins |= found
@@ -246,8 +246,8 @@ func (own *settings) recheckUnclassified(primary *server) {
 // predictPinsInFlight predicts the pins again for what is in flight, after the pins were cleared or set
 // anew.
 func (own *settings) predictPinsInFlight(s *server) {
-	for i := s.head; i < len(s.ring); i++ {
-		own.predictTextPins(s, s.ring[i].verdict, s.ring[i].st, s.ring[i].sqlText())
+	for i := s.head; i < len(s.responses); i++ {
+		own.predictTextPins(s, s.responses[i].verdict, s.responses[i].st, s.responses[i].sqlText())
 	}
 }
 
@@ -267,7 +267,7 @@ func (own *settings) notePinsBeforeTx(command txCommand, v *lb.Verdict) {
 
 // lose is called when the connection to the primary is lost, and returns the pins that are lost with it. undone: what the open
 // transaction has made does not count. Only locks outlive a ROLLBACK.
-func (own *settings) lose(undone bool) pin {
+func (own *settings) dropLostPins(undone bool) pin {
 	lost := own.pins & pinBound
 	if undone {
 		lost &= own.pinsBeforeTx | pinLock
@@ -293,19 +293,19 @@ var AllPins = []Pin{
 	{"LISTEN", "UNLISTEN *", pinListen, lb.EffectListen, "listen"},
 	{"advisory lock", "pg_advisory_unlock_all()", pinLock, lb.EffectSessionLock, "lock"},
 	{"WITH HOLD cursor", "CLOSE ALL", pinCursor, lb.EffectWithHold, "cursor"},
-	{"unknown state", "DISCARD ALL", pinUnknown | pinUnclassified | pinAsk, 0, ""},
+	{"unknown state", "DISCARD ALL", pinUnknown | pinUnclassified | pinNeedsQuery, 0, ""},
 	{"large statement", "Close, DEALLOCATE or DISCARD ALL", 0, 0, ""},
 }
 
 // Pinned reports that the session keeps its connection to the primary only because of its pins.
 func (c *Core) Pinned() bool {
-	return c.exchange.pooled() && (c.settings.pinned(pinBound) || !c.statements.keepsAll(false)) && c.exchange.conn(Primary).attached() && !c.OnPrimary()
+	return c.exchange.pooled() && (c.settings.pinned(pinBound) || !c.statements.allRetained(false)) && c.exchange.conn(Primary).attached() && !c.OnPrimary()
 }
 
 // Pins returns the pins of a session in transaction mode.
 func (c *Core) Pins() (all []Pin) {
 	for _, p := range AllPins {
-		if c.exchange.pooled() && (c.settings.pinned(p.pin) || p.pin == 0 && !c.statements.keepsAll(false)) {
+		if c.exchange.pooled() && (c.settings.pinned(p.pin) || p.pin == 0 && !c.statements.allRetained(false)) {
 			all = append(all, p)
 		}
 	}
@@ -320,7 +320,7 @@ func (own *settings) onlyOnPrimary(v *lb.Verdict) bool {
 }
 
 // controls reports a message that is no read, and that a read-only transaction on a standby can run.
-func (own *settings) controls(m *message) bool {
+func (own *settings) allowedInStandbyTx(m *message) bool {
 	v := m.verdict
 	if m.st != nil {
 		v = m.st.verdict
@@ -334,14 +334,14 @@ func (own *settings) recheck(by pin) { own.recheckPins = own.recheckPins || own.
 
 // mayLeave reports that nothing keeps the connection, or that the server is to be asked. mayEnd reports that it is to be asked
 // and can tell.
-func (own *settings) mayLeave() bool { return !own.pinned(pinBound) || own.recheckPins }
+func (own *settings) mayRelease() bool { return !own.pinned(pinBound) || own.recheckPins }
 
-func (own *settings) mayEnd() bool {
+func (own *settings) canRecheckPins() bool {
 	return own.recheckPins && own.pinned(pinBound) && !own.pinned(pinUnknown|pinUnclassified)
 }
 
 // controlsSession reports that the queued messages only SET and SHOW, in a read-only transaction on the standby. What they set is repeated on other servers.
-func (own *settings) controlsSession(queued []message) bool {
+func (own *settings) onlySetsOrShows(queued []message) bool {
 	const never = lb.EffectListen | lb.EffectIsolation | lb.EffectLockTable
 	return !slices.ContainsFunc(queued, func(m message) bool {
 		return m.verdict != nil && (!needsNoData(m.verdict) || m.verdict.Effects&never != 0 || own.onlyOnPrimary(m.verdict))

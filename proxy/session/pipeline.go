@@ -17,23 +17,23 @@ import (
 // What belongs to a COPY does not wait: its end would never come.
 
 // leftBehind is what the batches in flight leave for the next one.
-type leftBehind uint8
+type batchEffect uint8
 
 const (
-	leavesNothing leftBehind = iota
-	leavesBegin              // the last is a BEGIN and nothing else
+	leavesNothing batchEffect = iota
+	leavesBegin               // the last is a BEGIN and nothing else
 	leavesState
 )
 
 // awaitsFacts reports that the next message of the client waits for the answers to what is in flight.
-func (x *exchange) awaitsFacts(typ byte, body []byte) bool {
+func (x *exchange) awaitsEarlierBatches(typ byte, body []byte) bool {
 	switch {
-	case x.busy() == None && !x.log.pending, x.server[Primary].input == inputCopy:
+	case x.busy() == None && !x.replay.pending, x.server[Primary].input == inputCopy:
 		return false
 	case !x.input.batch.open:
-		return x.left == leavesState || usesUnnamed(typ, body) && x.statements.unnamedBefore(x.statements.lastChange())
+		return x.inFlightEffect == leavesState || usesUnnamed(typ, body) && x.statements.unnamedPendingBefore(x.statements.lastChange())
 	}
-	return usesUnnamed(typ, body) && x.statements.unnamedBefore(x.input.batch.began)
+	return usesUnnamed(typ, body) && x.statements.unnamedPendingBefore(x.input.batch.startSeq)
 }
 
 // maxInFlight bounds the answers that a server owes. After an error, a PREPARE and the like the core passes over all of
@@ -41,12 +41,12 @@ func (x *exchange) awaitsFacts(typ byte, body []byte) bool {
 const maxInFlight = 1024
 
 // awaitsRoom reports that the next message of the client waits until a server has answered half of a full pipeline.
-func (x *exchange) awaitsRoom() bool {
-	return len(x.server[Primary].ring)+len(x.server[Standby].ring) > maxInFlight/2 && x.anyFull()
+func (x *exchange) awaitsPipelineRoom() bool {
+	return len(x.server[Primary].responses)+len(x.server[Standby].responses) > maxInFlight/2 && x.pipelineFull()
 }
 
 // anyFull is the rest of awaitsRoom, which is inlined for each message. server.pop ends the wait.
-func (x *exchange) anyFull() bool {
+func (x *exchange) pipelineFull() bool {
 	for _, s := range x.server[Primary:] {
 		switch {
 		case s.input == inputCopy:
@@ -81,26 +81,26 @@ func usesUnnamed(typ byte, body []byte) bool {
 
 // noteLeft is called when the last message of a batch was sent to that server. listens: its answer may have to wait for
 // notifications.
-func (x *exchange) noteLeft(s *server, listens bool) {
-	outcome := &s.ring[len(s.ring)-1].outcome
+func (x *exchange) noteBatchEffect(s *server, listens bool) {
+	outcome := &s.responses[len(s.responses)-1].outcome
 	begins := outcome.statements == 1 && outcome.last == commandBegin
-	inside := s.tx != pgwire.TxIdle || s.unsynced || x.left == leavesBegin && s.live > 1 || x.readOnly.open && !begins
+	inside := s.tx != pgwire.TxIdle || s.unsynced || x.inFlightEffect == leavesBegin && s.clientPending > 1 || x.readOnlyTx.open && !begins
 	switch {
 	case s.input == inputCopy: // it has ignored the Sync
-		x.left = leavesNothing
-	case x.input.batch.leaves, inside, listens, s.ring[len(s.ring)-1].flush:
-		x.left = leavesState
+		x.inFlightEffect = leavesNothing
+	case x.input.batch.leavesState, inside, listens, s.responses[len(s.responses)-1].replacesFlush:
+		x.inFlightEffect = leavesState
 	case begins:
-		x.left = leavesBegin
+		x.inFlightEffect = leavesBegin
 	case outcome.stateAfter(txOutside) == txOutside:
-		x.left = leavesNothing
+		x.inFlightEffect = leavesNothing
 	default:
-		x.left = leavesState
+		x.inFlightEffect = leavesState
 	}
 }
 
 // leaves reports a message that may leave something in the session.
-func (m *message) leaves() bool {
+func (m *message) mayLeaveState() bool {
 	switch m.typ {
 	case pgwire.Query, pgwire.Execute:
 		v := m.verdict

@@ -9,26 +9,26 @@ import (
 func TestPlace(t *testing.T) {
 	outside := byte(pgwire.TxIdle)
 	for name, c := range map[string]struct {
-		in   situation
+		in   routeFacts
 		want placement
 	}{
-		"a write":                              {situation{kind: batchWrites, needsPrimary: true, tx: outside}, placeOnPrimary},
-		"a read":                               {situation{kind: batchReads, tx: outside}, placeRead},
-		"a read in a transaction that writes":  {situation{kind: batchReads, attached: true, tx: pgwire.TxInTransaction}, placeOnPrimary},
-		"a read in a failed transaction":       {situation{kind: batchReads, attached: true, tx: pgwire.TxFailed}, placeBehind},
-		"a read behind a write in flight":      {situation{kind: batchReads, busy: Primary, attached: true, tx: outside}, placeOnPrimary},
-		"data of a COPY":                       {situation{busy: Primary, attached: true, copying: true, tx: outside}, placeBehind},
-		"a write behind a read on the standby": {situation{kind: batchWrites, needsPrimary: true, busy: Standby, tx: outside}, placeLater},
-		"a read behind one on the standby":     {situation{kind: batchReads, busy: Standby, fits: true, tx: outside}, placeOnStandby},
-		"a Sync alone":                         {situation{attached: true, tx: outside}, placeBehind},
+		"a write":                              {routeFacts{kind: batchWrites, needsPrimary: true, tx: outside}, placeOnPrimary},
+		"a read":                               {routeFacts{kind: batchReads, tx: outside}, placeRead},
+		"a read in a transaction that writes":  {routeFacts{kind: batchReads, attached: true, tx: pgwire.TxInTransaction}, placeOnPrimary},
+		"a read in a failed transaction":       {routeFacts{kind: batchReads, attached: true, tx: pgwire.TxFailed}, placeOnPrimaryNow},
+		"a read behind a write in flight":      {routeFacts{kind: batchReads, busy: Primary, attached: true, tx: outside}, placeOnPrimary},
+		"data of a COPY":                       {routeFacts{busy: Primary, attached: true, copying: true, tx: outside}, placeOnPrimaryNow},
+		"a write behind a read on the standby": {routeFacts{kind: batchWrites, needsPrimary: true, busy: Standby, tx: outside}, placeLater},
+		"a read behind one on the standby":     {routeFacts{kind: batchReads, busy: Standby, standbyFits: true, tx: outside}, placeOnStandby},
+		"a Sync alone":                         {routeFacts{attached: true, tx: outside}, placeOnPrimaryNow},
 
-		"a read-only transaction":                               {situation{kind: batchReads, readOnly: true, fits: true, tx: outside}, placeOnStandby},
-		"a write as its first statement":                        {situation{readOnly: true, tx: outside}, placeMoved},
-		"one that lacks what others have written":               {situation{readOnly: true, answered: true, waits: true, tx: outside}, placeLater},
-		"a write behind a query that told the time":             {situation{readOnly: true, answered: true, movable: true, timed: true, tx: outside}, placeMoved},
-		"a question for the time behind that":                   {situation{readOnly: true, answered: true, movable: true, timed: true, clock: true, tx: outside}, placeNowhere},
-		"a write behind a query of REPEATABLE READ":             {situation{readOnly: true, answered: true, tx: outside}, placeNowhere},
-		"its first query, before the standby has what it lacks": {situation{readOnly: true, waits: true, early: true, tx: outside}, placeLater},
+		"a read-only transaction":                               {routeFacts{kind: batchReads, readOnly: true, standbyFits: true, tx: outside}, placeOnStandby},
+		"a write as its first statement":                        {routeFacts{readOnly: true, tx: outside}, placeMoved},
+		"one that lacks what others have written":               {routeFacts{readOnly: true, answered: true, standbyLags: true, tx: outside}, placeLater},
+		"a write behind a query that told the time":             {routeFacts{readOnly: true, answered: true, movable: true, timeReported: true, tx: outside}, placeMoved},
+		"a question for the time behind that":                   {routeFacts{readOnly: true, answered: true, movable: true, timeReported: true, needsTime: true, tx: outside}, placeNowhere},
+		"a write behind a query of REPEATABLE READ":             {routeFacts{readOnly: true, answered: true, tx: outside}, placeNowhere},
+		"its first query, before the standby has what it lacks": {routeFacts{readOnly: true, standbyLags: true, canDelaySnapshot: true, tx: outside}, placeLater},
 	} {
 		if got := place(c.in); got != c.want {
 			t.Errorf("%s is placed %d, want %d", name, got, c.want)

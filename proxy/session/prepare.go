@@ -17,25 +17,25 @@ import (
 //     not left for the next session either (hasStatement).
 
 // byName are the effects of SQL that names a prepared statement.
-const byName = lb.EffectPrepare | lb.EffectExecute | lb.EffectDeallocate
+const namedStatementEffects = lb.EffectPrepare | lb.EffectExecute | lb.EffectDeallocate
 
 // preparer has one server connection prepare statements of the session.
 type preparer struct {
 	*statements
-	s       *server
-	now     string // settings.meaning for what the server parses now, or unsettled
-	inside  bool   // a batch has begun there, of which answers come with a Flush
-	replays bool   // batches that need several statements wait for them
+	s         *server
+	parseKey  string // settings.meaning for what the server parses now, or unsettled
+	inBatch   bool   // a batch has begun there, of which answers come with a Flush
+	replaying bool   // batches that need several statements wait for them
 }
 
 func (x *exchange) preparer(slot Slot) preparer {
-	s, replays := x.server[slot], x.log.pending
-	return preparer{x.statements, s, x.settings.now(s), x.input.batch.begun() && !replays, replays}
+	s, replays := x.server[slot], x.replay.pending
+	return preparer{x.statements, s, x.settings.currentParseKey(s), x.input.batch.begun() && !replays, replays}
 }
 
 // prepareParse gets the server ready for the Parse message b. It returns what the server gets instead
 // of b; nil: b itself.
-func (p preparer) prepareParse(m *message, e *expect, b []byte) (text []byte) {
+func (p preparer) prepareParse(m *message, e *pendingResponse, b []byte) (text []byte) {
 	s := p.s
 	if m.st == nil {
 		return nil
@@ -58,9 +58,9 @@ func (p preparer) prepareParse(m *message, e *expect, b []byte) (text []byte) {
 		if m.st.shared == nil && m.prev == nil && bytes.IndexByte(m.st.sqlText(), '$') >= 0 {
 			e.reason = describeLearn // another server must give the parameters the same types, also when a column has changed
 		}
-		s.leaves(connResettable)
+		s.markDirty(connResettable)
 	}
-	e.st, e.named, e.name, e.before, e.settingsDiffer = m.st, true, name, s.version(name), p.settingsDiffer(name, m.st)
+	e.st, e.named, e.name, e.prevVersion, e.settingsDiffer = m.st, true, name, s.version(name), p.settingsDiffer(name, m.st)
 	s.setVersion(name, m.st.version)
 	if e.settingsDiffer {
 		s.markSettingsDiffer(name)
@@ -102,7 +102,7 @@ func (p preparer) ensureStatement(name string, st *statement) string {
 // more while batches wait that need several of them.
 func (p preparer) makeRoom() {
 	s := p.s
-	for p.store != nil && len(s.shared) >= max(int(p.perConn), 1) && !p.replays {
+	for p.store != nil && len(s.shared) >= max(int(p.perConn), 1) && !p.replaying {
 		s.closeStatement(s.leastRecentlyUsed())
 	}
 }
@@ -114,7 +114,7 @@ func (p preparer) ensureNamed(m *message) {
 	if (m.typ == pgwire.Bind || m.typ == pgwire.Describe) && m.st != nil {
 		v = m.st.verdict // the server looks for the named statement to describe an EXECUTE, too
 	}
-	if v == nil || v.Effects&byName == 0 {
+	if v == nil || v.Effects&namedStatementEffects == 0 {
 		return
 	}
 	m.prepared = false // its name may change hands
@@ -141,17 +141,17 @@ func (p preparer) ensureUnderName(name string, st *statement) {
 // ensureQueried does what ensureNamed does, for a Query.
 func (p preparer) ensureQueried(m *message) {
 	v := m.verdict
-	if v.Effects&byName == 0 {
+	if v.Effects&namedStatementEffects == 0 {
 		return
 	}
 	s := p.s
 	// To prepare it takes the transaction's snapshot, which must not be older than a lock or the isolation level that the text
 	// begins with. So the server refuses what it does not have.
-	late := v.Effects&(lb.EffectIsolation|lb.EffectLockTable) != 0 && (s.tx != pgwire.TxIdle || s.live > 0)
+	late := v.Effects&(lb.EffectIsolation|lb.EffectLockTable) != 0 && (s.tx != pgwire.TxIdle || s.clientPending > 0)
 	// Behind an error in messages without a Sync the server ignores the text. A Sync of ours would have it run.
-	unsynced := s.pending() > 0 && slices.Contains([]byte{pgwire.Parse, pgwire.Bind, pgwire.Describe, pgwire.Execute, pgwire.Close}, s.ring[len(s.ring)-1].kind)
+	unsynced := s.pending() > 0 && slices.Contains([]byte{pgwire.Parse, pgwire.Bind, pgwire.Describe, pgwire.Execute, pgwire.Close}, s.responses[len(s.responses)-1].kind)
 	for _, name := range p.namedBy(v) {
-		pushed := len(s.ring)
+		pushed := len(s.responses)
 		switch st := p.lookupAt([]byte(name), m.seq); {
 		case st == nil || !runsByName(v, name):
 			s.reserveName(name, st)
@@ -160,14 +160,14 @@ func (p preparer) ensureQueried(m *message) {
 		case s.version(name) != st.version:
 			s.closeStatement(name)
 		}
-		if len(s.ring) > pushed && !unsynced {
+		if len(s.responses) > pushed && !unsynced {
 			s.injectSync()
 		}
 	}
 }
 
 // asksNames reports a text that may look at pg_prepared_statements, which has the client's names in session mode.
-func (n *statements) asksNames(m *message, b []byte) bool {
+func (n *statements) queriesPrepared(m *message, b []byte) bool {
 	if n.store != nil || len(n.known) == 0 {
 		return false
 	}
@@ -178,8 +178,8 @@ func (n *statements) asksNames(m *message, b []byte) bool {
 // prepareAll prepares what the server lacks of the session's statements. Nothing of the client may be in flight there.
 func (p preparer) prepareAll() {
 	for name, st := range p.known {
-		pushed := len(p.s.ring)
-		if p.ensureUnderName(name, st); len(p.s.ring) > pushed {
+		pushed := len(p.s.responses)
+		if p.ensureUnderName(name, st); len(p.s.responses) > pushed {
 			p.s.injectSync()
 		}
 	}
@@ -188,13 +188,13 @@ func (p preparer) prepareAll() {
 // settingsDiffer reports that a statement would be parsed or used under a shared name while settings differ
 // from those that the name stands for.
 func (p preparer) settingsDiffer(name string, st *statement) bool {
-	return st.shared != nil && name == st.shared.name && st.shared.settings != p.now
+	return st.shared != nil && name == st.shared.name && st.shared.parseKey != p.parseKey
 }
 
 // chooseName gives a shared statement that is about to be parsed a name of its own if other settings may hold now. One that
 // is sent again has such a name already. b is its Parse message.
 func (p preparer) chooseName(st *statement, b []byte) {
-	if p.now == unsettled && st.shared.settings != unknownSettings {
+	if p.parseKey == unsettledParseKey && st.shared.parseKey != unknownSettings {
 		own := p.store.unshare(b)
 		st.shared, st.parse, st.version = own, own.parse, own.version
 	}
@@ -210,7 +210,7 @@ func (p preparer) hasStatement(name string, st *statement) bool {
 		s.markSettingsDiffer(name)
 	case st.shared != nil && name == st.shared.name:
 		have := s.names[name]
-		return !have.settingsDiffer && (have.learner == nil || have.learner == st)
+		return !have.settingsDiffer && (have.undescribed == nil || have.undescribed == st)
 	}
 	return true
 }
@@ -240,7 +240,7 @@ func (p preparer) statementReady(m *message) bool {
 		return true
 	case s.input == inputSkipped, p.isRejected(st), st.parse == nil && st.sql == nil:
 		return true
-	case !p.inside && s.live > 0:
+	case !p.inBatch && s.clientPending > 0:
 		return false // until then it is not known whether a transaction is open
 	case s.tx == pgwire.TxFailed:
 		return true
@@ -274,27 +274,27 @@ func (p preparer) reparse(name string, st *statement, why describeReason) {
 		parse = parseAs(parse, name)
 	}
 	differs := p.settingsDiffer(name, st)
-	s.inject(parse, expect{kind: pgwire.Parse, st: st, named: true, name: name, before: s.version(name), settingsDiffer: differs, reason: why})
+	s.inject(parse, pendingResponse{kind: pgwire.Parse, st: st, named: true, name: name, prevVersion: s.version(name), settingsDiffer: differs, reason: why})
 	s.setVersion(name, st.version)
 	if differs {
 		s.markSettingsDiffer(name)
 	}
 	if name != "" {
-		s.leaves(connResettable)
+		s.markDirty(connResettable)
 	}
 }
 
 // describe has the server describe a statement that it has just prepared.
 func (p preparer) describe(name string, st *statement, why describeReason) {
 	s := p.s
-	waits := why == describeFirst && p.inside
-	s.inject(pgwire.AppendDescribe(nil, 'S', name), expect{kind: pgwire.Describe, st: st, name: name, reason: why, awaited: waits})
+	waits := why == describeFirst && p.inBatch
+	s.inject(pgwire.AppendDescribe(nil, 'S', name), pendingResponse{kind: pgwire.Describe, st: st, name: name, reason: why, awaited: waits})
 	switch { // inside of a batch a Flush brings the answer; in front of one a Sync keeps errors away from it
 	case why == describeLearn: // nothing waits for the answer
-	case p.inside:
+	case p.inBatch:
 		s.out.write(pgwire.AppendEmpty(nil, pgwire.Flush))
 	case why == describeFirst:
-		s.inject(pgwire.AppendSync(nil), expect{kind: pgwire.Sync, awaited: true})
+		s.inject(pgwire.AppendSync(nil), pendingResponse{kind: pgwire.Sync, awaited: true})
 	}
 }
 
@@ -336,14 +336,14 @@ func (p preparer) rejectStatement(typ byte, st *statement) bool {
 	}
 	const portal = "cached plan must not change result type" // a name that does not exist: the server's log has it
 	body := append([]byte(portal), 0, 0, 0, 0, 0)
-	p.s.inject(pgwire.AppendMessage(nil, pgwire.Execute, body), expect{kind: typ, st: st, rejects: true})
+	p.s.inject(pgwire.AppendMessage(nil, pgwire.Execute, body), pendingResponse{kind: typ, st: st, rejects: true})
 	return true
 }
 
 // learnPrepared has the server describe a statement that PREPARE has made, to compare it on other
 // connections.
-func (p preparer) learnPrepared(st *statement) {
-	if s := p.s; p.store != nil && s.live == 0 && !p.inside && s.version(st.name) == st.version {
+func (p preparer) describePrepared(st *statement) {
+	if s := p.s; p.store != nil && s.clientPending == 0 && !p.inBatch && s.version(st.name) == st.version {
 		p.describe(st.name, st, describeLearn)
 		s.injectSync()
 	}

@@ -8,12 +8,12 @@ import (
 // TestPreparerMakesRoom: a connection that lacks a statement prepares it, and closes the one that was used least.
 func TestPreparerMakesRoom(t *testing.T) {
 	own := &statements{env: newPlay(t).env}
-	own.share(NewStatements(), 1)
+	own.setStore(NewStatements(), 1)
 	var out Output
 	p := preparer{statements: own, s: &server{slot: Primary, status: serverReady, out: &out}}
 	for _, name := range []string{"one", "two", "two"} {
 		m := own.classify('P', clientMessage(t, "P "+name+" SELECT '"+name+"'"), false)
-		own.confirm(m.op)
+		own.confirm(m.changeSeq)
 		p.ensureStatement(name, m.st)
 	}
 	want := []string{"P pgproxy_sh SELECT 'one'", "D", "C Spgproxy_sh", "P pgproxy_si SELECT 'two'", "D"}

@@ -32,7 +32,7 @@ type readPosition struct {
 
 // noteAnswer is called when the server in that slot has answered. All other servers must replay a
 // sample that is taken after this moment.
-func (pl *placing) noteAnswer(slot Slot) {
+func (pl *router) noteResponse(slot Slot) {
 	position := &pl.readPosition
 	position.answeredBy = pl.exchange.conn(slot).run
 	if slot == Standby {
@@ -48,28 +48,28 @@ func (pl *placing) noteAnswer(slot Slot) {
 }
 
 // answeredLast reports that the server has given the session's last answer.
-func (pl *placing) answeredLast(s *server) bool { return pl.readPosition.answeredBy == s.run }
+func (pl *router) answeredLast(s *server) bool { return pl.readPosition.answeredBy == s.run }
 
 // waitForSample has the queued messages wait for a sample, or not any more.
-func (pl *placing) waitForSample(on bool) { pl.readPosition.waiting = on }
+func (pl *router) waitForSample(on bool) { pl.readPosition.waiting = on }
 
 // notified is called when the primary has sent a notification: the client may want to read what that
 // tells of.
-func (pl *placing) notified() {
+func (pl *router) noteNotification() {
 	pl.readPosition.notified = true
-	pl.noteAnswer(Primary)
+	pl.noteResponse(Primary)
 }
 
 // minPrimaryReads and mostPrimaryReads bound maxPrimaryReads. A sample takes longer than a read. But
 // each answer of the primary raises the session's readPosition, so that a session which reads without a
 // pause would never come back from there.
 const (
-	minPrimaryReads  = 4
-	mostPrimaryReads = 4096
+	minPrimaryReads = 4
+	primaryReadsCap = 4096
 )
 
 // begin has the session begin where the user's last one ended.
-func (pl *placing) begin(s *Start) {
+func (pl *router) begin(s *Start) {
 	position := &pl.readPosition
 	position.firstRead = s.FirstReadWaits
 	if s.Written {
@@ -80,22 +80,22 @@ func (pl *placing) begin(s *Start) {
 // StopWaiting has the primary take the read that waits, unless nothing may begin there. More of the reads
 // that follow will go there than the last time, because the standby may be far behind.
 func (c *Core) StopWaiting() {
-	if c.placing.stopWaiting() {
+	if c.router.stopWaiting() {
 		c.resumeReplay()
 	}
 }
 
 // stopWaiting does so, and returns true if it is time to ask again what the primary shows.
-func (pl *placing) stopWaiting() (again bool) {
+func (pl *router) stopWaiting() (again bool) {
 	position := &pl.readPosition
 	switch {
 	case pl.readQueued():
-	case pl.lacksShown():
+	case pl.awaitsVisibilityRetry():
 		position.waiting = false
 		return true
 	case position.waiting:
 		if position.primaryReads >= position.maxPrimaryReads { // else it only waited because of the pool's queue
-			position.maxPrimaryReads = min(4*position.maxPrimaryReads, mostPrimaryReads)
+			position.maxPrimaryReads = min(4*position.maxPrimaryReads, primaryReadsCap)
 		}
 		position.waiting, position.primaryReads, position.firstRead = false, 0, false
 		pl.input.batch.readsOnPrimary = true
@@ -104,13 +104,13 @@ func (pl *placing) stopWaiting() (again bool) {
 }
 
 // readQueued reports that a read waits for a standby because nothing may begin on the primary.
-func (pl *placing) readQueued() bool {
-	return pl.draining && pl.readPosition.waiting && !pl.lacksShown() && len(pl.input.queued) > 0
+func (pl *router) readQueued() bool {
+	return pl.draining && pl.readPosition.waiting && !pl.awaitsVisibilityRetry() && len(pl.input.queued) > 0
 }
 
 // caughtUp reports that the standby is known to have replayed the session's readPosition. If it is not,
 // caughtUp requests a sample. run is the server's run; 0: not known.
-func (pl *placing) caughtUp(backend string, run uint64) bool {
+func (pl *router) caughtUp(backend string, run uint64) bool {
 	position := &pl.readPosition
 	if !position.set || (run != 0 && run == position.answeredBy) || !pl.env.ReadsOwnWrites() {
 		return true
@@ -123,7 +123,7 @@ const InFlight = math.MaxUint64
 
 // writesSeen reports that the standby has what others had written to the tables of the queued reads
 // when these were classified. Later writes need not be seen.
-func (pl *placing) writesSeen(backend string) bool {
+func (pl *router) hasOthersWrites(backend string) bool {
 	b := &pl.input.batch
 	if b.writesRound == InFlight {
 		b.writesRound = 0
@@ -134,7 +134,7 @@ func (pl *placing) writesSeen(backend string) bool {
 			if m.typ == pgwire.Parse && i+1 < len(pl.input.queued) && pl.input.queued[i+1].typ == pgwire.Bind && pl.input.queued[i+1].st == m.st {
 				continue // that needs more
 			}
-			snapshot = snapshot || m.begins() && m.verdict.Effects&lb.EffectIsolation != 0
+			snapshot = snapshot || m.beginsReadOnlyTx() && m.verdict.Effects&lb.EffectIsolation != 0
 			if tables, ok := m.reads(); ok {
 				if snapshot {
 					tables = lb.Tables{} // the rest of the transaction sees the same
@@ -147,8 +147,8 @@ func (pl *placing) writesSeen(backend string) bool {
 }
 
 // clockOff reports that the queued messages ask for the time, and that the standby's clock is off.
-func (pl *placing) clockOff(backend string) bool {
-	return asksTime(pl.input.queued) && pl.env.ClockOff(backend)
+func (pl *router) clockSkewed(backend string) bool {
+	return dependsOnTime(pl.input.queued) && pl.env.ClockOff(backend)
 }
 
 // reads returns what the answer to the message depends on, and false if it needs no data. A portal has the snapshot of its
@@ -179,7 +179,7 @@ func (m *message) reads() (tables lb.Tables, ok bool) {
 }
 
 // asksTime reports that the answer to these messages depends on the time.
-func asksTime(queued []message) bool {
+func dependsOnTime(queued []message) bool {
 	for i := range queued {
 		if v := queued[i].verdict; v != nil && v.Clock {
 			return true
@@ -234,7 +234,7 @@ func (position *readPosition) standbyCaughtUp() {
 
 // restarted reports that the standby may have been restarted since it was chosen, and so have gone back. Outside of
 // transaction mode the choice depends on that only if the standby has given the session's last answer.
-func (pl *placing) restarted() bool {
+func (pl *router) standbyMayHaveRestarted() bool {
 	position, b, s := &pl.readPosition, &pl.input.batch, pl.exchange.conn(Standby)
 	relies := pl.exchange.pooled() || s.backend == position.standby && position.standbyRun == position.answeredBy
 	return b.slot == Standby && relies && pl.exchange.busy() != Standby && !pl.exchange.inStandbyTx() && !b.begun() && s.run != position.answeredBy && b.standbyRun != s.run

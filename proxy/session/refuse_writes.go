@@ -84,11 +84,11 @@ func (c *Core) SetWritable(on bool) {
 // beginReadOnly is rule 1. It is called before the first message of a batch is sent, and may be called again while that waits.
 // Batches in flight have changed no setting (pipeline.go), so the SET in front of them still holds.
 func (x *exchange) beginReadOnly() {
-	s, r := x.server[Primary], &x.readsOnly
+	s, r := x.server[Primary], &x.readOnlySession
 	if !r.on || s.input != inputMessages {
 		return
 	}
-	if r.ended = false; s.tx != pgwire.TxIdle || s.live > 0 {
+	if r.ended = false; s.tx != pgwire.TxIdle || s.clientPending > 0 {
 		return
 	}
 	if (r.set || s.writable) && !s.defaultsReadOnly {
@@ -100,7 +100,7 @@ func (x *exchange) beginReadOnly() {
 // defaultToReadOnly switches default_transaction_read_only on.
 func (x *exchange) defaultToReadOnly(s *server) {
 	sql := "SET default_transaction_read_only = on"
-	if x.readsOnly.set { // if the SET is cancelled, the batch behind it must not run
+	if x.readOnlySession.set { // if the SET is cancelled, the batch behind it must not run
 		sql = failClosed + sql
 	}
 	s.injectQuery(sql, purposeNone)
@@ -110,7 +110,7 @@ func (x *exchange) defaultToReadOnly(s *server) {
 // checkReadOnly applies rules 2 to 5 to the message that is sent next, and notes the result in it. b is the message, or
 // the start of a large one. It returns false if the message has to wait for the catalog.
 func (x *exchange) checkReadOnly(m *message, b []byte) bool {
-	s, r, v := x.server[Primary], &x.readsOnly, m.verdict
+	s, r, v := x.server[Primary], &x.readOnlySession, m.verdict
 	runs := m.typ == pgwire.Query || m.typ == pgwire.Execute
 	m.refused = notRefused
 	switch {
@@ -121,13 +121,13 @@ func (x *exchange) checkReadOnly(m *message, b []byte) bool {
 	case !runs && m.typ != pgwire.Parse && m.typ != pgwire.Bind && m.typ != pgwire.FunctionCall && !(m.typ == pgwire.Describe && m.stmt):
 	case r.ended, m.typ == pgwire.Query && (r.changed || v.ReadWriteDefault) && v.Statements > 1 && v.Effects&lb.EffectEnd != 0:
 		m.refused = refusedDefault
-	case r.unproven && x.mayAct(m):
+	case r.unproven && x.mayHaveEffects(m):
 		m.refused = refusedUnproven
 	case m.typ == pgwire.FunctionCall:
 		if body := b[pgwire.HeaderLen:]; len(body) < 4 || !slices.Contains(readLargeObjects, binary.BigEndian.Uint32(body)) {
 			m.refused = refusedUnproven
 		}
-	case mayBeCut(m.name):
+	case mayBeTruncated(m.name):
 		m.refused = refusedLong
 	case m.typ == pgwire.Query:
 		sql, _, _ := pgwire.CString(b[pgwire.HeaderLen:])
@@ -142,7 +142,7 @@ func (x *exchange) checkReadOnly(m *message, b []byte) bool {
 }
 
 // mayAct reports a message that rule 5 refuses. COMMIT runs the rest of a cursor WITH HOLD.
-func (x *exchange) mayAct(m *message) bool {
+func (x *exchange) mayHaveEffects(m *message) bool {
 	v := m.verdict
 	if m.st != nil {
 		v = m.st.verdict
@@ -155,12 +155,12 @@ func (x *exchange) mayAct(m *message) bool {
 // one of those.
 func (x *exchange) checkText(m *message, v *lb.Verdict, sql []byte, executed bool) bool {
 	switch {
-	case m.have < m.n && (m.typ == pgwire.Query || m.typ == pgwire.Parse), sql == nil:
+	case m.received < m.n && (m.typ == pgwire.Query || m.typ == pgwire.Parse), sql == nil:
 		m.refused = refusedLong
 		return true
 	case v.Show != "":
 		return true
-	case x.server[Primary].parseSettingsDiffer && lexesBySettings(sql), executed && (len(v.Executes) > 0 || v.ReadWriteDefault || v.Effects&lb.EffectEnd != 0):
+	case x.server[Primary].parseSettingsDiffer && lexingDependsOnSettings(sql), executed && (len(v.Executes) > 0 || v.ReadWriteDefault || v.Effects&lb.EffectEnd != 0):
 		m.refused = refusedUnproven
 		return true
 	}
@@ -189,11 +189,11 @@ var readLargeObjects = []uint32{952, 953, 954, 956, 958, 3170, 3171}
 
 // mayBeCut reports a name that the server may cut to 63 bytes, so that it stands for another prepared statement. In the
 // server's encoding a character takes up to four bytes.
-func mayBeCut(name string) bool { return len(name) > 63 || len(name) > 63/4 && !ascii(name) }
+func mayBeTruncated(name string) bool { return len(name) > 63 || len(name) > 63/4 && !ascii(name) }
 
 // lexesBySettings reports a text whose tokens may depend on standard_conforming_strings or client_encoding. In SJIS and
 // the like, the second byte of a character may look like punctuation.
-func lexesBySettings(sql []byte) bool {
+func lexingDependsOnSettings(sql []byte) bool {
 	for i := 1; i < len(sql); i++ {
 		if sql[i-1] == '\\' && sql[i] == '\'' || sql[i-1] >= 0x80 && bytes.IndexByte([]byte("@[\\]^`{|}~"), sql[i]) >= 0 {
 			return true
@@ -204,7 +204,7 @@ func lexesBySettings(sql []byte) bool {
 
 // noteReadOnly follows a message of a read-only session that is being sent, for rules 1, 4 and 5.
 func (x *exchange) noteReadOnly(m *message) {
-	s, r, v := x.server[Primary], &x.readsOnly, m.verdict
+	s, r, v := x.server[Primary], &x.readOnlySession, m.verdict
 	s.defaultsReadOnly = false
 	if m.typ == pgwire.Bind && m.st != nil {
 		v = m.st.verdict // its portal may be run under another name
@@ -230,25 +230,25 @@ func mayChangeDefault(v *lb.Verdict) bool {
 }
 
 // failingText fails when it is parsed, with 25P02 in a failed transaction. The server's log shows it.
-const failingText = "SELECT 'pgproxy has refused a statement of a read-only session'::pg_catalog.int4"
+const failingSQL = "SELECT 'pgproxy has refused a statement of a read-only session'::pg_catalog.int4"
 
 // sendRefused sends a message that fails in the place of the refused message m.
 func (x *exchange) sendRefused(m *message, inject bool) {
 	s := x.server[Primary]
-	e := expect{kind: pgwire.Parse, inject: inject, refused: m.refused}
+	e := pendingResponse{kind: pgwire.Parse, hidden: inject, refused: m.refused}
 	if !inject {
-		e.op = m.op
+		e.changeSeq = m.changeSeq
 	}
 	switch {
 	case m.endsBatch():
 		e.kind, e.outcome, s.openOutcome = pgwire.Query, s.openOutcome, txOutcome{}
-		s.out.write(pgwire.AppendQuery(nil, failingText))
+		s.out.write(pgwire.AppendQuery(nil, failingSQL))
 	case m.typ == pgwire.Parse && m.name == "": // the server drops the unnamed statement, as it would for m
-		e.named, e.before = true, s.version("")
+		e.named, e.prevVersion = true, s.version("")
 		s.setVersion("", 0)
-		s.out.write(pgwire.AppendParse(nil, "", failingText, nil))
+		s.out.write(pgwire.AppendParse(nil, "", failingSQL, nil))
 	default:
-		s.out.write(pgwire.AppendParse(nil, "pgproxy", failingText, nil))
+		s.out.write(pgwire.AppendParse(nil, "pgproxy", failingSQL, nil))
 	}
 	s.push(e)
 }

@@ -35,7 +35,7 @@ func (x *exchange) reusable(slot Slot) bool {
 	s := x.server[slot]
 	inBatch := x.input.batch.open && slot == x.input.batch.slot && (slot == Standby || x.input.batch.state == batchOnPrimary)
 	unclassified := slot == Primary && x.settings.pinned(pinUnclassified) // it may have left anything
-	return s.idle() && s.cleanliness != connSpoilt && !inBatch && x.input.body.to != slot && !unclassified
+	return s.idle() && s.cleanliness != connUnusable && !inBatch && x.input.body.to != slot && !unclassified
 }
 
 // releaseConn takes the connection out of its slot, for the pool.
@@ -44,9 +44,9 @@ func (c *Core) releaseConn(slot Slot) {
 	d := Detachment{Slot: slot, ReleaseState: c.exchange.releaseState(slot, c.clientLeft)}
 	c.sequences.released(s)
 	bound := slot == Primary && c.settings.pinned(pinBound)
-	if c.exchange.pooled() && !bound && s.unshared == 0 && s.tx == pgwire.TxIdle && s.cleanliness != connSpoilt {
-		if cap(s.ring) > maxSpareMessages {
-			s.ring = nil
+	if c.exchange.pooled() && !bound && s.unshared == 0 && s.tx == pgwire.TxIdle && s.cleanliness != connUnusable {
+		if cap(s.responses) > maxSpareMessages {
+			s.responses = nil
 		}
 		d.State = (*ConnState)(s)
 		d.Clean = true
@@ -60,7 +60,7 @@ func (c *Core) releaseConn(slot Slot) {
 func (x *exchange) clearSlot(slot Slot) {
 	x.server[slot].status = serverGone
 	x.server[slot] = noServer
-	x.undecided = x.undecided && slot != Primary
+	x.txCheckPending = x.txCheckPending && slot != Primary
 }
 
 // releaseIdle releases the connections that the session does not need until its next batch.
@@ -72,12 +72,12 @@ func (c *Core) releaseIdle() {
 		c.settings.recheckUnclassified(c.exchange.conn(Primary))
 	}
 	if !c.exchange.pooled() {
-		if c.settings.mayEnd() && c.phase == sessionOpen && c.releasable(Primary) { // else it would end for a lock that it has released
-			c.settings.ask(c.exchange.conn(Primary), queryPins)
+		if c.settings.canRecheckPins() && c.phase == sessionOpen && c.releasable(Primary) { // else it would end for a lock that it has released
+			c.settings.sendStateQuery(c.exchange.conn(Primary), queryPins)
 		}
 		return
 	}
-	c.tendListens()
+	c.flushListens()
 	for slot := Primary; slot <= Standby; slot++ {
 		if c.releasable(slot) && !c.cleanUp(slot) {
 			c.releaseConn(slot)
@@ -93,13 +93,13 @@ func (c *Core) releasable(slot Slot) bool {
 		return false
 	case slot == Standby && c.input.batch.flushed && !c.input.batch.open, c.input.batch.slot == slot && (c.input.batch.open || len(c.input.queued) > 0), c.input.body.left > 0 && c.input.body.to == slot:
 		return false
-	case slot == Primary && (c.exchange.replays() || c.rare.listens.defers()):
+	case slot == Primary && (c.exchange.replayPending() || c.rare.listens.defersReady()):
 		return false
 	case slot == Standby:
 		// A session that waits for the primary keeps no standby, for which others may wait.
-		return !c.exchange.inStandbyTx() || c.exchange.replays()
+		return !c.exchange.inStandbyTx() || c.exchange.replayPending()
 	}
-	return c.statements.keepsAll(false) && c.settings.mayLeave()
+	return c.statements.allRetained(false) && c.settings.mayRelease()
 }
 
 // cleanUp removes from the connection what the next session must not meet, and asks the server which
@@ -108,7 +108,7 @@ func (c *Core) cleanUp(slot Slot) bool {
 	s := c.exchange.conn(slot)
 	if slot == Primary && c.settings.pinned(pinBound) {
 		if !c.settings.pinned(pinUnknown | pinUnclassified) {
-			c.settings.ask(c.exchange.conn(Primary), c.rare.listens.unsharedOnly(queryPins))
+			c.settings.sendStateQuery(c.exchange.conn(Primary), c.rare.listens.excludeShared(queryPins))
 		}
 		return true
 	}
@@ -116,11 +116,11 @@ func (c *Core) cleanUp(slot Slot) bool {
 		return true
 	}
 	if slot == Primary && c.phase == sessionOpen {
-		c.sequences.learn(c.env, s)
+		c.sequences.fetchLastval(c.env, s)
 	}
-	s.unprove(c.env.Sharing().Proof)
-	if s.residue&residueAny != 0 && s.cleanliness != connSpoilt && (c.phase == clientGone || !c.env.HasWaiters(slot)) {
-		s.reset(c.settings.loginSettings(s.opener), c.exchange.shares().FoldsSettings)
+	s.checkProof(c.env.Sharing().Proof)
+	if s.residue&residueAny != 0 && s.cleanliness != connUnusable && (c.phase == clientGone || !c.env.HasWaiters(slot)) {
+		s.reset(c.settings.loginSettings(s.loginAppName), c.exchange.batchSharing().FoldsSettings)
 	}
 	if s.unshared > 0 {
 		for name, st := range s.names {

@@ -15,16 +15,16 @@ import (
 func (c *Core) Server(slot Slot, b []byte) int {
 	s := c.exchange.conn(slot)
 	pos := 0
-	var unread unreadRows
+	var unread unsentRows
 	for pos < len(b) && s.attached() {
-		if s.left > 0 {
-			n := min(len(b)-pos, s.left)
+		if s.bytesLeft > 0 {
+			n := min(len(b)-pos, s.bytesLeft)
 			if !s.dropping {
 				c.exchange.output(None).forward(pos, pos+n)
 			}
 			pos += n
-			s.left -= n
-			if s.left == 0 {
+			s.bytesLeft -= n
+			if s.bytesLeft == 0 {
 				c.exchange.endPartialReply(slot)
 			}
 			continue
@@ -38,15 +38,15 @@ func (c *Core) Server(slot Slot, b []byte) int {
 			return len(b)
 		}
 		have := min(n, len(b)-pos)
-		if have < n && (n <= wholeOf(typ) || have < errorStart) {
+		if have < n && (n <= wholeMessageLimit(typ) || have < errorPrefixLen) {
 			return pos
 		}
 		body := b[pos+pgwire.HeaderLen : pos+have]
 		if typ == pgwire.RowDescription && n > maxQueued {
-			body = body[:errorStart-pgwire.HeaderLen] // the same start, whatever pieces it comes in
+			body = body[:errorPrefixLen-pgwire.HeaderLen] // the same start, whatever pieces it comes in
 		}
-		if typ == pgwire.ErrorResponse && unread.set && fatal(body) {
-			c.exchange.withdraw(unread)
+		if typ == pgwire.ErrorResponse && unread.set && isFatal(body) {
+			c.exchange.withdrawRows(unread)
 		}
 		before := c.exchange.beforeRows()
 		forward := c.handleReply(slot, typ, body)
@@ -58,7 +58,7 @@ func (c *Core) Server(slot Slot, b []byte) int {
 		} else if before.set && forward && have == n {
 			unread = before
 		}
-		s.left, s.dropping = n-have, !forward
+		s.bytesLeft, s.dropping = n-have, !forward
 		if forward {
 			if typ == pgwire.DataRow || typ == pgwire.CopyData {
 				have += sameTypeRun(b[pos+have:], typ) // handleReply would do the same with each of them
@@ -75,26 +75,26 @@ func (c *Core) Server(slot Slot, b []byte) int {
 
 // unreadRows are the first rows of the oldest batch, while nothing but them is in the output of this
 // call: the client has not got them yet.
-type unreadRows struct {
+type unsentRows struct {
 	set      bool
 	at       outputEnd // where they begin
 	answered bool      // what readOnly.answered was before them
 }
 
 // fatal reports an ErrorResponse behind which the server closes the connection.
-func fatal(body []byte) bool {
+func isFatal(body []byte) bool {
 	severity := string(pgwire.ErrorField(body, 'V'))
 	return severity == pgwire.SeverityFatal || severity == pgwire.SeverityPanic
 }
 
 // wholeOf returns up to which size the core waits for all of a server message of that type.
 // Descriptions of statements are compared and notifications may have to wait, so that more of them is needed.
-func wholeOf(typ byte) int {
+func wholeMessageLimit(typ byte) int {
 	switch typ {
 	case pgwire.RowDescription, pgwire.ParameterDescription, pgwire.NotificationResponse:
 		return maxQueued
 	}
-	return maxWhole
+	return maxWholeMessage
 }
 
 // sameTypeRun returns the size of the whole messages of that type with which b begins. It may leave out
@@ -117,32 +117,32 @@ func sameTypeRun(b []byte, typ byte) (size int) {
 func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 	s := c.exchange.conn(slot)
 	e := s.next()
-	mine := e != nil && e.inject
+	internal := e != nil && e.hidden
 	switch typ {
 	case pgwire.DataRow, pgwire.CopyData:
-		if mine {
-			c.exchange.ownRow(slot, e.purpose, body)
+		if internal {
+			c.exchange.handleInternalRow(slot, e.purpose, body)
 		}
 		if e != nil && e.verdict != nil && e.verdict.Effects&lb.EffectSetConfig != 0 {
 			c.settings.noteConfig(body)
 		}
-		return !mine && (e != nil || slot == Primary) && c.exchange.givesRow(slot)
+		return !internal && (e != nil || slot == Primary) && c.exchange.shouldForwardRow(slot)
 	case pgwire.ReadyForQuery:
 		return c.handleReady(slot, body)
 	case pgwire.ErrorResponse:
 		return c.handleError(slot, e, body)
 	case pgwire.NoticeResponse:
-		s.commitUnconfirmed = s.commitUnconfirmed || slot == Primary && !mine && cancelledWait(body)
-		forward := !mine && !s.mutes(body) && (slot == Primary && !stopping(body) || slot == Standby && e != nil)
-		return forward && (e == nil || c.exchange.givesNotice(slot))
+		s.commitUnconfirmed = s.commitUnconfirmed || slot == Primary && !internal && cancelledWait(body)
+		forward := !internal && !s.hidesNotice(body) && (slot == Primary && !isShutdownNotice(body) || slot == Standby && e != nil)
+		return forward && (e == nil || c.exchange.shouldForwardNotice(slot))
 	case pgwire.ParameterStatus:
 		return c.exchange.handleParameterStatus(slot, e, body)
 	case pgwire.NotificationResponse:
-		if slot != Primary || c.rare.listens.brings(channelOf(body)) {
+		if slot != Primary || c.rare.listens.delivers(channelOf(body)) {
 			return false
 		}
-		c.placing.notified()
-		if own := c.exchange.asOwn(body); !bytes.Equal(own, body) {
+		c.router.noteNotification()
+		if own := c.exchange.withReportedPID(body); !bytes.Equal(own, body) {
 			c.exchange.toClient(Primary, pgwire.AppendMessage(nil, pgwire.NotificationResponse, own))
 			return false
 		}
@@ -151,11 +151,11 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 	if e == nil {
 		return slot == Primary // the client did not ask, but may know what to do with it
 	}
-	forward := !e.inject
-	if typ == pgwire.CommandComplete && c.exchange.answerUnconfirmed(slot, e) {
+	forward := !e.hidden
+	if typ == pgwire.CommandComplete && c.exchange.reportUnconfirmed(slot, e) {
 		forward = false
 	}
-	ends, again := c.exchange.trackAnswer(slot, e, typ, body) // may move what e points to
+	ends, again := c.exchange.trackResponse(slot, e, typ, body) // may move what e points to
 	if again {
 		c.replayOnPrimary()
 	}
@@ -165,7 +165,7 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 	if c.phase == clientGone && s.input == inputCopy && (typ == pgwire.CopyInResponse || typ == pgwire.CopyBothResponse) {
 		c.phase = sessionClosed // the client will not send the data
 	}
-	return forward && c.exchange.givesAnswer(slot, typ, body)
+	return forward && c.exchange.shouldForwardResponse(slot, typ, body)
 }
 
 // handleReady handles ReadyForQuery, which ends a batch.
@@ -181,21 +181,21 @@ func (c *Core) handleReady(slot Slot, body []byte) bool {
 		return slot == Primary
 	}
 	done := s.pop()
-	if s.commitUnconfirmed && !done.inject {
+	if s.commitUnconfirmed && !done.hidden {
 		s.commitUnconfirmed = false
 		c.exchange.toClient(slot, unconfirmedError())
 	}
-	if done.inject {
-		c.exchange.ownAnswered(slot, &done)
-		if done.awaited && slot == Primary && s.describing == 0 && c.exchange.replays() {
+	if done.hidden {
+		c.exchange.finishInternal(slot, &done)
+		if done.awaited && slot == Primary && s.describing == 0 && c.exchange.replayPending() {
 			c.sendReplay()
 		}
 		return false
 	}
-	c.placing.noteAnswer(slot)
+	c.router.noteResponse(slot)
 	c.exchange.endBatch(slot, &done)
-	if done.flush { // the client's Sync is still to come
-		c.input.skips = done.failed
+	if done.replacesFlush { // the client's Sync is still to come
+		c.input.skipsToSync = done.failed
 		return false
 	}
 	return !c.deferReady(slot)
@@ -210,25 +210,25 @@ func mayBeOutage(code string) bool {
 }
 
 // handleError handles an ErrorResponse. It returns true if the client gets it.
-func (c *Core) handleError(slot Slot, e *expect, body []byte) bool {
+func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 	s := c.exchange.conn(slot)
 	code := string(pgwire.ErrorField(body, 'C'))
 	if slot == Primary && mayBeOutage(code) {
 		c.env.SuspectPrimary()
 	}
-	if fatal(body) {
+	if isFatal(body) {
 		s.status = serverEnding
 		if slot == Standby || c.setupFailed(e, code) {
-			return c.standbyEnds(code)
+			return c.handleStandbyFatal(code)
 		}
-		return c.primaryEnds(string(pgwire.ErrorField(body, 'V')), code, body)
+		return c.handlePrimaryFatal(string(pgwire.ErrorField(body, 'V')), code, body)
 	}
 	if e == nil {
 		return slot == Primary
 	}
 	if slot == Standby {
 		switch c.exchange.standbyError(e, code, body) {
-		case errorShown:
+		case errorForwarded:
 		case errorHidden:
 			return false
 		case errorRetried:
@@ -238,7 +238,7 @@ func (c *Core) handleError(slot Slot, e *expect, body []byte) bool {
 	}
 	if slot == Primary && e.purpose.setsUp() { // the server goes on and has run what came behind the setup
 		c.setupFailed(e, code)
-		if s.status = serverEnding; s.live == 0 {
+		if s.status = serverEnding; s.clientPending == 0 {
 			s.status = serverRefused
 		}
 		c.closeConn(slot, "")
@@ -249,23 +249,23 @@ func (c *Core) handleError(slot Slot, e *expect, body []byte) bool {
 		return false
 	}
 	if e.purpose == purposeWarnings && code == pgerrcode.QueryCanceled {
-		s.warns = false
+		s.sendsWarnings = false
 	}
 	if e.purpose == purposeLastValue {
-		c.sequences.refused(c.env, s, code)
+		c.sequences.handleLastvalError(c.env, s, code)
 	}
 	failed := *e
 	if e.purpose == purposeIsolation {
 		c.input.batch.failure = movedError()
 		c.env.NotePrimaryOnly(e.verdict)
 	}
-	mine := e.inject
+	internal := e.hidden
 	e.failed = true
 	if e.kind != pgwire.Query && e.kind != pgwire.FunctionCall && e.kind != pgwire.Sync {
-		c.exchange.skipOwed(slot)
+		c.exchange.skipToSync(slot)
 		next := s.next()
-		c.statements.statementFailed(s, &failed, next != nil && next.inject, body)
-		mine = next != nil && next.inject // else a message of ours has failed in the place of the client's
+		c.statements.statementFailed(s, &failed, next != nil && next.hidden, body)
+		internal = next != nil && next.hidden // else a message of ours has failed in the place of the client's
 	}
-	return !mine && c.exchange.clientFails(slot, &failed, body)
+	return !internal && c.exchange.handleClientError(slot, &failed, body)
 }

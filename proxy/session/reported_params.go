@@ -15,12 +15,12 @@ type reportedParams struct {
 	// name stands for application_name in params, which is that of whoever has opened a connection. nil: nothing does.
 	name *pgwire.Parameter
 	// defaults are the Attachment.Defaults that the client was told of last, by the slot.
-	defaults [slots]*pgwire.Parameter
+	defaults [numSlots]*pgwire.Parameter
 }
 
 // settingWord returns a word that each text has that sets a setting by which a client reads rows and writes texts. It returns ""
 // for the reported name of any other setting.
-func settingWord(name string) string {
+func settingKeyword(name string) string {
 	switch name {
 	case "DateStyle":
 		return "datestyle"
@@ -37,7 +37,7 @@ func settingWord(name string) string {
 // HasDefault reports that the connection has the value of that setting that each login gets, because no session has set
 // it. It does so only for those with a settingWord.
 func (state *ConnState) HasDefault(name string) bool {
-	word := settingWord(name)
+	word := settingKeyword(name)
 	return word != "" && state != nil && !state.NeedsReset() && state.settings != unknownSettings &&
 		!strings.Contains(strings.ToLower(state.settings), word)
 }
@@ -46,28 +46,28 @@ func (state *ConnState) HasDefault(name string) bool {
 // has set none itself: it is the server's, whose configuration was changed.
 func (own *settings) hasNewDefault(name string, value []byte) bool {
 	known := own.reported.get(name)
-	return settingWord(name) != "" && known != nil && known.Value != string(value) && own.pooled && !own.has(strings.ToLower(name))
+	return settingKeyword(name) != "" && known != nil && known.Value != string(value) && own.pooled && !own.has(strings.ToLower(name))
 }
 
 // tellDefaults is called when a connection is attached in transaction mode, and returns what the client must be told. Since the client was told of a setting the
 // server's configuration may have been changed. The client is told of the new values before rows come under them, unless
 // it has set others.
-func (own *settings) tellDefaults(slot Slot, defaults []pgwire.Parameter) (tell []byte) {
+func (own *settings) reportDefaults(slot Slot, defaults []pgwire.Parameter) (messages []byte) {
 	r := &own.reported
 	if len(defaults) == 0 || r.defaults[slot] == &defaults[0] || !own.pooled || len(own.reportedBefore) > 0 || len(own.uncommitted) > 0 {
 		return nil
 	}
 	for i, p := range defaults {
-		if settingWord(p.Name) == "" || i < len(r.params) && r.params[i] == p || own.has(strings.ToLower(p.Name)) || !own.noteReported([]byte(p.Name), p.Value) {
+		if settingKeyword(p.Name) == "" || i < len(r.params) && r.params[i] == p || own.has(strings.ToLower(p.Name)) || !own.noteReported([]byte(p.Name), p.Value) {
 			continue
 		}
-		r.defaults = [slots]*pgwire.Parameter{} // another server may have others
+		r.defaults = [numSlots]*pgwire.Parameter{} // another server may have others
 		own.env.ParameterStatus(None, []byte(p.Name), []byte(p.Value), true)
-		tell = pgwire.AppendParameterStatus(tell, p.Name, p.Value)
+		messages = pgwire.AppendParameterStatus(messages, p.Name, p.Value)
 	}
 	own.commitReported()
 	r.defaults[slot] = &defaults[0]
-	return tell
+	return messages
 }
 
 // noteReported notes a ParameterStatus that the client gets. It returns false if the client has that
@@ -82,7 +82,7 @@ func (own *settings) noteReported(name []byte, value string) bool {
 		r.params, own.sharesParams = slices.Clone(r.params), false
 		p = r.get(string(name))
 	}
-	own.writeRare()
+	own.ensureRare()
 	if !slices.ContainsFunc(own.reportedBefore, func(b pgwire.Parameter) bool { return b.Name == p.Name }) {
 		own.reportedBefore = append(own.reportedBefore, *p)
 	}
@@ -91,7 +91,7 @@ func (own *settings) noteReported(name []byte, value string) bool {
 }
 
 // restoreReported returns what tells the client the values from before the open transaction.
-func (own *settings) restoreReported() (tell []byte) {
+func (own *settings) restoreReported() (messages []byte) {
 	r := &own.reported
 	for _, p := range own.reportedBefore {
 		now := r.get(p.Name)
@@ -100,14 +100,14 @@ func (own *settings) restoreReported() (tell []byte) {
 		}
 		now.Value = p.Value
 		own.env.ParameterStatus(Primary, []byte(p.Name), []byte(p.Value), true)
-		tell = pgwire.AppendParameterStatus(tell, p.Name, p.Value)
+		messages = pgwire.AppendParameterStatus(messages, p.Name, p.Value)
 	}
 	own.commitReported()
-	return tell
+	return messages
 }
 
 // tellName returns what tells the client its own application_name, if it was told another one.
-func (own *settings) tellName() []byte {
+func (own *settings) reportAppName() []byte {
 	if !own.noteReported([]byte(applicationName), own.appName) {
 		return nil
 	}
@@ -116,8 +116,8 @@ func (own *settings) tellName() []byte {
 
 // isOpeners reports a ParameterStatus with the application_name of the client that has opened the connection: a RESET has
 // given it that. The next batch corrects it.
-func (own *settings) isOpeners(s *server, name, value []byte) bool {
-	return own.name != "" && string(name) == applicationName && string(value) == s.opener && s.opener != own.appName
+func (own *settings) isForeignAppName(s *server, name, value []byte) bool {
+	return own.appNameSQL != "" && string(name) == applicationName && string(value) == s.loginAppName && s.loginAppName != own.appName
 }
 
 // get returns the parameter of that name, nil if the client was not told of it at its startup.

@@ -59,17 +59,17 @@ func (m *message) usesStatement() bool {
 
 // described handles the result in an answer to Describe. It returns true if what is in flight on the standby must run on the
 // primary instead.
-func (x *exchange) described(slot Slot, e *expect, body []byte) (again bool) {
+func (x *exchange) handleDescription(slot Slot, e *pendingResponse, body []byte) (again bool) {
 	s, st := x.server[slot], e.st
 	switch {
 	case e.reason == describeFirst:
 		return resultOf(body) != st.result && x.resultChanged(slot, e)
 	case st.shared != nil && e.reason == describeLearn:
-		x.statements.learnShared(s, e, description{types: string(s.types), result: resultOf(body)})
+		x.statements.adoptDescription(s, e, description{types: string(s.types), result: resultOf(body)})
 	case st.result == 0 && st.shared == nil:
 		st.result = resultOf(body)
 		if !e.portal && st.parse != nil && st.show == "" {
-			st.parse = typed(st.parse, string(s.types))
+			st.parse = withParameterTypes(st.parse, string(s.types))
 		}
 	}
 	return false
@@ -77,13 +77,13 @@ func (x *exchange) described(slot Slot, e *expect, body []byte) (again bool) {
 
 // resultChanged is called when a statement that was prepared again has another result. A standby may
 // not have replayed the change yet, so that the primary decides if it still can: then it returns true.
-func (x *exchange) resultChanged(slot Slot, e *expect) (again bool) {
+func (x *exchange) resultChanged(slot Slot, e *pendingResponse) (again bool) {
 	s, st := x.server[slot], e.st
-	s.outdate(e.name, st.version)
-	waits := x.log.pending || x.input.batch.open && x.input.batch.slot == slot
+	s.invalidate(e.name, st.version)
+	waits := x.replay.pending || x.input.batch.open && x.input.batch.slot == slot
 	switch {
-	case slot == Standby && !waits && s.live == 0: // its batches have moved to the primary
-	case slot == Standby && !x.standbyBound():
+	case slot == Standby && !waits && s.clientPending == 0: // its batches have moved to the primary
+	case slot == Standby && !x.boundToStandby():
 		return true
 	case waits:
 		x.statements.rejections = append(x.statements.rejections, rejection{st: st, raw: changedResult()})
@@ -102,7 +102,7 @@ func rejectedParameters(st *statement) []byte {
 }
 
 // wholeError completes the body of an ErrorResponse of which only the start has come.
-func wholeError(body []byte) []byte {
+func terminateError(body []byte) []byte {
 	if bytes.HasSuffix(body, []byte{0, 0}) {
 		return body
 	}
@@ -115,7 +115,7 @@ func isChangedResult(body []byte) bool {
 }
 
 // typed returns the Parse message with these types of parameters.
-func typed(parse []byte, types string) []byte {
+func withParameterTypes(parse []byte, types string) []byte {
 	_, rest, _ := pgwire.CString(parse[pgwire.HeaderLen:])
 	_, old, ok := pgwire.CString(rest)
 	if !ok || types == "" || string(old) == types {

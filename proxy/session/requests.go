@@ -55,20 +55,20 @@ type Channels struct {
 
 // Requests returns what the session wants now.
 func (c *Core) Requests() Requests {
-	r := Requests{Released: c.detached[:c.released], Linger: c.sequences.lingering()}
-	c.placing.request(&r)
-	r.Conn.ID, r.Conn.Uses = c.sequences.ofLastWrite()
+	r := Requests{Released: c.detached[:c.releasedCount], Linger: c.sequences.lingering()}
+	c.router.fillRequests(&r)
+	r.Conn.ID, r.Conn.Uses = c.sequences.lastWriteUse()
 	if check := &c.rare.shutdownCheck; check.open {
 		r.Ended = &check.from
 	}
-	if l := &c.rare.listens; l.asks {
-		r.Listen = &Channels{Names: slices.Clone(l.wanted), Encoding: c.settings.encoding(), Waits: l.joins}
+	if l := &c.rare.listens; l.requested {
+		r.Listen = &Channels{Names: slices.Clone(l.wanted), Encoding: c.settings.encoding(), Waits: l.joining}
 	}
 	return r
 }
 
 // request adds what the placing of messages waits for.
-func (pl *placing) request(r *Requests) {
+func (pl *router) fillRequests(r *Requests) {
 	r.Sample = pl.readPosition.waiting
 	if r.Conn.Slot, r.Conn.Exact = pl.attaching, pl.wantsLastWriteConn; pl.attaching == Standby {
 		r.Conn.Standby = pl.wantedStandby

@@ -52,54 +52,54 @@ const resetSession = failClosed + "RESET SESSION AUTHORIZATION; RESET ROLE; DISC
 // anything.
 func (x *exchange) noteResidue(s *server, v *lb.Verdict) {
 	switch {
-	case v == nil || !v.Clean || !v.Read && x.sharing.Proof == 0 && writes(v):
+	case v == nil || !v.Clean || !v.Read && x.sharing.Proof == 0 && mayWrite(v):
 		s.residue |= residueAll
-		s.leaves(connResettable)
+		s.markDirty(connResettable)
 	case !v.NoNextval:
 		s.residue |= residueSequences
 	}
 	if v == nil || !v.NoNextval {
-		s.wroteValues = true
-		x.sequences.forget()
+		s.usedSequences = true
+		x.sequences.invalidateLastval()
 	}
-	if x.sharing.FoldsSettings && runs(v) { // a plan may contain a setting of this session
+	if x.sharing.FoldsSettings && mayCallFunctions(v) { // a plan may contain a setting of this session
 		s.residue |= residueAny
-		s.leaves(connResettable)
+		s.markDirty(connResettable)
 	}
 	if x.sharing.TypesByPath {
 		s.movedPath = s.movedPath || v != nil && v.MovesPath
-		if compiles(v) {
+		if mayCompile(v) {
 			s.noteCompiled(x.settings.pathKey(), v != nil && v.OtherPath || x.settings.pathUnknown())
 		}
 	}
 	if x.pooled() && keepsPlans(v) {
-		s.notePlans(x.settings.now(s))
+		s.notePlans(x.settings.currentParseKey(s))
 	}
 }
 
 // writes reports that a statement may write to a table, and so run its triggers.
-func writes(v *lb.Verdict) bool { return !v.Writes.Known || len(v.Writes.Buckets) > 0 }
+func mayWrite(v *lb.Verdict) bool { return !v.Writes.Known || len(v.Writes.Buckets) > 0 }
 
 // runs reports that a statement may call functions, itself or through its tables. v nil: it may do
 // anything.
-func runs(v *lb.Verdict) bool {
-	return v == nil || v.Evaluates || !v.Reads.Known || len(v.Reads.Buckets) > 0 || writes(v)
+func mayCallFunctions(v *lb.Verdict) bool {
+	return v == nil || v.Evaluates || !v.Reads.Known || len(v.Reads.Buckets) > 0 || mayWrite(v)
 }
 
 // repeatsAll reports that the queued messages may be sent behind a setup that the primary has not
 // answered: if it fails they have not run, and all of them can run on the next connection.
-func (x *exchange) repeatsAll() bool {
-	log := &x.log
-	if !x.pooled() || log.incomplete || len(log.buf)+x.input.queuedLen > maxQueued {
+func (x *exchange) canReplayQueued() bool {
+	replay := &x.replay
+	if !x.pooled() || replay.incomplete || len(replay.buf)+x.input.queuedLen > maxQueued {
 		return false
 	}
-	return !slices.ContainsFunc(x.input.queued, func(m message) bool { return m.have < m.n })
+	return !slices.ContainsFunc(x.input.queued, func(m message) bool { return m.received < m.n })
 }
 
 // setupFailed handles a fatal error in answer to a setup, and returns true if it has. Another connection
 // will do after a reset, which an earlier session has made necessary, and after a setting that was
 // cancelled, lacked memory or was dropped. If any other setting fails the session ends.
-func (c *Core) setupFailed(e *expect, code string) bool {
+func (c *Core) setupFailed(e *pendingResponse, code string) bool {
 	s := c.exchange.conn(Primary)
 	switch {
 	case e == nil || !e.purpose.setsUp() || code == pgerrcode.AdminShutdown || code == pgerrcode.CrashShutdown || code == pgerrcode.CannotConnectNow:
@@ -140,7 +140,7 @@ func (s *server) beginProof(now uint64) {
 }
 
 // unprove has the connection reset if the schema has changed since.
-func (s *server) unprove(now uint64) {
+func (s *server) checkProof(now uint64) {
 	if s.proven && s.proof != now {
 		s.residue |= residueAll
 	}
@@ -152,10 +152,10 @@ func (s *server) reset(login string, folds bool) {
 	sql := resetSession
 	if folds {
 		sql += "; " + discardPlans
-		s.plans = plans{}
+		s.plans = cachedPlans{}
 	}
 	s.sendSetup(sql, purposeReset)
-	s.setsMessages(nil)
+	s.noteMinMessages(nil)
 	s.residue, s.inherited, s.proven = s.residue&residueSequences, s.inherited&residueSequences, false
 	s.settings = login
 	s.parseSettingsDiffer = false
@@ -177,11 +177,11 @@ func (x *exchange) applySettings(slot Slot) {
 		return
 	}
 	if s.inherited&residueAny != 0 {
-		s.reset(x.settings.loginSettings(s.opener), x.sharing.FoldsSettings)
+		s.reset(x.settings.loginSettings(s.loginAppName), x.sharing.FoldsSettings)
 		s.beginProof(x.sharing.Proof) // for what is sent behind the reset
 	}
 	pending := s.pending()
-	if x.settings.apply(s); x.readsOnly.set && s.pending() > pending { // one of them may switch the default off
+	if x.settings.apply(s); x.readOnlySession.set && s.pending() > pending { // one of them may switch the default off
 		x.defaultToReadOnly(s)
 	}
 }

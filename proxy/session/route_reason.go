@@ -11,15 +11,15 @@ type Route struct {
 	Why  string
 }
 
-const lacksWrites = "no standby has replayed yet what the session must see"
+const reasonStandbyLags = "no standby has replayed yet what the session must see"
 
 // LastRoute returns where the last batch went that was no SHOW of pgproxy's own.
-func (c *Core) LastRoute() Route { return c.placing.last() }
+func (c *Core) LastRoute() Route { return c.router.last() }
 
-func (pl *placing) last() Route { return pl.lastRoute }
+func (pl *router) last() Route { return pl.lastRoute }
 
 // needsPrimary says what of the message's statement only the primary can do; "" nobody has said.
-func (m *message) needsPrimary() string {
+func (m *message) primaryReason() string {
 	switch {
 	case m.st != nil && m.st.verdict != nil:
 		return m.st.verdict.Why
@@ -30,13 +30,13 @@ func (m *message) needsPrimary() string {
 }
 
 // noteRoute notes where the batch goes, before anything of it changes the session.
-func (pl *placing) noteRoute(slot Slot) {
-	if b := &pl.input.batch; b.kind != batchShows && (b.data || b.kind == batchWrites) {
+func (pl *router) noteRoute(slot Slot) {
+	if b := &pl.input.batch; b.kind != batchShows && (b.needsData || b.kind == batchWrites) {
 		pl.lastRoute = Route{Slot: slot, Why: pl.whyRouted(slot)}
 	}
 }
 
-func (pl *placing) whyRouted(slot Slot) string {
+func (pl *router) whyRouted(slot Slot) string {
 	b, p := &pl.input.batch, pl.exchange.conn(Primary)
 	switch {
 	case slot == Standby:
@@ -45,14 +45,14 @@ func (pl *placing) whyRouted(slot Slot) string {
 		return "it is in a transaction that may write"
 	case b.hint == lb.ToPrimary:
 		return "its comment says so"
-	case b.why != "":
-		return b.why
+	case b.primaryReason != "":
+		return b.primaryReason
 	case b.kind == batchWrites:
 		return "it may write"
 	case pl.settings.pinned(pinReads):
 		return "the session keeps something in its connection that the statement may need"
 	case b.candidate != "":
-		return lacksWrites
+		return reasonStandbyLags
 	}
 	return "no standby takes reads of this session now: see balance, the weights and the lag"
 }

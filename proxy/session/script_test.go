@@ -154,12 +154,12 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 		p.core.Attach(s, a)
 		p.take(nil)
 	case "refuse":
-		p.core.AttachFailed(slot[d.CmdArgs[0].Key], ownError("57P03", "no server"))
+		p.core.AttachFailed(slot[d.CmdArgs[0].Key], proxyError("57P03", "no server"))
 		p.take(nil)
 	case "shown":
 		p.core.ShownChecked(p.core.Requests().Shown.Number, len(d.CmdArgs) == 0)
 		p.take(nil)
-		for i := 0; d.HasArg("never") && i <= maxLacking; i++ {
+		for i := 0; d.HasArg("never") && i <= maxVisibilityFailures; i++ {
 			p.client()
 			p.core.StopWaiting()
 			p.client()
@@ -209,7 +209,7 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 		p.core, p.env = fresh.core, fresh.env
 		return ""
 	case "end":
-		p.core.End(ownError("57P01", "ended"))
+		p.core.End(proxyError("57P01", "ended"))
 		p.take(nil)
 	case "env":
 		for _, a := range d.CmdArgs {
@@ -244,7 +244,7 @@ func (p *play) server(slot Slot, b []byte) {
 	for given < len(p.rest[slot]) {
 		s := p.core.exchange.server[slot]
 		attached := s.attached()
-		given += p.piece(p.rest[slot][given:], s.left)
+		given += p.piece(p.rest[slot][given:], s.bytesLeft)
 		n := p.core.Server(slot, p.rest[slot][:given])
 		if p.draining {
 			p.core.SetDraining(true) // as the driver does

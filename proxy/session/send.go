@@ -21,41 +21,41 @@ func (x *exchange) queuedCopy() bool {
 // the answer already.
 func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 	s := x.server[slot]
-	if x.readsOnly.on {
+	if x.readOnlySession.on {
 		if x.noteReadOnly(m); m.refused != notRefused {
 			x.sendRefused(m, inject)
 			return
 		}
 	}
-	if m.lastValue && x.sequences.remembered(m) {
-		m.verdict, m.text = constant, pgwire.AppendQuery(nil, x.sequences.constantQuery())
+	if m.lastValue && x.sequences.cached(m) {
+		m.verdict, m.replacement = constantVerdict, pgwire.AppendQuery(nil, x.sequences.constantQuery())
 	}
-	e := expect{kind: m.typ, inject: inject, flush: m.flush}
+	e := pendingResponse{kind: m.typ, hidden: inject, replacesFlush: m.replacesFlush}
 	if !inject {
-		e.op = m.op
+		e.changeSeq = m.changeSeq
 	}
 	cut := 0 // bytes of the message for which something else was sent
 	if s.input == inputSkipped {
 		if m.typ != pgwire.Sync {
-			x.statements.cancel(m.op)
-			s.putMessage(m.text, 0, b, at)
+			x.statements.cancel(m.changeSeq)
+			s.putMessage(m.replacement, 0, b, at)
 			return
 		}
 		s.input, e.failed = inputMessages, true
 	}
 	before := s.openOutcome
-	long := m.have < m.n && (m.typ == pgwire.Query || m.typ == pgwire.Parse && m.st != nil)
+	long := m.received < m.n && (m.typ == pgwire.Query || m.typ == pgwire.Parse && m.st != nil)
 	switch m.typ {
 	case pgwire.Query, pgwire.Execute, pgwire.FunctionCall:
 		command := x.statements.commandOf(m)
 		s.openOutcome.add(command)
 		x.settings.notePinsBeforeTx(command, m.verdict)
 	}
-	owes := true
+	expectsResponse := true
 	switch m.typ {
 	case pgwire.Query:
 		if long {
-			e.verdict = passing
+			e.verdict = pendingVerdict
 			break
 		}
 		x.prepareQuery(slot, m, &e, b)
@@ -73,15 +73,15 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 	case pgwire.Bind:
 		e.st = m.st
 		p := x.preparer(slot)
-		if m.st != nil && m.st.show != "" && !x.statements.changes(m.st) { // its Parse is answered
+		if m.st != nil && m.st.show != "" && !x.statements.pendingParse(m.st) { // its Parse is answered
 			x.statements.renewShow(m.st)
 		}
 		p.ensureNamed(m)
 		if p.rejectStatement(m.typ, m.st) {
 			break
 		}
-		if x.sequences.remembered(m) && m.have == m.n {
-			if own := x.sequences.recall(p, b); own != nil {
+		if x.sequences.cached(m) && m.received == m.n {
+			if own := x.sequences.bindCached(p, b); own != nil {
 				s.out.write(own)
 				cut = len(b)
 				break
@@ -110,7 +110,7 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 		}
 	case pgwire.Close:
 		if m.stmt {
-			e.named, e.name, e.before = true, m.name, s.version(m.name)
+			e.named, e.name, e.prevVersion = true, m.name, s.version(m.name)
 			s.setVersion(m.name, 0)
 		}
 	case pgwire.Execute:
@@ -120,24 +120,24 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 		s.noteStatement(m.verdict)
 		x.noteResidue(s, m.verdict)
 	case pgwire.Sync:
-		owes = s.input != inputCopy
+		expectsResponse = s.input != inputCopy
 		s.unsynced = s.unsynced || s.input == inputCopy
 	case pgwire.CopyDone, pgwire.CopyFail:
 		if s.input == inputCopy {
-			s.input, owes = inputMessages, false
+			s.input, expectsResponse = inputMessages, false
 		}
 		e.kind = copyEnd
 	default:
-		owes = false
+		expectsResponse = false
 	}
-	s.putMessage(m.text, cut, b, at)
+	s.putMessage(m.replacement, cut, b, at)
 	if long {
 		x.beginLong(m, b, before)
 	}
-	if owes && m.endsBatch() {
+	if expectsResponse && m.endsBatch() {
 		e.outcome, s.openOutcome = s.openOutcome, txOutcome{}
 	}
-	if owes {
+	if expectsResponse {
 		s.push(e)
 	}
 	if m.typ == pgwire.Parse && e.reason == describeLearn {
@@ -158,7 +158,7 @@ func (s *server) putMessage(text []byte, cut int, b []byte, at int) {
 	}
 }
 
-func (x *exchange) prepareQuery(slot Slot, m *message, e *expect, b []byte) {
+func (x *exchange) prepareQuery(slot Slot, m *message, e *pendingResponse, b []byte) {
 	s := x.server[slot]
 	v := m.verdict
 	e.verdict = v
@@ -167,7 +167,7 @@ func (x *exchange) prepareQuery(slot Slot, m *message, e *expect, b []byte) {
 		e.text = bytes.Clone(sql)
 	}
 	x.settings.predictTextPins(s, v, nil, e.text)
-	if v.Effects&byName != 0 {
+	if v.Effects&namedStatementEffects != 0 {
 		if st, _ := x.statements.executedBy(m); !x.statements.isRejected(st) {
 			x.preparer(slot).ensureQueried(m)
 		}
@@ -195,22 +195,22 @@ func (x *exchange) failBatch(raw []byte) {
 	single := len(x.input.queued) > 0 && x.input.queued[0].typ != pgwire.Sync && x.input.queued[0].endsBatch()
 	x.skipQueued()
 	if single {
-		x.input.skips = false
+		x.input.skipsToSync = false
 		x.sendReady()
 	}
 }
 
 // skipQueued drops the queue after an error, and has the rest of its batch ignored up to Sync.
 func (x *exchange) skipQueued() {
-	x.input.skips = true
+	x.input.skipsToSync = true
 	for i := range x.input.queued {
 		m := &x.input.queued[i]
-		x.statements.cancel(m.op)
+		x.statements.cancel(m.changeSeq)
 		if m.typ == pgwire.Sync {
-			x.input.skips = false
+			x.input.skipsToSync = false
 			x.sendReady()
 		}
-		x.input.body.left += m.n - m.have
+		x.input.body.left += m.n - m.received
 	}
 	x.input.body.left += x.input.queuedLen // Client drops these bytes, too
 	x.input.body.to = None

@@ -33,15 +33,15 @@ type sequences struct {
 
 	// Each session keeps the connection of its last write for a while a few times (rule 4). One that has asked for values
 	// that are not remembered always does.
-	lingers  bool
-	asks     bool
-	asksLast bool  // it has asked for lastval and nothing else
-	misses   uint8 // writes behind which it did not ask
+	lingers        bool
+	needsConn      bool
+	queriedLastval bool  // it has asked for lastval and nothing else
+	misses         uint8 // writes behind which it did not ask
 }
 
 // own applies rule 1. next are the messages that come next.
-func (q *sequences) own(s *server, next []message) {
-	if s.slot != Primary || s.inherited&residueSequences == 0 || s.tx == pgwire.TxFailed || !q.touches(next) {
+func (q *sequences) discardForeign(s *server, next []message) {
+	if s.slot != Primary || s.inherited&residueSequences == 0 || s.tx == pgwire.TxFailed || !q.mayUse(next) {
 		return
 	}
 	s.inherited &^= residueSequences
@@ -49,12 +49,12 @@ func (q *sequences) own(s *server, next []message) {
 }
 
 // touches reports that these messages, or the rest of their batch or transaction, may use sequences.
-func (q *sequences) touches(next []message) bool {
+func (q *sequences) mayUse(next []message) bool {
 	for i := range next {
 		m := &next[i]
 		switch m.typ {
 		case pgwire.Query, pgwire.Execute:
-			if v := m.verdict; !q.remembered(m) && (v == nil || !v.NoNextval || !v.NoCurrval || v.Effects&lb.EffectBegin != 0) {
+			if v := m.verdict; !q.cached(m) && (v == nil || !v.NoNextval || !v.NoCurrval || v.Effects&lb.EffectBegin != 0) {
 				return true
 			}
 		case pgwire.FunctionCall:
@@ -66,11 +66,11 @@ func (q *sequences) touches(next []message) bool {
 
 // asksFor reports that the queued messages certainly ask for values that are not remembered,
 // before they draw new ones.
-func (q *sequences) asksFor(queued []message) bool {
+func (q *sequences) needsUncachedValues(queued []message) bool {
 	for i := range queued {
 		m := &queued[i]
 		switch v := m.verdict; {
-		case v == nil, q.remembered(m):
+		case v == nil, q.cached(m):
 		case v.Effects&lb.EffectLastValue != 0 || v.Clean && !v.NoCurrval:
 			return true
 		case !v.NoNextval:
@@ -81,19 +81,19 @@ func (q *sequences) asksFor(queued []message) bool {
 }
 
 // asksLastValue reports a query for lastval and nothing else.
-func asksLastValue(v *lb.Verdict, sql []byte) bool {
+func isLastvalQuery(v *lb.Verdict, sql []byte) bool {
 	return v.Effects&lb.EffectLastValue != 0 && strings.EqualFold(strings.TrimRight(strings.TrimSpace(string(sql)), "; "), "SELECT lastval()")
 }
 
 // remembered reports a message about such a query whose answer is remembered.
-func (q *sequences) remembered(m *message) bool {
+func (q *sequences) cached(m *message) bool {
 	return q.last != "" && (m.lastValue || m.st != nil && m.st.lastValue)
 }
 
 // recall returns the Bind message that replaces b, the one of a query for lastval. It binds the
 // remembered value to a statement that returns its parameter. It returns nil if b has parameters or
 // cannot be parsed.
-func (q *sequences) recall(p preparer, b []byte) []byte {
+func (q *sequences) bindCached(p preparer, b []byte) []byte {
 	portal, rest, _ := pgwire.CString(b[pgwire.HeaderLen:])
 	_, rest, _ = pgwire.CString(rest)
 	if len(rest) < 2 {
@@ -104,7 +104,7 @@ func (q *sequences) recall(p preparer, b []byte) []byte {
 		return nil
 	}
 	parse := pgwire.AppendParse(nil, "", "SELECT $1::pg_catalog.int8 AS lastval", nil)
-	st := p.sharedAs(parse, constant)
+	st := p.sharedAs(parse, constantVerdict)
 	body := append(append([]byte(nil), portal...), 0)
 	body = append(append(body, p.ensureStatement("", st)...), 0, 0, 0, 0, 1)
 	body = binary.BigEndian.AppendUint32(body, uint32(len(q.last)))
@@ -113,72 +113,72 @@ func (q *sequences) recall(p preparer, b []byte) []byte {
 }
 
 // constant is the verdict on a query for a constant.
-var constant = &lb.Verdict{
+var constantVerdict = &lb.Verdict{
 	Statements: 1, Read: true, Quiet: true, Clean: true, NoNextval: true, NoCurrval: true,
 	Reads: lb.Tables{Known: true}, Writes: lb.Tables{Known: true},
 }
 
 // askLastValue is the query of rule 2.
-const askLastValue = "SELECT pg_catalog.lastval()"
+const queryLastval = "SELECT pg_catalog.lastval()"
 
 // noteDrawn is called after a successful statement and notes one that seems to have used a sequence. If
 // nothing is proven of it, as after a change of the schema, an INSERT counts. Other statements then
 // count only if the session has asked for such values before.
-func (q *sequences) noteDrawn(s *server, v *lb.Verdict, tag []byte) {
+func (q *sequences) noteUse(s *server, v *lb.Verdict, tag []byte) {
 	if v == nil || v.NoNextval || bytes.HasSuffix(tag, []byte(" 0")) { // it had no rows
 		return
 	}
-	if v.Clean || v.NoCurrval || bytes.HasPrefix(tag, []byte("INSERT ")) || q.asks || q.asksLast {
-		s.drewNumber = v
+	if v.Clean || v.NoCurrval || bytes.HasPrefix(tag, []byte("INSERT ")) || q.needsConn || q.queriedLastval {
+		s.sequenceUser = v
 	}
 }
 
 // learn applies rule 2. If the server answers with an error, that is in its log. So it is not
 // asked again behind the same statement for a while.
-func (q *sequences) learn(env Env, s *server) {
+func (q *sequences) fetchLastval(env Env, s *server) {
 	switch {
-	case s.drewNumber == nil:
-	case !q.asksLast && env.HasNoLastValue(s.drewNumber):
-		s.drewNumber = nil
+	case s.sequenceUser == nil:
+	case !q.queriedLastval && env.HasNoLastValue(s.sequenceUser):
+		s.sequenceUser = nil
 	default:
-		s.injectQuery(askLastValue, purposeLastValue)
+		s.injectQuery(queryLastval, purposeLastValue)
 	}
 }
 
 // answered handles the answer.
-func (q *sequences) answered(s *server, value []byte) {
-	s.drewNumber = nil
-	if !s.wroteValues { // else a later statement may have changed it
+func (q *sequences) handleLastval(s *server, value []byte) {
+	s.sequenceUser = nil
+	if !s.usedSequences { // else a later statement may have changed it
 		q.last = string(value)
 	}
 }
 
 // refused handles an error instead of the answer.
-func (q *sequences) refused(env Env, s *server, code string) {
+func (q *sequences) handleLastvalError(env Env, s *server, code string) {
 	switch code {
 	case pgerrcode.ObjectNotInPrerequisiteState: // the statement has used no sequence: the value before it holds
-		env.NoteNoLastValue(s.drewNumber)
-		if !s.wroteValues && q.before != "" {
+		env.NoteNoLastValue(s.sequenceUser)
+		if !s.usedSequences && q.before != "" {
 			q.last = q.before
 		}
 	case pgerrcode.InsufficientPrivilege: // a role may write to an identity column without a right to its sequence
-		env.NoteNoLastValue(s.drewNumber)
+		env.NoteNoLastValue(s.sequenceUser)
 	}
-	s.drewNumber = nil
+	s.sequenceUser = nil
 }
 
 // forget is called when a statement is sent that may use a sequence. If that does not, the old value still holds. Behind
 // a second such statement it does not.
-func (q *sequences) forget() { q.last, q.before = "", q.last }
+func (q *sequences) invalidateLastval() { q.last, q.before = "", q.last }
 
 // discarded is called when the client has discarded the values of sequences on a connection. The session may have some in
 // another one: that of its last write, which it does not get back then, or the primary's, which it keeps while a read-only
 // transaction runs on the standby.
 func (q *sequences) discarded(s, primary *server) {
-	s.drewNumber = nil
+	s.sequenceUser = nil
 	q.last, q.before, q.lastWrite = "", "", connUse{}
 	if s.slot == Standby && primary.attached() {
-		primary.drewNumber = nil
+		primary.sequenceUser = nil
 		primary.injectQuery(discardSequences, purposeDiscardSequences)
 	}
 }
@@ -201,7 +201,7 @@ const maxMisses = 2
 
 // asksConnection reports that the queued messages ask for values that only the connection of the
 // session's last write has.
-func asksConnection(queued []message) bool {
+func needsLastWriteConn(queued []message) bool {
 	for i := range queued {
 		m := &queued[i]
 		if v := m.verdict; v != nil && v.Effects&lb.EffectLastValue != 0 && v.Statements == 1 && !m.lastValue && (m.st == nil || !m.st.lastValue) {
@@ -213,8 +213,8 @@ func asksConnection(queued []message) bool {
 
 // lingersOn reports that the session keeps its connection to the primary for now.
 func (q *sequences) lingersOn(s *server) bool {
-	q.lingers = q.lingers || s.residue&residueSequences != 0 && s.wroteValues && (q.asks || q.misses < maxMisses)
-	s.wroteValues = false
+	q.lingers = q.lingers || s.residue&residueSequences != 0 && s.usedSequences && (q.needsConn || q.misses < maxMisses)
+	s.usedSequences = false
 	return q.lingers
 }
 
@@ -223,8 +223,8 @@ func (q *sequences) lingersOn(s *server) bool {
 func (q *sequences) batchSent(asks bool) {
 	switch {
 	case asks:
-		q.asks = true
-	case q.lingers && !q.asks:
+		q.needsConn = true
+	case q.lingers && !q.needsConn:
 		q.misses++
 	}
 	q.lingers = false
@@ -238,7 +238,7 @@ func (c *Core) StopLingering() {
 }
 
 // ofLastWrite returns the session's use of the connection of its last write.
-func (q *sequences) ofLastWrite() (id, uses uint64) { return q.lastWrite.id, q.lastWrite.uses }
+func (q *sequences) lastWriteUse() (id, uses uint64) { return q.lastWrite.id, q.lastWrite.uses }
 
 // released is called when the session releases a connection to the primary.
 func (q *sequences) released(s *server) {
@@ -248,11 +248,13 @@ func (q *sequences) released(s *server) {
 }
 
 // wantsConn reports that the queued messages ask for values that are in the connection of the last write.
-func (q *sequences) wantsConn(queued []message) bool { return q.lastWrite.id != 0 && q.asksFor(queued) }
+func (q *sequences) wantsConn(queued []message) bool {
+	return q.lastWrite.id != 0 && q.needsUncachedValues(queued)
+}
 
 // noteAsked notes a query for lastval and nothing else.
-func (q *sequences) noteAsked(m *message) {
-	q.asksLast = q.asksLast || m.lastValue || m.st != nil && m.st.lastValue
+func (q *sequences) noteLastvalQuery(m *message) {
+	q.queriedLastval = q.queriedLastval || m.lastValue || m.st != nil && m.st.lastValue
 }
 
 // constantQuery returns the text of a query for the remembered value.

@@ -17,13 +17,13 @@ type server struct {
 	writable bool
 	// defaultsReadOnly: the last message was the SET of defaultToReadOnly.
 	defaultsReadOnly bool
-	opener           string // application_name with which it was opened
+	loginAppName     string // application_name with which it was opened
 	use              connUse
 	tx               byte // transaction status of the last ReadyForQuery
 
-	ring []expect // answers that it owes, oldest first; it starts at head
-	head int
-	live int // how many of them are for the client
+	responses     []pendingResponse // answers that it owes, oldest first; it starts at head
+	head          int
+	clientPending int // how many of them are for the client
 
 	names    map[string]*serverStatement // named statements that it has once all in flight has succeeded
 	shared   map[string]*serverStatement // those of them with a name that Statements has given
@@ -34,34 +34,34 @@ type server struct {
 	uses                uint64 // counts uses of named statements
 	unnamed             uint64 // version of the unnamed statement; 0: none
 
-	residue, inherited residue // what this session has left there, and what earlier ones have
-	proof              uint64  // Sharing.Proof of when the first statement was sent after the last reset
-	proven             bool    // proof is set
-	path               string  // the search_path for which functions were compiled, see paths.go; "": none were
-	inheritsTypes      bool    // earlier sessions have had functions compiled
-	plans              plans   // what functions have left, see plans.go
+	residue, inherited residue     // what this session has left there, and what earlier ones have
+	proof              uint64      // Sharing.Proof of when the first statement was sent after the last reset
+	proven             bool        // proof is set
+	path               string      // the search_path for which functions were compiled, see paths.go; "": none were
+	inheritsTypes      bool        // earlier sessions have had functions compiled
+	plans              cachedPlans // what functions have left, see plans.go
 	// wroteValues: a statement that may use sequences has run since the session was last about to
 	// release the connection.
-	wroteValues bool
+	usedSequences bool
 	// movedPath: what is in flight or in the open transaction may have changed search_path, so that
 	// settings.pathKey does not tell it.
-	movedPath  bool
-	drewNumber *lb.Verdict     // last statement that seems to have used a sequence; nil: lastval is known
-	settings   string          // key of the settings that it has, see settings
-	custom     map[string]bool // custom settings that some session has named there
+	movedPath    bool
+	sequenceUser *lb.Verdict     // last statement that seems to have used a sequence; nil: lastval is known
+	settings     string          // key of the settings that it has, see settings
+	custom       map[string]bool // custom settings that some session has named there
 	// warns: it is known to send warnings. muted: only because its client_min_messages was lowered. raised: the last batch has
 	// set that to error. See cancelled_wait.go.
-	warns, muted, raised bool
+	sendsWarnings, hidesWarnings, raisedToError bool
 
 	setupPending int    // answers of the primary that are due to messages which set it up
 	describing   int    // answers that are due to Describes for which the client's messages wait
 	types        []byte // of the parameters of the statement that is being described
 
-	left     int  // bytes to come of the message that is passing through
-	dropping bool // the client does not get them
-	full     bool // see awaitsRoom
-	input    inputMode
-	unsynced bool // it has ignored a Sync, so that the transaction of a COPY is still open
+	bytesLeft int  // bytes to come of the message that is passing through
+	dropping  bool // the client does not get them
+	full      bool // see awaitsRoom
+	input     inputMode
+	unsynced  bool // it has ignored a Sync, so that the transaction of a COPY is still open
 
 	cleanliness       cleanliness // what DISCARD ALL can do for the next session
 	writing           bool        // a statement that may write is in flight
@@ -92,11 +92,11 @@ type cleanliness uint8
 const (
 	connClean      cleanliness = iota // nothing that DISCARD ALL would remove
 	connResettable                    // something that DISCARD ALL removes
-	connSpoilt                        // something that stays: the connection ends with the session
+	connUnusable                      // something that stays: the connection ends with the session
 )
 
 // leaves notes what a session leaves in the connection.
-func (s *server) leaves(what cleanliness) { s.cleanliness = max(s.cleanliness, what) }
+func (s *server) markDirty(what cleanliness) { s.cleanliness = max(s.cleanliness, what) }
 
 // attached reports that the connection is in its slot.
 func (s *server) attached() bool { return s.status != serverGone }
@@ -111,20 +111,20 @@ const (
 )
 
 // expect is an answer that a server owes.
-type expect struct {
-	kind    byte      // type of the message that it answers; copyEnd for CopyDone and CopyFail
-	inject  bool      // the client does not see it
-	purpose purpose   // with inject
-	failed  bool      // Query, and Sync: an error has come
-	flush   bool      // Sync: see message
-	outcome txOutcome // Query, FunctionCall, Sync: of the batch that ends here
+type pendingResponse struct {
+	kind          byte      // type of the message that it answers; copyEnd for CopyDone and CopyFail
+	hidden        bool      // the client does not see it
+	purpose       purpose   // with inject
+	failed        bool      // Query, and Sync: an error has come
+	replacesFlush bool      // Sync: see message
+	outcome       txOutcome // Query, FunctionCall, Sync: of the batch that ends here
 
 	verdict        *lb.Verdict    // Query, Execute
 	st             *statement     // Parse, Bind, Execute, Describe
-	op             uint64         // change of the session's names that the answer confirms
+	changeSeq      uint64         // change of the session's names that the answer confirms
 	named          bool           // Parse, Close, PREPARE of ours: it changes what name stands for on the server
 	name           string         // of the statement on the server; of a purposeSetting the text that sets it
-	before         uint64         // version that name had on the server before
+	prevVersion    uint64         // version that name had on the server before
 	settingsDiffer bool           // Parse: see serverStatement
 	reason         describeReason // Parse, Describe: why the statement is described
 	portal         bool           // Describe: of a portal; st is what that runs
@@ -165,14 +165,14 @@ var noServer = &server{}
 
 // lease begins a session's use of the connection. It keeps what is known of what earlier sessions have
 // left.
-func (s *server) lease(slot Slot, a Attachment, out *Output) {
+func (s *server) beginUse(slot Slot, a Attachment, out *Output) {
 	*s = server{
-		slot: slot, out: out, status: serverReady, backend: a.Backend, run: a.Server, pid: a.PID, writable: a.Writable, opener: a.Name,
+		slot: slot, out: out, status: serverReady, backend: a.Backend, run: a.Server, pid: a.PID, writable: a.Writable, loginAppName: a.Name,
 		use: connUse{a.ID, a.Uses}, tx: pgwire.TxIdle,
-		names: s.names, shared: s.shared, uses: s.uses, settings: s.settings, custom: s.custom, warns: s.warns, muted: s.muted,
+		names: s.names, shared: s.shared, uses: s.uses, settings: s.settings, custom: s.custom, sendsWarnings: s.sendsWarnings, hidesWarnings: s.hidesWarnings,
 		residue: s.residue, inherited: s.inherited, proof: s.proof, proven: s.proven, path: s.path, inheritsTypes: s.path != "",
-		plans: plans{made: s.plans.made, inherited: s.plans.made, meaning: s.plans.meaning},
-		ring:  s.ring[:0], writes: s.writes[:0],
+		plans:     cachedPlans{made: s.plans.made, inherited: s.plans.made, parseKey: s.plans.parseKey},
+		responses: s.responses[:0], writes: s.writes[:0],
 	}
 	if s.run == 0 {
 		s.run = a.ID | unknownRun
@@ -186,18 +186,18 @@ func (s *server) lease(slot Slot, a Attachment, out *Output) {
 const copyEnd byte = 'c'
 
 // sqlText returns the text of the statement that is run, nil if it was not kept.
-func (e *expect) sqlText() []byte {
+func (e *pendingResponse) sqlText() []byte {
 	if e.kind == pgwire.Query {
 		return e.text
 	}
 	return e.st.sqlText()
 }
 
-func (s *server) pending() int { return len(s.ring) - s.head }
+func (s *server) pending() int { return len(s.responses) - s.head }
 
-func (s *server) push(e expect) {
-	if !e.inject && e.kind != copyEnd {
-		s.live++
+func (s *server) push(e pendingResponse) {
+	if !e.hidden && e.kind != copyEnd {
+		s.clientPending++
 	}
 	if e.awaited {
 		s.describing++
@@ -205,34 +205,34 @@ func (s *server) push(e expect) {
 	if e.kind == pgwire.Query {
 		s.unnamed = 0 // the server drops it
 	}
-	s.ring = append(s.ring, e)
+	s.responses = append(s.responses, e)
 }
 
 // next returns the oldest answer that is due, nil if there is none.
-func (s *server) next() *expect {
-	for s.head < len(s.ring) && s.ring[s.head].kind == copyEnd {
+func (s *server) next() *pendingResponse {
+	for s.head < len(s.responses) && s.responses[s.head].kind == copyEnd {
 		s.pop()
 	}
-	if s.head == len(s.ring) {
+	if s.head == len(s.responses) {
 		return nil
 	}
-	return &s.ring[s.head]
+	return &s.responses[s.head]
 }
 
-func (s *server) pop() expect {
-	e := s.ring[s.head]
-	s.ring[s.head] = expect{}
+func (s *server) pop() pendingResponse {
+	e := s.responses[s.head]
+	s.responses[s.head] = pendingResponse{}
 	s.head++
 	switch {
-	case s.head == len(s.ring):
-		s.ring, s.head = s.ring[:0], 0
-	case s.head >= 64 && 2*s.head >= len(s.ring): // a pipeline may never be empty: move the rest to the start
-		n := copy(s.ring, s.ring[s.head:])
-		clear(s.ring[n:])
-		s.ring, s.head = s.ring[:n], 0
+	case s.head == len(s.responses):
+		s.responses, s.head = s.responses[:0], 0
+	case s.head >= 64 && 2*s.head >= len(s.responses): // a pipeline may never be empty: move the rest to the start
+		n := copy(s.responses, s.responses[s.head:])
+		clear(s.responses[n:])
+		s.responses, s.head = s.responses[:n], 0
 	}
-	if !e.inject && e.kind != copyEnd {
-		s.live--
+	if !e.hidden && e.kind != copyEnd {
+		s.clientPending--
 	}
 	if e.awaited {
 		s.describing--
@@ -244,34 +244,34 @@ func (s *server) pop() expect {
 }
 
 // swallow hides all answers that are still due from the client.
-func (s *server) swallow() {
-	for i := s.head; i < len(s.ring); i++ {
-		s.ring[i].inject = true
-		s.ring[i].op = 0
+func (s *server) hideResponses() {
+	for i := s.head; i < len(s.responses); i++ {
+		s.responses[i].hidden = true
+		s.responses[i].changeSeq = 0
 	}
-	s.live = 0
+	s.clientPending = 0
 }
 
 // inject sends a message of our own. The client does not see the answer.
-func (s *server) inject(raw []byte, e expect) {
-	e.inject = true
+func (s *server) inject(raw []byte, e pendingResponse) {
+	e.hidden = true
 	s.out.write(raw)
 	s.push(e)
 }
 
 // injectQuery sends a Query of our own.
 func (s *server) injectQuery(sql string, why purpose) {
-	s.inject(pgwire.AppendQuery(nil, sql), expect{kind: pgwire.Query, purpose: why})
+	s.inject(pgwire.AppendQuery(nil, sql), pendingResponse{kind: pgwire.Query, purpose: why})
 }
 
 // injectSync ends a batch of our own.
 func (s *server) injectSync() {
-	s.inject(pgwire.AppendSync(nil), expect{kind: pgwire.Sync})
+	s.inject(pgwire.AppendSync(nil), pendingResponse{kind: pgwire.Sync})
 }
 
 // dropOwed removes the answers up to Sync, as skipOwed does. The session's names change with the
 // answers of the primary.
-func (s *server) dropOwed() {
+func (s *server) dropToSync() {
 	if e := s.next(); e.kind == pgwire.Query {
 		return
 	}
@@ -287,5 +287,5 @@ func (s *server) dropOwed() {
 
 // idle reports that nothing is in flight on the connection.
 func (s *server) idle() bool {
-	return s.status == serverReady && s.pending() == 0 && s.left == 0 && s.input == inputMessages && !s.unsynced
+	return s.status == serverReady && s.pending() == 0 && s.bytesLeft == 0 && s.input == inputMessages && !s.unsynced
 }

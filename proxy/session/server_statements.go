@@ -16,11 +16,11 @@ type serverStatement struct {
 	settingsDiffer bool
 	// learner is the session's statement whose Parse has put it there, until the server has described it (describeLearn). An
 	// older one of the same name may have another result.
-	learner *statement
+	undescribed *statement
 }
 
 // renaming are the effects of SQL behind which the names of prepared statements may stand for others.
-const renaming = lb.EffectPrepare | lb.EffectDeallocate | lb.EffectDiscardAll | lb.EffectUnknownInSession
+const renamingEffects = lb.EffectPrepare | lb.EffectDeallocate | lb.EffectDiscardAll | lb.EffectUnknownInSession
 
 func (s *server) version(name string) uint64 {
 	if name == "" {
@@ -66,16 +66,16 @@ func (s *server) setVersion(name string, v uint64) {
 
 // outdate notes that the server's statement of that name is not what its version says. What is in flight may put another one
 // there, and fail.
-func (s *server) outdate(name string, version uint64) {
+func (s *server) invalidate(name string, version uint64) {
 	if version == 0 {
 		return
 	}
 	if s.version(name) == version {
 		s.setVersion(name, staleVersion)
 	}
-	for i := s.head; i < len(s.ring); i++ {
-		if e := &s.ring[i]; e.named && e.name == name && e.before == version {
-			e.before = staleVersion
+	for i := s.head; i < len(s.responses); i++ {
+		if e := &s.responses[i]; e.named && e.name == name && e.prevVersion == version {
+			e.prevVersion = staleVersion
 		}
 	}
 }
@@ -140,9 +140,9 @@ func (s *server) deallocated(name string) {
 // undoVersions takes the versions back to what the server has answered. redoVersions applies what is in
 // flight again.
 func (s *server) undoVersions() {
-	for i := len(s.ring) - 1; i >= s.head; i-- {
-		if e := &s.ring[i]; e.named && s.version(e.name) != e.before {
-			if s.setVersion(e.name, e.before); isShared(e.name) {
+	for i := len(s.responses) - 1; i >= s.head; i-- {
+		if e := &s.responses[i]; e.named && s.version(e.name) != e.prevVersion {
+			if s.setVersion(e.name, e.prevVersion); isShared(e.name) {
 				s.markSettingsDiffer(e.name) // it may have been marked before
 			}
 		}
@@ -150,15 +150,15 @@ func (s *server) undoVersions() {
 }
 
 func (s *server) redoVersions() {
-	for i := s.head; i < len(s.ring); i++ {
-		e := &s.ring[i]
+	for i := s.head; i < len(s.responses); i++ {
+		e := &s.responses[i]
 		if e.kind == pgwire.Query {
 			s.unnamed = 0
 		}
 		if !e.named {
 			continue
 		}
-		e.before = s.version(e.name)
+		e.prevVersion = s.version(e.name)
 		if e.st != nil {
 			s.setVersion(e.name, e.st.version)
 		} else {
@@ -172,9 +172,9 @@ func (s *server) redoVersions() {
 }
 
 // awaitDescription notes a Parse of which the result is not known yet.
-func (s *server) awaitDescription(e *expect) {
+func (s *server) awaitDescription(e *pendingResponse) {
 	if st := s.names[e.name]; st != nil && e.kind == pgwire.Parse && e.reason == describeLearn {
-		st.learner = e.st
+		st.undescribed = e.st
 	}
 }
 
@@ -186,9 +186,9 @@ func (s *server) reserveName(name string, st *statement) {
 	case st == nil:
 		s.closeStatement(name)
 	case s.version(name) == 0:
-		s.inject(pgwire.AppendParse(nil, name, "", nil), expect{kind: pgwire.Parse, st: reservedName, named: true, name: name})
+		s.inject(pgwire.AppendParse(nil, name, "", nil), pendingResponse{kind: pgwire.Parse, st: reservedName, named: true, name: name})
 		s.setVersion(name, staleVersion)
-		s.leaves(connResettable)
+		s.markDirty(connResettable)
 	}
 }
 
@@ -198,22 +198,22 @@ var reservedName = &statement{version: staleVersion}
 // closeStatement closes the server's statement of that name, if there is one.
 func (s *server) closeStatement(name string) {
 	if have := s.version(name); have != 0 {
-		s.inject(pgwire.AppendClose(nil, 'S', name), expect{kind: pgwire.Close, named: true, name: name, before: have})
+		s.inject(pgwire.AppendClose(nil, 'S', name), pendingResponse{kind: pgwire.Close, named: true, name: name, prevVersion: have})
 		s.setVersion(name, 0)
 	}
 }
 
 // prepareSQL runs a PREPARE of the session again, by the extended protocol, since a Query would end a batch. why: see reprepare.
 func (s *server) prepareSQL(name string, st *statement, why describeReason) {
-	s.leaves(connResettable)
+	s.markDirty(connResettable)
 	const own = "pgproxy" // name of the statement that runs the PREPARE, and of its portal
 	s.closeStatement(name)
-	s.inject(pgwire.AppendClose(nil, 'S', own), expect{kind: pgwire.Close}) // left over if an earlier one has failed
-	s.inject(pgwire.AppendParse(nil, own, string(st.sql), nil), expect{kind: pgwire.Parse})
-	s.inject(pgwire.AppendMessage(nil, pgwire.Bind, []byte(own+"\x00"+own+"\x00\x00\x00\x00\x00\x00\x00")), expect{kind: pgwire.Bind})
-	s.inject(pgwire.AppendMessage(nil, pgwire.Execute, []byte(own+"\x00\x00\x00\x00\x00")), expect{kind: pgwire.Execute, st: st, named: true, name: name, reason: why})
-	s.inject(pgwire.AppendClose(nil, 'P', own), expect{kind: pgwire.Close})
-	s.inject(pgwire.AppendClose(nil, 'S', own), expect{kind: pgwire.Close})
+	s.inject(pgwire.AppendClose(nil, 'S', own), pendingResponse{kind: pgwire.Close}) // left over if an earlier one has failed
+	s.inject(pgwire.AppendParse(nil, own, string(st.sql), nil), pendingResponse{kind: pgwire.Parse})
+	s.inject(pgwire.AppendMessage(nil, pgwire.Bind, []byte(own+"\x00"+own+"\x00\x00\x00\x00\x00\x00\x00")), pendingResponse{kind: pgwire.Bind})
+	s.inject(pgwire.AppendMessage(nil, pgwire.Execute, []byte(own+"\x00\x00\x00\x00\x00")), pendingResponse{kind: pgwire.Execute, st: st, named: true, name: name, reason: why})
+	s.inject(pgwire.AppendClose(nil, 'P', own), pendingResponse{kind: pgwire.Close})
+	s.inject(pgwire.AppendClose(nil, 'S', own), pendingResponse{kind: pgwire.Close})
 	s.setVersion(name, st.version)
 }
 
@@ -221,13 +221,13 @@ func (s *server) prepareSQL(name string, st *statement, why describeReason) {
 func (s *server) markStale(messages []message) {
 	for i := range messages {
 		if st := messages[i].st; st != nil && st.shared != nil {
-			s.outdate(st.shared.name, s.version(st.shared.name))
+			s.invalidate(st.shared.name, s.version(st.shared.name))
 		}
 	}
 }
 
 // parameters notes a ParameterDescription. The RowDescription or NoData follows.
-func (s *server) parameters(body []byte) {
+func (s *server) noteParameterTypes(body []byte) {
 	s.types = s.types[:0]
 	if len(body) >= 2 && len(body) == 2+4*int(binary.BigEndian.Uint16(body)) { // else the start of a large one
 		s.types = append(s.types, body...)

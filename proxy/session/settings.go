@@ -18,16 +18,16 @@ type settings struct {
 	env     Env
 	appName string // the client's application_name, where connections may have another one
 
-	entries []setting
-	key     string // texts of the entries: connections with the same key have the same settings
-	meaning string // texts of those entries that decide what texts mean
-	name    string // text that sets the client's application_name; "": its connections have it from their login
+	entries    []setting
+	key        string // texts of the entries: connections with the same key have the same settings
+	parseKey   string // texts of those entries that decide what texts mean
+	appNameSQL string // text that sets the client's application_name; "": its connections have it from their login
 	// login has settings that the session's login gave and later logins do not, because the role or the
 	// database was altered. They hold where the client has set nothing.
 	login []setting
 	// uncommitted has what the open transaction has set. It counts when that commits.
 	uncommitted       []setting
-	listenings        int32           // how many LISTEN and UNLISTEN the open transaction has run
+	listenCount       int32           // how many LISTEN and UNLISTEN the open transaction has run
 	size              int             // of uncommitted, in bytes
 	savepoints        []savepointMark // of the open transaction, oldest first
 	pooled            bool            // connections go from one session to the next
@@ -38,7 +38,7 @@ type settings struct {
 	resetsLogin       bool            // a setting of login was reset to that of the connection's login
 	failed            bool            // an error has come since the batch began
 	unknownChannels   bool            // it may listen to channels that are not known
-	alone             bool            // its own connection is to listen to all channels, and does not yet
+	needsOwnListen    bool            // its own connection is to listen to all channels, and does not yet
 
 	pins         pin
 	pinsBeforeTx pin  // the pins that a ROLLBACK of the open transaction would leave
@@ -66,7 +66,7 @@ type rareSettings struct {
 
 var noRareSettings = &rareSettings{}
 
-func (own *settings) writeRare() {
+func (own *settings) ensureRare() {
 	if own.rareSettings == noRareSettings {
 		own.rareSettings = &rareSettings{}
 	}
@@ -86,18 +86,18 @@ type savepointMark struct {
 }
 
 // hides reports that an earlier entry has no effect behind this one.
-func (e *setting) hides(earlier *setting) bool {
+func (e *setting) overrides(earlier *setting) bool {
 	switch e.kind {
 	case lb.EffectDiscardAll:
 		return true
 	case lb.EffectResetAll: // it does not reset the role
-		return !earlier.about("role") && !earlier.about(sessionAuthorization)
+		return !earlier.sets("role") && !earlier.sets(sessionAuthorization)
 	}
-	if earlier.about(dateStyle) && e.sql != earlier.sql {
+	if earlier.sets(dateStyle) && e.sql != earlier.sql {
 		return false
 	}
 	return !slices.ContainsFunc(earlier.names, func(name string) bool {
-		return !e.about(name) && !(name == "role" && e.about(sessionAuthorization)) // which ends a SET ROLE
+		return !e.sets(name) && !(name == "role" && e.sets(sessionAuthorization)) // which ends a SET ROLE
 	})
 }
 
@@ -108,7 +108,7 @@ const dateStyle = "datestyle"
 // sessionAuthorization is the setting of which a change ends a SET ROLE.
 const sessionAuthorization = "session_authorization"
 
-func (e *setting) about(name string) bool { return slices.Contains(e.names, name) }
+func (e *setting) sets(name string) bool { return slices.Contains(e.names, name) }
 
 // maxSettings bounds the size of the texts in bytes. A session with more is pinned.
 const maxSettings = 64 << 10
@@ -135,50 +135,50 @@ func (own *settings) add(e setting) bool {
 		return false
 	}
 	own.entries = slices.DeleteFunc(own.entries, func(earlier setting) bool {
-		return e.hides(&earlier) && (e.kind != lb.EffectSet || !earlier.decides())
+		return e.overrides(&earlier) && (e.kind != lb.EffectSet || !earlier.affectsLexing())
 	})
 	if e.kind == lb.EffectSet {
 		own.entries = append(own.entries, e)
 	}
 	for i := len(own.entries) - 2; i >= 0; i-- { // a setting that decides how texts are read stays for those that were read under it
-		if e := &own.entries[i]; e.decides() {
+		if e := &own.entries[i]; e.affectsLexing() {
 			behind := own.entries[i+1:]
-			next := slices.IndexFunc(behind, func(later setting) bool { return later.hides(e) })
+			next := slices.IndexFunc(behind, func(later setting) bool { return later.overrides(e) })
 			if next >= 0 && !slices.ContainsFunc(behind[:next], func(between setting) bool { return !between.plain() }) {
 				own.entries = slices.Delete(own.entries, i, i+1)
 			}
 		}
 	}
-	own.complete()
+	own.addLoginSettings()
 	return true
 }
 
 // decides reports a setting on which the meaning of a text depends if that is not plain.
-func (e *setting) decides() bool {
-	return e.about("client_encoding") || e.about("standard_conforming_strings")
+func (e *setting) affectsLexing() bool {
+	return e.sets("client_encoding") || e.sets("standard_conforming_strings")
 }
 
 func (e *setting) plain() bool { return ascii(e.sql) && !strings.Contains(e.sql, `\`) }
 
 // complete inserts the settings that hold where the client has set nothing.
-func (own *settings) complete() {
+func (own *settings) addLoginSettings() {
 	for _, e := range own.login {
 		if e.sql != "" && !own.has(e.names[0]) {
 			own.entries = slices.Insert(own.entries, 0, e)
 		}
 	}
-	if own.name != "" && !own.has(applicationName) {
+	if own.appNameSQL != "" && !own.has(applicationName) {
 		own.entries = slices.Insert(own.entries, 0, own.nameEntry())
 	}
 }
 
 func (own *settings) has(name string) bool {
-	return slices.ContainsFunc(own.entries, func(e setting) bool { return e.about(name) })
+	return slices.ContainsFunc(own.entries, func(e setting) bool { return e.sets(name) })
 }
 
 // hasOwnName reports that application_name is the client's own, and not one that it has set since.
-func (own *settings) hasOwnName() bool {
-	return slices.ContainsFunc(own.entries, func(e setting) bool { return e.about(applicationName) && e.sql == own.name })
+func (own *settings) hasStartupAppName() bool {
+	return slices.ContainsFunc(own.entries, func(e setting) bool { return e.sets(applicationName) && e.sql == own.appNameSQL })
 }
 
 const applicationName = "application_name"
@@ -186,11 +186,11 @@ const applicationName = "application_name"
 var nameOnly = []string{applicationName}
 
 func (own *settings) nameEntry() setting {
-	return setting{kind: lb.EffectSet, names: nameOnly, sql: own.name}
+	return setting{kind: lb.EffectSet, names: nameOnly, sql: own.appNameSQL}
 }
 
 // setName returns the text that sets application_name.
-func setName(name string) string {
+func setAppNameSQL(name string) string {
 	return "SET application_name = " + sqlquote.ASCIILiteral(name)
 }
 
@@ -203,7 +203,7 @@ func (own *settings) rekey() {
 			deciding = append(deciding, e.sql)
 		}
 	}
-	own.key, own.meaning = strings.Join(all, keySeparator), strings.Join(deciding, keySeparator)
+	own.key, own.parseKey = strings.Join(all, keySeparator), strings.Join(deciding, keySeparator)
 }
 
 // findSavepoint returns the index of the savepoint that a statement names, -1 if that cannot be told.
@@ -223,7 +223,7 @@ func (own *settings) findSavepoint(v *lb.Verdict, what lb.Savepoint) int {
 func (own *settings) rollback() {
 	clear(own.uncommitted)
 	own.uncommitted, own.size, own.savepoints, own.unknownSavepoints, own.resetsName = own.uncommitted[:0], 0, own.savepoints[:0], false, false
-	own.resetsLogin, own.listenings = false, 0
+	own.resetsLogin, own.listenCount = false, 0
 }
 
 // resetSettings undoes settings, as DISCARD ALL does, and nothing else.
@@ -258,14 +258,14 @@ func (x *exchange) applyEffects(slot Slot, v *lb.Verdict, prepared *statement, s
 		x.settings.noteSet(s, v.Settings, string(sql), false)
 	case v.Effects&lb.EffectPrepare != 0:
 		st := &statement{name: v.Name, version: x.statements.nextVersion(), verdict: v}
-		if x.statements.room(len(sql)) {
+		if x.statements.hasRoom(len(sql)) {
 			st.sql = bytes.Clone(sql)
 		}
 		x.statements.set(v.Name, st)
 		s.undoVersions()
 		s.setVersion(v.Name, st.version)
 		s.redoVersions()
-		x.preparer(slot).learnPrepared(st)
+		x.preparer(slot).describePrepared(st)
 	case v.Effects&lb.EffectDeallocate != 0 && v.Name != "":
 		x.statements.set(v.Name, nil)
 		s.deallocated(v.Name)
@@ -282,23 +282,23 @@ func (x *exchange) applyEffects(slot Slot, v *lb.Verdict, prepared *statement, s
 func (own *settings) restoreLogin(lacking []Setting) {
 	for _, s := range lacking {
 		name := strings.ToLower(s.Name)
-		if slices.ContainsFunc(own.login, func(e setting) bool { return e.about(name) }) {
+		if slices.ContainsFunc(own.login, func(e setting) bool { return e.sets(name) }) {
 			continue
 		}
-		if sql, ok := own.setValue(name, s.Value); ok {
+		if sql, ok := own.setConfigSQL(name, s.Value); ok {
 			own.login = append(own.login, setting{kind: lb.EffectSet, names: []string{name}, sql: sql})
 		}
 	}
-	if own.name != "" && len(own.entries) > 0 && own.entries[0].sql == own.name { // so that it stays the first
+	if own.appNameSQL != "" && len(own.entries) > 0 && own.entries[0].sql == own.appNameSQL { // so that it stays the first
 		own.entries = own.entries[1:]
 	}
-	own.complete()
+	own.addLoginSettings()
 	own.rekey()
 }
 
 // ended follows the ends of transactions and their savepoints by command tags. ReadyForQuery
 // is not enough: a batch may have several transactions, and it does not tell of AND CHAIN. It returns true for a commit.
-func (own *settings) ended(v *lb.Verdict, tag []byte) (commits bool) {
+func (own *settings) trackTxCommand(v *lb.Verdict, tag []byte) (commits bool) {
 	savepoint := lb.NoSavepoint
 	if v != nil {
 		savepoint = v.Savepoint
@@ -335,7 +335,7 @@ func (own *settings) ended(v *lb.Verdict, tag []byte) (commits bool) {
 
 // commit makes what a transaction or batch has set on that connection the session's own, unless it has failed. It returns what
 // the client must be told.
-func (own *settings) commit(s *server) (tell []byte) {
+func (own *settings) commit(s *server) (messages []byte) {
 	if len(own.uncommitted) > 0 && !own.failed {
 		if own.unknownSavepoints {
 			own.pins |= pinUnknown
@@ -343,18 +343,18 @@ func (own *settings) commit(s *server) (tell []byte) {
 		same := s.settings == own.key
 		for _, e := range own.uncommitted {
 			if e.kind == lb.EffectListen || len(own.channels) > 0 && (e.kind == lb.EffectUnpin || e.kind == lb.EffectDiscardAll) {
-				own.writeRare()
+				own.ensureRare()
 				own.channels = e.appliedTo(own.channels)
 			}
 			if e.kind != lb.EffectListen && e.kind != lb.EffectUnpin && !own.add(e) {
-				s.leaves(connSpoilt) // the key does not tell of the setting
+				s.markDirty(connUnusable) // the key does not tell of the setting
 			}
 		}
 		own.rekey()
 		switch {
-		case own.resetsName && own.hasOwnName(): // the connection has the name of its login again
+		case own.resetsName && own.hasStartupAppName(): // the connection has the name of its login again
 			s.settings = unknownSettings
-			tell = own.tellName()
+			messages = own.reportAppName()
 		case own.resetsLogin:
 			s.settings = unknownSettings
 		case same:
@@ -362,7 +362,7 @@ func (own *settings) commit(s *server) (tell []byte) {
 		}
 	}
 	own.rollback()
-	return tell
+	return messages
 }
 
 // applySteps notes what the statements of a text have done one after the other. All of them have succeeded.
@@ -373,14 +373,14 @@ func (own *settings) applySteps(s *server, sql []byte) {
 		if decided && !e.plain() {
 			own.pins |= pinUnknown
 		}
-		decided = decided || e.decides() || step.Effects&lb.EffectResetAll != 0
+		decided = decided || e.affectsLexing() || step.Effects&lb.EffectResetAll != 0
 		switch {
 		case step.Effects&lb.EffectResetAll != 0:
 			own.noteResetAll(s)
 		case step.Effects&lb.EffectSet != 0:
 			own.noteSet(s, e.names, e.sql, step.Effects&lb.EffectToDefault != 0)
 		default:
-			own.listen(step.Effects, step.Name)
+			own.addListen(step.Effects, step.Name)
 		}
 	}
 }
@@ -391,13 +391,13 @@ func (own *settings) noteDiscardAll(s *server) {
 		own.unclassified = nil
 	}
 	own.predictPinsInFlight(s)
-	own.resetsName = own.name != ""
+	own.resetsName = own.appNameSQL != ""
 	own.setAtCommit(s, setting{kind: lb.EffectDiscardAll})
 }
 
 // noteResetAll notes a successful RESET ALL.
 func (own *settings) noteResetAll(s *server) {
-	own.resetsName = own.name != ""
+	own.resetsName = own.appNameSQL != ""
 	own.pins &^= pinIsolation
 	own.setAtCommit(s, setting{kind: lb.EffectResetAll})
 }
@@ -423,7 +423,7 @@ func (own *settings) setByConfig(s *server, st *statement, sql []byte) {
 			own.querySettings(change.Name)
 			continue
 		}
-		text, ok := own.setValue(change.Name, string(values[i]))
+		text, ok := own.setConfigSQL(change.Name, string(values[i]))
 		if !ok {
 			own.pins |= pinUnknown
 			return
@@ -435,11 +435,11 @@ func (own *settings) setByConfig(s *server, st *statement, sql []byte) {
 // loginText returns the text that gives a setting the value of the session's login. It returns nothing if each
 // login gives that.
 func (own *settings) loginText(name string) string {
-	if name == applicationName && own.name != "" {
+	if name == applicationName && own.appNameSQL != "" {
 		own.resetsName = true
-		return own.name
+		return own.appNameSQL
 	}
-	if i := slices.IndexFunc(own.login, func(e setting) bool { return e.about(name) }); i >= 0 {
+	if i := slices.IndexFunc(own.login, func(e setting) bool { return e.sets(name) }); i >= 0 {
 		own.resetsLogin = true
 		return own.login[i].sql
 	}
@@ -450,7 +450,7 @@ func (own *settings) loginText(name string) string {
 func (own *settings) noteSet(s *server, names []string, sql string, toDefault bool) {
 	if len(names) > maxSettingNames {
 		own.pins |= pinUnknown
-		s.leaves(connSpoilt)
+		s.markDirty(connUnusable)
 		return
 	}
 	for _, name := range names {
@@ -483,7 +483,7 @@ func (own *settings) setAtCommit(s *server, e setting) {
 	own.resetsLogin = own.resetsLogin || e.kind != lb.EffectSet && len(own.login) > 0
 	if own.size += max(len(e.sql), len("RESET ALL")); len(own.key)+own.size > maxSettings {
 		own.pins |= pinUnknown
-		s.leaves(connSpoilt) // the key does not tell of the setting
+		s.markDirty(connUnusable) // the key does not tell of the setting
 		return
 	}
 	own.uncommitted = append(own.uncommitted, e)
@@ -494,8 +494,8 @@ func (own *settings) begin(s *Start) {
 	own.pooled, own.sharesListens = s.Statements != nil, s.SharesListens
 	own.reported, own.sharesParams = reportedParams{params: s.Params}, true
 	if s.Renames {
-		own.appName, own.name = s.AppName, setName(s.AppName)
-		own.entries, own.key = []setting{own.nameEntry()}, own.name
+		own.appName, own.appNameSQL = s.AppName, setAppNameSQL(s.AppName)
+		own.entries, own.key = []setting{own.nameEntry()}, own.appNameSQL
 		if own.reported.get(applicationName) != nil {
 			own.reported.name = &pgwire.Parameter{Name: applicationName, Value: s.AppName}
 		}
@@ -503,14 +503,14 @@ func (own *settings) begin(s *Start) {
 }
 
 // between returns the key of those settings that decide what texts mean, as the session has them between its transactions.
-func (own *settings) between() string { return own.meaning }
+func (own *settings) sessionParseKey() string { return own.parseKey }
 
 // noteError notes that the transaction has failed, or that it may begin again.
 func (own *settings) noteError(failed bool) { own.failed = failed }
 
 // noteConfig notes a row that set_config has returned.
 func (own *settings) noteConfig(row []byte) {
-	own.writeRare()
+	own.ensureRare()
 	own.config = bytes.Clone(row)
 }
 

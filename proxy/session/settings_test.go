@@ -14,20 +14,20 @@ func TestSettingsFollowTransactions(t *testing.T) {
 		return &lb.Verdict{Statements: 1, Effects: lb.EffectSavepoint, Savepoint: what, Name: "a"}
 	}
 	own.noteSet(conn, []string{"timezone"}, "SET TimeZone = 'UTC'", false)
-	own.listen(lb.EffectListen, "news")
-	own.ended(savepoint(lb.SavepointSet), []byte("SAVEPOINT"))
+	own.addListen(lb.EffectListen, "news")
+	own.trackTxCommand(savepoint(lb.SavepointSet), []byte("SAVEPOINT"))
 	own.noteSet(conn, []string{"timezone"}, "SET TimeZone = 'CET'", false)
-	own.listen(lb.EffectListen, "gossip")
-	own.ended(savepoint(lb.SavepointRollback), []byte("ROLLBACK"))
-	if own.between() != "" || !slices.Equal(own.listensTo(), []string{"news"}) {
-		t.Errorf("before its end the transaction has set %q, and it listens to %q", own.between(), own.listensTo())
+	own.addListen(lb.EffectListen, "gossip")
+	own.trackTxCommand(savepoint(lb.SavepointRollback), []byte("ROLLBACK"))
+	if own.sessionParseKey() != "" || !slices.Equal(own.wantedChannels(), []string{"news"}) {
+		t.Errorf("before its end the transaction has set %q, and it listens to %q", own.sessionParseKey(), own.wantedChannels())
 	}
-	if !own.ended(nil, []byte("COMMIT")) {
+	if !own.trackTxCommand(nil, []byte("COMMIT")) {
 		t.Fatal("a COMMIT commits nothing")
 	}
 	own.commit(conn)
-	if own.between() != "SET TimeZone = 'UTC'" || !slices.Equal(own.listened(), []string{"news"}) {
-		t.Errorf("the session has set %q and listens to %q", own.between(), own.listened())
+	if own.sessionParseKey() != "SET TimeZone = 'UTC'" || !slices.Equal(own.committedChannels(), []string{"news"}) {
+		t.Errorf("the session has set %q and listens to %q", own.sessionParseKey(), own.committedChannels())
 	}
 }
 

@@ -25,8 +25,8 @@ type Statements struct {
 		sync.Mutex
 		// byText has what the last Parse of a text has returned, byMeaning what a text with a certain
 		// description is.
-		byText, byMeaning map[statementKey]*shared
-		bytes             int
+		byText, byDescription map[statementKey]*sharedStatement
+		bytes                 int
 	}
 }
 
@@ -34,7 +34,7 @@ type Statements struct {
 type statementKey [sha256.Size]byte
 
 // shared is a prepared statement with its name on the servers. It is immutable.
-type shared struct {
+type sharedStatement struct {
 	name    string
 	version uint64
 	// parse is the Parse message that prepares it. It has the types of the parameters once they are
@@ -43,14 +43,14 @@ type shared struct {
 	description
 	// settings is settings.meaning of when it is prepared. unknownSettings: only one session has the
 	// statement.
-	settings string
+	parseKey string
 	// text is the hash of the client's text and the settings, meaning that of these and the
 	// description.
-	text, meaning statementKey
+	textKey, descriptionKey statementKey
 }
 
 // size returns the memory that the statement takes, in bytes.
-func (s *shared) size() int { return len(s.parse) + len(s.settings) + sharedOverhead }
+func (s *sharedStatement) size() int { return len(s.parse) + len(s.parseKey) + sharedOverhead }
 
 // sharedPrefix begins the shared names. A client that uses such names itself gets conflicts.
 const sharedPrefix = "pgproxy_"
@@ -65,20 +65,20 @@ const sharedOverhead = 256
 // NewStatements returns an empty set.
 func NewStatements() *Statements {
 	t := &Statements{}
-	t.mu.byText = make(map[statementKey]*shared)
-	t.mu.byMeaning = make(map[statementKey]*shared)
+	t.mu.byText = make(map[statementKey]*sharedStatement)
+	t.mu.byDescription = make(map[statementKey]*sharedStatement)
 	return t
 }
 
 // block is the number of versions that a session takes at once.
-const block = 1024
+const versionBlock = 1024
 
 // nextBlock returns the first version of a new block.
-func (ss *Statements) nextBlock() uint64 { return ss.last.Add(block) - block + 1 }
+func (ss *Statements) nextBlock() uint64 { return ss.last.Add(versionBlock) - versionBlock + 1 }
 
 // get returns the shared statement for a whole Parse message under those settings (settings.meaning). Its
 // description is that of the last Parse, which a change of the schema may have made wrong: see learn.
-func (ss *Statements) get(parse []byte, settings string) *shared {
+func (ss *Statements) get(parse []byte, settings string) *sharedStatement {
 	_, rest, ok := pgwire.CString(parse[pgwire.HeaderLen:])
 	if !ok {
 		return nil
@@ -93,66 +93,66 @@ func (ss *Statements) get(parse []byte, settings string) *shared {
 	if s := ss.mu.byText[key]; s != nil {
 		return s
 	}
-	s := newShared(parse, &shared{settings: settings, text: key, version: ss.last.Add(1)})
+	s := newShared(parse, &sharedStatement{parseKey: settings, textKey: key, version: ss.last.Add(1)})
 	ss.put(ss.mu.byText, key, s)
 	return s
 }
 
 // unshare returns a statement for a whole Parse message under settings that are not known. No other session
 // gets its name.
-func (ss *Statements) unshare(parse []byte) *shared {
-	return newShared(parse, &shared{settings: unknownSettings, version: ss.last.Add(1)})
+func (ss *Statements) unshare(parse []byte) *sharedStatement {
+	return newShared(parse, &sharedStatement{parseKey: unknownSettings, version: ss.last.Add(1)})
 }
 
 // learn returns the shared statement for s with the description that a server has just given. latest:
 // the next Parse of the text should return the same.
-func (ss *Statements) learn(s *shared, d description, latest bool) *shared {
+func (ss *Statements) learn(s *sharedStatement, d description, latest bool) *sharedStatement {
 	if s.description == d {
 		return s
 	}
-	if s.settings == unknownSettings {
+	if s.parseKey == unknownSettings {
 		own := *s
-		own.parse, own.description = typed(s.parse, d.types), d
+		own.parse, own.description = withParameterTypes(s.parse, d.types), d
 		return &own
 	}
 	h := sha256.New()
-	h.Write(s.text[:])
+	h.Write(s.textKey[:])
 	h.Write(binary.BigEndian.AppendUint64(nil, d.result))
 	h.Write([]byte(d.types))
 	key := statementKey(h.Sum(nil))
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
-	same := ss.mu.byMeaning[key]
-	first := s.result == 0 && ss.mu.byText[s.text] == s // nobody else uses its name for something else
+	same := ss.mu.byDescription[key]
+	first := s.result == 0 && ss.mu.byText[s.textKey] == s // nobody else uses its name for something else
 	if same == nil {
-		same = &shared{settings: s.settings, text: s.text, meaning: key, description: d, version: s.version}
+		same = &sharedStatement{parseKey: s.parseKey, textKey: s.textKey, descriptionKey: key, description: d, version: s.version}
 		if !first {
 			same.version = ss.last.Add(1)
 		}
-		same = newShared(typed(s.parse, d.types), same)
-		ss.put(ss.mu.byMeaning, key, same)
+		same = newShared(withParameterTypes(s.parse, d.types), same)
+		ss.put(ss.mu.byDescription, key, same)
 	}
 	if latest || first {
-		ss.put(ss.mu.byText, s.text, same)
+		ss.put(ss.mu.byText, s.textKey, same)
 	}
 	return same
 }
 
 // forget is called when a server has refused the statement because of a change of the schema that its
 // description may not show. The next Parse of the text makes a new one.
-func (ss *Statements) forget(s *shared) {
+func (ss *Statements) forget(s *sharedStatement) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
-	if ss.mu.byText[s.text] == s {
-		ss.put(ss.mu.byText, s.text, nil)
+	if ss.mu.byText[s.textKey] == s {
+		ss.put(ss.mu.byText, s.textKey, nil)
 	}
-	if ss.mu.byMeaning[s.meaning] == s {
-		ss.put(ss.mu.byMeaning, s.meaning, nil)
+	if ss.mu.byDescription[s.descriptionKey] == s {
+		ss.put(ss.mu.byDescription, s.descriptionKey, nil)
 	}
 }
 
 // put replaces an entry; s nil: it removes it. Other entries go if there are too many.
-func (ss *Statements) put(all map[statementKey]*shared, key statementKey, s *shared) {
+func (ss *Statements) put(all map[statementKey]*sharedStatement, key statementKey, s *sharedStatement) {
 	if old := all[key]; old != nil {
 		ss.mu.bytes -= old.size()
 		delete(all, key)
@@ -160,7 +160,7 @@ func (ss *Statements) put(all map[statementKey]*shared, key statementKey, s *sha
 	if s == nil {
 		return
 	}
-	for _, m := range []map[statementKey]*shared{ss.mu.byMeaning, ss.mu.byText} {
+	for _, m := range []map[statementKey]*sharedStatement{ss.mu.byDescription, ss.mu.byText} {
 		for other, old := range m {
 			if ss.mu.bytes+s.size() <= maxShared {
 				break
@@ -174,7 +174,7 @@ func (ss *Statements) put(all map[statementKey]*shared, key statementKey, s *sha
 }
 
 // newShared fills in the name and the Parse message of a statement.
-func newShared(parse []byte, s *shared) *shared {
+func newShared(parse []byte, s *sharedStatement) *sharedStatement {
 	s.name = sharedPrefix + strconv.FormatUint(s.version, 36)
 	s.parse = parseAs(parse, s.name)
 	return s
@@ -205,7 +205,7 @@ func bindTo(dst, b []byte, n int, name string) (text []byte, cut int) {
 
 // ownBindError returns the error of a Bind that names its statement, with the name that the client has
 // given it; nil: the server's error does not name it.
-func ownBindError(e *expect, body []byte) []byte {
+func clientBindError(e *pendingResponse, body []byte) []byte {
 	if e.kind != pgwire.Bind || e.st == nil || e.st.shared == nil {
 		return nil
 	}

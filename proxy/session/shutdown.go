@@ -26,7 +26,7 @@ func (c *Core) ShutdownChecked(administrator bool) {
 	c.rare.shutdownCheck = shutdownCheck{}
 	switch {
 	case c.phase == sessionClosed:
-	case administrator && !c.placing.worksElsewhere():
+	case administrator && !c.router.activeOnStandby():
 		c.exchange.conn(Primary).reportLostWrites(c.env)
 		c.env.Failed(Primary, true)
 		c.End(check.raw)
@@ -36,9 +36,9 @@ func (c *Core) ShutdownChecked(administrator bool) {
 }
 
 // primaryEnds handles a fatal error of the primary. It returns true if the client gets it.
-func (c *Core) primaryEnds(severity, code string, body []byte) bool {
+func (c *Core) handlePrimaryFatal(severity, code string, body []byte) bool {
 	switch {
-	case severity == pgwire.SeverityPanic, code == pgerrcode.CrashShutdown, code == pgerrcode.CannotConnectNow, code == idleTimeout && c.placing.worksElsewhere(): // the end of the connection follows
+	case severity == pgwire.SeverityPanic, code == pgerrcode.CrashShutdown, code == pgerrcode.CannotConnectNow, code == idleTimeout && c.router.activeOnStandby(): // the end of the connection follows
 		return false
 	case code == pgerrcode.AdminShutdown:
 		from := ServerRun{Backend: c.exchange.conn(Primary).backend}
@@ -56,7 +56,7 @@ func (c *Core) primaryEnds(severity, code string, body []byte) bool {
 
 // stopping reports a notice that the server ends the connection because it stops, or because another of
 // its processes has crashed.
-func stopping(body []byte) bool {
+func isShutdownNotice(body []byte) bool {
 	switch string(pgwire.ErrorField(body, 'C')) {
 	case pgerrcode.AdminShutdown, pgerrcode.CrashShutdown:
 		return !cancelledWait(body)
@@ -73,9 +73,9 @@ const idleTimeout = pgerrcode.IdleSessionTimeout
 
 // worksElsewhere reports that the connection to the primary is idle and without state, and that the
 // session's last answer came from a standby.
-func (pl *placing) worksElsewhere() bool {
+func (pl *router) activeOnStandby() bool {
 	s := pl.exchange.conn(Primary)
-	idle := s.pending() == 0 && s.left == 0 && s.tx == pgwire.TxIdle && !s.unsynced && s.input != inputCopy && pl.input.batch.state != batchOnPrimary
+	idle := s.pending() == 0 && s.bytesLeft == 0 && s.tx == pgwire.TxIdle && !s.unsynced && s.input != inputCopy && pl.input.batch.state != batchOnPrimary
 	return idle && !pl.settings.pinned(pinBound) && pl.readPosition.set && pl.readPosition.answeredBy != s.run
 }
 
@@ -84,16 +84,16 @@ const transactionTimeout = "25P04"
 
 // standbyEnds handles a fatal error of the standby. It returns true if the client gets it: the session has timed out, and
 // not only the connection.
-func (c *Core) standbyEnds(code string) bool {
+func (c *Core) handleStandbyFatal(code string) bool {
 	s := c.exchange.conn(Standby)
 	timedOut := false
 	switch code {
 	case idleTimeout:
-		timedOut = !c.exchange.pooled() && c.Idle() && s.pending() == 0 && c.placing.answeredLast(s)
+		timedOut = !c.exchange.pooled() && c.Idle() && s.pending() == 0 && c.router.answeredLast(s)
 	case pgerrcode.IdleInTransactionSessionTimeout:
-		timedOut = c.exchange.inStandbyTx() && c.answeredAll()
+		timedOut = c.exchange.inStandbyTx() && c.allAnswered()
 	case transactionTimeout:
-		timedOut = c.exchange.inReadOnly() && !c.exchange.replays()
+		timedOut = c.exchange.answeringStandbyTx() && !c.exchange.replayPending()
 	}
 	if !timedOut {
 		return false // ServerClosed handles the end of the connection

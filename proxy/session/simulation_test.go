@@ -56,7 +56,7 @@ func simulate(t *testing.T, seed uint64) {
 	s.attach(Primary, "h1")
 
 	script := randomScript(r)
-	for slices.ContainsFunc(script, promisesLess) || needsPortalMoved(script) {
+	for slices.ContainsFunc(script, weakerWhenPooled) || needsPortalMoved(script) {
 		script = randomScript(r)
 	}
 	reference := newModelServer(&modelData{history: []int{0}}, nil)
@@ -73,9 +73,9 @@ func simulate(t *testing.T, seed uint64) {
 			break
 		}
 	}
-	s.client = inFailed(s.client)
-	s.compare(seed, script, inFailed(reference.out))
-	wantNothing(t)
+	s.client = normalizeFailedTxErrors(s.client)
+	s.compare(seed, script, normalizeFailedTxErrors(reference.out))
+	checkPlaceholders(t)
 }
 
 // compare holds what the client has got against what one server says.
@@ -217,9 +217,9 @@ func (s *simulation) step() bool {
 	case 0, 1:
 		return s.clientSends()
 	case 2, 3, 4:
-		return sv != nil && s.serverTakes(slot, sv)
+		return sv != nil && s.serverReceives(slot, sv)
 	case 5, 6, 7:
-		return sv != nil && s.serverSays(slot, sv)
+		return sv != nil && s.serverSends(slot, sv)
 	case 8:
 		if number := s.core.Requests().Shown.Number; number > 0 {
 			shows := s.r.IntN(4) > 0
@@ -313,7 +313,7 @@ func (s *simulation) clientSends() bool {
 	return true
 }
 
-func (s *simulation) serverTakes(slot Slot, sv *modelServer) bool {
+func (s *simulation) serverReceives(slot Slot, sv *modelServer) bool {
 	typ, n, ok, _ := pgwire.Header(s.inbox[slot])
 	if !ok || len(s.inbox[slot]) < n {
 		return false
@@ -327,7 +327,7 @@ func (s *simulation) serverTakes(slot Slot, sv *modelServer) bool {
 
 // serverSays gives some of what a server has said to the core, by whole messages
 // when the standby may be lost at any time.
-func (s *simulation) serverSays(slot Slot, sv *modelServer) bool {
+func (s *simulation) serverSends(slot Slot, sv *modelServer) bool {
 	n := min(len(sv.out), 1+s.r.IntN(40))
 	if slot == Standby && s.faults || s.losses >= 0 {
 		typ, whole, ok, _ := pgwire.Header(sv.out)

@@ -8,79 +8,79 @@ import (
 
 // standbyBound reports that what is in flight on the standby cannot run on the primary instead: the
 // client has a part of the answer.
-func (x *exchange) standbyBound() bool {
-	log := &x.log
-	return log.told || log.incomplete || x.readOnly.open && (x.readOnly.answered || x.server[Standby].tx == pgwire.TxFailed)
+func (x *exchange) boundToStandby() bool {
+	replay := &x.replay
+	return replay.resultSent || replay.incomplete || x.readOnlyTx.open && (x.readOnlyTx.answered || x.server[Standby].tx == pgwire.TxFailed)
 }
 
 // errorFate is what becomes of an error of the standby.
-type errorFate uint8
+type errorAction uint8
 
 const (
-	errorShown   errorFate = iota // it is like one of the primary
-	errorHidden                   // it concerns no message of the client, or the client has got another one
-	errorRetried                  // what is in flight on the standby runs on the primary instead
+	errorForwarded errorAction = iota // it is like one of the primary
+	errorHidden                       // it concerns no message of the client, or the client has got another one
+	errorRetried                      // what is in flight on the standby runs on the primary instead
 )
 
 // standbyError decides what becomes of an error of the standby.
-func (x *exchange) standbyError(e *expect, code string, body []byte) errorFate {
+func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) errorAction {
 	s := x.server[Standby]
 	// The result of a prepared statement has changed: that is no fault of the standby.
 	planChanged := string(pgwire.ErrorField(body, 'R')) == "RevalidateCachedQuery"
-	bound := x.standbyBound()
-	if e.inject {
+	bound := x.boundToStandby()
+	if e.hidden {
 		if e.purpose.setsUp() {
-			s.leaves(connSpoilt) // no other session may have this connection
+			s.markDirty(connUnusable) // no other session may have this connection
 		}
-		if s.live == 0 && e.reason != describeFirst {
-			return errorShown
+		if s.clientPending == 0 && e.reason != describeFirst {
+			return errorForwarded
 		}
-		if s.live == 0 && x.input.batch.slot != Standby { // the batch that waited for it has moved to the primary
-			s.dropOwed()
+		if s.clientPending == 0 && x.input.batch.slot != Standby { // the batch that waited for it has moved to the primary
+			s.dropToSync()
 			return errorHidden
 		}
 		if e.purpose == purposeSetting { // the standby cannot have the session's settings
 			x.settings.pin(pinSettings)
 		}
 		if bound {
-			return errorShown
+			return errorForwarded
 		}
-		s.dropOwed()
+		s.dropToSync()
 		return errorRetried
 	}
 	if code == pgerrcode.QueryCanceled || s.tx == pgwire.TxFailed {
-		return errorShown // the client has cancelled it, or its own timeout has
+		return errorForwarded // the client has cancelled it, or its own timeout has
 	}
 	if !bound {
 		switch code {
 		case pgerrcode.ReadOnlySQLTransaction, pgerrcode.FeatureNotSupported, pgerrcode.ObjectNotInPrerequisiteState, pgerrcode.InternalError:
 			if !planChanged {
-				x.log.denyOnStandby(x.env)
+				x.replay.denyOnStandby(x.env)
 			}
 		}
-		s.dropOwed()
+		s.dropToSync()
 		if planChanged {
-			s.markStale(x.log.messages[x.log.done:])
+			s.markStale(x.replay.messages[x.replay.done:])
 		}
 		return errorRetried
 	}
 	if !recoveryError(code) || planChanged || pgwire.ErrorField(body, 'P') != nil { // a position: the parser has refused the text
-		return errorShown // the client has a row, and the primary would raise the same error
+		return errorForwarded // the client has a row, and the primary would raise the same error
 	}
-	if x.readOnly.open && string(pgwire.ErrorField(body, 'R')) == "PreventCommandIfReadOnly" {
-		return errorShown // the primary would raise it in a read-only transaction, too
+	if x.readOnlyTx.open && string(pgwire.ErrorField(body, 'R')) == "PreventCommandIfReadOnly" {
+		return errorForwarded // the primary would raise it in a read-only transaction, too
 	}
 	if code != pgerrcode.SerializationFailure && code != pgerrcode.DeadlockDetected {
 		// The error may be the query's own and come each time. So the batch runs on the primary when the client tries again. A
 		// read-only transaction moves there, or begins there if it could not move.
-		x.log.denyOnStandby(x.env)
-		if x.readOnly.open && (x.readOnly.timed || !x.movable()) {
-			x.env.NotePrimaryOnly(x.readOnly.first)
+		x.replay.denyOnStandby(x.env)
+		if x.readOnlyTx.open && (x.readOnlyTx.usesTime || !x.movable()) {
+			x.env.NotePrimaryOnly(x.readOnlyTx.first)
 		}
 	}
-	x.toClient(Standby, ownError(pgerrcode.SerializationFailure, "a standby could not finish the statement ("+code+"), try again"))
+	x.toClient(Standby, proxyError(pgerrcode.SerializationFailure, "a standby could not finish the statement ("+code+"), try again"))
 	x.env.Failed(Standby, false)
-	x.skipAfterOwnError()
+	x.skipAfterProxyError()
 	return errorHidden
 }
 
@@ -95,12 +95,12 @@ func recoveryError(code string) bool {
 
 // skipAfterOwnError marks the standby's current message as failed, after the client has got an error of
 // our own for it.
-func (x *exchange) skipAfterOwnError() {
+func (x *exchange) skipAfterProxyError() {
 	s := x.server[Standby]
 	e := s.next()
 	x.settings.noteError(true)
-	e.failed, x.log.told = true, true
+	e.failed, x.replay.resultSent = true, true
 	if e.kind != pgwire.Query && e.kind != pgwire.Sync {
-		x.skipOwed(Standby)
+		x.skipToSync(Standby)
 	}
 }

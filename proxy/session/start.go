@@ -34,15 +34,15 @@ func New(env Env) *Core {
 	c := &Core{env: env, rare: noRareState}
 	c.settings = settings{env: env, rareSettings: noRareSettings}
 	c.statements = statements{env: env}
-	c.exchange = exchange{env: env, settings: &c.settings, statements: &c.statements, sequences: &c.sequences, input: &c.input, cold: noColdState, server: [slots]*server{noServer, noServer, noServer}}
-	c.placing = placing{env: env, settings: &c.settings, input: &c.input, exchange: &c.exchange}
+	c.exchange = exchange{env: env, settings: &c.settings, statements: &c.statements, sequences: &c.sequences, input: &c.input, cold: noColdState, server: [numSlots]*server{noServer, noServer, noServer}}
+	c.router = router{env: env, settings: &c.settings, input: &c.input, exchange: &c.exchange}
 	return c
 }
 
 // Begin begins the session. Attach gives it its server connections.
 func (c *Core) Begin(s Start) {
 	c.exchange.begin(&s)
-	c.placing.begin(&s)
+	c.router.begin(&s)
 	c.settings.begin(&s)
-	c.statements.share(s.Statements, s.MaxStatements)
+	c.statements.setStore(s.Statements, s.MaxStatements)
 }

@@ -19,7 +19,7 @@ type stateQuery struct {
 	pins     bool     // for the session's pins
 	changed  bool     // for the names of all settings that the session has changed
 	settings []string // for the values of these settings
-	underWay int      // how many of them the query under way asks for
+	inFlight int      // how many of them the query under way asks for
 	compares bool     // it asks for the names, too, since they may have the login's values
 }
 
@@ -37,16 +37,16 @@ const queryChanged = ", (SELECT pg_catalog.concat_ws(' '" +
 	", CASE WHEN pg_catalog.pg_get_userbyid(usesysid) OPERATOR(pg_catalog.<>) SESSION_USER THEN 'session_authorization' END" +
 	", CASE WHEN pg_catalog.current_setting('role') OPERATOR(pg_catalog.<>) 'none' THEN 'role' END" +
 	", (SELECT pg_catalog.string_agg(pg_catalog.concat(pg_catalog.lower(name), CASE WHEN context OPERATOR(pg_catalog.=) 'superuser'" +
-	" AND pg_catalog.current_setting('is_superuser') OPERATOR(pg_catalog.=) 'off' THEN '" + refused + "' END), ' ') FROM pg_catalog.pg_settings" +
+	" AND pg_catalog.current_setting('is_superuser') OPERATOR(pg_catalog.=) 'off' THEN '" + deniedMark + "' END), ' ') FROM pg_catalog.pg_settings" +
 	" WHERE source OPERATOR(pg_catalog.=) 'session' AND setting OPERATOR(pg_catalog.<>) reset_val" + // some never equal it
 	" AND name OPERATOR(pg_catalog.<>) 'exit_on_error'))" + // we set it ourselves, see failClosed
 	" FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid()))"
 
 // refused marks a setting that a function with more rights has changed.
-const refused = "!"
+const deniedMark = "!"
 
 // ask sends the query to the primary. pins is queryPins, as far as the session needs it.
-func (own *settings) ask(primary *server, pins string) {
+func (own *settings) sendStateQuery(primary *server, pins string) {
 	own.recheckPins = false
 	sql := "SELECT ''"
 	q := &own.query
@@ -54,7 +54,7 @@ func (own *settings) ask(primary *server, pins string) {
 		sql = pins
 	}
 	if len(q.settings) > 0 {
-		q.underWay, q.compares = len(q.settings), slices.ContainsFunc(q.settings, own.mustCompare)
+		q.inFlight, q.compares = len(q.settings), slices.ContainsFunc(q.settings, own.mustCompare)
 	}
 	if q.changed || q.compares {
 		sql += queryChanged
@@ -66,10 +66,10 @@ func (own *settings) ask(primary *server, pins string) {
 }
 
 // stateAnswered handles the row that answers ask.
-func (own *settings) stateAnswered(primary *server, body []byte) {
+func (own *settings) handleStateRow(primary *server, body []byte) {
 	columns, ok := pgwire.ReadDataRow(body)
 	q := own.query
-	names := q.settings[:q.underWay]
+	names := q.settings[:q.inFlight]
 	first := 1
 	if q.changed || q.compares {
 		first = 2
@@ -90,16 +90,16 @@ func (own *settings) stateAnswered(primary *server, body []byte) {
 			own.pins &^= p.pin
 		}
 	}
-	own.pins &^= pinAsk
+	own.pins &^= pinNeedsQuery
 	own.unknownChannels = own.unknownChannels || own.pinned(pinListen) && len(own.channels) == 0 // a function has listened
 	if own.pinsBeforeTx&pinUnknown == 0 {                                                        // the answer is from before a transaction that has begun behind the query
-		own.pinsBeforeTx = own.pinsBeforeTx&^(pinAsk|pinTemporary|pinListen|pinLock|pinCursor) | own.pins&pinBound
+		own.pinsBeforeTx = own.pinsBeforeTx&^(pinNeedsQuery|pinTemporary|pinListen|pinLock|pinCursor) | own.pins&pinBound
 	}
-	if q.pins || q.changed || q.underWay > 0 {
-		own.query = stateQuery{settings: q.settings[q.underWay:]}
+	if q.pins || q.changed || q.inFlight > 0 {
+		own.query = stateQuery{settings: q.settings[q.inFlight:]}
 	}
 	if len(names) > 0 {
-		own.remember(primary, names, columns[first:], changed, q.compares)
+		own.recordValues(primary, names, columns[first:], changed, q.compares)
 	}
 	if q.changed {
 		own.queryChangedValues(changed)
@@ -117,7 +117,7 @@ func (own *settings) stateAnswered(primary *server, body []byte) {
 func (own *settings) queryChangedValues(changed []string) {
 	var names []string
 	for _, name := range changed {
-		names = append(names, strings.TrimSuffix(name, refused))
+		names = append(names, strings.TrimSuffix(name, deniedMark))
 	}
 	for i := range own.entries {
 		names = append(names, own.entries[i].names...)
@@ -144,7 +144,7 @@ func (own *settings) mustCompare(name string) bool {
 
 // remember notes the values that settings have on the primary. With compared, changed has the names that
 // queryChanged gives.
-func (own *settings) remember(s *server, names []string, values [][]byte, changed []string, compared bool) {
+func (own *settings) recordValues(s *server, names []string, values [][]byte, changed []string, compared bool) {
 	if i := slices.Index(names, sessionAuthorization); i > 0 { // first, because it ends a SET ROLE
 		names, values = slices.Clone(names), slices.Clone(values)
 		names[0], names[i], values[0], values[i] = names[i], names[0], values[i], values[0]
@@ -155,17 +155,17 @@ func (own *settings) remember(s *server, names []string, values [][]byte, change
 			continue // it was never set
 		}
 		if name == minMessages {
-			value = s.clientMessages(value)
+			value = s.clientMinMessages(value)
 		}
 		was, known := own.unchanged[name]
 		switch {
 		case !own.mayBeUnchanged(name), compared && slices.Contains(changed, name):
-		case compared && slices.Contains(changed, name+refused):
+		case compared && slices.Contains(changed, name+deniedMark):
 			own.pins |= pinUnknown // no other connection can get it
 			continue
 		case compared:
 			if name != sessionAuthorization { // with which the role is asked for
-				if own.writeRare(); own.unchanged == nil {
+				if own.ensureRare(); own.unchanged == nil {
 					own.unchanged = make(map[string]string)
 				}
 				own.unchanged[name] = value
@@ -189,28 +189,28 @@ func (own *settings) remember(s *server, names []string, values [][]byte, change
 
 // addValue notes the value of a setting that was changed in an unknown way.
 func (own *settings) addValue(s *server, name, value string) {
-	sql, ok := own.setValue(name, value)
+	sql, ok := own.setConfigSQL(name, value)
 	if !ok {
 		own.pins |= pinUnknown
 		return
 	}
 	e := setting{kind: lb.EffectSet, names: []string{name}, sql: sql}
-	if name != dateStyle && name != sessionAuthorization && !e.decides() {
+	if name != dateStyle && name != sessionAuthorization && !e.affectsLexing() {
 		for i := range own.entries {
-			if was := &own.entries[i]; was.about(name) && len(was.names) == 1 {
+			if was := &own.entries[i]; was.sets(name) && len(was.names) == 1 {
 				*was = e // in its place the session may set it, which a SET ROLE behind it can end
 				return
 			}
 		}
 	}
 	if !own.add(e) {
-		s.leaves(connSpoilt)
+		s.markDirty(connUnusable)
 	}
 }
 
 // setValue returns the text that gives a setting that value. It returns false if the text would depend
 // on an encoding that is not known to be safe.
-func (own *settings) setValue(name, value string) (string, bool) {
+func (own *settings) setConfigSQL(name, value string) (string, bool) {
 	if !ascii(value) {
 		client, server := own.reported.get("client_encoding"), own.reported.get("server_encoding")
 		if client == nil || client.Value != "UTF8" || server != nil && server.Value == "SQL_ASCII" {

@@ -21,7 +21,7 @@ func TestSetValue(t *testing.T) {
 	} {
 		p := newPlay(t)
 		p.core.Begin(Start{Params: []pgwire.Parameter{{Name: "client_encoding", Value: c.client}, {Name: "server_encoding", Value: c.server}}})
-		if _, ok := p.core.settings.setValue("app.colour", c.value); ok != c.ok {
+		if _, ok := p.core.settings.setConfigSQL("app.colour", c.value); ok != c.ok {
 			t.Errorf("%q from %s in a database in %s: %v, want %v", c.value, c.client, c.server, ok, c.ok)
 		}
 	}

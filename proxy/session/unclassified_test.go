@@ -43,7 +43,7 @@ func TestUnclassifiedEndsWithQuery(t *testing.T) {
 	}
 	p.env.readings = 5
 	p.want("still unknown", p.step([]string{"Q SELECT 1"}, answer), false)
-	if p.core.settings.pins&(pinUnclassified|pinAsk) != pinAsk {
+	if p.core.settings.pins&(pinUnclassified|pinNeedsQuery) != pinNeedsQuery {
 		t.Errorf("pinned by %b, want a question to the server", p.core.settings.pins)
 	}
 }

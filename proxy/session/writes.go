@@ -16,7 +16,7 @@ func (s *server) noteStatement(v *lb.Verdict) {
 		return
 	}
 	s.writing = true
-	s.leaves(connResettable)
+	s.markDirty(connResettable)
 	switch {
 	case v == nil:
 		s.addWrites(lb.Tables{})
@@ -60,7 +60,7 @@ func (s *server) reportWrites(env Env) {
 	if !s.writing {
 		return
 	}
-	if s.writing = s.live > 0; !s.writing {
+	if s.writing = s.clientPending > 0; !s.writing {
 		defer env.SetWritesInFlight(nil) // after NoteWrites
 	}
 	if s.txState != txOutside && !s.committed {

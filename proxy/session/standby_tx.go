@@ -9,52 +9,52 @@ import (
 
 // readOnly is the state of a transaction that BEGIN READ ONLY has opened on the standby, see the rules
 // below.
-type readOnly struct {
-	open      bool        // BEGIN READ ONLY was sent
-	answered  bool        // the client has the answer to a query of it
-	snapshot  bool        // all its queries see one snapshot
-	suspended bool        // the client may ask one of its portals for rows
-	unread    uint16      // portals of the batch that were bound and not executed yet
-	sets      bool        // one of its statements sets something
-	timed     bool        // one of its queries depends on the time, which is that of its BEGIN
-	first     *lb.Verdict // on its first query
+type standbyTransaction struct {
+	open       bool        // BEGIN READ ONLY was sent
+	answered   bool        // the client has the answer to a query of it
+	snapshot   bool        // all its queries see one snapshot
+	suspended  bool        // the client may ask one of its portals for rows
+	unexecuted uint16      // portals of the batch that were bound and not executed yet
+	sets       bool        // one of its statements sets something
+	usesTime   bool        // one of its queries depends on the time, which is that of its BEGIN
+	first      *lb.Verdict // on its first query
 }
 
 // note follows a message of the transaction that was sent to the standby.
-func (r *readOnly) note(m *message) {
+func (r *standbyTransaction) note(m *message) {
 	const sets = lb.EffectSet | lb.EffectSetLocal | lb.EffectResetAll
 	v := m.verdict
-	if m.begins() {
+	if m.beginsReadOnlyTx() {
 		r.open, r.snapshot = true, v.Effects&lb.EffectIsolation != 0
 	}
 	if v != nil {
 		if r.first == nil && v.Read {
 			r.first = v
 		}
-		r.timed = r.timed || v.Clock
+		r.usesTime = r.usesTime || v.Clock
 		r.sets = r.sets || v.Effects&sets != 0
 	}
 	switch m.typ {
 	case pgwire.Bind:
-		r.unread++
+		r.unexecuted++
 	case pgwire.Execute:
-		r.unread -= min(r.unread, 1)
+		r.unexecuted -= min(r.unexecuted, 1)
 	case pgwire.Sync:
-		if !m.flush {
-			r.suspended, r.unread = r.suspended || r.unread > 0, 0
+		if !m.replacesFlush {
+			r.suspended, r.unexecuted = r.suspended || r.unexecuted > 0, 0
 		}
 	}
 }
 
 // inReadOnly reports that the standby answers the read-only transaction now, and not a batch before its
 // BEGIN.
-func (x *exchange) inReadOnly() bool {
-	if !x.readOnly.open || x.server[Standby].tx != pgwire.TxIdle {
-		return x.readOnly.open
+func (x *exchange) answeringStandbyTx() bool {
+	if !x.readOnlyTx.open || x.server[Standby].tx != pgwire.TxIdle {
+		return x.readOnlyTx.open
 	}
-	for i := x.log.done; i < len(x.log.messages); i++ {
-		if m := &x.log.messages[i]; m.begins() || m.endsBatch() {
-			return m.begins()
+	for i := x.replay.done; i < len(x.replay.messages); i++ {
+		if m := &x.replay.messages[i]; m.beginsReadOnlyTx() || m.endsBatch() {
+			return m.beginsReadOnlyTx()
 		}
 	}
 	return false
@@ -76,26 +76,26 @@ func (x *exchange) inReadOnly() bool {
 //     long, or for what is no read. A statement behind that which depends on the time gets 40001.
 
 // staysReadOnly reports that the queued messages may run in the read-only transaction on the standby.
-func (pl *placing) staysReadOnly() bool {
+func (pl *router) fitsStandbyTx() bool {
 	b, s := &pl.input.batch, pl.exchange.conn(Standby)
 	switch {
 	case s.tx == pgwire.TxFailed:
 		return true
-	case pl.tooLarge() || !b.control && !(pl.exchange.standbyTx().answered && pl.settings.controlsSession(pl.input.queued)):
+	case pl.tooLarge() || !b.fitsStandbyTx && !(pl.exchange.standbyTx().answered && pl.settings.onlySetsOrShows(pl.input.queued)):
 		return false
-	case pl.clockOff(s.backend):
+	case pl.clockSkewed(s.backend):
 		return false
 	case pl.exchange.standbyTx().snapshot && pl.exchange.standbyTx().answered:
 		return true
 	case pl.exchange.standbyTx().answered:
-		return pl.writesSeen(s.backend) || pl.settings.pinned(pinIsolation)
+		return pl.hasOthersWrites(s.backend) || pl.settings.pinned(pinIsolation)
 	}
-	return !pl.boundForPrimary() && pl.writesSeen(s.backend)
+	return !pl.primaryOnlyTx() && pl.hasOthersWrites(s.backend)
 }
 
 // boundForPrimary reports that the queued messages have the first query of a read-only transaction, and
 // that such transactions begin on the primary.
-func (pl *placing) boundForPrimary() bool {
+func (pl *router) primaryOnlyTx() bool {
 	if pl.exchange.standbyTx().first != nil || !pl.exchange.inStandbyTx() && pl.input.batch.kind != batchBegins {
 		return false
 	}
@@ -109,12 +109,12 @@ func (pl *placing) boundForPrimary() bool {
 
 // movable reports that the transaction can move to the primary although it has answered a query.
 func (x *exchange) movable() bool {
-	r := &x.readOnly
-	return !r.snapshot && !r.suspended && r.unread == 0 && !x.log.incomplete && !x.settings.pinned(pinIsolation)
+	r := &x.readOnlyTx
+	return !r.snapshot && !r.suspended && r.unexecuted == 0 && !x.replay.incomplete && !x.settings.pinned(pinIsolation)
 }
 
 // retimed is a transaction that has moved to the primary although it has told the time (rule 3).
-type retimed struct {
+type retimedTx struct {
 	open  bool
 	first *lb.Verdict // on its first query
 }
@@ -126,19 +126,19 @@ func (x *exchange) hasRetimed() (first *lb.Verdict, ok bool) {
 
 func (x *exchange) endRetimed() {
 	if x.cold.retimed.open {
-		x.cold.retimed = retimed{}
+		x.cold.retimed = retimedTx{}
 	}
 }
 
 func movedError() []byte {
-	return ownError(pgerrcode.SerializationFailure, "a standby cannot run this in its read-only transaction, try again")
+	return proxyError(pgerrcode.SerializationFailure, "a standby cannot run this in its read-only transaction, try again")
 }
 
 // failReadOnly ends the transaction on the standby and answers the queued messages with 40001.
-func (x *exchange) failReadOnly() {
-	x.env.NotePrimaryOnly(x.readOnly.first)
+func (x *exchange) failStandbyTx() {
+	x.env.NotePrimaryOnly(x.readOnlyTx.first)
 	x.leaveStandby()
 	x.forgetTransaction(Standby)
-	x.writableCold().lostTx.lose(txFailed, nil)
+	x.writableCold().lostTx.set(txFailed, nil)
 	x.failBatch(movedError())
 }

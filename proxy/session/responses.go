@@ -18,7 +18,7 @@ func (x *exchange) forwardReply(slot Slot, b []byte, pos, n int) {
 	} else {
 		x.out[None].forward(pos, pos+n)
 	}
-	if x.server[slot].left > 0 {
+	if x.server[slot].bytesLeft > 0 {
 		x.partialReply = slot
 	}
 }
@@ -35,81 +35,81 @@ func (x *exchange) endPartialReply(slot Slot) {
 }
 
 // beforeRows returns where the next row would begin.
-func (x *exchange) beforeRows() unreadRows {
-	return unreadRows{set: !x.log.told && x.partialReply == None, at: x.out[None].end(), answered: x.readOnly.answered}
+func (x *exchange) beforeRows() unsentRows {
+	return unsentRows{set: !x.replay.resultSent && x.partialReply == None, at: x.out[None].end(), answered: x.readOnlyTx.answered}
 }
 
 // withdraw removes unread rows from the output, because the server ends the connection before the end
 // of the answer. A server that is shut down does so. The read runs again on another one.
-func (x *exchange) withdraw(r unreadRows) {
-	x.out[None].cut(r.at)
-	x.log.told, x.readOnly.answered = false, r.answered
+func (x *exchange) withdrawRows(r unsentRows) {
+	x.out[None].truncate(r.at)
+	x.replay.resultSent, x.readOnlyTx.answered = false, r.answered
 }
 
 // givesRow notes a row for the client. It returns false if the client has had it from the server on which the statement ran
 // before.
-func (x *exchange) givesRow(slot Slot) bool {
-	if x.log.skipAnswers.any() {
+func (x *exchange) shouldForwardRow(slot Slot) bool {
+	if x.replay.toSkip.any() {
 		return false
 	}
-	x.log.told = true
+	x.replay.resultSent = true
 	if slot == Standby {
-		x.readOnly.answered = x.readOnly.answered || x.inReadOnly()
+		x.readOnlyTx.answered = x.readOnlyTx.answered || x.answeringStandbyTx()
 	}
 	return true
 }
 
 // givesNotice does so for a notice.
-func (x *exchange) givesNotice(slot Slot) bool {
-	if slot == Primary && x.log.skipAnswers.notices > 0 {
-		x.log.skipAnswers.notices--
+func (x *exchange) shouldForwardNotice(slot Slot) bool {
+	if slot == Primary && x.replay.toSkip.notices > 0 {
+		x.replay.toSkip.notices--
 		return false
 	}
-	x.log.forwarded.notices++
+	x.replay.forwarded.notices++
 	return true
 }
 
 // givesAnswer does so for any other answer but errors and notices.
-func (x *exchange) givesAnswer(slot Slot, typ byte, body []byte) bool {
-	if slot == Primary && x.log.skipAnswers.any() {
-		x.skipAnswer(typ, body)
+func (x *exchange) shouldForwardResponse(slot Slot, typ byte, body []byte) bool {
+	if slot == Primary && x.replay.toSkip.any() {
+		x.skipResponse(typ, body)
 		return false
 	}
-	x.log.forwarded.answers++
-	x.log.forwarded.columns += columnsIn(typ, body)
+	x.replay.forwarded.responses++
+	x.replay.forwarded.columns += columnsIn(typ, body)
 	return true
 }
 
 // trackAnswer notes what an answer means for the session. ends: nothing more answers the same message. again: what is in flight
 // on the standby must run on the primary instead.
-func (x *exchange) trackAnswer(slot Slot, e *expect, typ byte, body []byte) (ends, again bool) {
+func (x *exchange) trackResponse(slot Slot, e *pendingResponse, typ byte, body []byte) (ends, again bool) {
 	s := x.server[slot]
 	switch typ {
 	case pgwire.ParseComplete:
-		x.statements.confirm(e.op)
+		x.statements.confirm(e.changeSeq)
 		return true, false
 	case pgwire.BindComplete:
 		return true, false
 	case pgwire.CloseComplete:
-		x.statements.confirm(e.op)
+		x.statements.confirm(e.changeSeq)
 		return true, false
 	case pgwire.ParameterDescription:
-		s.parameters(body)
+		s.noteParameterTypes(body)
 	case pgwire.RowDescription, pgwire.NoData:
 		ends = e.kind == pgwire.Describe
-		return ends, ends && e.st != nil && x.described(slot, e, body)
+		return ends, ends && e.st != nil && x.handleDescription(slot, e, body)
 	case pgwire.CommandComplete:
 		tag := pgwire.CommandTag(body)
-		if slot == Standby && !e.inject && x.inReadOnly() && (bytes.HasPrefix(tag, []byte("SELECT")) || bytes.HasPrefix(tag, []byte("COPY"))) {
-			x.readOnly.answered = true
+		if slot == Standby && !e.hidden && x.answeringStandbyTx() && (bytes.HasPrefix(tag, []byte("SELECT")) || bytes.HasPrefix(tag, []byte("COPY"))) {
+			x.readOnlyTx.answered = true
 		}
-		if !e.inject {
+		if !e.hidden {
 			x.statementCompleted(slot, e, tag)
 		}
 		return e.kind == pgwire.Execute, false
 	case pgwire.PortalSuspended:
-		x.readOnly.suspended = x.readOnly.suspended || slot == Standby && x.readOnly.open
-		if v := e.verdict; !e.inject && v != nil && v.Effects&lb.EffectSetConfig != 0 { // the client has asked for one row, and it was the only one
+		x.readOnlyTx.suspended = x.readOnlyTx.suspended || slot == Standby && x.readOnlyTx.open
+		if v := e.verdict; !e.hidden && v != nil && v.Effects&lb.EffectSetConfig != 0 { // the client has asked for one row, and it was the only one
 			x.settings.setByConfig(s, e.st, e.st.sqlText())
 		}
 		return e.kind == pgwire.Execute, false
@@ -117,7 +117,7 @@ func (x *exchange) trackAnswer(slot Slot, e *expect, typ byte, body []byte) (end
 		return e.kind == pgwire.Execute, false
 	case pgwire.CopyInResponse, pgwire.CopyBothResponse:
 		if s.beginCopyIn(); s.unsynced {
-			x.left = leavesNothing // the Sync that ends the batch is still to come
+			x.inFlightEffect = leavesNothing // the Sync that ends the batch is still to come
 		}
 	}
 	return false, false
@@ -127,17 +127,17 @@ func (x *exchange) trackAnswer(slot Slot, e *expect, typ byte, body []byte) (end
 // (manual, "COPY Operations"), also those that the client has sent before it knew of the COPY.
 func (s *server) beginCopyIn() {
 	s.input = inputCopy
-	kept := s.ring[:s.head+1]
+	kept := s.responses[:s.head+1]
 	ignored := txOutcome{}
-	for _, e := range s.ring[s.head+1:] {
+	for _, e := range s.responses[s.head+1:] {
 		switch {
 		case e.kind == copyEnd && s.input == inputCopy:
 			s.input = inputMessages
 		case e.kind == pgwire.Sync && s.input == inputCopy:
 			s.unsynced = true
 			ignored.join(e.outcome)
-			if !e.inject {
-				s.live--
+			if !e.hidden {
+				s.clientPending--
 			}
 		default:
 			e.outcome.join(ignored)
@@ -145,13 +145,13 @@ func (s *server) beginCopyIn() {
 		}
 	}
 	s.openOutcome.join(ignored)
-	s.ring = kept
+	s.responses = kept
 }
 
 // statementCompleted notes what a successful statement has done.
-func (x *exchange) statementCompleted(slot Slot, e *expect, tag []byte) {
+func (x *exchange) statementCompleted(slot Slot, e *pendingResponse, tag []byte) {
 	x.env.Completed(slot, tag)
-	if x.settings.ended(e.verdict, tag) {
+	if x.settings.trackTxCommand(e.verdict, tag) {
 		x.toClient(slot, x.settings.commit(x.server[slot]))
 	}
 	if e.verdict != nil && e.verdict.Effects&lb.EffectEnd != 0 { // AND CHAIN has begun another one
@@ -162,7 +162,7 @@ func (x *exchange) statementCompleted(slot Slot, e *expect, tag []byte) {
 	s.txState = txStateAfter(s.txState, e.verdict, tag)
 	s.committed = s.committed || string(tag) == "COMMIT" || string(tag) == "PREPARE TRANSACTION"
 	if x.pooled() {
-		x.sequences.noteDrawn(s, e.verdict, tag)
+		x.sequences.noteUse(s, e.verdict, tag)
 	}
 	if string(tag) == discardSequences || string(tag) == "DISCARD ALL" {
 		x.sequences.discarded(s, x.server[Primary])
@@ -173,23 +173,23 @@ func (x *exchange) statementCompleted(slot Slot, e *expect, tag []byte) {
 }
 
 // ownRow handles a row that answers a query of our own.
-func (x *exchange) ownRow(slot Slot, why purpose, body []byte) {
+func (x *exchange) handleInternalRow(slot Slot, why purpose, body []byte) {
 	switch why {
 	case purposeState:
-		x.settings.stateAnswered(x.server[slot], body)
+		x.settings.handleStateRow(x.server[slot], body)
 	case purposeLastValue:
 		if columns, ok := pgwire.ReadDataRow(body); ok && len(columns) == 1 && columns[0] != nil {
-			x.sequences.answered(x.server[slot], columns[0])
+			x.sequences.handleLastval(x.server[slot], columns[0])
 		}
 	case purposeWarnings:
-		x.server[slot].muted = x.server[slot].warns // else the batch behind it sets another value
-		x.server[slot].leaves(connResettable)
+		x.server[slot].hidesWarnings = x.server[slot].sendsWarnings // else the batch behind it sets another value
+		x.server[slot].markDirty(connResettable)
 	default:
 	}
 }
 
 // ownAnswered is called when a server has finished with a message of our own.
-func (x *exchange) ownAnswered(slot Slot, e *expect) {
+func (x *exchange) finishInternal(slot Slot, e *pendingResponse) {
 	s := x.server[slot]
 	switch e.purpose {
 	case purposeNone, purposeState, purposeLastValue, purposeWarnings, purposeLocalWarnings:
@@ -206,27 +206,27 @@ func (x *exchange) ownAnswered(slot Slot, e *expect) {
 		}
 	case purposeDiscardPlans:
 		if e.failed {
-			s.plans = plans{made: true, inherited: true, meaning: unknownSettings}
+			s.plans = cachedPlans{made: true, inherited: true, parseKey: unknownSettings}
 		}
 	case purposeFailTx, purposeIsolation:
-		x.undecided = false
+		x.txCheckPending = false
 	case purposeRollback:
 		s.rollingBack = false
 	}
 }
 
 // endBatch is called when the server in that slot has answered a batch of the client. done is its end.
-func (x *exchange) endBatch(slot Slot, done *expect) {
-	x.log.skipAnswers = answerCount{}
+func (x *exchange) endBatch(slot Slot, done *pendingResponse) {
+	x.replay.toSkip = responseCount{}
 	if done.kind == pgwire.Query {
-		x.statements.confirm(done.op)
+		x.statements.confirm(done.changeSeq)
 		if !done.failed && done.verdict != nil {
 			x.applyEffects(slot, done.verdict, nil, done.text)
 		}
 	}
 	tx := x.server[slot].tx
 	if tx == pgwire.TxIdle {
-		x.settings.recheck(pinAsk)                   // a query was not answered
+		x.settings.recheck(pinNeedsQuery)            // a query was not answered
 		if x.busy() == None && !x.input.batch.open { // else the queued messages use portals, too
 			x.statements.forgetPortals()
 		}
@@ -234,24 +234,24 @@ func (x *exchange) endBatch(slot Slot, done *expect) {
 		x.toClient(slot, x.settings.commit(x.server[slot]))
 		x.endRetimed()
 	}
-	if s := x.server[slot]; tx == pgwire.TxIdle && s.live == 0 && !(x.input.batch.open && x.input.batch.begun()) {
+	if s := x.server[slot]; tx == pgwire.TxIdle && s.clientPending == 0 && !(x.input.batch.open && x.input.batch.begun()) {
 		s.parseSettingsDiffer, s.movedPath = false, false
 	}
 	x.settings.noteError(false)
 	if slot == Primary {
 		x.server[Primary].reportWrites(x.env)
-		x.log.primaryAnswered(x.server[Primary].live == 0 && !(x.input.batch.open && x.input.batch.state == batchOnPrimary))
+		x.replay.primaryAnswered(x.server[Primary].clientPending == 0 && !(x.input.batch.open && x.input.batch.state == batchOnPrimary))
 	}
 	if slot == Standby {
-		x.log.batchAnswered()
+		x.replay.batchAnswered()
 		if tx == pgwire.TxIdle {
-			x.readOnly = readOnly{open: x.log.readOnlyInFlight()}
-			x.log.trim()
-		} else if !x.readOnly.open {
-			x.log.trim()
+			x.readOnlyTx = standbyTransaction{open: x.replay.readOnlyInFlight()}
+			x.replay.trim()
+		} else if !x.readOnlyTx.open {
+			x.replay.trim()
 		}
-		if x.readOnly.answered {
-			x.log.forgetReads()
+		if x.readOnlyTx.answered {
+			x.replay.forgetReads()
 		}
 	}
 	x.env.Answered(slot)
@@ -259,11 +259,11 @@ func (x *exchange) endBatch(slot Slot, done *expect) {
 
 // clientFails notes that a message of the client has failed. It returns true if the client gets the server's error, and none of
 // ours in its place.
-func (x *exchange) clientFails(slot Slot, failed *expect, body []byte) bool {
-	refused := slot == Primary && x.log.skipAnswers.refused
+func (x *exchange) handleClientError(slot Slot, failed *pendingResponse, body []byte) bool {
+	refused := slot == Primary && x.replay.toSkip.refused
 	x.settings.noteError(true)
-	x.log.told = true
-	x.log.skipAnswers = answerCount{refused: refused}
+	x.replay.resultSent = true
+	x.replay.toSkip = responseCount{refused: refused}
 	if refused {
 		return false
 	}
@@ -279,7 +279,7 @@ func (x *exchange) clientFails(slot Slot, failed *expect, body []byte) bool {
 		x.toClient(slot, x.statements.takeRejection(failed.st))
 		return false
 	}
-	if own := ownBindError(failed, body); own != nil {
+	if own := clientBindError(failed, body); own != nil {
 		x.toClient(slot, own)
 		return false
 	}
@@ -288,20 +288,20 @@ func (x *exchange) clientFails(slot Slot, failed *expect, body []byte) bool {
 
 // skipOwed removes the answers that a server does not give after an error in the extended protocol: all
 // up to that of Sync (manual, "Extended Query").
-func (x *exchange) skipOwed(slot Slot) {
+func (x *exchange) skipToSync(slot Slot) {
 	s := x.server[slot]
 	first := s.head
 	end := first
-	for end < len(s.ring) && s.ring[end].kind != pgwire.Sync {
+	for end < len(s.responses) && s.responses[end].kind != pgwire.Sync {
 		end++
 	}
 	s.undoVersions()
-	if e := &s.ring[first]; e.kind == pgwire.Parse && e.named && e.name == "" {
+	if e := &s.responses[first]; e.kind == pgwire.Parse && e.named && e.name == "" {
 		s.unnamed = 0 // the server drops the old unnamed statement before it parses the new one
-		x.statements.confirmNone(e.op)
+		x.statements.confirmDropped(e.changeSeq)
 	}
 	for i := end - 1; i >= first; i-- {
-		x.statements.cancel(s.ring[i].op)
+		x.statements.cancel(s.responses[i].changeSeq)
 	}
 	for range end - first {
 		s.pop()
@@ -318,17 +318,17 @@ func (x *exchange) skipOwed(slot Slot) {
 // handleParameterStatus notes the new value of a setting. It returns true if the client gets the
 // message: it hears of its primary, and of what its own statements set in a transaction on the standby. e is what the
 // server answers; nil: nothing.
-func (x *exchange) handleParameterStatus(slot Slot, e *expect, body []byte) bool {
-	mine := e != nil && e.inject
-	forward := !mine && (slot == Primary || e != nil && x.readOnly.sets && x.inReadOnly())
+func (x *exchange) handleParameterStatus(slot Slot, e *pendingResponse, body []byte) bool {
+	internal := e != nil && e.hidden
+	forward := !internal && (slot == Primary || e != nil && x.readOnlyTx.sets && x.answeringStandbyTx())
 	name, value, ok := pgwire.ReadParameterStatus(body)
 	if !ok {
 		return forward
 	}
-	forward = forward || mine && e.purpose.setsUp() && x.settings.hasNewDefault(string(name), value)
+	forward = forward || internal && e.purpose.setsUp() && x.settings.hasNewDefault(string(name), value)
 	x.env.ParameterStatus(slot, name, value, forward)
-	if !mine && x.settings.isOpeners(x.server[slot], name, value) {
-		x.toClient(slot, x.settings.tellName())
+	if !internal && x.settings.isForeignAppName(x.server[slot], name, value) {
+		x.toClient(slot, x.settings.reportAppName())
 		return false
 	}
 	if forward {

@@ -16,7 +16,7 @@ const (
 func (c *Core) Wants() Wants {
 	w := Wants{settings: c.settings.key}
 	if c.env.Sharing().TypesByPath {
-		if w.path = c.settings.pathKey(); c.placing.wantsUntyped() {
+		if w.path = c.settings.pathKey(); c.router.needsUncompiled() {
 			w.path = noPath
 		}
 	}

@@ -31,7 +31,7 @@ const noPath = "\x03"
 func (own *settings) pathKey() string {
 	key := loginPath
 	for i := range own.entries {
-		if e := &own.entries[i]; slices.ContainsFunc(e.names, decidesPath) {
+		if e := &own.entries[i]; slices.ContainsFunc(e.names, affectsPath) {
 			key += keySeparator + e.sql
 		}
 	}
@@ -39,23 +39,23 @@ func (own *settings) pathKey() string {
 }
 
 // decidesPath reports a setting that changes where names are found. The role is one because of "$user".
-func decidesPath(name string) bool {
+func affectsPath(name string) bool {
 	return name == "search_path" || name == "role" || name == sessionAuthorization
 }
 
 // compiles reports that a statement may call functions whose types depend on search_path. v nil: it may
 // do anything.
-func compiles(v *lb.Verdict) bool { return runs(v) && (v == nil || !v.Untyped) }
+func mayCompile(v *lb.Verdict) bool { return mayCallFunctions(v) && (v == nil || !v.Untyped) }
 
 // hidesPath reports a statement behind which pathKey may be wrong.
-func hidesPath(v *lb.Verdict) bool {
-	return v.Effects&(lb.EffectMayChangeState|lb.EffectUnknownInSession) != 0 || v.Asks && slices.ContainsFunc(v.AskedSettings, decidesPath)
+func obscuresPath(v *lb.Verdict) bool {
+	return v.Effects&(lb.EffectMayChangeState|lb.EffectUnknownInSession) != 0 || v.Asks && slices.ContainsFunc(v.AskedSettings, affectsPath)
 }
 
 // hasStaleTypes reports that the queued messages must not run on the connection in that slot, because
 // functions were compiled there for another search_path. It also sets wantsUncompiled for the next
 // connection. base is the input that the messages are in.
-func (pl *placing) hasStaleTypes(slot Slot, base []byte) bool {
+func (pl *router) hasStaleTypes(slot Slot, base []byte) bool {
 	s := pl.exchange.conn(slot)
 	moved := s.movedPath || pl.settings.pathUnknown()
 	begins := !pl.input.queued[len(pl.input.queued)-1].endsBatch()
@@ -74,10 +74,10 @@ func (pl *placing) hasStaleTypes(slot Slot, base []byte) bool {
 		}
 		if v != nil {
 			moved = moved || pl.settings.movesPath(m, v, base)
-			apart = apart || hidesPath(v)
+			apart = apart || obscuresPath(v)
 			begins = begins || v.Effects&lb.EffectBegin != 0
 		}
-		if compiles(v) {
+		if mayCompile(v) {
 			apart = apart || moved || v != nil && v.OtherPath
 			stale = stale || s.inheritsTypes && (apart || s.path != pl.settings.pathKey())
 		}
@@ -90,12 +90,12 @@ func (pl *placing) hasStaleTypes(slot Slot, base []byte) bool {
 
 // wantsUntyped reports that the session needs a connection without compiled functions. noteMovedPath is called when a transaction
 // has to leave its connection for its search_path.
-func (pl *placing) wantsUntyped() bool { return pl.wantsUncompiled }
-func (pl *placing) noteMovedPath()     { pl.movesPath = true }
+func (pl *router) needsUncompiled() bool { return pl.wantsUncompiled }
+func (pl *router) noteMovedPath()        { pl.movesPath = true }
 
 // pathUnknown reports that the session may have another search_path than pathKey tells.
 func (own *settings) pathUnknown() bool {
-	return own.pins&(pinUnknown|pinUnclassified) != 0 || slices.ContainsFunc(own.query.settings, decidesPath)
+	return own.pins&(pinUnknown|pinUnclassified) != 0 || slices.ContainsFunc(own.query.settings, affectsPath)
 }
 
 // setsPath reports a SET or RESET that may change search_path.
@@ -117,7 +117,7 @@ func (own *settings) setsPath(v *lb.Verdict, sql []byte) bool {
 func (own *settings) movesPath(m *message, v *lb.Verdict, base []byte) bool {
 	const sets = lb.EffectSet | lb.EffectSetLocal | lb.EffectResetAll | lb.EffectDiscardAll | lb.EffectSetConfig
 	switch {
-	case v.MovesPath || hidesPath(v):
+	case v.MovesPath || obscuresPath(v):
 		return true
 	case v.Effects&sets == 0:
 		return false
@@ -127,7 +127,7 @@ func (own *settings) movesPath(m *message, v *lb.Verdict, base []byte) bool {
 		return own.setsPath(v, sql)
 	}
 	changes, ok := m.st.setConfig(own.env, sql)
-	return !ok || own.setsPath(v, sql) || slices.ContainsFunc(changes, func(change lb.ConfigChange) bool { return decidesPath(change.Name) })
+	return !ok || own.setsPath(v, sql) || slices.ContainsFunc(changes, func(change lb.ConfigChange) bool { return affectsPath(change.Name) })
 }
 
 // noteCompiled is called when a statement is sent that may have functions compiled for that search_path. moved: it may find
@@ -137,6 +137,6 @@ func (s *server) noteCompiled(path string, moved bool) {
 		s.path = path
 	}
 	if s.path != path || s.movedPath || moved {
-		s.leaves(connSpoilt)
+		s.markDirty(connUnusable)
 	}
 }

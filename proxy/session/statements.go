@@ -20,13 +20,13 @@ type statement struct {
 	// sql is the text of the PREPARE that has made it; nil: a Parse has.
 	sql []byte
 	// shared is what it is called on the servers; nil: the same as in the session.
-	shared *shared
+	shared *sharedStatement
 	// result identifies the columns of its result, see description.
 	result uint64
 	config *configCalls // see setConfig
 	// kept and unkept are its part in the counts of names.
-	kept   int
-	unkept bool
+	retainedBytes int
+	unretained    bool
 	// show is the SHOW command of pgproxy's own that it stands for; "": none.
 	show string
 	// lastValue: it asks for lastval and nothing else.
@@ -99,26 +99,26 @@ func (st *statement) executed() *lb.Verdict {
 
 // statements has the prepared statements of the session by name, and what is on the way to change them.
 type statements struct {
-	env     Env
-	schema  uint64      // Sharing.Schema, for verdicts that are made now
-	meaning string      // settings.meaning
-	store   *Statements // what sessions in transaction mode share; nil: the session keeps its connections until it ends
-	perConn int32       // statements that a server connection keeps
-	left    int32       // versions left in the block that store has given; without one they need only be unique in the session
+	env          Env
+	schema       uint64      // Sharing.Schema, for verdicts that are made now
+	parseKey     string      // settings.meaning
+	store        *Statements // what sessions in transaction mode share; nil: the session keeps its connections until it ends
+	perConn      int32       // statements that a server connection keeps
+	versionsLeft int32       // versions left in the block that store has given; without one they need only be unique in the session
 
 	rejections []rejection
-	quiet      bool // the session is read-only: none of its statements writes
+	readOnly   bool // the session is read-only: none of its statements writes
 	renames    bool // the batch runs SQL behind which names may stand for other statements than before it
 
-	known    map[string]*statement
-	unnamed  *statement
-	spare    *statement   // memory of the unnamed statement before, for the next one; nil: none
-	ops      *nameChanges // nil: there has been none
-	versions uint64
-	seq      uint64 // of the last change
+	known      map[string]*statement
+	unnamed    *statement
+	spare      *statement   // memory of the unnamed statement before, for the next one; nil: none
+	changeList *nameChanges // nil: there has been none
+	versions   uint64
+	seq        uint64 // of the last change
 
-	kept   int // memory of the named statements, in bytes
-	unkept int // statements that were too large to keep, the unnamed one included
+	retainedBytes int // memory of the named statements, in bytes
+	unretained    int // statements that were too large to keep, the unnamed one included
 
 	// portal and portals have the statements of the portals, for the effects of Execute.
 	portal  *statement // of the unnamed portal
@@ -127,10 +127,10 @@ type statements struct {
 
 func (n *statements) nextVersion() uint64 {
 	if n.store != nil {
-		if n.left == 0 {
-			n.versions, n.left = n.store.nextBlock()-1, block
+		if n.versionsLeft == 0 {
+			n.versions, n.versionsLeft = n.store.nextBlock()-1, versionBlock
 		}
-		n.left--
+		n.versionsLeft--
 	}
 	n.versions++
 	return n.versions
@@ -141,7 +141,7 @@ func (n *statements) lookup(name []byte) *statement { return n.lookupAt(name, n.
 
 // lookupAt returns it as it will be behind the change seq.
 func (n *statements) lookupAt(name []byte, seq uint64) *statement {
-	if o := n.ops.find(name, seq); o != nil {
+	if o := n.changeList.find(name, seq); o != nil {
 		return o.st
 	}
 	if len(name) == 0 {
@@ -152,8 +152,8 @@ func (n *statements) lookupAt(name []byte, seq uint64) *statement {
 
 // unnamedBefore reports that a message in flight which was sent before that change prepares or closes the unnamed statement,
 // and that no later one does.
-func (n *statements) unnamedBefore(seq uint64) bool {
-	o := n.ops.find(nil, n.seq)
+func (n *statements) unnamedPendingBefore(seq uint64) bool {
+	o := n.changeList.find(nil, n.seq)
 	return o != nil && o.seq <= seq
 }
 
@@ -168,10 +168,10 @@ func (n *statements) dropUnnamed() (seq uint64) {
 // change notes that a message of the client will bind name to st; nil: free it.
 func (n *statements) change(name string, st *statement) (seq uint64) {
 	n.seq++
-	if n.ops == nil {
-		n.ops = new(nameChanges)
+	if n.changeList == nil {
+		n.changeList = new(nameChanges)
 	}
-	n.ops.add(n.seq, name, st)
+	n.changeList.add(n.seq, name, st)
 	return n.seq
 }
 
@@ -183,34 +183,36 @@ func (n *statements) confirm(seq uint64) {
 }
 
 // confirmNone is called when it has failed and left the name free.
-func (n *statements) confirmNone(seq uint64) {
+func (n *statements) confirmDropped(seq uint64) {
 	if o, ok := n.cancel(seq); ok {
 		n.set(o.name, nil)
 	}
 }
 
 // cancel is called when the change has failed or was skipped. It returns false if the change is not in flight.
-func (n *statements) cancel(seq uint64) (o op, ok bool) { return n.ops.remove(seq) }
+func (n *statements) cancel(seq uint64) (o nameChange, ok bool) { return n.changeList.remove(seq) }
 
 // maxKept bounds the memory of the session's named statements, in bytes.
-const maxKept = 8 << 20
+const maxRetained = 8 << 20
 
 // statementOverhead is the memory of a statement beside its text, in bytes.
 const statementOverhead = 256
 
 // room reports that a statement of that size may be kept.
-func (n *statements) room(bytes int) bool { return n.kept+bytes+statementOverhead <= maxKept }
+func (n *statements) hasRoom(bytes int) bool {
+	return n.retainedBytes+bytes+statementOverhead <= maxRetained
+}
 
 // countIn adds a statement to the counts, countOut takes it off.
 func (n *statements) countIn(name string, st *statement) {
 	switch {
 	case st == nil:
 	case st.parse == nil && st.sql == nil:
-		st.unkept = true
-		n.unkept++
+		st.unretained = true
+		n.unretained++
 	case name != "":
-		st.kept = len(st.parse) + len(st.sql) + statementOverhead
-		n.kept += st.kept
+		st.retainedBytes = len(st.parse) + len(st.sql) + statementOverhead
+		n.retainedBytes += st.retainedBytes
 	}
 }
 
@@ -218,11 +220,11 @@ func (n *statements) countOut(st *statement) {
 	if st == nil {
 		return
 	}
-	if st.unkept {
-		n.unkept--
+	if st.unretained {
+		n.unretained--
 	}
-	n.kept -= st.kept
-	st.kept, st.unkept = 0, false
+	n.retainedBytes -= st.retainedBytes
+	st.retainedBytes, st.unretained = 0, false
 }
 
 // set is called when a name is bound, or freed (st nil).
@@ -330,52 +332,52 @@ func (n *statements) takeRejection(st *statement) []byte {
 }
 
 // rejectQuery does what rejectStatement does, for a Query with EXECUTE.
-func (n *statements) rejectQuery(m *message, e *expect) {
+func (n *statements) rejectQuery(m *message, e *pendingResponse) {
 	if st, _ := n.executedBy(m); n.isRejected(st) {
-		m.text = pgwire.AppendQuery(nil, "cached plan must not change result type")
+		m.replacement = pgwire.AppendQuery(nil, "cached plan must not change result type")
 		e.st, e.rejects = st, true
 	}
 }
 
 // learnShared gives a statement that was just prepared the shared name for what it turned out to be.
-func (n *statements) learnShared(s *server, e *expect, d description) {
+func (n *statements) adoptDescription(s *server, e *pendingResponse, d description) {
 	st := e.st
 	m := s.names[e.name]
-	if m != nil && m.learner == st {
-		m.learner = nil
+	if m != nil && m.undescribed == st {
+		m.undescribed = nil
 	}
 	now := n.store.learn(st.shared, d, m != nil && !m.settingsDiffer)
 	if now.version != st.version && m != nil && m.version == st.version {
-		s.outdate(e.name, st.version) // other sessions know something else by that name
+		s.invalidate(e.name, st.version) // other sessions know something else by that name
 	}
 	st.shared, st.parse, st.version, st.result = now, now.parse, now.version, d.result
 }
 
 // statementFailed is called when a message e has failed that uses or prepares a statement. before: the
 // batch that needs the statement has not begun.
-func (n *statements) statementFailed(s *server, e *expect, before bool, body []byte) {
+func (n *statements) statementFailed(s *server, e *pendingResponse, before bool, body []byte) {
 	switch st := e.st; {
 	case st == nil:
 	case e.reason == describeFirst && before: // the client's use of it fails in the same way
-		n.rejections = append(n.rejections, rejection{st: st, raw: pgwire.AppendMessage(nil, pgwire.ErrorResponse, wholeError(body))})
+		n.rejections = append(n.rejections, rejection{st: st, raw: pgwire.AppendMessage(nil, pgwire.ErrorResponse, terminateError(body))})
 	case st.shared != nil && isChangedResult(body):
 		// It was prepared before a change of the schema. The next Parse of the text makes a new one.
 		n.store.forget(st.shared)
-		s.outdate(st.shared.name, s.version(st.shared.name))
+		s.invalidate(st.shared.name, s.version(st.shared.name))
 	}
 }
 
 // share has the session share its statements with others. perConn is the number of them that a connection keeps.
-func (n *statements) share(store *Statements, perConn int) {
+func (n *statements) setStore(store *Statements, perConn int) {
 	n.store, n.perConn = store, int32(perConn)
 }
 
 // shares reports that.
-func (n *statements) shares() bool { return n.store != nil }
+func (n *statements) hasStore() bool { return n.store != nil }
 
 // readUnder tells under what schema and settings the client's next texts are read.
-func (n *statements) readUnder(schema uint64, settings string) {
-	n.schema, n.meaning = schema, settings
+func (n *statements) setParseContext(schema uint64, settings string) {
+	n.schema, n.parseKey = schema, settings
 }
 
 // beginBatch is called before the first message of a batch is classified, when it is known what the names stand for. It returns
@@ -390,13 +392,13 @@ func (n *statements) lastChange() uint64 { return n.seq }
 
 // keepsAll reports that all statements can be prepared again on another connection. parsed: the unnamed one does not count,
 // because it is parsed for each use.
-func (n *statements) keepsAll(parsed bool) bool {
-	return n.unkept == 0 || parsed && n.unkept == 1 && n.unnamed != nil && n.unnamed.unkept
+func (n *statements) allRetained(parsed bool) bool {
+	return n.unretained == 0 || parsed && n.unretained == 1 && n.unnamed != nil && n.unnamed.unretained
 }
 
 // changes reports that a message in flight binds a name to the statement.
-func (n *statements) changes(st *statement) bool {
-	for o := n.ops.find([]byte(st.name), n.seq); o != nil; o = n.ops.inFlight(o.prev, n.seq) {
+func (n *statements) pendingParse(st *statement) bool {
+	for o := n.changeList.find([]byte(st.name), n.seq); o != nil; o = n.changeList.inFlight(o.prev, n.seq) {
 		if o.st == st {
 			return true
 		}
@@ -406,7 +408,7 @@ func (n *statements) changes(st *statement) bool {
 
 // sharedAs returns a statement that all sessions share, for a whole Parse message of our own.
 func (n *statements) sharedAs(parse []byte, v *lb.Verdict) *statement {
-	s := n.store.get(parse, n.meaning)
+	s := n.store.get(parse, n.parseKey)
 	return &statement{verdict: v, shared: s, parse: s.parse, version: s.version}
 }
 

@@ -22,7 +22,7 @@ func TestLongText(t *testing.T) {
 	p.want("prepared", p.step([]string{"P s INSERT INTO t VALUES ('" + long + "')", "S"}, []string{"1", "Z I"}), true)
 	p.want("executed", p.step([]string{"B - s", "E - 0", "S"}, []string{"1", "2", "C INSERT 0 1", "Z I"}), true)
 	p.want("temporary table", p.step([]string{"Q CREATE TEMP TABLE t (n int) /*" + long + "*/"}, []string{"C CREATE TABLE", "Z I"}), false)
-	if p.core.settings.pins&pinReads != pinTemporary|pinAsk && p.core.settings.pins&pinReads != pinTemporary {
+	if p.core.settings.pins&pinReads != pinTemporary|pinNeedsQuery && p.core.settings.pins&pinReads != pinTemporary {
 		t.Errorf("a temporary table pins the session as %b", p.core.settings.pins)
 	}
 }
@@ -33,7 +33,7 @@ func TestHugeText(t *testing.T) {
 	p := newSharing(t)
 	p.step([]string{"Q SET app.tenant = 'A'"}, []string{"C SET", "Z I"})
 	p.step([]string{"Q BEGIN"}, []string{"Z I", "C BEGIN", "Z T"})
-	p.step([]string{"Q INSERT INTO t VALUES ('" + strings.Repeat("x", maxText) + "')"}, []string{"C INSERT 0 1", "Z T"})
+	p.step([]string{"Q INSERT INTO t VALUES ('" + strings.Repeat("x", maxLongStatement) + "')"}, []string{"C INSERT 0 1", "Z T"})
 	p.unread = pgwire.AppendQuery(nil, "COMMIT")
 	p.client()
 	p.server(Primary, append(serverMessage(t, "C COMMIT"), serverMessage(t, "Z I")...))

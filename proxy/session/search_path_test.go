@@ -26,7 +26,7 @@ func TestPathOfTransaction(t *testing.T) {
 		p.step([]string{"Q BEGIN"}, []string{"C BEGIN", "Z T"})
 		p.step([]string{"Q " + sql}, []string{"C SELECT 1", "Z T"})
 		p.step([]string{"Q SELECT f()"}, []string{"C SELECT 1", "Z T"})
-		if got := p.core.exchange.server[Primary].cleanliness != connSpoilt; got != carried {
+		if got := p.core.exchange.server[Primary].cleanliness != connUnusable; got != carried {
 			t.Errorf("%s: goes to the next session: %v", sql, got)
 		}
 	}
@@ -46,7 +46,7 @@ func TestPathInFlight(t *testing.T) {
 		p := newSharing(t)
 		p.env.traits = lb.Traits{TypesByPath: true}
 		p.step([]string{"P - " + sql, "B - -", "E -", "P - SELECT f()", "B - -", "E -", "S"}, nil)
-		if got := p.core.exchange.server[Primary].cleanliness != connSpoilt; got != carried {
+		if got := p.core.exchange.server[Primary].cleanliness != connUnusable; got != carried {
 			t.Errorf("%s: goes to the next session: %v", sql, got)
 		}
 	}

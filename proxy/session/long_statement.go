@@ -13,10 +13,10 @@ import (
 
 // maxText bounds the texts that are kept for this, in bytes. Other sessions wait while one is
 // classified, which package lb bounds by a budget.
-const maxText = 1 << 20
+const maxLongStatement = 1 << 20
 
 // longText is a Query or Parse message that is passing through.
-type longText struct {
+type longStatement struct {
 	typ         byte
 	st          *statement // Parse: the new statement
 	b           []byte     // what has come of it; nil: it is longer than maxText
@@ -25,15 +25,15 @@ type longText struct {
 }
 
 // passing is the verdict on the text until its end has come.
-var passing = &lb.Verdict{Statements: 2}
+var pendingVerdict = &lb.Verdict{Statements: 2}
 
 // hugeText is the verdict on a text that was not kept.
-var hugeText = &lb.Verdict{Statements: 2, Asks: true, Unread: true}
+var hugeVerdict = &lb.Verdict{Statements: 2, Asks: true, Unread: true}
 
 // beginLong is called when the start of the message is sent.
 func (x *exchange) beginLong(m *message, b []byte, before txOutcome) {
-	l := &longText{typ: m.typ, st: m.st, openOutcome: before}
-	if m.n <= maxText {
+	l := &longStatement{typ: m.typ, st: m.st, openOutcome: before}
+	if m.n <= maxLongStatement {
 		l.b = append(make([]byte, 0, m.n), b...)
 	} else {
 		l.mayPrepare = bytes.Contains(bytes.ToLower(b), []byte("prepare"))
@@ -59,21 +59,21 @@ func (x *exchange) passLong(b []byte, ends bool) {
 	x.cold.long = nil
 	v, sql := l.classify(x.env)
 	if l.typ == pgwire.Query {
-		x.longSent(x.input.body.to, l, x.statements.withExecuted(v), sql)
+		x.finishLongQuery(x.input.body.to, l, x.statements.withExecuted(v), sql)
 		return
 	}
 	l.st.verdict, l.st.schema = v, x.sharing.Schema
-	if l.b != nil && x.statements.room(len(l.b)) {
+	if l.b != nil && x.statements.hasRoom(len(l.b)) {
 		l.st.parse = l.b
 	}
 }
 
-func (l *longText) classify(env Env) (v *lb.Verdict, sql []byte) {
+func (l *longStatement) classify(env Env) (v *lb.Verdict, sql []byte) {
 	switch {
 	case l.b == nil && l.mayPrepare:
-		return unsafeText, nil
+		return unsafeVerdict, nil
 	case l.b == nil:
-		return hugeText, nil
+		return hugeVerdict, nil
 	}
 	rest := l.b[pgwire.HeaderLen:]
 	if l.typ == pgwire.Parse {
@@ -81,19 +81,19 @@ func (l *longText) classify(env Env) (v *lb.Verdict, sql []byte) {
 	}
 	sql, _, whole := pgwire.CString(rest)
 	if !whole {
-		return unsafeText, nil
+		return unsafeVerdict, nil
 	}
 	return env.Classify(sql), sql
 }
 
 // longSent notes of a Query what send notes of one that has come as a whole.
-func (x *exchange) longSent(slot Slot, l *longText, v *lb.Verdict, sql []byte) {
+func (x *exchange) finishLongQuery(slot Slot, l *longStatement, v *lb.Verdict, sql []byte) {
 	s := x.server[slot]
 	if s.pending() == 0 {
 		return
 	}
-	e := &s.ring[len(s.ring)-1]
-	if e.verdict != passing {
+	e := &s.responses[len(s.responses)-1]
+	if e.verdict != pendingVerdict {
 		return
 	}
 	e.verdict = v

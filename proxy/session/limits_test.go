@@ -43,7 +43,7 @@ func (p *sharing) step(client, answers []string) (gaveBack bool) {
 	}
 	for _, a := range answers {
 		p.server(Primary, serverMessage(p.t, a))
-		if owed := p.core.exchange.server[Primary].next(); owed != nil && owed.inject && owed.kind == pgwire.Describe {
+		if owed := p.core.exchange.server[Primary].next(); owed != nil && owed.hidden && owed.kind == pgwire.Describe {
 			p.server(Primary, append(serverMessage(p.t, "t"), serverMessage(p.t, "n")...))
 		}
 		p.client() // what has waited for that
@@ -55,7 +55,7 @@ func (p *sharing) step(client, answers []string) (gaveBack bool) {
 		}
 		owed := p.core.exchange.server[Primary].next()
 		switch {
-		case owed == nil || !owed.inject:
+		case owed == nil || !owed.hidden:
 			return gaveBack
 		case owed.kind == pgwire.Close:
 			p.server(Primary, serverMessage(p.t, "3"))
@@ -74,7 +74,7 @@ func (p *sharing) want(what string, got, want bool) {
 
 // TestUnkeptStatementBinds: what cannot be made again keeps the session where it is.
 func TestUnkeptStatementBinds(t *testing.T) {
-	large := "INSERT INTO t VALUES (" + strings.Repeat("1,", maxText/2) + "1)"
+	large := "INSERT INTO t VALUES (" + strings.Repeat("1,", maxLongStatement/2) + "1)"
 	for _, name := range []string{"s", "-"} {
 		p := newSharing(t)
 		parsed := []string{"1", "Z I"}
@@ -89,8 +89,8 @@ func TestUnkeptStatementBinds(t *testing.T) {
 		} else {
 			p.want("replaced", p.step([]string{"P - INSERT INTO t VALUES (1)", "S"}, parsed), true)
 		}
-		if n := &p.core.statements; n.unkept != 0 {
-			t.Errorf("%d unkept statements are left", n.unkept)
+		if n := &p.core.statements; n.unretained != 0 {
+			t.Errorf("%d unkept statements are left", n.unretained)
 		}
 	}
 }
@@ -101,22 +101,22 @@ func TestKeptIsBounded(t *testing.T) {
 	for _, sql := range []bool{false, true} {
 		p := newSharing(t)
 		n := &p.core.statements
-		for i := range 2 * maxKept / len(padding) {
+		for i := range 2 * maxRetained / len(padding) {
 			if sql {
 				p.step([]string{fmt.Sprintf("Q PREPARE s%d AS INSERT INTO t VALUES ('%s')", i, padding)}, []string{"C PREPARE", "Z I"})
 			} else {
 				p.step([]string{fmt.Sprintf("P s%d INSERT INTO t VALUES ('%s')", i, padding), "S"}, []string{"1", "Z I"})
 			}
-			if n.kept > maxKept {
-				t.Fatalf("%d bytes are kept", n.kept)
+			if n.retainedBytes > maxRetained {
+				t.Fatalf("%d bytes are kept", n.retainedBytes)
 			}
 		}
-		if n.kept < maxKept/2 || n.unkept == 0 {
-			t.Errorf("%d bytes are kept, %d statements are not", n.kept, n.unkept)
+		if n.retainedBytes < maxRetained/2 || n.unretained == 0 {
+			t.Errorf("%d bytes are kept, %d statements are not", n.retainedBytes, n.unretained)
 		}
 		n.clear()
-		if n.kept != 0 || n.unkept != 0 {
-			t.Errorf("%d bytes are kept, %d statements are not, of none", n.kept, n.unkept)
+		if n.retainedBytes != 0 || n.unretained != 0 {
+			t.Errorf("%d bytes are kept, %d statements are not, of none", n.retainedBytes, n.unretained)
 		}
 	}
 }

@@ -66,7 +66,7 @@ func simulatePooled(t *testing.T, seed uint64) {
 		s.core.Begin(Start{Statements: statements, MaxStatements: 1 + r.IntN(4)})
 		s.env.choose, s.env.confirms = "h2", seed%5 < 2
 		s.env.suspects, s.env.awaited = seed%3 > 0, seed%3 > 1
-		for scripts[i] == nil || slices.ContainsFunc(scripts[i], promisesLess) || needsPortalMoved(scripts[i]) {
+		for scripts[i] == nil || slices.ContainsFunc(scripts[i], weakerWhenPooled) || needsPortalMoved(scripts[i]) {
 			scripts[i] = randomScript(r)
 			if i == 1 {
 				scripts[i] = append(modelBatches(r, settingStatements, "d"), "Q ROLLBACK", "Q SELECT d FROM t")
@@ -91,10 +91,10 @@ func simulatePooled(t *testing.T, seed uint64) {
 		}
 	}
 	for i, s := range both {
-		s.client = inFailed(s.client)
-		s.compare(seed, scripts[i], inFailed(references[i].out))
+		s.client = normalizeFailedTxErrors(s.client)
+		s.compare(seed, scripts[i], normalizeFailedTxErrors(references[i].out))
 	}
-	wantNothing(t)
+	checkPlaceholders(t)
 	for _, s := range both {
 		if s.core.settings.pins&pinBound == 0 && s.servers[Primary] != nil || s.servers[Standby] != nil {
 			t.Fatalf("seed %d: a session at rest has a connection\n%s", seed, strings.Join(s.trace, "\n"))
@@ -105,7 +105,7 @@ func simulatePooled(t *testing.T, seed uint64) {
 // inFailed makes those errors the same that a failed transaction may change: the
 // statement that a Parse or Bind is about cannot be made there for the server to see.
 // And the result of a statement is compared before the server sees that the portal's name is taken.
-func inFailed(b []byte) []byte {
+func normalizeFailedTxErrors(b []byte) []byte {
 	b = bytes.ReplaceAll(b, changedResult(), pgwire.AppendMessage(nil, pgwire.ErrorResponse, []byte("SERROR\x00VERROR\x00C42P03\x00Mtext\x00\x00")))
 	b = bytes.ReplaceAll(b, []byte("C42P05"), []byte("C25P02"))
 	const end = "\x00Mtext\x00\x00Z\x00\x00\x00\x05E"
@@ -120,7 +120,7 @@ func (s *simulation) ended(reference *modelServer) bool {
 // promisesLess reports what a session does not promise on another server connection: that a
 // statement is gone behind a DEALLOCATE by the extended protocol in the same batch, and
 // that a name in use is refused in a failed transaction.
-func promisesLess(line string) bool {
+func weakerWhenPooled(line string) bool {
 	named := strings.HasPrefix(line, "P s")
 	return strings.HasPrefix(line, "P ") && strings.Contains(line, "DEALLOCATE") ||
 		named && (strings.Contains(line, "ROLLBACK") || strings.Contains(line, "COMMIT"))
