@@ -4,8 +4,8 @@ package session
 
 import "testing"
 
-// TestTransactionsAllocateNothing holds that in the steady state. The race detector has
-// sync.Pool forget at random.
+// TestTransactionsAllocateNothing checks that transactions do not allocate in the steady state. It cannot run
+// under the race detector, which makes sync.Pool drop items at random.
 func TestTransactionsAllocateNothing(t *testing.T) {
 	for _, mode := range benchModes {
 		for name, transaction := range benchTransactions(t) {

@@ -8,8 +8,8 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// missing returns the entries that a connection with that key lacks. It returns false if the connection
-// has others, too.
+// missing returns the entries that must be applied to a connection whose settings have the given key. It
+// returns false if the connection's settings are not a prefix of the session's.
 func (own *settings) missing(key string) ([]setting, bool) {
 	switch {
 	case key == "":
@@ -22,7 +22,8 @@ func (own *settings) missing(key string) ([]setting, bool) {
 	return nil, false
 }
 
-// loginSettings returns the key of a connection as it is after a login with that application_name.
+// loginSettings returns the settings key of a connection that has just logged in with opener as its
+// application_name.
 func (own *settings) loginSettings(opener string) string {
 	if own.appNameSQL == "" {
 		return ""
@@ -30,7 +31,7 @@ func (own *settings) loginSettings(opener string) string {
 	return setAppNameSQL(opener)
 }
 
-// apply gives a connection the session's settings.
+// apply sends the queries that give a connection the session's settings.
 func (own *settings) apply(s *server) {
 	if s.settings == own.key && !slices.ContainsFunc(own.custom, s.lacksCustom) {
 		return
@@ -38,7 +39,7 @@ func (own *settings) apply(s *server) {
 	more, ok := own.missing(s.settings)
 	switch {
 	case ok:
-	case s.settings == own.loginSettings(s.loginAppName): // of its settings only the name is another client's
+	case s.settings == own.loginSettings(s.loginAppName): // only the application_name of another client is set
 		more = own.entries
 	default:
 		s.applySetting(resetSettings)
@@ -51,13 +52,15 @@ func (own *settings) apply(s *server) {
 		}
 		s.defineCustom(name)
 		if !slices.ContainsFunc(more, func(e setting) bool { return e.sets(name) }) {
-			// The setting gets the value of a RESET, which is empty unless an extension has defined it.
-			// An error does not matter.
+			// RESET defines the setting with an empty value, unless an extension provides a default. An error
+			// here is harmless.
 			s.injectQuery("RESET "+quoteSetting(name), purposeNone)
 		}
 	}
 	for i := range more {
-		if more[i].sets("temp_buffers") { // refused where others have used temporary tables, and no reason to end the session
+		// The server rejects temp_buffers if another session has used temporary tables on the connection.
+		// That must not end the session.
+		if more[i].sets("temp_buffers") {
 			s.injectQuery(more[i].sql, purposeNone)
 			continue
 		}
@@ -67,10 +70,10 @@ func (own *settings) apply(s *server) {
 	s.markDirty(connResettable)
 }
 
-// lacks reports that no session has named that custom setting on the connection.
+// lacksCustom reports whether no session has named the custom setting on this connection.
 func (s *server) lacksCustom(name string) bool { return !s.custom[name] }
 
-// define notes that the connection knows a custom setting.
+// defineCustom records that the custom setting exists on this connection.
 func (s *server) defineCustom(name string) {
 	if s.custom == nil {
 		s.custom = make(map[string]bool)
@@ -78,8 +81,9 @@ func (s *server) defineCustom(name string) {
 	s.custom[name] = true
 }
 
-// applySetting sends a text that sets something. If that fails on a standby the batch behind it goes to
-// the primary. If it fails on the primary the connection ends, and the session with it unless dropSetting helps.
+// applySetting sends SQL that changes a setting. If it fails on a standby, the following batch goes to the
+// primary. If it fails on the primary, the connection is terminated, and setupFailed decides whether the
+// session continues.
 func (s *server) applySetting(text string) {
 	sql := text
 	if s.slot == Primary {
@@ -90,8 +94,8 @@ func (s *server) applySetting(text string) {
 	s.responses[len(s.responses)-1].name = text
 }
 
-// dropSetting forgets a custom setting that a connection has refused, and returns true if the text was one.
-// PostgreSQL does so, too: a library may define the setting only after a session has set it.
+// dropSetting removes a custom setting that a connection rejected, and reports whether it did. PostgreSQL
+// behaves the same way: it drops an invalid value when a library later defines the setting.
 func (own *settings) dropSetting(text, code string) bool {
 	switch code {
 	case pgerrcode.InvalidName, pgerrcode.InvalidParameterValue, pgerrcode.InsufficientPrivilege, pgerrcode.UndefinedObject, pgerrcode.CantChangeRuntimeParam:
@@ -107,15 +111,15 @@ func (own *settings) dropSetting(text, code string) bool {
 	own.entries = slices.Delete(own.entries, i, i+1)
 	for i := range own.login {
 		if e := &own.login[i]; e.sql == text {
-			e.sql = "" // nor is it tried again
+			e.sql = "" // do not apply the login's value again either
 		}
 	}
 	own.rekey()
 	return true
 }
 
-// noteCustom is called when a statement is sent that names custom settings. A session with more than lb.MaxCustom of them
-// is pinned.
+// noteCustom records the custom settings that a statement names, when the statement is sent. A session that
+// names more than lb.MaxCustom of them is pinned.
 func (own *settings) noteCustom(s *server, names []string) {
 	for _, name := range names {
 		if !slices.Contains(own.custom, name) {

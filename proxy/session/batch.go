@@ -4,69 +4,80 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// batch is what the client sends up to Sync or the end of a simple query, and where it goes.
+// batch describes the current batch (the client's messages up to Sync, or one simple query) and its routing.
 type batch struct {
-	open  bool // its end was not classified yet
+	open  bool // the batch's last message has not been classified yet
 	state batchState
-	slot  Slot // None: not known yet
+	slot  Slot // destination; None until the batch is routed
 
-	queriesChannels bool   // it may ask the server to what the session listens,
-	queriesPrepared bool   // and which statements the session has prepared
-	leavesState     bool   // something that was sent of it may leave something in the session
-	startSeq        uint64 // names.seq when its first message was classified
+	queriesChannels bool   // the batch may call pg_listening_channels
+	queriesPrepared bool   // the batch may read pg_prepared_statements
+	leavesState     bool   // a message already sent may change session state
+	startSeq        uint64 // statements.seq when the first message was classified
 
-	primaryReason string // what of its first statement that may be no read needs the primary; "" nobody has said
+	// primaryReason explains why the first non-read statement needs the primary. It is "" if the verdict
+	// gives no reason.
+	primaryReason string
 	kind          batchKind
-	fitsStandbyTx bool // a read-only transaction on a standby can run all of it
-	execute       bool // it has Bind, Execute or Query
-	large         bool // it is too large to be queued or repeated
-	flushed       bool // a standby has answered its start, up to a Flush, and keeps its connection for the rest
+	fitsStandbyTx bool // a read-only transaction on a standby can run every message
+	execute       bool // the batch contains Bind, Execute, Query or FunctionCall
+	large         bool // the batch is too large to queue or replay
+	// flushed is true if the messages up to a Flush were sent to a standby. The session keeps that connection
+	// for the rest of the batch.
+	flushed bool
 
-	hint               lb.Target
-	needsData          bool  // something in it needs data
-	visibilityFailures uint8 // how often the primary has lacked what a standby has shown, see monotonicRead
-	readsOnPrimary     bool  // no standby takes its reads
-	connectFailures    uint8 // connections to standbys that could not be had
+	hint      lb.Target
+	needsData bool // some statement in the batch reads or writes data
+	// visibilityFailures counts the checks that found a commit seen on a standby not yet visible on the
+	// primary. See monotonicRead.
+	visibilityFailures uint8
+	readsOnPrimary     bool  // the batch goes to the primary even if it only reads
+	connectFailures    uint8 // failed attempts to acquire a standby connection
 
-	failure []byte // the client gets this error instead, since its transaction cannot go on; nil: none
-	// writesRound is the round of sampling that a standby must have replayed for the batch's reads, see
-	// writesSeen. InFlight: that must be looked up.
+	// failure, if not nil, is the ErrorResponse that the client receives instead of a result, because its
+	// transaction cannot continue.
+	failure []byte
+	// writesRound is the sampling round that a standby must have replayed to serve the batch's reads. The
+	// value InFlight makes hasOthersWrites look the round up again.
 	writesRound uint64
-	candidate   string // standby that is chosen, but not known to have caught up
-	// standbyRun is the run of the standby for which the batch was routed a second time.
+	candidate   string // standby that was chosen but is not known to have caught up
+	// standbyRun is the server run of the standby whose possible restart caused the batch to be routed again.
 	standbyRun uint64
 }
 
-// maxRefused is how many connections to standbys are tried for a batch while nothing may begin on the
-// primary. All standbys may refuse.
+// maxConnectFailures limits the attempts to acquire a standby connection for one batch while the primary is
+// draining. The limit is needed because every standby may refuse connections.
 const maxConnectFailures = 8
 
-// batchKind tells what a batch asks of its server. It only goes up with its messages.
+// batchKind classifies a batch by the kind of server it needs. The kind of a batch is the maximum over its
+// messages.
 type batchKind uint8
 
 const (
-	batchNeutral batchKind = iota // nothing yet: it has at most Sync, Flush, Close, Execute, or Describe of a portal
-	batchShows                    // one of pgproxy's own SHOW commands, which any server can run
-	batchReads                    // a read
+	batchNeutral batchKind = iota // only Sync, Flush, Close, Execute or Describe of a portal
+	batchShows                    // one of pgproxy's SHOW commands, which any server can run
+	batchReads                    // a statement known to be a read
 	batchBegins                   // BEGIN READ ONLY
-	batchWrites                   // something that may be no read
+	batchWrites                   // a statement not known to be a read
 )
 
-// batchState tells how far a batch has come. It only goes up. A batch that the primary has begun never goes to a standby.
+// batchState is the progress of a batch. It only increases, so a batch that has started on the primary never
+// moves to a standby.
 type batchState uint8
 
 const (
-	batchCollecting batchState = iota // messages are queued until it is known where they may go
-	batchRoutable                     // the queued messages decide where it goes
-	batchOnStandby                    // a standby has got bytes of it, the primary has not
-	batchOnPrimary                    // the primary has got bytes of it
+	batchCollecting batchState = iota // messages are queued until the destination can be chosen
+	batchRoutable                     // enough messages are queued to choose the destination
+	batchOnStandby                    // part of the batch was sent to a standby, none to the primary
+	batchOnPrimary                    // part of the batch was sent to the primary
 )
 
-// begun reports that the server of its slot has got bytes of the batch.
+// begun reports whether any part of the batch has been sent to a server.
 func (b *batch) begun() bool { return b.state >= batchOnStandby }
 
-// reopen is called when the server in that slot ignores what it gets up to a Sync that it has not got. A Query behind the
-// message that has failed is ignored, too, so that it has ended no batch.
+// reopen marks the batch as open and started in slot. It is called when that server is skipping messages
+// after an error and no Sync has been sent yet. The server also skips a Query in this state, so a Query that
+// was already sent did not end the batch.
 func (b *batch) reopen(slot Slot) {
 	if b.begun() {
 		return

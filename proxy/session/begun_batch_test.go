@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestNotifiedBehindFlush: a notification between two parts of a batch has the second part run where what it tells of is
-// there.
+// TestNotifiedBehindFlush checks that a notification between two parts of a batch moves the second part to
+// the primary, where the announced change is visible.
 func TestNotifiedBehindFlush(t *testing.T) {
 	p := newPlay(t)
 	p.core.Begin(Start{Statements: NewStatements(), MaxStatements: 10})
@@ -42,7 +42,7 @@ func TestNotifiedBehindFlush(t *testing.T) {
 	send("P - SELECT x FROM t", "D S -", "H")
 	attach(Standby, 3)
 	answer(Standby, "1", "t", "n", "Z I")
-	p.env.set(t, "mark", "20") // no standby is known to have what the notification tells of
+	p.env.set(t, "mark", "20") // no standby is known to have replayed the announced change
 	answer(Primary, "A")
 	if got := send("B - -", "E - 0", "S"); strings.Contains(got, "standby< B") || !strings.Contains(got, "primary< P") {
 		t.Errorf("the batch does not move to the primary:\n%s", got)

@@ -13,8 +13,8 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// benchEnv answers with what costs nothing: a verdict by the first letter of the text,
-// and a standby that has replayed everything.
+// benchEnv is an Env with negligible cost. It looks up verdicts by the first letter of the query, and its
+// standby has always caught up.
 type benchEnv struct {
 	fakeEnv
 	verdicts [256]*lb.Verdict
@@ -24,7 +24,7 @@ func (e *benchEnv) Classify(sql []byte) *lb.Verdict { return e.verdicts[sql[0]] 
 func (e *benchEnv) RequestSample()                  {}
 func (e *benchEnv) NoteWrites([]lb.Tables)          {}
 
-// roundTrip is what the client sends at once, and what the server answers.
+// roundTrip is the bytes that the client sends in one write, and the server's response.
 type roundTrip struct{ client, server []byte }
 
 func roundTripOf(t testing.TB, client, server []string) (x roundTrip) {
@@ -37,14 +37,14 @@ func roundTripOf(t testing.TB, client, server []string) (x roundTrip) {
 	return x
 }
 
-// simpleBatch is a simple query with an answer without rows.
+// simpleBatch returns the round trip of a simple query that returns no rows.
 func simpleBatch(t testing.TB, sql, tag, tx string) roundTrip {
 	return roundTripOf(t, []string{"Q " + sql}, []string{"C " + tag, "Z " + tx})
 }
 
 var selectRow = []string{"T column", "D value", "C SELECT 1", "Z I"}
 
-// benchTransactions are transactions as pgbench makes them.
+// benchTransactions returns transactions like those of pgbench.
 func benchTransactions(t testing.TB) map[string][]roundTrip {
 	const sql = "SELECT abalance FROM pgbench_accounts WHERE aid = 12345"
 	prepared := roundTripOf(t, []string{"B - s", "D P -", "E -", "S"}, append([]string{"2"}, selectRow...))
@@ -75,12 +75,12 @@ func extendedBatch(t testing.TB, sql, tag, tx string) roundTrip {
 	return roundTripOf(t, []string{"P - " + sql, "B - -", "D P -", "E -", "S"}, []string{"1", "2", "n", "C " + tag, "Z " + tx})
 }
 
-// benchSession is a session with its driver, and the connection that waits in the pool.
+// benchSession is a session with a minimal stand-in for the proxy and one pooled connection.
 type benchSession struct {
 	core    *Core
 	idle    [numSlots]Attachment
 	pieces  [][]byte
-	written int // bytes for the client
+	written int // number of bytes written to the client
 }
 
 func newBenchEnv(t testing.TB) *benchEnv {
@@ -93,7 +93,7 @@ func newBenchEnv(t testing.TB) *benchEnv {
 	return env
 }
 
-// newBenchSession makes one that has its connection, and a statement "s".
+// newBenchSession returns a session that is ready to run the benchmark transactions.
 func newBenchSession(t testing.TB, statements *Statements, choose string) *benchSession {
 	env := newBenchEnv(t)
 	env.choose = choose
@@ -113,17 +113,18 @@ func startBenchSession(t testing.TB, core *Core, statements *Statements) *benchS
 	return s
 }
 
-// all plays a transaction. The statement "s" is prepared before the first one that uses it.
+// all runs one transaction. It prepares the statement "s" before the first transaction that uses it.
 func (s *benchSession) all(b testing.TB, transaction []roundTrip) {
 	if transaction[0].client[0] == pgwire.Bind && len(s.core.statements.known) == 0 {
-		s.run(b, roundTripOf(b, []string{"P s SELECT abalance FROM pgbench_accounts WHERE aid = $1", "S"}, []string{"1", "t", "T column", "Z I"})) // it is described, too
+		// the core also describes the statement
+		s.run(b, roundTripOf(b, []string{"P s SELECT abalance FROM pgbench_accounts WHERE aid = $1", "S"}, []string{"1", "t", "T column", "Z I"}))
 	}
 	for i := range transaction {
 		s.run(b, transaction[i])
 	}
 }
 
-// run plays an exchange as a driver does.
+// run performs one round trip, calling the core as the proxy does.
 func (s *benchSession) run(b testing.TB, x roundTrip) {
 	c := s.core
 	done := c.Client(x.client)
@@ -157,8 +158,8 @@ func (s *benchSession) run(b testing.TB, x roundTrip) {
 	}
 }
 
-// benchModes are where connections are the session's own and where they are lent for each
-// transaction, on the primary and, as far as that goes, on a standby.
+// benchModes lists the configurations to measure: session mode and transaction mode, with reads on the
+// primary or on a standby.
 var benchModes = []struct {
 	name    string
 	session func(testing.TB) *benchSession
@@ -168,7 +169,7 @@ var benchModes = []struct {
 	{"standby", func(t testing.TB) *benchSession { return newBenchSession(t, NewStatements(), "h2") }},
 }
 
-// BenchmarkTransaction is what the core costs for one transaction.
+// BenchmarkTransaction measures the core's cost per transaction.
 func BenchmarkTransaction(b *testing.B) {
 	for _, mode := range benchModes {
 		transactions := benchTransactions(b)
@@ -184,13 +185,13 @@ func BenchmarkTransaction(b *testing.B) {
 	}
 }
 
-// BenchmarkColdTransaction is what the core costs for one transaction when the processor's caches
-// hold other things, as they do where the servers and the kernel have worked since the last one.
+// BenchmarkColdTransaction measures the core's cost per transaction with cold CPU caches. In production, the
+// servers and the kernel evict the core's data between transactions.
 func BenchmarkColdTransaction(b *testing.B) {
 	transactions := benchTransactions(b)
 	others := make([]byte, 64<<20)
 	for _, name := range slices.Sorted(maps.Keys(transactions)) {
-		for _, used := range []int{0, 1 << 20, 4 << 20, 64 << 20} { // about L2, and L3
+		for _, used := range []int{0, 1 << 20, 4 << 20, 64 << 20} { // roughly the sizes of the L2 and L3 caches
 			b.Run(fmt.Sprintf("%s/%dMB", name, used>>20), func(b *testing.B) {
 				s := newBenchSession(b, NewStatements(), "h2")
 				var took time.Duration
@@ -211,8 +212,7 @@ func BenchmarkColdTransaction(b *testing.B) {
 // benchRow is a DataRow of 100 bytes.
 var benchRow = pgwire.AppendMessage(nil, pgwire.DataRow, make([]byte, 95))
 
-// BenchmarkRows is what the core costs for each row of a large result that comes in
-// buffers of 64 KB.
+// BenchmarkRows measures the core's cost per row of a large result that arrives in 64 KB buffers.
 func BenchmarkRows(b *testing.B) {
 	s := newBenchSession(b, nil, "")
 	query := roundTripOf(b, []string{"Q SELECT a FROM t"}, []string{"T column"})
@@ -228,7 +228,7 @@ func BenchmarkRows(b *testing.B) {
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(n), "ns/row")
 }
 
-// BenchmarkCopyIn is the same for what a client copies in.
+// BenchmarkCopyIn measures the core's cost per row of COPY FROM STDIN.
 func BenchmarkCopyIn(b *testing.B) {
 	s := newBenchSession(b, nil, "")
 	s.run(b, roundTripOf(b, []string{"Q COPY t FROM STDIN"}, []string{"G"}))
@@ -243,8 +243,8 @@ func BenchmarkCopyIn(b *testing.B) {
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(n), "ns/row")
 }
 
-// idleBytes is what a session in transaction mode holds on the heap between two of these
-// transactions, the name of its application included.
+// idleBytes returns the heap size of a session in transaction mode between two transactions, including its
+// application_name.
 func idleBytes(t testing.TB, transaction []roundTrip) float64 {
 	const sessions = 1000
 	statements := NewStatements()
@@ -259,11 +259,11 @@ func idleBytes(t testing.TB, transaction []roundTrip) float64 {
 		s := startBenchSession(t, core, statements)
 		s.all(t, transaction)
 		s.all(t, transaction)
-		clear(core.detached[:1]) // what is known of the connection stays with it
+		clear(core.detached[:1]) // the connection's state belongs to the pool, not the session
 		return core
 	}
 	env := newBenchEnv(t)
-	play(New(env)) // what is made once
+	play(New(env)) // exclude one-time allocations
 	before := heap()
 	for i := range cores {
 		cores[i] = play(New(env))
@@ -273,7 +273,7 @@ func idleBytes(t testing.TB, transaction []roundTrip) float64 {
 	return (after - before) / sessions
 }
 
-// BenchmarkIdle reports that.
+// BenchmarkIdle reports the heap size of an idle session.
 func BenchmarkIdle(b *testing.B) {
 	transactions := benchTransactions(b)
 	for _, name := range slices.Sorted(maps.Keys(transactions)) {
@@ -287,7 +287,7 @@ func BenchmarkIdle(b *testing.B) {
 	}
 }
 
-// TestIdleSessionIsSmall bounds that: there may be ten thousand of them.
+// TestIdleSessionIsSmall limits the heap size of an idle session, because there may be ten thousand of them.
 func TestIdleSessionIsSmall(t *testing.T) {
 	if bytes := idleBytes(t, benchTransactions(t)["simple"]); bytes > 1500 {
 		t.Errorf("%v bytes", bytes)

@@ -4,20 +4,20 @@ import (
 	"sync"
 )
 
-// buffers hold the messages of a session while something is under way. An idle session has none: there
-// are many more of those than of others.
+// buffers holds a session's queued and replayable messages. An idle session returns its buffers to bufferPool
+// to save memory, because most sessions are idle.
 type buffers struct {
 	queued []message
 	replay messageBuffer
 }
 
-// messageLog is a list of messages with their bytes.
+// messageBuffer is a list of messages together with their bytes.
 type messageBuffer struct {
 	buf      []byte
-	messages []message // their offsets are places in buf
+	messages []message // each message's offset refers to buf
 }
 
-// clear empties the log. It does not keep large buffers for the next session.
+// clear empties the buffer. It drops large slices instead of keeping them for the next session.
 func (l *messageBuffer) clear() {
 	if clear(l.messages); cap(l.messages) > maxSpareMessages {
 		l.messages = nil
@@ -28,12 +28,14 @@ func (l *messageBuffer) clear() {
 	l.buf, l.messages = l.buf[:0], l.messages[:0]
 }
 
-// maxSpareMessages bounds the capacity of unused buffers. A pipeline of a hundred statements fits, with five messages for each.
+// maxSpareMessages is the capacity of the largest message slice that is kept for reuse. It is enough for a
+// pipeline of a hundred statements with five messages each.
 const maxSpareMessages = 1024
 
 var bufferPool = sync.Pool{New: func() any { return &buffers{} }}
 
-// borrow must be called before a message is queued or logged.
+// acquireBuffers takes buffers from bufferPool if the session has none. It must be called before a message is
+// queued or recorded for replay.
 func (c *Core) acquireBuffers() {
 	if c.buffers == nil {
 		c.buffers, _ = bufferPool.Get().(*buffers)
@@ -42,7 +44,7 @@ func (c *Core) acquireBuffers() {
 	}
 }
 
-// giveBuffersBack returns the buffers if nothing is under way.
+// releaseBuffers returns the session's buffers to bufferPool if no message is queued or in flight.
 func (c *Core) releaseBuffers() {
 	b := c.buffers
 	if b == nil || !c.exchange.holdsNoMessages() {
@@ -56,13 +58,13 @@ func (c *Core) releaseBuffers() {
 	bufferPool.Put(b)
 }
 
-// lendLog gives the log other buffers, and returns those that it had.
+// swapReplayBuffer replaces the storage of the replay buffer with l and returns the previous storage.
 func (x *exchange) swapReplayBuffer(l messageBuffer) (was messageBuffer) {
 	was, x.replay.messageBuffer = x.replay.messageBuffer, l
 	return was
 }
 
-// nothingUnderWay reports that no message of the client is kept.
+// holdsNoMessages reports whether no message is queued, in flight or kept for replay.
 func (x *exchange) holdsNoMessages() bool {
 	return len(x.input.queued) == 0 && len(x.replay.messages) == 0 && x.server[Primary].pending() == 0 && x.server[Standby].pending() == 0
 }

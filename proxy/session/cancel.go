@@ -1,16 +1,16 @@
 package session
 
-// MayCommit reports that the primary may be committing a write of the client now: something is not
-// answered that is neither known to be a read nor inside of a transaction block that goes on.
+// MayCommit reports whether the primary may currently be committing a write for the client. That is the case
+// if a statement in flight is neither known to be a read nor inside a transaction block that stays open.
 func (c *Core) MayCommit() bool {
 	s := c.exchange.conn(Primary)
 	all := lostBatches(s, false)
 	return c.input.malformed || firstUncertain(all, txStateOf(s.tx)) < len(all)
 }
 
-// AwaitsServer reports that no server works for the client's statement yet: it waits for a connection,
-// or the connection is still being set up. A cancel request would hit nothing, or a statement that is
-// not the client's.
+// AwaitsServer reports whether the client's statement has yet to start on a server, because the session is
+// waiting for a connection or the connection is still being set up. A cancel request sent now would find no
+// statement, or would cancel an internal query.
 func (c *Core) AwaitsServer() bool {
 	slot := c.exchange.busy()
 	if slot == None {

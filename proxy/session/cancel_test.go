@@ -2,8 +2,8 @@ package session
 
 import "testing"
 
-// TestMayCommit plays conversations with the primary, of steps that are a message of the
-// client ("> Q COMMIT") or of the server ("< Z I"), and asks behind the last one.
+// TestMayCommit checks the result of MayCommit after short conversations with the primary. Each step is a
+// client message ("> Q COMMIT") or a server message ("< Z I").
 func TestMayCommit(t *testing.T) {
 	prepared := []string{"> P - INSERT INTO t VALUES (1)", "> B - -", "> E -"}
 	inBlock := func(steps ...string) []string {

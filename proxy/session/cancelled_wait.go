@@ -9,27 +9,31 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// The wait of a commit for its synchronous standby can be cancelled. PostgreSQL then sends a WARNING
-// and calls the statement successful (syncrep.c, SyncRepWaitForLSN). The transaction is committed on
-// the primary, but lost if the primary is lost before a standby has it. So the client gets 08007: the
-// outcome is unknown.
+// A commit's wait for its synchronous standby can be canceled. PostgreSQL then sends a WARNING and reports
+// success (SyncRepWaitForLSN in syncrep.c). The transaction is committed on the primary, but it is lost if
+// the primary fails before a standby has received it. The client therefore receives SQLSTATE 08007,
+// transaction resolution unknown.
 //
-// With client_min_messages at error there would be no WARNING. So under failover.synchronous the primary is asked to lower that
-// to warning, whenever it may have changed, and the client does not get the warnings that it did not want.
+// If client_min_messages is error, the server sends no WARNING. With failover.synchronous, the core therefore
+// lowers the setting to warning whenever it may have changed, and hides the additional warnings from the
+// client.
 
 const minMessages = "client_min_messages"
 
-// lowerMessages does so between transactions, and has a row if it has.
+// lowerMinMessages lowers client_min_messages from error to warning between transactions. It returns a row if
+// it changed the setting.
 const lowerMinMessages = "SELECT pg_catalog.set_config('" + minMessages + "', 'warning', false)" +
 	" WHERE pg_catalog.current_setting('" + minMessages + "') OPERATOR(pg_catalog.=) 'error'"
 
-// lowerLocal does so inside of one, where a query would take the snapshot too early. It cannot ask, so raisesMessages has to
-// find the value in the client's text.
+// lowerMinMessagesLocal lowers client_min_messages inside a transaction, where a SELECT would take the
+// snapshot too early. SET cannot test the current value, so raisesMinMessages looks for the value in the
+// client's SQL.
 const lowerMinMessagesLocal = "SET LOCAL " + minMessages + " = warning"
 
 var raisesMinMessages = regexp.MustCompile(minMessages + `\W+(to\W+)?(error|fatal|panic)\b`)
 
-// keepWarnings is called in front of a batch for the primary.
+// keepWarnings makes sure that the primary sends warnings, so that a canceled synchronous replication wait is
+// noticed. It is called before each batch for the primary.
 func (x *exchange) keepWarnings() {
 	s := x.server[Primary]
 	if s.sendsWarnings || !s.writable || s.clientPending > 0 || s.unsynced || !x.env.Synchronous() {
@@ -45,14 +49,16 @@ func (x *exchange) keepWarnings() {
 	s.raisedToError = false
 }
 
-// setsMessages is called when a text is sent that changes settings. nil: any may change.
+// noteMinMessages discards the cached state of client_min_messages if sql may change that setting. A nil sql
+// means that any setting may change.
 func (s *server) noteMinMessages(sql []byte) {
 	if sql == nil || mentionsMinMessages(sql) {
 		s.sendsWarnings, s.hidesWarnings, s.raisedToError = false, false, raisesMinMessages.Match(bytes.ToLower(sql))
 	}
 }
 
-// namesMessages reports a text that has the setting's name, in any case. It allocates nothing.
+// mentionsMinMessages reports whether sql contains "client_min_messages", ignoring case. It does not
+// allocate.
 func mentionsMinMessages(sql []byte) bool {
 	for ; len(sql) >= len(minMessages); sql = sql[1:] {
 		if sql[0]|0x20 == minMessages[0] && bytes.EqualFold(sql[:len(minMessages)], []byte(minMessages)) {
@@ -62,7 +68,8 @@ func mentionsMinMessages(sql []byte) bool {
 	return false
 }
 
-// clientMessages is called with the value that the server has told. It returns the one that the client has set.
+// clientMinMessages converts the server's value of client_min_messages to the value that the client set. The
+// two differ if keepWarnings lowered the setting.
 func (s *server) clientMinMessages(value string) string {
 	if s.hidesWarnings && value == "warning" {
 		return "error"
@@ -71,12 +78,13 @@ func (s *server) clientMinMessages(value string) string {
 	return value
 }
 
-// mutes reports a notice that the server has sent only because of keepWarnings.
+// hidesNotice reports whether a notice is a warning that the server sent only because keepWarnings lowered
+// client_min_messages.
 func (s *server) hidesNotice(body []byte) bool {
 	return s.hidesWarnings && string(pgwire.ErrorField(body, 'V')) == "WARNING"
 }
 
-// cancelledWait reports the notice of a cancelled wait.
+// cancelledWait reports whether a notice says that a wait for synchronous replication was canceled.
 func cancelledWait(body []byte) bool {
 	return string(pgwire.ErrorField(body, 'R')) == "SyncRepWaitForLSN"
 }
@@ -85,9 +93,10 @@ func unconfirmedError() []byte {
 	return proxyError(pgerrcode.TransactionResolutionUnknown, "the transaction was committed on the primary but perhaps not on a standby: its wait for one was cancelled")
 }
 
-// answerUnconfirmed answers a simple query of one statement with that error, and returns true.
-// Otherwise the statements behind the commit have answers of their own. Then the error comes with
-// ReadyForQuery (handleReady), as that of a deferred constraint does.
+// reportUnconfirmed sends unconfirmedError in place of the CommandComplete of a single-statement simple query
+// whose synchronous replication wait was canceled. It reports whether it did so. In other batches, statements
+// after the commit have their own responses, so handleReady sends the error just before ReadyForQuery, as
+// PostgreSQL does for a deferred constraint.
 func (x *exchange) reportUnconfirmed(slot Slot, e *pendingResponse) bool {
 	s := x.server[slot]
 	if !s.commitUnconfirmed || e.kind != pgwire.Query || e.hidden || e.verdict == nil || e.verdict.Statements != 1 {

@@ -6,17 +6,18 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// maxChannels bounds the channels that the session follows by name, together with the LISTEN and UNLISTEN statements of its
-// open transaction. With more it listens on its own connection, and keeps that.
+// maxChannels limits the number of tracked channels plus the LISTEN and UNLISTEN statements of the open
+// transaction. A session that exceeds it listens on its own connection and is pinned to that connection.
 const maxChannels = 1024
 
-// listen adds a LISTEN, or an UNLISTEN, to what the open transaction has set.
+// addListen records a LISTEN or UNLISTEN in the open transaction. An empty name means that the channel is
+// unknown, which pins the session.
 func (own *settings) addListen(kind lb.Effect, name string) {
 	count := int(own.listenCount)
 	if kind == lb.EffectListen {
 		count += len(own.channels)
 	} else {
-		count -= len(own.channels) // there is room to undo all
+		count -= len(own.channels) // always leave room to UNLISTEN every channel
 	}
 	if name == "" || count >= maxChannels {
 		own.unknownChannels = true
@@ -27,10 +28,11 @@ func (own *settings) addListen(kind lb.Effect, name string) {
 	own.uncommitted = append(own.uncommitted, setting{kind: kind, names: []string{name}})
 }
 
-// noteListen is called when LISTEN or UNLISTEN has succeeded. It counts when its transaction commits. v nil: it stands
-// among other statements.
+// noteListen records a statement that succeeded, if its tag is LISTEN or UNLISTEN. The change takes effect at
+// commit. If v is nil or covers several statements, the channel is unknown.
 func (own *settings) noteListen(v *lb.Verdict, tag []byte) {
-	if string(tag) != "LISTEN" && string(tag) != "UNLISTEN" || v != nil && v.Steps { // these are noted when all have succeeded
+	// applySteps records these after the whole query succeeds
+	if string(tag) != "LISTEN" && string(tag) != "UNLISTEN" || v != nil && v.Steps {
 		return
 	}
 	kind := lb.EffectListen
@@ -44,7 +46,8 @@ func (own *settings) noteListen(v *lb.Verdict, tag []byte) {
 	own.addListen(kind, name)
 }
 
-// appliedTo returns the channels to which a session listens behind a LISTEN, an UNLISTEN or a DISCARD ALL.
+// appliedTo returns the channel list that results from applying e, a LISTEN, UNLISTEN or DISCARD ALL, to
+// channels.
 func (e *setting) appliedTo(channels []string) []string {
 	switch {
 	case e.kind != lb.EffectListen:
@@ -55,7 +58,8 @@ func (e *setting) appliedTo(channels []string) []string {
 	return channels
 }
 
-// listensTo returns the channels that the shared connection is to listen to for the session. Those of the open transaction are among them.
+// wantedChannels returns the channels on which the shared LISTEN connection should listen for this session.
+// They include channels added by the open transaction.
 func (own *settings) wantedChannels() []string {
 	if !own.sharesListens {
 		return nil
@@ -73,7 +77,8 @@ func (own *settings) wantedChannels() []string {
 	return append(channels, Without(added, channels)...)
 }
 
-// Without returns the channels that are not among others, in their order and each once.
+// Without returns the elements of channels that are not in others, in their original order and without
+// duplicates.
 func Without(channels, others []string) (rest []string) {
 	seen := make(map[string]bool, len(others))
 	for _, name := range others {
@@ -88,13 +93,13 @@ func Without(channels, others []string) (rest []string) {
 	return rest
 }
 
-// listened returns the channels that the session listens to by its committed statements. knowsChannels reports that it listens
-// to no others.
+// committedChannels returns the channels from the session's committed LISTEN statements. knowsChannels
+// reports whether that list is complete.
 func (own *settings) committedChannels() []string { return own.channels }
 func (own *settings) knowsChannels() bool         { return !own.unknownChannels }
 
-// listenAgain has the session's own connection listen to all channels. listensAlone reports that it is to do so, listening is
-// called when it does.
+// requireOwnListen records that the session's own connection must run LISTEN for all channels.
+// ownListenRequired reports whether that is still pending, and clearOwnListen marks it as done.
 func (own *settings) requireOwnListen()       { own.needsOwnListen = true }
 func (own *settings) ownListenRequired() bool { return own.needsOwnListen }
 func (own *settings) clearOwnListen()         { own.needsOwnListen = false }

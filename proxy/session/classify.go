@@ -7,8 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// classify finds out what a message means for the session. b may be the start of a large one. A message
-// that cannot be parsed is left to the server.
+// classify decodes a client message and determines its effect on the session. b may hold only the start of a
+// large message. A message that cannot be parsed is left for the server to reject.
 func (n *statements) classify(typ byte, b []byte, idle bool) message {
 	m := message{typ: typ, seq: n.seq}
 	body := b[pgwire.HeaderLen:]
@@ -67,7 +67,8 @@ func (st *statement) nameOr(name []byte) string {
 	return string(name)
 }
 
-// unsafeText is the verdict on a text of which the end was not seen.
+// unsafeVerdict is the worst-case verdict. It is used when the query string is incomplete and so cannot be
+// classified.
 var unsafeVerdict = &lb.Verdict{Statements: 2, Effects: lb.EffectMayChangeState | lb.EffectUnknownInSession}
 
 func (n *statements) classifyQuery(m *message, body []byte) {
@@ -96,7 +97,7 @@ func (n *statements) classifyParse(m *message, b []byte, idle bool) {
 			n.retainParse(st, b)
 		}
 	}
-	if len(st.parse) == 0 { // it has a spare buffer and no text
+	if len(st.parse) == 0 { // the message was not retained; drop the empty reused buffer
 		st.parse = nil
 	}
 	m.st, m.verdict, m.name = st, st.verdict, st.name
@@ -109,9 +110,9 @@ func (n *statements) classifyParse(m *message, b []byte, idle bool) {
 	}
 }
 
-// hasUserType reports that a type in the list of a Parse message is not PostgreSQL's own.
+// hasUserType reports whether the parameter type list of a Parse message contains a user-defined type.
 func hasUserType(types []byte) bool {
-	const firstUserOID = 16384 // FirstNormalObjectId
+	const firstUserOID = 16384 // FirstNormalObjectId in the PostgreSQL source
 	for i := 2; i+4 <= len(types); i += 4 {
 		if binary.BigEndian.Uint32(types[i:]) >= firstUserOID {
 			return true
@@ -120,7 +121,8 @@ func hasUserType(types []byte) bool {
 	return false
 }
 
-// retainParse keeps the Parse message, to prepare the statement on other servers.
+// retainParse stores the Parse message in st, so that the statement can be prepared on other connections. A
+// named statement is not stored if it would exceed maxRetained.
 func (n *statements) retainParse(st *statement, b []byte) {
 	if st.name != "" && !n.hasRoom(len(b)) {
 		return
@@ -134,14 +136,14 @@ func (n *statements) retainParse(st *statement, b []byte) {
 	st.parse = append(st.parse, b...)
 }
 
-// renewShow makes a new SELECT for a statement that stands for a SHOW command of pgproxy's own: its
-// rows are in the text.
+// renewShow regenerates the SELECT that implements one of pgproxy's SHOW commands. This is necessary because
+// the result rows are embedded in the query string.
 func (n *statements) renewShow(st *statement) {
 	st.parse = pgwire.AppendParse(nil, st.name, n.env.Show(st.show), nil)
 	st.version = n.nextVersion()
 }
 
-// reclassify renews the verdict on a statement if the schema has changed.
+// reclassify classifies a prepared statement again if Sharing.Schema has changed since its last verdict.
 func (n *statements) reclassify(st *statement) {
 	if st == nil || st.schema == n.schema {
 		return
@@ -149,17 +151,17 @@ func (n *statements) reclassify(st *statement) {
 	sql := st.text()
 	st.schema = n.schema
 	switch {
-	case st.show != "": // its text is pgproxy's own and always a read
+	case st.show != "": // pgproxy generated the query, and it is always a read
 	case sql != nil:
 		st.verdict = n.env.Classify(sql)
-	default: // it was not kept
+	default: // the query string was not retained
 		v := *st.verdict
 		v.Read, v.Quiet, v.Clean = false, false, false
 		st.verdict = &v
 	}
 }
 
-// withExecuted adds to the verdict on a text what the prepared statements do that it runs by EXECUTE.
+// withExecuted returns v extended by the effects of the prepared statements that the query runs with EXECUTE.
 func (n *statements) withExecuted(v *lb.Verdict) *lb.Verdict {
 	for _, name := range v.Executes {
 		if st := n.lookup([]byte(name)); st != nil {
@@ -167,7 +169,7 @@ func (n *statements) withExecuted(v *lb.Verdict) *lb.Verdict {
 			v = v.Executing(st.executed())
 		}
 	}
-	if n.renames && len(v.Executes) > 0 && v.InnerQuiet { // lookup does not tell what it runs
+	if n.renames && len(v.Executes) > 0 && v.InnerQuiet { // the name may refer to another statement by now
 		w := *v
 		w.InnerQuiet = false
 		v = &w
@@ -176,7 +178,8 @@ func (n *statements) withExecuted(v *lb.Verdict) *lb.Verdict {
 	return v
 }
 
-// readQuery reports whether a standby can run a text. onStandby: its read-only transaction has begun on one.
+// standbyCanRun reports whether a standby can run a query with verdict v. onStandby is true if the query
+// belongs to a read-only transaction that is already open on a standby.
 func (n *statements) standbyCanRun(v *lb.Verdict, onStandby bool) bool {
 	if v.Read || v.Show != "" || beginsReadOnly(v) {
 		return true
@@ -184,7 +187,9 @@ func (n *statements) standbyCanRun(v *lb.Verdict, onStandby bool) bool {
 	if v.Effects == lb.EffectExecute && v.Inner {
 		st := n.lookup([]byte(v.Name))
 		n.reclassify(st)
-		if st == nil { // a function may have prepared it, on the primary; if none has, any server refuses it
+		// A function may have prepared the statement on the primary. If none did, every server rejects the
+		// EXECUTE.
+		if st == nil {
 			return onStandby
 		}
 		return st.sql != nil && st.verdict.Inner || st.sql == nil && st.parse != nil && st.verdict.Read
@@ -192,7 +197,8 @@ func (n *statements) standbyCanRun(v *lb.Verdict, onStandby bool) bool {
 	return false
 }
 
-// kindOf returns what the message asks of its server. Execute asks nothing more than the Bind of its portal.
+// kindOf returns the kind of server that the message needs. Execute is normally neutral, because the Bind of
+// its portal has already determined the server.
 func (n *statements) kindOf(m *message, onStandby bool) batchKind {
 	switch m.typ {
 	case pgwire.Query:
@@ -229,16 +235,16 @@ func (n *statements) kindOf(m *message, onStandby bool) batchKind {
 	return batchWrites
 }
 
-// refuseWrites is told when the session is read-only.
+// refuseWrites marks the session as read-only.
 func (n *statements) refuseWrites() { n.readOnly = true }
 
-// commandOf returns what a message does that executes a statement.
+// commandOf returns the effect on the transaction of a message that executes a statement.
 func (n *statements) commandOf(m *message) txCommand {
 	if m.typ == pgwire.FunctionCall {
 		return commandWrite
 	}
 	v := m.verdict
-	// Effects that concern the session only, and can be repeated.
+	// These effects are confined to the session and are safe to repeat.
 	const own = lb.EffectSet | lb.EffectSetLocal | lb.EffectMeaning | lb.EffectIsolation | lb.EffectPrepare | lb.EffectDeallocate
 	switch {
 	case v == nil:
@@ -267,8 +273,9 @@ func (n *statements) commandOf(m *message) txCommand {
 	return commandWrite
 }
 
-// provenQuiet reports a statement that is proven to change, lock and keep nothing. It is not enough
-// that a standby may run it: an operator can vouch for that, and a standby would refuse to write.
+// provenQuiet reports whether a statement is proven to change no data, take no locks and leave no state.
+// Verdict.Read is not sufficient: an operator can declare a statement to be a read, relying on the standby to
+// reject any write.
 func (n *statements) provenQuiet(v *lb.Verdict) bool {
 	if v.Effects != lb.EffectExecute || !v.InnerQuiet {
 		return v.Quiet
@@ -277,8 +284,8 @@ func (n *statements) provenQuiet(v *lb.Verdict) bool {
 	return st != nil && (st.sql != nil && st.verdict.InnerQuiet || st.sql == nil && st.verdict.Quiet)
 }
 
-// repeatable reports a message that may run on another server if this one is lost, because it changes
-// nothing outside of the session.
+// repeatable reports whether the message may run again on another server if its server is lost. That is safe
+// if the message changes nothing outside the session.
 func (n *statements) repeatable(m *message) bool {
 	if m.received < m.n {
 		return false
@@ -293,8 +300,9 @@ func (n *statements) repeatable(m *message) bool {
 	return false
 }
 
-// newStatement returns a statement of that name. An unnamed one reuses the memory of the unnamed one
-// before, if nothing refers to that. idle: no message of the client is kept.
+// newStatement returns a new statement with the given name. An unnamed statement reuses the memory of an
+// earlier unnamed statement if nothing refers to it anymore. idle is true if no client message is queued, in
+// flight or kept for replay.
 func (n *statements) newStatement(name []byte, idle bool) (st *statement) {
 	if old := n.spare; len(name) > 0 || old == nil || !idle || old == n.portal || len(n.portals) > 0 || !n.changeList.empty() {
 		st = &statement{name: string(name)}

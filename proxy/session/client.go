@@ -4,12 +4,13 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// yieldEvery is the number of messages after which Client asks Env.Yield. An ordinary batch has fewer.
+// yieldEvery is the number of messages that Client processes between calls to Env.Yield. A typical batch has
+// fewer messages.
 const yieldEvery = 16
 
-// Client takes bytes that the client has sent and returns how many of them are done with. The driver
-// gives the others again, with more behind them. If Paused is true the core waits for a server, and the
-// driver should stop reading.
+// Client processes bytes from the client and returns the number consumed. The caller must pass the remaining
+// bytes again, followed by any new ones. While Paused returns true, the caller should stop reading from the
+// client.
 func (c *Core) Client(b []byte) int {
 	pos, messages := 0, uint(0)
 	c.stalled = false
@@ -32,7 +33,8 @@ func (c *Core) Client(b []byte) int {
 			if sent, ok := c.dispatch(b, pos); !ok {
 				return pos + sent
 			}
-			// Data that follows some for the COPY under way can go without being queued.
+			// During COPY FROM STDIN, consecutive CopyData messages after the first are forwarded without
+			// being queued.
 			copied := len(c.input.queued) == 1 && c.input.queued[0].typ == pgwire.CopyData && c.exchange.conn(Primary).input == inputCopy
 			pos += c.input.queuedLen
 			c.input.clearQueue()
@@ -49,7 +51,7 @@ func (c *Core) Client(b []byte) int {
 			if !c.classifyNext(b[pos:]) {
 				return pos
 			}
-			if len(c.input.queued) == 0 { // the core has answered it
+			if len(c.input.queued) == 0 { // the core answered or discarded the message itself
 				pos += c.input.queuedLen
 				c.input.queuedLen = 0
 			}
@@ -58,13 +60,14 @@ func (c *Core) Client(b []byte) int {
 	return len(b)
 }
 
-// Paused reports that the session waits for a server and takes nothing from its client.
+// Paused reports whether the session currently accepts no client input, for example because it is waiting for
+// a server.
 func (c *Core) Paused() bool {
 	return c.router.requestedSlot() != None || c.exchange.replayPending() || c.stalled || c.input.routable()
 }
 
-// classifyNext classifies and queues the next message of b. It returns false if the message is not
-// there yet.
+// classifyNext classifies and queues the next message in b. It returns false if more bytes are needed or the
+// message must wait.
 func (c *Core) classifyNext(b []byte) bool {
 	at := c.input.queuedLen
 	typ, n, ok, err := pgwire.Header(b[at:])
@@ -74,7 +77,8 @@ func (c *Core) classifyNext(b []byte) bool {
 	c.acquireBuffers()
 	limit, known := pgwire.ClientLimit(typ)
 	if err != nil || !known || n-pgwire.HeaderLen > limit {
-		// The server gets it and says what is wrong. Nothing behind it can be understood.
+		// Forward the malformed input, so that the server reports the error. The bytes after it cannot be
+		// parsed.
 		c.input.malformed = true
 		c.input.queue(message{off: at, n: pgwire.MaxBody, received: len(b) - at})
 		c.input.batch.kind, c.input.batch.state = batchWrites, max(c.input.batch.state, batchRoutable)
@@ -98,7 +102,9 @@ func (c *Core) classifyNext(b []byte) bool {
 		c.queueCopy(typ, at, n, have)
 		return true
 	}
-	if c.input.skipsToSync || typ == pgwire.Sync && c.input.batch.flushed && !c.input.batch.open && c.exchange.busy() == None { // it ends nothing more
+	// The core also answers a Sync directly after a Flush, because the standby already received a Sync in
+	// place of the Flush.
+	if c.input.skipsToSync || typ == pgwire.Sync && c.input.batch.flushed && !c.input.batch.open && c.exchange.busy() == None {
 		c.exchange.skipMessage(typ, n, have)
 		return true
 	}
@@ -114,7 +120,7 @@ func (c *Core) classifyNext(b []byte) bool {
 		return false
 	}
 	if !c.input.batch.open {
-		c.exchange.setSharing(c.env.Sharing()) // before the batch's first verdict, see Sharing
+		c.exchange.setSharing(c.env.Sharing()) // must precede classification; see Sharing
 		c.input.batch.startSeq = c.statements.beginBatch()
 	}
 	m := c.classify(typ, b[at:at+have])
@@ -128,7 +134,7 @@ func (c *Core) classifyNext(b []byte) bool {
 	return true
 }
 
-// classify finds out what a message means for the session.
+// classify decodes a client message and determines its effect on the session.
 func (c *Core) classify(typ byte, b []byte) message {
 	c.statements.setParseContext(c.exchange.batchSharing().Schema, c.settings.sessionParseKey())
 	m := c.statements.classify(typ, b, typ == pgwire.Parse && c.exchange.holdsNoMessages())
@@ -136,8 +142,8 @@ func (c *Core) classify(typ byte, b []byte) message {
 	return m
 }
 
-// handleTerminate handles Terminate. A server in COPY FROM STDIN takes it for a part of the data and
-// answers with an error.
+// handleTerminate handles a Terminate message. During COPY FROM STDIN the message is forwarded, because the
+// server treats it as an unexpected message in the COPY stream and responds with an error.
 func (c *Core) handleTerminate(raw []byte) {
 	for slot := Primary; slot <= Standby; slot++ {
 		if s := c.exchange.conn(slot); s.input == inputCopy {
@@ -149,8 +155,8 @@ func (c *Core) handleTerminate(raw []byte) {
 	c.ClientGone()
 }
 
-// queueCopy handles CopyData, CopyDone and CopyFail. A server ignores them outside of COPY FROM STDIN,
-// so they are dropped if the primary does nothing. A standby never runs such a COPY.
+// queueCopy handles CopyData, CopyDone and CopyFail. A server ignores these messages outside COPY FROM STDIN,
+// so they are discarded if the primary is idle. A standby never runs COPY FROM STDIN.
 func (c *Core) queueCopy(typ byte, at, n, have int) {
 	if len(c.input.queued) == 0 && (c.input.batch.slot == None && c.exchange.busy() != Primary || c.input.batch.slot == Standby || c.input.skipsToSync) {
 		c.input.queuedLen += have
@@ -160,13 +166,14 @@ func (c *Core) queueCopy(typ byte, at, n, have int) {
 	m := message{typ: typ, off: at, n: n, received: have}
 	open := c.input.batch.open
 	c.input.queue(m)
-	c.input.batch.open = open // a COPY does not open a batch
+	c.input.batch.open = open // COPY messages do not open a batch
 	if c.input.batch.slot == None {
 		c.input.batch.kind, c.input.batch.state = batchWrites, max(c.input.batch.state, batchRoutable)
 	}
 }
 
-// skipOver drops a message behind an error, as a server does up to Sync, which it answers.
+// skipMessage discards a message that follows an error, as PostgreSQL does until the next Sync. It answers
+// the Sync with ReadyForQuery.
 func (x *exchange) skipMessage(typ byte, n, have int) {
 	x.input.queuedLen += have
 	x.input.body.left, x.input.body.to = n-have, None

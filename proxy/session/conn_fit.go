@@ -1,18 +1,18 @@
 package session
 
-// Wants is what a session prefers in a pooled connection. The zero value takes any.
+// Wants describes the pooled connection that a session prefers. The zero value accepts any connection.
 type Wants struct{ settings, path string }
 
-// Fit tells how well a pooled connection suits a session.
+// Fit indicates how well a pooled connection suits a session.
 type Fit uint8
 
 const (
-	FitNone Fit = iota // it cannot be used
-	FitSome            // it can, once it is given other settings
-	FitBest            // it has the settings of the session
+	FitNone Fit = iota // the session cannot use the connection
+	FitSome            // the connection is usable after its settings are changed
+	FitBest            // the connection already has the session's settings
 )
 
-// Wants returns what the session prefers now.
+// Wants returns the session's current preferences for a pooled connection.
 func (c *Core) Wants() Wants {
 	w := Wants{settings: c.settings.key}
 	if c.env.Sharing().TypesByPath {
@@ -23,7 +23,7 @@ func (c *Core) Wants() Wants {
 	return w
 }
 
-// Fit tells how well a connection with that state suits. It only reads state.
+// Fit returns how well a connection with the given state suits the session. It does not modify state.
 func (w Wants) Fit(state *ConnState) Fit {
 	switch {
 	case state == nil:
@@ -36,7 +36,7 @@ func (w Wants) Fit(state *ConnState) Fit {
 	return FitBest
 }
 
-// Suits reports that the session can use a connection with that state.
+// Suits reports whether the session can use a connection with the given state.
 func (c *Core) Suits(state *ConnState) bool {
 	return c.Wants().Fit(state) != FitNone
 }

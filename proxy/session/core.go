@@ -6,84 +6,89 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// Slot is one of the two places that a session has for server connections.
+// Slot identifies one of the two server connections that a session can hold.
 type Slot uint8
 
-// Primary takes everything. Standby takes only what is known to be a read.
+// The Primary slot can run any statement. The Standby slot runs only statements that are known to be reads.
 const (
 	None Slot = iota
 	Primary
 	Standby
 )
 
-// slots is the size of arrays that are indexed by Slot.
+// numSlots is the length of arrays that are indexed by Slot.
 const numSlots = 3
 
-// String returns the slot's name in scripts and logs.
+// String returns the slot's name as used in test scripts and log messages.
 func (s Slot) String() string { return [...]string{"none", "primary", "standby"}[s] }
 
-// Bounds in bytes.
+// Size limits, in bytes.
 const (
-	// maxQueued bounds how much of a batch is queued before it is routed, and how much replayLog keeps.
+	// maxQueued limits how much of a batch is queued before it is routed. It also limits the size of the
+	// replay buffer.
 	maxQueued = 64 << 10
-	// maxWhole is the largest server message that the core waits for as a whole.
+	// maxWholeMessage is the size up to which the core waits for a complete message. Larger messages are
+	// forwarded in pieces, with the exceptions in wholeMessageLimit and classifyNext.
 	maxWholeMessage = 8 << 10
-	// errorStart is how much of a longer ErrorResponse the core waits for. The first fields hold its
-	// SQLSTATE.
+	// errorPrefixLen is how much of a larger server message the core waits for. It is enough for the first
+	// fields of an ErrorResponse, which include the SQLSTATE.
 	errorPrefixLen = 512
 )
 
-// MinBuffer is the size in bytes to which a driver must let its read buffer of the client grow. With a
-// smaller one Client may make no progress.
+// MinBuffer is the size in bytes to which the caller must let its client read buffer grow. With a smaller
+// buffer, [Core.Client] may make no progress.
 const MinBuffer = maxQueued + pgwire.HeaderLen
 
-// Core is the state of one session from the end of its startup to its end. It joins the parts. It is not safe for
-// concurrent use.
+// Core holds the state of one client session, from the end of the startup phase until the session ends. It is
+// not safe for concurrent use.
 type Core struct {
 	env Env
 
-	input      input    // what the client has sent and no server has
-	router     router   // where that goes
-	exchange   exchange // what the servers are answering
+	input      input    // client messages not yet sent to a server
+	router     router   // chooses the server for the queued messages
+	exchange   exchange // messages in flight and their pending responses
 	statements statements
 	settings   settings
 	sequences  sequences
-	rare       *rareState // noRareState for most sessions
+	rare       *rareState // noRareState until writableRare is called
 
 	detached      []Detachment
-	releasedCount int32    // so many of detached were there when the core has settled
-	buffers       *buffers // those of input and exchange; nil: both are empty
-	stalled       bool     // the next message waits for answers that are in flight
-	phase         phase
-	clientLeft    bool // it has ended the session by itself
+	releasedCount int32    // length of detached at the end of the last Settle
+	buffers       *buffers // borrowed for input and exchange; nil while both are empty
+	// stalled is true if Client stopped before the next message, to wait for pending responses or to yield
+	// the event loop.
+	stalled    bool
+	phase      phase
+	clientLeft bool // the client itself ended the session
 }
 
-// phase tells whether a session goes on.
+// phase is the stage of a session's life cycle.
 type phase uint8
 
 const (
 	sessionOpen   phase = iota
-	clientGone          // the session closes when everything in flight is answered
-	sessionClosed       // it ends once the outputs are written
+	clientGone          // the session closes after all pending responses arrive
+	sessionClosed       // the session ends after its outputs are written
 )
 
-// ToClient is what the driver must write to the client after a call.
+// ToClient returns the output that the caller must write to the client after each call into the core.
 func (c *Core) ToClient() *Output { return c.exchange.output(None) }
 
-// ToServer is what the driver must write to the server in that slot after a call.
+// ToServer returns the output that the caller must write to the server connection in slot after each call
+// into the core.
 func (c *Core) ToServer(slot Slot) *Output { return c.exchange.output(slot) }
 
-// Closed reports that the session ends once the outputs are written.
+// Closed reports whether the session is over. The caller must still write the remaining outputs.
 func (c *Core) Closed() bool { return c.phase == sessionClosed }
 
-// Attach puts a server connection into a slot.
+// Attach gives the session a server connection for slot.
 func (c *Core) Attach(slot Slot, a Attachment) {
 	s := c.exchange.attach(slot, a)
 	if len(a.Restores) > 0 {
 		c.settings.restoreLogin(a.Restores)
 	}
 	c.exchange.toClient(None, c.settings.reportDefaults(slot, a.Defaults))
-	if !c.sequences.isNextUse(s.use) { // else the residue is that of another session
+	if !c.sequences.isNextUse(s.use) { // the residue was left by another session
 		s.residue, s.inherited = 0, s.inherited|s.residue
 	}
 	c.statements.forgetRejections()
@@ -91,19 +96,20 @@ func (c *Core) Attach(slot Slot, a Attachment) {
 		c.router.clearRequest()
 	}
 	if c.exchange.replayPending() && slot == Primary {
-		c.listenOnOwnConn() // in front of what runs again
+		c.listenOnOwnConn() // LISTEN must precede the replayed batches
 		c.sendReplay()
 	}
 	c.listenOnOwnConn()
 }
 
-// AttachFailed tells the core that it cannot have the connection it wants. raw is the ErrorResponse for
-// the client if that was one to the primary. Where a standby cannot be had, the primary takes its
-// place, or another standby while nothing may begin on the primary.
+// AttachFailed reports that the requested connection could not be acquired. If slot is Primary, raw is the
+// ErrorResponse to send to the client. If slot is Standby, the batch goes to the primary instead, or to
+// another standby while the primary is draining.
 func (c *Core) AttachFailed(slot Slot, raw []byte) {
 	c.router.clearRequest()
 	switch {
-	case slot == Primary && c.settings.ownListenRequired() && len(c.input.queued) == 0 && !c.exchange.replayPending(): // it was only to listen
+	case slot == Primary && c.settings.ownListenRequired() && len(c.input.queued) == 0 && !c.exchange.replayPending():
+		// the connection was needed only for LISTEN
 		c.End(pinListen.lostError())
 	case slot == Standby:
 		if b := &c.input.batch; b.slot == Standby {
@@ -119,15 +125,16 @@ func (c *Core) AttachFailed(slot Slot, raw []byte) {
 	c.listenOnOwnConn()
 }
 
-// Settle is called when the core has got all that has come, before its outputs are written and its requests are met: it
-// releases what the session does not need now. What Requests has told since the last call counts as done.
+// Settle releases the connections and buffers that the session does not currently need. The caller must call
+// it after passing in all available input, and before writing the outputs and handling Requests. Settle
+// assumes that the caller has handled the requests that followed the previous Settle.
 func (c *Core) Settle() {
 	if c.releasedCount > 0 {
 		c.detached = slices.Delete(c.detached, 0, int(c.releasedCount))
 	}
 	c.rare.listens.settle()
 	c.releaseIdle()
-	// Nothing of our own may have to be answered either before the connections can go back to the pool.
+	// Internal messages must be complete as well before the connections can return to the pool.
 	answered := !c.awaitsProtocolError() && c.exchange.busy() == None && !c.exchange.replayPending() && c.exchange.conn(Primary).pending() == 0 &&
 		(!c.exchange.pooled() || c.exchange.conn(Standby).pending() == 0)
 	if c.phase == clientGone && answered {
@@ -137,19 +144,20 @@ func (c *Core) Settle() {
 	c.releasedCount = int32(len(c.detached))
 }
 
-// End sends the client an ErrorResponse and ends the session at once, whatever it does.
+// End sends the ErrorResponse raw to the client and ends the session immediately, even if a statement is
+// running.
 func (c *Core) End(raw []byte) {
 	c.exchange.sendFinalError(raw)
 	c.phase = sessionClosed
 }
 
-// InTransaction reports that a transaction block is open.
+// InTransaction reports whether a transaction block is open.
 func (c *Core) InTransaction() bool {
 	return c.exchange.status() != pgwire.TxIdle
 }
 
-// ClientGone tells the core that the client has sent Terminate or closed its side. What is in flight is
-// still answered, as a server reads its input to the end.
+// ClientGone reports that the client has sent Terminate or closed its side of the connection. Messages in
+// flight still receive their responses, because PostgreSQL also processes its input to the end.
 func (c *Core) ClientGone() {
 	c.clientLeft = c.clientLeft || c.phase == sessionOpen
 	c.phase = max(c.phase, clientGone)
@@ -157,28 +165,29 @@ func (c *Core) ClientGone() {
 		return
 	}
 	if c.input.batch.open || c.input.body.left > 0 || c.exchange.conn(Primary).input == inputCopy || c.exchange.conn(Standby).input == inputCopy {
-		c.phase = sessionClosed // a server waits for a message of which the rest will not come
+		c.phase = sessionClosed // the server would wait forever for more input
 	}
 }
 
-// awaitsProtocolError reports that the server has been sent what is no message. It answers with an
-// error and ends the connection.
+// awaitsProtocolError reports whether malformed client input has been sent to the primary. The primary will
+// respond with an error and close the connection.
 func (c *Core) awaitsProtocolError() bool {
 	return c.input.malformed && len(c.input.queued) == 0 && c.exchange.conn(Primary).attached()
 }
 
-// Idle reports that nothing is in flight and no transaction is open.
+// Idle reports whether the client has no request in progress and no open transaction.
 func (c *Core) Idle() bool {
 	return c.allAnswered() && !c.InTransaction() && !c.exchange.inStandbyTx() && !c.exchange.conn(Primary).unsynced && !c.rare.listens.defersReady()
 }
 
-// answeredAll reports that the client waits for nothing.
+// allAnswered reports whether the client has no unfinished batch, no queued message and no pending server
+// response.
 func (c *Core) allAnswered() bool {
 	return !c.input.batch.open && len(c.input.queued) == 0 && c.input.body.left == 0 && !c.exchange.replayPending() && c.exchange.busy() == None
 }
 
-// Shutdown ends the session with an ErrorResponse if it is idle. Else it does nothing and returns
-// false.
+// Shutdown ends an idle session with the ErrorResponse raw. If the session is not idle, it does nothing and
+// returns false.
 func (c *Core) Shutdown(raw []byte) bool {
 	if !c.Idle() {
 		return false
@@ -188,24 +197,24 @@ func (c *Core) Shutdown(raw []byte) bool {
 	return true
 }
 
-// Busy returns the slot whose server owes answers to the client, None when neither does.
+// Busy returns the slot from which the client awaits responses, or None.
 func (c *Core) Busy() Slot { return c.exchange.busy() }
 
-// ownError returns an ErrorResponse of severity ERROR whose text says that it comes from pgproxy.
+// proxyError returns an ErrorResponse of severity ERROR whose message begins with "pgproxy: ".
 func proxyError(code, text string) []byte {
 	return pgwire.AppendError(nil, pgwire.SeverityError, code, "pgproxy: "+text, "", "")
 }
 
-// rareState is state that few sessions ever need.
+// rareState holds the fields of Core that few sessions need. It is allocated on first write.
 type rareState struct {
 	listens       listenState
 	shutdownCheck shutdownCheck
 }
 
-// noRareState stands for a rareState in which nothing is set. It is never written to.
+// noRareState is the empty rareState that sessions share. It must not be modified.
 var noRareState = &rareState{}
 
-// writableRare returns the session's own rareState.
+// writableRare returns the session's own rareState, allocating it if necessary.
 func (c *Core) writableRare() *rareState {
 	if c.rare == noRareState {
 		c.rare = &rareState{}

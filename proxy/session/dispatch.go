@@ -2,18 +2,18 @@ package session
 
 import "github.com/pgproxy/pgproxy/internal/pgwire"
 
-// sendStep is what comes next for the queued messages.
+// sendStep is the next step for the queued messages.
 type sendStep uint8
 
 const (
-	sendNow     sendStep = iota // the server can take them
-	sendLater                   // an answer, a connection or a sample must come first
-	sendRoute                   // they must be routed again
-	sendNothing                 // they were answered with an error
+	sendNow     sendStep = iota // send the messages now
+	sendLater                   // wait for a response, a connection or a WAL position sample
+	sendRoute                   // route the messages again
+	sendNothing                 // the core has already failed the messages with an error
 )
 
-// dispatch sends the queued messages, which start at b[pos:]. It returns false if they must wait, and
-// then the size of those that it has sent.
+// dispatch sends the queued messages, which start at b[pos:]. If some of them must wait, it returns false and
+// the number of bytes that it did send.
 func (c *Core) dispatch(b []byte, pos int) (done int, ok bool) {
 	next := sendRoute
 	for next == sendRoute {
@@ -27,7 +27,7 @@ func (c *Core) dispatch(b []byte, pos int) (done int, ok bool) {
 	return 0, next == sendNothing
 }
 
-// routeQueued chooses the slot of the queued messages, which base begins with.
+// routeQueued chooses the slot for the queued messages. base is the input that starts with them.
 func (c *Core) routeQueued(base []byte) sendStep {
 	if c.router.requestedSlot() != None || c.exchange.replayPending() || c.rare.shutdownCheck.open {
 		return sendLater
@@ -51,14 +51,15 @@ func (c *Core) routeQueued(base []byte) sendStep {
 		c.env.Routed(slot)
 	}
 	if busy := c.exchange.busy(); busy != None && busy != c.input.batch.slot {
-		return sendLater // the answers of the other server come first
+		return sendLater // the other server must finish responding first
 	}
 	return sendNow
 }
 
-// prepareServer brings the server to the session's state before the queued messages are sent, with which base begins.
+// prepareServer gives the chosen connection the session's state before the queued messages are sent, and
+// requests a connection if the slot is empty. base is the input that starts with the queued messages.
 func (c *Core) prepareServer(base []byte) sendStep {
-	if next := c.replaceStaleTypes(base); next != sendNow { // this also decides which connection is asked for
+	if next := c.replaceStaleTypes(base); next != sendNow { // also determines which connection is requested
 		return next
 	}
 	slot, begins := c.input.batch.slot, !c.input.batch.begun()
@@ -67,15 +68,15 @@ func (c *Core) prepareServer(base []byte) sendStep {
 	case !s.attached():
 		c.router.requestConn(slot)
 		if slot == Primary && begins {
-			c.router.awaitsVisibility() // the answer may come before the connection
+			c.router.awaitsVisibility() // start the visibility check while waiting for the connection
 		}
-		// Values of sequences that the messages ask for are in the connection of the last write.
+		// If the messages need currval or lastval, request the connection that ran the session's last write.
 		c.router.wantLastWrite(slot == Primary && c.exchange.pooled() && c.sequences.wantsConn(c.input.queued))
 		return sendLater
-	case s.status != serverReady: // the server is about to close it
+	case s.status != serverReady: // the server is about to close the connection
 		return sendLater
 	case c.router.standbyMayHaveRestarted():
-		c.input.batch.standbyRun, c.input.batch.slot = s.run, None // do so once only
+		c.input.batch.standbyRun, c.input.batch.slot = s.run, None // reroute only once per server run
 		return sendRoute
 	case slot == Primary && begins && c.router.awaitsVisibility():
 		return sendLater
@@ -102,14 +103,14 @@ func (c *Core) prepareServer(base []byte) sendStep {
 	}
 	switch {
 	case s.setupPending > 0 && !c.exchange.canReplayQueued():
-		// Only what can run again on another connection follows a setup that is not answered. Under other settings or
-		// another role a write could be a different one.
+		// Messages may follow an unanswered setup query only if they can be replayed on another connection.
+		// If the setup fails, a write must not run under the wrong settings or role.
 		return sendLater
 	case slot == Primary && c.router.isDraining() && !c.exchange.continuesOnPrimary():
 		return sendLater
 	}
 	switch {
-	case c.exchange.awaitsTxCheck(): // whether the transaction can go on
+	case c.exchange.awaitsTxCheck(): // the transaction may turn out to have failed
 		return sendLater
 	case c.input.batch.failure != nil:
 		c.exchange.failBatch(c.input.batch.failure)
@@ -122,8 +123,9 @@ func (c *Core) prepareServer(base []byte) sendStep {
 	return sendNow
 }
 
-// replaceStaleTypes closes a connection on which functions were compiled for another search_path (paths.go). A batch that has begun fails at once, since its answers cannot come without the rest of
-// it.
+// replaceStaleTypes closes the batch's connection if PL/pgSQL functions were compiled on it for another
+// search_path (see search_path.go). A batch that has already started fails without waiting for its pending
+// responses, because the server would not send them before the rest of the batch.
 func (c *Core) replaceStaleTypes(base []byte) sendStep {
 	slot := c.input.batch.slot
 	if !c.exchange.batchSharing().TypesByPath || !c.exchange.pooled() || !c.router.hasStaleTypes(slot, base) {
@@ -142,7 +144,8 @@ func (c *Core) replaceStaleTypes(base []byte) sendStep {
 	return sendNothing
 }
 
-// sendQueued sends the queued messages to the server of their slot, as dispatch does.
+// sendQueued sends the queued messages to the server in the batch's slot. Its results are the same as those
+// of dispatch.
 func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 	slot, s := c.input.batch.slot, c.exchange.conn(c.input.batch.slot)
 	begun := batchOnPrimary
@@ -178,7 +181,7 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 			}
 		}
 		c.input.batch.leavesState = c.input.batch.leavesState || m.mayLeaveState()
-		ends = ends || m.endsBatch() && s.input != inputSkipped // else only Sync does
+		ends = ends || m.endsBatch() && s.input != inputSkipped // after an error, only Sync ends the batch
 	}
 	if slot == Primary && s.writing && len(s.writes) > 0 {
 		c.env.SetWritesInFlight(s.writes)

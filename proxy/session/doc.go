@@ -1,46 +1,71 @@
-// Package session is the core of a client's session: bytes of the client and of its servers go in,
-// bytes for them and requests to the driver come out.
+// Package session implements the core of a client session. The core consumes bytes from the client and from
+// its servers. It produces the bytes to send to them, and requests for its caller.
 //
-// It does no I/O, reads no clock, starts no goroutine and never blocks. The driver (package proxy) owns
-// the sockets. It gives the core what it has read, writes the core's outputs, attaches server
-// connections on request, and serialises all calls. Text scripts, fuzz tests and a simulation drive the
-// core in the same way.
+// The core does no I/O, reads no clock, starts no goroutine and never blocks. Its caller, package proxy ("the
+// proxy" in these comments), owns the sockets. The proxy passes in the bytes that it has read, writes the
+// core's outputs, attaches server connections on request, and serializes all calls. Test scripts, fuzz tests
+// and a simulation call the core in the same way.
 //
-// The core knows the framing of messages, the transaction status of each server, the session's prepared
-// statements and settings, and the modes of COPY. It decodes only what a decision needs. It knows no
-// users, no pools and no time. It leaves errors to the servers: a server is brought to the session's
-// state first and then gives PostgreSQL's own answer. The core raises an error itself where no server can:
+// The core tracks message framing, the transaction status of each server connection, the session's prepared
+// statements and settings, and COPY modes. It decodes only the fields that it needs for a decision. It knows
+// nothing about users, pools or time.
 //
-//   - A server was lost with a batch (lost_statements.go), a transaction (lost_tx.go) or state of the session
-//     (lost_state.go), or cannot be given that state (reset.go).
-//   - A standby cannot finish what it has begun (readonly.go, standby_error.go).
-//   - The primary lacks a commit that a standby has shown (monotonic_read.go), or has not waited for a
-//     standby (cancelled_wait.go).
-//   - The result of a prepared statement has changed (reprepare.go).
+// # Terms
 //
-// A batch that the client sends before the one in front of it is answered waits where that may leave something behind
-// (pipeline.go). So what the core knows of a session when it looks at a message are facts.
+//   - A batch is the client's messages up to Sync, or one simple query.
+//   - A slot holds one server connection. A session has one slot for the primary and one for a standby.
+//   - A verdict (lb.Verdict) is the result of classifying a statement.
+//   - An internal message is one that the core sends on its own. The client does not see the response.
+//   - A setup query is an internal query that resets a connection or applies the session's settings to it.
+//   - A pin is a reason why the session must keep its primary connection, or must read from the primary.
+//   - A sample is a set of WAL positions collected by package health. Samples are numbered by sampling round.
+//   - A server run is the time from one start of a PostgreSQL server to its next stop.
+//   - A parse key identifies the values of the settings that affect how SQL is interpreted, such as
+//     search_path and TimeZone.
+//   - To replay a batch is to send it again, to the primary, after its first server failed to complete it.
+//     The replay of WAL by a standby is unrelated.
 //
-// Core joins the parts of a session and speaks with the driver. Each part has its own files and functions, and no other part uses
-// its fields (owners_test.go):
+// # Errors
 //
-//   - input: what the client has sent and no server has (input.go). Core classifies it (client.go) and sends it (dispatch.go).
-//   - placing: to which server that goes (route.go, place.go), what this must have replayed (read_position.go) or show
-//     (monotonic_read.go), and when a read-only transaction stays on a standby (readonly.go).
-//   - exchange: what the servers are answering. Its parts in the order of a statement's life: what is sent (send.go), what the
-//     answers mean (answers.go), and when the server is lost, what becomes of the statement (lost_statements.go): it runs again
-//     (replay.go), or the client gets an error and may be in a transaction that is gone (lost_tx.go).
-//   - statements: what the client has prepared (names.go), what a message means by that (classify.go), and how a server
-//     connection gets it (prepare.go, shared_statements.go).
-//   - settings: what the client has set (settings.go) and how another connection gets that (apply_settings.go), to what it
-//     listens (channels.go), what it was told (reported_params.go), and what keeps it on its connection (pins.go,
-//     state_query.go).
-//   - sequences: the values of sequences, which cannot follow (sequences.go).
-//   - listens: notifications of the connection that listens for all clients (listen.go).
+// The core leaves errors to the servers: it first gives a connection the session's state, so that the client
+// receives PostgreSQL's own response. The core raises an error itself only if no server can:
 //
-// In transaction mode (Start.Statements) a session releases its connection after each transaction (release.go). The connection
-// keeps what was left there (ConnState, reset.go).
+//   - A server connection was lost along with a batch (lost_statements.go), a transaction (lost_tx.go) or
+//     session state (lost_state.go), or the session's state cannot be restored on a new connection
+//     (reset.go).
+//   - A standby cannot finish a statement or transaction that it began (standby_tx.go, standby_error.go).
+//   - A commit that the session saw on a standby is not yet visible on the primary (monotonic_read.go), or a
+//     commit's wait for a synchronous standby was canceled (cancelled_wait.go).
+//   - The result columns of a prepared statement have changed (reprepare.go).
 //
-// Specification: PostgreSQL manual, chapter "Frontend/Backend Protocol", sections "Message Flow" and
-// "Message Formats"; docs/balancing.md.
+// # Structure
+//
+// If the batches in flight may change the session's state, a pipelined batch waits until they are complete
+// (pipeline.go). The core therefore classifies each message against known state and never against a
+// prediction.
+//
+// Core combines the following parts and provides the API for the proxy. Each part has its own files and
+// methods, and other parts do not access its fields (owners_test.go checks this):
+//
+//   - input holds the client messages that have not been sent to a server (input.go). Core classifies them
+//     (client.go) and sends them (dispatch.go).
+//   - router chooses the server (route.go, place.go). It decides how much WAL a standby must have replayed
+//     (read_position.go), which commits must be visible on the primary (monotonic_read.go), and whether a
+//     read-only transaction stays on its standby (standby_tx.go).
+//   - exchange tracks the messages in flight. It sends them (send.go), interprets the responses
+//     (responses.go) and handles the loss of a server (lost_statements.go). After a loss, a statement either
+//     runs again (replay.go) or fails, which may leave the client in a failed transaction (lost_tx.go).
+//   - statements tracks the client's prepared statements (statements.go), resolves the names in messages
+//     (classify.go) and prepares the statements on server connections (prepare.go, shared_statements.go).
+//   - settings tracks the client's settings (settings.go) and applies them to other connections
+//     (apply_settings.go). It also tracks LISTEN channels (channels.go), reported parameters
+//     (reported_params.go) and pins (pins.go, state_query.go).
+//   - sequences tracks currval and lastval, which cannot be moved to another connection (sequences.go).
+//   - listenState handles notifications from the LISTEN connection that all clients share (listen.go).
+//
+// In transaction mode (Start.Statements) a session releases its connection after each transaction
+// (release.go). ConnState records the state that remains in the connection (reset.go).
+//
+// Specification: PostgreSQL manual, chapter "Frontend/Backend Protocol", sections "Message Flow" and "Message
+// Formats"; docs/load-balancing.md.
 package session

@@ -4,10 +4,11 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// SetDraining tells the core that the primary is paused or about to become a standby, or is not any more.
-// What runs there goes on, and nothing new begins. The session releases the connection as soon as nothing
-// runs, unless it has state there. Batches that come meanwhile are queued for another connection. A read that
-// waits for one already may go to a standby instead: then the core does not want that connection any more.
+// SetDraining sets whether the primary is draining, which means that it is paused or about to become a
+// standby. Work in progress on the primary continues, but no new work starts. The session releases its idle
+// primary connection unless it has state there. New batches wait for another connection. A read that is
+// already waiting for a primary connection may be rerouted to a standby, which withdraws the connection
+// request.
 func (c *Core) SetDraining(on bool) {
 	c.router.setDraining(on)
 	if on && c.exchange.conn(Primary).attached() && !c.OnPrimary() && !c.settings.pinned(pinBound) && c.statements.allRetained(false) {
@@ -15,7 +16,7 @@ func (c *Core) SetDraining(on bool) {
 	}
 }
 
-// drain notes that. drains reports it.
+// setDraining sets whether the primary is draining, and isDraining reports it.
 func (pl *router) setDraining(on bool) {
 	if on && !pl.draining {
 		pl.rerouteRead()
@@ -25,7 +26,7 @@ func (pl *router) setDraining(on bool) {
 
 func (pl *router) isDraining() bool { return pl.draining }
 
-// rerouteRead has a read that waits for a connection to the primary routed again, if there is a standby.
+// rerouteRead routes a read again if it is waiting for a primary connection and a standby is available.
 func (pl *router) rerouteRead() {
 	b := &pl.input.batch
 	if pl.attaching != Primary || b.slot != Primary || b.begun() || b.kind != batchReads && b.kind != batchBegins || pl.exchange.replayPending() || pl.exchange.inStandbyTx() {
@@ -36,24 +37,26 @@ func (pl *router) rerouteRead() {
 	}
 }
 
-// OnPrimary reports that a batch, an answer or a transaction is unfinished on the primary.
+// OnPrimary reports whether a batch, response or transaction is in progress on the primary.
 func (c *Core) OnPrimary() bool {
 	s := c.exchange.conn(Primary)
 	return s.attached() && (s.pending() > 0 || s.bytesLeft > 0 || s.tx != pgwire.TxIdle || s.unsynced || s.input == inputCopy || s.status != serverReady ||
 		c.input.batch.open && c.input.batch.slot == Primary && c.input.batch.state == batchOnPrimary || c.input.body.left > 0 && c.input.body.to == Primary || c.input.malformed)
 }
 
-// KeepsIdle reports that the session keeps its connection to the primary although nothing runs there.
+// KeepsIdle reports whether the session holds a primary connection with no work in progress.
 func (c *Core) KeepsIdle() bool { return c.exchange.conn(Primary).attached() && !c.OnPrimary() }
 
-// Queued reports that a batch waits because nothing may begin on the primary, and that it does not wait for a
-// connection: the session has one, or a standby is to catch up.
+// Queued reports whether a batch is held back because the primary is draining. This covers a session that
+// already has a primary connection and a read that waits for a standby to catch up, but not a session that
+// waits for a connection.
 func (c *Core) Queued() bool {
 	return c.router.readQueued() || c.router.isDraining() && len(c.input.queued) > 0 && c.input.batch.slot == Primary && c.router.requestedSlot() == None && !c.exchange.replayPending() &&
 		c.exchange.conn(Primary).attached() && c.exchange.busy() == None && !c.exchange.continuesOnPrimary()
 }
 
-// FailQueued answers such a batch with an ErrorResponse. It does nothing if there is none.
+// FailQueued answers the batch that Queued reports with the ErrorResponse raw. It does nothing if Queued
+// returns false.
 func (c *Core) FailQueued(raw []byte) {
 	if c.Queued() {
 		c.router.waitForSample(false)
@@ -61,9 +64,9 @@ func (c *Core) FailQueued(raw []byte) {
 	}
 }
 
-// continues reports that the queued messages belong to what runs on the primary already: a batch, a
-// transaction or a COPY. Whether a transaction is open is certain only once everything in flight was
-// answered.
+// continuesOnPrimary reports whether the queued messages belong to a batch, transaction or COPY that is
+// already in progress on the primary. The transaction status is reliable only after all pending responses
+// have arrived.
 func (x *exchange) continuesOnPrimary() bool {
 	p := x.server[Primary]
 	return x.input.batch.state == batchOnPrimary || p.tx != pgwire.TxIdle || p.unsynced || p.input == inputCopy || x.queuedCopy()

@@ -6,155 +6,167 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// Env is what the core asks of its surroundings. Its methods do not block.
+// Env is the interface through which the core queries and notifies the rest of the proxy. Its methods must
+// not block.
 type Env interface {
-	// Classify returns the verdict on the text of a Query or a Parse.
+	// Classify returns the verdict for the query string of a Query or Parse message.
 	Classify(sql []byte) *lb.Verdict
-	// SetConfig returns what the calls of set_config in a statement set, and false if the text does not
-	// tell.
+	// SetConfig returns the settings that the statement's set_config calls change. It returns false if they
+	// cannot be determined from the query string.
 	SetConfig(sql []byte) ([]lb.ConfigChange, bool)
-	// CheckReadOnly tells whether the primary may run a text for a read-only session.
+	// CheckReadOnly determines whether the primary may run a query string for a read-only session.
 	CheckReadOnly(sql []byte) ReadOnlyCheck
-	// Yield reports that the session has had its share of the event loop's turn. Client then takes no more
-	// messages, and the driver calls it again in the next turn.
+	// Yield reports whether the session has used up its share of the current event loop iteration. If so,
+	// Client stops consuming messages, and the proxy calls it again in the next iteration.
 	Yield() bool
-	// Show returns the SELECT that yields the rows of one of pgproxy's SHOW commands.
+	// Show returns a SELECT statement that produces the rows of one of pgproxy's SHOW commands.
 	Show(name string) string
-	// Choose picks the server of a read: the name of a standby, or "" for the primary. attached is the
-	// backend in slot Standby, "" if there is none.
+	// Choose selects the server for a read. It returns the name of a standby, or "" for the primary. attached
+	// names the standby that the session is using, or is "" if there is none.
 	Choose(attached string, hint lb.Target) string
-	// LongPoolWait reports that a session with a connection to that standby ("": to none) would wait
-	// for one to the primary for longer than a new sample takes.
+	// LongPoolWait reports whether acquiring a primary connection would take longer than taking a new sample
+	// of WAL positions. standby names the standby that the session uses, or is "" if there is none.
 	LongPoolWait(standby string) bool
-	// Samples, Mark and RequestSample are those of package health's Sampler.
+	// Samples, Mark and RequestSample give access to the WAL position sampler. See Sampler in package health.
 	Samples() *cluster.Samples
 	Mark() uint64
 	RequestSample()
-	// ReadsOwnWrites reports that a standby must have replayed what the session has written and seen
-	// before it answers. Else any standby will do.
+	// ReadsOwnWrites reports whether a standby must have replayed everything that the session has written or
+	// seen before it serves a read. If false, any standby may be used.
 	ReadsOwnWrites() bool
-	// Sharing tells on what conditions connections go from one session to the next.
+	// Sharing returns the current conditions for passing a connection from one session to the next.
 	Sharing() Sharing
-	// HasWaiters reports that another session waits for a connection like the one in that slot.
+	// HasWaiters reports whether another session is waiting for a connection like the one in slot.
 	HasWaiters(slot Slot) bool
-	// MonotonicReads reports that the primary must show all that a standby has shown before it answers
-	// the same session.
+	// MonotonicReads reports whether all commits that a session saw on a standby must be visible on the
+	// primary before the primary serves that session.
 	MonotonicReads() bool
-	// KeepsListening reports that a session which listens survives the loss of its primary and listens
-	// again on the next one. Else it ends.
+	// KeepsListening reports whether a session that ran LISTEN survives the loss of the primary and listens
+	// again on the new one. If false, the session ends.
 	KeepsListening() bool
-	// Synchronous reports that pgproxy has commits wait for a standby (failover.synchronous).
+	// Synchronous reports whether pgproxy makes commits wait for a standby (failover.synchronous).
 	Synchronous() bool
-	// ParameterStatus is called for each ParameterStatus. own: the client is told of it.
+	// ParameterStatus is called for each ParameterStatus message. own is true if the message is passed on to
+	// the client.
 	ParameterStatus(slot Slot, name, value []byte, own bool)
-	// DenyOnStandby is called with a statement that was taken for a read and failed on a standby. It changes
-	// Sharing.Schema, so that sessions which have prepared the statement classify it again.
+	// DenyOnStandby is called with a statement that was classified as a read but failed on a standby. It
+	// changes Sharing.Schema, so that sessions that have prepared the statement classify it again.
 	DenyOnStandby(sql []byte)
-	// NotePrimaryOnly is called with the first query of a read-only transaction that a standby could
-	// not finish. For a while IsPrimaryOnly reports transactions that begin with the same query.
+	// NotePrimaryOnly is called with the first query of a read-only transaction that a standby could not
+	// finish. For a limited time, IsPrimaryOnly then returns true for that query.
 	NotePrimaryOnly(first *lb.Verdict)
 	IsPrimaryOnly(first *lb.Verdict) bool
-	// NoteNoLastValue is called with a statement behind which the server could not tell lastval: its
-	// sequence was not used, or the role may not read it. For a while HasNoLastValue reports the same
-	// statement.
+	// NoteNoLastValue is called with a statement after which lastval() failed, because the statement used no
+	// sequence or the role may not read the sequence. For a limited time, HasNoLastValue then returns true
+	// for that statement.
 	NoteNoLastValue(v *lb.Verdict)
 	HasNoLastValue(v *lb.Verdict) bool
-	// CatalogReads counts the attempts to read the catalog, failed ones included.
+	// CatalogReads returns the number of attempts to read the catalog, including failed ones.
 	CatalogReads() uint64
-	// CatalogChanged is called after a statement that may have changed functions or views. sql nil: its
-	// text is not known.
+	// CatalogChanged is called after a statement that may have changed functions or views. sql is nil if the
+	// query string is unknown.
 	CatalogChanged(sql []byte)
-	// CloseIdle is called before a statement that fails while others are connected to a database. It
-	// closes the pool's idle connections.
+	// CloseIdle closes the pool's idle connections. It is called before a statement, such as DROP DATABASE,
+	// that fails while other connections to a database exist.
 	CloseIdle(slot Slot)
-	// NoteWrites is called when statements that may write have been answered. tables are those whose
-	// changes others can see now.
+	// NoteWrites is called when statements that may write have completed. tables lists the tables whose
+	// changes are now visible to other sessions.
 	NoteWrites(tables []lb.Tables)
-	// ClockOff reports that the clock of that standby is off, so that it gets no statement that depends
-	// on the time.
+	// ClockOff reports whether the standby's clock is skewed. Statements that depend on the current time are
+	// not sent to such a standby.
 	ClockOff(standby string) bool
-	// SetWritesInFlight is called when a statement that writes was sent to the primary. tables are all
-	// that what is in flight may commit to; nil: nothing is in flight.
+	// SetWritesInFlight is called after a write is sent to the primary. tables lists all tables to which the
+	// statements in flight may commit changes. It is called with nil when no write is in flight anymore.
 	SetWritesInFlight(tables []lb.Tables)
-	// LastWrite returns the round of sampling that a standby must have replayed to have the last write
-	// to these tables. 0: any standby has it.
+	// LastWrite returns the sampling round that a standby must have replayed to see the last write to these
+	// tables. It returns 0 if every standby qualifies.
 	LastWrite(tables lb.Tables) uint64
-	// Completed is called for each CommandComplete that the client gets, Failed for each ErrorResponse.
+	// Completed is called for each CommandComplete sent to the client, and Failed for each ErrorResponse.
 	Completed(slot Slot, tag []byte)
 	Failed(slot Slot, fatal bool)
-	// SuspectPrimary reports an error that may mean that the primary takes no writes. A client can provoke any error.
+	// SuspectPrimary is called for an error that may mean that the primary cannot accept writes. It is only a
+	// hint, because a client can provoke any error.
 	SuspectPrimary()
-	// Routed is called when a batch is sent, Answered when its ReadyForQuery has come.
+	// Routed is called when a batch is assigned to a slot. Answered is called when the batch's ReadyForQuery
+	// arrives.
 	Routed(slot Slot)
 	Answered(slot Slot)
 }
 
 // Attachment describes a server connection given to the session.
 type Attachment struct {
-	Backend string // its name in the configuration
-	ID      uint64 // unique in the process; another one after a reconnect
-	Uses    uint64 // sessions that have had it, this one included
-	PID     uint32 // of its server process
-	Name    string // application_name with which it was opened
-	Fresh   bool   // no session has had it before
-	// Writable: it is the primary's. For a read-only session it may be a standby's in slot Primary, too.
+	Backend string // name of the server in the configuration
+	ID      uint64 // connection ID, unique within the process; changes on reconnect
+	Uses    uint64 // number of times the connection was acquired, including this one
+	PID     uint32 // process ID of the PostgreSQL backend
+	Name    string // application_name sent when the connection was opened
+	Fresh   bool   // no session has used the connection before
+	// Writable is true if the server is the primary. A read-only session may hold a standby connection in the
+	// Primary slot.
 	Writable bool
-	// Server identifies one run of the server, from its start to its end. 0: not known.
+	// Server identifies the server run, and so changes when PostgreSQL restarts. It is 0 if unknown.
 	Server uint64
-	// Restores are settings that the session's login had and the login of this connection had not,
-	// because the role or the database was altered in between. What the client sets goes before them.
+	// Restores lists settings that applied at the session's login but not at this connection's login, because
+	// the role or database was altered in between. Values set by the client take precedence over them.
 	Restores []Setting
-	// Defaults are the reported settings that each login like this one gets by now. nil: that is not known.
+	// Defaults lists the reported parameters that a new login of the same kind currently receives. It is nil
+	// if they are unknown.
 	Defaults []pgwire.Parameter
-	// State is what earlier sessions have left in the connection. nil: it is as after its login.
+	// State describes the state that earlier sessions left in the connection. It is nil if the connection is
+	// unchanged since its login.
 	State *ConnState
 }
 
-// Setting is the name of a setting and its value.
+// Setting is a configuration parameter and its value.
 type Setting struct{ Name, Value string }
 
 // Detachment is a server connection that the session has released.
 type Detachment struct {
 	Slot Slot
 	ReleaseState
-	State *ConnState // for the Attachment of the next session, if the connection is not reset
+	// State is to be passed to the next session in Attachment.State, unless the connection is reset.
+	State *ConnState
 }
 
-// ReleaseState tells in what state a session leaves a server connection.
+// ReleaseState describes the state in which a session leaves a server connection.
 type ReleaseState struct {
 	Disposal Disposal
-	Clean    bool // DISCARD ALL would remove nothing that State does not tell of
-	Tx       byte // transaction status of the last ReadyForQuery
+	// Clean is true if DISCARD ALL is unnecessary, because it would remove only state that Detachment.State
+	// records.
+	Clean bool
+	Tx    byte // transaction status of the last ReadyForQuery
 }
 
-// Disposal tells what is to become of a server connection that a session leaves.
+// Disposal specifies what the caller must do with a server connection that a session has released.
 type Disposal uint8
 
 const (
-	// Abandon closes it. What the server has not received yet must not run: the client was told that the
-	// outcome is unknown, or nothing at all, and may have sent it again.
+	// Abandon closes the connection. Messages that the server has not yet received must not run: the client
+	// was told that the outcome is unknown, or received no response, and may have sent them again.
 	Abandon Disposal = iota
-	// Finish closes it, too. But the client has left by itself, and what it had sent before still runs.
+	// Finish closes the connection, but lets the server run the messages already sent, because the client
+	// disconnected on its own.
 	Finish
-	// Reuse gives it back to the pool: nothing is in flight. A transaction may be open.
+	// Reuse returns the connection to the pool. No message is in flight, but a transaction may be open.
 	Reuse
 )
 
-// Sharing tells the core on what conditions a server connection goes from one session to the next.
+// Sharing describes the conditions under which a server connection passes from one session to the next.
 //
-// A statement leaves its connection clean if its verdict says so and Proof has not changed between two
-// moments: before the verdict was asked for, and when the next session gets the connection. Proof must
-// not be read later than that, or it may be newer than the verdict.
+// A statement leaves its connection clean if its verdict says so and Proof is the same at two moments: before
+// the statement was classified, and when the next session acquires the connection. The first value must not
+// be read after classification, or it may be newer than the verdict.
 //
-// The guarantee: as far as was known no DDL has committed between the reading of the catalog and the
-// hand-over. The server tells of DDL within about 1 ms of its commit. A connection that is handed over
-// within that time may count as clean although its statement has run on the new schema.
+// This guarantees that, as far as pgproxy knew, no DDL committed between reading the catalog and handing over
+// the connection. The server reports DDL within about 1 ms of its commit. A connection handed over within
+// that time may count as clean even though its statement ran on the new schema.
 type Sharing struct {
-	// Proof changes with each change of the database's schema, which makes the proofs of older verdicts
-	// void. No two schemas of a database have the same. 0: nothing is proven, because nobody would tell
-	// of a change or the catalog is being read again.
+	// Proof identifies the version of the database schema. It changes with every schema change, which
+	// invalidates the proofs in older verdicts, and a value is never reused for a database. It is 0 if
+	// nothing can be proven, because schema changes would go unreported or the catalog is being reloaded.
 	Proof uint64
-	// Schema changes with everything that verdicts depend on: older ones may be wrong. It is never 0.
+	// Schema changes whenever any input to classification changes, so that older verdicts may be wrong. It is
+	// never 0.
 	Schema uint64
 	lb.Traits
 }

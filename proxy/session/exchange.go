@@ -2,8 +2,9 @@ package session
 
 import "github.com/pgproxy/pgproxy/internal/pgwire"
 
-// exchange is what the servers are answering: what each of them was sent, what the client has had of the answers, and what is
-// needed to run it again elsewhere. What becomes of that when a server is lost is in lost_statements.go.
+// exchange tracks the messages in flight: the messages sent to each server, the responses forwarded to the
+// client, and the data needed to run a batch again on another server. lost_statements.go describes what
+// happens when a server is lost.
 type exchange struct {
 	env        Env
 	settings   *settings
@@ -11,33 +12,35 @@ type exchange struct {
 	sequences  *sequences
 	input      *input
 
-	server [numSlots]*server // noServer in an empty slot
-	out    [numSlots]Output  // for the client (None), and for the servers
+	server [numSlots]*server // noServer if the slot is empty
+	out    [numSlots]Output  // output for each server; index None is the client
 	replay replayBuffer
 
 	readOnlyTx      standbyTransaction
-	inFlightEffect  batchEffect // by the batches in flight
+	inFlightEffect  batchEffect // effect of the batches in flight on the session's state
 	readOnlySession readOnlySession
-	txCheckPending  bool // whether its transaction on the primary can go on is being asked
-	partialReply    Slot // the slot of which the client has a part of a message; None: neither
+	// txCheckPending is true while an internal query is in flight that decides whether the transaction on the
+	// primary can continue.
+	txCheckPending bool
+	partialReply   Slot // slot whose message is partly forwarded to the client, or None
 
-	reportedPID uint32     // the process id that the client was told; 0: its server's
-	sharing     Sharing    // as it was when the last batch was classified
-	cold        *coldState // noColdState for most sessions
+	reportedPID uint32     // process ID reported to the client; 0 if it is the server's own
+	sharing     Sharing    // Env.Sharing from just before the last batch was classified
+	cold        *coldState // noColdState until writableCold is called
 }
 
-// coldState is state that few sessions ever need.
+// coldState holds the fields of exchange that few sessions need. It is allocated on first write.
 type coldState struct {
 	lostTx   lostTx
 	retimed  retimedTx
-	long     *longStatement // the long statement that is passing through; nil: none
-	deferred []byte         // messages for the client that wait for the end of partialReply
+	long     *longStatement // long statement being streamed to the server, or nil
+	deferred []byte         // messages for the client, held until partialReply is complete
 }
 
-// noColdState stands for a coldState in which nothing is set. It is never written to.
+// noColdState is the empty coldState that sessions share. It must not be modified.
 var noColdState = &coldState{}
 
-// writableCold returns the session's own coldState.
+// writableCold returns the session's own coldState, allocating it if necessary.
 func (x *exchange) writableCold() *coldState {
 	if x.cold == noColdState {
 		x.cold = &coldState{}
@@ -45,7 +48,7 @@ func (x *exchange) writableCold() *coldState {
 	return x.cold
 }
 
-// begin notes how the session begins.
+// begin initializes the exchange from the session's startup data.
 func (x *exchange) begin(s *Start) {
 	x.reportedPID, x.readOnlySession.on = s.PID, s.ReadOnly
 	if s.ReadOnly {
@@ -53,7 +56,7 @@ func (x *exchange) begin(s *Start) {
 	}
 }
 
-// attach puts a connection into a slot.
+// attach puts a server connection into slot and returns its state.
 func (x *exchange) attach(slot Slot, a Attachment) *server {
 	s := (*server)(a.State)
 	if s == nil {
@@ -67,39 +70,42 @@ func (x *exchange) attach(slot Slot, a Attachment) *server {
 	return s
 }
 
-// conn returns the connection in that slot, or noServer.
+// conn returns the connection in slot, or noServer if the slot is empty.
 func (x *exchange) conn(slot Slot) *server { return x.server[slot] }
 
-// output is what the peer in that slot gets; None: the client.
+// output returns the output for the server in slot, or for the client if slot is None.
 func (x *exchange) output(slot Slot) *Output { return &x.out[slot] }
 
-// inStandbyTx reports that a read-only transaction is open on the standby.
+// inStandbyTx reports whether a read-only transaction is open on the standby.
 func (x *exchange) inStandbyTx() bool { return x.readOnlyTx.open }
 
-// standbyTx returns what is known of that transaction.
+// standbyTx returns the state of the read-only transaction on the standby.
 func (x *exchange) standbyTx() *standbyTransaction { return &x.readOnlyTx }
 
-// isUndecided reports that it is being asked whether the transaction on the primary can go on.
+// awaitsTxCheck reports whether an internal query is in flight that decides if the transaction on the primary
+// can continue.
 func (x *exchange) awaitsTxCheck() bool { return x.txCheckPending }
 
-// refusesWrites reports a read-only session.
+// refusesWrites reports whether the session is read-only.
 func (x *exchange) refusesWrites() bool { return x.readOnlySession.on }
 
-// inLostTx reports that the client has not ended a transaction yet that was lost with its server.
+// inLostTx reports whether the client is still inside a transaction that was lost with its server.
 func (x *exchange) inLostTx() bool { return x.cold.lostTx.open() }
 
-// sharedUnder notes under what conditions the next batch is classified. shares returns them.
+// setSharing stores the Sharing value under which the next batch is classified. batchSharing returns that
+// value.
 func (x *exchange) setSharing(s Sharing)   { x.sharing = s }
 func (x *exchange) batchSharing() *Sharing { return &x.sharing }
 
-// lastError tells the client why the session ends, unless it has a part of a message: the error would stand inside of that.
+// sendFinalError sends the client the error that ends the session. It sends nothing if a server message is
+// only partly forwarded, because the error would land in the middle of that message.
 func (x *exchange) sendFinalError(raw []byte) {
 	if x.partialReply == None {
 		x.toClient(None, raw)
 	}
 }
 
-// busy returns the slot whose server owes answers to the client, None when neither does. At most one does.
+// busy returns the slot from which the client awaits responses, or None. At most one slot is busy at a time.
 func (x *exchange) busy() Slot {
 	switch {
 	case x.server[Primary].clientPending > 0:
@@ -110,7 +116,7 @@ func (x *exchange) busy() Slot {
 	return None
 }
 
-// txSlot returns the slot whose server is inside a transaction block.
+// txSlot returns the slot whose server is inside a transaction block, or None.
 func (x *exchange) txSlot() Slot {
 	for _, slot := range []Slot{Primary, Standby} {
 		if s := x.server[slot]; s.attached() && s.tx != pgwire.TxIdle && !s.rollingBack {
@@ -120,8 +126,8 @@ func (x *exchange) txSlot() Slot {
 	return None
 }
 
-// toClient writes whole messages to the client. They wait if the client has a part of a message of
-// another slot than from.
+// toClient writes complete messages to the client. If a message from a slot other than from is only partly
+// forwarded, they are held until it is complete.
 func (x *exchange) toClient(from Slot, b []byte) {
 	if x.partialReply != None && x.partialReply != from {
 		cold := x.writableCold()
@@ -131,7 +137,7 @@ func (x *exchange) toClient(from Slot, b []byte) {
 	x.out[None].write(b)
 }
 
-// status returns the transaction status for a ReadyForQuery of our own.
+// status returns the transaction status to use in a ReadyForQuery that the core generates.
 func (x *exchange) status() byte {
 	if x.cold.lostTx.failed() {
 		return pgwire.TxFailed
@@ -142,8 +148,8 @@ func (x *exchange) status() byte {
 	return pgwire.TxIdle
 }
 
-// sendReady ends an answer of our own.
+// sendReady sends the client a ReadyForQuery, to end a response that the core generated.
 func (x *exchange) sendReady() { x.toClient(None, pgwire.AppendReadyForQuery(nil, x.status())) }
 
-// pooled reports that the session is in transaction mode.
+// pooled reports whether the session is in transaction mode.
 func (x *exchange) pooled() bool { return x.statements.hasStore() }

@@ -11,10 +11,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// FuzzCore feeds arbitrary bytes of the client and of the servers, in pieces of
-// arbitrary size, in arbitrary order, and with connections lost in between. The
-// core must neither panic nor stop making progress, and do the same whether it is given
-// the messages of a piece at once or one by one.
+// FuzzCore feeds the core arbitrary client and server bytes, in arbitrary pieces and order, and closes
+// connections in between. The core must not panic or stop making progress. It must behave the same whether it
+// receives the messages of a piece together or one at a time.
 func FuzzCore(f *testing.F) {
 	q := pgwire.AppendQuery(nil, "SELECT 1")
 	begin := pgwire.AppendQuery(nil, "BEGIN READ ONLY")
@@ -35,7 +34,7 @@ func FuzzCore(f *testing.F) {
 	})
 }
 
-// TestFeeds does so with messages that may come one behind the other.
+// TestFeeds runs the checks of FuzzCore on random sequences of well-formed messages.
 func TestFeeds(t *testing.T) {
 	fromClient := []string{
 		"Q SELECT 1 FROM t", "Q INSERT INTO t VALUES (1)", "Q COPY t FROM STDIN", "P - SELECT 1 FROM t", "B - -", "E -", "S", "H",
@@ -55,7 +54,7 @@ func TestFeeds(t *testing.T) {
 		}
 		order := make([]byte, 40)
 		for i := range order {
-			order[i] = byte(r.IntN(32)<<3 + r.IntN(6)) // nothing fails
+			order[i] = byte(r.IntN(32)<<3 + r.IntN(6)) // choose no failure events
 		}
 		compareFeeds(t, seed%2 == 1, stream(fromClient, clientMessage), stream(fromServer, serverMessage), stream(fromServer, serverMessage), order)
 		if t.Failed() {
@@ -64,8 +63,8 @@ func TestFeeds(t *testing.T) {
 	}
 }
 
-// compareFeeds gives two sessions the same in the same order, one of them message by
-// message, and holds what they do against each other.
+// compareFeeds gives two sessions the same input in the same order, one of them a message at a time, and
+// checks that they behave the same.
 func compareFeeds(t *testing.T, pooled bool, client, primary, standby, order []byte) {
 	t.Helper()
 	fed := [2]*feed{}
@@ -91,7 +90,7 @@ func compareFeeds(t *testing.T, pooled bool, client, primary, standby, order []b
 	fed[0].core.ClientGone()
 }
 
-// wantNothing wants what stands for nothing unchanged.
+// checkPlaceholders checks that the shared placeholders noServer and noColdState were not modified.
 func checkPlaceholders(t *testing.T) {
 	t.Helper()
 	if !reflect.DeepEqual(noServer, &server{}) || !reflect.DeepEqual(noColdState, &coldState{}) {
@@ -99,14 +98,14 @@ func checkPlaceholders(t *testing.T) {
 	}
 }
 
-// feed is a session with what its peers are still going to say.
+// feed is a session together with the bytes that its client and servers have yet to send.
 type feed struct {
 	*play
 	client []byte
 	server [Standby + 1][]byte
 }
 
-// step lets one event happen, and tells what came of it.
+// step performs one event and returns a description of the result.
 func (f *feed) step(t *testing.T, o byte) string {
 	size := int(o>>3) + 1
 	slot := None
@@ -142,11 +141,11 @@ func (f *feed) step(t *testing.T, o byte) string {
 	}
 	f.take(nil)
 	f.play.client()
-	f.env.events = slices.Compact(f.env.events) // who is asked more often asks for a sample more often
+	f.env.events = slices.Compact(f.env.events) // more calls into the core cause more sample requests
 	return f.report() + f.inside(t)
 }
 
-// inside tells what a session remembers of what it was given.
+// inside returns a description of the session's internal state.
 func (f *feed) inside(t *testing.T) string {
 	c := f.core
 	for _, slot := range []Slot{Primary, Standby} {
@@ -159,10 +158,10 @@ func (f *feed) inside(t *testing.T) string {
 		t.Fatalf("%d bytes are kept for the primary", len(c.exchange.replay.buf))
 	}
 	if c.input.malformed {
-		return "" // what is no message is taken as it comes
+		return "" // malformed input is queued in whatever pieces it arrives
 	}
 	readOnly, first := c.exchange.readOnlyTx, c.exchange.readOnlyTx.first
-	readOnly.first = nil // each session has it at another address
+	readOnly.first = nil // the pointer differs between sessions
 	return fmt.Sprintf("%d queued, log %x %d told %t incomplete %t %d %d, read only %v, first %v",
 		c.input.queuedLen, crc32.ChecksumIEEE(c.exchange.replay.buf), len(c.exchange.replay.messages), c.exchange.replay.resultSent, c.exchange.replay.incomplete, c.exchange.replay.forwarded.responses, c.exchange.replay.toSkip.responses,
 		readOnly, first)

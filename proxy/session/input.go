@@ -7,38 +7,41 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// message is a client message that was classified.
+// message is a classified client message.
 type message struct {
-	typ      byte // 0: it is no message
-	stmt     bool // Describe, Close: it is about a statement, not a portal
-	prepared bool // Bind, Describe: the server is known to have the statement
-	// lastValue: a Query that asks for lastval and nothing else.
+	typ      byte // message type; 0 for malformed input
+	stmt     bool // Describe or Close refers to a statement rather than a portal
+	prepared bool // the server is known to have the statement of this Bind or Describe
+	// lastValue is true for a Query that consists only of SELECT lastval().
 	lastValue bool
-	refused   refusal // see checkReadOnly
-	off, n    int     // its place and size in the input
-	received  int     // how much of it was there: all, or the start of a large one
+	refused   refusal // why a read-only session may not run the message; see checkReadOnly
+	off, n    int     // offset in the input and total size, in bytes
+	received  int     // bytes available; less than n for a large message
 
-	verdict       *lb.Verdict // of Query and Parse, and of the statement that Execute runs
-	st            *statement  // Parse: the new one; Bind, Describe, Close, Execute: the one it uses
-	prev          *statement  // Parse: the statement that had the name before
-	renamed       bool        // Parse: SQL in front of it in the batch may have freed the name
-	name          string      // Parse, Bind, Describe, Close: name of the statement
-	portal        *statement  // Describe of a portal: the statement that the portal runs
-	seq           uint64      // last change of the session's names before it
-	changeSeq     uint64      // Parse, Close, Query: its own change of the session's names
-	replacement   []byte      // what the server gets instead; nil: the message itself
-	replacesFlush bool        // it is a Sync in the place of the client's Flush
+	verdict *lb.Verdict // verdict for Query, Parse or the statement that Execute runs
+	// st is the statement that Parse creates, or that Bind, Describe, Close or Execute refers to.
+	st            *statement
+	prev          *statement // for Parse, the statement that previously had the name
+	renamed       bool       // for Parse, earlier SQL in the batch may have freed the name
+	name          string     // statement name in Parse, Bind, Describe or Close
+	portal        *statement // for Describe of a portal, the portal's statement
+	seq           uint64     // statements.seq just before this message was classified
+	changeSeq     uint64     // the nameChange made by this Parse, Close or Query; 0 if none
+	replacement   []byte     // if not nil, sent to the server instead of the message
+	replacesFlush bool       // the message is a Sync that replaces the client's Flush
 }
 
-// syncs has a standby get a Sync in the place of a Flush. So what follows is a batch of its own, which may go to another
-// server. Nothing is lost by that: outside of a transaction a portal goes to a standby only together with the end of its batch.
+// replaceFlushWithSync turns a Flush for a standby into a Sync. The messages that follow then form a separate
+// batch, which may go to another server. The Sync destroys no portal that the client needs, because outside a
+// transaction a portal is created on a standby only if the end of its batch is sent with it.
 func (m *message) replaceFlushWithSync() {
 	m.typ, m.replacement, m.replacesFlush = pgwire.Sync, pgwire.AppendSync(nil), true
 }
 
 func (m *message) bytes(base []byte) []byte { return base[m.off : m.off+m.received] }
 
-// sqlText returns the text that a Query has, or that an Execute runs; nil if it is not known.
+// sqlText returns the query string of a Query, or of the prepared statement that the message refers to. It
+// returns nil if the string is unknown.
 func (m *message) sqlText(base []byte) []byte {
 	if m.typ != pgwire.Query {
 		return m.st.sqlText()
@@ -51,32 +54,35 @@ func (m *message) endsBatch() bool {
 	return m.typ == pgwire.Query || m.typ == pgwire.Sync || m.typ == pgwire.FunctionCall
 }
 
-// begins reports that the message opens a read-only transaction.
+// beginsReadOnlyTx reports whether the message opens a read-only transaction.
 func (m *message) beginsReadOnlyTx() bool {
 	const begin = lb.EffectBegin | lb.EffectReadOnly
 	return m.typ != pgwire.Parse && m.verdict != nil && m.verdict.Effects&begin == begin && m.verdict.Statements == 1
 }
 
-// input is what the client has sent and no server has: the messages that are queued, and the batch that they belong to.
+// input holds the client messages that have not yet been sent to a server, and the state of their batch.
 type input struct {
-	queued []message // classified and not sent yet, oldest first
-	// queuedLen is the size of queued in bytes. The input of Client starts with them.
+	queued []message // classified but unsent messages, oldest first
+	// queuedLen is the total size of the queued messages in bytes. The next buffer passed to Core.Client
+	// starts with these bytes.
 	queuedLen int
 	batch     batch
-	body      struct { // what is still to come of a client message that was too large to queue
+	body      struct { // remainder of a client message that was too large to queue
 		left int
-		to   Slot // where it goes; None: it is dropped
+		to   Slot // destination of the remainder; None discards it
 	}
-	skipsToSync bool // an error of our own was raised inside a batch: ignore the rest of it
-	malformed   bool // the client has sent what is no message; the primary gets its bytes as they are
+	skipsToSync bool // the core failed the batch and discards messages until Sync
+	// malformed is true if the client sent bytes that are not a valid message. They are forwarded unchanged
+	// to the primary.
+	malformed bool
 }
 
-// decided reports that the queued messages can be routed.
+// routable reports whether enough messages are queued to choose their destination.
 func (in *input) routable() bool {
 	return len(in.queued) > 0 && in.batch.state != batchCollecting
 }
 
-// clearQueue forgets the queued messages.
+// clearQueue discards the queued messages.
 func (in *input) clearQueue() {
 	clear(in.queued)
 	in.queued, in.queuedLen = in.queued[:0], 0
@@ -88,7 +94,7 @@ func (in *input) queue(m message) {
 	in.batch.open = true
 }
 
-// dropSent removes the first n messages from the queue and returns their size.
+// dropSent removes the first n messages from the queue and returns their total size in bytes.
 func (in *input) dropSent(n int) (size int) {
 	size = in.queued[n].off
 	in.queued = slices.Delete(in.queued, 0, n)
@@ -99,8 +105,8 @@ func (in *input) dropSent(n int) (size int) {
 	return size
 }
 
-// requeue empties the queue, so that Client classifies its messages again: they mean something else
-// now.
+// requeue empties the queue without consuming the input, so that Client classifies the messages again. It is
+// used when the session's state has changed since they were classified.
 func (in *input) requeue(n *statements) {
 	for i := len(in.queued) - 1; i >= 0; i-- {
 		n.cancel(in.queued[i].changeSeq)

@@ -9,8 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// sharing plays a session in transaction mode. Each step sends messages of the client,
-// gives it a connection to the primary if it wants one, and answers from there.
+// sharing drives a session in transaction mode. Each step sends client messages, attaches a primary
+// connection if one is requested, and supplies the server's responses.
 type sharing struct {
 	*play
 	t *testing.T
@@ -23,14 +23,14 @@ func newSharing(t *testing.T) *sharing {
 	return &sharing{p, t}
 }
 
-// step returns whether the connection was given back at the end.
+// step runs one exchange and reports whether the session released its primary connection afterward.
 func (p *sharing) step(client, answers []string) (gaveBack bool) {
 	p.t.Helper()
 	var sent []byte
 	for _, line := range client {
 		sent = append(sent, clientMessage(p.t, line)...)
 	}
-	for len(sent) > 0 { // as much at once as a driver has place for
+	for len(sent) > 0 { // send at most one read buffer at a time, as the proxy does
 		n := min(len(sent), MinBuffer-len(p.unread))
 		p.unread, sent = append(p.unread, sent[:n]...), sent[n:]
 		p.client()
@@ -46,7 +46,7 @@ func (p *sharing) step(client, answers []string) (gaveBack bool) {
 		if owed := p.core.exchange.server[Primary].next(); owed != nil && owed.hidden && owed.kind == pgwire.Describe {
 			p.server(Primary, append(serverMessage(p.t, "t"), serverMessage(p.t, "n")...))
 		}
-		p.client() // what has waited for that
+		p.client() // resume messages that waited for this response
 	}
 	p.client()
 	for {
@@ -72,7 +72,8 @@ func (p *sharing) want(what string, got, want bool) {
 	}
 }
 
-// TestUnkeptStatementBinds: what cannot be made again keeps the session where it is.
+// TestUnkeptStatementBinds checks that a prepared statement too large to retain pins the session to its
+// connection.
 func TestUnkeptStatementBinds(t *testing.T) {
 	large := "INSERT INTO t VALUES (" + strings.Repeat("1,", maxLongStatement/2) + "1)"
 	for _, name := range []string{"s", "-"} {
@@ -95,7 +96,7 @@ func TestUnkeptStatementBinds(t *testing.T) {
 	}
 }
 
-// TestKeptIsBounded prepares more than is kept.
+// TestKeptIsBounded checks that the memory for retained statements stays within maxRetained.
 func TestKeptIsBounded(t *testing.T) {
 	padding := strings.Repeat("x", 32<<10)
 	for _, sql := range []bool{false, true} {
@@ -121,7 +122,8 @@ func TestKeptIsBounded(t *testing.T) {
 	}
 }
 
-// TestSettingsAreBounded sets more in one transaction than is kept.
+// TestSettingsAreBounded checks that a transaction that exceeds maxSettings pins the session and makes its
+// connection unusable for others.
 func TestSettingsAreBounded(t *testing.T) {
 	value := strings.Repeat("x", maxSettings/4)
 	p := newSharing(t)
@@ -140,12 +142,13 @@ func TestSettingsAreBounded(t *testing.T) {
 	}
 }
 
-// yieldingEnv has always had its share of the turn.
+// yieldingEnv is an Env whose Yield always returns true.
 type yieldingEnv struct{ *fakeEnv }
 
 func (yieldingEnv) Yield() bool { return true }
 
-// TestClientYields: the core leaves the rest of a pipeline for the next call, and makes progress in each.
+// TestClientYields checks that Client leaves the rest of a pipeline for the next call when it yields, and
+// that every call makes progress.
 func TestClientYields(t *testing.T) {
 	core := New(yieldingEnv{newPlay(t).env})
 	core.Attach(Primary, Attachment{Backend: "h1", ID: 1, Fresh: true})

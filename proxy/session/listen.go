@@ -12,47 +12,51 @@ import (
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
-// In transaction mode a session that listens keeps no connection: one connection of the driver listens for all clients of a
-// database, and notifies them.
+// In transaction mode, LISTEN does not pin a session. Instead, the proxy keeps one shared LISTEN connection
+// per database and passes its notifications to the clients.
 //
-//  1. LISTEN and UNLISTEN run on the session's own connection, so that the answers are PostgreSQL's. The reset behind them
-//     ends what that listens to.
-//  2. The answer to a LISTEN ends when the shared connection listens, too, also inside of a transaction. So nothing is missed
-//     from its commit on.
-//  3. Notifications wait for the end of a transaction. The answer to one that may have notified ends when the shared
-//     connection has brought all that was committed before: so the client has its own notifications by then.
+//  1. LISTEN and UNLISTEN also run on the session's own connection, so that the responses come from
+//     PostgreSQL. The reset that follows stops that connection from listening.
+//  2. The ReadyForQuery after a LISTEN is delayed until the shared connection is listening, even inside a
+//     transaction. No notification is therefore missed after the commit.
+//  3. Notifications are held until the client's transaction ends. If a transaction may have run NOTIFY, its
+//     final ReadyForQuery is delayed until the shared connection has delivered all notifications committed
+//     before then. The client thus receives its own notifications first.
 //
-// What the shared connection cannot listen to the client hears by the session's own one, which the session keeps then
-// (pinListen): channels of which the name is not known, those of a function's LISTEN, and all where there is no shared
-// connection.
+// If the shared connection cannot listen on a channel, the session listens on its own connection and is
+// pinned to it (pinListen). This applies to channels whose names are unknown, to LISTEN run inside a
+// function, and to all channels if there is no shared connection.
 
-// listens is what the shared connection does for the session.
+// listenState tracks a session's use of the shared LISTEN connection.
 type listenState struct {
-	shared         []string // the channels that it listens to for the session
-	wanted         []string // those that it is to listen to
-	changed        bool     // the driver was not told of wanted yet, or is to answer
-	requested      bool     // the same, as it was when the core has settled
-	joining        bool     // the session waits for the driver's answer
-	mayNotify      bool     // the client may have notified since its last transaction
-	deferredStatus byte     // transaction status of the ReadyForQuery that waits; 0: none does
-	lost           bool     // notifications are lost, so that the session is to end
-	pending        [][]byte // notifications that wait for the end of a transaction, oldest first
-	size           int      // of them in bytes
+	shared         []string // channels on which the shared connection listens for the session
+	wanted         []string // channels on which the shared connection should listen
+	changed        bool     // wanted must be sent to the proxy, as an update or for confirmation
+	requested      bool     // value of changed at the last Settle; read by Requests
+	joining        bool     // the session is waiting for ChannelsJoined
+	mayNotify      bool     // the current transaction may have run NOTIFY
+	deferredStatus byte     // transaction status of the delayed ReadyForQuery; 0 if none is delayed
+	lost           bool     // notifications were lost, so the session must end
+	pending        [][]byte // notifications held until the transaction ends, oldest first
+	size           int      // total size of pending, in bytes
 }
 
 const (
-	// maxPendingNotifications bounds in bytes what waits for the end of a session's transaction.
+	// maxPendingNotifications limits the total size, in bytes, of the notifications held until a session's
+	// transaction ends.
 	maxPendingNotifications = 8 << 20
-	// allChannels is the name in UNLISTEN *.
+	// allChannels is the channel name that represents UNLISTEN *.
 	allChannels = "*"
 )
 
-// brings reports that the shared connection notifies the client of that channel, or is about to.
+// delivers reports whether the shared connection delivers the channel's notifications to this session, or is
+// about to.
 func (l *listenState) delivers(channel string) bool {
 	return slices.Contains(l.shared, channel) || l.joining && slices.Contains(l.wanted, channel)
 }
 
-// want is called with the channels that the shared connection is to listen to. ended: no transaction is open.
+// want sets the channels on which the shared connection should listen. ended is true if no transaction is
+// open.
 func (l *listenState) want(channels []string, ended bool) {
 	if !slices.Equal(channels, l.wanted) {
 		l.joining = len(Without(channels, l.wanted)) > 0
@@ -66,14 +70,14 @@ func (l *listenState) want(channels []string, ended bool) {
 	}
 }
 
-// settle has the driver asked if there is something to ask.
+// settle makes a pending change visible to Requests, until the next call to settle.
 func (l *listenState) settle() {
 	if l.requested || l.changed {
 		l.requested, l.changed = l.changed, false
 	}
 }
 
-// joined is called when the driver has answered.
+// joined records the result that the proxy reported through ChannelsJoined.
 func (l *listenState) joined(ok bool) {
 	l.joining = false
 	if l.shared = nil; ok {
@@ -81,14 +85,16 @@ func (l *listenState) joined(ok bool) {
 	}
 }
 
-// add takes a notification, which waits until take. It returns false if too much waits.
+// add holds a notification until take is called. It returns false if the held notifications exceed
+// maxPendingNotifications.
 func (l *listenState) add(body []byte) bool {
 	l.pending = append(l.pending, body)
 	l.size += len(body)
 	return l.size <= maxPendingNotifications
 }
 
-// take returns the notifications that have waited, as messages for a client that listens to these channels.
+// take removes all held notifications and returns those for the given channels as NotificationResponse
+// messages.
 func (l *listenState) take(channels []string) (messages []byte) {
 	for _, body := range l.pending {
 		if slices.Contains(channels, channelOf(body)) {
@@ -99,11 +105,11 @@ func (l *listenState) take(channels []string) (messages []byte) {
 	return messages
 }
 
-// listensShared reports that the shared connection listens for the session.
+// listensShared reports whether the shared LISTEN connection listens on any channel for the session.
 func (c *Core) listensShared() bool { return len(c.rare.listens.shared) > 0 }
 
-// deferReady is called when the client is about to get a ReadyForQuery. It returns true if that waits for the shared
-// connection.
+// deferReady is called before a ReadyForQuery is forwarded to the client. It returns true if the message must
+// be delayed until the shared LISTEN connection has caught up.
 func (c *Core) deferReady(slot Slot) bool {
 	channels := c.settings.wantedChannels()
 	if c.rare == noRareState && len(channels) == 0 {
@@ -122,8 +128,9 @@ func (c *Core) deferReady(slot Slot) bool {
 	return false
 }
 
-// ChannelsJoined tells the core that the shared connection listens to what the session wants, and has brought all that was
-// notified before. ok is false if it cannot listen: then it does not listen for this session at all.
+// ChannelsJoined reports that the shared LISTEN connection is listening on the requested channels and has
+// delivered all earlier notifications. If ok is false, the shared connection cannot listen, and no longer
+// listens on any channel for this session.
 func (c *Core) ChannelsJoined(ok bool) {
 	l := &c.rare.listens
 	if !l.joining || c.phase == sessionClosed {
@@ -140,7 +147,8 @@ func (c *Core) ChannelsJoined(ok bool) {
 	c.flushListens()
 }
 
-// ListensLost tells the core that notifications are lost. The session ends, but has the answer to what is under way first.
+// ListensLost reports that the shared LISTEN connection has missed notifications. The session ends after its
+// current statement or transaction completes.
 func (c *Core) ListensLost() {
 	if l := &c.rare.listens; c.phase != sessionClosed && (c.listensShared() || l.joining) {
 		l.lost, l.joining = true, false
@@ -148,7 +156,8 @@ func (c *Core) ListensLost() {
 	}
 }
 
-// tendListens gives the client what had to wait: for the shared connection, or for the end of a transaction.
+// flushListens sends the client a delayed ReadyForQuery and held notifications, as soon as they may be sent.
+// It ends an idle session that has lost notifications.
 func (c *Core) flushListens() {
 	l := &c.rare.listens
 	if ready := l.deferredStatus; ready != 0 && !l.joining {
@@ -164,7 +173,7 @@ func (c *Core) flushListens() {
 	}
 }
 
-// Notify gives the core the body of a NotificationResponse of the shared connection.
+// Notify passes the core the body of a NotificationResponse received on the shared LISTEN connection.
 func (c *Core) Notify(body []byte) {
 	l := &c.rare.listens
 	if c.phase == sessionClosed || !slices.Contains(l.shared, channelOf(body)) {
@@ -177,8 +186,8 @@ func (c *Core) Notify(body []byte) {
 	c.flushListens()
 }
 
-// asOwn returns a copy of the body of a NotificationResponse. One of the session itself has the process id that the client
-// knows.
+// withReportedPID returns a copy of a NotificationResponse body. If the session itself sent the notification,
+// the copy carries the process ID that was reported to the client.
 func (x *exchange) withReportedPID(body []byte) []byte {
 	body = bytes.Clone(body)
 	if p := x.server[Primary]; p.attached() && x.reportedPID != 0 && len(body) >= 4 && binary.BigEndian.Uint32(body) == p.pid {
@@ -187,7 +196,7 @@ func (x *exchange) withReportedPID(body []byte) []byte {
 	return body
 }
 
-// sendPending gives the client the notifications that have waited, unless a transaction is open.
+// sendNotifications sends the held notifications to the client, unless a transaction is open.
 func (c *Core) sendNotifications() {
 	if l := &c.rare.listens; len(l.pending) > 0 && !c.InTransaction() {
 		c.exchange.toClient(None, l.take(c.settings.committedChannels()))
@@ -195,13 +204,14 @@ func (c *Core) sendNotifications() {
 	}
 }
 
-// listenAlone has the session's own connection listen to all channels if the shared one does not, or if the last one was
-// lost. It asks for a connection although the client has sent nothing.
+// listenOnOwnConn runs LISTEN for all channels on the session's own primary connection, if the shared
+// connection refused them or the previous connection was lost. It requests a connection if necessary, even if
+// the client is idle.
 func (c *Core) listenOnOwnConn() {
 	p, channels := c.exchange.conn(Primary), c.settings.committedChannels()
 	switch {
 	case !c.settings.ownListenRequired() || c.phase == sessionClosed || p.attached() && p.tx != pgwire.TxIdle:
-	case len(channels) == 0: // the transaction that was to listen is undone
+	case len(channels) == 0: // the transaction that ran LISTEN was rolled back
 		c.settings.clearOwnListen()
 		c.settings.recheck(pinListen)
 	case p.attached():
@@ -220,22 +230,23 @@ func channelOf(body []byte) string {
 	return string(name)
 }
 
-// tooManyNotifications is the error for a session whose transaction does not end while notifications come.
+// tooManyNotifications returns the error that ends a session whose open transaction holds back too many
+// notifications.
 func tooManyNotifications() []byte {
 	return pgwire.AppendError(nil, pgwire.SeverityFatal, pgerrcode.ConfigurationLimitExceeded,
 		"pgproxy: terminating connection: more than 8 MB of notifications wait for the end of its transaction", "", "")
 }
 
-// asksChannels reports a text that may call pg_listening_channels. The server's answer is about the connection, so that this
-// listens before.
+// queriesChannels reports whether sql may call pg_listening_channels. That function returns the channels of
+// the server connection, so the core must run LISTEN on the connection first.
 func queriesChannels(sql []byte) bool {
 	return bytes.Contains(bytes.ToLower(sql), []byte("listening_channels"))
 }
 
-// listenTo returns the statements that listen to these channels.
+// listenTo returns a query string that runs LISTEN for each channel.
 func listenTo(channels []string) string { return ForChannels("LISTEN", channels) }
 
-// ForChannels returns one statement for each channel, LISTEN or UNLISTEN.
+// ForChannels returns a query string that runs command, which is LISTEN or UNLISTEN, for each channel.
 func ForChannels(command string, channels []string) string {
 	var sql strings.Builder
 	for _, name := range channels {
@@ -244,7 +255,7 @@ func ForChannels(command string, channels []string) string {
 	return sql.String()
 }
 
-// unsharedOnly changes queryPins so that it does not ask for the channels of the shared connection.
+// excludeShared rewrites sql, which is queryPins, to ignore the channels that the shared connection handles.
 func (l *listenState) excludeShared(sql string) string {
 	if len(l.shared) == 0 {
 		return sql
@@ -257,7 +268,7 @@ func (l *listenState) excludeShared(sql string) string {
 	return strings.Replace(sql, all, all+" AS c WHERE c OPERATOR(pg_catalog.<>) ALL (ARRAY["+strings.Join(names, ", ")+"])", 1)
 }
 
-// mayNotify reports a message that may run NOTIFY.
+// mayNotify reports whether the message may run NOTIFY.
 func (m *message) mayNotify() bool {
 	switch m.typ {
 	case pgwire.Query, pgwire.Execute, pgwire.FunctionCall:
@@ -266,8 +277,8 @@ func (m *message) mayNotify() bool {
 	return false
 }
 
-// defers reports that a ReadyForQuery waits for the shared connection.
+// defersReady reports whether a ReadyForQuery is being delayed for the shared LISTEN connection.
 func (l *listenState) defersReady() bool { return l.deferredStatus != 0 }
 
-// noteNotify notes that the client may have notified.
+// noteNotify records that the client may have run NOTIFY.
 func (l *listenState) noteNotify() { l.mayNotify = true }

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestLongNotificationWaitsWhole: a payload of 7999 bytes may be twice as long in the encoding of the client, and
-// come in pieces.
+// TestLongNotificationWaitsWhole checks that a long notification is handled as a whole when it arrives in
+// pieces. A payload of 7999 bytes can double in size in the client's encoding.
 func TestLongNotificationWaitsWhole(t *testing.T) {
 	p := newPlay(t)
 	p.core.Begin(Start{Statements: NewStatements(), MaxStatements: 10, SharesListens: true})
@@ -26,7 +26,8 @@ func TestLongNotificationWaitsWhole(t *testing.T) {
 	}
 }
 
-// TestListensWait: notifications wait until they are taken, and those of other channels are dropped.
+// TestListensWait checks that notifications are held until take is called, and that those for other channels
+// are dropped.
 func TestListensWait(t *testing.T) {
 	l := &listenState{}
 	l.want([]string{"news"}, true)

@@ -7,30 +7,33 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// A statement that is too long to be queued goes to the primary before all of it has come. Its text is
-// classified when the end has passed, since the server does nothing before that. For this texts up to
-// maxText are kept. Behind a longer one the server is asked for the session's state.
+// A statement that is too long to queue is streamed to the primary as it arrives. It is classified when its
+// last byte has been forwarded, which is early enough because the server cannot start before then. For this
+// purpose the core keeps a copy of statements up to maxLongStatement. After a longer statement, it queries
+// the server for the session's state.
 
-// maxText bounds the texts that are kept for this, in bytes. Other sessions wait while one is
-// classified, which package lb bounds by a budget.
+// maxLongStatement is the size in bytes of the largest streamed message that is kept for classification.
+// Classification blocks the other sessions on the event loop, so package lb also limits it with a budget.
 const maxLongStatement = 1 << 20
 
-// longText is a Query or Parse message that is passing through.
+// longStatement is a Query or Parse message that is being streamed to the server.
 type longStatement struct {
-	typ         byte
-	st          *statement // Parse: the new statement
-	b           []byte     // what has come of it; nil: it is longer than maxText
-	mayPrepare  bool       // it is longer than maxText and may begin with PREPARE, of which no server tells later
-	openOutcome txOutcome  // that of its batch, without it
+	typ byte
+	st  *statement // for Parse, the statement being created
+	b   []byte     // bytes received so far; nil if the message exceeds maxLongStatement
+	// mayPrepare is true if the message exceeds maxLongStatement and its start contains "prepare". The state
+	// query cannot detect a PREPARE afterward.
+	mayPrepare  bool
+	openOutcome txOutcome // outcome of the batch before this statement
 }
 
-// passing is the verdict on the text until its end has come.
+// pendingVerdict is the placeholder verdict for a long statement until all of it has arrived.
 var pendingVerdict = &lb.Verdict{Statements: 2}
 
-// hugeText is the verdict on a text that was not kept.
+// hugeVerdict is the verdict for a statement that was too long to keep and classify.
 var hugeVerdict = &lb.Verdict{Statements: 2, Asks: true, Unread: true}
 
-// beginLong is called when the start of the message is sent.
+// beginLong starts tracking a long statement after its first bytes, b, were sent.
 func (x *exchange) beginLong(m *message, b []byte, before txOutcome) {
 	l := &longStatement{typ: m.typ, st: m.st, openOutcome: before}
 	if m.n <= maxLongStatement {
@@ -41,13 +44,14 @@ func (x *exchange) beginLong(m *message, b []byte, before txOutcome) {
 	x.writableCold().long = l
 }
 
-// passLong is called with more of the message. ends: that was its end.
+// passLong records further bytes of the long statement, if there is one. If ends is true, the message is
+// complete and passLong classifies it.
 func (x *exchange) passLong(b []byte, ends bool) {
 	l := x.cold.long
 	switch {
 	case l == nil:
 		return
-	case x.input.body.to == None: // its server was lost
+	case x.input.body.to == None: // the server connection was lost
 		x.cold.long = nil
 		return
 	case l.b != nil:
@@ -86,7 +90,8 @@ func (l *longStatement) classify(env Env) (v *lb.Verdict, sql []byte) {
 	return env.Classify(sql), sql
 }
 
-// longSent notes of a Query what send notes of one that has come as a whole.
+// finishLongQuery records the effects of a streamed Query after its classification, as send does for a Query
+// that arrived in one piece.
 func (x *exchange) finishLongQuery(slot Slot, l *longStatement, v *lb.Verdict, sql []byte) {
 	s := x.server[slot]
 	if s.pending() == 0 {

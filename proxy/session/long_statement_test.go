@@ -7,7 +7,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// TestLongText: a text that is too long to be queued has the effects of a short one.
+// TestLongText checks that a statement too long to queue has the same effects on the session as a short one.
 func TestLongText(t *testing.T) {
 	long := strings.Repeat("x", 3*maxQueued)
 	done := []string{"C INSERT 0 1", "Z I"}
@@ -27,8 +27,8 @@ func TestLongText(t *testing.T) {
 	}
 }
 
-// TestHugeText: behind one that is not kept the server is asked what has become of the session, which
-// then goes on elsewhere.
+// TestHugeText checks that the core queries the session's state after a statement too long to classify, and
+// that the session can then move to another connection.
 func TestHugeText(t *testing.T) {
 	p := newSharing(t)
 	p.step([]string{"Q SET app.tenant = 'A'"}, []string{"C SET", "Z I"})
@@ -55,7 +55,7 @@ func TestHugeText(t *testing.T) {
 	}
 	released(p.core)
 	p.core.StopLingering()
-	answer("7") // lastval
+	answer("7") // result of the lastval query
 	d := released(p.core)
 	if len(d) != 1 || d[0].Disposal == Reuse {
 		t.Fatalf("given back: %+v, want a connection that nobody uses again", d)

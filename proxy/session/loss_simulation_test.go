@@ -10,10 +10,10 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// TestSimulatedLosses loses the servers of a session at any moment, also in the middle
-// of its batches, and holds what the client is told against what was committed: nothing
-// that was acknowledged is lost, nothing that was refused is kept, nothing is done
-// twice, and the session ends only, and always, with a lock that it had there.
+// TestSimulatedLosses closes a session's server connections at random moments, including in the middle of
+// batches, and compares the client's responses with the committed data. No acknowledged write may be lost, no
+// rejected write may be committed, and no write may run twice. The session must end if and only if it loses
+// an advisory lock.
 func TestSimulatedLosses(t *testing.T) {
 	for seed := range uint64(2000) {
 		if !t.Run("", func(t *testing.T) { simulateLosses(t, seed) }) {
@@ -22,7 +22,7 @@ func TestSimulatedLosses(t *testing.T) {
 	}
 }
 
-// lossBatch is what the client sends up to Sync, or a simple query.
+// lossBatch is one client batch: the messages up to Sync, or a simple query.
 type lossBatch struct {
 	lines, statements []string
 }
@@ -36,7 +36,7 @@ func simulateLosses(t *testing.T, seed uint64) {
 	}
 	s.attach(Primary, "h1")
 	batches := randomBatches(r, s.env.choose != "")
-	waits := r.IntN(2) == 0 // for each answer before it sends more
+	waits := r.IntN(2) == 0 // whether the client waits for each response before sending more
 	given, answered, got := 0, 0, 0
 	for idle := 0; idle < 4000 && !s.core.Closed(); idle++ {
 		if got < len(s.client) {
@@ -58,7 +58,8 @@ func simulateLosses(t *testing.T, seed uint64) {
 	v := verifier{setting: "ISO", data: s.data, lost: s.losses > 0}
 	answers := answersOf(s.client)
 	locks := slices.ContainsFunc(batches, func(b lossBatch) bool { return slices.Contains(b.statements, modelLock) })
-	if s.core.Closed() != s.lockLost && (s.lockLost || !locks) { // it need not have come to taking the lock
+	// the session may end even if the lock was not acquired yet
+	if s.core.Closed() != s.lockLost && (s.lockLost || !locks) {
 		v.wrong = fmt.Sprintf("a lock is lost: %t, the session has ended: %t", s.lockLost, s.core.Closed())
 	}
 	for i := 0; i < len(batches) && v.wrong == ""; i++ {
@@ -83,8 +84,8 @@ func simulateLosses(t *testing.T, seed uint64) {
 	}
 }
 
-// randomBatches makes batches whose INSERTs are told apart by their values. With
-// standbys nothing follows the end of a transaction in a batch (see randomScript).
+// randomBatches returns batches in which each INSERT has a unique value. If standbys is true, no statement
+// follows the end of a transaction within a batch (see randomScript).
 func randomBatches(r *rand.Rand, standbys bool) (batches []lossBatch) {
 	id, locks := 0, r.IntN(4) == 0
 	statement := func() string {
@@ -135,7 +136,7 @@ func randomBatches(r *rand.Rand, standbys bool) (batches []lossBatch) {
 		lossBatch{[]string{"Q SELECT d FROM t"}, []string{"SELECT d FROM t"}})
 }
 
-// loseServer sometimes ends a server connection, in the ways in which servers do.
+// loseServer randomly closes a server connection, in one of the ways that PostgreSQL does.
 func (s *simulation) loseServer() bool {
 	slot := Primary + Slot(s.r.IntN(2))
 	if s.servers[slot] == nil || s.r.IntN(40) > 0 {
@@ -158,7 +159,7 @@ func (s *simulation) loseServer() bool {
 	return true
 }
 
-// lossAnswer is what the client got for one batch.
+// lossAnswer is the response that the client received for one batch.
 type lossAnswer struct {
 	tags, rows, errors []string
 	status             byte
@@ -189,26 +190,26 @@ func answersOf(b []byte) (answers []lossAnswer) {
 	return answers
 }
 
-// verifier follows what a client may conclude from its answers.
+// verifier tracks what a client can conclude from the responses it receives.
 type verifier struct {
 	data  *modelData
-	lost  bool // there were losses
+	lost  bool // a server connection was lost during the run
 	wrong string
 
 	block  bool // a transaction block is open
-	failed bool // and has failed
+	failed bool // the open transaction block has failed
 	scope  []int
-	must   []int // committed, since that was acknowledged
+	must   []int // rows that must be committed, because the commit was acknowledged
 	may    []int
 	not    []int
 
 	setting, before string
-	unsure          bool // the setting is not known,
-	unsureBefore    bool // or was not when the transaction began
-	dirty           bool // it was set in the open transaction
+	unsure          bool // the setting's current value is unknown
+	unsureBefore    bool // the setting's value was unknown when the transaction began
+	dirty           bool // the open transaction changed the setting
 }
 
-// batch takes one batch and its answer.
+// batch processes one batch and its response.
 func (v *verifier) batch(b lossBatch, a lossAnswer) {
 	if len(a.errors) > 1 {
 		v.wrong = "more than one error"
@@ -250,7 +251,7 @@ func (v *verifier) expect(status byte, allowed string) {
 
 func (v *verifier) begin() { v.before, v.unsureBefore, v.dirty = v.setting, v.unsure, false }
 
-// answered takes a statement that was successful.
+// answered processes a statement that succeeded.
 func (v *verifier) answered(sql, tag, row string) {
 	ends := sql == "COMMIT" || sql == "ROLLBACK"
 	switch {
@@ -284,8 +285,8 @@ func (v *verifier) answered(sql, tag, row string) {
 	}
 }
 
-// gone takes a batch that the end of the session has answered, or one behind it: nothing of
-// it was done, and nothing of the open transaction, unless the client was told that this is unknown.
+// gone processes a batch that was cut off by the end of the session. Neither the batch nor the open
+// transaction may have committed, unless the client was told that the outcome is unknown.
 func (v *verifier) gone(b lossBatch, unknown bool) {
 	for _, sql := range b.statements {
 		if id := modelWritten(sql); id > 0 && unknown {
@@ -297,7 +298,7 @@ func (v *verifier) gone(b lossBatch, unknown bool) {
 	v.rollback()
 }
 
-// refused takes an error in the place of statement done.
+// refused processes a batch that failed at the statement with index done.
 func (v *verifier) refused(b lossBatch, done int, code string, status byte) {
 	for _, sql := range b.statements[min(done, len(b.statements)):] {
 		if id := modelWritten(sql); id > 0 {
@@ -343,7 +344,7 @@ func (v *verifier) rollback() {
 	}
 }
 
-// end compares with what was committed.
+// end compares the verifier's conclusions with the committed data.
 func (v *verifier) end() {
 	count := make(map[int]int)
 	for _, id := range v.data.ids {

@@ -8,25 +8,25 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// Some state of a session exists only in its connection to the primary: locks, temporary tables, what
-// pins.go lists. The session ends if that connection is lost, as it would with PostgreSQL. It ends at
-// once, also while it idles: a client's pool tests its connections by a query that any server can
-// answer. Which state counts:
+// Some session state exists only in the primary connection: advisory locks, temporary tables and the other
+// pins in pins.go. If that connection is lost, the session ends, as it would with a direct connection. It
+// ends immediately, even when idle, because client-side pools test connections with a query that any server
+// can answer. These rules decide which state counts as lost:
 //
-//  1. What the open transaction has made does not, unless that may have committed: it was undone. Only locks
-//     outlive a ROLLBACK.
-//  2. What the session listens to does not if the operator has it listen again (Env.KeepsListening), and if it
-//     is known.
-//  3. A prepared statement does if it was too large to be kept. The unnamed one does not, because it is parsed
-//     for each use.
+//  1. State created by the open transaction does not count, because it was rolled back, unless the
+//     transaction may have committed. Advisory locks always count, because they survive a ROLLBACK.
+//  2. LISTEN channels do not count if they are all known and pgproxy is configured to listen again
+//     (Env.KeepsListening).
+//  3. A prepared statement counts if it was too large to retain. The unnamed statement does not, because
+//     clients parse it again for each use.
 //
-// What the client gets:
+// The client receives:
 //
-//  4. 08007 if the outcome of something in flight is unknown. Most drivers do not pass on the error that ends a
-//     connection.
-//  5. 57P01 of severity FATAL in the end. If it comes alone, nothing was done.
+//  4. SQLSTATE 08007 if the outcome of a statement in flight is unknown. This is a separate error because
+//     most client libraries do not pass on the error that terminates a connection.
+//  5. A final FATAL error with SQLSTATE 57P01. If no 08007 precedes it, no statement in flight took effect.
 
-// pinNames are the names of lost state in the client's error.
+// pinNames gives the names by which the client's error message refers to lost state.
 var pinNames = []struct {
 	pin    pin
 	name   string
@@ -39,10 +39,11 @@ var pinNames = []struct {
 	{pinUnknown | pinUnclassified | pinNeedsQuery, "state", false},
 }
 
-// lostError returns the error for a session that ends because it has lost these.
+// lostError returns the FATAL error for a session that has lost the state in p.
 func (p pin) lostError() []byte { return stateLostError(p, false) }
 
-// stateLostError returns that error. statement: a prepared statement was lost, too.
+// stateLostError returns the FATAL error for a session that has lost the state in p. If statement is true,
+// the message also mentions a lost prepared statement.
 func stateLostError(p pin, statement bool) []byte {
 	var names []string
 	verb := "was"
@@ -64,21 +65,23 @@ func stateLostError(p pin, statement bool) []byte {
 	return pgwire.AppendError(nil, pgwire.SeverityFatal, pgerrcode.AdminShutdown, "pgproxy: terminating connection: its "+text+" "+verb+" lost with the server", "", "")
 }
 
-// stateLost returns the error with which the session ends, because the lost connection to the primary had state that cannot be
-// made again. It returns nil if the session goes on.
+// stateLost returns the error that ends the session if the lost primary connection held state that cannot be
+// restored. It returns nil if the session can continue.
 func (x *exchange) stateLost(gone *server, open bool, l lossError) []byte {
-	if x.settings.pinned(pinUnclassified) { // by now the catalog may tell what there was
+	if x.settings.pinned(pinUnclassified) { // the catalog may have been read in the meantime
 		x.settings.recheckUnclassified(x.server[Primary])
 	}
 	all := lostBatches(gone, open)
 	from := firstUncertain(all, txStateOf(gone.tx))
-	lost := x.settings.dropLostPins(from == len(all) && gone.txState != txOutside)   // rule 1
-	if lost&pinListen != 0 && x.env.KeepsListening() && x.settings.knowsChannels() { // rule 2
+	// rule 1: state of a rolled-back transaction is not lost
+	lost := x.settings.dropLostPins(from == len(all) && gone.txState != txOutside)
+	// rule 2: known channels can be restored
+	if lost&pinListen != 0 && x.env.KeepsListening() && x.settings.knowsChannels() {
 		lost &^= pinListen
 		x.settings.requireOwnListen()
 		x.settings.pin(pinListen)
 	}
-	statement := !x.statements.allRetained(true) // rule 3
+	statement := !x.statements.allRetained(true) // rule 3: unretained statements are lost
 	if lost == 0 && !statement {
 		return nil
 	}
@@ -88,11 +91,11 @@ func (x *exchange) stateLost(gone *server, open bool, l lossError) []byte {
 		if from == len(all) || !b.fromClient {
 			continue
 		}
-		if !b.failed { // rule 4
+		if !b.failed { // rule 4: report the unknown outcome
 			x.toClient(None, l.error(pgerrcode.TransactionResolutionUnknown))
 		}
 		status := byte(pgwire.TxIdle)
-		if b.failed && b.errorState != txOutside { // its error has left a failed transaction
+		if b.failed && b.errorState != txOutside { // the batch's error aborted a transaction block
 			status = pgwire.TxFailed
 		}
 		if !b.open {

@@ -8,35 +8,38 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// What becomes of the batches that a lost server has not answered? PostgreSQL tells an outcome only by
-// its answer. So the first of these rules that applies to a batch holds:
+// When a server connection is lost, the core must resolve the batches that have no response. PostgreSQL
+// reports an outcome only in its response, so the core applies the first matching rule to each batch:
 //
-//  1. Nothing of it was sent: it stays queued, and runs on the next server.
-//  2. Nothing in flight writes (repeatable), the client has no row and no error of it, and no transaction was
-//     open on the primary: all of it runs again (replay.go). That includes a read-only transaction on the
-//     standby which has answered no query.
-//  3. It may have committed, or stands behind something that may have: 08007. So does what stands before that
-//     in the same transaction.
-//  4. Else it has done nothing that lasts: 40001. If it was in a transaction and does not end that, the session
-//     is in a failed one (lost_tx.go) until the client ends it, and what follows there gets PostgreSQL's 25P02.
+//  1. If no part of the batch was sent, it stays queued and runs on the next server.
+//  2. If no statement in flight writes (see repeatable), the client has received no row or error, and no
+//     transaction was open on the primary, all batches run again (replay.go). This includes a read-only
+//     transaction on the standby that has not returned a query result.
+//  3. If the batch may have committed, or follows a batch that may have, it fails with SQLSTATE 08007. So do
+//     earlier batches of the same transaction.
+//  4. Otherwise the batch had no lasting effect and fails with SQLSTATE 40001. If it was inside a transaction
+//     and does not end it, the session stays in a failed transaction (lost_tx.go) until the client ends it.
+//     Further statements in that transaction receive PostgreSQL's 25P02.
 //
-// Reads that were sent together with something of rules 3 and 4 do not run again: they could see what came
-// behind them. If the client has a part of a message the session ends, since nothing can follow that.
+// Reads pipelined with a batch under rule 3 or 4 do not run again, because they could see the effects of
+// later statements. If the client has received only part of a message, the session ends, because no valid
+// message can follow.
 //
-// These rules need state that can be made again on another server. A session that has lost more than
-// that ends (lost_state.go).
+// These rules require that the session's state can be restored on another server. Otherwise the session ends
+// (lost_state.go).
 
-// ServerClosed tells the core that the connection in that slot has ended.
+// ServerClosed reports that the server connection in slot has been closed.
 func (c *Core) ServerClosed(slot Slot) { c.serverLost(slot, "") }
 
-// closeConn has the driver close a connection that cannot be used any more. why is as for serverLost.
+// closeConn asks the proxy to close an unusable connection and treats it as lost. why is passed to
+// serverLost.
 func (c *Core) closeConn(slot Slot, why string) {
 	c.detached = append(c.detached, Detachment{Slot: slot})
 	c.serverLost(slot, why)
 }
 
-// serverLost ends the use of a connection and decides what becomes of its batches. The client's errors
-// give the reason why; "": the connection was lost.
+// serverLost empties the slot and replays or fails the batches that were in flight. why is the reason given
+// in the client's errors. If it is "", the errors say that the connection was lost.
 func (c *Core) serverLost(slot Slot, why string) {
 	s := c.exchange.conn(slot)
 	if !s.attached() {
@@ -48,17 +51,17 @@ func (c *Core) serverLost(slot Slot, why string) {
 		return
 	}
 	refused := s.status == serverRefused
-	if refused { // nothing behind the setup has run
+	if refused { // nothing ran after the failed setup query
 		c.settings.unpin(pinBound)
 	}
 	if s.clientPending > 0 || s.writing || s.input == inputSkipped || s.unsynced {
-		c.router.noteResponse(slot) // the server may have done it, or a part of it
+		c.router.noteResponse(slot) // the server may have run some of the statements
 	}
 	if slot == Primary {
 		c.exchange.conn(Primary).reportLostWrites(c.env)
 	}
 	if slot == Primary && !refused {
-		c.exchange.setupDone() // what was sent behind the setup may have run, though its answer has not come
+		c.exchange.setupDone() // messages after an unanswered setup query may have run
 	}
 	c.exchange.clearSlot(slot)
 	c.exchange.output(slot).discard()
@@ -69,7 +72,7 @@ func (c *Core) serverLost(slot Slot, why string) {
 		c.phase = sessionClosed
 		return
 	case slot == Standby && c.exchange.replayPending():
-		return // the batches wait for the primary already
+		return // the batches are already waiting to be replayed on the primary
 	}
 	open := s.unsynced || c.input.batch.open && c.input.batch.slot == slot && c.input.batch.begun()
 	l := lossError{text: "the standby was lost while it answered"}
@@ -94,12 +97,13 @@ func (c *Core) serverLost(slot Slot, why string) {
 	if c.exchange.recoverBatches(slot, s, open, l) {
 		c.replayOnPrimary()
 	}
-	c.resumeReplay() // also where the client has gone, and sends nothing more
+	c.resumeReplay() // do not rely on Client for this, because the client may be gone
 	c.listenOnOwnConn()
 }
 
-// recheckWrites classifies again what rule 2 would repeat. The schema may have changed since, so that a
-// supposed read has written: the outcome of that is unknown.
+// recheckWrites classifies the messages in the replay buffer again before rule 2 repeats them. After a schema
+// change, a supposed read may have written. If so, the batches are not replayed and are treated as possible
+// writes.
 func (x *exchange) recheckWrites(gone *server) {
 	replay := &x.replay
 	if replay.slot != Primary || replay.incomplete || !slices.ContainsFunc(replay.messages[replay.done:], func(m message) bool { return replay.mayWriteNow(x.statements, m) }) {
@@ -112,8 +116,8 @@ func (x *exchange) recheckWrites(gone *server) {
 	}
 }
 
-// recoverBatches applies rules 2 to 4 to what a lost server has not answered. open: the end of the last
-// batch was not sent. It returns true if what the log has runs again on the primary.
+// recoverBatches applies rules 2 to 4 to the batches that a lost server did not complete. open is true if the
+// end of the last batch was not sent. It returns true if the batches are to be replayed on the primary.
 func (x *exchange) recoverBatches(slot Slot, gone *server, open bool, l lossError) (again bool) {
 	replay := &x.replay
 	unfinished := gone.clientPending > 0 || open
@@ -130,19 +134,19 @@ func (x *exchange) recoverBatches(slot Slot, gone *server, open bool, l lossErro
 	}
 	switch {
 	case !unfinished:
-	case !repeatable: // rules 3 and 4
+	case !repeatable: // rules 3 and 4: report errors
 		x.failLostBatches(slot, gone, open, l)
-	default: // rule 2
+	default: // rule 2: replay the batches
 		x.rollbackSettings()
 		return true
 	}
 	return false
 }
 
-// lossError makes the errors about one lost server.
+// lossError builds the errors that the client receives for a lost server connection.
 type lossError struct{ text string }
 
-// error returns the error for a batch. code is 08007 or 40001.
+// error returns the ErrorResponse for one batch. code is 08007 or 40001.
 func (l lossError) error(code string) []byte {
 	if code == pgerrcode.TransactionResolutionUnknown {
 		return proxyError(code, l.text+", the outcome of the statement is unknown")
@@ -150,17 +154,18 @@ func (l lossError) error(code string) []byte {
 	return proxyError(code, l.text+", try again")
 }
 
-// lostBatch is a batch that a lost server has not answered to its end.
+// lostBatch is a batch that a lost server did not complete.
 type lostBatch struct {
 	responses  []pendingResponse
 	outcome    txOutcome
-	fromClient bool    // it is the client's, not our own
-	open       bool    // its end was not sent
-	failed     bool    // the client has an error of it,
-	errorState txState // which has come in this state
+	fromClient bool    // the client awaits a response; false for an internal batch
+	open       bool    // the client's final Sync for the batch was not sent
+	failed     bool    // the client has already received an error for the batch
+	errorState txState // transaction state in which that error occurred
 }
 
-// lostBatches returns the batches that a server has not answered.
+// lostBatches groups a connection's pending responses into batches. open is true if the end of the last batch
+// was not sent.
 func lostBatches(gone *server, open bool) (all []lostBatch) {
 	b := lostBatch{}
 	for i := gone.head; i < len(gone.responses); i++ {
@@ -181,7 +186,7 @@ func lostBatches(gone *server, open bool) (all []lostBatch) {
 	return all
 }
 
-// stateAfter returns the state behind the batch if it begins in that state.
+// stateAfter returns the transaction state after the batch, given the state before it.
 func (b *lostBatch) stateAfter(state txState) txState {
 	switch {
 	case !b.failed:
@@ -192,8 +197,9 @@ func (b *lostBatch) stateAfter(state txState) txState {
 	return txFailed
 }
 
-// firstUncertain returns the index of the first batch of rule 3: whose outcome is unknown, or the first one
-// of its transaction. It returns len(all) if there is none. state is that in which the first batch began.
+// firstUncertain returns the index of the first batch to which rule 3 applies: the first batch of the
+// earliest transaction that may have committed. It returns len(all) if there is none. state is the
+// transaction state before all[0].
 func firstUncertain(all []lostBatch, state txState) int {
 	began := 0
 	for i := range all {
@@ -209,20 +215,21 @@ func firstUncertain(all []lostBatch, state txState) int {
 	return len(all)
 }
 
-// failLostBatches answers all that a lost server has not answered by rules 3 and 4.
+// failLostBatches sends the client an error for each batch that a lost server did not complete, following
+// rules 3 and 4.
 func (x *exchange) failLostBatches(slot Slot, gone *server, open bool, l lossError) {
 	x.forgetTransaction(slot)
 	x.writableCold()
 	all := lostBatches(gone, open)
 	state := txStateOf(gone.tx)
 	from := len(all)
-	if slot == Primary { // nothing that a standby does lasts
+	if slot == Primary { // a standby cannot have committed a write
 		from = firstUncertain(all, state)
 	}
-	reported := gone.txState == txFailed // the client has been told that the transaction is gone
+	reported := gone.txState == txFailed // the client already knows that the transaction failed
 	for i := range all {
 		b := &all[i]
-		here := state // state in which its error comes
+		here := state // transaction state in which the batch's error occurs
 		if i == 0 {
 			here = gone.txState
 		}
@@ -230,16 +237,16 @@ func (x *exchange) failLostBatches(slot Slot, gone *server, open bool, l lossErr
 		case !b.fromClient:
 			state = b.stateAfter(state)
 			continue
-		case i >= from: // rule 3
+		case i >= from: // rule 3: the outcome is unknown
 			if !b.failed {
 				x.toClient(None, l.error(pgerrcode.TransactionResolutionUnknown))
 			}
-			if state = b.stateAfter(state); state != txOutside { // nothing may run without the start of its transaction
+			if state = b.stateAfter(state); state != txOutside { // the rest of the transaction must not run on its own
 				state, reported = txFailed, true
 			}
 		case b.failed:
 			state = b.stateAfter(state)
-		default: // rule 4
+		default: // rule 4: the batch had no lasting effect
 			ends := b.outcome.statements == 1 && (b.outcome.last == commandCommit || b.outcome.last == commandRollback)
 			x.toClient(None, l.error(pgerrcode.SerializationFailure))
 			if ends || here == txOutside && b.stateAfter(state) == txOutside {
@@ -261,12 +268,13 @@ func (x *exchange) failLostBatches(slot Slot, gone *server, open bool, l lossErr
 	if x.cold.lostTx.set(state, nil); state != txOutside && !reported {
 		x.cold.lostTx.set(state, l.error(pgerrcode.SerializationFailure))
 	}
-	if state != txOutside || x.input.batch.slot == slot || !x.input.batch.begun() { // they mean something else now
+	// the queued messages were classified for a state that is gone
+	if state != txOutside || x.input.batch.slot == slot || !x.input.batch.begun() {
 		x.input.requeue(x.statements)
 	}
 }
 
-// forgetTransaction forgets what the core knew of a transaction that is gone.
+// forgetTransaction discards the core's state for a transaction that was lost or abandoned.
 func (x *exchange) forgetTransaction(slot Slot) {
 	if x.input.body.left > 0 && x.input.body.to == slot {
 		x.input.body.to = None
@@ -279,7 +287,8 @@ func (x *exchange) forgetTransaction(slot Slot) {
 	x.rollbackSettings()
 }
 
-// rollbackSettings forgets the settings of a transaction that is gone or will run again.
+// rollbackSettings discards the uncommitted settings of a transaction that was lost or will be replayed, and
+// reports the previous parameter values to the client.
 func (x *exchange) rollbackSettings() {
 	x.toClient(None, x.settings.restoreReported())
 	x.settings.rollback()

@@ -11,11 +11,11 @@ import (
 )
 
 // lostTx is the state of a session whose transaction was lost with its server. Until the client ends the
-// transaction, the core answers in the place of a server, also while there is none: it refuses everything
-// but the statements that end the transaction.
+// transaction, the core responds in place of a server, and so needs no connection. It rejects all statements
+// except those that end the transaction.
 type lostTx struct {
 	state lostTxState
-	// unreported is the error that tells the client of the loss; nil: it has been told.
+	// unreported is the error that informs the client of the loss. It is nil if the client has been informed.
 	unreported []byte
 }
 
@@ -23,11 +23,11 @@ type lostTxState uint8
 
 const (
 	lostTxNone   lostTxState = iota
-	lostTxFailed             // the client has not ended it yet
-	lostTxEnded              // it has, in the middle of a batch of which no server has got anything
+	lostTxFailed             // the client has not ended the lost transaction yet
+	lostTxEnded              // an Execute ended the transaction, and its batch is still open
 )
 
-// lose notes in what state the transaction is that was lost; unreported is as in lostTx.
+// set records the state of the lost transaction and the error, if any, that the client has yet to receive.
 func (l *lostTx) set(state txState, unreported []byte) {
 	l.state, l.unreported = lostTxNone, unreported
 	if state != txOutside {
@@ -35,11 +35,13 @@ func (l *lostTx) set(state txState, unreported []byte) {
 	}
 }
 
-// open reports that the core answers the client's messages, failed that it does so as in a failed transaction.
+// open reports whether the core responds to the client's messages itself. failed reports whether it responds
+// as a server does in a failed transaction.
 func (l *lostTx) open() bool   { return l.state != lostTxNone }
 func (l *lostTx) failed() bool { return l.state == lostTxFailed }
 
-// refuse returns the error for a message in the transaction. The first one tells the client of the loss.
+// refuse returns the error for a message in the lost transaction. It returns the unreported error if there is
+// one, and raw otherwise.
 func (l *lostTx) refuse(raw []byte) []byte {
 	if l.unreported != nil {
 		raw, l.unreported = l.unreported, nil
@@ -47,8 +49,9 @@ func (l *lostTx) refuse(raw []byte) []byte {
 	return raw
 }
 
-// end returns the answer to a statement that PostgreSQL runs in a failed transaction. No savepoint and no server is
-// left to go on with. A COMMIT is refused if the client does not know yet that there is nothing to commit.
+// end returns the response to a statement that PostgreSQL accepts in a failed transaction. ROLLBACK TO and
+// AND CHAIN fail, because the savepoints and the server are gone. COMMIT fails if the client does not yet
+// know that the transaction was lost.
 func (l *lostTx) end(v *lb.Verdict) (answer []byte, ok bool) {
 	if v.Effects&lb.EffectEnd == 0 || v.Effects&lb.EffectChain != 0 {
 		return l.refuse(proxyError(pgerrcode.SerializationFailure, "the transaction was lost with its server, try again")), false
@@ -60,8 +63,8 @@ func (l *lostTx) end(v *lb.Verdict) (answer []byte, ok bool) {
 	return pgwire.AppendCommandComplete(nil, "ROLLBACK"), true
 }
 
-// answerLostTx answers a message of the client instead of a server. It returns false if the message is
-// for a server. b is the message, or the start of a large one of n bytes.
+// answerLostTx responds to a client message in place of a server. It returns false if the message must be
+// sent to a server instead. b is the message, or the start of a large message of n bytes.
 func (x *exchange) answerLostTx(typ byte, b []byte, n int) bool {
 	l := &x.cold.lostTx
 	taken := typ == pgwire.Sync || typ == pgwire.Flush
@@ -81,8 +84,8 @@ func (x *exchange) answerLostTx(typ byte, b []byte, n int) bool {
 	return taken
 }
 
-// answerFailed answers a message in the failed transaction. It returns false if the message ends the
-// transaction and is for a server.
+// answerInFailedTx responds to a message in the lost transaction. It returns false for a multi-statement
+// Query that starts by ending the transaction, because a server must run the rest.
 func (x *exchange) answerInFailedTx(typ byte, b []byte) bool {
 	l := &x.cold.lostTx
 	m := x.statements.classify(typ, b, false)
@@ -100,7 +103,7 @@ func (x *exchange) answerInFailedTx(typ byte, b []byte) bool {
 	case typ == pgwire.Close:
 		answer = pgwire.AppendEmpty(nil, pgwire.CloseComplete)
 	case typ == pgwire.Query && v.Statements > 1 && l.unreported == nil && x.statements.startsWithTxEnd(b):
-		l.state = lostTxNone // the server warns that no transaction is open, and runs the others
+		l.state = lostTxNone // the server warns that no transaction is open and runs the other statements
 		return false
 	case v == nil || !runsInFailedTx(v) || typ == pgwire.Parse && m.prev != nil && m.name != "":
 		answer, ok = l.refuse(abortedError()), false
@@ -119,7 +122,7 @@ func (x *exchange) answerInFailedTx(typ byte, b []byte) bool {
 	switch {
 	case ok || typ == pgwire.Query:
 		x.statements.confirm(m.changeSeq)
-	case m.name == "": // the old one is dropped before the new one is parsed
+	case m.name == "": // a failed Parse still drops the old unnamed statement
 		x.statements.confirmDropped(m.changeSeq)
 	default:
 		x.statements.cancel(m.changeSeq)
@@ -132,19 +135,20 @@ func (x *exchange) answerInFailedTx(typ byte, b []byte) bool {
 	return true
 }
 
-// abortedError is PostgreSQL's error for a statement in a failed transaction.
+// abortedError returns PostgreSQL's error for a statement in a failed transaction.
 func abortedError() []byte {
 	return pgwire.AppendError(nil, pgwire.SeverityError, pgerrcode.InFailedSQLTransaction,
 		"current transaction is aborted, commands ignored until end of transaction block", "", "")
 }
 
-// runsInFailedTx reports a statement that PostgreSQL runs in a failed transaction.
+// runsInFailedTx reports whether PostgreSQL accepts the statement in a failed transaction.
 func runsInFailedTx(v *lb.Verdict) bool {
 	return v.Statements == 1 && (v.Effects&lb.EffectEnd != 0 ||
 		v.Effects&lb.EffectSavepoint != 0 && (v.Savepoint == lb.SavepointRollback || v.Savepoint == lb.NoSavepoint))
 }
 
-// endsFirst reports a Query of several statements of which the first ends the transaction.
+// startsWithTxEnd reports whether the Query message b has several statements and the first one ends the
+// transaction.
 func (n *statements) startsWithTxEnd(b []byte) bool {
 	sql, _, whole := pgwire.CString(b[pgwire.HeaderLen:])
 	first, _, several := bytes.Cut(sql, []byte(";"))
@@ -155,7 +159,8 @@ func (n *statements) startsWithTxEnd(b []byte) bool {
 	return v.Statements == 1 && v.Effects&(lb.EffectEnd|lb.EffectChain) == lb.EffectEnd
 }
 
-// describeTxCommand returns the answer to a Describe of a statement without parameters and rows.
+// describeTxCommand returns the response to a Describe of a statement or portal that has no parameters and
+// returns no rows.
 func describeTxCommand(statement bool) (out []byte) {
 	if statement {
 		out = pgwire.AppendMessage(out, pgwire.ParameterDescription, []byte{0, 0})

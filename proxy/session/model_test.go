@@ -11,20 +11,20 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// modelData is what the servers of a cluster store: a number that only grows, by
-// its committed values. A position in it stands for an LSN.
+// modelData is the data of a simulated cluster: the history of committed values of a counter that only grows.
+// An index into the history represents an LSN.
 type modelData struct {
 	history []int
-	ids     []int   // of the rows inserted, by their commits
-	shapes  []shape // by position, as far as they were changed
+	ids     []int   // IDs of the inserted rows, in commit order
+	shapes  []shape // table shapes by history position, up to the last change
 }
 
-// shape counts the columns of the tables w0 and w1, each of which one session alters.
+// shape holds the column counts of the tables w0 and w1. Each table is altered by one session.
 type shape [2]int
 
 func (d *modelData) last() int { return len(d.history) - 1 }
 
-// shape returns the tables' as of that position.
+// shape returns the column counts of the tables at the given history position.
 func (d *modelData) shape(at int) (now shape) {
 	if n := len(d.shapes); n > 0 {
 		now = d.shapes[min(at, n-1)]
@@ -32,34 +32,34 @@ func (d *modelData) shape(at int) (now shape) {
 	return now
 }
 
-// modelServer is one connection to a server as the manual describes it ("Message
-// Flow"), as far as the statements of the simulation need it.
+// modelServer simulates one server connection as described in the PostgreSQL manual ("Message Flow"). It
+// supports only the statements that the simulations use.
 type modelServer struct {
 	data     *modelData
-	replayed *int        // position of a standby; nil: the primary
-	fault    func() bool // tells whether a statement of a standby fails now
-	refuses  func() bool // tells whether what must not fail does now; nil: it does not
-	ended    bool        // for that it has closed the connection
+	replayed *int        // replay position of a standby; nil for the primary
+	fault    func() bool // reports whether the standby should fail the current statement
+	refuses  func() bool // reports whether to fail a setup query now; may be nil
+	ended    bool        // the server closed the connection after a failed setup query
 	out      []byte
 
-	status   byte // as ReadyForQuery says
-	skipping bool // up to Sync
-	extended bool // in the extended protocol since the last ReadyForQuery
+	status   byte // transaction status for ReadyForQuery
+	skipping bool // skipping messages until Sync after an error
+	extended bool // an extended-protocol message arrived since the last ReadyForQuery
 	copying  bool
-	rows     int // read by the COPY under way
+	rows     int // rows received by the COPY in progress
 
-	locked     bool // by the session
+	locked     bool // the session holds the advisory lock
 	setting    string
-	added      int // by the open transaction
+	added      int // amount that the open transaction added to the counter
 	ids        []int
-	altered    shape // by the open transaction
+	altered    shape // columns added by the open transaction
 	started    bool
-	before     string // the setting when it started
+	before     string // value of setting when the transaction started
 	readOnly   bool
 	savepoints []modelSavepoint
 
 	statements map[string]string
-	results    map[string]string // of the statements, when they were prepared
+	results    map[string]string // result description of each statement when it was prepared
 	portals    map[string]*modelPortal
 }
 
@@ -71,8 +71,8 @@ type modelSavepoint struct {
 
 type modelPortal struct {
 	sql  string
-	row  string // the answer of a SELECT, as of Bind
-	told string // its result
+	row  string // row that a SELECT returns, computed at Bind
+	told string // result description of the portal
 	done bool
 }
 
@@ -83,7 +83,7 @@ func newModelServer(data *modelData, replayed *int) *modelServer {
 	}
 }
 
-// result is what a RowDescription of the statement says now.
+// result returns the statement's current result description.
 func (s *modelServer) result(sql string) string {
 	i := strings.Index(sql, "FROM w")
 	if i < 0 {
@@ -97,7 +97,7 @@ func (s *modelServer) result(sql string) string {
 	return fmt.Sprintf("%s has %d", sql, s.data.shape(at)[table]+s.altered[table])
 }
 
-// changed reports that a prepared statement has another result than it had.
+// changed reports whether a statement's result columns have changed since it was prepared.
 func (s *modelServer) changed(name string) bool {
 	return s.results[name] != s.result(s.statements[name])
 }
@@ -106,7 +106,7 @@ func (s *modelServer) send(typ byte, body string) {
 	s.out = pgwire.AppendMessage(s.out, typ, []byte(body))
 }
 
-// take handles one message of a client.
+// take processes one client message.
 func (s *modelServer) take(typ byte, body []byte) {
 	if s.copying {
 		s.takeCopy(typ)
@@ -168,7 +168,7 @@ func (s *modelServer) take(typ byte, body []byte) {
 	}
 }
 
-// takeCopy handles a message while COPY FROM STDIN reads.
+// takeCopy processes one client message during COPY FROM STDIN.
 func (s *modelServer) takeCopy(typ byte) {
 	switch typ {
 	case pgwire.CopyData:
@@ -192,7 +192,7 @@ func (s *modelServer) takeCopy(typ byte) {
 	}
 }
 
-// fail raises an error.
+// fail sends an ErrorResponse with the given SQLSTATE and aborts the transaction.
 func (s *modelServer) fail(code string) {
 	defer s.failed()
 	if code == "0A000" {
@@ -206,7 +206,7 @@ func (s *modelServer) fail(code string) {
 	s.send(pgwire.ErrorResponse, "SERROR\x00VERROR\x00C"+code+"\x00Mtext\x00"+routine+"\x00")
 }
 
-// failed ends what is open after an error.
+// failed rolls back an implicit transaction, or marks a transaction block as failed.
 func (s *modelServer) failed() {
 	if s.status == pgwire.TxIdle {
 		s.abort()
@@ -249,7 +249,7 @@ func (s *modelServer) end() {
 	clear(s.portals)
 }
 
-// ready ends a batch, and with it an implicit transaction.
+// ready ends a batch and any implicit transaction.
 func (s *modelServer) ready() {
 	if s.status == pgwire.TxIdle {
 		s.commit()
@@ -258,7 +258,7 @@ func (s *modelServer) ready() {
 	s.out = pgwire.AppendReadyForQuery(s.out, s.status)
 }
 
-// check raises what is raised before a statement is run.
+// check returns the SQLSTATE of the error raised before a statement runs, or "".
 func (s *modelServer) check(sql string) string {
 	switch {
 	case s.status == pgwire.TxFailed && !strings.HasPrefix(sql, "ROLLBACK") && sql != "COMMIT":
@@ -275,7 +275,7 @@ func (s *modelServer) parse(name, sql string) string {
 	if name == "" {
 		delete(s.statements, "")
 	}
-	if code := s.check(sql); code != "" && sql != "" { // an empty text is legal in a failed transaction, too
+	if code := s.check(sql); code != "" && sql != "" { // an empty query is allowed even in a failed transaction
 		return code
 	}
 	if _, ok := s.statements[name]; ok {
@@ -339,7 +339,7 @@ func (s *modelServer) describe(kind byte, name string) string {
 	return ""
 }
 
-// answer computes the row of a SELECT.
+// answer returns the row that a SELECT produces.
 func (s *modelServer) answer(sql string) string {
 	switch sql {
 	case "SELECT n FROM t":
@@ -359,13 +359,13 @@ func (s *modelServer) answer(sql string) string {
 	return s.result(sql)
 }
 
-// modelLock takes a lock of the session.
+// modelLock acquires a session-level advisory lock.
 const modelLock = "SELECT pg_advisory_lock(1)"
 
-// modelWrites are the ways in which the simulation of losses writes a row.
+// modelWrites lists the statements with which the loss simulation writes a row.
 var modelWrites = []string{"INSERT INTO t VALUES (%d)", "INSERT INTO t VALUES (%d) RETURNING n", "SELECT f(%d)"}
 
-// modelWritten returns the row that a statement writes, 0: none.
+// modelWritten returns the ID of the row that a statement writes, or 0 if it writes none.
 func modelWritten(sql string) (id int) {
 	for _, format := range modelWrites {
 		if n, err := fmt.Sscanf(sql, format, &id); n == 1 && (err == nil || strings.HasPrefix(format, "INSERT")) {
@@ -514,7 +514,7 @@ func (s *modelServer) deallocateAll() {
 	maps.DeleteFunc(s.statements, func(name, _ string) bool { return name != "" })
 }
 
-// modelStatements are those that the simulation chooses from.
+// modelStatements lists the statements from which the simulation chooses.
 var modelStatements = slices.Concat(
 	slices.Repeat([]string{"SELECT n FROM t", "SELECT d FROM t"}, 6),
 	slices.Repeat([]string{"SELECT * FROM w0"}, 3),

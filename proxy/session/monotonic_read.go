@@ -6,24 +6,26 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// monotonicRead keeps a session from going back in time when it moves from a standby to the primary. A standby shows a
-// commit before the primary does, with synchronous replication maybe for hours. So before the primary answers a
-// statement that needs data, the driver finds out whether it shows all that the standby has shown (Requests.Shown). The
-// question is asked on connections of the driver: inside of the client's transaction it would take the transaction's
-// snapshot.
+// monotonicRead prevents a session from seeing older data when it moves from a standby to the primary. A
+// commit can become visible on a standby before it does on the primary. With synchronous replication the gap
+// can last for hours. Before the primary runs a statement that accesses data, the proxy therefore checks that
+// every commit visible on the standby is visible on the primary (Requests.Shown). This visibility check uses
+// the proxy's own connections, because a query inside the client's transaction would take the snapshot.
 //
-// While the primary lacks something, the batch is routed again with each sample. So a read may go back to the standby.
-// Anything else gets 40001 after a second.
+// While the check fails, the batch is routed again after each WAL position sample, so a read may return to
+// the standby. Any other batch fails with SQLSTATE 40001 after a second.
 type monotonicRead struct {
-	unconfirmed bool   // a standby has answered since the primary was last known to show all of that
-	asking      bool   // the driver is to find out
-	number      uint32 // of the question
+	unconfirmed bool   // a standby has responded since the last successful visibility check
+	asking      bool   // a visibility check has been requested
+	number      uint32 // number of the latest visibility check
 }
 
-// maxLacking is how often the driver is asked for one batch, at intervals of one wait for a sample.
+// maxVisibilityFailures limits how often a failed visibility check is retried for one batch. Each retry
+// follows one wait for a WAL position sample.
 const maxVisibilityFailures = 10
 
-// awaitsShown reports that the primary must not answer the queued messages yet, and has the driver ask.
+// awaitsVisibility reports whether the queued messages must wait for a visibility check before they go to the
+// primary. It requests the check if necessary.
 func (pl *router) awaitsVisibility() bool {
 	m := &pl.monotonic
 	if !m.unconfirmed || !pl.input.batch.needsData && !pl.exchange.replayPending() || pl.input.batch.failure != nil || pl.exchange.conn(Primary).tx == pgwire.TxFailed {
@@ -35,20 +37,21 @@ func (pl *router) awaitsVisibility() bool {
 	return true
 }
 
-// lacksShown reports that the primary lacked a commit a moment ago. The driver asks again after the next wait for a
-// sample.
+// awaitsVisibilityRetry reports whether the batch's last visibility check failed and the batch is waiting to
+// retry it. The retry follows the current wait for a sample.
 func (pl *router) awaitsVisibilityRetry() bool {
 	return pl.input.batch.visibilityFailures > 0 && pl.readPosition.waiting
 }
 
-// ShownChecked answers the question of that number.
+// ShownChecked reports the result of the Requests.Shown request with the given number. shows is true if every
+// commit visible on the standby is visible on the primary.
 func (c *Core) ShownChecked(number uint32, shows bool) {
 	if c.router.visibilityChecked(number, shows) {
-		c.resumeReplay() // the client may have sent all
+		c.resumeReplay() // the client may send no further input to trigger the replay
 	}
 }
 
-// shownChecked returns false if the question is not asked any more.
+// visibilityChecked records the result of a visibility check. It returns false if the check is out of date.
 func (pl *router) visibilityChecked(number uint32, shows bool) bool {
 	m, b := &pl.monotonic, &pl.input.batch
 	if !m.asking || number != m.number {
@@ -58,7 +61,8 @@ func (pl *router) visibilityChecked(number uint32, shows bool) bool {
 	switch {
 	case shows:
 		m.unconfirmed = false
-	case pl.attaching != None || len(pl.input.queued) == 0 && !pl.exchange.replayPending(): // the batch asks again when it has a connection
+	case pl.attaching != None || len(pl.input.queued) == 0 && !pl.exchange.replayPending():
+		// the check is repeated when a batch is ready to be sent
 	case b.visibilityFailures == maxVisibilityFailures && pl.exchange.busy() == None:
 		b.failure = proxyError(pgerrcode.SerializationFailure, "a commit that a standby has shown may still wait on the primary, try again")
 		if pl.exchange.conn(Primary).tx == pgwire.TxInTransaction {
@@ -66,7 +70,7 @@ func (pl *router) visibilityChecked(number uint32, shows bool) bool {
 		}
 	default:
 		b.visibilityFailures = min(b.visibilityFailures+1, maxVisibilityFailures)
-		pl.readPosition.waiting = true // the driver calls the core with each sample, and StopWaiting in the end
+		pl.readPosition.waiting = true // the proxy calls Client after each sample, then StopWaiting
 		if !pl.exchange.replayPending() {
 			b.slot, b.readsOnPrimary, b.candidate = None, false, pl.readPosition.standby
 		}
@@ -74,8 +78,8 @@ func (pl *router) visibilityChecked(number uint32, shows bool) bool {
 	return true
 }
 
-// failTransaction has the server's transaction fail, as if the server had raised the error that the
-// client gets.
+// failTransaction aborts the transaction in slot by sending invalid SQL. The server's state then matches the
+// error that the core sends to the client.
 func (x *exchange) failTransaction(slot Slot) {
 	x.server[slot].injectQuery("a statement that could not be run", purposeFailTx)
 	x.txCheckPending = true

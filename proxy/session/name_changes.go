@@ -1,25 +1,27 @@
 package session
 
-// op is a change of the session's names by a message that has not been answered.
+// nameChange is the creation or removal of a prepared statement by a message that the server has not answered
+// yet.
 type nameChange struct {
-	seq  uint64 // orders the changes, and identifies this one; never 0
+	seq  uint64 // sequence number that orders and identifies the change; never 0
 	name string
-	st   *statement // nil: the name becomes free
-	prev uint64     // the change of the same name before it; 0: none
-	done bool       // it was confirmed or cancelled
+	st   *statement // new statement, or nil if the name is removed
+	prev uint64     // seq of the previous change to the same name; 0 if none
+	done bool       // the change was confirmed or canceled
 }
 
-// nameChanges are the changes in flight. A pipeline may have a hundred thousand of them, so no method searches the list.
+// nameChanges holds the unconfirmed changes to a session's prepared statements. A pipeline may contain a
+// hundred thousand of them, so no method scans the whole list.
 type nameChanges struct {
-	list    []nameChange // from head on, with consecutive numbers; the first of them is not done
+	list    []nameChange // changes with consecutive seq values; list[head] is the oldest not done
 	head    int
-	unnamed uint64            // the last change of the unnamed statement
-	named   map[string]uint64 // the last change of each other name
+	unnamed uint64            // seq of the last change to the unnamed statement
+	named   map[string]uint64 // seq of the last change to each named statement
 }
 
 func (c *nameChanges) empty() bool { return c == nil || len(c.list) == 0 }
 
-// at returns the change of that number, or nil if it has left the list.
+// at returns the change with sequence number seq, or nil if it is no longer in the list.
 func (c *nameChanges) at(seq uint64) *nameChange {
 	if c.empty() || seq < c.list[c.head].seq || seq > c.list[len(c.list)-1].seq {
 		return nil
@@ -47,8 +49,8 @@ func (c *nameChanges) setLast(name string, seq uint64) {
 	}
 }
 
-// inFlight follows the changes of one name back from seq. It returns the first that is not done and not later than
-// limit, or nil.
+// inFlight walks backward through the changes to one name, starting at seq. It returns the first unconfirmed
+// change whose sequence number is at most limit, or nil.
 func (c *nameChanges) inFlight(seq, limit uint64) *nameChange {
 	o := c.at(seq)
 	for o != nil && (o.done || o.seq > limit) {
@@ -57,7 +59,7 @@ func (c *nameChanges) inFlight(seq, limit uint64) *nameChange {
 	return o
 }
 
-// find returns the last change of a name that is not later than limit, or nil.
+// find returns the last unconfirmed change to name whose sequence number is at most limit, or nil.
 func (c *nameChanges) find(name []byte, limit uint64) *nameChange {
 	switch {
 	case c.empty():
@@ -68,13 +70,13 @@ func (c *nameChanges) find(name []byte, limit uint64) *nameChange {
 	return c.inFlight(c.named[string(name)], limit)
 }
 
-// add appends a change. seq must be the next number.
+// add appends a change. seq must be one higher than that of the previous change.
 func (c *nameChanges) add(seq uint64, name string, st *statement) {
 	c.list = append(c.list, nameChange{seq: seq, name: name, st: st, prev: c.last(name)})
 	c.setLast(name, seq)
 }
 
-// remove takes a change off the list. It returns false if the change is not in flight.
+// remove marks a change as done and returns it. It returns false if the change is unknown or already done.
 func (c *nameChanges) remove(seq uint64) (removed nameChange, ok bool) {
 	o := c.at(seq)
 	if o == nil || o.done {
@@ -98,7 +100,7 @@ func (c *nameChanges) remove(seq uint64) (removed nameChange, ok bool) {
 		*c = nameChanges{}
 	case c.head == len(c.list):
 		c.list, c.head = c.list[:0], 0
-	case c.head >= few && 2*c.head >= len(c.list): // a pipeline may never be empty
+	case c.head >= few && 2*c.head >= len(c.list): // compact the list, because a busy pipeline may never drain
 		n := copy(c.list, c.list[c.head:])
 		clear(c.list[n:])
 		c.list, c.head = c.list[:n], 0

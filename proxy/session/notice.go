@@ -6,7 +6,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// Notice gives the client a notice that comes from pgproxy, also while its statement is not answered.
+// Notice sends the client a NOTICE from pgproxy, even while a statement is running.
 func (c *Core) Notice(text string) {
 	if c.phase == sessionOpen {
 		c.exchange.toClient(None, pgwire.AppendNotice(nil, "NOTICE", pgerrcode.SuccessfulCompletion, "pgproxy: "+text, "", ""))

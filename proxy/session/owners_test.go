@@ -11,7 +11,8 @@ import (
 	"testing"
 )
 
-// owners are the parts of a session, with the files that may use their fields. All others call their functions.
+// owners maps the name of a type to the files that may access its fields. All other files must call its
+// methods.
 var owners = map[string][]string{
 	"statements":   {"statements.go", "classify.go", "prepare.go", "reprepare.go"},
 	"settings":     {"settings.go", "apply_settings.go", "channels.go", "state_query.go", "reported_params.go", "pins.go", "search_path.go", "plans.go", "conn_fit.go"},
@@ -22,10 +23,10 @@ var owners = map[string][]string{
 	"routeFacts":   {"place.go"},
 }
 
-// alone are owners whose fields only their own methods use, in whatever file these are.
+// methodOnlyOwners lists the types whose fields may be accessed only by their own methods, in any file.
 var methodOnlyOwners = []string{"exchange", "router"}
 
-// TestOwners: no part of a session reads the fields of another one.
+// TestOwners checks that no part of a session accesses the fields of another part.
 func TestOwners(t *testing.T) {
 	set := token.NewFileSet()
 	names, err := filepath.Glob("*.go")
@@ -44,7 +45,7 @@ func TestOwners(t *testing.T) {
 		files = append(files, file)
 	}
 	uses := types.Info{Selections: make(map[*ast.SelectorExpr]*types.Selection)}
-	config := types.Config{Importer: noImports{}, Error: func(error) {}} // what others export does not matter
+	config := types.Config{Importer: noImports{}, Error: func(error) {}} // ignore errors caused by the empty imports
 	_, _ = config.Check("session", set, files, &uses)
 	found := 0
 	for _, file := range files {
@@ -77,7 +78,7 @@ func TestOwners(t *testing.T) {
 	}
 }
 
-// receiverOf returns the name of the type whose method d is, "" if it is none.
+// receiverOf returns the name of the receiver type of d, or "" if d is not a method.
 func receiverOf(d ast.Decl) string {
 	f, ok := d.(*ast.FuncDecl)
 	if !ok || f.Recv == nil {
@@ -91,10 +92,10 @@ func receiverOf(d ast.Decl) string {
 	return name.Name
 }
 
-// ownerOf returns the name of the struct that has the selected field.
+// ownerOf returns the name of the struct type that declares the selected field.
 func ownerOf(s *types.Selection) string {
 	of := s.Recv()
-	for _, i := range s.Index()[:len(s.Index())-1] { // embedded structs
+	for _, i := range s.Index()[:len(s.Index())-1] { // follow embedded structs
 		if p, ok := of.Underlying().(*types.Pointer); ok {
 			of = p.Elem()
 		}
@@ -109,7 +110,7 @@ func ownerOf(s *types.Selection) string {
 	return ""
 }
 
-// noImports has an empty package for each path.
+// noImports is a types.Importer that returns an empty package for every path.
 type noImports struct{}
 
 func (noImports) Import(path string) (*types.Package, error) {

@@ -10,49 +10,49 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// pin is a set of reasons why a session needs its present connection to the primary (pinBound), or why
-// its reads must go there (pinReads).
+// pin is a set of reasons why a session must keep its current primary connection (pinBound) or must read from
+// the primary (pinReads).
 type pin uint16
 
 const (
-	pinUnknown      pin = 1 << iota // something has changed the session that cannot be repeated elsewhere
-	pinTemporary                    // temporary relations: they hide others of the same name
-	pinIsolation                    // its transactions are not READ COMMITTED and read-write by default
-	pinListen                       // it listens
-	pinLock                         // advisory locks of the session
-	pinCursor                       // cursors WITH HOLD
-	pinSettings                     // a standby cannot have its settings
-	pinUnclassified                 // the catalog must be read to tell whether there is a pinUnknown
-	pinNeedsQuery                   // the server must be asked which pins there are, and for settings
+	pinUnknown      pin = 1 << iota // the session has state that cannot be reproduced on another connection
+	pinTemporary                    // temporary relations, which hide permanent ones of the same name
+	pinIsolation                    // transactions may not default to READ COMMITTED and read-write
+	pinListen                       // the session listens on its own connection
+	pinLock                         // session-level advisory locks
+	pinCursor                       // WITH HOLD cursors
+	pinSettings                     // a standby rejected the session's settings
+	pinUnclassified                 // a statement awaits the catalog, which decides whether pinUnknown applies
+	pinNeedsQuery                   // the server must be queried for the session's pins and settings
 
 	pinReads = pinUnknown | pinTemporary | pinIsolation | pinSettings | pinUnclassified | pinNeedsQuery
 	pinBound = pinUnknown | pinUnclassified | pinNeedsQuery | pinTemporary | pinListen | pinLock | pinCursor
 )
 
-// largeObjects are the functions that libpq calls by FunctionCall (fe-lobj.c), by their OIDs in
-// pg_proc.dat. They leave nothing in the session.
+// largeObjects lists the OIDs (from pg_proc.dat) of the large object functions that libpq calls with
+// FunctionCall messages (fe-lobj.c). These functions leave no session state.
 var largeObjects = []uint32{715, 952, 953, 954, 955, 956, 957, 958, 964, 1004, 3170, 3171, 3172}
 
 var unsafeCall = &lb.Verdict{Statements: 1, Effects: lb.EffectMayChangeState | lb.EffectSurvivesReset}
 
-// unclassified is the text of a statement that is to be classified again.
+// unclassified is a statement that must be classified again after the catalog has been read.
 type unclassified struct {
 	sql      []byte
-	beforeTx bool // it ran before the last transaction began
+	beforeTx bool // the statement ran before the current transaction began
 }
 
-// maxUnclassified bounds the texts that wait for the catalog.
+// maxUnclassified limits the number of statements per session that wait for the catalog.
 const maxUnclassified = 16
 
-// pinned reports that the session has one of these pins.
+// pinned reports whether the session has any of the given pins.
 func (own *settings) pinned(by pin) bool { return own.pins&by != 0 }
 
-// pin adds pins, unpin removes them.
+// pin adds the given pins to the session, and unpin removes them.
 func (own *settings) pin(by pin)   { own.pins |= by }
 func (own *settings) unpin(by pin) { own.pins &^= by }
 
-// predictPins is called when a statement is sent. It sets the pins that the statement may bring,
-// whatever its outcome. Later the server may be asked which of them there are.
+// predictPins sets every pin that a statement could cause, whether or not it succeeds. It is called when the
+// statement is sent. A later state query may clear the pins that turn out not to apply.
 func (own *settings) predictPins(s *server, v *lb.Verdict) {
 	if v == nil {
 		return
@@ -67,7 +67,7 @@ func (own *settings) predictPins(s *server, v *lb.Verdict) {
 	if v.Unread {
 		own.ensureRare()
 		own.query.changed = true
-		s.markDirty(connUnusable) // no query tells of a PREPARE or of setseed
+		s.markDirty(connUnusable) // the state query cannot detect PREPARE or setseed
 	}
 	if v.Effects&(lb.EffectUnpin|lb.EffectTemp|lb.EffectListen|lb.EffectSessionLock|lb.EffectWithHold) != 0 {
 		own.recheckPins = true
@@ -98,9 +98,10 @@ func (own *settings) predictPins(s *server, v *lb.Verdict) {
 	}
 }
 
-// scheduleStateQuery notes what the server must be asked for after the transaction.
+// scheduleStateQuery records which pins and settings must be queried from the server after the transaction. A
+// statement on a standby sets pinUnknown instead.
 func (own *settings) scheduleStateQuery(s *server, v *lb.Verdict) {
-	if s.slot == Standby { // without a connection the next one to the primary is asked
+	if s.slot == Standby { // for noServer, the next primary connection runs the query
 		own.pins |= pinUnknown
 		return
 	}
@@ -108,16 +109,17 @@ func (own *settings) scheduleStateQuery(s *server, v *lb.Verdict) {
 	own.query.pins = own.query.pins || !v.OnlySettings
 }
 
-// maxAsked bounds the settings that one query asks for. PostgreSQL allows 1664 columns.
+// maxQueriedSettings limits the number of settings in one state query. PostgreSQL allows at most 1664 result
+// columns.
 const maxQueriedSettings = 1024
 
-// querySettings has the server asked, after the transaction, for the session's pins and for these
-// settings.
+// querySettings schedules a state query after the transaction, and adds the named settings to it.
 func (own *settings) querySettings(names ...string) {
 	own.pins |= pinNeedsQuery
 	own.recheckPins = true
 	own.ensureRare()
-	if slices.Contains(names, sessionAuthorization) { // noting it forgets the role, see setting.hides
+	// recording session_authorization drops the role; see setting.overrides
+	if slices.Contains(names, sessionAuthorization) {
 		names = append(slices.Clone(names), "role")
 	}
 	for _, name := range names {
@@ -131,7 +133,8 @@ func (own *settings) querySettings(names ...string) {
 	}
 }
 
-// predictCallPins calls predictPins for a FunctionCall, which can call any function.
+// predictCallPins is predictPins for a FunctionCall message. It assumes the worst for any function other than
+// the large object functions.
 func (own *settings) predictCallPins(s *server, b []byte) {
 	body := b[pgwire.HeaderLen:]
 	if len(body) < 4 || !slices.Contains(largeObjects, binary.BigEndian.Uint32(body)) {
@@ -139,10 +142,11 @@ func (own *settings) predictCallPins(s *server, b []byte) {
 	}
 }
 
-// predictTextPins calls predictPins, and predicts what only the text of the statement tells: what it
-// sets by set_config. st is the prepared statement that has the text, or nil.
+// predictTextPins calls predictPins and adds the effects that only the query string reveals, such as the
+// settings changed by set_config. st is the prepared statement for sql, or nil.
 func (own *settings) predictTextPins(s *server, v *lb.Verdict, st *statement, sql []byte) {
-	// A standby cannot be asked later.
+	// If the catalog lacks the statement's functions, postpone the decision until it has been read. This
+	// includes a state query for a standby, which cannot be run later.
 	if v != nil && v.Unknown && (v.Effects&lb.EffectMayChangeState != 0 || v.AsksLater || v.Asks && s.slot != Primary) && own.recheckLater(sql) {
 		known := *v
 		known.Asks = false
@@ -179,7 +183,7 @@ func (own *settings) predictTextPins(s *server, v *lb.Verdict, st *statement, sq
 		s.movedPath = s.movedPath || affectsPath(change.Name)
 		switch {
 		case strings.Contains(change.Name, "."):
-			own.noteCustom(s, []string{change.Name}) // the meaning of no text depends on it
+			own.noteCustom(s, []string{change.Name}) // custom settings do not affect parsing
 			continue
 		case change.Name == "search_path" && !pathChecked:
 			if pathChecked = true; mayNameTemp(sql) {
@@ -191,14 +195,14 @@ func (own *settings) predictTextPins(s *server, v *lb.Verdict, st *statement, sq
 	}
 }
 
-// mayNameTemp reports a text that may put pg_temp into search_path. Then tables are temporary although
-// no statement says so.
+// mayNameTemp reports whether sql may put pg_temp in search_path. In that case CREATE TABLE can create a
+// temporary table without the TEMP keyword.
 func mayNameTemp(sql []byte) bool {
 	return bytes.Contains(bytes.ToLower(sql), []byte("pg_temp")) || bytes.IndexByte(sql, '\\') >= 0 || bytes.Contains(bytes.ToLower(sql), []byte("u&"))
 }
 
-// recheckLater has a statement classified again when the catalog was read. It returns false if that is
-// not possible.
+// recheckLater schedules a statement to be classified again after the catalog has been read. It returns false
+// if the query string is unknown or too many statements are waiting.
 func (own *settings) recheckLater(sql []byte) bool {
 	own.ensureRare()
 	if !slices.ContainsFunc(own.unclassified, func(u unclassified) bool { return bytes.Equal(u.sql, sql) }) {
@@ -207,14 +211,14 @@ func (own *settings) recheckLater(sql []byte) bool {
 		}
 		own.unclassified = append(own.unclassified, unclassified{sql: bytes.Clone(sql)})
 	}
-	own.unclassifiedUntil = own.env.CatalogReads() + 2 // an attempt that is under way may have begun before this statement
+	own.unclassifiedUntil = own.env.CatalogReads() + 2 // a read already in progress may predate this statement
 	own.pins |= pinUnclassified
 	return true
 }
 
-// recheckUnclassified classifies the statements again whose functions were not known when they ran. A
-// function that is still not known does not exist, or the catalog cannot be read. Then the server is
-// asked for the session's state.
+// recheckUnclassified classifies again the statements whose functions were unknown when they ran. If a
+// function is still unknown after the catalog was read, it does not exist or the read failed. The server is
+// then queried for the session's state.
 func (own *settings) recheckUnclassified(primary *server) {
 	read := own.env.Sharing().Proof != 0 || own.env.CatalogReads() >= own.unclassifiedUntil
 	for i, u := range own.unclassified {
@@ -243,16 +247,16 @@ func (own *settings) recheckUnclassified(primary *server) {
 	own.pinsBeforeTx &^= pinUnclassified
 }
 
-// predictPinsInFlight predicts the pins again for what is in flight, after the pins were cleared or set
-// anew.
+// predictPinsInFlight restores the pins of the statements in flight after the session's pins were cleared or
+// replaced.
 func (own *settings) predictPinsInFlight(s *server) {
 	for i := s.head; i < len(s.responses); i++ {
 		own.predictTextPins(s, s.responses[i].verdict, s.responses[i].st, s.responses[i].sqlText())
 	}
 }
 
-// notePinsBeforeTx is called before a statement is sent. A pin from before the transaction is not
-// undone with it.
+// notePinsBeforeTx saves the current pins if the statement about to be sent begins a transaction. A rollback
+// of that transaction does not remove these pins.
 func (own *settings) notePinsBeforeTx(command txCommand, v *lb.Verdict) {
 	switch {
 	case command == commandBegin, command == commandCommitChain:
@@ -261,12 +265,13 @@ func (own *settings) notePinsBeforeTx(command txCommand, v *lb.Verdict) {
 			own.unclassified[i].beforeTx = true
 		}
 	case command == commandUnknown && (v == nil || v.Effects&(lb.EffectBegin|lb.EffectEnd) != 0):
-		own.pinsBeforeTx = pinBound // it may begin a transaction behind anything
+		own.pinsBeforeTx = pinBound // the query may create any pin before it begins a transaction
 	}
 }
 
-// lose is called when the connection to the primary is lost, and returns the pins that are lost with it. undone: what the open
-// transaction has made does not count. Only locks outlive a ROLLBACK.
+// dropLostPins clears the pins that were tied to the lost primary connection, and returns those that count as
+// lost state. If undone is true, the open transaction was rolled back and its pins do not count, except
+// advisory locks, which survive a ROLLBACK.
 func (own *settings) dropLostPins(undone bool) pin {
 	lost := own.pins & pinBound
 	if undone {
@@ -276,18 +281,17 @@ func (own *settings) dropLostPins(undone bool) pin {
 	return lost
 }
 
-// Pin is a reason why a session keeps its connection to the primary between transactions, as operators
-// see it.
+// Pin describes, for operators, a reason why a session keeps its primary connection between transactions.
 type Pin struct {
-	Reason string // temporary table, LISTEN, ...
-	End    string // what the client can do to end it
+	Reason string // for example "temporary table" or "LISTEN"
+	End    string // how the client can remove the pin
 
-	pin    pin       // 0: a prepared statement is too large to be kept
-	effect lb.Effect // of statements that bring it
-	word   string    // for it in the answer to queryPins
+	pin    pin       // 0 for a prepared statement that is too large to retain
+	effect lb.Effect // effect of the statements that cause the pin
+	word   string    // word that represents the pin in the result of queryPins
 }
 
-// AllPins lists all pins.
+// AllPins lists every reason for which a session can be pinned.
 var AllPins = []Pin{
 	{"temporary table", "DROP or DISCARD TEMP", pinTemporary, lb.EffectTemp, "temporary"},
 	{"LISTEN", "UNLISTEN *", pinListen, lb.EffectListen, "listen"},
@@ -297,12 +301,12 @@ var AllPins = []Pin{
 	{"large statement", "Close, DEALLOCATE or DISCARD ALL", 0, 0, ""},
 }
 
-// Pinned reports that the session keeps its connection to the primary only because of its pins.
+// Pinned reports whether the session holds an idle primary connection only because it is pinned.
 func (c *Core) Pinned() bool {
 	return c.exchange.pooled() && (c.settings.pinned(pinBound) || !c.statements.allRetained(false)) && c.exchange.conn(Primary).attached() && !c.OnPrimary()
 }
 
-// Pins returns the pins of a session in transaction mode.
+// Pins returns the session's pins. It returns nil unless the session is in transaction mode.
 func (c *Core) Pins() (all []Pin) {
 	for _, p := range AllPins {
 		if c.exchange.pooled() && (c.settings.pinned(p.pin) || p.pin == 0 && !c.statements.allRetained(false)) {
@@ -312,14 +316,16 @@ func (c *Core) Pins() (all []Pin) {
 	return all
 }
 
-// onlyOnPrimary reports a statement about the session or its transaction that a standby cannot run: PREPARE
-// TRANSACTION, and what may end something which only the session's connection to the primary has (UNLISTEN, CLOSE,
-// DISCARD TEMP). What ends a transaction or a part of it ends nothing from before that.
+// onlyOnPrimary reports whether a session or transaction control statement must run on the primary. This
+// applies to PREPARE TRANSACTION, and to statements that may remove state held by the primary connection
+// (UNLISTEN, CLOSE, DISCARD TEMP). COMMIT, ROLLBACK and savepoint commands are exempt, because they remove no
+// state from before the transaction.
 func (own *settings) onlyOnPrimary(v *lb.Verdict) bool {
 	return v.TwoPhase || v.Effects&lb.EffectUnpin != 0 && v.Effects&(lb.EffectEnd|lb.EffectSavepoint) == 0 && (own.pinned(pinBound) || own.sharesListens && len(own.channels) > 0)
 }
 
-// controls reports a message that is no read, and that a read-only transaction on a standby can run.
+// allowedInStandbyTx reports whether the message is a control statement, such as COMMIT, SAVEPOINT or SET
+// LOCAL, that a read-only transaction on a standby can run.
 func (own *settings) allowedInStandbyTx(m *message) bool {
 	v := m.verdict
 	if m.st != nil {
@@ -329,18 +335,21 @@ func (own *settings) allowedInStandbyTx(m *message) bool {
 	return v != nil && v.Statements == 1 && !v.Evaluates && v.Effects != 0 && v.Effects&^allowed == 0 && !own.onlyOnPrimary(v)
 }
 
-// recheck has the server asked whether the session still has one of these pins.
+// recheck schedules a state query if the session has any of the given pins, to find out whether they still
+// apply.
 func (own *settings) recheck(by pin) { own.recheckPins = own.recheckPins || own.pinned(by) }
 
-// mayLeave reports that nothing keeps the connection, or that the server is to be asked. mayEnd reports that it is to be asked
-// and can tell.
+// mayRelease reports whether the session is not pinned to its connection, or a state query is due that may
+// unpin it. canRecheckPins reports whether such a query is due and is able to remove the pins.
 func (own *settings) mayRelease() bool { return !own.pinned(pinBound) || own.recheckPins }
 
 func (own *settings) canRecheckPins() bool {
 	return own.recheckPins && own.pinned(pinBound) && !own.pinned(pinUnknown|pinUnclassified)
 }
 
-// controlsSession reports that the queued messages only SET and SHOW, in a read-only transaction on the standby. What they set is repeated on other servers.
+// onlySetsOrShows reports whether the queued messages contain only statements such as SET and SHOW, which
+// access no data and may run in a read-only transaction on the standby. Their settings are applied to other
+// connections later.
 func (own *settings) onlySetsOrShows(queued []message) bool {
 	const never = lb.EffectListen | lb.EffectIsolation | lb.EffectLockTable
 	return !slices.ContainsFunc(queued, func(m message) bool {

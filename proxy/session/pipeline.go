@@ -5,27 +5,30 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// A client may send a batch before the one in front of it is answered. The core looks at it only when it is known on what
-// it runs: its names, settings and transaction are facts and never predictions. So it waits for ReadyForQuery, except
-// behind batches that leave nothing behind:
+// A client may send a batch before the previous one is complete. The core classifies a batch only when the
+// session's prepared statements, settings and transaction status are known. A pipelined batch therefore waits
+// for the previous ReadyForQuery, unless the batches in flight leave the session unchanged:
 //
-//  1. They begin and end outside of a transaction: single statements, and whole transactions up to one Sync.
-//  2. They change no setting and no name of a prepared statement. The unnamed one counts if the next batch uses it.
-//  3. One batch follows at once on a BEGIN that is a batch of its own. Some drivers (Npgsql) send it in front of the
-//     first statement.
+//  1. They begin and end outside a transaction block. This covers single statements, and whole transactions
+//     within one batch.
+//  2. They change no setting and no prepared statement. The unnamed statement matters only if the next batch
+//     uses it.
+//  3. As an exception, one batch may immediately follow a batch that contains only BEGIN. Some client
+//     libraries (Npgsql) pipeline BEGIN with the first statement.
 //
-// What belongs to a COPY does not wait: its end would never come.
+// COPY data never waits, because the COPY could not complete without it.
 
-// leftBehind is what the batches in flight leave for the next one.
+// batchEffect describes how the batches in flight affect the state in which the next batch runs.
 type batchEffect uint8
 
 const (
 	leavesNothing batchEffect = iota
-	leavesBegin               // the last is a BEGIN and nothing else
+	leavesBegin               // the last batch contains only BEGIN
 	leavesState
 )
 
-// awaitsFacts reports that the next message of the client waits for the answers to what is in flight.
+// awaitsEarlierBatches reports whether the client's next message must wait until the batches in flight are
+// complete.
 func (x *exchange) awaitsEarlierBatches(typ byte, body []byte) bool {
 	switch {
 	case x.busy() == None && !x.replay.pending, x.server[Primary].input == inputCopy:
@@ -36,16 +39,19 @@ func (x *exchange) awaitsEarlierBatches(typ byte, body []byte) bool {
 	return usesUnnamed(typ, body) && x.statements.unnamedPendingBefore(x.input.batch.startSeq)
 }
 
-// maxInFlight bounds the answers that a server owes. After an error, a PREPARE and the like the core passes over all of
-// them, so an unbounded pipeline would take quadratic time. The server has enough to do meanwhile.
+// maxInFlight limits the number of pending responses per connection. The core scans all of them after an
+// error, a PREPARE and similar events, so an unlimited pipeline would take quadratic time. The limit is high
+// enough to keep the server busy.
 const maxInFlight = 1024
 
-// awaitsRoom reports that the next message of the client waits until a server has answered half of a full pipeline.
+// awaitsPipelineRoom reports whether the client's next message must wait because the pipeline is full. The
+// wait ends when half of the pending responses have arrived.
 func (x *exchange) awaitsPipelineRoom() bool {
 	return len(x.server[Primary].responses)+len(x.server[Standby].responses) > maxInFlight/2 && x.pipelineFull()
 }
 
-// anyFull is the rest of awaitsRoom, which is inlined for each message. server.pop ends the wait.
+// pipelineFull is the slow path of awaitsPipelineRoom, which is kept small so that it is inlined. It sets
+// server.full, and server.pop clears it.
 func (x *exchange) pipelineFull() bool {
 	for _, s := range x.server[Primary:] {
 		switch {
@@ -55,14 +61,14 @@ func (x *exchange) pipelineFull() bool {
 			return true
 		case s.pending() >= maxInFlight:
 			s.full = true
-			s.out.write(pgwire.AppendEmpty(nil, pgwire.Flush)) // the batch may not have ended
+			s.out.write(pgwire.AppendEmpty(nil, pgwire.Flush)) // without a Sync, the server would buffer its responses
 			return true
 		}
 	}
 	return false
 }
 
-// usesUnnamed reports a message that uses the unnamed statement.
+// usesUnnamed reports whether the message is a Bind or Describe of the unnamed statement.
 func usesUnnamed(typ byte, body []byte) bool {
 	var name []byte
 	ok := false
@@ -79,14 +85,14 @@ func usesUnnamed(typ byte, body []byte) bool {
 	return ok && len(name) == 0
 }
 
-// noteLeft is called when the last message of a batch was sent to that server. listens: its answer may have to wait for
-// notifications.
+// noteBatchEffect updates inFlightEffect after the last message of a batch was sent to s. listens is true if
+// the batch's ReadyForQuery may have to wait for notifications.
 func (x *exchange) noteBatchEffect(s *server, listens bool) {
 	outcome := &s.responses[len(s.responses)-1].outcome
 	begins := outcome.statements == 1 && outcome.last == commandBegin
 	inside := s.tx != pgwire.TxIdle || s.unsynced || x.inFlightEffect == leavesBegin && s.clientPending > 1 || x.readOnlyTx.open && !begins
 	switch {
-	case s.input == inputCopy: // it has ignored the Sync
+	case s.input == inputCopy: // the server ignores Sync during COPY
 		x.inFlightEffect = leavesNothing
 	case x.input.batch.leavesState, inside, listens, s.responses[len(s.responses)-1].replacesFlush:
 		x.inFlightEffect = leavesState
@@ -99,7 +105,8 @@ func (x *exchange) noteBatchEffect(s *server, listens bool) {
 	}
 }
 
-// leaves reports a message that may leave something in the session.
+// mayLeaveState reports whether the message may change session state, other than the transaction status and
+// the unnamed statement.
 func (m *message) mayLeaveState() bool {
 	switch m.typ {
 	case pgwire.Query, pgwire.Execute:

@@ -7,45 +7,47 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// situation has the values that decide where the queued messages go.
+// routeFacts holds the inputs from which place decides where the queued messages go.
 type routeFacts struct {
 	kind         batchKind
-	needsPrimary bool // they may write, or need something that only the primary has
-	busy         Slot // whose server owes the client answers; None: neither does
+	needsPrimary bool // the messages may write, or must use the primary for another reason
+	busy         Slot // slot from which the client awaits responses, or None
 
-	attached bool // there is a connection to the primary
-	tx       byte // transaction status there
-	copying  bool // it reads a COPY
-	unsynced bool // it has ignored the Sync of one, so that the transaction is still open
-	moved    bool // a read-only transaction is just moving there
+	attached bool // the session has a primary connection
+	tx       byte // transaction status of the primary connection
+	copying  bool // the primary is in COPY FROM STDIN
+	unsynced bool // the primary ignored a Sync during COPY, so its transaction is open
+	moved    bool // a read-only transaction is moving to the primary
 
-	standbyFits bool // the standby can run them, and has what they must see
+	standbyFits bool // the standby can run the messages and has replayed enough WAL
 
-	// What follows is about a read-only transaction on the standby.
-	readOnly         bool // there is one
-	answered         bool // the client has the answer to a query of it
-	movable          bool // it can move to the primary although it has answered a query
-	timeReported     bool // but the client has been told its time,
-	needsTime        bool // on which the answer depends, too
-	standbyLags      bool // the standby only lacks what others have written
-	canDelaySnapshot bool // and will have that soon, so that the snapshot that the transaction is about to take can wait
+	// The remaining fields describe a read-only transaction on the standby.
+	readOnly     bool // such a transaction is open
+	answered     bool // the client has received a query result in the transaction
+	movable      bool // the transaction can move to the primary even after a result
+	timeReported bool // an earlier query used the transaction's start time
+	needsTime    bool // the queued messages depend on the current time
+	standbyLags  bool // the only obstacle is that the standby lacks other sessions' writes
+	// canDelaySnapshot is true if the transaction has yet to take its single snapshot and the missing writes
+	// are complete, so that it can wait briefly for the standby.
+	canDelaySnapshot bool
 }
 
-// placement is where the queued messages go.
+// placement is the routing decision for the queued messages.
 type placement uint8
 
 const (
-	placeRead         placement = iota // to a standby that has what they must see, or to the primary
-	placeOnPrimary                     // to the primary, when it shows what the standby has shown
-	placeOnPrimaryNow                  // to the primary at once: they belong to what runs there
+	placeRead         placement = iota // to a standby that has caught up, or else to the primary
+	placeOnPrimary                     // to the primary, after any pending retry of the visibility check
+	placeOnPrimaryNow                  // to the primary immediately, e.g. to continue work in progress there
 	placeOnStandby
-	placeLater   // nowhere before an answer or a sample
-	placeMoved   // to the primary, together with their transaction
-	placeNowhere // no server can run them in their transaction
+	placeLater   // wait for a response or a WAL position sample
+	placeMoved   // move the read-only transaction to the primary, then send there
+	placeNowhere // no server can run the messages in their transaction
 )
 
-// place decides. Answers to the client come from one server at a time, so that nothing is sent to a server while the other one
-// still owes some.
+// place decides where the queued messages go. The client receives responses from one server at a time, so
+// nothing is sent to a server while responses from the other are pending.
 func place(f routeFacts) placement {
 	switch {
 	case f.busy == Primary && (f.copying || f.unsynced):
@@ -59,7 +61,7 @@ func place(f routeFacts) placement {
 
 	case f.attached && f.tx == pgwire.TxInTransaction && !f.unsynced:
 		return placeOnPrimary
-	case f.attached && (f.tx != pgwire.TxIdle || f.unsynced || f.moved): // a failed transaction sees no data
+	case f.attached && (f.tx != pgwire.TxIdle || f.unsynced || f.moved): // a failed transaction reads no data
 		return placeOnPrimaryNow
 
 	case f.readOnly && f.standbyFits:
@@ -80,8 +82,9 @@ func place(f routeFacts) placement {
 	case f.kind > batchShows:
 		return placeRead
 
-	// What needs neither data nor a certain server goes to the one that the session has: a Sync alone, pgproxy's own SHOW
-	// commands. Without a connection a SHOW gets one to the primary, and anything else one that a read would get.
+	// A lone Sync and pgproxy's SHOW commands need no data and no particular server, so they use a connection
+	// that the session already has. If there is none, SHOW goes to the primary and other messages are routed
+	// like a read.
 	case f.attached:
 		return placeOnPrimaryNow
 	case f.standbyFits:
@@ -92,7 +95,7 @@ func place(f routeFacts) placement {
 	return placeRead
 }
 
-// situation finds out those values.
+// routeFacts collects the inputs for place.
 func (pl *router) routeFacts() routeFacts {
 	b, r, p, s := &pl.input.batch, pl.exchange.standbyTx(), pl.exchange.conn(Primary), pl.exchange.conn(Standby)
 	f := routeFacts{
@@ -111,13 +114,16 @@ func (pl *router) routeFacts() routeFacts {
 			f.standbyLags = !pl.tooLarge() && b.fitsStandbyTx && !b.readsOnPrimary && !pl.clockSkewed(s.backend)
 			f.canDelaySnapshot = r.snapshot && !r.answered && b.writesRound != InFlight && !pl.primaryOnlyTx()
 		}
-	case f.kind <= batchShows: // else the next read would take it for a server that has caught up
+	case f.kind <= batchShows:
+		// The standby must have caught up even for a batch that reads no data. Otherwise the next read would
+		// trust it as the server that answered last.
 		f.standbyFits = s.attached() && pl.caughtUp(s.backend, s.run)
 	}
 	return f
 }
 
-// route returns the slot to which the queued messages go now. It returns None if an answer or a sample must come first.
+// route carries out the placement and returns the slot for the queued messages. It returns None if they must
+// wait.
 func (c *Core) route(where placement) Slot {
 	switch where {
 	case placeRead:
@@ -136,9 +142,10 @@ func (c *Core) route(where placement) Slot {
 		}
 		return Standby
 	case placeLater:
-		if c.exchange.inStandbyTx() && c.exchange.busy() == None { // until the standby has what it lacks, or StopWaiting
+		// wait until the standby catches up or StopWaiting is called
+		if c.exchange.inStandbyTx() && c.exchange.busy() == None {
 			if c.input.batch.writesRound == InFlight {
-				c.env.RequestSample() // the next look at whether that commit has ended
+				c.env.RequestSample() // the sample triggers another check of the commit in flight
 			}
 			c.router.waitForSample(true)
 		}
@@ -151,7 +158,9 @@ func (c *Core) route(where placement) Slot {
 	return None
 }
 
-// toPrimary sends the messages to the primary, unless that is known to lack what a standby has shown: then it returns None.
+// toPrimary returns Primary, or None if the batch must wait to retry a failed visibility check (see
+// monotonicRead). It fails the batch if the batch needs the start time of a transaction that has moved from a
+// standby.
 func (pl *router) toPrimary() Slot {
 	if first, retimed := pl.exchange.hasRetimed(); retimed && dependsOnTime(pl.input.queued) {
 		pl.env.NotePrimaryOnly(first)

@@ -7,34 +7,38 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// A function in PL/pgSQL keeps the plans of its statements in the server connection. They have the constants
-// as the settings say under which it ran first: at >= '2024-01-01' by TimeZone. So the plans of other sessions
-// are discarded before a function runs under other settings. Prepared statements are planned again, too, so
-// that nothing is discarded without that need.
+// A PL/pgSQL function caches the plans of its statements in the server connection. Constants in those plans
+// are interpreted with the settings of the first call. For example, the literal in at >= '2024-01-01' depends
+// on TimeZone. Plans from other sessions are therefore discarded before a function runs with different
+// settings. DISCARD PLANS also forces prepared statements to be planned again, so it is sent only when
+// necessary.
 
 const discardPlans = "DISCARD PLANS"
 
-// plans tells what functions have left in a connection.
+// cachedPlans describes the plans that functions may have cached in a connection.
 type cachedPlans struct {
-	made      bool   // there may be some
-	inherited bool   // earlier sessions may have made some
-	parseKey  string // settings.meaning of when they were made; unknownSettings: several, or not known
+	made      bool   // the connection may hold cached plans
+	inherited bool   // some plans may come from earlier sessions
+	parseKey  string // settings.parseKey when the plans were made; unknownSettings if mixed or unknown
 }
 
-// keepsPlans reports that a statement may run functions that keep plans. v nil: it may do anything.
+// keepsPlans reports whether a statement may run functions that cache plans. A nil v means that the statement
+// may do anything.
 func keepsPlans(v *lb.Verdict) bool { return mayCallFunctions(v) && (v == nil || !v.NoPlans) }
 
-// changesMeaning reports a statement behind which other settings may hold than the session is known to
-// have, of those that decide what texts mean.
+// changesParseSettings reports whether a statement may change a setting that affects parsing, so that the
+// session's parse key may be out of date afterward.
 func changesParseSettings(v *lb.Verdict) bool {
 	const effects = lb.EffectMeaning | lb.EffectResetAll | lb.EffectDiscardAll | lb.EffectUnknownInSession | lb.EffectMayChangeState
 	return v.Unread || v.Unknown || v.MovesMeaning || v.Effects&effects != 0 || v.Asks && slices.ContainsFunc(v.AskedSettings, lb.DecidesMeaning)
 }
 
-// unsettled is the meaning where other settings may hold than the session is known to have.
+// unsettledParseKey is the parse key used while the connection's settings may differ from those recorded for
+// the session.
 const unsettledParseKey = "\x02"
 
-// now returns settings.meaning as it is for what the connection parses now.
+// currentParseKey returns the parse key that applies to statements parsed on s now. It returns
+// unsettledParseKey if the connection's settings may differ from those recorded for the session.
 func (own *settings) currentParseKey(s *server) string {
 	if s.parseSettingsDiffer || own.pins&(pinUnknown|pinUnclassified) != 0 || slices.ContainsFunc(own.query.settings, lb.DecidesMeaning) {
 		return unsettledParseKey
@@ -42,7 +46,8 @@ func (own *settings) currentParseKey(s *server) string {
 	return own.parseKey
 }
 
-// notePlans is called when a statement is sent that may run functions. now is settings.now.
+// notePlans records that a statement being sent may cache plans. now is the result of
+// settings.currentParseKey.
 func (s *server) notePlans(now string) {
 	meaning := now
 	if meaning == unsettledParseKey || s.plans.made && s.plans.parseKey != meaning {
@@ -51,8 +56,9 @@ func (s *server) notePlans(now string) {
 	s.plans.made, s.plans.parseKey = true, meaning
 }
 
-// ownPlans discards the plans of other sessions if the messages that come next, or the rest of their batch or
-// transaction, may use them under other settings. Inside of a transaction DISCARD would take its snapshot.
+// discardForeignPlans sends DISCARD PLANS if the next messages, or the rest of their batch or transaction,
+// may use other sessions' plans under different settings. It is sent ahead of BEGIN, because inside a
+// transaction DISCARD would take the snapshot.
 func (s *server) discardForeignPlans(env Env, next []message, now string) {
 	if !s.plans.inherited || s.tx == pgwire.TxFailed {
 		return
@@ -74,7 +80,8 @@ func (s *server) discardForeignPlans(env Env, next []message, now string) {
 	}
 }
 
-// configuresMeaning reports a statement with set_config that may change a setting which decides what texts mean.
+// configuresParseSettings reports whether the statement's set_config calls may change a setting that affects
+// parsing.
 func configuresParseSettings(env Env, st *statement) bool {
 	changes, ok := st.setConfig(env, st.sqlText())
 	return !ok || slices.ContainsFunc(changes, func(change lb.ConfigChange) bool { return lb.DecidesMeaning(change.Name) })

@@ -10,9 +10,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// TestPooledSimulation is TestSimulation for two sessions in transaction mode that use
-// the same few connections, in random order of events: what each client gets is what a
-// server of its own would say. One of them writes, the other one sets and prepares.
+// TestPooledSimulation is TestSimulation for two sessions in transaction mode that share a few connections.
+// Each client must receive the responses that a dedicated server would send. One session writes, and the
+// other changes settings and prepares statements.
 func TestPooledSimulation(t *testing.T) {
 	for seed := range uint64(5000) {
 		if !t.Run("", func(t *testing.T) { simulatePooled(t, seed) }) {
@@ -21,17 +21,17 @@ func TestPooledSimulation(t *testing.T) {
 	}
 }
 
-// modelPool is the connections of both sessions.
+// modelPool is the connection pool that the two sessions share.
 type modelPool struct {
 	idle [Standby + 1][]*modelConn
 	open [Standby + 1]int
 	ids  uint64
 
-	limit int // connections to one server, beside those that a session keeps
+	limit int // maximum connections per server, not counting pinned ones
 	both  [2]*simulation
 }
 
-// full reports that no further connection may be opened.
+// full reports whether the pool has reached its limit for slot.
 func (p *modelPool) full(slot Slot) bool {
 	open := p.open[slot]
 	for _, s := range p.both {
@@ -42,7 +42,7 @@ func (p *modelPool) full(slot Slot) bool {
 	return open >= p.limit
 }
 
-// modelConn is one of them.
+// modelConn is a connection in a modelPool.
 type modelConn struct {
 	server   *modelServer
 	carried  *ConnState
@@ -54,7 +54,7 @@ func simulatePooled(t *testing.T, seed uint64) {
 	data := &modelData{history: []int{0}}
 	pool := &modelPool{limit: 2}
 	if seed%5 == 0 {
-		pool.limit = 1 // a session that holds one and waits for another one can stop the other session
+		pool.limit = 1 // exposes deadlocks from holding one connection while waiting for another
 	}
 	statements := NewStatements()
 	replayed := new(int)
@@ -102,9 +102,9 @@ func simulatePooled(t *testing.T, seed uint64) {
 	}
 }
 
-// inFailed makes those errors the same that a failed transaction may change: the
-// statement that a Parse or Bind is about cannot be made there for the server to see.
-// And the result of a statement is compared before the server sees that the portal's name is taken.
+// normalizeFailedTxErrors rewrites the errors that may legitimately differ from a direct connection. In a
+// failed transaction, the core cannot prepare the statement that a Parse or Bind refers to. The core also
+// detects changed result columns before the server detects a duplicate portal name.
 func normalizeFailedTxErrors(b []byte) []byte {
 	b = bytes.ReplaceAll(b, changedResult(), pgwire.AppendMessage(nil, pgwire.ErrorResponse, []byte("SERROR\x00VERROR\x00C42P03\x00Mtext\x00\x00")))
 	b = bytes.ReplaceAll(b, []byte("C42P05"), []byte("C25P02"))
@@ -112,21 +112,22 @@ func normalizeFailedTxErrors(b []byte) []byte {
 	return bytes.ReplaceAll(b, []byte("C26000"+end), []byte("C25P02"+end))
 }
 
-// ended reports that the client has everything, and the session nothing.
+// ended reports whether the client has received all responses and the session holds no connection other than
+// a pinned one.
 func (s *simulation) ended(reference *modelServer) bool {
 	return len(s.client) >= len(reference.out) && (s.servers[Primary] == nil || s.core.settings.pins&pinBound != 0) && s.servers[Standby] == nil
 }
 
-// promisesLess reports what a session does not promise on another server connection: that a
-// statement is gone behind a DEALLOCATE by the extended protocol in the same batch, and
-// that a name in use is refused in a failed transaction.
+// weakerWhenPooled reports whether a script line relies on behavior that transaction mode does not guarantee.
+// A DEALLOCATE sent with the extended protocol may not remove the statement within the same batch. A
+// duplicate statement name may not be rejected in a failed transaction.
 func weakerWhenPooled(line string) bool {
 	named := strings.HasPrefix(line, "P s")
 	return strings.HasPrefix(line, "P ") && strings.Contains(line, "DEALLOCATE") ||
 		named && (strings.Contains(line, "ROLLBACK") || strings.Contains(line, "COMMIT"))
 }
 
-// settingStatements say nothing of the data.
+// settingStatements lists statements whose results do not depend on the other session's writes.
 var settingStatements = slices.Concat(
 	slices.Repeat([]string{"SELECT d FROM t"}, 6),
 	slices.Repeat([]string{"SELECT * FROM w1"}, 3),
@@ -134,7 +135,7 @@ var settingStatements = slices.Concat(
 	[]string{"SET DateStyle = 'SQL'", "SET DateStyle = 'German'", "DEALLOCATE s1", "DEALLOCATE ALL", "SELECT bad FROM t", "ALTER TABLE w1 ADD c int"},
 )
 
-// attachPooled gives the session one of the connections; false: all are in use.
+// attachPooled attaches a pooled connection to the session. It returns false if all connections are in use.
 func (s *simulation) attachPooled(slot Slot, backend string) bool {
 	p := s.pool
 	var conn *modelConn
@@ -169,7 +170,7 @@ func (s *simulation) attachPooled(slot Slot, backend string) bool {
 	return true
 }
 
-// take takes a connection back.
+// take returns a released connection to the pool.
 func (p *modelPool) take(s *simulation, d Detachment) {
 	conn := s.conns[d.Slot]
 	s.conns[d.Slot] = nil
@@ -195,7 +196,7 @@ func (p *modelPool) take(s *simulation, d Detachment) {
 	p.idle[d.Slot] = append(p.idle[d.Slot], conn)
 }
 
-// resetting reports that the oldest answer owed is that to a reset.
+// resetting reports whether the oldest pending response belongs to a reset.
 func (s *server) resetting() bool {
 	e := s.next()
 	return e != nil && e.purpose == purposeReset

@@ -8,24 +8,25 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// What a text means is settled when the server parses it: a constant that is a time by TimeZone, a name by
-// search_path. A shared name stands for a text and the settings of a session between its transactions. So:
+// The meaning of a statement is fixed when the server parses it: timestamp literals depend on TimeZone, and
+// names on search_path. A shared statement name therefore represents a query string together with the
+// settings that a session has between transactions. Two rules follow:
 //
-//  1. A statement that is parsed while other settings may hold gets a name of its own (chooseName).
-//  2. The server parses a statement again by itself when a table of it has changed, or behind DISCARD
-//     PLANS, under the settings of who uses it then. So one that was used while other settings may hold is
-//     not left for the next session either (hasStatement).
+//  1. A statement that is parsed while other settings may be in effect gets a private name (chooseName).
+//  2. The server parses a statement again after one of its tables changes or after DISCARD PLANS, with the
+//     settings in effect at the next use. A statement that was used while other settings may have been in
+//     effect is therefore not left for the next session (hasStatement).
 
-// byName are the effects of SQL that names a prepared statement.
+// namedStatementEffects is the set of effects of SQL commands that refer to a prepared statement by name.
 const namedStatementEffects = lb.EffectPrepare | lb.EffectExecute | lb.EffectDeallocate
 
-// preparer has one server connection prepare statements of the session.
+// preparer prepares the session's statements on one server connection.
 type preparer struct {
 	*statements
 	s         *server
-	parseKey  string // settings.meaning for what the server parses now, or unsettled
-	inBatch   bool   // a batch has begun there, of which answers come with a Flush
-	replaying bool   // batches that need several statements wait for them
+	parseKey  string // parse key currently in effect on the connection, or unsettledParseKey
+	inBatch   bool   // a client batch has started, so use Flush rather than Sync to get responses
+	replaying bool   // batches are waiting for replay and may need several statements at once
 }
 
 func (x *exchange) preparer(slot Slot) preparer {
@@ -33,8 +34,8 @@ func (x *exchange) preparer(slot Slot) preparer {
 	return preparer{x.statements, s, x.settings.currentParseKey(s), x.input.batch.begun() && !replays, replays}
 }
 
-// prepareParse gets the server ready for the Parse message b. It returns what the server gets instead
-// of b; nil: b itself.
+// prepareParse gets the connection ready for the client's Parse message b. It returns the message to send
+// instead of b, or nil to send b unchanged.
 func (p preparer) prepareParse(m *message, e *pendingResponse, b []byte) (text []byte) {
 	s := p.s
 	if m.st == nil {
@@ -44,8 +45,8 @@ func (p preparer) prepareParse(m *message, e *pendingResponse, b []byte) (text [
 	switch {
 	case m.st.shared != nil && m.prev == nil:
 		p.chooseName(m.st, b)
-		// The server may have the statement from before a change of a table. It finds the types itself,
-		// as they are now.
+		// The server's copy of the statement may predate a table change. Parse it again, so that the server
+		// infers the current types.
 		name = m.st.shared.name
 		text = parseAs(b, name)
 		s.closeStatement(name)
@@ -56,7 +57,9 @@ func (p preparer) prepareParse(m *message, e *pendingResponse, b []byte) (text [
 			s.reserveName(name, m.prev)
 		}
 		if m.st.shared == nil && m.prev == nil && bytes.IndexByte(m.st.sqlText(), '$') >= 0 {
-			e.reason = describeLearn // another server must give the parameters the same types, also when a column has changed
+			// Record the parameter types, so that other servers use the same ones even after a column has
+			// changed.
+			e.reason = describeLearn
 		}
 		s.markDirty(connResettable)
 	}
@@ -69,8 +72,8 @@ func (p preparer) prepareParse(m *message, e *pendingResponse, b []byte) (text [
 	return text
 }
 
-// ensureForMessage calls ensureStatement for a message, unless the server is known to have its
-// statement.
+// ensureForMessage calls ensureStatement for the message's statement, unless the server is known to have it.
+// It returns the statement's name on the server.
 func (p preparer) ensureForMessage(m *message) string {
 	if m.prepared {
 		return m.st.nameOn(m.name)
@@ -78,8 +81,9 @@ func (p preparer) ensureForMessage(m *message) string {
 	return p.ensureStatement(m.name, m.st)
 }
 
-// ensureStatement has the server prepare a statement if it lacks it, and returns its name on the
-// server. st nil: the session has no statement of that name, and the server must have none either.
+// ensureStatement prepares a statement on the server if it is missing there, and returns its name on the
+// server. If st is nil, the session has no statement with that name, and any such statement on the server is
+// closed.
 func (p preparer) ensureStatement(name string, st *statement) string {
 	name = st.nameOn(name)
 	switch {
@@ -93,13 +97,13 @@ func (p preparer) ensureStatement(name string, st *statement) string {
 		}
 		p.reprepare(name, st, why)
 	default:
-		p.s.closeStatement(name) // it is another one
+		p.s.closeStatement(name) // the server has a different statement under this name
 	}
 	return name
 }
 
-// makeRoom closes the least recently used statements with names of ours while the server has as many as it may. It may have
-// more while batches wait that need several of them.
+// makeRoom closes the least recently used shared statements until the connection has room for one more. It
+// does nothing during a replay, because the waiting batches may need more statements than the limit allows.
 func (p preparer) makeRoom() {
 	s := p.s
 	for p.store != nil && len(s.shared) >= max(int(p.perConn), 1) && !p.replaying {
@@ -107,17 +111,17 @@ func (p preparer) makeRoom() {
 	}
 }
 
-// ensureNamed gets the server ready for a message whose SQL names a prepared statement (EXECUTE,
-// PREPARE, DEALLOCATE).
+// ensureNamed gets the connection ready for an extended-protocol message whose SQL refers to a prepared
+// statement by name (EXECUTE, PREPARE or DEALLOCATE).
 func (p preparer) ensureNamed(m *message) {
 	v := m.verdict
 	if (m.typ == pgwire.Bind || m.typ == pgwire.Describe) && m.st != nil {
-		v = m.st.verdict // the server looks for the named statement to describe an EXECUTE, too
+		v = m.st.verdict // the server also needs the named statement to describe an EXECUTE
 	}
 	if v == nil || v.Effects&namedStatementEffects == 0 {
 		return
 	}
-	m.prepared = false // its name may change hands
+	m.prepared = false // the name may refer to another statement afterward
 	runs := v.Effects&lb.EffectExecute != 0
 	if !runs && m.typ != pgwire.Execute {
 		return
@@ -131,24 +135,27 @@ func (p preparer) ensureNamed(m *message) {
 	}
 }
 
-// ensureUnderName has the server prepare a statement under the name that the session has for it.
+// ensureUnderName prepares a statement on the server under the client's name for it, unless it is already
+// there.
 func (p preparer) ensureUnderName(name string, st *statement) {
 	if p.s.version(name) != st.version && (st.sql != nil || st.parse != nil) {
 		p.reprepare(name, st, describeNone)
 	}
 }
 
-// ensureQueried does what ensureNamed does, for a Query.
+// ensureQueried is the counterpart of ensureNamed for a simple query.
 func (p preparer) ensureQueried(m *message) {
 	v := m.verdict
 	if v.Effects&namedStatementEffects == 0 {
 		return
 	}
 	s := p.s
-	// To prepare it takes the transaction's snapshot, which must not be older than a lock or the isolation level that the text
-	// begins with. So the server refuses what it does not have.
+	// Preparing a statement takes the transaction's snapshot, which must not precede a LOCK TABLE or SET
+	// TRANSACTION in the query. In that case a missing statement is not prepared, and the server rejects the
+	// EXECUTE.
 	late := v.Effects&(lb.EffectIsolation|lb.EffectLockTable) != 0 && (s.tx != pgwire.TxIdle || s.clientPending > 0)
-	// Behind an error in messages without a Sync the server ignores the text. A Sync of ours would have it run.
+	// If an earlier message fails and the client sent no Sync, the server must skip this query. An internal
+	// Sync would make it run.
 	unsynced := s.pending() > 0 && slices.Contains([]byte{pgwire.Parse, pgwire.Bind, pgwire.Describe, pgwire.Execute, pgwire.Close}, s.responses[len(s.responses)-1].kind)
 	for _, name := range p.namedBy(v) {
 		pushed := len(s.responses)
@@ -166,7 +173,8 @@ func (p preparer) ensureQueried(m *message) {
 	}
 }
 
-// asksNames reports a text that may look at pg_prepared_statements, which has the client's names in session mode.
+// queriesPrepared reports whether the message may read pg_prepared_statements in session mode, where that
+// view should list the client's statements.
 func (n *statements) queriesPrepared(m *message, b []byte) bool {
 	if n.store != nil || len(n.known) == 0 {
 		return false
@@ -175,7 +183,8 @@ func (n *statements) queriesPrepared(m *message, b []byte) bool {
 	return bytes.Contains(sql, []byte("pg_prepared_statements")) || bytes.Contains(sql, []byte("PG_PREPARED_STATEMENTS"))
 }
 
-// prepareAll prepares what the server lacks of the session's statements. Nothing of the client may be in flight there.
+// prepareAll prepares all of the session's statements that the server lacks. No client message may be in
+// flight on the connection.
 func (p preparer) prepareAll() {
 	for name, st := range p.known {
 		pushed := len(p.s.responses)
@@ -185,14 +194,14 @@ func (p preparer) prepareAll() {
 	}
 }
 
-// settingsDiffer reports that a statement would be parsed or used under a shared name while settings differ
-// from those that the name stands for.
+// settingsDiffer reports whether name is a shared name and the connection's current parse key differs from
+// the one that the name represents.
 func (p preparer) settingsDiffer(name string, st *statement) bool {
 	return st.shared != nil && name == st.shared.name && st.shared.parseKey != p.parseKey
 }
 
-// chooseName gives a shared statement that is about to be parsed a name of its own if other settings may hold now. One that
-// is sent again has such a name already. b is its Parse message.
+// chooseName gives a shared statement a private name if it is about to be parsed while the settings are
+// uncertain. A statement that already has a private name, as in a replay, keeps it. b is the Parse message.
 func (p preparer) chooseName(st *statement, b []byte) {
 	if p.parseKey == unsettledParseKey && st.shared.parseKey != unknownSettings {
 		own := p.store.unshare(b)
@@ -200,7 +209,7 @@ func (p preparer) chooseName(st *statement, b []byte) {
 	}
 }
 
-// hasStatement reports that the server has that statement, and notes a use of it.
+// hasStatement reports whether the server has a usable copy of st under name, and records the use.
 func (p preparer) hasStatement(name string, st *statement) bool {
 	s := p.s
 	switch {
@@ -215,8 +224,9 @@ func (p preparer) hasStatement(name string, st *statement) bool {
 	return true
 }
 
-// statementReady reports that the prepared statement of a message is no reason for the message to wait.
-// If the server must describe the statement first, statementReady sends the Describe and returns false.
+// statementReady reports whether the message can be sent as far as its prepared statement is concerned. If
+// the statement must first be prepared again and its result compared, statementReady sends those messages and
+// returns false.
 func (p preparer) statementReady(m *message) bool {
 	st := m.st
 	name := m.name
@@ -241,7 +251,7 @@ func (p preparer) statementReady(m *message) bool {
 	case s.input == inputSkipped, p.isRejected(st), st.parse == nil && st.sql == nil:
 		return true
 	case !p.inBatch && s.clientPending > 0:
-		return false // until then it is not known whether a transaction is open
+		return false // the transaction status is unknown until the pending responses arrive
 	case s.tx == pgwire.TxFailed:
 		return true
 	}
@@ -249,7 +259,7 @@ func (p preparer) statementReady(m *message) bool {
 	return false
 }
 
-// reprepare prepares a statement on the server again, and has it described.
+// reprepare prepares a statement on the server again. Unless why is describeNone, it also sends a Describe.
 func (p preparer) reprepare(name string, st *statement, why describeReason) {
 	if st.sql != nil {
 		p.s.prepareSQL(name, st, why)
@@ -284,13 +294,15 @@ func (p preparer) reparse(name string, st *statement, why describeReason) {
 	}
 }
 
-// describe has the server describe a statement that it has just prepared.
+// describe sends an internal Describe for a statement that was just prepared.
 func (p preparer) describe(name string, st *statement, why describeReason) {
 	s := p.s
 	waits := why == describeFirst && p.inBatch
 	s.inject(pgwire.AppendDescribe(nil, 'S', name), pendingResponse{kind: pgwire.Describe, st: st, name: name, reason: why, awaited: waits})
-	switch { // inside of a batch a Flush brings the answer; in front of one a Sync keeps errors away from it
-	case why == describeLearn: // nothing waits for the answer
+	// Inside a client batch, Flush requests the response. Before a batch, Sync is used, so that an error does
+	// not make the server skip the batch.
+	switch {
+	case why == describeLearn: // no message waits for the description
 	case p.inBatch:
 		s.out.write(pgwire.AppendEmpty(nil, pgwire.Flush))
 	case why == describeFirst:
@@ -298,8 +310,8 @@ func (p preparer) describe(name string, st *statement, why describeReason) {
 	}
 }
 
-// readyToReplay prepares the statements that the logged batches use and the primary lacks. It returns false if answers must
-// come first.
+// readyToReplay prepares the statements that the replayed messages use and the primary lacks. It returns
+// false if the replay must wait for their descriptions.
 func (p preparer) readyToReplay(messages []message) bool {
 	s := p.s
 	if s.describing > 0 {
@@ -327,21 +339,21 @@ func (p preparer) readyToReplay(messages []message) bool {
 	return s.describing == 0
 }
 
-// rejectStatement has the server raise an error instead of a message that uses a rejected statement, so
-// that it skips the rest of the batch. The client gets the error of the rejection. It returns false if
-// the statement is not rejected.
+// rejectStatement sends a message that fails in place of one that uses a rejected statement, so that the
+// server skips the rest of the batch. The client receives the rejection's error instead of the server's. It
+// returns false if the statement is not rejected.
 func (p preparer) rejectStatement(typ byte, st *statement) bool {
 	if !p.isRejected(st) {
 		return false
 	}
-	const portal = "cached plan must not change result type" // a name that does not exist: the server's log has it
+	const portal = "cached plan must not change result type" // nonexistent portal; the name appears in the server log
 	body := append([]byte(portal), 0, 0, 0, 0, 0)
 	p.s.inject(pgwire.AppendMessage(nil, pgwire.Execute, body), pendingResponse{kind: typ, st: st, rejects: true})
 	return true
 }
 
-// learnPrepared has the server describe a statement that PREPARE has made, to compare it on other
-// connections.
+// describePrepared describes a statement created by PREPARE, so that its result can later be compared on
+// other connections.
 func (p preparer) describePrepared(st *statement) {
 	if s := p.s; p.store != nil && s.clientPending == 0 && !p.inBatch && s.version(st.name) == st.version {
 		p.describe(st.name, st, describeLearn)

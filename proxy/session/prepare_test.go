@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// TestPreparerMakesRoom: a connection that lacks a statement prepares it, and closes the one that was used least.
+// TestPreparerMakesRoom checks that a full connection closes its least recently used statement to prepare a
+// missing one.
 func TestPreparerMakesRoom(t *testing.T) {
 	own := &statements{env: newPlay(t).env}
 	own.setStore(NewStatements(), 1)

@@ -7,38 +7,39 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// readPosition is the log position that a standby must have replayed before the session may read from
-// it. It covers everything that the session has seen or written on other servers. It is kept as a round
-// of sampling (package health), since each round knows its log position.
+// readPosition is the WAL position that a standby must have replayed before the session may read from it. The
+// position covers everything that the session has seen or written on other servers. It is stored as a
+// sampling round (see package health), because each round corresponds to a WAL position.
 type readPosition struct {
-	answeredBy uint64 // run of the server that gave the last answer
-	standby    string // the standby that answered last,
-	standbyRun uint64 // and its run
+	answeredBy uint64 // server run that sent the session's last response
+	standby    string // name of the standby that responded last
+	standbyRun uint64 // server run of that standby
 
-	// primaryReads counts reads that went to the primary because the standby was not known to have
-	// caught up. After maxPrimaryReads of them a read waits for the next sample instead.
+	// primaryReads counts the reads sent to the primary because the standby was not known to have caught up.
+	// After maxPrimaryReads such reads, a read waits for the next sample instead.
 	primaryReads, maxPrimaryReads int32
-	waiting                       bool // for a sample; the queued messages wait, too
+	waiting                       bool // the queued messages are waiting for a WAL position sample
 
-	// notified: the primary has sent a notification since a standby was last known to have caught up.
+	// notified is true if the primary has sent a notification since a standby was last known to have caught
+	// up.
 	notified bool
-	// firstRead: the session has not read yet. Its first read waits for a sample instead of going to
-	// the primary, because many sessions read once.
+	// firstRead is true until the session's first read, if Start.FirstReadWaits is set. That read waits for a
+	// sample instead of going to the primary, because many sessions read only once.
 	firstRead bool
 
 	set   bool
-	round uint64 // the standby must have replayed the sample of a later round
+	round uint64 // a standby must have replayed a later sampling round than this
 }
 
-// noteAnswer is called when the server in that slot has answered. All other servers must replay a
-// sample that is taken after this moment.
+// noteResponse advances the read position after the server in slot has responded. Before any other server
+// serves a read, it must replay a sample taken after this moment.
 func (pl *router) noteResponse(slot Slot) {
 	position := &pl.readPosition
 	position.answeredBy = pl.exchange.conn(slot).run
 	if slot == Standby {
 		position.standby, position.standbyRun = pl.exchange.conn(slot).backend, position.answeredBy
 	}
-	if position.notified { // the standby's answer may be older than the notification
+	if position.notified { // the standby's response may be older than the notification
 		position.answeredBy = pl.exchange.conn(Primary).run
 	}
 	position.set, position.round = true, pl.env.Mark()
@@ -47,28 +48,29 @@ func (pl *router) noteResponse(slot Slot) {
 	}
 }
 
-// answeredLast reports that the server has given the session's last answer.
+// answeredLast reports whether the session's last response came from the server of s.
 func (pl *router) answeredLast(s *server) bool { return pl.readPosition.answeredBy == s.run }
 
-// waitForSample has the queued messages wait for a sample, or not any more.
+// waitForSample sets whether the queued messages are waiting for a WAL position sample.
 func (pl *router) waitForSample(on bool) { pl.readPosition.waiting = on }
 
-// notified is called when the primary has sent a notification: the client may want to read what that
-// tells of.
+// noteNotification advances the read position after a notification from the primary, because the client may
+// want to read the change that it announces.
 func (pl *router) noteNotification() {
 	pl.readPosition.notified = true
 	pl.noteResponse(Primary)
 }
 
-// minPrimaryReads and mostPrimaryReads bound maxPrimaryReads. A sample takes longer than a read. But
-// each answer of the primary raises the session's readPosition, so that a session which reads without a
-// pause would never come back from there.
+// minPrimaryReads and primaryReadsCap are the lower and upper limits of maxPrimaryReads. Taking a sample is
+// slower than a read on the primary, so reads do not always wait for one. But each response from the primary
+// advances the read position, so a session that reads continuously would never return to a standby without
+// waiting.
 const (
 	minPrimaryReads = 4
 	primaryReadsCap = 4096
 )
 
-// begin has the session begin where the user's last one ended.
+// begin initializes the read position from the last write of the user's earlier sessions.
 func (pl *router) begin(s *Start) {
 	position := &pl.readPosition
 	position.firstRead = s.FirstReadWaits
@@ -77,15 +79,16 @@ func (pl *router) begin(s *Start) {
 	}
 }
 
-// StopWaiting has the primary take the read that waits, unless nothing may begin there. More of the reads
-// that follow will go there than the last time, because the standby may be far behind.
+// StopWaiting ends the wait for a WAL position sample and sends the waiting read to the primary, unless the
+// primary is draining. Because the standby may be far behind, more reads than before will use the primary
+// before the next wait.
 func (c *Core) StopWaiting() {
 	if c.router.stopWaiting() {
 		c.resumeReplay()
 	}
 }
 
-// stopWaiting does so, and returns true if it is time to ask again what the primary shows.
+// stopWaiting implements StopWaiting. It returns true if a failed visibility check should now be retried.
 func (pl *router) stopWaiting() (again bool) {
 	position := &pl.readPosition
 	switch {
@@ -94,7 +97,8 @@ func (pl *router) stopWaiting() (again bool) {
 		position.waiting = false
 		return true
 	case position.waiting:
-		if position.primaryReads >= position.maxPrimaryReads { // else it only waited because of the pool's queue
+		// do not back off if the read waited for another reason, such as a busy pool
+		if position.primaryReads >= position.maxPrimaryReads {
 			position.maxPrimaryReads = min(4*position.maxPrimaryReads, primaryReadsCap)
 		}
 		position.waiting, position.primaryReads, position.firstRead = false, 0, false
@@ -103,13 +107,13 @@ func (pl *router) stopWaiting() (again bool) {
 	return false
 }
 
-// readQueued reports that a read waits for a standby because nothing may begin on the primary.
+// readQueued reports whether a read is waiting for a standby to catch up while the primary is draining.
 func (pl *router) readQueued() bool {
 	return pl.draining && pl.readPosition.waiting && !pl.awaitsVisibilityRetry() && len(pl.input.queued) > 0
 }
 
-// caughtUp reports that the standby is known to have replayed the session's readPosition. If it is not,
-// caughtUp requests a sample. run is the server's run; 0: not known.
+// caughtUp reports whether the standby is known to have replayed the session's read position. If not, it
+// requests a new sample. run is the standby's server run, or 0 if unknown.
 func (pl *router) caughtUp(backend string, run uint64) bool {
 	position := &pl.readPosition
 	if !position.set || (run != 0 && run == position.answeredBy) || !pl.env.ReadsOwnWrites() {
@@ -118,11 +122,13 @@ func (pl *router) caughtUp(backend string, run uint64) bool {
 	return replayed(pl.env, backend, position.round+1)
 }
 
-// InFlight is the round of a write that has not been answered: no sample has it.
+// InFlight is the sampling round assigned to a write that has not completed. No sample can include such a
+// write.
 const InFlight = math.MaxUint64
 
-// writesSeen reports that the standby has what others had written to the tables of the queued reads
-// when these were classified. Later writes need not be seen.
+// hasOthersWrites reports whether the standby has replayed other sessions' writes to the tables that the
+// queued messages read. Only writes known at the first check for the batch count, unless one of them was
+// still in flight.
 func (pl *router) hasOthersWrites(backend string) bool {
 	b := &pl.input.batch
 	if b.writesRound == InFlight {
@@ -132,12 +138,12 @@ func (pl *router) hasOthersWrites(backend string) bool {
 		for i := range pl.input.queued {
 			m := &pl.input.queued[i]
 			if m.typ == pgwire.Parse && i+1 < len(pl.input.queued) && pl.input.queued[i+1].typ == pgwire.Bind && pl.input.queued[i+1].st == m.st {
-				continue // that needs more
+				continue // the Bind that follows has stricter requirements
 			}
 			snapshot = snapshot || m.beginsReadOnlyTx() && m.verdict.Effects&lb.EffectIsolation != 0
 			if tables, ok := m.reads(); ok {
 				if snapshot {
-					tables = lb.Tables{} // the rest of the transaction sees the same
+					tables = lb.Tables{} // any table, because the whole transaction uses this snapshot
 				}
 				b.writesRound = max(b.writesRound, pl.env.LastWrite(tables))
 			}
@@ -146,14 +152,15 @@ func (pl *router) hasOthersWrites(backend string) bool {
 	return replayed(pl.env, backend, b.writesRound)
 }
 
-// clockOff reports that the queued messages ask for the time, and that the standby's clock is off.
+// clockSkewed reports whether the queued messages depend on the current time and the standby's clock is
+// skewed.
 func (pl *router) clockSkewed(backend string) bool {
 	return dependsOnTime(pl.input.queued) && pl.env.ClockOff(backend)
 }
 
-// reads returns what the answer to the message depends on, and false if it needs no data. A portal has the snapshot of its
-// Bind, however often it is executed. To parse or describe a statement takes what is defined, and not the rows: the client
-// relies on the columns that it is told of, also where a write to the table comes next.
+// reads returns the tables on which the response to the message depends, or false if it depends on none. A
+// portal uses the snapshot of its Bind, so Execute adds no dependency. Parse and Describe depend on the
+// schema but not on rows: the client relies on the described columns, even if it then writes to the table.
 func (m *message) reads() (tables lb.Tables, ok bool) {
 	v := m.verdict
 	defined := m.typ == pgwire.Parse || m.typ == pgwire.Describe && m.stmt
@@ -178,7 +185,7 @@ func (m *message) reads() (tables lb.Tables, ok bool) {
 	return tables, true
 }
 
-// asksTime reports that the answer to these messages depends on the time.
+// dependsOnTime reports whether the result of any of the messages depends on the server's clock.
 func dependsOnTime(queued []message) bool {
 	for i := range queued {
 		if v := queued[i].verdict; v != nil && v.Clock {
@@ -188,8 +195,8 @@ func dependsOnTime(queued []message) bool {
 	return false
 }
 
-// replayed reports that the standby has replayed the sample of that round or of a later one. 0: none is
-// needed.
+// replayed reports whether the standby has replayed the sample of the given round or a later one, and
+// requests a new sample if that could help. Round 0 is always satisfied.
 func replayed(env Env, backend string, round uint64) bool {
 	if round == 0 {
 		return true
@@ -207,11 +214,13 @@ func replayed(env Env, backend string, round uint64) bool {
 	return false
 }
 
-// mustWait decides about a read whose standby is not known to have caught up. true: the read
-// waits for a sample; false: the primary takes it. written: others have written to what it reads, and
-// may do so all the time. crowded: the primary would not answer soon. A wait for a connection to the primary takes longer than one for a sample.
-// And each answer from there would send the session's next reads there, too. A primary on which nothing
-// may begin would not answer before a pause has ended.
+// mustWait reports whether a read should wait for a new sample instead of going to the primary, when its
+// standby is not known to have caught up.
+//
+// written means that other sessions have written to the tables being read. They may do so continuously, so
+// the read normally does not wait. crowded means that the primary would not respond soon, because it is
+// draining or its pool has a long queue. The read then waits, since a sample arrives sooner and a response
+// from the primary would send the next reads there too.
 func (position *readPosition) mustWait(written, crowded bool) bool {
 	position.maxPrimaryReads, position.waiting = max(position.maxPrimaryReads, minPrimaryReads), false
 	switch {
@@ -226,14 +235,16 @@ func (position *readPosition) mustWait(written, crowded bool) bool {
 	return true
 }
 
-// standbyCaughtUp is called when a standby is known to have replayed the session's readPosition.
+// standbyCaughtUp resets the waiting state after a standby is found to have replayed the session's read
+// position.
 func (position *readPosition) standbyCaughtUp() {
 	position.waiting, position.primaryReads, position.maxPrimaryReads = false, 0, minPrimaryReads
 	position.notified, position.firstRead = false, false
 }
 
-// restarted reports that the standby may have been restarted since it was chosen, and so have gone back. Outside of
-// transaction mode the choice depends on that only if the standby has given the session's last answer.
+// standbyMayHaveRestarted reports whether the standby may have restarted since it was chosen, in which case
+// its replay position may have moved backward. In session mode this matters only if the standby sent the
+// session's last response.
 func (pl *router) standbyMayHaveRestarted() bool {
 	position, b, s := &pl.readPosition, &pl.input.batch, pl.exchange.conn(Standby)
 	relies := pl.exchange.pooled() || s.backend == position.standby && position.standbyRun == position.answeredBy

@@ -11,35 +11,39 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// A session that has come by a read-only port or address writes nothing (Start.ReadOnly). Its connections are in slot
-// Primary, also those to standbys. A standby refuses writes by itself until it is promoted, which this member may learn
-// late or never. The primary serves such a session while there is no standby. So all runs in read-only transactions:
+// A session that connected through a read-only port or address must not write (Start.ReadOnly). Its
+// connection is always in the Primary slot, even if the server is a standby. A standby rejects writes only
+// until it is promoted, and this member may learn of a promotion late or never. The primary also serves such
+// sessions while no standby is available. Every statement therefore runs in a read-only transaction:
 //
-//  1. Before each batch default_transaction_read_only is switched on, whatever the session has made of it. On a standby
-//     that is skipped as long as the session has changed no setting.
-//  2. On any server, a statement that asks for a read-write transaction is refused.
-//  3. On the primary, a message is refused unless its text is proven to stay read-only (Env.CheckReadOnly). This includes
-//     Parse and Bind, which may call functions.
-//  4. On the primary, once a SET may have switched the default off, no second transaction may begin until rule 1 has
-//     been applied again. Any Execute counts as the end of a transaction, because a portal may not be what it seems.
-//  5. A transaction that has run something unproven on a standby may have left read-only mode, or opened a cursor that
-//     will. After a promotion it may only run what is proven to change nothing, and end.
+//  1. Before each batch, default_transaction_read_only is turned on, regardless of the session's own value.
+//     On a standby this is skipped until the session changes a setting.
+//  2. On any server, a statement that requests a read-write transaction is refused.
+//  3. On the primary, a message is refused unless its SQL is proven to stay in read-only mode
+//     (Env.CheckReadOnly). This includes Parse and Bind, which may call functions.
+//  4. On the primary, after a SET that may have turned the default off, no new transaction may begin until
+//     rule 1 has been applied again. Every Execute counts as the end of a transaction, because the core
+//     cannot be sure which statement a portal runs.
+//  5. A transaction that ran an unproven statement on a standby may have left read-only mode, or opened a
+//     cursor that will. After a promotion, it may only end or run statements that are proven to change
+//     nothing.
 //
-// In the place of a refused message the server gets one that fails. The server thus fails the transaction, skips the rest
-// of the batch and keeps the order of the answers, as with any error. The client gets 25006 instead of that error.
+// In place of a refused message, the server receives a message that fails. As with any error, the server then
+// aborts the transaction, skips the rest of the batch and keeps the responses in order. The client receives
+// SQLSTATE 25006 instead of the server's error.
 
-// ReadOnlyCheck tells whether the primary may run a text for a read-only session.
+// ReadOnlyCheck indicates whether the primary may run a query for a read-only session.
 type ReadOnlyCheck uint8
 
-// The results of Env.CheckReadOnly.
+// These are the results of Env.CheckReadOnly.
 const (
-	ReadOnlyUnproven  ReadOnlyCheck = iota // the text may leave read-only mode
-	ReadOnlyProven                         // it cannot
-	ReadOnlyPending                        // the catalog is being read; the driver calls Client again
+	ReadOnlyUnproven  ReadOnlyCheck = iota // the query may leave read-only mode
+	ReadOnlyProven                         // the query cannot leave read-only mode
+	ReadOnlyPending                        // the catalog is being read; the proxy will call Client again
 	ReadOnlyNoCatalog                      // the catalog could not be read in time
 )
 
-// refusal is the reason why a message of a read-only session does not run.
+// refusal is the reason why a message of a read-only session is refused.
 type refusal uint8
 
 const (
@@ -51,7 +55,7 @@ const (
 	refusedNoCatalog
 )
 
-// error returns the ErrorResponse for the client.
+// error returns the ErrorResponse that the client receives for the refusal.
 func (r refusal) error() []byte {
 	detail := [...]string{
 		refusedReadWrite: "The statement asks for a read-write transaction.",
@@ -64,25 +68,28 @@ func (r refusal) error() []byte {
 		"pgproxy: this may need a read-write transaction, and the session is read-only", detail, "")
 }
 
-// readOnlySession is what the core knows of such a session.
+// readOnlySession holds the state that enforces the rules for a read-only session.
 type readOnlySession struct {
 	on      bool
-	set     bool // it may have changed settings at some time
-	changed bool // it may have switched the default off since rule 1 was applied,
-	ended   bool // and the batch may have ended a transaction after that
-	// unproven: the open transaction has run something on a standby that rule 3 might have refused.
+	set     bool // the session may have changed a setting at some point
+	changed bool // default_transaction_read_only may be off since rule 1 was last applied
+	ended   bool // the batch may have ended a transaction while changed was true
+	// unproven is true if the open transaction ran a statement on a standby that was not proven to stay in
+	// read-only mode (rule 5).
 	unproven bool
 }
 
-// SetWritable tells the core of a read-only session whether its server is the primary, or may become it at any moment.
+// SetWritable sets whether the server of a read-only session is the primary, or may be promoted at any
+// moment.
 func (c *Core) SetWritable(on bool) {
 	if s := c.exchange.conn(Primary); s.attached() {
 		s.writable = on
 	}
 }
 
-// beginReadOnly is rule 1. It is called before the first message of a batch is sent, and may be called again while that waits.
-// Batches in flight have changed no setting (pipeline.go), so the SET in front of them still holds.
+// beginReadOnly turns default_transaction_read_only on before a batch of a read-only session (rule 1). It may
+// be called again while the batch waits. If other batches are in flight, they have changed no setting (see
+// pipeline.go), so the SET that preceded them is still in effect.
 func (x *exchange) beginReadOnly() {
 	s, r := x.server[Primary], &x.readOnlySession
 	if !r.on || s.input != inputMessages {
@@ -97,24 +104,25 @@ func (x *exchange) beginReadOnly() {
 	r.changed, r.unproven = false, false
 }
 
-// defaultToReadOnly switches default_transaction_read_only on.
+// defaultToReadOnly sends an internal query that turns default_transaction_read_only on.
 func (x *exchange) defaultToReadOnly(s *server) {
 	sql := "SET default_transaction_read_only = on"
-	if x.readOnlySession.set { // if the SET is cancelled, the batch behind it must not run
+	if x.readOnlySession.set { // if the SET is canceled, the following batch must not run
 		sql = failClosed + sql
 	}
 	s.injectQuery(sql, purposeNone)
 	s.defaultsReadOnly = true
 }
 
-// checkReadOnly applies rules 2 to 5 to the message that is sent next, and notes the result in it. b is the message, or
-// the start of a large one. It returns false if the message has to wait for the catalog.
+// checkReadOnly applies rules 2 to 5 to the next message of a read-only session and stores the result in
+// m.refused. b is the message, or the start of a large message. It returns false if the message must wait for
+// the catalog.
 func (x *exchange) checkReadOnly(m *message, b []byte) bool {
 	s, r, v := x.server[Primary], &x.readOnlySession, m.verdict
 	runs := m.typ == pgwire.Query || m.typ == pgwire.Execute
 	m.refused = notRefused
 	switch {
-	case s.input != inputMessages: // the server runs nothing of it
+	case s.input != inputMessages: // the server will not execute the message
 	case runs && v != nil && v.ReadWrite:
 		m.refused = refusedReadWrite
 	case !s.writable:
@@ -132,7 +140,7 @@ func (x *exchange) checkReadOnly(m *message, b []byte) bool {
 	case m.typ == pgwire.Query:
 		sql, _, _ := pgwire.CString(b[pgwire.HeaderLen:])
 		return x.checkText(m, v, sql, false)
-	case m.st == nil: // a cursor, which was checked at its DECLARE, or an error
+	case m.st == nil: // a cursor that was checked at DECLARE, or an unknown name
 	case m.st.userTypes && x.sharing.TypesEscape:
 		m.refused = refusedUnproven
 	default:
@@ -141,7 +149,8 @@ func (x *exchange) checkReadOnly(m *message, b []byte) bool {
 	return true
 }
 
-// mayAct reports a message that rule 5 refuses. COMMIT runs the rest of a cursor WITH HOLD.
+// mayHaveEffects reports whether the message may change something, so that rule 5 refuses it. This includes
+// COMMIT if a WITH HOLD cursor is open, because COMMIT runs the cursor to completion.
 func (x *exchange) mayHaveEffects(m *message) bool {
 	v := m.verdict
 	if m.st != nil {
@@ -151,8 +160,9 @@ func (x *exchange) mayHaveEffects(m *message) bool {
 		v.Effects&lb.EffectEnd != 0 && !v.Rollback && x.settings.pinned(pinCursor)
 }
 
-// checkText is rule 3 for the text of a message, and for the prepared statements that it runs by EXECUTE. executed: it is
-// one of those.
+// checkText applies rule 3 to a query string and to the prepared statements that it runs with EXECUTE.
+// executed is true if sql is one of those statements. It returns false if the message must wait for the
+// catalog.
 func (x *exchange) checkText(m *message, v *lb.Verdict, sql []byte, executed bool) bool {
 	switch {
 	case m.received < m.n && (m.typ == pgwire.Query || m.typ == pgwire.Parse), sql == nil:
@@ -178,21 +188,22 @@ func (x *exchange) checkText(m *message, v *lb.Verdict, sql []byte, executed boo
 		case st != nil && !x.checkText(m, st.verdict, st.text(), true):
 			return false
 		case st == nil && (x.settings.pinned(pinUnknown) && v.Effects&lb.EffectPrepare == 0 || !ascii(v.Executes[i])):
-			m.refused = refusedUnproven // the server may have a statement of that name
+			m.refused = refusedUnproven // the server may have an untracked statement with that name
 		}
 	}
 	return true
 }
 
-// readLargeObjects are those of largeObjects that do not write: lo_open, lo_close, loread, lo_lseek and lo_tell.
+// readLargeObjects lists the functions in largeObjects that do not write: lo_open, lo_close, loread,
+// lo_lseek, lo_tell and their 64-bit variants.
 var readLargeObjects = []uint32{952, 953, 954, 956, 958, 3170, 3171}
 
-// mayBeCut reports a name that the server may cut to 63 bytes, so that it stands for another prepared statement. In the
-// server's encoding a character takes up to four bytes.
+// mayBeTruncated reports whether the server may truncate name to 63 bytes, which could make it refer to
+// another prepared statement. A character takes up to four bytes in the server's encoding.
 func mayBeTruncated(name string) bool { return len(name) > 63 || len(name) > 63/4 && !ascii(name) }
 
-// lexesBySettings reports a text whose tokens may depend on standard_conforming_strings or client_encoding. In SJIS and
-// the like, the second byte of a character may look like punctuation.
+// lexingDependsOnSettings reports whether the tokens of sql may depend on standard_conforming_strings or
+// client_encoding. In encodings such as SJIS, the second byte of a character can look like punctuation.
 func lexingDependsOnSettings(sql []byte) bool {
 	for i := 1; i < len(sql); i++ {
 		if sql[i-1] == '\\' && sql[i] == '\'' || sql[i-1] >= 0x80 && bytes.IndexByte([]byte("@[\\]^`{|}~"), sql[i]) >= 0 {
@@ -202,12 +213,12 @@ func lexingDependsOnSettings(sql []byte) bool {
 	return false
 }
 
-// noteReadOnly follows a message of a read-only session that is being sent, for rules 1, 4 and 5.
+// noteReadOnly updates the state for rules 1, 4 and 5 when a message of a read-only session is sent.
 func (x *exchange) noteReadOnly(m *message) {
 	s, r, v := x.server[Primary], &x.readOnlySession, m.verdict
 	s.defaultsReadOnly = false
 	if m.typ == pgwire.Bind && m.st != nil {
-		v = m.st.verdict // its portal may be run under another name
+		v = m.st.verdict // count the statement now; Execute may reach its portal by another name
 	}
 	switch {
 	case m.refused != notRefused, m.typ == pgwire.Parse:
@@ -217,22 +228,24 @@ func (x *exchange) noteReadOnly(m *message) {
 	case v != nil:
 		unknown := mayChangeDefault(v)
 		r.set, r.unproven = r.set || unknown, r.unproven || !s.writable && !v.SurelyReadOnly()
-		r.changed = r.changed || v.ReadWriteDefault || unknown && !s.writable // on the primary, rule 3 leaves only SET
+		// on the primary, rule 3 lets only SET change the default
+		r.changed = r.changed || v.ReadWriteDefault || unknown && !s.writable
 	}
 	r.ended = r.ended || r.changed && m.typ == pgwire.Execute
 }
 
-// mayChangeDefault reports that a statement may change default_transaction_read_only.
+// mayChangeDefault reports whether a statement may change default_transaction_read_only.
 func mayChangeDefault(v *lb.Verdict) bool {
 	const changes = lb.EffectSet | lb.EffectSetConfig | lb.EffectMayChangeState | lb.EffectResetAll | lb.EffectDiscardAll | lb.EffectUnknownInSession
 	another := v.Effects&changes == lb.EffectSet && v.Setting != "" && v.Setting != "default_transaction_read_only"
 	return v.Asks || v.Effects&changes != 0 && !another
 }
 
-// failingText fails when it is parsed, with 25P02 in a failed transaction. The server's log shows it.
+// failingSQL is a query that fails during parsing, or with SQLSTATE 25P02 in a failed transaction. Its text
+// explains the error in the server log.
 const failingSQL = "SELECT 'pgproxy has refused a statement of a read-only session'::pg_catalog.int4"
 
-// sendRefused sends a message that fails in the place of the refused message m.
+// sendRefused sends the server a message that fails, in place of the refused message m.
 func (x *exchange) sendRefused(m *message, inject bool) {
 	s := x.server[Primary]
 	e := pendingResponse{kind: pgwire.Parse, hidden: inject, refused: m.refused}
@@ -243,7 +256,7 @@ func (x *exchange) sendRefused(m *message, inject bool) {
 	case m.endsBatch():
 		e.kind, e.outcome, s.openOutcome = pgwire.Query, s.openOutcome, txOutcome{}
 		s.out.write(pgwire.AppendQuery(nil, failingSQL))
-	case m.typ == pgwire.Parse && m.name == "": // the server drops the unnamed statement, as it would for m
+	case m.typ == pgwire.Parse && m.name == "": // the server drops the unnamed statement, as m would have done
 		e.named, e.prevVersion = true, s.version("")
 		s.setVersion("", 0)
 		s.out.write(pgwire.AppendParse(nil, "", failingSQL, nil))

@@ -2,23 +2,24 @@ package session
 
 import "github.com/pgproxy/pgproxy/internal/pgwire"
 
-// Leave returns what is to become of the connection in that slot at the end of the session.
+// Leave returns how the caller must dispose of the connection in slot when the session ends.
 func (c *Core) Leave(slot Slot) Detachment {
 	return Detachment{Slot: slot, ReleaseState: c.exchange.releaseState(slot, c.clientLeft)}
 }
 
-// releaseState tells whether the connection in that slot can go back to the pool, and in what state.
+// releaseState returns whether the connection in slot can return to the pool, and in what state.
 func (x *exchange) releaseState(slot Slot, clientLeft bool) ReleaseState {
 	s := x.server[slot]
 	return ReleaseState{
-		// DISCARD ALL does not remove custom settings, it empties them. Compiled functions stay, too.
+		// DISCARD ALL only empties custom settings instead of removing them, and it keeps compiled functions.
 		Disposal: disposal(x.reusable(slot) && len(s.custom) == 0 && s.path == "", clientLeft),
 		Clean:    s.cleanliness == connClean && s.tx == pgwire.TxIdle && !x.pooled(),
 		Tx:       s.tx,
 	}
 }
 
-// disposal tells what is to become of a connection that the session leaves now. clientLeft: the client has ended it.
+// disposal returns the Disposal for a connection that the session is releasing. clientLeft is true if the
+// client ended the session.
 func disposal(reusable, clientLeft bool) Disposal {
 	switch {
 	case reusable:
@@ -29,16 +30,17 @@ func disposal(reusable, clientLeft bool) Disposal {
 	return Abandon
 }
 
-// reusable reports that nothing is in flight on the connection, and that a reset removes all that was
-// left there but for custom settings.
+// reusable reports whether the connection has nothing in flight and a reset would remove all session state
+// from it, apart from custom settings.
 func (x *exchange) reusable(slot Slot) bool {
 	s := x.server[slot]
 	inBatch := x.input.batch.open && slot == x.input.batch.slot && (slot == Standby || x.input.batch.state == batchOnPrimary)
-	unclassified := slot == Primary && x.settings.pinned(pinUnclassified) // it may have left anything
+	// an unclassified statement may have left any state
+	unclassified := slot == Primary && x.settings.pinned(pinUnclassified)
 	return s.idle() && s.cleanliness != connUnusable && !inBatch && x.input.body.to != slot && !unclassified
 }
 
-// releaseConn takes the connection out of its slot, for the pool.
+// releaseConn removes the connection from slot and queues it for Requests.Released.
 func (c *Core) releaseConn(slot Slot) {
 	s := c.exchange.conn(slot)
 	d := Detachment{Slot: slot, ReleaseState: c.exchange.releaseState(slot, c.clientLeft)}
@@ -56,14 +58,15 @@ func (c *Core) releaseConn(slot Slot) {
 	c.exchange.clearSlot(slot)
 }
 
-// clearSlot leaves the slot without a connection.
+// clearSlot marks the connection in slot as gone and empties the slot.
 func (x *exchange) clearSlot(slot Slot) {
 	x.server[slot].status = serverGone
 	x.server[slot] = noServer
 	x.txCheckPending = x.txCheckPending && slot != Primary
 }
 
-// releaseIdle releases the connections that the session does not need until its next batch.
+// releaseIdle releases the connections that a session in transaction mode does not need until its next batch.
+// In session mode it only refreshes the pins.
 func (c *Core) releaseIdle() {
 	if c.phase == sessionClosed {
 		return
@@ -72,7 +75,9 @@ func (c *Core) releaseIdle() {
 		c.settings.recheckUnclassified(c.exchange.conn(Primary))
 	}
 	if !c.exchange.pooled() {
-		if c.settings.canRecheckPins() && c.phase == sessionOpen && c.releasable(Primary) { // else it would end for a lock that it has released
+		// Refresh the pins. Otherwise, losing the connection would end the session because of a lock that it
+		// has already released.
+		if c.settings.canRecheckPins() && c.phase == sessionOpen && c.releasable(Primary) {
 			c.settings.sendStateQuery(c.exchange.conn(Primary), queryPins)
 		}
 		return
@@ -85,7 +90,7 @@ func (c *Core) releaseIdle() {
 	}
 }
 
-// releasable reports that the session does not need the connection in that slot now.
+// releasable reports whether the session can currently do without the connection in slot.
 func (c *Core) releasable(slot Slot) bool {
 	s := c.exchange.conn(slot)
 	switch {
@@ -96,14 +101,15 @@ func (c *Core) releasable(slot Slot) bool {
 	case slot == Primary && (c.exchange.replayPending() || c.rare.listens.defersReady()):
 		return false
 	case slot == Standby:
-		// A session that waits for the primary keeps no standby, for which others may wait.
+		// A session that is waiting for the primary releases its standby connection, because other sessions
+		// may be waiting for it.
 		return !c.exchange.inStandbyTx() || c.exchange.replayPending()
 	}
 	return c.statements.allRetained(false) && c.settings.mayRelease()
 }
 
-// cleanUp removes from the connection what the next session must not meet, and asks the server which
-// pins are left. It returns true if an answer must come before the connection is released.
+// cleanUp removes state that the next session must not see from the connection, and queries the server for
+// the remaining pins. It returns true if the connection cannot be released yet.
 func (c *Core) cleanUp(slot Slot) bool {
 	s := c.exchange.conn(slot)
 	if slot == Primary && c.settings.pinned(pinBound) {

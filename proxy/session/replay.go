@@ -10,54 +10,57 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// replayLog keeps the batches in flight that may have to run on another server: those that a standby
-// has got, and reads that the primary has got.
+// replayBuffer holds the batches in flight that may have to run again on another connection: all batches sent
+// to a standby, and repeatable batches sent to the primary.
 type replayBuffer struct {
 	messageBuffer
-	done int // messages[:done] are answered
-	from int // messages[:from] are not needed any more; those up to done are of a transaction that is still open
+	done int // messages[:done] have been answered
+	// from is the index of the first message that is still needed. messages[from:done] belong to a
+	// transaction that is still open.
+	from int
 
-	forwarded  responseCount // the client has so many answers of the oldest unanswered batch,
-	resultSent bool          // or a row or an error of it
-	slot       Slot          // the slot that has got them
-	incomplete bool          // something of it was too large to keep, or must not run again
-	pending    bool          // the batches wait for a connection to the primary
-	toSkip     responseCount // answers of the primary that the client has had from the standby
+	forwarded  responseCount // responses of the oldest unanswered batch that the client has received
+	resultSent bool          // the client has received a row or an error for that batch
+	slot       Slot          // slot to which the messages were sent
+	incomplete bool          // a message was too large to keep or must not run again
+	pending    bool          // the batches are waiting to be sent to the primary
+	toSkip     responseCount // responses to skip during replay, because the client already has them
 }
 
-// answerCount counts answers that are no rows and no errors, and notices.
+// responseCount counts the notices of a batch, and its other responses apart from rows and errors.
 type responseCount struct {
 	responses, notices int32
-	columns            uint32 // a checksum of the columns that they tell of
-	refused            bool   // the client has an error in the place of all others up to ReadyForQuery
+	columns            uint32 // sum of the checksums of the RowDescription messages
+	refused            bool   // the core sent an error, so skip all responses until ReadyForQuery
 }
 
 func (a *responseCount) any() bool { return a.responses > 0 || a.refused }
 
-// reset empties the log and sets its other fields to those of next.
+// reset empties the buffer and copies its other fields from next.
 func (l *replayBuffer) reset(next replayBuffer) {
 	next.messageBuffer = l.messageBuffer
 	next.clear()
 	*l = next
 }
 
-// record keeps a message that was sent.
+// record adds a message that was sent to the buffer. If the message does not fit, it marks the buffer as
+// incomplete.
 func (l *replayBuffer) record(m *message, b []byte) {
 	k := *m
-	k.prepared = false // on the next server
+	k.prepared = false // the next server may not have the statement
 	l.incomplete = l.incomplete || m.received < m.n || len(l.buf)+len(b) > maxQueued
 	if l.incomplete {
 		if !m.endsBatch() && !m.beginsReadOnlyTx() {
 			return
 		}
-		b, k.received = nil, 0 // what tells of the transaction's state is enough
+		b, k.received = nil, 0 // keep only the metadata needed to track batches and transactions
 	}
 	k.off = len(l.buf)
 	l.buf = append(l.buf, b...)
 	l.messages = append(l.messages, k)
 }
 
-// batchAnswered is called when the oldest unanswered batch was answered.
+// batchAnswered marks the oldest unanswered batch as answered.
 func (l *replayBuffer) batchAnswered() {
 	for l.done < len(l.messages) {
 		l.done++
@@ -68,9 +71,9 @@ func (l *replayBuffer) batchAnswered() {
 	l.resultSent, l.forwarded = false, responseCount{}
 }
 
-// trim forgets the batches that were answered.
+// trim discards the batches that have been answered.
 func (l *replayBuffer) trim() {
-	l.from = l.done // they do not run again, also if others behind them do
+	l.from = l.done // answered batches are not replayed, even if later ones are
 	if l.done == len(l.messages) {
 		next := *l
 		next.from, next.done, next.incomplete = 0, 0, false
@@ -78,7 +81,8 @@ func (l *replayBuffer) trim() {
 	}
 }
 
-// forgetReads removes answered reads from the log. It keeps what has made the transaction's state.
+// forgetReads removes answered reads from the buffer. It keeps the messages that built the transaction's
+// state, such as BEGIN and SET LOCAL.
 func (l *replayBuffer) forgetReads() {
 	kept, size, done, full := 0, 0, l.done, false
 	for i := range l.messages {
@@ -98,12 +102,13 @@ func (l *replayBuffer) forgetReads() {
 	l.messages, l.buf, l.done, l.from = l.messages[:kept], l.buf[:size], done, 0
 }
 
-// isRead reports a message that changes nothing in its transaction.
+// isRead reports whether the message leaves the state of its transaction unchanged.
 func (m *message) isRead() bool {
 	switch m.typ {
 	case pgwire.Query, pgwire.Execute:
 		v := m.verdict
-		return v != nil && (v.Read || v.Quiet || v.Effects == lb.EffectExecute && v.Inner) // readQuery has looked at what EXECUTE runs
+		// standbyCanRun has checked the statement that EXECUTE runs
+		return v != nil && (v.Read || v.Quiet || v.Effects == lb.EffectExecute && v.Inner)
 	case pgwire.Parse, pgwire.Bind:
 		return m.st != nil && m.st.verdict.Read
 	case pgwire.Describe, pgwire.Close:
@@ -112,13 +117,13 @@ func (m *message) isRead() bool {
 	return false
 }
 
-// deallocates reports a Query that is DEALLOCATE and nothing else.
+// deallocates reports whether the message is a Query that consists of a single DEALLOCATE.
 func (m *message) deallocates() bool {
 	return m.typ == pgwire.Query && m.verdict != nil && m.verdict.Statements == 1 && m.verdict.Effects == lb.EffectDeallocate
 }
 
-// replayOnPrimary runs all unanswered batches of the standby on the primary. The client does not see
-// what the standby still answers.
+// replayOnPrimary runs the unanswered batches in the replay buffer on the primary. Any further responses from
+// the standby are hidden from the client.
 func (c *Core) replayOnPrimary() {
 	c.exchange.scheduleReplay()
 	if c.exchange.conn(Primary).attached() {
@@ -128,7 +133,8 @@ func (c *Core) replayOnPrimary() {
 	}
 }
 
-// leaveForPrimary has the log wait for the primary.
+// scheduleReplay abandons the work in progress on the standby and marks the replay buffer as waiting for the
+// primary.
 func (x *exchange) scheduleReplay() {
 	s, b := x.server[Standby], &x.input.batch
 	if s.attached() && (x.busy() == Standby || b.slot == Standby || x.readOnlyTx.open) {
@@ -141,10 +147,10 @@ func (x *exchange) scheduleReplay() {
 	x.replay.pending = true
 }
 
-// replays reports that the log waits for the primary.
+// replayPending reports whether batches are waiting to be replayed on the primary.
 func (x *exchange) replayPending() bool { return x.replay.pending }
 
-// leaveStandby ends the batch and the transaction that are open on the standby.
+// leaveStandby ends the open batch and rolls back the open transaction on the standby.
 func (x *exchange) leaveStandby() {
 	s := x.server[Standby]
 	if x.input.batch.open && x.input.batch.slot == Standby || s.input == inputSkipped {
@@ -156,18 +162,20 @@ func (x *exchange) leaveStandby() {
 	}
 }
 
-// sendReplay sends the logged batches to the primary if that may have them now.
+// sendReplay sends the batches in the replay buffer to the primary, unless they must wait.
 func (c *Core) sendReplay() {
-	if c.exchange.conn(Primary).status != serverReady { // it is about to close the connection: the next one gets them
+	if c.exchange.conn(Primary).status != serverReady { // the connection is closing; replay on the next one
 		return
 	}
-	if c.exchange.replayNeedsData() && (c.router.awaitsVisibility() || c.exchange.failReplayIfRejected()) { // what the standby has shown may be missing here
+	// commits seen on the standby may not be visible on the primary yet
+	if c.exchange.replayNeedsData() && (c.router.awaitsVisibility() || c.exchange.failReplayIfRejected()) {
 		return
 	}
 	c.exchange.sendReplayBuffer()
 }
 
-// replayFails answers the logged batches with the error of the batch, if it has one.
+// failReplayIfRejected fails the batches in the replay buffer if batch.failure is set, and reports whether it
+// did.
 func (x *exchange) failReplayIfRejected() bool {
 	raw := x.input.batch.failure
 	if raw == nil {
@@ -181,7 +189,8 @@ func (x *exchange) failReplayIfRejected() bool {
 	return true
 }
 
-// sendLog sends the logged batches to the primary. The log keeps them, since that may be lost, too.
+// sendReplayBuffer sends the buffered batches to the primary. They stay in the buffer, because the primary
+// connection may be lost too.
 func (x *exchange) sendReplayBuffer() {
 	replay, p := &x.replay, x.server[Primary]
 	x.applySettings(Primary)
@@ -189,7 +198,8 @@ func (x *exchange) sendReplayBuffer() {
 	x.beginReadOnly()
 	if replay.from < len(replay.messages) {
 		x.sequences.discardForeign(p, replay.messages[replay.from:])
-		p.discardForeignPlans(x.env, replay.messages[replay.from:], x.settings.currentParseKey(p)) // a Query drops the unnamed statement, which readyToReplay prepares
+		// must precede readyToReplay, because a Query drops the unnamed statement
+		p.discardForeignPlans(x.env, replay.messages[replay.from:], x.settings.currentParseKey(p))
 	}
 	if !x.preparer(Primary).readyToReplay(replay.messages[replay.from:]) {
 		return
@@ -203,39 +213,42 @@ func (x *exchange) sendReplayBuffer() {
 	p.beginProof(x.sharing.Proof)
 	fresh := true
 	for i := replay.from; i < len(replay.messages); i++ {
-		m := replay.messages[i] // what is sent in its place is for this server
+		m := replay.messages[i] // copy, because send may rewrite the message for this connection
 		if i < replay.done && m.deallocates() {
-			continue // the name is free in the session, and may be here
+			continue // the name is already deallocated, and the primary may not have it
 		}
 		if fresh {
 			x.applySettings(Primary)
 		}
 		fresh = m.endsBatch()
-		if x.readOnlySession.on && !x.checkReadOnly(&m, m.bytes(replay.buf)) { // a replay does not wait
+		if x.readOnlySession.on && !x.checkReadOnly(&m, m.bytes(replay.buf)) { // a replay cannot wait for the catalog
 			m.refused = refusedNoCatalog
 		}
 		x.send(Primary, &m, m.bytes(replay.buf), -1, i < replay.done)
 	}
-	if !fresh && x.input.batch.open { // the rest of the last batch is still to come
+	if !fresh && x.input.batch.open { // the client has yet to send the rest of the last batch
 		x.input.batch.state = batchOnPrimary
 	}
 	if p.clientPending == 0 {
 		replay.toSkip = responseCount{}
 	}
-	if answered { // it can go on only if it is READ COMMITTED here, as the server's settings may have it; the client's messages wait
+	// A transaction that has returned results can continue only at READ COMMITTED, and the primary may have
+	// another default. Check the isolation level while the client's messages wait.
+	if answered {
 		const sql = "SELECT 1 / (pg_catalog.current_setting('transaction_isolation') LIKE 'read %')::pg_catalog.int4"
 		p.inject(pgwire.AppendQuery(nil, sql), pendingResponse{kind: pgwire.Query, purpose: purposeIsolation, verdict: first})
 		x.txCheckPending = true
 	}
 }
 
-// replaysData reports that the logged batches, or what is queued behind them in their transaction, need data.
+// replayNeedsData reports whether the batches to replay access data, or further messages of their transaction
+// are queued.
 func (x *exchange) replayNeedsData() bool {
 	replay := &x.replay
 	return x.readOnlyTx.open && len(x.input.queued) > 0 || slices.ContainsFunc(replay.messages[replay.done:], func(m message) bool { return accessesData(&m) })
 }
 
-// columnsIn returns a checksum of the columns that an answer tells of, 0 if it tells of none.
+// columnsIn returns the checksum of a RowDescription, or 0 for any other message type.
 func columnsIn(typ byte, body []byte) uint32 {
 	if typ != pgwire.RowDescription {
 		return 0
@@ -243,13 +256,16 @@ func columnsIn(typ byte, body []byte) uint32 {
 	return crc32.Checksum(body, castagnoli)
 }
 
-// castagnoli is the checksum that processors have an instruction for. The tables of others would be out of the caches.
+// castagnoli selects CRC-32C, which CPUs compute in hardware. Other polynomials need lookup tables, which
+// would usually miss the CPU cache.
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// skipAnswer keeps an answer of the primary from the client, which has had it from the standby. A migration may have come
-// in between: it is what makes a standby cancel a read. Rows of the new columns would stand under the names of the old
-// ones, so the client gets an error instead. That is left out where the server would go on behind the error as
-// PostgreSQL would not: inside of a transaction, and of a batch that has not ended, or that writes.
+// skipResponse discards a response from the primary that the client already received before the replay.
+//
+// The columns may have changed in between, since a schema change is one reason why a standby cancels a read.
+// The new rows would not match the RowDescription that the client has, so the client receives an error
+// instead. The error is omitted inside a transaction and in a batch that is still open or writes, because the
+// server would continue after it, unlike after a real error.
 func (x *exchange) skipResponse(typ byte, body []byte) {
 	replay, p := &x.replay, x.server[Primary]
 	if replay.toSkip.refused {
@@ -268,7 +284,8 @@ func (x *exchange) skipResponse(typ byte, body []byte) {
 	replay.toSkip.refused = true
 }
 
-// resumeReplay goes on with a replay that has waited for what the standby has shown. Meanwhile the connection may have gone.
+// resumeReplay continues a replay that was waiting, for example for a visibility check. It requests a new
+// primary connection if the session no longer has one.
 func (c *Core) resumeReplay() {
 	switch p := c.exchange.conn(Primary); {
 	case !c.exchange.replayPending() || c.router.requestedSlot() != None:
@@ -279,7 +296,8 @@ func (c *Core) resumeReplay() {
 	}
 }
 
-// recordOnStandby logs a message sent to the standby, and follows the read-only transaction there.
+// recordOnStandby adds a message sent to the standby to the replay buffer, and updates the state of the
+// read-only transaction.
 func (x *exchange) recordOnStandby(m *message, b []byte) {
 	x.replay.slot = Standby
 	x.replay.record(m, b)
@@ -289,8 +307,9 @@ func (x *exchange) recordOnStandby(m *message, b []byte) {
 	}
 }
 
-// recordRead logs a message sent to the primary, so that the next primary can run it if this one is
-// lost (lost_statements.go, rule 2).
+// recordOnPrimary adds a message sent to the primary to the replay buffer, so that it can run again if the
+// connection is lost (lost_statements.go, rule 2). A message that cannot be repeated marks the buffer as
+// incomplete.
 func (x *exchange) recordOnPrimary(m *message, b []byte) {
 	replay := &x.replay
 	switch {
@@ -303,8 +322,9 @@ func (x *exchange) recordOnPrimary(m *message, b []byte) {
 	}
 }
 
-// failReplay answers the logged batches with an error, because there is no primary. If their
-// transaction was open before, it is lost, and what is queued behind them fails with it.
+// failReplay answers the batches in the replay buffer with the error raw, because they cannot run on the
+// primary. If they belong to a transaction that was already open, the transaction is lost and the queued
+// messages fail too.
 func (x *exchange) failReplay(raw []byte) {
 	replay := &x.replay
 	messages, done := replay.messages, replay.done
@@ -328,29 +348,31 @@ func (x *exchange) failReplay(raw []byte) {
 		}
 	}
 	switch {
-	case failed: // the end of the batch is still to come
+	case failed: // the client has yet to send the end of the batch
 		x.skipQueued()
 	case begun && len(x.input.queued) > 0:
 		x.failBatch(raw)
 	}
 }
 
-// readOnlyInFlight reports that a BEGIN READ ONLY has not been answered yet.
+// readOnlyInFlight reports whether a BEGIN READ ONLY is still unanswered.
 func (l *replayBuffer) readOnlyInFlight() bool {
 	return slices.ContainsFunc(l.messages[l.done:], func(m message) bool { return m.beginsReadOnlyTx() })
 }
 
-// moves reports a transaction that was opened on the standby and is being moved to the primary, whose first answer has not come.
+// txMoving reports whether a transaction from the standby has been replayed on the primary, and the primary
+// has not completed a client batch of it yet.
 func (x *exchange) txMoving() bool { return x.replay.slot == Primary && x.replay.from < x.replay.done }
 
-// keepsAll reports that the log has all of what is in flight.
+// replayComplete reports whether the replay buffer holds every message in flight.
 func (x *exchange) replayComplete() bool { return !x.replay.incomplete }
 
-// tooLarge reports that messages of that size could not run again on the primary if a standby failed.
+// tooLarge reports whether size more bytes would overflow the replay buffer.
 func (x *exchange) tooLarge(size int) bool { return len(x.replay.buf)+size > maxQueued }
 
-// setupDone is called when the primary has answered all of its setup, or may have run what is behind it. From now on logged
-// messages may have run, so that writes must not run again.
+// setupDone is called when the primary has answered all setup queries, or may have run the messages after
+// them. The buffered messages may have run from this point on, so setupDone empties the replay buffer if any
+// of them is not repeatable.
 func (x *exchange) setupDone() {
 	l := &x.replay
 	if l.slot != Primary || l.incomplete || l.pending {
@@ -364,7 +386,8 @@ func (x *exchange) setupDone() {
 	}
 }
 
-// primaryAnswered is called when the primary has answered a batch. all: it owes the client nothing more.
+// primaryAnswered updates the buffer after the primary has completed a batch. all is true if no further
+// client batch is in progress there.
 func (l *replayBuffer) primaryAnswered(all bool) {
 	switch {
 	case all:
@@ -377,13 +400,13 @@ func (l *replayBuffer) primaryAnswered(all bool) {
 	}
 }
 
-// denyOnStandby reports the statements of the failed batch to Env.DenyOnStandby.
+// denyOnStandby passes the statements of the failed batch to Env.DenyOnStandby.
 func (l *replayBuffer) denyOnStandby(env Env) {
 	var last *statement
 	for i := l.done; i < len(l.messages); i++ {
 		m := &l.messages[i]
 		switch {
-		case m.received == 0: // it was not kept
+		case m.received == 0: // the message's bytes were not kept
 		case m.typ == pgwire.Query:
 			if sql, _, ok := pgwire.CString(m.bytes(l.buf)[pgwire.HeaderLen:]); ok {
 				env.DenyOnStandby(sql)
@@ -398,7 +421,7 @@ func (l *replayBuffer) denyOnStandby(env Env) {
 	}
 }
 
-// mayWriteNow reports a logged message that may write by the present catalog.
+// mayWriteNow classifies a buffered message again with the current catalog, and reports whether it may write.
 func (l *replayBuffer) mayWriteNow(n *statements, m message) bool {
 	if m.verdict == nil || !m.verdict.Evaluates {
 		return false

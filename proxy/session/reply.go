@@ -10,8 +10,8 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// Server takes bytes that the server in that slot has sent and returns how many of them are done with.
-// The driver gives the others again, with more behind them.
+// Server processes bytes from the server in slot and returns the number consumed. The caller must pass the
+// remaining bytes again, followed by any new ones.
 func (c *Core) Server(slot Slot, b []byte) int {
 	s := c.exchange.conn(slot)
 	pos := 0
@@ -33,7 +33,7 @@ func (c *Core) Server(slot Slot, b []byte) int {
 		if !ok {
 			return pos
 		}
-		if err != nil { // nothing behind this can be understood: close the connection
+		if err != nil { // message framing is lost, so the connection is unusable
 			c.closeConn(slot, "")
 			return len(b)
 		}
@@ -43,7 +43,8 @@ func (c *Core) Server(slot Slot, b []byte) int {
 		}
 		body := b[pos+pgwire.HeaderLen : pos+have]
 		if typ == pgwire.RowDescription && n > maxQueued {
-			body = body[:errorPrefixLen-pgwire.HeaderLen] // the same start, whatever pieces it comes in
+			// use the same prefix however the message was split across reads
+			body = body[:errorPrefixLen-pgwire.HeaderLen]
 		}
 		if typ == pgwire.ErrorResponse && unread.set && isFatal(body) {
 			c.exchange.withdrawRows(unread)
@@ -61,34 +62,36 @@ func (c *Core) Server(slot Slot, b []byte) int {
 		s.bytesLeft, s.dropping = n-have, !forward
 		if forward {
 			if typ == pgwire.DataRow || typ == pgwire.CopyData {
-				have += sameTypeRun(b[pos+have:], typ) // handleReply would do the same with each of them
+				have += sameTypeRun(b[pos+have:], typ) // forward consecutive rows without handleReply
 			}
 			c.exchange.forwardReply(slot, b, pos, have)
 		}
 		pos += have
 	}
-	if !s.attached() { // one of these messages has ended the use of the connection
+	if !s.attached() { // the connection was closed or released; discard the rest
 		return len(b)
 	}
 	return pos
 }
 
-// unreadRows are the first rows of the oldest batch, while nothing but them is in the output of this
-// call: the client has not got them yet.
+// unsentRows marks the first rows of the oldest batch while they are still at the end of the current call's
+// output. The client has not received them, so they can be withdrawn.
 type unsentRows struct {
 	set      bool
-	at       outputEnd // where they begin
-	answered bool      // what readOnly.answered was before them
+	at       outputEnd // output position of the first row
+	answered bool      // value of standbyTransaction.answered before the rows
 }
 
-// fatal reports an ErrorResponse behind which the server closes the connection.
+// isFatal reports whether an ErrorResponse has severity FATAL or PANIC, after which the server closes the
+// connection.
 func isFatal(body []byte) bool {
 	severity := string(pgwire.ErrorField(body, 'V'))
 	return severity == pgwire.SeverityFatal || severity == pgwire.SeverityPanic
 }
 
-// wholeOf returns up to which size the core waits for all of a server message of that type.
-// Descriptions of statements are compared and notifications may have to wait, so that more of them is needed.
+// wholeMessageLimit returns the size up to which the core waits for a complete server message of type typ.
+// The limit is higher for statement descriptions, which are compared, and for notifications, which may be
+// held back.
 func wholeMessageLimit(typ byte) int {
 	switch typ {
 	case pgwire.RowDescription, pgwire.ParameterDescription, pgwire.NotificationResponse:
@@ -97,9 +100,9 @@ func wholeMessageLimit(typ byte) int {
 	return maxWholeMessage
 }
 
-// sameTypeRun returns the size of the whole messages of that type with which b begins. It may leave out
-// the last one if less than 8 bytes follow it. It reads type and length at once, because a large result
-// is little else.
+// sameTypeRun returns the total size of the complete messages of type typ at the start of b. It may omit a
+// final message if fewer than 8 bytes remain from its start. It loads the type and the length in one read,
+// because this loop dominates the cost of large results.
 func sameTypeRun(b []byte, typ byte) (size int) {
 	for size+8 <= len(b) {
 		header := binary.BigEndian.Uint64(b[size : size+8])
@@ -112,8 +115,8 @@ func sameTypeRun(b []byte, typ byte) (size int) {
 	return size
 }
 
-// handleReply handles one message of a server, of which at least the start is there. It returns true if
-// the client gets the message.
+// handleReply handles one server message, of which body may be only a prefix. It returns true if the message
+// is to be forwarded to the client.
 func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 	s := c.exchange.conn(slot)
 	e := s.next()
@@ -149,13 +152,13 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 		return true
 	}
 	if e == nil {
-		return slot == Primary // the client did not ask, but may know what to do with it
+		return slot == Primary // unsolicited, but the client may understand the message
 	}
 	forward := !e.hidden
 	if typ == pgwire.CommandComplete && c.exchange.reportUnconfirmed(slot, e) {
 		forward = false
 	}
-	ends, again := c.exchange.trackResponse(slot, e, typ, body) // may move what e points to
+	ends, again := c.exchange.trackResponse(slot, e, typ, body) // may invalidate the pointer e
 	if again {
 		c.replayOnPrimary()
 	}
@@ -163,7 +166,7 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 		s.pop()
 	}
 	if c.phase == clientGone && s.input == inputCopy && (typ == pgwire.CopyInResponse || typ == pgwire.CopyBothResponse) {
-		c.phase = sessionClosed // the client will not send the data
+		c.phase = sessionClosed // the client is gone and will send no COPY data
 	}
 	return forward && c.exchange.shouldForwardResponse(slot, typ, body)
 }
@@ -177,7 +180,7 @@ func (c *Core) handleReady(slot Slot, body []byte) bool {
 	}
 	s.tx, s.input, s.unsynced = body[0], inputMessages, false
 	s.txState = txStateOf(s.tx)
-	if e == nil { // it answers a Sync that the server was expected to ignore
+	if e == nil { // response to a Sync that the server was expected to ignore
 		return slot == Primary
 	}
 	done := s.pop()
@@ -194,22 +197,23 @@ func (c *Core) handleReady(slot Slot, body []byte) bool {
 	}
 	c.router.noteResponse(slot)
 	c.exchange.endBatch(slot, &done)
-	if done.replacesFlush { // the client's Sync is still to come
+	if done.replacesFlush { // this Sync replaced a Flush; the client's batch continues
 		c.input.skipsToSync = done.failed
 		return false
 	}
 	return !c.deferReady(slot)
 }
 
-// mayBeOutage reports whether an SQLSTATE can mean that the server takes no writes from anybody. A read-only file system
-// is reported as a missing privilege, and the stop before transaction ID wraparound as an exceeded limit.
+// mayBeOutage reports whether an SQLSTATE can mean that the server accepts no writes at all. PostgreSQL
+// reports a read-only file system as insufficient privilege, and its protection against transaction ID
+// wraparound as an exceeded program limit.
 func mayBeOutage(code string) bool {
 	return pgerrcode.IsInsufficientResources(code) || pgerrcode.IsOperatorIntervention(code) || pgerrcode.IsSystemError(code) ||
 		pgerrcode.IsInternalError(code) || code == pgerrcode.ProgramLimitExceeded || code == pgerrcode.ReadOnlySQLTransaction ||
 		code == pgerrcode.InsufficientPrivilege
 }
 
-// handleError handles an ErrorResponse. It returns true if the client gets it.
+// handleError handles an ErrorResponse. It returns true if the error is to be forwarded to the client.
 func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 	s := c.exchange.conn(slot)
 	code := string(pgwire.ErrorField(body, 'C'))
@@ -236,7 +240,9 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 			return false
 		}
 	}
-	if slot == Primary && e.purpose.setsUp() { // the server goes on and has run what came behind the setup
+	// The setup failed without ending the connection, so the server may have run the messages that followed
+	// it.
+	if slot == Primary && e.purpose.setsUp() {
 		c.setupFailed(e, code)
 		if s.status = serverEnding; s.clientPending == 0 {
 			s.status = serverRefused
@@ -244,7 +250,7 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 		c.closeConn(slot, "")
 		return false
 	}
-	if e.purpose == purposeLocalWarnings { // a COMMIT behind it would roll back without an error
+	if e.purpose == purposeLocalWarnings { // a following COMMIT would silently roll back
 		c.closeConn(slot, "")
 		return false
 	}
@@ -265,7 +271,9 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 		c.exchange.skipToSync(slot)
 		next := s.next()
 		c.statements.statementFailed(s, &failed, next != nil && next.hidden, body)
-		internal = next != nil && next.hidden // else a message of ours has failed in the place of the client's
+		// If the next Sync is the client's, an internal message failed inside the client's batch, and the
+		// client must see the error.
+		internal = next != nil && next.hidden
 	}
 	return !internal && c.exchange.handleClientError(slot, &failed, body)
 }

@@ -7,19 +7,21 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// reportedParams has the parameters that the client knows by ParameterStatus. If a transaction is lost
-// with its server, so are its settings, and no server says that: the core must. These parameters also
-// decide how the client's texts are read (Env.ParameterStatus).
+// reportedParams holds the parameter values that the client has received in ParameterStatus messages. If a
+// transaction is lost with its server, its settings are lost too, and the core must report the old values
+// because no server will. These parameters also determine how the client's SQL is parsed (see
+// Env.ParameterStatus).
 type reportedParams struct {
 	params []pgwire.Parameter
-	// name stands for application_name in params, which is that of whoever has opened a connection. nil: nothing does.
+	// name, if not nil, overrides the application_name in params, which belongs to the client that opened the
+	// server connection.
 	name *pgwire.Parameter
-	// defaults are the Attachment.Defaults that the client was told of last, by the slot.
+	// defaults identifies, for each slot, the Attachment.Defaults slice that was last reported to the client.
 	defaults [numSlots]*pgwire.Parameter
 }
 
-// settingWord returns a word that each text has that sets a setting by which a client reads rows and writes texts. It returns ""
-// for the reported name of any other setting.
+// settingKeyword returns a lowercase word that appears in any SQL that sets the named parameter. It covers
+// the parameters that clients use to decode rows and to quote SQL, and returns "" for all others.
 func settingKeyword(name string) string {
 	switch name {
 	case "DateStyle":
@@ -34,24 +36,26 @@ func settingKeyword(name string) string {
 	return ""
 }
 
-// HasDefault reports that the connection has the value of that setting that each login gets, because no session has set
-// it. It does so only for those with a settingWord.
+// HasDefault reports whether the named setting still has its login value on the connection, because no
+// session has set it. It returns false for all settings except DateStyle, IntervalStyle, TimeZone and
+// standard_conforming_strings.
 func (state *ConnState) HasDefault(name string) bool {
 	word := settingKeyword(name)
 	return word != "" && state != nil && !state.NeedsReset() && state.settings != unknownSettings &&
 		!strings.Contains(strings.ToLower(state.settings), word)
 }
 
-// hasNewDefault reports that the client does not know the value that a setting has after its connection was set up, and
-// has set none itself: it is the server's, whose configuration was changed.
+// hasNewDefault reports whether a value reported during connection setup is a changed server default. That is
+// the case if it differs from the value that the client knows and the client has not set the parameter.
 func (own *settings) hasNewDefault(name string, value []byte) bool {
 	known := own.reported.get(name)
 	return settingKeyword(name) != "" && known != nil && known.Value != string(value) && own.pooled && !own.has(strings.ToLower(name))
 }
 
-// tellDefaults is called when a connection is attached in transaction mode, and returns what the client must be told. Since the client was told of a setting the
-// server's configuration may have been changed. The client is told of the new values before rows come under them, unless
-// it has set others.
+// reportDefaults returns ParameterStatus messages for server defaults that have changed since they were
+// reported to the client. It is called when a connection is attached in transaction mode, so that the client
+// learns the new values before it receives rows that use them. Parameters that the client has set are
+// skipped.
 func (own *settings) reportDefaults(slot Slot, defaults []pgwire.Parameter) (messages []byte) {
 	r := &own.reported
 	if len(defaults) == 0 || r.defaults[slot] == &defaults[0] || !own.pooled || len(own.reportedBefore) > 0 || len(own.uncommitted) > 0 {
@@ -61,7 +65,7 @@ func (own *settings) reportDefaults(slot Slot, defaults []pgwire.Parameter) (mes
 		if settingKeyword(p.Name) == "" || i < len(r.params) && r.params[i] == p || own.has(strings.ToLower(p.Name)) || !own.noteReported([]byte(p.Name), p.Value) {
 			continue
 		}
-		r.defaults = [numSlots]*pgwire.Parameter{} // another server may have others
+		r.defaults = [numSlots]*pgwire.Parameter{} // the other server may have different defaults
 		own.env.ParameterStatus(None, []byte(p.Name), []byte(p.Value), true)
 		messages = pgwire.AppendParameterStatus(messages, p.Name, p.Value)
 	}
@@ -70,8 +74,8 @@ func (own *settings) reportDefaults(slot Slot, defaults []pgwire.Parameter) (mes
 	return messages
 }
 
-// noteReported notes a ParameterStatus that the client gets. It returns false if the client has that
-// value already, or was not told of the parameter at its startup.
+// noteReported records a parameter value that is being reported to the client. It returns false if the client
+// already has that value, or if the parameter was not reported at startup.
 func (own *settings) noteReported(name []byte, value string) bool {
 	r := &own.reported
 	p := r.get(string(name))
@@ -90,7 +94,8 @@ func (own *settings) noteReported(name []byte, value string) bool {
 	return true
 }
 
-// restoreReported returns what tells the client the values from before the open transaction.
+// restoreReported restores the reported parameters to their values from before the open transaction, and
+// returns the ParameterStatus messages for the client.
 func (own *settings) restoreReported() (messages []byte) {
 	r := &own.reported
 	for _, p := range own.reportedBefore {
@@ -106,7 +111,8 @@ func (own *settings) restoreReported() (messages []byte) {
 	return messages
 }
 
-// tellName returns what tells the client its own application_name, if it was told another one.
+// reportAppName returns a ParameterStatus message with the client's startup application_name, or nil if the
+// client already has that value.
 func (own *settings) reportAppName() []byte {
 	if !own.noteReported([]byte(applicationName), own.appName) {
 		return nil
@@ -114,13 +120,14 @@ func (own *settings) reportAppName() []byte {
 	return pgwire.AppendParameterStatus(nil, applicationName, own.appName)
 }
 
-// isOpeners reports a ParameterStatus with the application_name of the client that has opened the connection: a RESET has
-// given it that. The next batch corrects it.
+// isForeignAppName reports whether a ParameterStatus carries the application_name of another client, the one
+// that opened the connection. This happens after a RESET. The core corrects the setting before the next
+// batch.
 func (own *settings) isForeignAppName(s *server, name, value []byte) bool {
 	return own.appNameSQL != "" && string(name) == applicationName && string(value) == s.loginAppName && s.loginAppName != own.appName
 }
 
-// get returns the parameter of that name, nil if the client was not told of it at its startup.
+// get returns the named parameter, or nil if it was not reported to the client at startup.
 func (r *reportedParams) get(name string) *pgwire.Parameter {
 	if name == applicationName && r.name != nil {
 		return r.name
@@ -133,7 +140,7 @@ func (r *reportedParams) get(name string) *pgwire.Parameter {
 	return nil
 }
 
-// value returns the value of that parameter, "" if the client was not told of it.
+// value returns the value of the named parameter, or "" if it was not reported to the client.
 func (r *reportedParams) value(name string) string {
 	if p := r.get(name); p != nil {
 		return p.Value
@@ -141,7 +148,8 @@ func (r *reportedParams) value(name string) string {
 	return ""
 }
 
-// commitReported is called at the end of a transaction.
+// commitReported discards the saved pre-transaction values of the reported parameters. It is called when a
+// transaction ends.
 func (own *settings) commitReported() {
 	if len(own.reportedBefore) > 0 {
 		own.reportedBefore = nil

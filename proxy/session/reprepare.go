@@ -11,40 +11,41 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// A client relies on what it was told about a prepared statement: the types of its parameters, and its
-// result. A server keeps to that or raises an error. But a statement that is prepared again, on another
-// connection or server, may meet another schema. So:
+// A client relies on the description of a prepared statement: its parameter types and its result columns.
+// PostgreSQL either honors the description or raises an error. When the core prepares the statement again on
+// another connection, the schema may have changed. Two measures preserve PostgreSQL's behavior:
 //
-//  1. The Parse names the types that the client was told, because it sends values of these.
-//  2. A Describe follows. If the result is another one, the client's Bind or Describe gets the error
-//     that it would get from the first server.
+//  1. The Parse message specifies the parameter types that the client knows, because the client sends values
+//     of those types.
+//  2. A Describe follows the Parse. If the result columns differ, the client's Bind or Describe fails with
+//     the error that the original connection would have raised.
 //
-// In that case nothing that the client has sent behind the Bind may have run. So its messages wait for
-// the answer.
+// If the columns differ, no message after the Bind may run. The client's messages therefore wait for the
+// description.
 
-// description is what a server tells about a statement.
+// description is a server's description of a prepared statement.
 type description struct {
-	types  string // body of the ParameterDescription; "": not known
-	result uint64 // hash of the columns; 0: not known
+	types  string // body of the ParameterDescription; "" if unknown
+	result uint64 // hash of the result columns; 0 if unknown
 }
 
-// describeReason is why the core has a statement described that the client did not ask about.
+// describeReason is the reason why the core sends an internal Describe for a statement.
 type describeReason uint8
 
 const (
 	describeNone  describeReason = iota
-	describeLearn                // to learn its description, which holds from now on
-	describeFirst                // to compare its result; messages that use it wait
+	describeLearn                // record the description as the reference for later comparisons
+	describeFirst                // compare the result columns; messages that use the statement wait
 )
 
-// rejection is a statement whose next use must fail, and with what error.
+// rejection records that the next use of a statement must fail with a given error.
 type rejection struct {
 	st  *statement
-	raw []byte // ErrorResponse
+	raw []byte // the ErrorResponse message
 }
 
-// changedResult returns PostgreSQL's error for a statement whose result has changed
-// (plancache.c). Drivers recognise it by the routine and prepare the statement again.
+// changedResult returns PostgreSQL's error for a prepared statement whose result columns have changed
+// (plancache.c). Client libraries recognize it by the routine field and prepare the statement again.
 func changedResult() []byte {
 	e := pgwire.Error{Code: pgerrcode.FeatureNotSupported, Message: "cached plan must not change result type", Routine: changedResultRoutine}
 	return e.Encode(pgwire.SeverityError)
@@ -52,13 +53,13 @@ func changedResult() []byte {
 
 const changedResultRoutine = "RevalidateCachedQuery"
 
-// usesStatement reports a message that statementReady has to look at.
+// usesStatement reports whether the message uses a prepared statement that statementReady may have to verify.
 func (m *message) usesStatement() bool {
 	return m.st != nil && m.st.result != 0 || m.typ == pgwire.Query && m.verdict.Effects&lb.EffectExecute != 0
 }
 
-// described handles the result in an answer to Describe. It returns true if what is in flight on the standby must run on the
-// primary instead.
+// handleDescription handles the RowDescription or NoData that answers a Describe. It returns true if the
+// batches in flight on the standby must be replayed on the primary.
 func (x *exchange) handleDescription(slot Slot, e *pendingResponse, body []byte) (again bool) {
 	s, st := x.server[slot], e.st
 	switch {
@@ -75,14 +76,15 @@ func (x *exchange) handleDescription(slot Slot, e *pendingResponse, body []byte)
 	return false
 }
 
-// resultChanged is called when a statement that was prepared again has another result. A standby may
-// not have replayed the change yet, so that the primary decides if it still can: then it returns true.
+// resultChanged handles a statement whose result columns differ after it was prepared again. A standby may
+// not have replayed the latest schema change, so the batch moves to the primary if that is still possible. In
+// that case resultChanged returns true.
 func (x *exchange) resultChanged(slot Slot, e *pendingResponse) (again bool) {
 	s, st := x.server[slot], e.st
 	s.invalidate(e.name, st.version)
 	waits := x.replay.pending || x.input.batch.open && x.input.batch.slot == slot
 	switch {
-	case slot == Standby && !waits && s.clientPending == 0: // its batches have moved to the primary
+	case slot == Standby && !waits && s.clientPending == 0: // the batches have already moved to the primary
 	case slot == Standby && !x.boundToStandby():
 		return true
 	case waits:
@@ -91,8 +93,8 @@ func (x *exchange) resultChanged(slot Slot, e *pendingResponse) (again bool) {
 	return false
 }
 
-// rejectedParameters returns the ParameterDescription that comes before the error of a rejected
-// Describe.
+// rejectedParameters returns the ParameterDescription that precedes the error when the client describes a
+// rejected statement.
 func rejectedParameters(st *statement) []byte {
 	_, rest, _ := pgwire.CString(st.parse[min(len(st.parse), pgwire.HeaderLen):])
 	if _, types, ok := pgwire.CString(rest); ok {
@@ -101,7 +103,7 @@ func rejectedParameters(st *statement) []byte {
 	return nil
 }
 
-// wholeError completes the body of an ErrorResponse of which only the start has come.
+// terminateError appends the terminating zero bytes to an ErrorResponse body that was cut short.
 func terminateError(body []byte) []byte {
 	if bytes.HasSuffix(body, []byte{0, 0}) {
 		return body
@@ -109,12 +111,13 @@ func terminateError(body []byte) []byte {
 	return append(bytes.Clone(body), 0, 0)
 }
 
-// isChangedResult reports the error that changedResult returns.
+// isChangedResult reports whether an ErrorResponse is PostgreSQL's "cached plan must not change result type"
+// error.
 func isChangedResult(body []byte) bool {
 	return string(pgwire.ErrorField(body, 'C')) == pgerrcode.FeatureNotSupported && string(pgwire.ErrorField(body, 'R')) == changedResultRoutine
 }
 
-// typed returns the Parse message with these types of parameters.
+// withParameterTypes returns the Parse message with its parameter type list replaced by types.
 func withParameterTypes(parse []byte, types string) []byte {
 	_, rest, _ := pgwire.CString(parse[pgwire.HeaderLen:])
 	_, old, ok := pgwire.CString(rest)
@@ -128,9 +131,9 @@ func withParameterTypes(parse []byte, types string) []byte {
 	return out
 }
 
-// resultOf returns a hash of the columns in a RowDescription, or of none. It is never 0. It covers
-// names and types, which PostgreSQL compares, too. It leaves out the columns' tables, and the formats,
-// which only a portal has.
+// resultOf returns a nonzero hash of the columns in a RowDescription body. An empty body represents NoData.
+// The hash covers column names and types, which PostgreSQL also compares. It omits the source tables, and the
+// format codes, which apply only to portals.
 func resultOf(body []byte) uint64 {
 	h := fnv.New64a()
 	rest := body

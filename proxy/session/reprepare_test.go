@@ -9,7 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// wideResult is a RowDescription of so many columns, the last of which has that type.
+// wideResult returns a RowDescription with the given number of columns. The last column has the type OID
+// last.
 func wideResult(columns int, last uint32) []byte {
 	body := binary.BigEndian.AppendUint16(nil, uint16(columns))
 	for i := range columns {
@@ -18,15 +19,15 @@ func wideResult(columns int, last uint32) []byte {
 			typ = last
 		}
 		body = append(fmt.Appendf(body, "a_column_with_a_name_%d", i), 0)
-		body = append(body, make([]byte, 6)...) // its table
+		body = append(body, make([]byte, 6)...) // table OID and column number
 		body = binary.BigEndian.AppendUint32(body, typ)
 		body = append(body, 0, 4, 255, 255, 255, 255, 0, 0)
 	}
 	return pgwire.AppendMessage(nil, pgwire.RowDescription, body)
 }
 
-// TestWideResultIsCompared: a result that is too large for most buffers is compared to its end, in
-// whatever pieces it comes.
+// TestWideResultIsCompared checks that a very large RowDescription is compared in full, however it is split
+// across reads.
 func TestWideResultIsCompared(t *testing.T) {
 	for _, c := range []struct {
 		last  uint32

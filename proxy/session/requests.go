@@ -4,56 +4,64 @@ import (
 	"slices"
 )
 
-// Requests is what the session wants of its driver. The method that is named with each gives the core the result.
+// Requests lists the actions that the session needs from the caller. Each field's comment names the method
+// through which the caller reports the result, if there is one.
 type Requests struct {
-	// Released are connections that the session does not use any more. The slice is valid until the next call of the core.
+	// Released lists the connections that the session no longer uses. The slice is valid until the next call
+	// into the core.
 	Released []Detachment
-	// Conn: the session waits for a server connection (Attach, AttachFailed).
+	// Conn describes the server connection that the session is waiting for. The caller responds with Attach
+	// or AttachFailed.
 	Conn ConnRequest
-	// Sample: it waits for a new sample of the standbys' positions. The driver calls Client with each, and StopWaiting if none
-	// comes in time.
+	// Sample is true if the session is waiting for a new sample of the standbys' WAL positions. The caller
+	// calls Client after each new sample, and StopWaiting if the wait times out.
 	Sample bool
-	// Shown: does the primary show all that a standby has shown? (ShownChecked)
+	// Shown asks the caller to check that every commit visible on a standby is also visible on the primary.
+	// The caller responds with ShownChecked.
 	Shown ShownQuestion
-	// Ended: why has that server ended the connection to the primary by 57P01? Until ShutdownChecked nothing is sent there.
-	// nil: that is not asked.
+	// Ended, if not nil, identifies a server that terminated the primary connection with SQLSTATE 57P01. The
+	// caller finds out whether that server is shutting down and responds with ShutdownChecked. Until then the
+	// core sends nothing on the connection.
 	Ended *ServerRun
-	// Linger: StopLingering after LingerTime.
+	// Linger asks the caller to call StopLingering after LingerTime.
 	Linger bool
-	// Listen: the shared connection must listen to these channels for the session. nil: nothing has changed.
+	// Listen gives the channels on which the shared LISTEN connection must listen for this session. It is nil
+	// if there is no new request.
 	Listen *Channels
 }
 
-// ConnRequest is about a server connection. Wants says more about it.
+// ConnRequest is a request for a server connection. [Core.Wants] gives further preferences.
 type ConnRequest struct {
-	Slot    Slot   // None: the session waits for none
-	Standby string // the backend, for slot Standby
-	// Exact: it is the connection with that ID, if nobody has used it since its use number Uses, and else any. It has the values
-	// of sequences of the session's last write.
+	Slot    Slot   // None if the session is not waiting for a connection
+	Standby string // name of the standby, if Slot is Standby
+	// Exact asks for the connection with the given ID, provided that its use count still equals Uses.
+	// Otherwise any connection is acceptable. That connection holds the sequence values (currval, lastval)
+	// from the session's last write.
 	Exact    bool
 	ID, Uses uint64
 }
 
-// ServerRun is one run of a server, from its start to its end.
+// ServerRun identifies one run of a PostgreSQL server, from its start until it stops.
 type ServerRun struct {
 	Backend string
-	Run     uint64 // 0: not known
+	Run     uint64 // 0 if unknown
 }
 
-// ShownQuestion is about a standby. It has a number; 0: there is no question.
+// ShownQuestion asks whether every commit visible on Standby is also visible on the primary. Number
+// identifies the request, and is 0 if there is none.
 type ShownQuestion struct {
 	Standby string
 	Number  uint32
 }
 
-// Channels are what a session listens to.
+// Channels lists the LISTEN channels of a session.
 type Channels struct {
 	Names    []string
-	Encoding string // of the client
-	Waits    bool   // the session waits for ChannelsJoined
+	Encoding string // the session's client_encoding
+	Waits    bool   // the session is waiting for a call to ChannelsJoined
 }
 
-// Requests returns what the session wants now.
+// Requests returns the actions that the session currently needs from the caller.
 func (c *Core) Requests() Requests {
 	r := Requests{Released: c.detached[:c.releasedCount], Linger: c.sequences.lingering()}
 	c.router.fillRequests(&r)
@@ -67,7 +75,7 @@ func (c *Core) Requests() Requests {
 	return r
 }
 
-// request adds what the placing of messages waits for.
+// fillRequests adds the router's requests to r: a connection, a WAL position sample or a visibility check.
 func (pl *router) fillRequests(r *Requests) {
 	r.Sample = pl.readPosition.waiting
 	if r.Conn.Slot, r.Conn.Exact = pl.attaching, pl.wantsLastWriteConn; pl.attaching == Standby {

@@ -10,46 +10,48 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// Nobody inherits. In transaction mode a server connection goes from one session to the next. What the
-// first one leaves there is handled like this:
+// In transaction mode a server connection passes from one session to the next, and no session may see the
+// state of another. State left in a connection is handled as follows:
 //
-//  1. What a plain statement sets is known, and follows the session (settings.go).
-//  2. Most statements are proven to leave nothing else (lb.Verdict, Clean), or only values of
-//     sequences. These are discarded before a session might ask for them (sequences.go).
-//  3. After anything else the connection is reset: at once if nobody waits for it, else by the next
-//     session, in front of its first batch and in the same packet.
-//  4. What a reset does not undo ends the connection with the session (lb.EffectSurvivesReset).
+//  1. Settings changed by plain SET statements are tracked and follow the session (settings.go).
+//  2. Most statements are proven to leave no other state (lb.Verdict.Clean), or only sequence values.
+//     Sequence values are discarded before another session could read them (sequences.go).
+//  3. After any other statement the connection is reset. If no session is waiting for the connection, the
+//     reset happens immediately. Otherwise the next session sends it before its first batch, in the same
+//     packet.
+//  4. If a reset cannot remove the state (lb.EffectSurvivesReset), the connection is closed when the session
+//     ends.
 //
-// A proof holds for one schema. After a change of the schema (Sharing.Proof) every connection must be
-// reset.
+// A proof is valid for one version of the schema. After a schema change (Sharing.Proof), every connection
+// must be reset.
 //
-// A reset fails closed: an error in it ends the connection before the server has read the batch behind
-// it. The batch goes to another connection (repeatsAll). If the connection is lost without that error,
-// the batch may have run.
+// A reset fails closed: an error during the reset terminates the connection before the server reads the
+// following batch. The batch then goes to another connection (canReplayQueued). If the connection is lost
+// without such an error, the batch may have run.
 
-// residue is what sessions may have left in a server connection.
+// residue is a set of flags for the kinds of state that sessions may have left in a server connection.
 type residue uint8
 
 const (
-	residueSequences residue = 1 << iota // values of sequences
-	residueAny                           // anything that a reset undoes
+	residueSequences residue = 1 << iota // sequence values (currval, lastval, cached numbers)
+	residueAny                           // any state that a reset removes
 
 	residueAll = residueSequences | residueAny
 )
 
-// failClosed begins a Query in which an error ends the connection. It holds to the end of the Query.
-// RESET ALL undoes it, so that it must be repeated behind that.
+// failClosed is a prefix that makes any error in the rest of a Query terminate the connection. RESET ALL
+// cancels it, so it must be repeated after RESET ALL.
 const failClosed = "SET LOCAL exit_on_error = on; "
 
-// resetSession is the text of a reset. It is in ASCII and without literals, so that no setting of the
-// former session changes its meaning. RESET ALL comes last, because it brings the login's
-// statement_timeout back, which might hit a slow DISCARD TEMP. Prepared statements stay, because they are
-// shared (shared_statements.go), and so do plans (plans.go).
+// resetSession is the query that resets a connection. It is plain ASCII without string literals, so that the
+// previous session's settings cannot change its meaning. RESET ALL comes last because it restores the login's
+// statement_timeout, which could interrupt a slow DISCARD TEMP. Prepared statements are kept because sessions
+// share them (shared_statements.go). Cached plans are kept as well (plans.go).
 const resetSession = failClosed + "RESET SESSION AUTHORIZATION; RESET ROLE; DISCARD TEMP; UNLISTEN *; CLOSE ALL; " +
 	"SELECT pg_catalog.pg_advisory_unlock_all(); RESET ALL; SET LOCAL exit_on_error = on"
 
-// noteResidue is called when a statement is sent, and notes what it may leave in its connection. v nil:
-// anything.
+// noteResidue records the state that a statement may leave in its connection. It is called when the statement
+// is sent. A nil v means that the statement may do anything.
 func (x *exchange) noteResidue(s *server, v *lb.Verdict) {
 	switch {
 	case v == nil || !v.Clean || !v.Read && x.sharing.Proof == 0 && mayWrite(v):
@@ -62,7 +64,7 @@ func (x *exchange) noteResidue(s *server, v *lb.Verdict) {
 		s.usedSequences = true
 		x.sequences.invalidateLastval()
 	}
-	if x.sharing.FoldsSettings && mayCallFunctions(v) { // a plan may contain a setting of this session
+	if x.sharing.FoldsSettings && mayCallFunctions(v) { // a cached plan may embed one of this session's settings
 		s.residue |= residueAny
 		s.markDirty(connResettable)
 	}
@@ -77,17 +79,17 @@ func (x *exchange) noteResidue(s *server, v *lb.Verdict) {
 	}
 }
 
-// writes reports that a statement may write to a table, and so run its triggers.
+// mayWrite reports whether a statement may write to a table, and so fire its triggers.
 func mayWrite(v *lb.Verdict) bool { return !v.Writes.Known || len(v.Writes.Buckets) > 0 }
 
-// runs reports that a statement may call functions, itself or through its tables. v nil: it may do
-// anything.
+// mayCallFunctions reports whether a statement may call functions, directly or through the tables it uses. A
+// nil v means that the statement may do anything.
 func mayCallFunctions(v *lb.Verdict) bool {
 	return v == nil || v.Evaluates || !v.Reads.Known || len(v.Reads.Buckets) > 0 || mayWrite(v)
 }
 
-// repeatsAll reports that the queued messages may be sent behind a setup that the primary has not
-// answered: if it fails they have not run, and all of them can run on the next connection.
+// canReplayQueued reports whether all queued messages can be replayed on another connection. If so, they may
+// be sent before the primary has answered a setup query, because a failed setup prevents them from running.
 func (x *exchange) canReplayQueued() bool {
 	replay := &x.replay
 	if !x.pooled() || replay.incomplete || len(replay.buf)+x.input.queuedLen > maxQueued {
@@ -96,9 +98,10 @@ func (x *exchange) canReplayQueued() bool {
 	return !slices.ContainsFunc(x.input.queued, func(m message) bool { return m.received < m.n })
 }
 
-// setupFailed handles a fatal error in answer to a setup, and returns true if it has. Another connection
-// will do after a reset, which an earlier session has made necessary, and after a setting that was
-// cancelled, lacked memory or was dropped. If any other setting fails the session ends.
+// setupFailed handles an error in response to a setup query. It returns false if e is not a setup query or
+// the server is shutting down. The session continues on another connection if a reset failed, or if a setting
+// was canceled, ran out of resources or can be dropped. If a setting failed for any other reason, the session
+// ends.
 func (c *Core) setupFailed(e *pendingResponse, code string) bool {
 	s := c.exchange.conn(Primary)
 	switch {
@@ -114,13 +117,13 @@ func (c *Core) setupFailed(e *pendingResponse, code string) bool {
 	return true
 }
 
-// NeedsReset reports that the connection must be reset before another session uses it.
+// NeedsReset reports whether the connection must be reset before another session uses it.
 func (state *ConnState) NeedsReset() bool {
 	return state != nil && (state.residue|state.inherited)&residueAny != 0
 }
 
-// Discard returns what is left in the connection behind DISCARD ALL: functions stay compiled, and custom
-// settings known. nil: nothing.
+// Discard returns the state that remains in the connection after DISCARD ALL: compiled functions and the
+// names of custom settings. It returns nil if nothing remains.
 func (state *ConnState) Discard() *ConnState {
 	if state == nil || state.path == "" && len(state.custom) == 0 {
 		return nil
@@ -128,8 +131,9 @@ func (state *ConnState) Discard() *ConnState {
 	return &ConnState{path: state.path, custom: state.custom}
 }
 
-// beginProof notes the schema (Sharing.Proof) for which the verdicts on what is sent now hold: the one from before they
-// were asked for.
+// beginProof records the schema version for which the statements about to be sent were classified. now is the
+// value of Sharing.Proof from before classification. If it differs from the connection's earlier version, the
+// connection is marked for a reset.
 func (s *server) beginProof(now uint64) {
 	switch {
 	case !s.proven:
@@ -139,15 +143,16 @@ func (s *server) beginProof(now uint64) {
 	}
 }
 
-// unprove has the connection reset if the schema has changed since.
+// checkProof marks the connection for a reset if the schema has changed since its statements were classified.
 func (s *server) checkProof(now uint64) {
 	if s.proven && s.proof != now {
 		s.residue |= residueAll
 	}
 }
 
-// reset undoes what sessions have left, in front of whatever is sent next. Nothing of the session may
-// be in flight there. login is the key of its settings after its login. folds: plans may contain settings.
+// reset sends the query that removes session state from the connection. No client message may be in flight.
+// login is the key of the connection's settings just after login. If folds is true, cached plans may embed
+// settings and are discarded too.
 func (s *server) reset(login string, folds bool) {
 	sql := resetSession
 	if folds {
@@ -161,7 +166,7 @@ func (s *server) reset(login string, folds bool) {
 	s.parseSettingsDiffer = false
 }
 
-// sendSetup sends a Query of our own that must succeed before anything behind it runs.
+// sendSetup sends an internal Query that must succeed before any later message runs.
 func (s *server) sendSetup(sql string, why purpose) {
 	s.injectQuery(sql, why)
 	if s.slot == Primary {
@@ -169,8 +174,9 @@ func (s *server) sendSetup(sql string, why purpose) {
 	}
 }
 
-// applySettings gives a connection the session's settings before a batch. Inside of a transaction it
-// does nothing: what was set there ends with it. (COMMIT AND CHAIN may have begun that.)
+// applySettings gives a connection the session's settings before a batch, resetting it first if necessary. It
+// does nothing inside a transaction, such as one started by COMMIT AND CHAIN, because a rollback would undo
+// the settings.
 func (x *exchange) applySettings(slot Slot) {
 	s := x.server[slot]
 	if s.tx != pgwire.TxIdle && !s.rollingBack {
@@ -178,10 +184,11 @@ func (x *exchange) applySettings(slot Slot) {
 	}
 	if s.inherited&residueAny != 0 {
 		s.reset(x.settings.loginSettings(s.loginAppName), x.sharing.FoldsSettings)
-		s.beginProof(x.sharing.Proof) // for what is sent behind the reset
+		s.beginProof(x.sharing.Proof) // applies to the statements sent after the reset
 	}
 	pending := s.pending()
-	if x.settings.apply(s); x.readOnlySession.set && s.pending() > pending { // one of them may switch the default off
+	// a setting may have turned default_transaction_read_only off
+	if x.settings.apply(s); x.readOnlySession.set && s.pending() > pending {
 		x.defaultToReadOnly(s)
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// forwardReply forwards a server's bytes to the client. They wait while the client has a part of a
-// message of the other slot.
+// forwardReply forwards the server bytes b[pos:pos+n] to the client. If a message from the other slot is only
+// partly forwarded, they are held until it is complete.
 func (x *exchange) forwardReply(slot Slot, b []byte, pos, n int) {
 	if x.partialReply != None && x.partialReply != slot {
 		cold := x.writableCold()
@@ -34,20 +34,21 @@ func (x *exchange) endPartialReply(slot Slot) {
 	}
 }
 
-// beforeRows returns where the next row would begin.
+// beforeRows records the current output position, so that rows added after it can be withdrawn.
 func (x *exchange) beforeRows() unsentRows {
 	return unsentRows{set: !x.replay.resultSent && x.partialReply == None, at: x.out[None].end(), answered: x.readOnlyTx.answered}
 }
 
-// withdraw removes unread rows from the output, because the server ends the connection before the end
-// of the answer. A server that is shut down does so. The read runs again on another one.
+// withdrawRows removes rows that have not been sent yet from the client's output. It is called when the
+// server terminates the connection in the middle of a result, as it does at shutdown. The read can then run
+// again on another server.
 func (x *exchange) withdrawRows(r unsentRows) {
 	x.out[None].truncate(r.at)
 	x.replay.resultSent, x.readOnlyTx.answered = false, r.answered
 }
 
-// givesRow notes a row for the client. It returns false if the client has had it from the server on which the statement ran
-// before.
+// shouldForwardRow reports whether to forward a row, and records that the client has received part of a
+// result. It returns false while the responses of a replayed batch are being skipped.
 func (x *exchange) shouldForwardRow(slot Slot) bool {
 	if x.replay.toSkip.any() {
 		return false
@@ -59,7 +60,8 @@ func (x *exchange) shouldForwardRow(slot Slot) bool {
 	return true
 }
 
-// givesNotice does so for a notice.
+// shouldForwardNotice reports whether to forward a notice. It returns false if the client already received
+// the notice before the batch was replayed.
 func (x *exchange) shouldForwardNotice(slot Slot) bool {
 	if slot == Primary && x.replay.toSkip.notices > 0 {
 		x.replay.toSkip.notices--
@@ -69,7 +71,8 @@ func (x *exchange) shouldForwardNotice(slot Slot) bool {
 	return true
 }
 
-// givesAnswer does so for any other answer but errors and notices.
+// shouldForwardResponse reports whether to forward a response that is not a row, error or notice. It returns
+// false if the client already received the response before the batch was replayed.
 func (x *exchange) shouldForwardResponse(slot Slot, typ byte, body []byte) bool {
 	if slot == Primary && x.replay.toSkip.any() {
 		x.skipResponse(typ, body)
@@ -80,8 +83,8 @@ func (x *exchange) shouldForwardResponse(slot Slot, typ byte, body []byte) bool 
 	return true
 }
 
-// trackAnswer notes what an answer means for the session. ends: nothing more answers the same message. again: what is in flight
-// on the standby must run on the primary instead.
+// trackResponse updates the session's state from a server response. ends is true if this is the last response
+// to its message. again is true if the batches in flight on the standby must be replayed on the primary.
 func (x *exchange) trackResponse(slot Slot, e *pendingResponse, typ byte, body []byte) (ends, again bool) {
 	s := x.server[slot]
 	switch typ {
@@ -109,7 +112,8 @@ func (x *exchange) trackResponse(slot Slot, e *pendingResponse, typ byte, body [
 		return e.kind == pgwire.Execute, false
 	case pgwire.PortalSuspended:
 		x.readOnlyTx.suspended = x.readOnlyTx.suspended || slot == Standby && x.readOnlyTx.open
-		if v := e.verdict; !e.hidden && v != nil && v.Effects&lb.EffectSetConfig != 0 { // the client has asked for one row, and it was the only one
+		// the client fetched one row, so set_config has run
+		if v := e.verdict; !e.hidden && v != nil && v.Effects&lb.EffectSetConfig != 0 {
 			x.settings.setByConfig(s, e.st, e.st.sqlText())
 		}
 		return e.kind == pgwire.Execute, false
@@ -117,14 +121,15 @@ func (x *exchange) trackResponse(slot Slot, e *pendingResponse, typ byte, body [
 		return e.kind == pgwire.Execute, false
 	case pgwire.CopyInResponse, pgwire.CopyBothResponse:
 		if s.beginCopyIn(); s.unsynced {
-			x.inFlightEffect = leavesNothing // the Sync that ends the batch is still to come
+			x.inFlightEffect = leavesNothing // the client has yet to send the Sync that ends the batch
 		}
 	}
 	return false, false
 }
 
-// beginCopyIn enters COPY FROM STDIN. The server ignores Sync and Flush until CopyDone or CopyFail
-// (manual, "COPY Operations"), also those that the client has sent before it knew of the COPY.
+// beginCopyIn puts the connection in COPY FROM STDIN mode. The server ignores Sync and Flush until CopyDone
+// or CopyFail (PostgreSQL manual, "COPY Operations"). This includes Syncs that the client sent before the
+// COPY started, so their pending responses are removed.
 func (s *server) beginCopyIn() {
 	s.input = inputCopy
 	kept := s.responses[:s.head+1]
@@ -148,13 +153,13 @@ func (s *server) beginCopyIn() {
 	s.responses = kept
 }
 
-// statementCompleted notes what a successful statement has done.
+// statementCompleted records the effects of a statement that succeeded.
 func (x *exchange) statementCompleted(slot Slot, e *pendingResponse, tag []byte) {
 	x.env.Completed(slot, tag)
 	if x.settings.trackTxCommand(e.verdict, tag) {
 		x.toClient(slot, x.settings.commit(x.server[slot]))
 	}
-	if e.verdict != nil && e.verdict.Effects&lb.EffectEnd != 0 { // AND CHAIN has begun another one
+	if e.verdict != nil && e.verdict.Effects&lb.EffectEnd != 0 { // with AND CHAIN, a new transaction has begun
 		x.endRetimed()
 	}
 	x.settings.noteListen(e.verdict, tag)
@@ -172,7 +177,7 @@ func (x *exchange) statementCompleted(slot Slot, e *pendingResponse, tag []byte)
 	}
 }
 
-// ownRow handles a row that answers a query of our own.
+// handleInternalRow handles a row returned by an internal query.
 func (x *exchange) handleInternalRow(slot Slot, why purpose, body []byte) {
 	switch why {
 	case purposeState:
@@ -182,13 +187,14 @@ func (x *exchange) handleInternalRow(slot Slot, why purpose, body []byte) {
 			x.sequences.handleLastval(x.server[slot], columns[0])
 		}
 	case purposeWarnings:
-		x.server[slot].hidesWarnings = x.server[slot].sendsWarnings // else the batch behind it sets another value
+		// false if a later batch has changed the setting again
+		x.server[slot].hidesWarnings = x.server[slot].sendsWarnings
 		x.server[slot].markDirty(connResettable)
 	default:
 	}
 }
 
-// ownAnswered is called when a server has finished with a message of our own.
+// finishInternal is called when the ReadyForQuery for an internal query or Sync arrives.
 func (x *exchange) finishInternal(slot Slot, e *pendingResponse) {
 	s := x.server[slot]
 	switch e.purpose {
@@ -201,7 +207,7 @@ func (x *exchange) finishInternal(slot Slot, e *pendingResponse) {
 			x.setupDone()
 		}
 	case purposeDiscardSequences:
-		if e.failed { // the transaction had failed before
+		if e.failed { // the transaction was already aborted, so nothing was discarded
 			s.inherited |= residueSequences
 		}
 	case purposeDiscardPlans:
@@ -215,7 +221,8 @@ func (x *exchange) finishInternal(slot Slot, e *pendingResponse) {
 	}
 }
 
-// endBatch is called when the server in that slot has answered a batch of the client. done is its end.
+// endBatch is called when the server in slot has completed a client batch. done is the pending response for
+// the batch's last message.
 func (x *exchange) endBatch(slot Slot, done *pendingResponse) {
 	x.replay.toSkip = responseCount{}
 	if done.kind == pgwire.Query {
@@ -226,8 +233,8 @@ func (x *exchange) endBatch(slot Slot, done *pendingResponse) {
 	}
 	tx := x.server[slot].tx
 	if tx == pgwire.TxIdle {
-		x.settings.recheck(pinNeedsQuery)            // a query was not answered
-		if x.busy() == None && !x.input.batch.open { // else the queued messages use portals, too
+		x.settings.recheck(pinNeedsQuery)            // retry a state query that returned no result
+		if x.busy() == None && !x.input.batch.open { // an open batch may still use the portals
 			x.statements.forgetPortals()
 		}
 		x.settings.commitReported()
@@ -257,8 +264,8 @@ func (x *exchange) endBatch(slot Slot, done *pendingResponse) {
 	x.env.Answered(slot)
 }
 
-// clientFails notes that a message of the client has failed. It returns true if the client gets the server's error, and none of
-// ours in its place.
+// handleClientError records that a client message failed. It returns true if the server's error is to be
+// forwarded, and false if the core has sent its own error instead.
 func (x *exchange) handleClientError(slot Slot, failed *pendingResponse, body []byte) bool {
 	refused := slot == Primary && x.replay.toSkip.refused
 	x.settings.noteError(true)
@@ -286,8 +293,8 @@ func (x *exchange) handleClientError(slot Slot, failed *pendingResponse, body []
 	return true
 }
 
-// skipOwed removes the answers that a server does not give after an error in the extended protocol: all
-// up to that of Sync (manual, "Extended Query").
+// skipToSync removes the pending responses up to the next Sync. After an error in the extended protocol, the
+// server discards those messages without responding (PostgreSQL manual, "Extended Query").
 func (x *exchange) skipToSync(slot Slot) {
 	s := x.server[slot]
 	first := s.head
@@ -297,7 +304,7 @@ func (x *exchange) skipToSync(slot Slot) {
 	}
 	s.undoVersions()
 	if e := &s.responses[first]; e.kind == pgwire.Parse && e.named && e.name == "" {
-		s.unnamed = 0 // the server drops the old unnamed statement before it parses the new one
+		s.unnamed = 0 // the server drops the old unnamed statement even if Parse fails
 		x.statements.confirmDropped(e.changeSeq)
 	}
 	for i := end - 1; i >= first; i-- {
@@ -315,9 +322,9 @@ func (x *exchange) skipToSync(slot Slot) {
 	}
 }
 
-// handleParameterStatus notes the new value of a setting. It returns true if the client gets the
-// message: it hears of its primary, and of what its own statements set in a transaction on the standby. e is what the
-// server answers; nil: nothing.
+// handleParameterStatus records a reported parameter value and returns true if the message is to be
+// forwarded. The client receives reports from the primary, and reports caused by its own statements in a
+// transaction on the standby. e is the oldest pending response, or nil.
 func (x *exchange) handleParameterStatus(slot Slot, e *pendingResponse, body []byte) bool {
 	internal := e != nil && e.hidden
 	forward := !internal && (slot == Primary || e != nil && x.readOnlyTx.sets && x.answeringStandbyTx())

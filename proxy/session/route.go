@@ -5,7 +5,7 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// placing finds out which server may run the queued messages, and which connection to it.
+// router decides which server runs the queued messages, and which connection to request.
 type router struct {
 	env      Env
 	settings *settings
@@ -14,17 +14,19 @@ type router struct {
 
 	readPosition readPosition
 	monotonic    monotonicRead
-	lastRoute    Route // of the last batch with data
+	lastRoute    Route // route of the last batch that accessed data
 
-	wantedStandby      string // the standby that attaching waits for
-	attaching          Slot   // the slot that waits for a connection; None: neither does
-	wantsLastWriteConn bool   // it must be the connection of the session's last write
-	wantsUncompiled    bool   // it must be one on which no functions are compiled, see paths.go
-	movesPath          bool   // a transaction had to leave its connection for its search_path
-	draining           bool   // nothing new may begin on the primary: it is paused, or about to become a standby
+	wantedStandby      string // standby chosen for the requested connection
+	attaching          Slot   // slot for which a connection is requested, or None
+	wantsLastWriteConn bool   // request the connection that ran the session's last write
+	wantsUncompiled    bool   // request a connection without compiled functions; see search_path.go
+	movesPath          bool   // a transaction once lost its connection because of its search_path
+	// draining is true while no new work may start on the primary, because it is paused or about to become a
+	// standby.
+	draining bool
 }
 
-// addToBatch takes a message into account for where its batch goes.
+// addToBatch updates the routing state of the current batch with a newly queued message.
 func (pl *router) addToBatch(m *message) {
 	b := &pl.input.batch
 	if b.slot != None {
@@ -48,10 +50,10 @@ func (pl *router) addToBatch(m *message) {
 		b.hint = v.Hint
 	}
 	if m.typ == pgwire.Flush && b.execute {
-		b.kind = batchWrites // the client may ask its portals for more rows behind a write
+		b.kind = batchWrites // the client may fetch more rows from its portals after a write
 	}
 	if m.typ == pgwire.Flush && b.kind == batchWrites {
-		b.needsData = true // what follows in the batch is not checked any more
+		b.needsData = true // the rest of the batch is sent without further checks
 	}
 	if m.received < m.n || pl.input.queuedLen >= maxQueued && !m.endsBatch() {
 		b.kind, b.needsData, b.large = batchWrites, true, true
@@ -61,23 +63,24 @@ func (pl *router) addToBatch(m *message) {
 	}
 }
 
-// kindOf returns what the message asks of its server.
+// kindOf returns the kind of server that the message needs.
 func (x *exchange) kindOf(m *message) batchKind { return x.statements.kindOf(m, x.readOnlyTx.open) }
 
-// want has the session wait for a connection in that slot. wants returns the slot that waits for one, None if neither does. met is
-// called when it has the connection, or cannot have it.
+// requestConn requests a connection for slot. requestedSlot returns the slot of the pending request, or None.
+// clearRequest is called when the request has succeeded or failed.
 func (pl *router) requestConn(slot Slot) { pl.attaching = slot }
 func (pl *router) requestedSlot() Slot   { return pl.attaching }
 func (pl *router) clearRequest() {
 	pl.attaching, pl.wantedStandby, pl.wantsLastWriteConn = None, "", false
 }
 
-// standby returns the standby that was chosen last. wantLastWrite tells whether the connection must be that of the session's last
-// write.
+// chosenStandby returns the name of the standby that was chosen last. wantLastWrite sets whether to request
+// the connection that ran the session's last write.
 func (pl *router) chosenStandby() string   { return pl.wantedStandby }
 func (pl *router) wantLastWrite(must bool) { pl.wantsLastWriteConn = must }
 
-// looksAtData reports a message whose statement reads or writes data, now or when it is executed.
+// accessesData reports whether the message's statement may read or write data, either now or when it is
+// executed.
 func accessesData(m *message) bool {
 	v := m.verdict
 	if m.st != nil {
@@ -90,7 +93,7 @@ func accessesData(m *message) bool {
 	return m.typ == pgwire.FunctionCall
 }
 
-// readKind returns what a statement asks that is a read.
+// readKind returns the batchKind of a statement that is known not to write.
 func (st *statement) readKind() batchKind {
 	if st.show != "" {
 		return batchShows
@@ -98,12 +101,14 @@ func (st *statement) readKind() batchKind {
 	return batchReads
 }
 
-// beginsReadOnly reports BEGIN READ ONLY, also with REPEATABLE READ: a standby has snapshots, too.
+// beginsReadOnly reports whether v is the verdict for BEGIN READ ONLY. REPEATABLE READ is allowed, because
+// standbys support it.
 func beginsReadOnly(v *lb.Verdict) bool {
 	return v.Statements == 1 && v.Effects&^lb.EffectIsolation == lb.EffectBegin|lb.EffectReadOnly
 }
 
-// standbyGoesOn reports that the standby can run the queued messages behind what it has got, and has what they must see.
+// standbyCanContinue reports whether the busy standby can also run the queued messages, and has replayed the
+// WAL that they must see.
 func (pl *router) standbyCanContinue() bool {
 	b, s := &pl.input.batch, pl.exchange.conn(Standby)
 	fits := b.kind != batchWrites && !pl.settings.pinned(pinReads) && b.hint != lb.ToPrimary
@@ -111,16 +116,19 @@ func (pl *router) standbyCanContinue() bool {
 		fits = b.fitsStandbyTx
 	}
 	return fits && !pl.tooLarge() && pl.exchange.replayComplete() && !pl.clockSkewed(s.backend) && pl.hasOthersWrites(s.backend) && !pl.primaryOnlyTx() &&
-		(pl.exchange.inStandbyTx() || pl.caughtUp(s.backend, s.run)) // a notification may have come since
+		// a notification may have advanced the read position
+		(pl.exchange.inStandbyTx() || pl.caughtUp(s.backend, s.run))
 }
 
-// tooLarge reports that the queued messages could not run again on the primary if a standby failed.
+// tooLarge reports whether the queued messages are too large to be replayed on the primary if a standby
+// fails.
 func (pl *router) tooLarge() bool {
 	return pl.input.batch.large || pl.exchange.tooLarge(pl.input.queuedLen)
 }
 
-// chooseRead sends a read to a standby that has what it must see, else to the primary. To stay with the standby that has answered last costs no wait for a sample.
-// It returns None if the read waits for one.
+// chooseRead returns Standby if the chosen standby has replayed the WAL that the read must see. Otherwise it
+// returns Primary, or None if the read should wait for a new WAL position sample. The standby that answered
+// last needs no new sample.
 func (pl *router) chooseRead() Slot {
 	s := pl.exchange.conn(Standby)
 	attached := ""
@@ -145,7 +153,7 @@ func (pl *router) chooseRead() Slot {
 	case s.attached() && name == s.backend:
 		run = s.run
 	case !s.attached() && name == pl.readPosition.standby:
-		run = pl.readPosition.standbyRun // restarted checks it when the connection is there
+		run = pl.readPosition.standbyRun // verified by standbyMayHaveRestarted after attaching
 	}
 	if written := !pl.hasOthersWrites(name); written || !pl.caughtUp(name, run) {
 		pl.input.batch.candidate = name

@@ -5,20 +5,21 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// Route is where the last batch with data went, and why, for SHOW pgproxy_route.
+// Route records where the last batch that accessed data was sent, and why. SHOW pgproxy_route displays it.
 type Route struct {
-	Slot Slot // None: there was none yet
+	Slot Slot // None if there has been no such batch
 	Why  string
 }
 
 const reasonStandbyLags = "no standby has replayed yet what the session must see"
 
-// LastRoute returns where the last batch went that was no SHOW of pgproxy's own.
+// LastRoute returns the route of the last batch that accessed data. pgproxy's own SHOW commands do not count.
 func (c *Core) LastRoute() Route { return c.router.last() }
 
 func (pl *router) last() Route { return pl.lastRoute }
 
-// needsPrimary says what of the message's statement only the primary can do; "" nobody has said.
+// primaryReason returns the verdict's explanation of why the message's statement needs the primary, or "" if
+// there is none.
 func (m *message) primaryReason() string {
 	switch {
 	case m.st != nil && m.st.verdict != nil:
@@ -29,7 +30,7 @@ func (m *message) primaryReason() string {
 	return ""
 }
 
-// noteRoute notes where the batch goes, before anything of it changes the session.
+// noteRoute records the batch's route. It must be called before the batch changes the session's state.
 func (pl *router) noteRoute(slot Slot) {
 	if b := &pl.input.batch; b.kind != batchShows && (b.needsData || b.kind == batchWrites) {
 		pl.lastRoute = Route{Slot: slot, Why: pl.whyRouted(slot)}

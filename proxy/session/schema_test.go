@@ -7,8 +7,7 @@ import (
 	"github.com/pgproxy/pgproxy/lb/lbtest"
 )
 
-// TestVerdictEndsWithItsSchema: what a statement was prepared for may do something else after a
-// migration.
+// TestVerdictEndsWithItsSchema checks that a prepared statement is classified again after a schema change.
 func TestVerdictEndsWithItsSchema(t *testing.T) {
 	use := []string{"B - s", "E -", "S"}
 	answer := []string{"2", "C SELECT 1", "Z I"}
@@ -26,10 +25,11 @@ func TestVerdictEndsWithItsSchema(t *testing.T) {
 	}
 }
 
-// TestProofIsOlderThanTheVerdicts: a batch that has waited for its connection was judged by the
-// schema of before.
+// TestProofIsOlderThanTheVerdicts checks that a connection is marked for a reset if the schema changed while
+// the classified batch was waiting for it.
 func TestProofIsOlderThanTheVerdicts(t *testing.T) {
-	for _, carried := range []*ConnState{nil, {inherited: residueAny}} { // one that is reset first, too
+	// the second connection is reset before the batch
+	for _, carried := range []*ConnState{nil, {inherited: residueAny}} {
 		testOldProof(t, carried)
 	}
 }
@@ -58,7 +58,8 @@ func testOldProof(t *testing.T, carried *ConnState) {
 	}
 }
 
-// TestParametersOfUserTypes: a value of such a type means what the schema says, though the text names no type.
+// TestParametersOfUserTypes checks that a statement with a parameter of a user-defined type depends on the
+// schema, even if its SQL names no type.
 func TestParametersOfUserTypes(t *testing.T) {
 	for _, c := range []struct {
 		types []uint32

@@ -16,40 +16,50 @@ import (
 	"github.com/pgproxy/pgproxy/lb/lbtest"
 )
 
-// TestScripts plays client and servers of one session. The commands:
+// TestScripts runs the scripts in testdata/scripts, which play the client and the servers of a session. The
+// commands are:
 //
-//	client              messages of the client, one a line (clientMessage)
-//	primary, standby    messages of that server (serverMessage)
-//	attach SLOT [used]  gives the connection that the core waits for; written: others have left
-//	                    values of sequences there, left: anything, temporary: a temporary table; own: that of an earlier
-//	                    attachment which the core wants; returned: the one that was given back last,
-//	                    by whatever session, also with left
-//	                    defaults=(NAME,VALUE): a login gets that by now
-//	linger              StopLingering
-//	refuse SLOT         it cannot be had
-//	shown [lacks|never] the primary shows all that the standby has shown, or not yet
-//	lost SLOT           the connection has ended
+//	client               send client messages, one per line (see clientMessage)
+//	primary, standby     send messages from that server (see serverMessage)
+//	attach SLOT [OPTION] attach the requested connection; the options are:
+//	    used               the connection is not fresh
+//	    written            other sessions left sequence values in it
+//	    left               other sessions left state that needs a reset
+//	    compiled           other sessions compiled functions on it
+//	    own                it is the connection of the session's last write
+//	    returned           it is the connection that any session released last
+//	    writable           for a read-only session, the server is the primary
+//	    defaults=(N,V)     a new login reports value V for parameter N
+//	    restores=(N,V)     the session's login had value V for setting N
+//	refuse SLOT          fail the connection request
+//	lost SLOT            close the server connection
+//	linger               call StopLingering
+//	give-up              call StopWaiting
+//	shown [lacks|never]  answer the visibility check: success, one failure, or failure until the limit
 //	shutdown-checked [administrator]
-//	                    why the primary has sent 57P01
-//	gone                the client has ended
-//	env KEY=VALUE...    choose: the standby to choose; mark, round, lsn, h2: samples; long-wait: the pool has a queue;
-//	                    isolation: the default of the role;
-//	                    volatile: a function that writes from now on, and the only one
-//	give-up             StopWaiting
-//	drain on|off        the primary is about to become a standby, or is not any more
-//	end                 the session is ended by an operator
-//	initial-params      the client was told that TimeZone is UTC and DateStyle ISO
-//	read-only           the session has come by the read-only port; "attach primary writable" is no standby,
-//	                    and with "env reading=on" the catalog is being read
-//	share [listens]     the session is in transaction mode; listens: one connection listens for all; room=N: a connection
-//	                    keeps so many prepared statements
-//	joined [refused]    that one listens to what the session wants
-//	notify              its notifications: process, channel and payload
-//	listens-lost        it was lost, and the session is to end
-//	session             another session begins, with the shared statements of those before
+//	                     report why the primary sent 57P01
+//	gone                 disconnect the client
+//	end                  end the session, as an operator does
+//	drain on|off         start or stop draining the primary
+//	env KEY=VALUE...     change the environment (see fakeEnv.set); the main keys are:
+//	    choose             the standby that Choose returns
+//	    mark, round, lsn, h2  the WAL position samples
+//	    long-wait          the primary's pool has a long queue
+//	    isolation          the role's default isolation level
+//	    volatile           the only function that writes from now on
+//	    reading            the catalog is being read
+//	initial-params       begin the session with TimeZone UTC and DateStyle ISO
+//	read-only            begin the session as read-only
+//	share [listens] [room=N]
+//	                     begin the session in transaction mode, optionally with a shared LISTEN
+//	                     connection and a limit of N prepared statements per connection
+//	joined [refused]     answer the request for the shared LISTEN connection
+//	notify               deliver notifications from that connection: process ID, channel and payload
+//	listens-lost         report that the shared LISTEN connection missed notifications
+//	session              start another session, which shares prepared statements with the earlier ones
 //
-// Each prints what came out since: bytes by peer, then what the core waits for. It must
-// be the same whether the core is given the messages one by one or all at once.
+// Each command prints the messages produced for each peer, followed by the core's requests. The output must
+// be the same whether the core receives the messages one at a time or all at once.
 func TestScripts(t *testing.T) {
 	for _, singly := range []bool{true, false} {
 		datadriven.Walk(t, "testdata/scripts", func(t *testing.T, path string) {
@@ -62,21 +72,21 @@ func TestScripts(t *testing.T) {
 	}
 }
 
-// play is one session under test with its surroundings.
+// play is one session under test, together with its fake environment.
 type play struct {
 	core   *Core
 	env    *fakeEnv
-	unread []byte              // of the client
-	rest   [Standby + 1][]byte // of the servers
+	unread []byte              // client bytes that the core has not consumed
+	rest   [Standby + 1][]byte // server bytes that the core has not consumed
 	got    [Standby + 1]strings.Builder
 	ids    uint64
 
 	start      Start
 	statements *Statements
-	returned   *ConnState // of the connection that was given back last
+	returned   *ConnState // state of the connection that was released last
 
 	draining bool
-	singly   bool // the core is given one message at a time
+	singly   bool // pass the core one message at a time
 }
 
 func newPlay(t testing.TB) *play {
@@ -114,7 +124,8 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 	case "primary", "standby":
 		var b []byte
 		for line := range strings.Lines(d.Input) {
-			if b = append(b, serverMessage(t, strings.TrimSpace(line))...); line[0] == 'Z' { // the next batch may have waited for that
+			// a pipelined batch may be waiting for this ReadyForQuery
+			if b = append(b, serverMessage(t, strings.TrimSpace(line))...); line[0] == 'Z' {
 				p.server(slot[d.Cmd], b)
 				p.client()
 				b = nil
@@ -223,9 +234,9 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 	return p.report()
 }
 
-// client gives the core what the client has sent until it takes no more.
+// client passes the client's bytes to the core until the core stops consuming them.
 func (p *play) client() {
-	given := min(p.core.input.queuedLen, len(p.unread)) // less where the session has ended
+	given := min(p.core.input.queuedLen, len(p.unread)) // unread may be shorter if the session has ended
 	for {
 		given += p.piece(p.unread[given:], p.core.input.body.left)
 		n := p.core.Client(p.unread[:given])
@@ -247,19 +258,19 @@ func (p *play) server(slot Slot, b []byte) {
 		given += p.piece(p.rest[slot][given:], s.bytesLeft)
 		n := p.core.Server(slot, p.rest[slot][:given])
 		if p.draining {
-			p.core.SetDraining(true) // as the driver does
+			p.core.SetDraining(true) // the proxy also repeats this call
 		}
 		p.take(p.rest[slot][:given])
 		p.rest[slot] = p.rest[slot][n:]
 		given -= n
 		if attached && !s.attached() {
-			p.rest[slot] = nil // the connection was given up
+			p.rest[slot] = nil // the core closed or released the connection
 		}
 	}
 }
 
-// piece returns how much of b the core is given at once, where left bytes more of a
-// message come first.
+// piece returns how many bytes of b to pass to the core in one call. left is the number of bytes that remain
+// of a partly consumed message.
 func (p *play) piece(b []byte, left int) int {
 	if !p.singly {
 		return len(b)
@@ -274,7 +285,7 @@ func (p *play) piece(b []byte, left int) int {
 	return min(left, len(b))
 }
 
-// take collects the outputs of one call.
+// take collects the outputs of one call into the core.
 func (p *play) take(input []byte) {
 	outs := [...]*Output{p.core.ToClient(), p.core.ToServer(Primary), p.core.ToServer(Standby)}
 	for i, out := range outs {
@@ -331,13 +342,13 @@ func (p *play) report() string {
 	return b.String()
 }
 
-// released has the core settle, and returns the connections that it has released.
+// released calls Settle and returns the connections that the core released.
 func released(core *Core) []Detachment {
 	core.Settle()
 	return core.Requests().Released
 }
 
-// fakeEnv is a world that the script sets.
+// fakeEnv is an Env that scripts control.
 type fakeEnv struct {
 	classifier *lb.Classifier
 	catalog    *lb.Catalog
@@ -347,21 +358,21 @@ type fakeEnv struct {
 	listens    bool
 	reading    bool // the catalog is being read
 	longWait   bool
-	awaited    bool   // others wait for connections
-	suspects   bool   // nothing is proven
+	awaited    bool   // other sessions are waiting for connections
+	suspects   bool   // no statement is proven to be clean
 	proof      uint64 // Sharing.Proof
 	schema     uint64 // Sharing.Schema
 	traits     lb.Traits
 	samples    *cluster.Samples
 	mark       uint64
 	written    uint64
-	elsewhere  uint64 // the same of tables that no statement reads
-	altered    uint64 // the same of the schema
+	elsewhere  uint64 // round of the last write to tables that no statement reads
+	altered    uint64 // round of the last schema change
 	bound      *lb.Verdict
 	isolation  string // default_transaction_isolation of the role
 	clockOff   bool
-	noLastVal  bool   // a statement has drawn no number
-	readings   uint64 // of the catalog
+	noLastVal  bool   // NoteNoLastValue was called
+	readings   uint64 // number of catalog reads
 	events     []string
 }
 
@@ -415,11 +426,11 @@ func (e *fakeEnv) set(t *testing.T, key, value string) {
 		s.Round = number()
 	case "lsn":
 		s.LSN = cluster.LSN(number())
-	case "written": // by others: the round that has it
+	case "written": // sampling round that includes other sessions' last write
 		e.written = number()
-	case "written-elsewhere": // to tables that no statement of the script reads
+	case "written-elsewhere": // a write to tables that the script does not read
 		e.elsewhere = number()
-	case "altered": // the schema, by others
+	case "altered": // a schema change by another session
 		e.altered = number()
 	case "timeline":
 		s.Timeline = uint32(number())
@@ -447,9 +458,9 @@ func (e *fakeEnv) Classify(sql []byte) *lb.Verdict {
 	return prove(v.UnderIsolation(e.isolation, sql), string(sql))
 }
 
-// prove gives a verdict the proofs of a schema in which the names say what things do: numbered is
-// a table with a sequence, unproven and asks are functions that may leave something, sets_zone is one that
-// changes TimeZone for its transaction, newer one that keeps plans.
+// prove adds proofs to a verdict, based on naming conventions. The table "numbered" has a sequence. The
+// functions "unproven" and "asks" may leave session state, "sets_zone" changes TimeZone for its transaction,
+// and "newer" caches plans.
 func prove(v *lb.Verdict, sql string) *lb.Verdict {
 	w := *v
 	has := func(words ...string) bool {
@@ -531,8 +542,9 @@ func (e *fakeEnv) Failed(Slot, bool)                          {}
 func (e *fakeEnv) Routed(Slot)                                {}
 func (e *fakeEnv) Answered(Slot)                              {}
 
-// clientMessage encodes a line: Q sql | P name sql | B portal name | D S|P name |
-// E portal rows | C S|P name | S | H | F | d data | c | f | X; "-" is an empty name.
+// clientMessage encodes one script line as a client message. The forms are: Q sql | P name sql | B portal
+// name | D S|P name | E portal rows | C S|P name | S | H | F | d data | c | f | X. A "-" stands for an empty
+// name.
 func clientMessage(t testing.TB, line string) []byte {
 	word, rest, _ := strings.Cut(line, " ")
 	first, second, _ := strings.Cut(rest, " ")
@@ -564,7 +576,8 @@ func clientMessage(t testing.TB, line string) []byte {
 	return nil
 }
 
-// serverMessage encodes a line: a type, and what some types carry. E code [routine|@position].
+// serverMessage encodes one script line as a server message. A line is a message type followed by any
+// arguments. An error is written as E code [routine|@position].
 func serverMessage(t testing.TB, line string) []byte {
 	word, rest, _ := strings.Cut(line, " ")
 	switch word {
@@ -578,7 +591,7 @@ func serverMessage(t testing.TB, line string) []byte {
 			return pgwire.AppendMessage(nil, 'E', []byte("SERROR\x00VERROR\x00C"+code+"\x00Mtext\x00R"+routine+"\x00\x00"))
 		}
 		return pgwire.AppendError(nil, "ERROR", rest, "text", "", "")
-	case "value": // a row of one column
+	case "value": // a DataRow with one column
 		body := binary.BigEndian.AppendUint32([]byte{0, 1}, uint32(len(rest)))
 		return pgwire.AppendMessage(nil, pgwire.DataRow, append(body, rest...))
 	case "garbage":
@@ -597,7 +610,7 @@ func serverMessage(t testing.TB, line string) []byte {
 		return pgwire.AppendError(nil, "FATAL", rest, "text", "", "")
 	case "C":
 		return pgwire.AppendCommandComplete(nil, rest)
-	case "row": // a DataRow; | parts the columns
+	case "row": // a DataRow with columns separated by |
 		columns := strings.Split(rest, "|")
 		body := []byte{0, byte(len(columns))}
 		for _, c := range columns {
@@ -608,7 +621,7 @@ func serverMessage(t testing.TB, line string) []byte {
 	case "S":
 		name, value, _ := strings.Cut(rest, " ")
 		return pgwire.AppendParameterStatus(nil, name, value)
-	case "A": // process channel payload
+	case "A": // arguments: process ID, channel, payload
 		if fields := strings.Fields(rest); len(fields) == 3 {
 			pid, _ := strconv.Atoi(fields[0])
 			return pgwire.AppendMessage(nil, 'A', append(binary.BigEndian.AppendUint32(nil, uint32(pid)), fields[1]+"\x00"+fields[2]+"\x00"...))
@@ -621,7 +634,7 @@ func serverMessage(t testing.TB, line string) []byte {
 	return nil
 }
 
-// decode prints messages in the form in which scripts write them.
+// decode formats messages in the notation of the scripts.
 func decode(b []byte, toClient bool) (lines []string) {
 	for len(b) > 0 {
 		typ, n, ok, err := pgwire.Header(b)

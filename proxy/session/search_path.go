@@ -9,25 +9,25 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// A PL/pgSQL function whose variables have types without a schema is compiled once for each connection.
-// The types are those that search_path finds then, and nothing compiles it again (lb.Traits,
-// TypesByPath). So a connection on which functions may have run serves one search_path only. It ends
-// with a session that has used two. In session mode it ends with its first session, because the
-// search_path of the next one is not known.
+// PostgreSQL compiles a PL/pgSQL function once per connection. Unqualified variable types are resolved with
+// the search_path at that time, and the function is not recompiled when search_path changes
+// (lb.Traits.TypesByPath). A connection on which such functions may have run can therefore serve only one
+// search_path. If a session uses two on it, the connection is closed instead of being reused. In session mode
+// it is closed after its first session, because the next session's search_path is unknown.
 //
-// A transaction may change search_path while it has a connection on which other sessions have had
-// functions compiled. It must not call these (hasStaleTypes). The connection is closed, and the client
-// gets 40001. The session's next transactions begin on connections without compiled functions. Outside
-// of a transaction the statement just runs on another connection.
+// A transaction may change search_path on a connection where other sessions have compiled functions. It must
+// not call those functions (hasStaleTypes), so the connection is closed and the client receives SQLSTATE
+// 40001. The session's later transactions start on connections without compiled functions. Outside a
+// transaction, the statement simply runs on another connection.
 
-// loginPath is the key of the search_path that the login gives.
+// loginPath is the key that represents the search_path in effect at login.
 const loginPath = "\x02"
 
-// noPath is the key for a session that needs a connection without compiled functions. No connection has
-// it.
+// noPath is a search_path key that matches no connection with compiled functions. A session uses it to
+// request a connection without any.
 const noPath = "\x03"
 
-// pathKey returns the key of the session's search_path between its transactions.
+// pathKey returns a key that identifies the session's search_path between transactions.
 func (own *settings) pathKey() string {
 	key := loginPath
 	for i := range own.entries {
@@ -38,23 +38,24 @@ func (own *settings) pathKey() string {
 	return key
 }
 
-// decidesPath reports a setting that changes where names are found. The role is one because of "$user".
+// affectsPath reports whether the named setting affects how names are resolved. The role does, because
+// search_path may contain "$user".
 func affectsPath(name string) bool {
 	return name == "search_path" || name == "role" || name == sessionAuthorization
 }
 
-// compiles reports that a statement may call functions whose types depend on search_path. v nil: it may
-// do anything.
+// mayCompile reports whether a statement may call functions whose variable types depend on search_path. A nil
+// v means that the statement may do anything.
 func mayCompile(v *lb.Verdict) bool { return mayCallFunctions(v) && (v == nil || !v.Untyped) }
 
-// hidesPath reports a statement behind which pathKey may be wrong.
+// obscuresPath reports whether a statement may change search_path in a way that pathKey does not reflect.
 func obscuresPath(v *lb.Verdict) bool {
 	return v.Effects&(lb.EffectMayChangeState|lb.EffectUnknownInSession) != 0 || v.Asks && slices.ContainsFunc(v.AskedSettings, affectsPath)
 }
 
-// hasStaleTypes reports that the queued messages must not run on the connection in that slot, because
-// functions were compiled there for another search_path. It also sets wantsUncompiled for the next
-// connection. base is the input that the messages are in.
+// hasStaleTypes reports whether the queued messages must avoid the connection in slot, because functions were
+// compiled there for another search_path. It also updates wantsUncompiled for the next connection request.
+// base is the input that contains the messages.
 func (pl *router) hasStaleTypes(slot Slot, base []byte) bool {
 	s := pl.exchange.conn(slot)
 	moved := s.movedPath || pl.settings.pathUnknown()
@@ -64,7 +65,7 @@ func (pl *router) hasStaleTypes(slot Slot, base []byte) bool {
 		m := &pl.input.queued[i]
 		v := m.verdict
 		switch m.typ {
-		case pgwire.Bind: // its planning may call functions, too
+		case pgwire.Bind: // Bind plans the statement, which may call functions
 			if m.st != nil {
 				v = m.st.executed()
 			}
@@ -83,22 +84,22 @@ func (pl *router) hasStaleTypes(slot Slot, base []byte) bool {
 		}
 	}
 	pl.wantsUncompiled = apart || begins && pl.movesPath || pl.wantsUncompiled && pl.exchange.busy() != None
-	// Behind a statement that hides the search_path the session could not change its connection any
-	// more.
+	// A statement that obscures search_path pins the session, so this is the last chance to switch
+	// connections.
 	return stale || apart && s.inheritsTypes && s.tx == pgwire.TxIdle && !pl.input.batch.begun() && !pl.settings.pinned(pinBound)
 }
 
-// wantsUntyped reports that the session needs a connection without compiled functions. noteMovedPath is called when a transaction
-// has to leave its connection for its search_path.
+// needsUncompiled reports whether the session needs a connection without compiled functions. noteMovedPath
+// records that a transaction lost its connection because of its search_path.
 func (pl *router) needsUncompiled() bool { return pl.wantsUncompiled }
 func (pl *router) noteMovedPath()        { pl.movesPath = true }
 
-// pathUnknown reports that the session may have another search_path than pathKey tells.
+// pathUnknown reports whether the session's actual search_path may differ from pathKey.
 func (own *settings) pathUnknown() bool {
 	return own.pins&(pinUnknown|pinUnclassified) != 0 || slices.ContainsFunc(own.query.settings, affectsPath)
 }
 
-// setsPath reports a SET or RESET that may change search_path.
+// setsPath reports whether the statement is a SET, RESET or DISCARD that may change search_path.
 func (own *settings) setsPath(v *lb.Verdict, sql []byte) bool {
 	switch {
 	case v.Effects&(lb.EffectResetAll|lb.EffectDiscardAll) != 0 && own.pathKey() != loginPath:
@@ -112,8 +113,8 @@ func (own *settings) setsPath(v *lb.Verdict, sql []byte) bool {
 	return false
 }
 
-// movesPath reports a message that may change search_path. v is the verdict on its statement, base the
-// input that it is in.
+// movesPath reports whether the message may change search_path. v is the verdict for its statement, and base
+// is the input that contains it.
 func (own *settings) movesPath(m *message, v *lb.Verdict, base []byte) bool {
 	const sets = lb.EffectSet | lb.EffectSetLocal | lb.EffectResetAll | lb.EffectDiscardAll | lb.EffectSetConfig
 	switch {
@@ -130,8 +131,9 @@ func (own *settings) movesPath(m *message, v *lb.Verdict, base []byte) bool {
 	return !ok || own.setsPath(v, sql) || slices.ContainsFunc(changes, func(change lb.ConfigChange) bool { return affectsPath(change.Name) })
 }
 
-// noteCompiled is called when a statement is sent that may have functions compiled for that search_path. moved: it may find
-// them by another one.
+// noteCompiled records that a statement may compile functions under the search_path with key path. moved is
+// true if the statement may use a different search_path. A connection that may have used two paths becomes
+// unusable for other sessions.
 func (s *server) noteCompiled(path string, moved bool) {
 	if s.path == "" {
 		s.path = path

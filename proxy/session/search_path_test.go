@@ -7,8 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// TestPathOfTransaction: what was compiled under a search_path that only the transaction had is
-// nobody else's.
+// TestPathOfTransaction checks that a connection is not passed to another session if functions were compiled
+// on it under a transaction-local search_path.
 func TestPathOfTransaction(t *testing.T) {
 	for sql, carried := range map[string]bool{
 		"SELECT 1":                                         true,
@@ -32,8 +32,8 @@ func TestPathOfTransaction(t *testing.T) {
 	}
 }
 
-// TestPathInFlight: nor is what was compiled behind a change of search_path in the same batch, which the server had not
-// answered yet.
+// TestPathInFlight checks that a connection is not passed to another session if a batch changes search_path
+// and then calls a function, before the server has answered the change.
 func TestPathInFlight(t *testing.T) {
 	for sql, carried := range map[string]bool{
 		"SET work_mem = 100":  true,
@@ -52,8 +52,8 @@ func TestPathInFlight(t *testing.T) {
 	}
 }
 
-// TestPathOfSession: where nothing is carried from one session to the next, functions that were
-// compiled end the connection.
+// TestPathOfSession checks that in session mode a connection is not reused after functions that depend on
+// search_path were compiled on it.
 func TestPathOfSession(t *testing.T) {
 	for _, typed := range []bool{true, false} {
 		p := &sharing{newPlay(t), t}
@@ -65,14 +65,14 @@ func TestPathOfSession(t *testing.T) {
 	}
 }
 
-// TestPathOfOthers: a session calls no function that another one may have had compiled for another
-// search_path.
+// TestPathOfOthers checks that a session never calls a function that another session may have compiled for a
+// different search_path.
 func TestPathOfOthers(t *testing.T) {
 	const refused = "40001"
 	for _, row := range []struct {
 		name string
-		sent []string // in a batch each
-		want string   // "": the last one is sent; refused; else the connection is closed for another one
+		sent []string // one batch per element
+		want string   // "" if the last batch is sent, refused if it fails, "another" if it needs another connection
 	}{
 		{"the login's", []string{"Q SELECT f()"}, ""},
 		{"nothing set", []string{"Q BEGIN", "Q SELECT f()"}, ""},

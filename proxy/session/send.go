@@ -7,7 +7,7 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// queuedCopy reports that the queue holds data for the COPY under way.
+// queuedCopy reports whether the queue starts with a message for a COPY that may be in progress.
 func (x *exchange) queuedCopy() bool {
 	switch x.input.queued[0].typ {
 	case pgwire.CopyData, pgwire.CopyDone, pgwire.CopyFail:
@@ -16,9 +16,9 @@ func (x *exchange) queuedCopy() bool {
 	return false
 }
 
-// send sends one message to a server. Before it go the prepared statements that it needs and the server
-// lacks. at is the place of the message in the input, -1 if it is not there. inject: the client has had
-// the answer already.
+// send sends one client message to the server in slot, after preparing any statements that the message needs
+// and the server lacks. at is the message's offset in the input, or -1 if b is not part of the input. If
+// inject is true, the response is hidden because the client has already received it from another server.
 func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 	s := x.server[slot]
 	if x.readOnlySession.on {
@@ -34,7 +34,7 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 	if !inject {
 		e.changeSeq = m.changeSeq
 	}
-	cut := 0 // bytes of the message for which something else was sent
+	cut := 0 // length of the message prefix that was replaced
 	if s.input == inputSkipped {
 		if m.typ != pgwire.Sync {
 			x.statements.cancel(m.changeSeq)
@@ -73,7 +73,7 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 	case pgwire.Bind:
 		e.st = m.st
 		p := x.preparer(slot)
-		if m.st != nil && m.st.show != "" && !x.statements.pendingParse(m.st) { // its Parse is answered
+		if m.st != nil && m.st.show != "" && !x.statements.pendingParse(m.st) { // the statement's Parse has completed
 			x.statements.renewShow(m.st)
 		}
 		p.ensureNamed(m)
@@ -145,8 +145,8 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 	}
 }
 
-// putMessage sends b without its first cut bytes, for which something else was sent. If nothing was,
-// and text is not nil, it sends that instead.
+// putMessage sends b, omitting the first cut bytes, which the caller has already replaced. If cut is 0 and
+// text is not nil, it sends text instead of b.
 func (s *server) putMessage(text []byte, cut int, b []byte, at int) {
 	switch {
 	case text != nil && cut == 0:
@@ -176,20 +176,21 @@ func (x *exchange) prepareQuery(slot Slot, m *message, e *pendingResponse, b []b
 	x.noteResidue(s, v)
 }
 
-// needsText reports that the text of a statement must be kept, because only it tells what the statement
-// does to the session.
+// needsText reports whether the query string must be kept, because the verdict alone does not determine the
+// statement's effect on the session.
 func needsText(v *lb.Verdict) bool {
 	const effects = lb.EffectSetConfig | lb.EffectSet | lb.EffectSetLocal | lb.EffectMeaning | lb.EffectResetAll | lb.EffectDiscardAll | lb.EffectPrepare | lb.EffectDeallocate | lb.EffectListen | lb.EffectUnpin
 	switch {
 	case v.Unknown:
 		return true
-	case v.Statements == 1 && v.Effects&lb.EffectEnd != 0: // ends the transaction; temporary tables may go with it
+	case v.Statements == 1 && v.Effects&lb.EffectEnd != 0:
+		// ending a transaction can only drop state, such as temporary tables
 		return false
 	}
 	return v.Effects&effects != 0 && v.Effects&lb.EffectUnknownInSession == 0
 }
 
-// failBatch answers the queued batch with an error.
+// failBatch answers the queued batch with the ErrorResponse raw instead of sending it to a server.
 func (x *exchange) failBatch(raw []byte) {
 	x.toClient(None, raw)
 	single := len(x.input.queued) > 0 && x.input.queued[0].typ != pgwire.Sync && x.input.queued[0].endsBatch()
@@ -200,7 +201,8 @@ func (x *exchange) failBatch(raw []byte) {
 	}
 }
 
-// skipQueued drops the queue after an error, and has the rest of its batch ignored up to Sync.
+// skipQueued discards the queued messages after an error, and makes Client discard the rest of the batch up
+// to Sync.
 func (x *exchange) skipQueued() {
 	x.input.skipsToSync = true
 	for i := range x.input.queued {
@@ -212,7 +214,7 @@ func (x *exchange) skipQueued() {
 		}
 		x.input.body.left += m.n - m.received
 	}
-	x.input.body.left += x.input.queuedLen // Client drops these bytes, too
+	x.input.body.left += x.input.queuedLen // makes Client skip the bytes of the queued messages
 	x.input.body.to = None
 	x.input.clearQueue()
 	x.input.batch = batch{}

@@ -12,34 +12,39 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// The values of sequences (currval, lastval, numbers that a sequence caches) belong to a server
-// connection. Nothing can give them to another one. So:
+// Sequence values (currval, lastval and cached numbers) belong to a server connection and cannot be
+// transferred to another. The core handles them as follows:
 //
-//  1. Values of other sessions are discarded before a statement that may use sequences, or before the transaction
-//     that it may be in: there DISCARD would take the snapshot, and SET TRANSACTION would come too late.
-//  2. If the session has used a sequence, the server is asked for lastval before the connection is
-//     released. Any connection can answer a query for lastval alone then: the value is in its text.
-//  3. For other questions the session gets the connection of its last write back, if nobody has used it
-//     since. Else PostgreSQL raises its error (55000).
-//  4. A session that often asks such questions behind its writes keeps the connection a little longer
+//  1. Values left by other sessions are discarded before a statement that may use sequences, or before a
+//     transaction that may contain one. Inside the transaction, DISCARD would take the snapshot and make a
+//     later SET TRANSACTION fail.
+//  2. If the session has used a sequence, the core fetches lastval before it releases the connection. Any
+//     connection can then answer a plain SELECT lastval(), because the core substitutes the cached value.
+//  3. For other queries, such as currval, the session gets the connection of its last write back, if no other
+//     session has used it since. Otherwise PostgreSQL raises its usual error (SQLSTATE 55000).
+//  4. A session that often runs such queries after its writes keeps the connection slightly longer
 //     (lingersOn).
 
 const discardSequences = "DISCARD SEQUENCES"
 
-// sequences is what a session knows of its values of sequences.
+// sequences tracks the sequence values of a session.
 type sequences struct {
-	last, before string  // its lastval, and the one before the last statement that may have changed that; "": not known
-	lastWrite    connUse // the connection of its last write
+	// last is the session's cached lastval. before is its value before the last statement that may have
+	// changed it. Each is "" if unknown.
+	last, before string
+	lastWrite    connUse // connection that ran the session's last write
 
-	// Each session keeps the connection of its last write for a while a few times (rule 4). One that has asked for values
-	// that are not remembered always does.
+	// lingers is true while the session keeps its connection after a write (rule 4). Every session lingers
+	// until it has had maxMisses misses. A session that has queried uncached sequence values (needsConn)
+	// always lingers.
 	lingers        bool
 	needsConn      bool
-	queriedLastval bool  // it has asked for lastval and nothing else
-	misses         uint8 // writes behind which it did not ask
+	queriedLastval bool  // the session has run a plain SELECT lastval()
+	misses         uint8 // times the session lingered without querying a sequence value
 }
 
-// own applies rule 1. next are the messages that come next.
+// discardForeign sends DISCARD SEQUENCES if other sessions left sequence values in the connection and the
+// next messages may use sequences (rule 1).
 func (q *sequences) discardForeign(s *server, next []message) {
 	if s.slot != Primary || s.inherited&residueSequences == 0 || s.tx == pgwire.TxFailed || !q.mayUse(next) {
 		return
@@ -48,7 +53,7 @@ func (q *sequences) discardForeign(s *server, next []message) {
 	s.injectQuery(discardSequences, purposeDiscardSequences)
 }
 
-// touches reports that these messages, or the rest of their batch or transaction, may use sequences.
+// mayUse reports whether the messages, or the rest of their batch or transaction, may use sequences.
 func (q *sequences) mayUse(next []message) bool {
 	for i := range next {
 		m := &next[i]
@@ -64,8 +69,8 @@ func (q *sequences) mayUse(next []message) bool {
 	return !next[len(next)-1].endsBatch()
 }
 
-// asksFor reports that the queued messages certainly ask for values that are not remembered,
-// before they draw new ones.
+// needsUncachedValues reports whether the queued messages are certain to read uncached sequence values before
+// they generate new ones.
 func (q *sequences) needsUncachedValues(queued []message) bool {
 	for i := range queued {
 		m := &queued[i]
@@ -80,19 +85,18 @@ func (q *sequences) needsUncachedValues(queued []message) bool {
 	return false
 }
 
-// asksLastValue reports a query for lastval and nothing else.
+// isLastvalQuery reports whether sql consists only of SELECT lastval().
 func isLastvalQuery(v *lb.Verdict, sql []byte) bool {
 	return v.Effects&lb.EffectLastValue != 0 && strings.EqualFold(strings.TrimRight(strings.TrimSpace(string(sql)), "; "), "SELECT lastval()")
 }
 
-// remembered reports a message about such a query whose answer is remembered.
+// cached reports whether the message refers to a plain SELECT lastval() and the value is cached.
 func (q *sequences) cached(m *message) bool {
 	return q.last != "" && (m.lastValue || m.st != nil && m.st.lastValue)
 }
 
-// recall returns the Bind message that replaces b, the one of a query for lastval. It binds the
-// remembered value to a statement that returns its parameter. It returns nil if b has parameters or
-// cannot be parsed.
+// bindCached returns a replacement for b, the Bind message of a SELECT lastval(). The replacement binds the
+// cached value to a statement that returns its parameter. It returns nil if b has parameters or is malformed.
 func (q *sequences) bindCached(p preparer, b []byte) []byte {
 	portal, rest, _ := pgwire.CString(b[pgwire.HeaderLen:])
 	_, rest, _ = pgwire.CString(rest)
@@ -100,7 +104,7 @@ func (q *sequences) bindCached(p preparer, b []byte) []byte {
 		return nil
 	}
 	formats := 2 + 2*int(binary.BigEndian.Uint16(rest))
-	if len(rest) < formats+4 || rest[formats] != 0 || rest[formats+1] != 0 { // it has parameters
+	if len(rest) < formats+4 || rest[formats] != 0 || rest[formats+1] != 0 { // the Bind has parameters
 		return nil
 	}
 	parse := pgwire.AppendParse(nil, "", "SELECT $1::pg_catalog.int8 AS lastval", nil)
@@ -112,20 +116,21 @@ func (q *sequences) bindCached(p preparer, b []byte) []byte {
 	return pgwire.AppendMessage(nil, pgwire.Bind, append(body, rest[formats+2:]...))
 }
 
-// constant is the verdict on a query for a constant.
+// constantVerdict is the verdict for a query that selects a constant.
 var constantVerdict = &lb.Verdict{
 	Statements: 1, Read: true, Quiet: true, Clean: true, NoNextval: true, NoCurrval: true,
 	Reads: lb.Tables{Known: true}, Writes: lb.Tables{Known: true},
 }
 
-// askLastValue is the query of rule 2.
+// queryLastval fetches lastval before a connection is released (rule 2).
 const queryLastval = "SELECT pg_catalog.lastval()"
 
-// noteDrawn is called after a successful statement and notes one that seems to have used a sequence. If
-// nothing is proven of it, as after a change of the schema, an INSERT counts. Other statements then
-// count only if the session has asked for such values before.
+// noteUse records a successful statement that probably used a sequence. If nothing is proven about the
+// statement, as after a schema change, an INSERT is assumed to have used one. Other unproven statements count
+// only if the session has queried sequence values before.
 func (q *sequences) noteUse(s *server, v *lb.Verdict, tag []byte) {
-	if v == nil || v.NoNextval || bytes.HasSuffix(tag, []byte(" 0")) { // it had no rows
+	// a tag ending in 0 means that no rows were affected
+	if v == nil || v.NoNextval || bytes.HasSuffix(tag, []byte(" 0")) {
 		return
 	}
 	if v.Clean || v.NoCurrval || bytes.HasPrefix(tag, []byte("INSERT ")) || q.needsConn || q.queriedLastval {
@@ -133,8 +138,8 @@ func (q *sequences) noteUse(s *server, v *lb.Verdict, tag []byte) {
 	}
 }
 
-// learn applies rule 2. If the server answers with an error, that is in its log. So it is not
-// asked again behind the same statement for a while.
+// fetchLastval queries lastval if the session has probably used a sequence (rule 2). A failure appears in the
+// server log, so after one the query is skipped for the same statement for a while.
 func (q *sequences) fetchLastval(env Env, s *server) {
 	switch {
 	case s.sequenceUser == nil:
@@ -145,35 +150,36 @@ func (q *sequences) fetchLastval(env Env, s *server) {
 	}
 }
 
-// answered handles the answer.
+// handleLastval caches the result of queryLastval.
 func (q *sequences) handleLastval(s *server, value []byte) {
 	s.sequenceUser = nil
-	if !s.usedSequences { // else a later statement may have changed it
+	if !s.usedSequences { // a statement sent after the query may have changed lastval
 		q.last = string(value)
 	}
 }
 
-// refused handles an error instead of the answer.
+// handleLastvalError handles an error in response to queryLastval.
 func (q *sequences) handleLastvalError(env Env, s *server, code string) {
 	switch code {
-	case pgerrcode.ObjectNotInPrerequisiteState: // the statement has used no sequence: the value before it holds
+	case pgerrcode.ObjectNotInPrerequisiteState: // the statement used no sequence, so the previous value is still valid
 		env.NoteNoLastValue(s.sequenceUser)
 		if !s.usedSequences && q.before != "" {
 			q.last = q.before
 		}
-	case pgerrcode.InsufficientPrivilege: // a role may write to an identity column without a right to its sequence
+	case pgerrcode.InsufficientPrivilege: // a role can insert into an identity column without access to its sequence
 		env.NoteNoLastValue(s.sequenceUser)
 	}
 	s.sequenceUser = nil
 }
 
-// forget is called when a statement is sent that may use a sequence. If that does not, the old value still holds. Behind
-// a second such statement it does not.
+// invalidateLastval is called when a statement that may use a sequence is sent. It saves the cached lastval,
+// which is still valid if the statement turns out to use none. A second such statement discards the saved
+// value.
 func (q *sequences) invalidateLastval() { q.last, q.before = "", q.last }
 
-// discarded is called when the client has discarded the values of sequences on a connection. The session may have some in
-// another one: that of its last write, which it does not get back then, or the primary's, which it keeps while a read-only
-// transaction runs on the standby.
+// discarded is called when the client has discarded the sequence values on connection s. The session may also
+// have values on another connection. It therefore stops requesting the connection of its last write. If s is
+// the standby, it also discards the values on the primary connection that it still holds.
 func (q *sequences) discarded(s, primary *server) {
 	s.sequenceUser = nil
 	q.last, q.before, q.lastWrite = "", "", connUse{}
@@ -186,21 +192,22 @@ func (q *sequences) discarded(s, primary *server) {
 // connUse identifies one session's use of a server connection.
 type connUse struct{ id, uses uint64 }
 
-// isNextUse reports that use follows directly on the session's last write: nobody else has used the
-// connection in between.
+// isNextUse reports whether use is the connection of the session's last write, and no other session has used
+// it in between.
 func (q *sequences) isNextUse(use connUse) bool {
 	return q.lastWrite.id != 0 && use == connUse{q.lastWrite.id, q.lastWrite.uses + 1}
 }
 
-// LingerTime is how long a session keeps the connection of its last write if it is likely to ask for
-// values of sequences.
+// LingerTime is how long a session keeps its connection after a write if it is likely to query sequence
+// values next.
 const LingerTime = 20 * time.Millisecond
 
-// maxMisses is the number of misses after which a session does not linger any more.
+// maxMisses is the number of times that a session may linger without querying a sequence value before it
+// stops lingering.
 const maxMisses = 2
 
-// asksConnection reports that the queued messages ask for values that only the connection of the
-// session's last write has.
+// needsLastWriteConn reports whether the queued messages read sequence values that only the connection of the
+// session's last write holds.
 func needsLastWriteConn(queued []message) bool {
 	for i := range queued {
 		m := &queued[i]
@@ -211,15 +218,16 @@ func needsLastWriteConn(queued []message) bool {
 	return false
 }
 
-// lingersOn reports that the session keeps its connection to the primary for now.
+// lingersOn starts lingering if the session may have used a sequence on s and is likely to query its value
+// (rule 4). It reports whether the session is lingering and so keeps the connection.
 func (q *sequences) lingersOn(s *server) bool {
 	q.lingers = q.lingers || s.residue&residueSequences != 0 && s.usedSequences && (q.needsConn || q.misses < maxMisses)
 	s.usedSequences = false
 	return q.lingers
 }
 
-// batchSent is called when a batch is sent. asks: it asks for such values. That counts also if the connection was
-// released: the next question is to find it.
+// batchSent ends lingering when a batch is sent. asks is true if the batch reads uncached sequence values.
+// That is recorded even if the connection was already released, so that the session lingers the next time.
 func (q *sequences) batchSent(asks bool) {
 	switch {
 	case asks:
@@ -230,37 +238,40 @@ func (q *sequences) batchSent(asks bool) {
 	q.lingers = false
 }
 
-// StopLingering lets the session release the connection.
+// StopLingering ends the wait requested by Requests.Linger, so that the session can release its connection.
 func (c *Core) StopLingering() {
 	if c.sequences.lingers {
 		c.sequences.batchSent(false)
 	}
 }
 
-// ofLastWrite returns the session's use of the connection of its last write.
+// lastWriteUse returns the ID and use count of the connection that ran the session's last write.
 func (q *sequences) lastWriteUse() (id, uses uint64) { return q.lastWrite.id, q.lastWrite.uses }
 
-// released is called when the session releases a connection to the primary.
+// released is called when the session releases a connection. It remembers a primary connection that may hold
+// the session's sequence values.
 func (q *sequences) released(s *server) {
 	if s.slot == Primary && (s.residue&residueSequences != 0 || q.isNextUse(s.use)) {
 		q.lastWrite = s.use
 	}
 }
 
-// wantsConn reports that the queued messages ask for values that are in the connection of the last write.
+// wantsConn reports whether the queued messages need sequence values from the connection of the session's
+// last write.
 func (q *sequences) wantsConn(queued []message) bool {
 	return q.lastWrite.id != 0 && q.needsUncachedValues(queued)
 }
 
-// noteAsked notes a query for lastval and nothing else.
+// noteLastvalQuery records whether the message is a plain SELECT lastval().
 func (q *sequences) noteLastvalQuery(m *message) {
 	q.queriedLastval = q.queriedLastval || m.lastValue || m.st != nil && m.st.lastValue
 }
 
-// constantQuery returns the text of a query for the remembered value.
+// constantQuery returns a query that selects the cached lastval as a constant.
 func (q *sequences) constantQuery() string {
 	return "SELECT " + q.last + "::pg_catalog.int8 AS lastval"
 }
 
-// lingering reports that the session keeps the connection for a while.
+// lingering reports whether the session is keeping its connection after a write, in case the client queries a
+// sequence value.
 func (q *sequences) lingering() bool { return q.lingers }

@@ -5,166 +5,171 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// server is what the core knows of one server connection.
+// server holds the core's state for one server connection.
 type server struct {
 	slot    Slot
-	out     *Output // output of its slot
+	out     *Output // bytes to write to this connection
 	status  serverStatus
 	backend string
-	run     uint64 // identifies the run of the server, or the connection if that is not known
+	run     uint64 // ID of the server run, or of the connection if the run is unknown
 	pid     uint32
-	// writable: it is the primary's.
+	// writable is true if the server is the primary, or may be promoted at any moment.
 	writable bool
-	// defaultsReadOnly: the last message was the SET of defaultToReadOnly.
+	// defaultsReadOnly is true if no client message has been sent since the SET from defaultToReadOnly.
 	defaultsReadOnly bool
-	loginAppName     string // application_name with which it was opened
+	loginAppName     string // application_name sent when the connection was opened
 	use              connUse
 	tx               byte // transaction status of the last ReadyForQuery
 
-	responses     []pendingResponse // answers that it owes, oldest first; it starts at head
+	responses     []pendingResponse // responses[head:] are pending, oldest first
 	head          int
-	clientPending int // how many of them are for the client
+	clientPending int // number of pending responses that the client will see
 
-	names    map[string]*serverStatement // named statements that it has once all in flight has succeeded
-	shared   map[string]*serverStatement // those of them with a name that Statements has given
-	unshared int                         // how many of them no other session may meet
-	// parseSettingsDiffer: settings beyond those of the key have changed on which the meaning of a text
-	// may depend that is parsed now.
+	names    map[string]*serverStatement // named statements, assuming that all messages in flight succeed
+	shared   map[string]*serverStatement // the entries of names that were named by Statements
+	unshared int                         // number of statements that must be closed before release
+	// parseSettingsDiffer is true if a setting that affects parsing may have changed in a way that the
+	// session's parse key does not reflect yet.
 	parseSettingsDiffer bool
-	uses                uint64 // counts uses of named statements
-	unnamed             uint64 // version of the unnamed statement; 0: none
+	uses                uint64 // counts uses of named statements, for LRU eviction
+	unnamed             uint64 // version of the unnamed statement; 0 if there is none
 
-	residue, inherited residue     // what this session has left there, and what earlier ones have
-	proof              uint64      // Sharing.Proof of when the first statement was sent after the last reset
-	proven             bool        // proof is set
-	path               string      // the search_path for which functions were compiled, see paths.go; "": none were
-	inheritsTypes      bool        // earlier sessions have had functions compiled
-	plans              cachedPlans // what functions have left, see plans.go
-	// wroteValues: a statement that may use sequences has run since the session was last about to
+	residue, inherited residue // state left by this session and by earlier sessions
+	proof              uint64  // Sharing.Proof for the first statement since the last reset
+	proven             bool    // the proof field is valid
+	// path is the key of the search_path under which functions were compiled, or "" if none were. See
+	// search_path.go.
+	path          string
+	inheritsTypes bool        // earlier sessions may have compiled functions here
+	plans         cachedPlans // plans cached by PL/pgSQL functions; see plans.go
+	// usedSequences is true if a statement that may use sequences has been sent since the last attempt to
 	// release the connection.
 	usedSequences bool
-	// movedPath: what is in flight or in the open transaction may have changed search_path, so that
-	// settings.pathKey does not tell it.
+	// movedPath is true if a statement in flight or in the open transaction may have changed search_path, so
+	// that settings.pathKey may be out of date.
 	movedPath    bool
-	sequenceUser *lb.Verdict     // last statement that seems to have used a sequence; nil: lastval is known
-	settings     string          // key of the settings that it has, see settings
-	custom       map[string]bool // custom settings that some session has named there
-	// warns: it is known to send warnings. muted: only because its client_min_messages was lowered. raised: the last batch has
-	// set that to error. See cancelled_wait.go.
+	sequenceUser *lb.Verdict     // last statement that probably used a sequence; nil once lastval is fetched
+	settings     string          // key of the connection's current settings; see settings.key
+	custom       map[string]bool // custom settings that any session has named on this connection
+	// sendsWarnings is true if client_min_messages is known to let warnings through. hidesWarnings is true if
+	// that is only because the core lowered the setting. raisedToError is true if the last batch set it to
+	// error or higher. See cancelled_wait.go.
 	sendsWarnings, hidesWarnings, raisedToError bool
 
-	setupPending int    // answers of the primary that are due to messages which set it up
-	describing   int    // answers that are due to Describes for which the client's messages wait
-	types        []byte // of the parameters of the statement that is being described
+	setupPending int    // number of unanswered setup queries; used on the primary only
+	describing   int    // pending responses for internal Describes that block client messages
+	types        []byte // parameter types of the statement being described
 
-	bytesLeft int  // bytes to come of the message that is passing through
-	dropping  bool // the client does not get them
-	full      bool // see awaitsRoom
+	bytesLeft int  // remaining bytes of the server message being streamed
+	dropping  bool // the message being streamed is discarded, not forwarded
+	full      bool // the pipeline is full; see awaitsPipelineRoom
 	input     inputMode
-	unsynced  bool // it has ignored a Sync, so that the transaction of a COPY is still open
+	unsynced  bool // the server ignored a Sync during COPY, so its transaction is open
 
-	cleanliness       cleanliness // what DISCARD ALL can do for the next session
-	writing           bool        // a statement that may write is in flight
-	committed         bool        // a transaction has ended since Env.NoteWrites was called last
-	writes            []lb.Tables // tables that the open transaction and what is in flight write to
-	commitUnconfirmed bool        // a commit did not wait for its standby to the end, and the client must be told
-	openOutcome       txOutcome   // of a batch whose end was not sent yet
-	txState           txState     // by the answers since the last ReadyForQuery
-	rollingBack       bool        // a ROLLBACK of our own is in flight: the transaction counts as over
+	cleanliness cleanliness // whether the connection needs DISCARD ALL or must be closed
+	writing     bool        // a statement that may write is in flight
+	committed   bool        // a transaction committed since the last call to Env.NoteWrites
+	writes      []lb.Tables // tables written by the open transaction and the statements in flight
+	// commitUnconfirmed is true if a commit's wait for a synchronous standby was canceled and the client has
+	// not been told yet.
+	commitUnconfirmed bool
+	openOutcome       txOutcome // outcome of the batch whose last message has not been sent yet
+	txState           txState   // transaction state, updated by command tags between ReadyForQuery messages
+	rollingBack       bool      // an internal ROLLBACK is in flight; the transaction counts as ended
 }
 
-// ConnState is what the core knows of a pooled connection. It goes from one session to the next.
+// ConnState is the core's record of a pooled connection. It is passed from one session to the next.
 type ConnState server
 
-// serverStatus tells whether a connection can be used.
+// serverStatus indicates whether a connection can be used.
 type serverStatus uint8
 
 const (
 	serverGone    serverStatus = iota // the slot is empty, or the session has released the connection
-	serverReady                       // it can be used
-	serverEnding                      // an ErrorResponse FATAL or PANIC has come: the server closes it
-	serverRefused                     // it has refused a message that sets it up, and has run nothing behind that
+	serverReady                       // the connection is usable
+	serverEnding                      // the server sent FATAL or PANIC and will close the connection
+	serverRefused                     // the server rejected a setup query and ran nothing after it
 )
 
-// cleanliness tells what the session has left in a connection. It only goes up.
+// cleanliness describes how much state the session has left in a connection. It only increases.
 type cleanliness uint8
 
 const (
-	connClean      cleanliness = iota // nothing that DISCARD ALL would remove
-	connResettable                    // something that DISCARD ALL removes
-	connUnusable                      // something that stays: the connection ends with the session
+	connClean      cleanliness = iota // no state that DISCARD ALL would remove
+	connResettable                    // state that DISCARD ALL removes
+	connUnusable                      // state that cannot be removed; no other session may use the connection
 )
 
-// leaves notes what a session leaves in the connection.
+// markDirty raises the connection's cleanliness level to at least what.
 func (s *server) markDirty(what cleanliness) { s.cleanliness = max(s.cleanliness, what) }
 
-// attached reports that the connection is in its slot.
+// attached reports whether the connection is currently in one of the session's slots.
 func (s *server) attached() bool { return s.status != serverGone }
 
-// inputMode tells what the server does with the messages that it gets.
+// inputMode describes how the server treats the messages that it receives.
 type inputMode uint8
 
 const (
-	inputMessages inputMode = iota // it runs them
-	inputCopy                      // COPY FROM STDIN reads them, and ignores Sync and Flush
-	inputSkipped                   // it ignores them after an error, until a Sync that was not sent yet
+	inputMessages inputMode = iota // the server executes messages normally
+	inputCopy                      // the server is in COPY FROM STDIN and ignores Sync and Flush
+	inputSkipped                   // the server skips messages after an error; no Sync has been sent yet
 )
 
-// expect is an answer that a server owes.
+// pendingResponse describes the response that the core expects for one message sent to a server.
 type pendingResponse struct {
-	kind          byte      // type of the message that it answers; copyEnd for CopyDone and CopyFail
-	hidden        bool      // the client does not see it
-	purpose       purpose   // with inject
-	failed        bool      // Query, and Sync: an error has come
-	replacesFlush bool      // Sync: see message
-	outcome       txOutcome // Query, FunctionCall, Sync: of the batch that ends here
+	kind          byte      // type of the message sent; copyEnd for CopyDone and CopyFail
+	hidden        bool      // the response is not forwarded to the client
+	purpose       purpose   // why an internal message was sent
+	failed        bool      // for Query and Sync, the batch has returned an error
+	replacesFlush bool      // the Sync was sent in place of the client's Flush
+	outcome       txOutcome // for Query, FunctionCall and Sync, the outcome of the batch
 
-	verdict        *lb.Verdict    // Query, Execute
-	st             *statement     // Parse, Bind, Execute, Describe
-	changeSeq      uint64         // change of the session's names that the answer confirms
-	named          bool           // Parse, Close, PREPARE of ours: it changes what name stands for on the server
-	name           string         // of the statement on the server; of a purposeSetting the text that sets it
-	prevVersion    uint64         // version that name had on the server before
-	settingsDiffer bool           // Parse: see serverStatement
-	reason         describeReason // Parse, Describe: why the statement is described
-	portal         bool           // Describe: of a portal; st is what that runs
-	awaited        bool           // messages of the client wait for it
-	rejects        bool           // it fails because the statement is in Core.rejections
-	refused        refusal        // it fails in the place of a refused message
-	text           []byte         // Query: a copy, if needsText
+	verdict        *lb.Verdict    // verdict for a Query or Execute
+	st             *statement     // statement of a Parse, Bind, Execute or Describe
+	changeSeq      uint64         // the nameChange that the response confirms; 0 if none
+	named          bool           // the Parse, Close or internal PREPARE creates or drops the statement name
+	name           string         // statement name on the server; for purposeSetting, the SQL that was sent
+	prevVersion    uint64         // version that the server had under name before the message
+	settingsDiffer bool           // for Parse, the value for serverStatement.settingsDiffer
+	reason         describeReason // why the core describes the statement of a Parse or Describe
+	portal         bool           // the Describe refers to a portal, and st is the portal's statement
+	awaited        bool           // client messages wait for this response
+	rejects        bool           // the message is meant to fail because st is in statements.rejections
+	refused        refusal        // the message is meant to fail in place of a refused client message
+	text           []byte         // copy of the query string of a Query, if needsText is true
 }
 
-// purpose tells what a message of our own is for, and so what follows from its answer. An answer for
-// the client that was swallowed later has none.
+// purpose is the reason for an internal message, and determines how its response is handled. A client message
+// whose response was hidden later has purposeNone.
 type purpose uint8
 
 const (
-	purposeNone             purpose = iota // nothing follows from the answer
-	purposeSetting                         // gives the connection a setting of the session, or its channels
-	purposeReset                           // undoes what sessions have left
-	purposeDiscardSequences                // discards the values of sequences of earlier sessions
-	purposeDiscardPlans                    // discards the plans of earlier sessions
-	purposeLastValue                       // queries the session's lastval
-	purposeState                           // queries what pins the session, and its settings
-	purposeFailTx                          // fails the transaction
-	purposeIsolation                       // fails if all queries of the transaction see one snapshot
-	purposeRollback                        // ends a transaction that goes on elsewhere
-	purposeWarnings                        // lowers client_min_messages
-	purposeLocalWarnings                   // does so for the open transaction
+	purposeNone             purpose = iota // the response needs no handling
+	purposeSetting                         // apply one of the session's settings to the connection
+	purposeReset                           // remove state that sessions have left
+	purposeDiscardSequences                // discard the sequence values of earlier sessions
+	purposeDiscardPlans                    // discard the cached plans of earlier sessions
+	purposeLastValue                       // fetch the session's lastval
+	purposeState                           // fetch the session's pins and settings
+	purposeFailTx                          // abort the open transaction
+	purposeIsolation                       // fail if the transaction is REPEATABLE READ or SERIALIZABLE
+	purposeRollback                        // roll back a transaction that is leaving the standby
+	purposeWarnings                        // lower client_min_messages for the session
+	purposeLocalWarnings                   // lower client_min_messages for the open transaction
 )
 
-// setsUp reports a message without which those behind it would run under other settings, or on what
-// others have left.
+// setsUp reports whether p marks a setup query. If a setup query fails, later messages would run with the
+// wrong settings or with another session's state.
 func (p purpose) setsUp() bool { return p == purposeSetting || p == purposeReset }
 
-// unknownRun marks a value of server.run that identifies a connection.
+// unknownRun is set in server.run if the value is a connection ID, because the server run is unknown.
 const unknownRun = 1 << 63
 
-// noServer stands in an empty slot. It is never written to.
+// noServer is the placeholder for an empty slot. It must not be modified.
 var noServer = &server{}
 
-// lease begins a session's use of the connection. It keeps what is known of what earlier sessions have
-// left.
+// beginUse initializes s for a new use by a session. It keeps the fields that describe state left by earlier
+// sessions.
 func (s *server) beginUse(slot Slot, a Attachment, out *Output) {
 	*s = server{
 		slot: slot, out: out, status: serverReady, backend: a.Backend, run: a.Server, pid: a.PID, writable: a.Writable, loginAppName: a.Name,
@@ -182,10 +187,11 @@ func (s *server) beginUse(slot Slot, a Attachment, out *Output) {
 	}
 }
 
-// copyEnd is the kind of an expect for CopyDone and CopyFail. No answer comes for these.
+// copyEnd is the pendingResponse kind for CopyDone and CopyFail. The server sends no response to these
+// messages.
 const copyEnd byte = 'c'
 
-// sqlText returns the text of the statement that is run, nil if it was not kept.
+// sqlText returns the query string of the statement being run, or nil if it was not kept.
 func (e *pendingResponse) sqlText() []byte {
 	if e.kind == pgwire.Query {
 		return e.text
@@ -203,12 +209,12 @@ func (s *server) push(e pendingResponse) {
 		s.describing++
 	}
 	if e.kind == pgwire.Query {
-		s.unnamed = 0 // the server drops it
+		s.unnamed = 0 // a simple query drops the unnamed statement
 	}
 	s.responses = append(s.responses, e)
 }
 
-// next returns the oldest answer that is due, nil if there is none.
+// next returns the oldest pending response, or nil if there is none.
 func (s *server) next() *pendingResponse {
 	for s.head < len(s.responses) && s.responses[s.head].kind == copyEnd {
 		s.pop()
@@ -226,7 +232,7 @@ func (s *server) pop() pendingResponse {
 	switch {
 	case s.head == len(s.responses):
 		s.responses, s.head = s.responses[:0], 0
-	case s.head >= 64 && 2*s.head >= len(s.responses): // a pipeline may never be empty: move the rest to the start
+	case s.head >= 64 && 2*s.head >= len(s.responses): // compact the slice, because a busy pipeline may never drain
 		n := copy(s.responses, s.responses[s.head:])
 		clear(s.responses[n:])
 		s.responses, s.head = s.responses[:n], 0
@@ -243,7 +249,7 @@ func (s *server) pop() pendingResponse {
 	return e
 }
 
-// swallow hides all answers that are still due from the client.
+// hideResponses hides all pending responses from the client.
 func (s *server) hideResponses() {
 	for i := s.head; i < len(s.responses); i++ {
 		s.responses[i].hidden = true
@@ -252,25 +258,26 @@ func (s *server) hideResponses() {
 	s.clientPending = 0
 }
 
-// inject sends a message of our own. The client does not see the answer.
+// inject sends an internal message, whose response is hidden from the client.
 func (s *server) inject(raw []byte, e pendingResponse) {
 	e.hidden = true
 	s.out.write(raw)
 	s.push(e)
 }
 
-// injectQuery sends a Query of our own.
+// injectQuery sends an internal Query, whose response is hidden from the client.
 func (s *server) injectQuery(sql string, why purpose) {
 	s.inject(pgwire.AppendQuery(nil, sql), pendingResponse{kind: pgwire.Query, purpose: why})
 }
 
-// injectSync ends a batch of our own.
+// injectSync sends an internal Sync, whose ReadyForQuery is hidden from the client.
 func (s *server) injectSync() {
 	s.inject(pgwire.AppendSync(nil), pendingResponse{kind: pgwire.Sync})
 }
 
-// dropOwed removes the answers up to Sync, as skipOwed does. The session's names change with the
-// answers of the primary.
+// dropToSync removes the pending responses up to the next Sync after an error on a standby. Unlike
+// skipToSync, it does not cancel changes to the session's prepared statements, because the primary's
+// responses will decide them.
 func (s *server) dropToSync() {
 	if e := s.next(); e.kind == pgwire.Query {
 		return
@@ -279,13 +286,13 @@ func (s *server) dropToSync() {
 	for e := s.next(); e != nil && e.kind != pgwire.Sync; e = s.next() {
 		s.pop()
 	}
-	if s.pending() == 0 { // a Query behind the error has not ended the batch
+	if s.pending() == 0 { // the server skips everything, even a Query, until it receives a Sync
 		s.input = inputSkipped
 	}
 	s.redoVersions()
 }
 
-// idle reports that nothing is in flight on the connection.
+// idle reports whether the connection is usable and has nothing in flight.
 func (s *server) idle() bool {
 	return s.status == serverReady && s.pending() == 0 && s.bytesLeft == 0 && s.input == inputMessages && !s.unsynced
 }

@@ -7,19 +7,21 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// serverStatement is a named prepared statement on a server.
+// serverStatement is a named prepared statement on a server connection.
 type serverStatement struct {
 	version uint64
-	used    uint64 // server.uses of its last use
-	// settingsDiffer: it has a shared name, but was prepared or used under other settings than that stands
-	// for. It may mean something else. No other session meets it.
+	used    uint64 // value of server.uses at the statement's last use
+	// settingsDiffer is true if the statement has a shared name but was prepared or used with other settings
+	// than the name represents. Its meaning may differ, so it is closed before another session gets the
+	// connection.
 	settingsDiffer bool
-	// learner is the session's statement whose Parse has put it there, until the server has described it (describeLearn). An
-	// older one of the same name may have another result.
+	// undescribed is the session's statement whose Parse created this entry, until the server has described
+	// it (describeLearn). Until then, an older statement with the same shared name must not use the entry,
+	// because the result columns may differ.
 	undescribed *statement
 }
 
-// renaming are the effects of SQL behind which the names of prepared statements may stand for others.
+// renamingEffects is the set of effects of SQL commands that may change which statement a name refers to.
 const renamingEffects = lb.EffectPrepare | lb.EffectDeallocate | lb.EffectDiscardAll | lb.EffectUnknownInSession
 
 func (s *server) version(name string) uint64 {
@@ -32,7 +34,7 @@ func (s *server) version(name string) uint64 {
 	return 0
 }
 
-// setVersion notes which statement the server has under a name; 0: none.
+// setVersion records which statement version the server has under name. Version 0 removes the name.
 func (s *server) setVersion(name string, v uint64) {
 	if name == "" {
 		s.unnamed = v
@@ -64,8 +66,8 @@ func (s *server) setVersion(name string, v uint64) {
 	s.countUnshared(name, st, 1)
 }
 
-// outdate notes that the server's statement of that name is not what its version says. What is in flight may put another one
-// there, and fail.
+// invalidate marks the server's statement as stale if it has the given version. It also updates the pending
+// responses, so that a failed message in flight does not restore that version.
 func (s *server) invalidate(name string, version uint64) {
 	if version == 0 {
 		return
@@ -80,7 +82,7 @@ func (s *server) invalidate(name string, version uint64) {
 	}
 }
 
-// countUnshared adds by to the count of unshared statements, if this one is unshared.
+// countUnshared adds by to s.unshared if the statement must not be left for other sessions.
 func (s *server) countUnshared(name string, st *serverStatement, by int) {
 	if st.unshared(name) {
 		s.unshared += by
@@ -89,7 +91,8 @@ func (s *server) countUnshared(name string, st *serverStatement, by int) {
 
 func (st *serverStatement) unshared(name string) bool { return st.settingsDiffer || !isShared(name) }
 
-// markSettingsDiffer marks a statement as prepared under other settings than its name stands for.
+// markSettingsDiffer records that a statement was prepared or used with other settings than its shared name
+// represents.
 func (s *server) markSettingsDiffer(name string) {
 	if st := s.names[name]; st != nil && !st.settingsDiffer {
 		s.countUnshared(name, st, -1)
@@ -98,7 +101,8 @@ func (s *server) markSettingsDiffer(name string) {
 	}
 }
 
-// has reports that the server has that version of a statement, and notes a use of it.
+// has reports whether the server has the given version of a statement under name. If so, it records the use
+// for LRU eviction.
 func (s *server) has(name string, version uint64) bool {
 	if name == "" {
 		return s.unnamed == version
@@ -112,8 +116,7 @@ func (s *server) has(name string, version uint64) bool {
 	return true
 }
 
-// leastRecentlyUsed returns the statement whose last use was longest ago, of those with a name that Statements
-// has given.
+// leastRecentlyUsed returns the name of the least recently used shared statement on the connection.
 func (s *server) leastRecentlyUsed() (name string) {
 	least := ^uint64(0)
 	for other, st := range s.shared {
@@ -124,8 +127,8 @@ func (s *server) leastRecentlyUsed() (name string) {
 	return name
 }
 
-// deallocated is called when the server has dropped a statement, "": all of them. Statements that are
-// prepared behind that in flight stay.
+// deallocated records that the server has dropped the named statement, or all named statements if name is "".
+// Statements created by later messages in flight are kept.
 func (s *server) deallocated(name string) {
 	s.undoVersions()
 	if name == "" {
@@ -137,13 +140,13 @@ func (s *server) deallocated(name string) {
 	s.redoVersions()
 }
 
-// undoVersions takes the versions back to what the server has answered. redoVersions applies what is in
-// flight again.
+// undoVersions reverts the statement versions to the state that the server has confirmed. redoVersions
+// reapplies the changes of the messages in flight.
 func (s *server) undoVersions() {
 	for i := len(s.responses) - 1; i >= s.head; i-- {
 		if e := &s.responses[i]; e.named && s.version(e.name) != e.prevVersion {
 			if s.setVersion(e.name, e.prevVersion); isShared(e.name) {
-				s.markSettingsDiffer(e.name) // it may have been marked before
+				s.markSettingsDiffer(e.name) // the previous flag is lost, so assume that it was set
 			}
 		}
 	}
@@ -171,16 +174,17 @@ func (s *server) redoVersions() {
 	}
 }
 
-// awaitDescription notes a Parse of which the result is not known yet.
+// awaitDescription marks the statement created by a Parse as not yet described, if an internal Describe
+// follows the Parse.
 func (s *server) awaitDescription(e *pendingResponse) {
 	if st := s.names[e.name]; st != nil && e.kind == pgwire.Parse && e.reason == describeLearn {
 		st.undescribed = e.st
 	}
 }
 
-// reserveName makes a name on the server free or taken, as it is in the session, so that the server
-// itself raises the right error for a new statement of that name. If it is taken, the statement there
-// is empty: the real one may be impossible to prepare by now.
+// reserveName makes name exist on the server exactly if it exists in the session (st is not nil). The server
+// then raises the correct error itself, for example for a duplicate name. The placeholder is an empty
+// statement, because the real one may no longer be valid.
 func (s *server) reserveName(name string, st *statement) {
 	switch {
 	case st == nil:
@@ -192,10 +196,10 @@ func (s *server) reserveName(name string, st *statement) {
 	}
 }
 
-// reservedName is the empty statement that takes a name.
+// reservedName is the empty placeholder statement that reserveName prepares.
 var reservedName = &statement{version: staleVersion}
 
-// closeStatement closes the server's statement of that name, if there is one.
+// closeStatement sends an internal Close for the named statement, if the server has it.
 func (s *server) closeStatement(name string) {
 	if have := s.version(name); have != 0 {
 		s.inject(pgwire.AppendClose(nil, 'S', name), pendingResponse{kind: pgwire.Close, named: true, name: name, prevVersion: have})
@@ -203,12 +207,14 @@ func (s *server) closeStatement(name string) {
 	}
 }
 
-// prepareSQL runs a PREPARE of the session again, by the extended protocol, since a Query would end a batch. why: see reprepare.
+// prepareSQL runs one of the session's PREPARE commands again. It uses the extended protocol, because a Query
+// would end the current batch. why is as for reprepare.
 func (s *server) prepareSQL(name string, st *statement, why describeReason) {
 	s.markDirty(connResettable)
-	const own = "pgproxy" // name of the statement that runs the PREPARE, and of its portal
+	const own = "pgproxy" // name of the temporary statement and portal that run the PREPARE
 	s.closeStatement(name)
-	s.inject(pgwire.AppendClose(nil, 'S', own), pendingResponse{kind: pgwire.Close}) // left over if an earlier one has failed
+	// may be left over from a failed attempt
+	s.inject(pgwire.AppendClose(nil, 'S', own), pendingResponse{kind: pgwire.Close})
 	s.inject(pgwire.AppendParse(nil, own, string(st.sql), nil), pendingResponse{kind: pgwire.Parse})
 	s.inject(pgwire.AppendMessage(nil, pgwire.Bind, []byte(own+"\x00"+own+"\x00\x00\x00\x00\x00\x00\x00")), pendingResponse{kind: pgwire.Bind})
 	s.inject(pgwire.AppendMessage(nil, pgwire.Execute, []byte(own+"\x00\x00\x00\x00\x00")), pendingResponse{kind: pgwire.Execute, st: st, named: true, name: name, reason: why})
@@ -217,7 +223,8 @@ func (s *server) prepareSQL(name string, st *statement, why describeReason) {
 	s.setVersion(name, st.version)
 }
 
-// markStale has the standby prepare these shared statements again the next time.
+// markStale invalidates the shared statements that the messages use, so that they are prepared again on their
+// next use on this connection.
 func (s *server) markStale(messages []message) {
 	for i := range messages {
 		if st := messages[i].st; st != nil && st.shared != nil {
@@ -226,10 +233,10 @@ func (s *server) markStale(messages []message) {
 	}
 }
 
-// parameters notes a ParameterDescription. The RowDescription or NoData follows.
+// noteParameterTypes saves a ParameterDescription until the following RowDescription or NoData arrives.
 func (s *server) noteParameterTypes(body []byte) {
 	s.types = s.types[:0]
-	if len(body) >= 2 && len(body) == 2+4*int(binary.BigEndian.Uint16(body)) { // else the start of a large one
+	if len(body) >= 2 && len(body) == 2+4*int(binary.BigEndian.Uint16(body)) { // ignore a truncated message
 		s.types = append(s.types, body...)
 	}
 }

@@ -12,55 +12,57 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// settings has what the client has set in its session, as statements that give a server connection the
-// same settings after its login.
+// settings tracks the settings that the client has changed, as a list of statements that reproduce them on a
+// newly opened connection. It also holds the session's pins, LISTEN channels and reported parameters.
 type settings struct {
 	env     Env
-	appName string // the client's application_name, where connections may have another one
+	appName string // the client's application_name; set only if Start.Renames is true
 
 	entries    []setting
-	key        string // texts of the entries: connections with the same key have the same settings
-	parseKey   string // texts of those entries that decide what texts mean
-	appNameSQL string // text that sets the client's application_name; "": its connections have it from their login
-	// login has settings that the session's login gave and later logins do not, because the role or the
-	// database was altered. They hold where the client has set nothing.
+	key        string // the entries' SQL, joined; equal keys mean equal settings
+	parseKey   string // like key, but only for the entries that affect parsing
+	appNameSQL string // SQL that sets appName; "" if connections already log in with that name
+	// login holds settings that applied at the session's login but not at later logins, because the role or
+	// database was altered. Each applies unless the client has set the same parameter.
 	login []setting
-	// uncommitted has what the open transaction has set. It counts when that commits.
+	// uncommitted holds the changes made by the open transaction. They take effect when it commits.
 	uncommitted       []setting
-	listenCount       int32           // how many LISTEN and UNLISTEN the open transaction has run
-	size              int             // of uncommitted, in bytes
-	savepoints        []savepointMark // of the open transaction, oldest first
-	pooled            bool            // connections go from one session to the next
-	sharesListens     bool            // a connection of the driver listens for the session, see listen.go
-	sharesParams      bool            // reported has the slice of Start, which other sessions use, too
-	unknownSavepoints bool            // a savepoint was set whose name is not known
-	resetsName        bool            // application_name was reset to that of the connection's login
-	resetsLogin       bool            // a setting of login was reset to that of the connection's login
-	failed            bool            // an error has come since the batch began
-	unknownChannels   bool            // it may listen to channels that are not known
-	needsOwnListen    bool            // its own connection is to listen to all channels, and does not yet
+	listenCount       int32           // number of LISTEN and UNLISTEN statements in the open transaction
+	size              int             // size of uncommitted, in bytes
+	savepoints        []savepointMark // savepoints of the open transaction, oldest first
+	pooled            bool            // the session is in transaction mode
+	sharesListens     bool            // the shared LISTEN connection serves the session; see listen.go
+	sharesParams      bool            // reported.params is shared with other sessions; copy it before writing
+	unknownSavepoints bool            // the transaction has a savepoint whose name is unknown
+	resetsName        bool            // the transaction reset application_name to the connection's login value
+	resetsLogin       bool            // the transaction reset an entry of login to the connection's login value
+	failed            bool            // the current batch has returned an error
+	unknownChannels   bool            // the session may be listening on channels with unknown names
+	needsOwnListen    bool            // the session's own connection must still run LISTEN for all channels
 
 	pins         pin
-	pinsBeforeTx pin  // the pins that a ROLLBACK of the open transaction would leave
-	recheckPins  bool // a pin may have ended: ask the server
+	pinsBeforeTx pin  // pins that would remain after a ROLLBACK of the open transaction
+	recheckPins  bool // a state query is due, because a pin may no longer apply
 
 	reported      reportedParams
-	*rareSettings // noRareSettings for most sessions
+	*rareSettings // noRareSettings until ensureRare is called
 }
 
-// rareSettings is what few sessions ever need. writeRare must be called before something is set.
+// rareSettings holds the fields of settings that few sessions need. Call ensureRare before writing to them.
 type rareSettings struct {
-	// custom are the custom settings ("a.b") that the session has named. A connection on which one was
-	// set knows it until its end.
+	// custom lists the custom settings (such as "a.b") that the session has named. After one is set on a
+	// connection, it stays defined until the connection closes.
 	custom       []string
-	channels     []string          // that the session listens to, by its committed statements
-	config       []byte            // the last row that set_config has returned
-	query        stateQuery        // what the server must be asked for when pinAsk is set
-	unchanged    map[string]string // settings that functions might have changed, with the login's values
-	unclassified []unclassified    // see pinUnclassified
-	// unclassifiedUntil ends that: it is the number of the attempt to read the catalog that began after the last of them ran.
+	channels     []string          // channels from the session's committed LISTEN statements
+	config       []byte            // last DataRow returned by a set_config query
+	query        stateQuery        // contents of the next state query, while pinNeedsQuery is set
+	unchanged    map[string]string // login values of settings that a state query found unchanged
+	unclassified []unclassified    // statements waiting for the catalog; see pinUnclassified
+	// unclassifiedUntil is the value of Env.CatalogReads at which the unclassified statements stop waiting.
+	// By then, a catalog read has started after the last of them ran.
 	unclassifiedUntil uint64
-	// reportedBefore are the reported parameters that the open transaction has changed, with their values from before it.
+	// reportedBefore holds the previous values of the reported parameters that the open transaction has
+	// changed.
 	reportedBefore []pgwire.Parameter
 }
 
@@ -72,59 +74,61 @@ func (own *settings) ensureRare() {
 	}
 }
 
-// setting is one statement that sets something.
+// setting is one statement that changes settings or LISTEN channels.
 type setting struct {
-	kind  lb.Effect // EffectSet, EffectResetAll, EffectDiscardAll, EffectListen or, for UNLISTEN, EffectUnpin
-	names []string  // of an EffectSet, in lower case; the channel
+	kind  lb.Effect // EffectSet, EffectResetAll, EffectDiscardAll, EffectListen, or EffectUnpin for UNLISTEN
+	names []string  // lowercase setting names for EffectSet; the channel for LISTEN and UNLISTEN
 	sql   string
 }
 
 // savepointMark is a savepoint of the open transaction.
 type savepointMark struct {
 	name string
-	at   int // uncommitted[:at] were set before it
+	at   int // uncommitted[:at] precede the savepoint
 }
 
-// hides reports that an earlier entry has no effect behind this one.
+// overrides reports whether e completely replaces the effect of an earlier entry.
 func (e *setting) overrides(earlier *setting) bool {
 	switch e.kind {
 	case lb.EffectDiscardAll:
 		return true
-	case lb.EffectResetAll: // it does not reset the role
+	case lb.EffectResetAll: // RESET ALL does not reset the role or session authorization
 		return !earlier.sets("role") && !earlier.sets(sessionAuthorization)
 	}
 	if earlier.sets(dateStyle) && e.sql != earlier.sql {
 		return false
 	}
 	return !slices.ContainsFunc(earlier.names, func(name string) bool {
-		return !e.sets(name) && !(name == "role" && e.sets(sessionAuthorization)) // which ends a SET ROLE
+		// changing session_authorization also resets the role
+		return !e.sets(name) && !(name == "role" && e.sets(sessionAuthorization))
 	})
 }
 
-// dateStyle is the setting of which a SET may replace only a part: its value is a style and an order,
-// and "SET datestyle TO dmy" keeps the style.
+// dateStyle names a setting that SET can change in part. Its value consists of a style and a field order, and
+// "SET datestyle TO dmy" keeps the style.
 const dateStyle = "datestyle"
 
-// sessionAuthorization is the setting of which a change ends a SET ROLE.
+// sessionAuthorization names a setting that also resets the role when it changes.
 const sessionAuthorization = "session_authorization"
 
 func (e *setting) sets(name string) bool { return slices.Contains(e.names, name) }
 
-// maxSettings bounds the size of the texts in bytes. A session with more is pinned.
+// maxSettings limits the total size of the SQL for a session's settings, in bytes. A session that exceeds it
+// is pinned.
 const maxSettings = 64 << 10
 
-// maxSettingNames bounds the number of settings in the entries, each of which add compares with a new one. A session with
-// more is pinned.
+// maxSettingNames limits the number of setting names in the entries, because add compares each new entry with
+// all of them. A session that exceeds it is pinned.
 const maxSettingNames = 256
 
-// unknownSettings is the key of a connection whose settings no list of entries describes.
+// unknownSettings is the key of a connection whose settings are unknown. It never equals a session's key.
 const unknownSettings = "\x01"
 
-// keySeparator stands between the texts of a key. No text contains it.
+// keySeparator separates the statements in a key. SQL text cannot contain it.
 const keySeparator = "\x00"
 
-// add appends an entry and removes earlier ones that it hides. It returns false, and pins the session, if there is
-// no room for the entry.
+// add appends an entry and removes the earlier entries that it overrides. If the entry would exceed
+// maxSettingNames, add pins the session and returns false.
 func (own *settings) add(e setting) bool {
 	names := len(e.names)
 	for i := range own.entries {
@@ -140,7 +144,9 @@ func (own *settings) add(e setting) bool {
 	if e.kind == lb.EffectSet {
 		own.entries = append(own.entries, e)
 	}
-	for i := len(own.entries) - 2; i >= 0; i-- { // a setting that decides how texts are read stays for those that were read under it
+	// An overridden setting that affects lexing is removed only if no entry between it and its replacement
+	// depends on it.
+	for i := len(own.entries) - 2; i >= 0; i-- {
 		if e := &own.entries[i]; e.affectsLexing() {
 			behind := own.entries[i+1:]
 			next := slices.IndexFunc(behind, func(later setting) bool { return later.overrides(e) })
@@ -153,14 +159,16 @@ func (own *settings) add(e setting) bool {
 	return true
 }
 
-// decides reports a setting on which the meaning of a text depends if that is not plain.
+// affectsLexing reports whether the entry changes how the server reads SQL that contains backslashes or
+// non-ASCII characters.
 func (e *setting) affectsLexing() bool {
 	return e.sets("client_encoding") || e.sets("standard_conforming_strings")
 }
 
 func (e *setting) plain() bool { return ascii(e.sql) && !strings.Contains(e.sql, `\`) }
 
-// complete inserts the settings that hold where the client has set nothing.
+// addLoginSettings inserts the login settings and the application_name at the front of the entries, unless
+// the client has set those parameters.
 func (own *settings) addLoginSettings() {
 	for _, e := range own.login {
 		if e.sql != "" && !own.has(e.names[0]) {
@@ -176,7 +184,8 @@ func (own *settings) has(name string) bool {
 	return slices.ContainsFunc(own.entries, func(e setting) bool { return e.sets(name) })
 }
 
-// hasOwnName reports that application_name is the client's own, and not one that it has set since.
+// hasStartupAppName reports whether the session's application_name is still the one from the client's startup
+// message.
 func (own *settings) hasStartupAppName() bool {
 	return slices.ContainsFunc(own.entries, func(e setting) bool { return e.sets(applicationName) && e.sql == own.appNameSQL })
 }
@@ -189,12 +198,12 @@ func (own *settings) nameEntry() setting {
 	return setting{kind: lb.EffectSet, names: nameOnly, sql: own.appNameSQL}
 }
 
-// setName returns the text that sets application_name.
+// setAppNameSQL returns the SQL that sets application_name to name.
 func setAppNameSQL(name string) string {
 	return "SET application_name = " + sqlquote.ASCIILiteral(name)
 }
 
-// rekey renews key and meaning. It must be called after add.
+// rekey recomputes key and parseKey from the entries. It must be called after add.
 func (own *settings) rekey() {
 	var all, deciding []string
 	for _, e := range own.entries {
@@ -206,7 +215,7 @@ func (own *settings) rekey() {
 	own.key, own.parseKey = strings.Join(all, keySeparator), strings.Join(deciding, keySeparator)
 }
 
-// findSavepoint returns the index of the savepoint that a statement names, -1 if that cannot be told.
+// findSavepoint returns the index of the savepoint that a statement names, or -1 if it cannot be determined.
 func (own *settings) findSavepoint(v *lb.Verdict, what lb.Savepoint) int {
 	if v == nil || v.Savepoint != what || own.unknownSavepoints {
 		return -1
@@ -219,21 +228,21 @@ func (own *settings) findSavepoint(v *lb.Verdict, what lb.Savepoint) int {
 	return -1
 }
 
-// rollback forgets what the open transaction has set.
+// rollback discards the uncommitted changes and savepoints of the open transaction.
 func (own *settings) rollback() {
 	clear(own.uncommitted)
 	own.uncommitted, own.size, own.savepoints, own.unknownSavepoints, own.resetsName = own.uncommitted[:0], 0, own.savepoints[:0], false, false
 	own.resetsLogin, own.listenCount = false, 0
 }
 
-// resetSettings undoes settings, as DISCARD ALL does, and nothing else.
+// resetSettings resets all settings as DISCARD ALL does, without discarding any other state.
 const resetSettings = "RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL"
 
-// quoteSetting quotes the parts of a custom setting's name as identifiers.
+// quoteSetting quotes each dot-separated part of a custom setting's name as an identifier.
 func quoteSetting(name string) string { return pgx.Identifier(strings.Split(name, ".")).Sanitize() }
 
-// applyEffects notes what a successful statement has done to the session. prepared is the statement that has
-// the text, or nil.
+// applyEffects records the effects of a successful statement on the session's settings and prepared
+// statements. prepared is the prepared statement for sql, or nil.
 func (x *exchange) applyEffects(slot Slot, v *lb.Verdict, prepared *statement, sql []byte) {
 	if v.Effects == 0 {
 		return
@@ -278,7 +287,8 @@ func (x *exchange) applyEffects(slot Slot, v *lb.Verdict, prepared *statement, s
 	}
 }
 
-// restoreLogin notes settings of the session's login that a connection has not got from its own.
+// restoreLogin records settings that applied at the session's login but not at the login of a newly attached
+// connection.
 func (own *settings) restoreLogin(lacking []Setting) {
 	for _, s := range lacking {
 		name := strings.ToLower(s.Name)
@@ -289,15 +299,17 @@ func (own *settings) restoreLogin(lacking []Setting) {
 			own.login = append(own.login, setting{kind: lb.EffectSet, names: []string{name}, sql: sql})
 		}
 	}
-	if own.appNameSQL != "" && len(own.entries) > 0 && own.entries[0].sql == own.appNameSQL { // so that it stays the first
+	// addLoginSettings reinserts application_name as the first entry
+	if own.appNameSQL != "" && len(own.entries) > 0 && own.entries[0].sql == own.appNameSQL {
 		own.entries = own.entries[1:]
 	}
 	own.addLoginSettings()
 	own.rekey()
 }
 
-// ended follows the ends of transactions and their savepoints by command tags. ReadyForQuery
-// is not enough: a batch may have several transactions, and it does not tell of AND CHAIN. It returns true for a commit.
+// trackTxCommand follows commits, rollbacks and savepoints by their command tags, and returns true for a
+// commit. ReadyForQuery is not sufficient, because a batch may contain several transactions and the status
+// does not reveal AND CHAIN.
 func (own *settings) trackTxCommand(v *lb.Verdict, tag []byte) (commits bool) {
 	savepoint := lb.NoSavepoint
 	if v != nil {
@@ -316,7 +328,7 @@ func (own *settings) trackTxCommand(v *lb.Verdict, tag []byte) (commits bool) {
 		}
 	case "COMMIT":
 		return true
-	case "ROLLBACK": // ROLLBACK TO has the same tag
+	case "ROLLBACK": // ROLLBACK TO SAVEPOINT has the same tag
 		switch {
 		case v != nil && v.Effects&(lb.EffectEnd|lb.EffectSavepoint) == lb.EffectEnd:
 			own.rollback()
@@ -333,8 +345,8 @@ func (own *settings) trackTxCommand(v *lb.Verdict, tag []byte) (commits bool) {
 	return false
 }
 
-// commit makes what a transaction or batch has set on that connection the session's own, unless it has failed. It returns what
-// the client must be told.
+// commit makes the uncommitted changes from connection s permanent for the session, unless the batch has
+// failed. It returns any ParameterStatus message that the client must receive.
 func (own *settings) commit(s *server) (messages []byte) {
 	if len(own.uncommitted) > 0 && !own.failed {
 		if own.unknownSavepoints {
@@ -347,12 +359,12 @@ func (own *settings) commit(s *server) (messages []byte) {
 				own.channels = e.appliedTo(own.channels)
 			}
 			if e.kind != lb.EffectListen && e.kind != lb.EffectUnpin && !own.add(e) {
-				s.markDirty(connUnusable) // the key does not tell of the setting
+				s.markDirty(connUnusable) // the connection has a setting that its key does not record
 			}
 		}
 		own.rekey()
 		switch {
-		case own.resetsName && own.hasStartupAppName(): // the connection has the name of its login again
+		case own.resetsName && own.hasStartupAppName(): // the connection reverted to its login's application_name
 			s.settings = unknownSettings
 			messages = own.reportAppName()
 		case own.resetsLogin:
@@ -365,9 +377,11 @@ func (own *settings) commit(s *server) (messages []byte) {
 	return messages
 }
 
-// applySteps notes what the statements of a text have done one after the other. All of them have succeeded.
+// applySteps records, in order, the effects of the statements in a multi-statement query that succeeded.
 func (own *settings) applySteps(s *server, sql []byte) {
-	decided := false // an earlier one may have changed how texts are read, but not this text
+	// decided becomes true after a statement that may change lexing. The change did not affect this query,
+	// but it would affect the later statements when they are applied separately.
+	decided := false
 	for _, step := range lb.Steps(sql) {
 		e := setting{names: step.Settings, sql: string(step.SQL)}
 		if decided && !e.plain() {
@@ -385,7 +399,7 @@ func (own *settings) applySteps(s *server, sql []byte) {
 	}
 }
 
-// noteDiscardAll notes a successful DISCARD ALL.
+// noteDiscardAll records a successful DISCARD ALL.
 func (own *settings) noteDiscardAll(s *server) {
 	if own.pins = 0; len(own.unclassified) > 0 {
 		own.unclassified = nil
@@ -395,19 +409,19 @@ func (own *settings) noteDiscardAll(s *server) {
 	own.setAtCommit(s, setting{kind: lb.EffectDiscardAll})
 }
 
-// noteResetAll notes a successful RESET ALL.
+// noteResetAll records a successful RESET ALL.
 func (own *settings) noteResetAll(s *server) {
 	own.resetsName = own.appNameSQL != ""
 	own.pins &^= pinIsolation
 	own.setAtCommit(s, setting{kind: lb.EffectResetAll})
 }
 
-// setByConfig notes what a SELECT of set_config has set beyond its transaction. The row tells the new
-// values. If it cannot be read the server is asked for them.
+// setByConfig records the session-level settings that a SELECT of set_config changed. It takes the new values
+// from the result row. If the row is unusable, it schedules a state query for them.
 func (own *settings) setByConfig(s *server, st *statement, sql []byte) {
 	row := own.config
 	if row == nil {
-		return // the row came with an earlier part of the portal
+		return // an earlier Execute of the portal returned the row
 	}
 	own.config = nil
 	changes, ok := st.setConfig(own.env, sql)
@@ -432,8 +446,8 @@ func (own *settings) setByConfig(s *server, st *statement, sql []byte) {
 	}
 }
 
-// loginText returns the text that gives a setting the value of the session's login. It returns nothing if each
-// login gives that.
+// loginText returns the SQL that restores the value that a setting had at the session's login. It returns ""
+// if RESET gives that value on every connection.
 func (own *settings) loginText(name string) string {
 	if name == applicationName && own.appNameSQL != "" {
 		own.resetsName = true
@@ -446,7 +460,7 @@ func (own *settings) loginText(name string) string {
 	return ""
 }
 
-// noteSet notes a successful SET or, toDefault, a successful RESET of one setting.
+// noteSet records a successful SET. If toDefault is true, the statement reset one setting to its default.
 func (own *settings) noteSet(s *server, names []string, sql string, toDefault bool) {
 	if len(names) > maxSettingNames {
 		own.pins |= pinUnknown
@@ -462,10 +476,10 @@ func (own *settings) noteSet(s *server, names []string, sql string, toDefault bo
 			if mayNameTemp([]byte(sql)) {
 				own.pins |= pinUnknown
 			}
-		case "idle_session_timeout": // it would end the connection while that waits in the pool
+		case "idle_session_timeout": // the timeout would close the connection while it is idle in the pool
 			own.pins |= pinUnknown
 		case "temp_buffers":
-			if own.pooled { // another connection, on which temporary tables were used, would refuse it
+			if own.pooled { // a connection that has used temporary tables would reject the setting
 				own.pins |= pinUnknown
 			}
 		}
@@ -478,18 +492,19 @@ func (own *settings) noteSet(s *server, names []string, sql string, toDefault bo
 	own.setAtCommit(s, setting{kind: lb.EffectSet, names: names, sql: sql})
 }
 
-// setAtCommit adds a setting to those of the open transaction on that connection.
+// setAtCommit adds a change to the open transaction on s, to take effect at commit. It pins the session if
+// the settings exceed maxSettings.
 func (own *settings) setAtCommit(s *server, e setting) {
 	own.resetsLogin = own.resetsLogin || e.kind != lb.EffectSet && len(own.login) > 0
 	if own.size += max(len(e.sql), len("RESET ALL")); len(own.key)+own.size > maxSettings {
 		own.pins |= pinUnknown
-		s.markDirty(connUnusable) // the key does not tell of the setting
+		s.markDirty(connUnusable) // the connection has a setting that its key does not record
 		return
 	}
 	own.uncommitted = append(own.uncommitted, e)
 }
 
-// begin notes how the session begins.
+// begin initializes the settings from the session's startup data.
 func (own *settings) begin(s *Start) {
 	own.pooled, own.sharesListens = s.Statements != nil, s.SharesListens
 	own.reported, own.sharesParams = reportedParams{params: s.Params}, true
@@ -502,17 +517,17 @@ func (own *settings) begin(s *Start) {
 	}
 }
 
-// between returns the key of those settings that decide what texts mean, as the session has them between its transactions.
+// sessionParseKey returns the key of the committed settings that affect parsing.
 func (own *settings) sessionParseKey() string { return own.parseKey }
 
-// noteError notes that the transaction has failed, or that it may begin again.
+// noteError sets whether the current batch has returned an error, in which case commit discards its settings.
 func (own *settings) noteError(failed bool) { own.failed = failed }
 
-// noteConfig notes a row that set_config has returned.
+// noteConfig saves a row returned by set_config, for setByConfig.
 func (own *settings) noteConfig(row []byte) {
 	own.ensureRare()
 	own.config = bytes.Clone(row)
 }
 
-// encoding returns the client's.
+// encoding returns the session's client_encoding.
 func (own *settings) encoding() string { return own.reported.value("client_encoding") }

@@ -7,7 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// TestSettingsFollowTransactions: what a transaction sets is the session's when it commits, without what a savepoint undoes.
+// TestSettingsFollowTransactions checks that a transaction's settings apply to the session after the commit,
+// except those undone by ROLLBACK TO SAVEPOINT.
 func TestSettingsFollowTransactions(t *testing.T) {
 	own, conn := &settings{rareSettings: noRareSettings, sharesListens: true}, &server{slot: Primary}
 	savepoint := func(what lb.Savepoint) *lb.Verdict {
@@ -31,7 +32,7 @@ func TestSettingsFollowTransactions(t *testing.T) {
 	}
 }
 
-// TestSettingsApplied: another connection gets what it lacks, and no more.
+// TestSettingsApplied checks that a connection receives only the settings that it is missing.
 func TestSettingsApplied(t *testing.T) {
 	own, first := &settings{rareSettings: noRareSettings}, &server{slot: Standby}
 	own.noteSet(first, []string{"work_mem"}, "SET work_mem = '1MB'", false)

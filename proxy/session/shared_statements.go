@@ -12,57 +12,59 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// Statements has the prepared statements of all sessions in transaction mode. The same text has one name on
-// all server connections, so that each connection parses it once, and not once for each session. It has
-// another one under other settings on which its meaning depends. It is safe for concurrent use.
+// Statements is the store of prepared statements that sessions in transaction mode share. A query string has
+// the same name on all server connections, so that a connection does not need a separate copy for each
+// session. The same string gets a different name under different settings that affect parsing. Statements is
+// safe for concurrent use.
 //
-// A change of the schema can change what a text means. With other parameters or another result it is
-// another statement with another name. So a session only ever gets what its own Parse has returned.
+// A schema change can change the meaning of a query string. If its parameter types or result columns change,
+// it becomes a different statement with a different name. A session therefore always gets the statement that
+// its own Parse produced.
 type Statements struct {
-	last atomic.Uint64 // last version that was given out
+	last atomic.Uint64 // highest version allocated so far
 
 	mu struct {
 		sync.Mutex
-		// byText has what the last Parse of a text has returned, byMeaning what a text with a certain
-		// description is.
+		// byText maps a query string and parse key to the statement that its latest Parse produced.
+		// byDescription also includes the description in its key.
 		byText, byDescription map[statementKey]*sharedStatement
 		bytes                 int
 	}
 }
 
-// statementKey is a hash of all that makes two statements the same.
+// statementKey is a hash of the properties that identify a shared statement.
 type statementKey [sha256.Size]byte
 
-// shared is a prepared statement with its name on the servers. It is immutable.
+// sharedStatement is a prepared statement with a server-side name that pgproxy chose. It is immutable.
 type sharedStatement struct {
 	name    string
 	version uint64
-	// parse is the Parse message that prepares it. It has the types of the parameters once they are
+	// parse is the Parse message that prepares the statement. It includes the parameter types after they are
 	// known.
 	parse []byte
 	description
-	// settings is settings.meaning of when it is prepared. unknownSettings: only one session has the
-	// statement.
+	// parseKey is the settings.parseKey under which the statement was prepared. It is unknownSettings for a
+	// statement that is private to one session.
 	parseKey string
-	// text is the hash of the client's text and the settings, meaning that of these and the
-	// description.
+	// textKey is the statement's key in byText, and descriptionKey is its key in byDescription.
 	textKey, descriptionKey statementKey
 }
 
-// size returns the memory that the statement takes, in bytes.
+// size returns the statement's memory use in bytes.
 func (s *sharedStatement) size() int { return len(s.parse) + len(s.parseKey) + sharedOverhead }
 
-// sharedPrefix begins the shared names. A client that uses such names itself gets conflicts.
+// sharedPrefix is the prefix of shared statement names. Client statements whose names have this prefix may
+// conflict with them.
 const sharedPrefix = "pgproxy_"
 
-// maxShared bounds the memory of Statements in bytes. A forgotten statement gets a new name when it is
+// maxShared limits the memory of Statements, in bytes. An evicted statement gets a new name when it is
 // prepared again.
 const maxShared = 64 << 20
 
-// sharedOverhead is the memory of an entry beside its texts, in bytes.
+// sharedOverhead is the memory that an entry uses in addition to its Parse message and parse key, in bytes.
 const sharedOverhead = 256
 
-// NewStatements returns an empty set.
+// NewStatements returns an empty store.
 func NewStatements() *Statements {
 	t := &Statements{}
 	t.mu.byText = make(map[statementKey]*sharedStatement)
@@ -70,14 +72,14 @@ func NewStatements() *Statements {
 	return t
 }
 
-// block is the number of versions that a session takes at once.
+// versionBlock is the number of statement versions that a session reserves at a time.
 const versionBlock = 1024
 
-// nextBlock returns the first version of a new block.
+// nextBlock reserves a block of statement versions and returns the first one.
 func (ss *Statements) nextBlock() uint64 { return ss.last.Add(versionBlock) - versionBlock + 1 }
 
-// get returns the shared statement for a whole Parse message under those settings (settings.meaning). Its
-// description is that of the last Parse, which a change of the schema may have made wrong: see learn.
+// get returns the shared statement for a complete Parse message and a parse key, creating it if necessary.
+// Its description comes from the previous Parse and may be out of date after a schema change. See learn.
 func (ss *Statements) get(parse []byte, settings string) *sharedStatement {
 	_, rest, ok := pgwire.CString(parse[pgwire.HeaderLen:])
 	if !ok {
@@ -98,14 +100,13 @@ func (ss *Statements) get(parse []byte, settings string) *sharedStatement {
 	return s
 }
 
-// unshare returns a statement for a whole Parse message under settings that are not known. No other session
-// gets its name.
+// unshare returns a statement with a private name, for a complete Parse message whose settings are uncertain.
 func (ss *Statements) unshare(parse []byte) *sharedStatement {
 	return newShared(parse, &sharedStatement{parseKey: unknownSettings, version: ss.last.Add(1)})
 }
 
-// learn returns the shared statement for s with the description that a server has just given. latest:
-// the next Parse of the text should return the same.
+// learn returns the shared statement that has the query string of s and the description d, which a server has
+// just returned. If latest is true, later calls to get return that statement.
 func (ss *Statements) learn(s *sharedStatement, d description, latest bool) *sharedStatement {
 	if s.description == d {
 		return s
@@ -123,7 +124,7 @@ func (ss *Statements) learn(s *sharedStatement, d description, latest bool) *sha
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	same := ss.mu.byDescription[key]
-	first := s.result == 0 && ss.mu.byText[s.textKey] == s // nobody else uses its name for something else
+	first := s.result == 0 && ss.mu.byText[s.textKey] == s // the name has no description yet, so it can be kept
 	if same == nil {
 		same = &sharedStatement{parseKey: s.parseKey, textKey: s.textKey, descriptionKey: key, description: d, version: s.version}
 		if !first {
@@ -138,8 +139,8 @@ func (ss *Statements) learn(s *sharedStatement, d description, latest bool) *sha
 	return same
 }
 
-// forget is called when a server has refused the statement because of a change of the schema that its
-// description may not show. The next Parse of the text makes a new one.
+// forget removes a statement that a server rejected after a schema change, which the description may not
+// reveal. The next Parse of the query string creates a new statement.
 func (ss *Statements) forget(s *sharedStatement) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
@@ -151,7 +152,8 @@ func (ss *Statements) forget(s *sharedStatement) {
 	}
 }
 
-// put replaces an entry; s nil: it removes it. Other entries go if there are too many.
+// put stores s under key, or deletes the entry if s is nil. It evicts arbitrary entries to stay within
+// maxShared.
 func (ss *Statements) put(all map[statementKey]*sharedStatement, key statementKey, s *sharedStatement) {
 	if old := all[key]; old != nil {
 		ss.mu.bytes -= old.size()
@@ -173,14 +175,14 @@ func (ss *Statements) put(all map[statementKey]*sharedStatement, key statementKe
 	ss.mu.bytes += s.size()
 }
 
-// newShared fills in the name and the Parse message of a statement.
+// newShared sets the name and Parse message of s, and returns s.
 func newShared(parse []byte, s *sharedStatement) *sharedStatement {
 	s.name = sharedPrefix + strconv.FormatUint(s.version, 36)
 	s.parse = parseAs(parse, s.name)
 	return s
 }
 
-// parseAs returns the Parse message with another name for the statement.
+// parseAs returns a copy of the Parse message with the statement name replaced by name.
 func parseAs(parse []byte, name string) []byte {
 	old, rest, ok := pgwire.CString(parse[pgwire.HeaderLen:])
 	if !ok {
@@ -191,8 +193,8 @@ func parseAs(parse []byte, name string) []byte {
 	return append(append(append(out, name...), 0), rest...)
 }
 
-// bindTo appends to dst what replaces the first cut bytes of a Bind message, so that it names another
-// statement. b may be the start of a large message; n is the size of all of it.
+// bindTo rewrites a Bind message to use the statement name. It appends a new prefix to dst, which replaces
+// the first cut bytes of the message. b may be only the start of a large message, whose total size is n.
 func bindTo(dst, b []byte, n int, name string) (text []byte, cut int) {
 	portal, rest, _ := pgwire.CString(b[pgwire.HeaderLen:])
 	old, _, _ := pgwire.CString(rest)
@@ -203,8 +205,8 @@ func bindTo(dst, b []byte, n int, name string) (text []byte, cut int) {
 	return append(append(text, name...), 0), cut
 }
 
-// ownBindError returns the error of a Bind that names its statement, with the name that the client has
-// given it; nil: the server's error does not name it.
+// clientBindError rewrites the error for a failed Bind, replacing the shared statement name with the client's
+// name. It returns nil if the error does not contain the shared name or is truncated.
 func clientBindError(e *pendingResponse, body []byte) []byte {
 	if e.kind != pgwire.Bind || e.st == nil || e.st.shared == nil {
 		return nil
@@ -216,5 +218,5 @@ func clientBindError(e *pendingResponse, body []byte) []byte {
 	return pgwire.AppendMessage(nil, pgwire.ErrorResponse, own)
 }
 
-// isShared reports a name that Statements has given.
+// isShared reports whether name has the prefix of the names that Statements generates.
 func isShared(name string) bool { return strings.HasPrefix(name, sharedPrefix) }

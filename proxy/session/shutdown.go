@@ -6,18 +6,18 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// shutdownCheck is an open question to the driver: why has the primary ended the connection by 57P01?
-// If an administrator has ended this one (pg_terminate_backend) the client is told, as by PostgreSQL.
-// If the server stops, the connection is lost like any other.
+// shutdownCheck is a pending request to the proxy to find out why the primary terminated the connection with
+// SQLSTATE 57P01. If an administrator terminated it (pg_terminate_backend), the client receives the error, as
+// it would from PostgreSQL. If the server is shutting down, the connection is treated as lost.
 type shutdownCheck struct {
 	open   bool
-	raw    []byte // the ErrorResponse with the 57P01
+	raw    []byte // the server's ErrorResponse with SQLSTATE 57P01
 	from   ServerRun
-	closed bool // the server has closed the connection meanwhile
+	closed bool // the server closed the connection while the check was pending
 }
 
-// ShutdownChecked answers Requests.Ended. administrator: the server goes on, so that an administrator
-// has ended the connection.
+// ShutdownChecked reports the result of Requests.Ended. administrator is true if the server is still running,
+// which means that an administrator terminated the connection.
 func (c *Core) ShutdownChecked(administrator bool) {
 	check := c.rare.shutdownCheck
 	if !check.open {
@@ -35,10 +35,12 @@ func (c *Core) ShutdownChecked(administrator bool) {
 	}
 }
 
-// primaryEnds handles a fatal error of the primary. It returns true if the client gets it.
+// handlePrimaryFatal handles a FATAL or PANIC error from the primary. It returns true if the error is to be
+// forwarded to the client.
 func (c *Core) handlePrimaryFatal(severity, code string, body []byte) bool {
 	switch {
-	case severity == pgwire.SeverityPanic, code == pgerrcode.CrashShutdown, code == pgerrcode.CannotConnectNow, code == idleTimeout && c.router.activeOnStandby(): // the end of the connection follows
+	case severity == pgwire.SeverityPanic, code == pgerrcode.CrashShutdown, code == pgerrcode.CannotConnectNow, code == idleTimeout && c.router.activeOnStandby():
+		// handled as a lost connection when the server closes it
 		return false
 	case code == pgerrcode.AdminShutdown:
 		from := ServerRun{Backend: c.exchange.conn(Primary).backend}
@@ -54,8 +56,8 @@ func (c *Core) handlePrimaryFatal(severity, code string, body []byte) bool {
 	return true
 }
 
-// stopping reports a notice that the server ends the connection because it stops, or because another of
-// its processes has crashed.
+// isShutdownNotice reports whether a notice announces that the server is closing the connection, because it
+// is shutting down or another server process crashed.
 func isShutdownNotice(body []byte) bool {
 	switch string(pgwire.ErrorField(body, 'C')) {
 	case pgerrcode.AdminShutdown, pgerrcode.CrashShutdown:
@@ -64,26 +66,27 @@ func isShutdownNotice(body []byte) bool {
 	return false
 }
 
-// idleTimeout is the error by which idle_session_timeout ends a connection. It is meant for an idle
-// client. But a client that reads on a standby leaves its connection to the primary idle, and the other
-// way round. So the client gets the error only if the same server has given the session's last answer.
-// Else the connection counts as lost, and is made again when it is needed. The same holds if an
-// administrator's job has ended an idle connection (pg_terminate_backend).
+// idleTimeout is the SQLSTATE with which idle_session_timeout terminates a connection. The timeout is meant
+// for idle clients, but a client that reads from a standby leaves its primary connection idle, and vice
+// versa. The client therefore receives the error only if the same server sent the session's last response.
+// Otherwise the connection is treated as lost and is reopened when needed. The same applies if an
+// administrator's job terminates an idle connection with pg_terminate_backend.
 const idleTimeout = pgerrcode.IdleSessionTimeout
 
-// worksElsewhere reports that the connection to the primary is idle and without state, and that the
-// session's last answer came from a standby.
+// activeOnStandby reports whether the primary connection is idle and holds no pinned state, and the session's
+// last response came from another server.
 func (pl *router) activeOnStandby() bool {
 	s := pl.exchange.conn(Primary)
 	idle := s.pending() == 0 && s.bytesLeft == 0 && s.tx == pgwire.TxIdle && !s.unsynced && s.input != inputCopy && pl.input.batch.state != batchOnPrimary
 	return idle && !pl.settings.pinned(pinBound) && pl.readPosition.set && pl.readPosition.answeredBy != s.run
 }
 
-// transactionTimeout is the error by which transaction_timeout ends a connection, since PostgreSQL 17. pgerrcode lacks it.
+// transactionTimeout is the SQLSTATE with which transaction_timeout (PostgreSQL 17 and later) terminates a
+// connection. Package pgerrcode does not define it.
 const transactionTimeout = "25P04"
 
-// standbyEnds handles a fatal error of the standby. It returns true if the client gets it: the session has timed out, and
-// not only the connection.
+// handleStandbyFatal handles a FATAL or PANIC error from the standby. It forwards the error, by returning
+// true, only for a timeout that applies to the whole session rather than to this connection.
 func (c *Core) handleStandbyFatal(code string) bool {
 	s := c.exchange.conn(Standby)
 	timedOut := false
@@ -96,7 +99,7 @@ func (c *Core) handleStandbyFatal(code string) bool {
 		timedOut = c.exchange.answeringStandbyTx() && !c.exchange.replayPending()
 	}
 	if !timedOut {
-		return false // ServerClosed handles the end of the connection
+		return false // ServerClosed will handle the lost connection
 	}
 	c.env.Failed(Standby, true)
 	c.phase = sessionClosed

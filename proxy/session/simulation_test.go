@@ -11,9 +11,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// TestSimulation sends what a client may send to a session with model servers, in
-// random order of events, with a standby that lags, fails and is lost, and holds
-// what the client gets against the answers of one server.
+// TestSimulation sends random client messages through a session to model servers, with events in random order
+// and a standby that lags, fails and disconnects. The client must receive the same responses as from a single
+// server.
 func TestSimulation(t *testing.T) {
 	for seed := range uint64(5000) {
 		if !t.Run("", func(t *testing.T) { simulate(t, seed) }) {
@@ -22,7 +22,7 @@ func TestSimulation(t *testing.T) {
 	}
 }
 
-// simulation is one run.
+// simulation is the state of one simulation run.
 type simulation struct {
 	*play
 	t      *testing.T
@@ -30,23 +30,23 @@ type simulation struct {
 	data   *modelData
 	faults bool
 
-	replayed *int // position of the standby
+	replayed *int // replay position of the standby
 	servers  [Standby + 1]*modelServer
 	inbox    [Standby + 1][]byte
-	sent     []byte // of the client, not sent yet
-	arrived  []byte // in the socket of the client, which the driver has not read
-	blocked  bool   // what the driver has read waits for progress
-	client   []byte // what the client has got
+	sent     []byte // bytes that the client has yet to send
+	arrived  []byte // client bytes in the socket that the proxy has not read
+	blocked  bool   // the core is paused, so the proxy does not read from the client
+	client   []byte // bytes that the client has received
 	taking   *cluster.Samples
 	trace    []string
 	ids      uint64
 
-	pool  *modelPool // nil: connections are the session's own
+	pool  *modelPool // nil in session mode
 	conns [Standby + 1]*modelConn
 
-	losses   int  // of the primary; negative: there are to be none
-	lockLost bool // with a primary
-	rowSeen  bool // or an error, since the standby was outside of a transaction
+	losses   int  // number of lost primary connections; negative disables losses
+	lockLost bool // an advisory lock was lost with a primary connection
+	rowSeen  bool // the standby sent a row or an error since it was last outside a transaction
 }
 
 func simulate(t *testing.T, seed uint64) {
@@ -78,7 +78,7 @@ func simulate(t *testing.T, seed uint64) {
 	checkPlaceholders(t)
 }
 
-// compare holds what the client has got against what one server says.
+// compare checks the client's responses against those of a single server.
 func (s *simulation) compare(seed uint64, script []string, out []byte) {
 	t := s.t
 	t.Helper()
@@ -94,17 +94,17 @@ func (s *simulation) compare(seed uint64, script []string, out []byte) {
 	}
 }
 
-// randomScript makes messages of a client in the form of clientMessage. Left out
-// is what the session does not promise: to write behind the COMMIT of a read-only
-// transaction in the same batch (40001); and to refuse an unnamed statement whose
-// result has changed before anybody has asked for it.
+// randomScript returns random client messages in the notation of clientMessage. It omits two cases in which
+// the session may differ from PostgreSQL. One is a write after the COMMIT of a read-only transaction in the
+// same batch, which fails with 40001. The other is an unnamed statement whose result columns change before it
+// is described.
 func randomScript(r *rand.Rand) (lines []string) {
 	lines = modelBatches(r, modelStatements, "n")
 	return append(lines, "Q ROLLBACK", "Q SELECT n FROM t", "Q SELECT d FROM t")
 }
 
-// modelBatches makes batches of these statements; what is made by PREPARE reads that
-// column, and with n there is COPY, too.
+// modelBatches returns random batches built from the given statements. Statements created by PREPARE read the
+// given column. If the column is "n", the batches also include COPY.
 func modelBatches(r *rand.Rand, statements []string, column string) (lines []string) {
 	names := []string{"-", "-", "s1", "s2"}
 	name := func() string { return names[r.IntN(len(names))] }
@@ -137,7 +137,7 @@ func modelBatches(r *rand.Rand, statements []string, column string) (lines []str
 					lines = append(lines, "P "+n+" "+sql(), "D S "+n)
 				case 1:
 					lines = append(lines, "C S "+n)
-				case 6: // the client reads a portal behind something else
+				case 6: // the client fetches from a portal after another statement
 					text := sql()
 					for text == "COMMIT" || text == "ROLLBACK" {
 						text = sql()
@@ -162,7 +162,8 @@ func modelBatches(r *rand.Rand, statements []string, column string) (lines []str
 	return lines
 }
 
-// needsPortalMoved reports a read-only transaction in which something else than a read comes while a portal is open: it may get 40001.
+// needsPortalMoved reports whether the script runs a non-read statement in a read-only transaction while a
+// portal is open. Such a statement may fail with 40001.
 func needsPortalMoved(script []string) bool {
 	open := false
 	for _, line := range script {
@@ -178,7 +179,8 @@ func needsPortalMoved(script []string) bool {
 	return false
 }
 
-// mayChange reports a Parse of the unnamed statement whose result an ALTER TABLE can change.
+// mayChange reports whether line is a Parse of an unnamed statement whose result columns ALTER TABLE can
+// change.
 func mayChange(line string) bool {
 	return strings.HasPrefix(line, "P - ") && strings.Contains(line, "FROM w")
 }
@@ -202,7 +204,7 @@ func (s *simulation) attach(slot Slot, backend string) {
 	s.collect()
 }
 
-// step lets one event happen and reports whether it did.
+// step attempts one random event and reports whether anything happened.
 func (s *simulation) step() bool {
 	slot := Primary + Slot(s.r.IntN(2))
 	sv := s.servers[slot]
@@ -256,8 +258,7 @@ func (s *simulation) step() bool {
 	return false
 }
 
-// primaryLeaves lets a switchover begin or end, or loses a primary on which nothing
-// runs.
+// primaryLeaves starts or ends a switchover, or closes an idle primary connection.
 func (s *simulation) primaryLeaves() {
 	if s.r.IntN(4) > 0 {
 		return
@@ -275,7 +276,7 @@ func (s *simulation) primaryLeaves() {
 	s.collect()
 }
 
-// forget takes out a connection that has ended.
+// forget removes a closed connection from the simulation.
 func (s *simulation) forget(slot Slot) {
 	if s.pool != nil {
 		s.pool.open[slot]--
@@ -283,7 +284,7 @@ func (s *simulation) forget(slot Slot) {
 	s.servers[slot], s.conns[slot] = nil, nil
 }
 
-// sample lets the standby replay, starts a round of sampling, or publishes one.
+// sample advances the standby's replay, starts a sampling round or publishes one.
 func (s *simulation) sample() {
 	switch {
 	case s.r.IntN(3) == 0:
@@ -325,8 +326,8 @@ func (s *simulation) serverReceives(slot Slot, sv *modelServer) bool {
 	return true
 }
 
-// serverSays gives some of what a server has said to the core, by whole messages
-// when the standby may be lost at any time.
+// serverSends passes part of a server's output to the core. If the standby may be lost at any time, it passes
+// only whole messages.
 func (s *simulation) serverSends(slot Slot, sv *modelServer) bool {
 	n := min(len(sv.out), 1+s.r.IntN(40))
 	if slot == Standby && s.faults || s.losses >= 0 {
@@ -353,8 +354,8 @@ func (s *simulation) serverSends(slot Slot, sv *modelServer) bool {
 	return true
 }
 
-// collect does what the driver does after each call of the core (proxy/session_input.go). It gives the core again what
-// that did not take only if the core said so, and reads the client only if it did not.
+// collect imitates the proxy after each call into the core (proxy/session_input.go). While the core is
+// paused, it passes only the unconsumed bytes again. Otherwise it reads more from the client.
 func (s *simulation) collect() {
 	s.emit(nil)
 	for progress := true; progress && !s.core.Closed() && (s.blocked || len(s.arrived) > 0); {
@@ -370,14 +371,14 @@ func (s *simulation) collect() {
 	}
 }
 
-// yield tells the core again that nothing may begin on the primary.
+// yield repeats the SetDraining call while the primary is draining.
 func (s *simulation) yield() {
 	if s.draining {
 		s.core.SetDraining(true)
 	}
 }
 
-// emit moves what the core put out.
+// emit delivers the core's outputs to the client and the servers, and handles released connections.
 func (s *simulation) emit(input []byte) {
 	s.yield()
 	detached := released(s.core)
@@ -398,7 +399,7 @@ func (s *simulation) emit(input []byte) {
 	s.env.events = nil
 }
 
-// rowIn reports that a DataRow is among the messages.
+// rowIn reports whether the messages in b include a DataRow.
 func rowIn(b []byte) bool {
 	for len(b) > 0 {
 		typ, n, ok, _ := pgwire.Header(b)

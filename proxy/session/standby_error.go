@@ -6,40 +6,42 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// standbyBound reports that what is in flight on the standby cannot run on the primary instead: the
-// client has a part of the answer.
+// boundToStandby reports whether the batches in flight on the standby cannot be replayed on the primary. That
+// is the case if the client has received part of a result, the replay buffer is incomplete, or the
+// transaction has failed.
 func (x *exchange) boundToStandby() bool {
 	replay := &x.replay
 	return replay.resultSent || replay.incomplete || x.readOnlyTx.open && (x.readOnlyTx.answered || x.server[Standby].tx == pgwire.TxFailed)
 }
 
-// errorFate is what becomes of an error of the standby.
+// errorAction specifies how an error from the standby is handled.
 type errorAction uint8
 
 const (
-	errorForwarded errorAction = iota // it is like one of the primary
-	errorHidden                       // it concerns no message of the client, or the client has got another one
-	errorRetried                      // what is in flight on the standby runs on the primary instead
+	errorForwarded errorAction = iota // handle the error like one from the primary
+	errorHidden                       // the error is irrelevant to the client, or the core has sent another one
+	errorRetried                      // replay the standby's batches on the primary
 )
 
-// standbyError decides what becomes of an error of the standby.
+// standbyError decides how to handle an error from the standby.
 func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) errorAction {
 	s := x.server[Standby]
-	// The result of a prepared statement has changed: that is no fault of the standby.
+	// A prepared statement whose result columns have changed would fail on any server, not only on a standby.
 	planChanged := string(pgwire.ErrorField(body, 'R')) == "RevalidateCachedQuery"
 	bound := x.boundToStandby()
 	if e.hidden {
 		if e.purpose.setsUp() {
-			s.markDirty(connUnusable) // no other session may have this connection
+			s.markDirty(connUnusable) // no other session may use this connection
 		}
 		if s.clientPending == 0 && e.reason != describeFirst {
 			return errorForwarded
 		}
-		if s.clientPending == 0 && x.input.batch.slot != Standby { // the batch that waited for it has moved to the primary
+		// the batch that waited for the description moved to the primary
+		if s.clientPending == 0 && x.input.batch.slot != Standby {
 			s.dropToSync()
 			return errorHidden
 		}
-		if e.purpose == purposeSetting { // the standby cannot have the session's settings
+		if e.purpose == purposeSetting { // the standby rejected the session's settings
 			x.settings.pin(pinSettings)
 		}
 		if bound {
@@ -49,7 +51,7 @@ func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) er
 		return errorRetried
 	}
 	if code == pgerrcode.QueryCanceled || s.tx == pgwire.TxFailed {
-		return errorForwarded // the client has cancelled it, or its own timeout has
+		return errorForwarded // a cancel, a statement timeout or a failed transaction is not retried
 	}
 	if !bound {
 		switch code {
@@ -64,15 +66,16 @@ func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) er
 		}
 		return errorRetried
 	}
-	if !recoveryError(code) || planChanged || pgwire.ErrorField(body, 'P') != nil { // a position: the parser has refused the text
-		return errorForwarded // the client has a row, and the primary would raise the same error
+	// an error position means that the parser rejected the query
+	if !recoveryError(code) || planChanged || pgwire.ErrorField(body, 'P') != nil {
+		return errorForwarded // too late to replay, and the primary would raise the same error
 	}
 	if x.readOnlyTx.open && string(pgwire.ErrorField(body, 'R')) == "PreventCommandIfReadOnly" {
-		return errorForwarded // the primary would raise it in a read-only transaction, too
+		return errorForwarded // the primary also raises this error in a read-only transaction
 	}
 	if code != pgerrcode.SerializationFailure && code != pgerrcode.DeadlockDetected {
-		// The error may be the query's own and come each time. So the batch runs on the primary when the client tries again. A
-		// read-only transaction moves there, or begins there if it could not move.
+		// The query itself may cause the error every time, so the client's retry must run on the primary. A
+		// read-only transaction will move there, or start there if it cannot move.
 		x.replay.denyOnStandby(x.env)
 		if x.readOnlyTx.open && (x.readOnlyTx.usesTime || !x.movable()) {
 			x.env.NotePrimaryOnly(x.readOnlyTx.first)
@@ -84,7 +87,8 @@ func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) er
 	return errorHidden
 }
 
-// recoveryError reports an error that a standby raises because it is one, or because it stops.
+// recoveryError reports whether a standby may raise the SQLSTATE because it is in recovery, is shutting down
+// or has a local problem.
 func recoveryError(code string) bool {
 	switch code {
 	case pgerrcode.ReadOnlySQLTransaction, pgerrcode.FeatureNotSupported, pgerrcode.ObjectNotInPrerequisiteState, pgerrcode.InternalError, pgerrcode.SerializationFailure, pgerrcode.DeadlockDetected:
@@ -93,8 +97,8 @@ func recoveryError(code string) bool {
 	return len(code) == 5 && (code[:2] == "57" || code[:2] == "58" || code[:2] == "53" || code[:2] == "XX")
 }
 
-// skipAfterOwnError marks the standby's current message as failed, after the client has got an error of
-// our own for it.
+// skipAfterProxyError marks the standby's current message as failed after the core has sent the client its
+// own error for it.
 func (x *exchange) skipAfterProxyError() {
 	s := x.server[Standby]
 	e := s.next()

@@ -7,20 +7,20 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// readOnly is the state of a transaction that BEGIN READ ONLY has opened on the standby, see the rules
+// standbyTransaction is the state of a transaction that BEGIN READ ONLY opened on the standby. See the rules
 // below.
 type standbyTransaction struct {
 	open       bool        // BEGIN READ ONLY was sent
-	answered   bool        // the client has the answer to a query of it
-	snapshot   bool        // all its queries see one snapshot
-	suspended  bool        // the client may ask one of its portals for rows
-	unexecuted uint16      // portals of the batch that were bound and not executed yet
-	sets       bool        // one of its statements sets something
-	usesTime   bool        // one of its queries depends on the time, which is that of its BEGIN
-	first      *lb.Verdict // on its first query
+	answered   bool        // the client has received a query result in this transaction
+	snapshot   bool        // all queries use one snapshot (REPEATABLE READ)
+	suspended  bool        // the client may fetch more rows from an open portal
+	unexecuted uint16      // portals bound in the current batch but not yet executed
+	sets       bool        // a statement in the transaction changes a setting
+	usesTime   bool        // a query depends on the time, which BEGIN fixed for the transaction
+	first      *lb.Verdict // verdict for the transaction's first query
 }
 
-// note follows a message of the transaction that was sent to the standby.
+// note updates the transaction's state for a message that was sent to the standby.
 func (r *standbyTransaction) note(m *message) {
 	const sets = lb.EffectSet | lb.EffectSetLocal | lb.EffectResetAll
 	v := m.verdict
@@ -46,8 +46,8 @@ func (r *standbyTransaction) note(m *message) {
 	}
 }
 
-// inReadOnly reports that the standby answers the read-only transaction now, and not a batch before its
-// BEGIN.
+// answeringStandbyTx reports whether the standby's next response belongs to the read-only transaction, rather
+// than to a batch sent before its BEGIN.
 func (x *exchange) answeringStandbyTx() bool {
 	if !x.readOnlyTx.open || x.server[Standby].tx != pgwire.TxIdle {
 		return x.readOnlyTx.open
@@ -60,22 +60,22 @@ func (x *exchange) answeringStandbyTx() bool {
 	return false
 }
 
-// A read-only transaction on a standby answers reads only. PostgreSQL would run other statements there,
-// too, but they would mean nothing: a lock that excludes nobody, the value of a sequence, a setting
-// that the session forgets. So:
+// A read-only transaction on a standby runs only reads. PostgreSQL would accept some other statements there,
+// but they would not work as intended: a lock would not block sessions on the primary, a sequence value would
+// be out of date, and a setting would be lost. These rules apply:
 //
-//  1. The transaction moves to the primary if a statement is no read, or reads what others have written
-//     since and the standby has not replayed. What has made the transaction's state (BEGIN, SET LOCAL,
-//     savepoints) is repeated there. The client does not notice.
-//  2. If the transaction has answered a query, it can move only if each query sees what is committed
-//     when it begins (READ COMMITTED), and if the client wants no more rows of an earlier one. Else the
-//     statement gets 40001. For a while transactions with the same first query begin on the primary, so
-//     that the next attempt succeeds.
-//  3. On the primary the transaction begins later, so that now() is later. If it has answered a query that depends
-//     on that, it waits until the standby has replayed what others have written. It moves only if that takes too
-//     long, or for what is no read. A statement behind that which depends on the time gets 40001.
+//  1. The transaction moves to the primary if a statement is not a read, or needs writes by other sessions
+//     that the standby has not replayed. The statements that built the transaction's state (BEGIN, SET LOCAL,
+//     savepoints) are repeated there. The client does not notice the move.
+//  2. After the transaction has returned a query result, it can move only if it is READ COMMITTED and has no
+//     portal with rows left to fetch. Otherwise the statement fails with SQLSTATE 40001. For a limited time,
+//     transactions with the same first query then start on the primary, so that a retry succeeds.
+//  3. A moved transaction starts later on the primary, so now() changes. If the transaction has returned a
+//     result that depends on the time, it waits for the standby to replay the missing writes. It moves only
+//     if that takes too long or a statement is not a read. After the move, a statement that depends on the
+//     time fails with SQLSTATE 40001.
 
-// staysReadOnly reports that the queued messages may run in the read-only transaction on the standby.
+// fitsStandbyTx reports whether the queued messages may run in the read-only transaction on the standby.
 func (pl *router) fitsStandbyTx() bool {
 	b, s := &pl.input.batch, pl.exchange.conn(Standby)
 	switch {
@@ -93,8 +93,8 @@ func (pl *router) fitsStandbyTx() bool {
 	return !pl.primaryOnlyTx() && pl.hasOthersWrites(s.backend)
 }
 
-// boundForPrimary reports that the queued messages have the first query of a read-only transaction, and
-// that such transactions begin on the primary.
+// primaryOnlyTx reports whether the queued messages contain the first query of a read-only transaction, and
+// transactions with that first query must currently start on the primary.
 func (pl *router) primaryOnlyTx() bool {
 	if pl.exchange.standbyTx().first != nil || !pl.exchange.inStandbyTx() && pl.input.batch.kind != batchBegins {
 		return false
@@ -107,19 +107,22 @@ func (pl *router) primaryOnlyTx() bool {
 	return false
 }
 
-// movable reports that the transaction can move to the primary although it has answered a query.
+// movable reports whether the read-only transaction can move to the primary even after it has returned a
+// query result.
 func (x *exchange) movable() bool {
 	r := &x.readOnlyTx
 	return !r.snapshot && !r.suspended && r.unexecuted == 0 && !x.replay.incomplete && !x.settings.pinned(pinIsolation)
 }
 
-// retimed is a transaction that has moved to the primary although it has told the time (rule 3).
+// retimedTx describes a transaction that moved to the primary after a query used its start time, so that
+// now() has changed (rule 3).
 type retimedTx struct {
 	open  bool
-	first *lb.Verdict // on its first query
+	first *lb.Verdict // verdict for the transaction's first query
 }
 
-// hasRetimed returns the first query of such a transaction, and false if there is none.
+// hasRetimed reports whether the open transaction moved to the primary after using its start time. If so, it
+// also returns the verdict for its first query.
 func (x *exchange) hasRetimed() (first *lb.Verdict, ok bool) {
 	return x.cold.retimed.first, x.cold.retimed.open
 }
@@ -134,7 +137,7 @@ func movedError() []byte {
 	return proxyError(pgerrcode.SerializationFailure, "a standby cannot run this in its read-only transaction, try again")
 }
 
-// failReadOnly ends the transaction on the standby and answers the queued messages with 40001.
+// failStandbyTx rolls back the transaction on the standby and fails the queued messages with SQLSTATE 40001.
 func (x *exchange) failStandbyTx() {
 	x.env.NotePrimaryOnly(x.readOnlyTx.first)
 	x.leaveStandby()

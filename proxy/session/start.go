@@ -4,32 +4,39 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// Start is what is known of a session when its startup is over.
+// Start describes a session at the end of its startup phase.
 type Start struct {
-	// Params are the parameters that the client was told, but that one who Renames was told AppName. The core does not change the slice.
+	// Params lists the parameters that were reported to the client. If Renames is set, the client was given
+	// AppName instead of the application_name in this list. The core does not modify the slice.
 	Params []pgwire.Parameter
-	// PID is the process id that the client was told, if that is pgproxy's own. 0: it is that of its server.
+	// PID is the process ID reported to the client, if pgproxy generated it. It is 0 if the client was given
+	// the server's process ID.
 	PID uint32
-	// ReadOnly: it has come by a read-only port or address, and writes nothing (refuse_writes.go).
+	// ReadOnly is true if the client connected through a read-only port or address. The core then rejects
+	// writes; see refuse_writes.go.
 	ReadOnly bool
-	// FirstReadWaits: until a standby has the last writes to the tables that it reads, instead of going to the primary.
-	// Written: the standby must also have replayed the sample of a later round than Mark, in which an earlier session wrote.
+	// FirstReadWaits makes the session's first read wait until a standby has the last writes to the tables it
+	// reads, instead of going to the primary. Written means that an earlier session of the same user wrote
+	// during sampling round Mark, so a standby must have replayed a later round.
 	FirstReadWaits, Written bool
 	Mark                    uint64
 
-	// Statements: the session is in transaction mode. It keeps a server connection for one transaction only, and its settings
-	// and prepared statements follow it to the next one. nil: it keeps its connections until it ends.
+	// Statements, if not nil, puts the session in transaction mode. The session then holds a server
+	// connection for only one transaction, and its settings and prepared statements are restored on the next
+	// connection. If Statements is nil, the session keeps its connections until it ends.
 	Statements *Statements
-	// MaxStatements is the number of prepared statements that a connection keeps.
+	// MaxStatements limits the number of shared prepared statements that a connection keeps.
 	MaxStatements int
-	// Renames: it can get connections that clients with another application_name than AppName have opened.
+	// Renames is true if the session may be given connections that were opened with an application_name other
+	// than AppName.
 	Renames bool
 	AppName string
-	// SharesListens: the driver's shared connection listens for it (Requests).
+	// SharesListens is true if the proxy's shared LISTEN connection listens on behalf of the session. See
+	// Requests.Listen.
 	SharesListens bool
 }
 
-// New returns the core of a session. Begin comes next.
+// New returns the core for a new session. The caller must call Begin next.
 func New(env Env) *Core {
 	c := &Core{env: env, rare: noRareState}
 	c.settings = settings{env: env, rareSettings: noRareSettings}
@@ -39,7 +46,7 @@ func New(env Env) *Core {
 	return c
 }
 
-// Begin begins the session. Attach gives it its server connections.
+// Begin starts the session. Server connections are added later with Attach.
 func (c *Core) Begin(s Start) {
 	c.exchange.begin(&s)
 	c.router.begin(&s)

@@ -10,20 +10,21 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// Nobody loses. Some statements may change the session out of our sight (lb.Verdict, Asks). Then the
-// server is asked once, after the transaction: for the session's pins, and for settings that the
-// database's functions are known to change. Their values follow the session to other connections.
+// Some statements may change session state in ways that the core cannot see (lb.Verdict.Asks). After such a
+// transaction, the core sends one state query to the server. It fetches the session's pins and the settings
+// that the database's functions are known to change. These values are then applied to the session's other
+// connections.
 
-// stateQuery is what the server must be asked for when pinAsk is set.
+// stateQuery describes what the next state query must fetch. It is used while pinNeedsQuery is set.
 type stateQuery struct {
-	pins     bool     // for the session's pins
-	changed  bool     // for the names of all settings that the session has changed
-	settings []string // for the values of these settings
-	inFlight int      // how many of them the query under way asks for
-	compares bool     // it asks for the names, too, since they may have the login's values
+	pins     bool     // fetch the session's pins
+	changed  bool     // fetch the names of all settings that the session has changed
+	settings []string // fetch the values of these settings
+	inFlight int      // number of leading settings that the query in flight fetches
+	compares bool     // the query in flight also fetches the changed names, to detect login values
 }
 
-// queryPins asks for the session's pins. The answer is in the words of AllPins.
+// queryPins fetches the session's pins as a space-separated list of the words in AllPins.
 const queryPins = "SELECT pg_catalog.concat_ws(' '" +
 	", CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_depend WHERE refclassid = 'pg_catalog.pg_namespace'::pg_catalog.regclass" +
 	" AND refobjid = pg_catalog.pg_my_temp_schema()) THEN 'temporary' END" +
@@ -31,21 +32,22 @@ const queryPins = "SELECT pg_catalog.concat_ws(' '" +
 	", CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE is_holdable) THEN 'cursor' END" +
 	", CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_locks WHERE locktype = 'advisory' AND pid = pg_catalog.pg_backend_pid()) THEN 'lock' END)"
 
-// queryChanged asks for the names of the settings that have another value than the login gives, without custom
-// ones. Behind those that the session may not set itself stands refused.
+// queryChanged is a result column that lists the settings whose values differ from their login values, except
+// custom settings. Settings that the session is not allowed to change are followed by deniedMark.
 const queryChanged = ", (SELECT pg_catalog.concat_ws(' '" +
 	", CASE WHEN pg_catalog.pg_get_userbyid(usesysid) OPERATOR(pg_catalog.<>) SESSION_USER THEN 'session_authorization' END" +
 	", CASE WHEN pg_catalog.current_setting('role') OPERATOR(pg_catalog.<>) 'none' THEN 'role' END" +
 	", (SELECT pg_catalog.string_agg(pg_catalog.concat(pg_catalog.lower(name), CASE WHEN context OPERATOR(pg_catalog.=) 'superuser'" +
 	" AND pg_catalog.current_setting('is_superuser') OPERATOR(pg_catalog.=) 'off' THEN '" + deniedMark + "' END), ' ') FROM pg_catalog.pg_settings" +
-	" WHERE source OPERATOR(pg_catalog.=) 'session' AND setting OPERATOR(pg_catalog.<>) reset_val" + // some never equal it
-	" AND name OPERATOR(pg_catalog.<>) 'exit_on_error'))" + // we set it ourselves, see failClosed
+	// some settings never equal reset_val
+	" WHERE source OPERATOR(pg_catalog.=) 'session' AND setting OPERATOR(pg_catalog.<>) reset_val" +
+	" AND name OPERATOR(pg_catalog.<>) 'exit_on_error'))" + // set by the core itself; see failClosed
 	" FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid()))"
 
-// refused marks a setting that a function with more rights has changed.
+// deniedMark marks a superuser-only setting that a more privileged function changed for the session.
 const deniedMark = "!"
 
-// ask sends the query to the primary. pins is queryPins, as far as the session needs it.
+// sendStateQuery sends the state query to the primary. pins is queryPins, possibly modified by excludeShared.
 func (own *settings) sendStateQuery(primary *server, pins string) {
 	own.recheckPins = false
 	sql := "SELECT ''"
@@ -65,7 +67,7 @@ func (own *settings) sendStateQuery(primary *server, pins string) {
 	primary.injectQuery(sql, purposeState)
 }
 
-// stateAnswered handles the row that answers ask.
+// handleStateRow updates the session's pins and settings from the result row of the state query.
 func (own *settings) handleStateRow(primary *server, body []byte) {
 	columns, ok := pgwire.ReadDataRow(body)
 	q := own.query
@@ -75,7 +77,7 @@ func (own *settings) handleStateRow(primary *server, body []byte) {
 		first = 2
 	}
 	if !ok || len(columns) != first+len(names) {
-		return // the session keeps its connection and asks again
+		return // the session stays pinned, and the query is repeated later
 	}
 	var changed []string
 	if first == 2 {
@@ -91,8 +93,9 @@ func (own *settings) handleStateRow(primary *server, body []byte) {
 		}
 	}
 	own.pins &^= pinNeedsQuery
-	own.unknownChannels = own.unknownChannels || own.pinned(pinListen) && len(own.channels) == 0 // a function has listened
-	if own.pinsBeforeTx&pinUnknown == 0 {                                                        // the answer is from before a transaction that has begun behind the query
+	// a function ran LISTEN
+	own.unknownChannels = own.unknownChannels || own.pinned(pinListen) && len(own.channels) == 0
+	if own.pinsBeforeTx&pinUnknown == 0 { // the result predates any transaction that began after the query was sent
 		own.pinsBeforeTx = own.pinsBeforeTx&^(pinNeedsQuery|pinTemporary|pinListen|pinLock|pinCursor) | own.pins&pinBound
 	}
 	if q.pins || q.changed || q.inFlight > 0 {
@@ -112,8 +115,8 @@ func (own *settings) handleStateRow(primary *server, body []byte) {
 	}
 }
 
-// queryChangedValues has the server asked for the values of these settings, and of those that the
-// session was known to have changed.
+// queryChangedValues schedules a state query for the values of the changed settings, and of all settings that
+// the session is already known to have changed.
 func (own *settings) queryChangedValues(changed []string) {
 	var names []string
 	for _, name := range changed {
@@ -128,31 +131,32 @@ func (own *settings) queryChangedValues(changed []string) {
 	own.querySettings(append(names, own.custom...)...)
 }
 
-// mayBeUnchanged reports a setting that may still have the value of the session's login, as far as is
-// known. Each connection has that value already, and often only a superuser may set it. The role is none,
-// because an ALTER ROLE may have set another one for the login than queryChanged expects.
+// mayBeUnchanged reports whether a setting may still have its login value. Such a value must not be recorded,
+// because every connection already has it and often only a superuser may set it. The role is excluded,
+// because ALTER ROLE may give the login a role other than the "none" that queryChanged assumes.
 func (own *settings) mayBeUnchanged(name string) bool {
 	return !strings.Contains(name, ".") && name != "role" && !own.has(name)
 }
 
-// mustCompare reports such a setting of which the login's value is not known. To ask for the names takes the server ten
-// times as long as to ask for values.
+// mustCompare reports whether a setting may be unchanged and its login value is not cached. Only then does
+// the state query include queryChanged, which takes ten times as long as fetching the values.
 func (own *settings) mustCompare(name string) bool {
 	_, known := own.unchanged[name]
 	return !known && own.mayBeUnchanged(name)
 }
 
-// remember notes the values that settings have on the primary. With compared, changed has the names that
-// queryChanged gives.
+// recordValues records the setting values that the state query returned. If compared is true, changed holds
+// the names that queryChanged returned.
 func (own *settings) recordValues(s *server, names []string, values [][]byte, changed []string, compared bool) {
-	if i := slices.Index(names, sessionAuthorization); i > 0 { // first, because it ends a SET ROLE
+	// record session_authorization first, because it resets the role
+	if i := slices.Index(names, sessionAuthorization); i > 0 {
 		names, values = slices.Clone(names), slices.Clone(values)
 		names[0], names[i], values[0], values[i] = names[i], names[0], values[i], values[0]
 	}
 	for i, name := range names {
 		value := string(values[i])
 		if values[i] == nil || value == "" && strings.Contains(name, ".") && !own.has(name) {
-			continue // it was never set
+			continue // the setting was never set
 		}
 		if name == minMessages {
 			value = s.clientMinMessages(value)
@@ -161,10 +165,10 @@ func (own *settings) recordValues(s *server, names []string, values [][]byte, ch
 		switch {
 		case !own.mayBeUnchanged(name), compared && slices.Contains(changed, name):
 		case compared && slices.Contains(changed, name+deniedMark):
-			own.pins |= pinUnknown // no other connection can get it
+			own.pins |= pinUnknown // the session may not set this value on another connection
 			continue
 		case compared:
-			if name != sessionAuthorization { // with which the role is asked for
+			if name != sessionAuthorization { // do not cache session_authorization, which is queried with the role
 				if own.ensureRare(); own.unchanged == nil {
 					own.unchanged = make(map[string]string)
 				}
@@ -175,7 +179,7 @@ func (own *settings) recordValues(s *server, names []string, values [][]byte, ch
 			continue
 		case known:
 			delete(own.unchanged, name)
-			own.querySettings(name) // and compare
+			own.querySettings(name) // query again, this time with queryChanged
 			continue
 		}
 		if strings.Contains(name, ".") {
@@ -187,7 +191,7 @@ func (own *settings) recordValues(s *server, names []string, values [][]byte, ch
 	s.settings = own.key
 }
 
-// addValue notes the value of a setting that was changed in an unknown way.
+// addValue records the value that a state query returned for a setting.
 func (own *settings) addValue(s *server, name, value string) {
 	sql, ok := own.setConfigSQL(name, value)
 	if !ok {
@@ -198,7 +202,7 @@ func (own *settings) addValue(s *server, name, value string) {
 	if name != dateStyle && name != sessionAuthorization && !e.affectsLexing() {
 		for i := range own.entries {
 			if was := &own.entries[i]; was.sets(name) && len(was.names) == 1 {
-				*was = e // in its place the session may set it, which a SET ROLE behind it can end
+				*was = e // keep the position, because a later SET ROLE may remove the privilege to set it
 				return
 			}
 		}
@@ -208,8 +212,8 @@ func (own *settings) addValue(s *server, name, value string) {
 	}
 }
 
-// setValue returns the text that gives a setting that value. It returns false if the text would depend
-// on an encoding that is not known to be safe.
+// setConfigSQL returns the SQL that sets the named setting to value. It returns false if the value is not
+// ASCII and the session's encodings are not known to preserve it.
 func (own *settings) setConfigSQL(name, value string) (string, bool) {
 	if !ascii(value) {
 		client, server := own.reported.get("client_encoding"), own.reported.get("server_encoding")

@@ -7,7 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// TestSetValue: a value is repeated by its characters, which not every database has.
+// TestSetValue checks that a non-ASCII setting value is restored only if the client and server encodings
+// preserve its characters.
 func TestSetValue(t *testing.T) {
 	for _, c := range []struct {
 		value, client, server string
@@ -27,7 +28,7 @@ func TestSetValue(t *testing.T) {
 	}
 }
 
-// TestSettingsDoNotGrow: what a client sets again and again is kept once.
+// TestSettingsDoNotGrow checks that repeating the same SET statements does not add entries.
 func TestSettingsDoNotGrow(t *testing.T) {
 	var j settings
 	for range 10 {

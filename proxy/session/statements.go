@@ -7,38 +7,43 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// statement is a prepared statement of the session. These fields change after it is made: verdict,
-// what a description tells, and parse of a statement that stands for a SHOW of pgproxy's own.
+// statement is one of the session's prepared statements. After creation it changes when it is reclassified or
+// described, and, for one of pgproxy's SHOW commands, when its query is regenerated.
 type statement struct {
 	name    string
-	version uint64 // identifies its text on the servers, among all that may meet there
+	version uint64 // identifies the definition among all statements that can share a connection
 	verdict *lb.Verdict
-	schema  uint64 // Sharing.Schema of when the verdict was made
-	// parse is the Parse message that prepares it on another server, with the types of its parameters
-	// once they are known. nil: it was too large to keep, or the session has too many.
+	schema  uint64 // Sharing.Schema at the time of the verdict
+	// parse is the Parse message that prepares the statement on another connection. It includes the parameter
+	// types after they are known. It is nil if the message was too large to retain or would exceed
+	// maxRetained.
 	parse []byte
-	// sql is the text of the PREPARE that has made it; nil: a Parse has.
+	// sql is the PREPARE command that created the statement. It is nil if a Parse message created the
+	// statement or the command was not retained.
 	sql []byte
-	// shared is what it is called on the servers; nil: the same as in the session.
+	// shared gives the statement's name on the servers. If it is nil, the servers use the client's name.
 	shared *sharedStatement
-	// result identifies the columns of its result, see description.
+	// result is the hash of the statement's result columns, or 0 if they are unknown. See resultOf.
 	result uint64
-	config *configCalls // see setConfig
-	// kept and unkept are its part in the counts of names.
+	config *configCalls // cached result of setConfig
+	// retainedBytes and unretained are this statement's contributions to the totals of the same names in
+	// statements.
 	retainedBytes int
 	unretained    bool
-	// show is the SHOW command of pgproxy's own that it stands for; "": none.
+	// show is the name of the pgproxy SHOW command that the statement implements, or "".
 	show string
-	// lastValue: it asks for lastval and nothing else.
+	// lastValue is true if the statement consists only of SELECT lastval().
 	lastValue bool
-	// userTypes: its Parse gives a parameter a type of users. What the value means is for the schema to say.
+	// userTypes is true if the Parse message declares a parameter of a user-defined type. The meaning of such
+	// a value depends on the schema.
 	userTypes bool
 }
 
-// staleVersion is the version of statements that earlier sessions have left.
+// staleVersion marks a statement on a server that matches no statement of the session, such as one left by an
+// earlier session.
 const staleVersion = ^uint64(0)
 
-// nameOn returns the name on the servers of the statement that the session knows as name.
+// nameOn returns the server-side name of the statement that the client calls name.
 func (st *statement) nameOn(name string) string {
 	if st != nil && st.shared != nil {
 		return st.shared.name
@@ -46,7 +51,7 @@ func (st *statement) nameOn(name string) string {
 	return name
 }
 
-// sqlText returns the text in the Parse message.
+// sqlText returns the query string in the statement's Parse message, or nil if the message was not retained.
 func (st *statement) sqlText() []byte {
 	if st == nil || len(st.parse) < pgwire.HeaderLen {
 		return nil
@@ -59,7 +64,8 @@ func (st *statement) sqlText() []byte {
 	return sql
 }
 
-// text returns the text of the Parse message or of the PREPARE, or nil if it was not kept.
+// text returns the statement's PREPARE command or the query string of its Parse message. It returns nil if
+// neither was retained.
 func (st *statement) text() []byte {
 	if st.sql != nil {
 		return st.sql
@@ -67,8 +73,8 @@ func (st *statement) text() []byte {
 	return st.sqlText()
 }
 
-// setConfig returns what the calls of set_config in a text set. st is the prepared statement that has the text, or nil.
-// It keeps the result, so that the text is not read again for each Execute.
+// setConfig returns the settings that the set_config calls in sql change. st is the prepared statement for
+// sql, or nil. The result is cached in st, so that sql is not parsed again for each Execute.
 func (st *statement) setConfig(env Env, sql []byte) ([]lb.ConfigChange, bool) {
 	if st == nil {
 		return env.SetConfig(sql)
@@ -80,13 +86,14 @@ func (st *statement) setConfig(env Env, sql []byte) ([]lb.ConfigChange, bool) {
 	return st.config.changes, st.config.ok
 }
 
-// configCalls is a result of Env.SetConfig.
+// configCalls is a cached result of Env.SetConfig.
 type configCalls struct {
 	changes []lb.ConfigChange
 	ok      bool
 }
 
-// executed returns the verdict on an Execute. For a PREPARE that is the verdict on the text behind AS.
+// executed returns the verdict for executing the statement. For a statement created by PREPARE, that is the
+// verdict for the query after AS.
 func (st *statement) executed() *lb.Verdict {
 	if st.sql == nil {
 		return st.verdict
@@ -97,31 +104,33 @@ func (st *statement) executed() *lb.Verdict {
 	return &v
 }
 
-// statements has the prepared statements of the session by name, and what is on the way to change them.
+// statements holds the session's prepared statements by name, and the unconfirmed changes to them.
 type statements struct {
-	env          Env
-	schema       uint64      // Sharing.Schema, for verdicts that are made now
-	parseKey     string      // settings.meaning
-	store        *Statements // what sessions in transaction mode share; nil: the session keeps its connections until it ends
-	perConn      int32       // statements that a server connection keeps
-	versionsLeft int32       // versions left in the block that store has given; without one they need only be unique in the session
+	env      Env
+	schema   uint64      // Sharing.Schema to record in newly classified statements
+	parseKey string      // settings.parseKey for newly parsed statements
+	store    *Statements // statements shared in transaction mode; nil in session mode
+	perConn  int32       // maximum number of shared statements per server connection
+	// versionsLeft is the number of unused versions in the block reserved from store. Without a store,
+	// versions only need to be unique within the session.
+	versionsLeft int32
 
 	rejections []rejection
-	readOnly   bool // the session is read-only: none of its statements writes
-	renames    bool // the batch runs SQL behind which names may stand for other statements than before it
+	readOnly   bool // the session is read-only, so none of its statements can write
+	renames    bool // SQL in the current batch may create or drop prepared statements
 
 	known      map[string]*statement
 	unnamed    *statement
-	spare      *statement   // memory of the unnamed statement before, for the next one; nil: none
-	changeList *nameChanges // nil: there has been none
+	spare      *statement   // previous unnamed statement, kept to reuse its memory; may be nil
+	changeList *nameChanges // unconfirmed changes; nil until the first change
 	versions   uint64
-	seq        uint64 // of the last change
+	seq        uint64 // sequence number of the last nameChange
 
-	retainedBytes int // memory of the named statements, in bytes
-	unretained    int // statements that were too large to keep, the unnamed one included
+	retainedBytes int // memory used by the named statements, in bytes
+	unretained    int // number of statements too large to retain, including the unnamed one
 
-	// portal and portals have the statements of the portals, for the effects of Execute.
-	portal  *statement // of the unnamed portal
+	// portal and portals map each portal to its statement, so that the effects of an Execute are known.
+	portal  *statement // statement of the unnamed portal
 	portals map[string]*statement
 }
 
@@ -136,10 +145,11 @@ func (n *statements) nextVersion() uint64 {
 	return n.versions
 }
 
-// lookup returns the statement of that name as it will be when everything in flight has succeeded.
+// lookup returns the statement with the given name, assuming that all messages in flight succeed. It returns
+// nil if there is none.
 func (n *statements) lookup(name []byte) *statement { return n.lookupAt(name, n.seq) }
 
-// lookupAt returns it as it will be behind the change seq.
+// lookupAt is like lookup, but ignores unconfirmed changes made after sequence number seq.
 func (n *statements) lookupAt(name []byte, seq uint64) *statement {
 	if o := n.changeList.find(name, seq); o != nil {
 		return o.st
@@ -150,14 +160,15 @@ func (n *statements) lookupAt(name []byte, seq uint64) *statement {
 	return n.known[string(name)]
 }
 
-// unnamedBefore reports that a message in flight which was sent before that change prepares or closes the unnamed statement,
-// and that no later one does.
+// unnamedPendingBefore reports whether the unnamed statement has an unconfirmed change, and the latest such
+// change has a sequence number of at most seq.
 func (n *statements) unnamedPendingBefore(seq uint64) bool {
 	o := n.changeList.find(nil, n.seq)
 	return o != nil && o.seq <= seq
 }
 
-// dropUnnamed notes that a simple query will drop the unnamed statement. It returns 0 if there is none.
+// dropUnnamed records that a simple query will drop the unnamed statement, and returns the sequence number of
+// the change. It returns 0 if there is no unnamed statement.
 func (n *statements) dropUnnamed() (seq uint64) {
 	if n.lookup(nil) == nil {
 		return 0
@@ -165,7 +176,8 @@ func (n *statements) dropUnnamed() (seq uint64) {
 	return n.change("", nil)
 }
 
-// change notes that a message of the client will bind name to st; nil: free it.
+// change records that a client message will assign st to name, or remove name if st is nil. It returns the
+// sequence number of the change.
 func (n *statements) change(name string, st *statement) (seq uint64) {
 	n.seq++
 	if n.changeList == nil {
@@ -175,35 +187,36 @@ func (n *statements) change(name string, st *statement) (seq uint64) {
 	return n.seq
 }
 
-// confirm is called when the server has made the change.
+// confirm applies a change after the server has acknowledged it.
 func (n *statements) confirm(seq uint64) {
 	if o, ok := n.cancel(seq); ok {
 		n.set(o.name, o.st)
 	}
 }
 
-// confirmNone is called when it has failed and left the name free.
+// confirmDropped resolves a change that failed but still dropped the previous statement of that name.
 func (n *statements) confirmDropped(seq uint64) {
 	if o, ok := n.cancel(seq); ok {
 		n.set(o.name, nil)
 	}
 }
 
-// cancel is called when the change has failed or was skipped. It returns false if the change is not in flight.
+// cancel discards a change whose message failed or was skipped. It returns false if the change is not
+// pending.
 func (n *statements) cancel(seq uint64) (o nameChange, ok bool) { return n.changeList.remove(seq) }
 
-// maxKept bounds the memory of the session's named statements, in bytes.
+// maxRetained limits the memory for a session's named statements, in bytes.
 const maxRetained = 8 << 20
 
-// statementOverhead is the memory of a statement beside its text, in bytes.
+// statementOverhead is the memory that a statement uses in addition to its query string, in bytes.
 const statementOverhead = 256
 
-// room reports that a statement of that size may be kept.
+// hasRoom reports whether a statement of the given size can be retained without exceeding maxRetained.
 func (n *statements) hasRoom(bytes int) bool {
 	return n.retainedBytes+bytes+statementOverhead <= maxRetained
 }
 
-// countIn adds a statement to the counts, countOut takes it off.
+// countIn adds a statement to the retainedBytes and unretained totals. countOut subtracts it.
 func (n *statements) countIn(name string, st *statement) {
 	switch {
 	case st == nil:
@@ -227,7 +240,7 @@ func (n *statements) countOut(st *statement) {
 	st.retainedBytes, st.unretained = 0, false
 }
 
-// set is called when a name is bound, or freed (st nil).
+// set assigns st to name, or removes name if st is nil.
 func (n *statements) set(name string, st *statement) {
 	if name == "" {
 		n.countOut(n.unnamed)
@@ -278,13 +291,14 @@ func (n *statements) ofPortal(portal []byte) *statement {
 }
 
 func (n *statements) forgetPortals() {
-	if len(n.portals) > 64 { // each later clear would pass over all its memory
+	if len(n.portals) > 64 { // a large map would make every later clear slow
 		n.portals = nil
 	}
 	clear(n.portals)
 }
 
-// namedBy returns the names of the prepared statements that a text names.
+// namedBy returns the names of the prepared statements that a query's PREPARE, EXECUTE or DEALLOCATE commands
+// refer to.
 func (n *statements) namedBy(v *lb.Verdict) (names []string) {
 	if v.Name != "" {
 		return []string{v.Name}
@@ -297,15 +311,16 @@ func (n *statements) namedBy(v *lb.Verdict) (names []string) {
 	return names
 }
 
-// runsByName reports that the text runs the prepared statement by EXECUTE. Another one whose name is in the text may be
-// impossible to prepare by now, which would fail the transaction.
+// runsByName reports whether the query runs the named statement with EXECUTE. Only such statements are
+// prepared for the query. A statement that is merely mentioned may no longer be valid, and preparing it would
+// abort the transaction.
 func runsByName(v *lb.Verdict, name string) bool {
 	_, found := slices.BinarySearch(v.Executes, name)
 	return found
 }
 
-// executedBy returns the statement that a Query with EXECUTE runs, and its name. It returns nil if the
-// text does not tell.
+// executedBy returns the statement that a Query consisting of one EXECUTE runs, and its name. The statement
+// is nil for any other query, or if the name is unknown.
 func (n *statements) executedBy(m *message) (*statement, string) {
 	v := m.verdict
 	if v.Effects&lb.EffectExecute == 0 || v.Name == "" || v.Statements != 1 {
@@ -314,13 +329,13 @@ func (n *statements) executedBy(m *message) (*statement, string) {
 	return n.lookupAt([]byte(v.Name), m.seq), v.Name
 }
 
-// isRejected reports that the next use of the statement must fail.
+// isRejected reports whether the next use of the statement must fail.
 func (n *statements) isRejected(st *statement) bool {
 	return len(n.rejections) > 0 && slices.ContainsFunc(n.rejections, func(r rejection) bool { return r.st == st })
 }
 
-// takeRejection returns the error for the use of a rejected statement. The next use asks the server
-// again.
+// takeRejection removes and returns the error for a rejected statement. The statement is checked against the
+// server again on its next use.
 func (n *statements) takeRejection(st *statement) []byte {
 	for i, r := range n.rejections {
 		if r.st == st {
@@ -331,7 +346,8 @@ func (n *statements) takeRejection(st *statement) []byte {
 	return changedResult()
 }
 
-// rejectQuery does what rejectStatement does, for a Query with EXECUTE.
+// rejectQuery replaces a Query that executes a rejected statement with invalid SQL. It is the simple-protocol
+// counterpart of rejectStatement.
 func (n *statements) rejectQuery(m *message, e *pendingResponse) {
 	if st, _ := n.executedBy(m); n.isRejected(st) {
 		m.replacement = pgwire.AppendQuery(nil, "cached plan must not change result type")
@@ -339,7 +355,8 @@ func (n *statements) rejectQuery(m *message, e *pendingResponse) {
 	}
 }
 
-// learnShared gives a statement that was just prepared the shared name for what it turned out to be.
+// adoptDescription links a newly prepared statement to the shared statement that matches the description d
+// from the server.
 func (n *statements) adoptDescription(s *server, e *pendingResponse, d description) {
 	st := e.st
 	m := s.names[e.name]
@@ -348,55 +365,57 @@ func (n *statements) adoptDescription(s *server, e *pendingResponse, d descripti
 	}
 	now := n.store.learn(st.shared, d, m != nil && !m.settingsDiffer)
 	if now.version != st.version && m != nil && m.version == st.version {
-		s.invalidate(e.name, st.version) // other sessions know something else by that name
+		s.invalidate(e.name, st.version) // other sessions use that name for a different description
 	}
 	st.shared, st.parse, st.version, st.result = now, now.parse, now.version, d.result
 }
 
-// statementFailed is called when a message e has failed that uses or prepares a statement. before: the
-// batch that needs the statement has not begun.
+// statementFailed handles an error for a message that uses or prepares a statement. before is true if the
+// client batch that needs the statement has not started.
 func (n *statements) statementFailed(s *server, e *pendingResponse, before bool, body []byte) {
 	switch st := e.st; {
 	case st == nil:
-	case e.reason == describeFirst && before: // the client's use of it fails in the same way
+	case e.reason == describeFirst && before: // the client's next use of the statement receives this error
 		n.rejections = append(n.rejections, rejection{st: st, raw: pgwire.AppendMessage(nil, pgwire.ErrorResponse, terminateError(body))})
 	case st.shared != nil && isChangedResult(body):
-		// It was prepared before a change of the schema. The next Parse of the text makes a new one.
+		// The statement was prepared before a schema change. The next Parse of the same query creates a new
+		// shared statement.
 		n.store.forget(st.shared)
 		s.invalidate(st.shared.name, s.version(st.shared.name))
 	}
 }
 
-// share has the session share its statements with others. perConn is the number of them that a connection keeps.
+// setStore sets the store through which the session shares prepared statements with other sessions. perConn
+// limits the number of shared statements per connection.
 func (n *statements) setStore(store *Statements, perConn int) {
 	n.store, n.perConn = store, int32(perConn)
 }
 
-// shares reports that.
+// hasStore reports whether the session shares its prepared statements, which it does in transaction mode.
 func (n *statements) hasStore() bool { return n.store != nil }
 
-// readUnder tells under what schema and settings the client's next texts are read.
+// setParseContext sets the schema version and the parse key that apply to the client's next statements.
 func (n *statements) setParseContext(schema uint64, settings string) {
 	n.schema, n.parseKey = schema, settings
 }
 
-// beginBatch is called before the first message of a batch is classified, when it is known what the names stand for. It returns
-// lastChange.
+// beginBatch is called before the first message of a batch is classified, when the session's prepared
+// statements are known. It returns lastChange.
 func (n *statements) beginBatch() uint64 {
 	n.renames = false
 	return n.lastChange()
 }
 
-// lastChange identifies the last change of the session's names.
+// lastChange returns the sequence number of the last change to the session's prepared statements.
 func (n *statements) lastChange() uint64 { return n.seq }
 
-// keepsAll reports that all statements can be prepared again on another connection. parsed: the unnamed one does not count,
-// because it is parsed for each use.
+// allRetained reports whether every prepared statement can be prepared again on another connection. If parsed
+// is true, the unnamed statement is ignored, because clients parse it again for each use.
 func (n *statements) allRetained(parsed bool) bool {
 	return n.unretained == 0 || parsed && n.unretained == 1 && n.unnamed != nil && n.unnamed.unretained
 }
 
-// changes reports that a message in flight binds a name to the statement.
+// pendingParse reports whether the Parse message that creates st is still unconfirmed.
 func (n *statements) pendingParse(st *statement) bool {
 	for o := n.changeList.find([]byte(st.name), n.seq); o != nil; o = n.changeList.inFlight(o.prev, n.seq) {
 		if o.st == st {
@@ -406,14 +425,15 @@ func (n *statements) pendingParse(st *statement) bool {
 	return false
 }
 
-// sharedAs returns a statement that all sessions share, for a whole Parse message of our own.
+// sharedAs returns a shared statement for a complete Parse message that the core generated.
 func (n *statements) sharedAs(parse []byte, v *lb.Verdict) *statement {
 	s := n.store.get(parse, n.parseKey)
 	return &statement{verdict: v, shared: s, parse: s.parse, version: s.version}
 }
 
-// verdictOn returns the verdict on a text by the present catalog.
+// verdictOn classifies sql using the current catalog.
 func (n *statements) verdictOn(sql []byte) *lb.Verdict { return n.env.Classify(sql) }
 
-// forgetRejections has the next uses of rejected statements ask the server again.
+// forgetRejections discards all rejections, so that each statement is checked against the server on its next
+// use.
 func (n *statements) forgetRejections() { n.rejections = nil }

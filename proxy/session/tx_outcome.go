@@ -11,12 +11,12 @@ type txState uint8
 const (
 	txOutside txState = iota // no transaction block is open
 	txInside
-	txFailed // one is open and has failed
+	txFailed // a transaction block is open and has failed
 
 	txStates
 )
 
-// txStateOf returns the state that a ReadyForQuery tells.
+// txStateOf converts the status byte of a ReadyForQuery to a txState.
 func txStateOf(tx byte) txState {
 	switch tx {
 	case pgwire.TxInTransaction:
@@ -27,7 +27,7 @@ func txStateOf(tx byte) txState {
 	return txOutside
 }
 
-// txStateAfter returns the state behind a successful statement with that command tag.
+// txStateAfter returns the transaction state after a successful statement with the given command tag.
 func txStateAfter(state txState, v *lb.Verdict, tag []byte) txState {
 	switch string(tag) {
 	case "BEGIN", "START TRANSACTION":
@@ -44,31 +44,31 @@ func txStateAfter(state txState, v *lb.Verdict, tag []byte) txState {
 	return state
 }
 
-// txCommand is what a statement does to its transaction.
+// txCommand is the effect of a statement on its transaction.
 type txCommand uint8
 
 const (
-	commandNone          txCommand = iota // nothing, and nothing that a commit would keep
-	commandWrite                          // it may write
+	commandNone          txCommand = iota // no effect on the transaction, and nothing to commit
+	commandWrite                          // the statement may write
 	commandBegin                          // BEGIN
 	commandCommit                         // COMMIT, PREPARE TRANSACTION
 	commandCommitChain                    // COMMIT AND CHAIN
 	commandRollback                       // ROLLBACK
 	commandRollbackChain                  // ROLLBACK AND CHAIN
 	commandRollbackTo                     // ROLLBACK TO
-	commandUnknown                        // it may commit by itself: CALL, DO, several statements
+	commandUnknown                        // the query may commit on its own: CALL, DO or several statements
 )
 
-// txOutcome tells what a batch does to a transaction. Its arrays are indexed by the state in which the
-// batch begins.
+// txOutcome summarizes the effect of a batch on the transaction. Its arrays are indexed by the transaction
+// state before the batch.
 type txOutcome struct {
-	statements int       // number of statements that it executes
-	last       txCommand // the last of them
+	statements int       // number of statements that the batch executes
+	last       txCommand // effect of the batch's last statement
 	next       [txStates]txState
-	commits    [txStates]bool // something may be committed once all of the batch was sent
+	commits    [txStates]bool // the batch may commit changes after it has been sent in full
 }
 
-// stateAfter returns the state behind the batch if it succeeds.
+// stateAfter returns the transaction state after the batch succeeds, given the state before it.
 func (o *txOutcome) stateAfter(state txState) txState {
 	if o.statements == 0 {
 		return state
@@ -76,7 +76,7 @@ func (o *txOutcome) stateAfter(state txState) txState {
 	return o.next[state]
 }
 
-// add adds a statement to the batch.
+// add updates the outcome for one more statement in the batch.
 func (o *txOutcome) add(command txCommand) {
 	if o.statements == 0 {
 		o.next = [txStates]txState{txOutside, txInside, txFailed}
@@ -111,14 +111,14 @@ func (o *txOutcome) add(command txCommand) {
 	}
 }
 
-// assumeWrite is called when one of the statements may have written after all.
+// assumeWrite updates the outcome for a batch in which a supposed read may have written.
 func (o *txOutcome) assumeWrite() {
 	for p := range o.commits {
 		o.commits[p] = o.commits[p] || txState(p) == txOutside || o.next[p] == txOutside
 	}
 }
 
-// join adds the statements of a later batch, because the Sync between the two was ignored.
+// join merges a later batch into o, because the server ignored the Sync between them.
 func (o *txOutcome) join(later txOutcome) {
 	if later.statements > 0 {
 		o.statements += later.statements - 1

@@ -7,8 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/lb/lbtest"
 )
 
-// TestUnclassifiedIsResolved: a function that the catalog does not have yet keeps the session
-// where it is until the catalog says what it does.
+// TestUnclassifiedIsResolved checks that calling a function that is missing from the catalog pins the session
+// until the function can be classified.
 func TestUnclassifiedIsResolved(t *testing.T) {
 	answer := []string{"T", "C SELECT 1", "Z I"}
 	for _, harmless := range []bool{true, false} {
@@ -27,8 +27,8 @@ func TestUnclassifiedIsResolved(t *testing.T) {
 	}
 }
 
-// TestUnclassifiedEndsWithQuery: what the catalog lacks when it has been read since is not waited for.
-// A statement that the catalog has cleared says nothing about the next one.
+// TestUnclassifiedEndsWithQuery checks that the core stops waiting and schedules a state query if a function
+// is still missing after the catalog was read. Each new unknown function starts a new wait.
 func TestUnclassifiedEndsWithQuery(t *testing.T) {
 	answer := []string{"T", "C SELECT 1", "Z I"}
 	p := newSharing(t)
@@ -48,7 +48,8 @@ func TestUnclassifiedEndsWithQuery(t *testing.T) {
 	}
 }
 
-// TestUnclassifiedPostponesQuery: the server is asked what a DROP has ended once all statements are classified.
+// TestUnclassifiedPostponesQuery checks that the state query after a DROP is sent as soon as all statements
+// are classified.
 func TestUnclassifiedPostponesQuery(t *testing.T) {
 	p := newSharing(t)
 	p.env.proof = 0
@@ -62,8 +63,8 @@ func TestUnclassifiedPostponesQuery(t *testing.T) {
 	}
 }
 
-// TestLossDuringUnclassified: a session whose server is lost in a transaction ends only if what ran
-// before that has left something, as the catalog says by now.
+// TestLossDuringUnclassified checks that losing the server in a transaction ends the session only if,
+// according to the current catalog, an earlier statement left session state.
 func TestLossDuringUnclassified(t *testing.T) {
 	for _, harmless := range []bool{true, false} {
 		p := newSharing(t)
@@ -79,8 +80,8 @@ func TestLossDuringUnclassified(t *testing.T) {
 	}
 }
 
-// TestNamedClientsShareStatements: the application_name that a session gives to its
-// connections says nothing about what its statements mean.
+// TestNamedClientsShareStatements checks that a session's application_name does not prevent it from sharing
+// prepared statements.
 func TestNamedClientsShareStatements(t *testing.T) {
 	p := newPlay(t)
 	p.core.Begin(Start{Statements: NewStatements(), MaxStatements: 10, Renames: true, AppName: "app"})

@@ -7,8 +7,8 @@ import (
 	"github.com/cockroachdb/datadriven"
 )
 
-// TestUnreadRows: a standby that is shut down ends a read between a row and its CommandComplete. The
-// row came with the end, so that nobody has read it: the read runs on the primary.
+// TestUnreadRows checks that a read is replayed on the primary if the standby shuts down between a row and
+// its CommandComplete. The row arrives together with the error, so the client has not received it.
 func TestUnreadRows(t *testing.T) {
 	p := newPlay(t)
 	step := func(cmd, input string) string {

@@ -6,11 +6,12 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// maxWrites bounds the sets of tables that are kept of a transaction. One with more counts as writing
-// to any table.
+// maxWrites limits the number of table sets recorded for a transaction. A transaction with more is assumed to
+// write to every table.
 const maxWrites = 16
 
-// noteStatement is called when a statement is sent. v nil: it may do anything.
+// noteStatement records the tables that a statement may write, when the statement is sent. A nil v means that
+// the statement may do anything.
 func (s *server) noteStatement(v *lb.Verdict) {
 	if v != nil && (v.Read || v.Show != "") {
 		return
@@ -25,7 +26,7 @@ func (s *server) noteStatement(v *lb.Verdict) {
 	}
 }
 
-// addWrites adds tables to those that the open transaction writes to.
+// addWrites adds t to the tables written by the open transaction.
 func (s *server) addWrites(t lb.Tables) {
 	same := func(o lb.Tables) bool {
 		return !o.Known && (o.Shared || !t.Shared) || o.Known && t.Known && slices.Equal(o.Buckets, t.Buckets)
@@ -39,8 +40,8 @@ func (s *server) addWrites(t lb.Tables) {
 	}
 }
 
-// needsNoData reports a statement that only concerns the session or its transaction: SET, SHOW, BEGIN,
-// COMMIT, LOCK TABLE.
+// needsNoData reports whether a statement affects only the session or its transaction, such as SET, SHOW,
+// BEGIN, COMMIT or LOCK TABLE.
 func needsNoData(v *lb.Verdict) bool {
 	const own = lb.EffectBegin | lb.EffectReadOnly | lb.EffectEnd | lb.EffectChain | lb.EffectSavepoint |
 		lb.EffectSet | lb.EffectSetLocal | lb.EffectResetAll | lb.EffectDiscardAll | lb.EffectIsolation |
@@ -54,14 +55,14 @@ func needsNoData(v *lb.Verdict) bool {
 	return v.Show != "" || v.Quiet || v.Effects != 0 && v.Effects&^own == 0
 }
 
-// reportWrites is called when the primary has answered a batch. It reports writes to Env.NoteWrites.
-// Others see those of a transaction when that has ended.
+// reportWrites calls Env.NoteWrites after the primary has completed a batch that may write. The tables of a
+// transaction are reported only when it ends, because other sessions cannot see its writes earlier.
 func (s *server) reportWrites(env Env) {
 	if !s.writing {
 		return
 	}
 	if s.writing = s.clientPending > 0; !s.writing {
-		defer env.SetWritesInFlight(nil) // after NoteWrites
+		defer env.SetWritesInFlight(nil) // must run after NoteWrites
 	}
 	if s.txState != txOutside && !s.committed {
 		env.NoteWrites(nil)
@@ -74,8 +75,8 @@ func (s *server) reportWrites(env Env) {
 	}
 }
 
-// reportLostWrites does so when the connection is lost before the answer: the write may have been
-// committed.
+// reportLostWrites calls Env.NoteWrites when the connection is lost with a write in flight, because the write
+// may have committed.
 func (s *server) reportLostWrites(env Env) {
 	if s.writing {
 		env.NoteWrites(s.writes)

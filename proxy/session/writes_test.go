@@ -7,7 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// That a transaction has changed what all databases share is not lost among its other writes.
+// TestSharedWrites checks that a write to objects shared by all databases is not lost among the transaction's
+// other writes.
 func TestSharedWrites(t *testing.T) {
 	known, unknown, shared := lb.Tables{Known: true, Buckets: []uint16{1}}, lb.Tables{}, lb.Tables{Shared: true}
 	for _, writes := range [][]lb.Tables{{shared}, {known, shared}, {unknown, shared}, {shared, unknown}, {shared, known}} {
