@@ -90,7 +90,7 @@ func cancelledWait(body []byte) bool {
 }
 
 func unconfirmedError() []byte {
-	return proxyError(pgerrcode.TransactionResolutionUnknown, "the transaction was committed on the primary but perhaps not on a standby: its wait for one was cancelled")
+	return proxyError(pgerrcode.TransactionResolutionUnknown, "the transaction was committed on the primary but might not have been replicated: the wait for a synchronous standby was canceled")
 }
 
 // reportUnconfirmed sends unconfirmedError in place of the CommandComplete of a single-statement simple query

@@ -234,7 +234,7 @@ func channelOf(body []byte) string {
 // notifications.
 func tooManyNotifications() []byte {
 	return pgwire.AppendError(nil, pgwire.SeverityFatal, pgerrcode.ConfigurationLimitExceeded,
-		"pgproxy: terminating connection: more than 8 MB of notifications wait for the end of its transaction", "", "")
+		"pgproxy: terminating connection: more than 8 MB of notifications are waiting for the open transaction to end", "", "")
 }
 
 // queriesChannels reports whether sql may call pg_listening_channels. That function returns the channels of

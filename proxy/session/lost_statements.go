@@ -75,7 +75,7 @@ func (c *Core) serverLost(slot Slot, why string) {
 		return // the batches are already waiting to be replayed on the primary
 	}
 	open := s.unsynced || c.input.batch.open && c.input.batch.slot == slot && c.input.batch.begun()
-	l := lossError{text: "the standby was lost while it answered"}
+	l := lossError{text: "the connection to the standby was lost"}
 	if slot == Primary {
 		if !refused {
 			c.exchange.recheckWrites(s)

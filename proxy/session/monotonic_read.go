@@ -64,7 +64,7 @@ func (pl *router) visibilityChecked(number uint32, shows bool) bool {
 	case pl.attaching != None || len(pl.input.queued) == 0 && !pl.exchange.replayPending():
 		// the check is repeated when a batch is ready to be sent
 	case b.visibilityFailures == maxVisibilityFailures && pl.exchange.busy() == None:
-		b.failure = proxyError(pgerrcode.SerializationFailure, "a commit that a standby has shown may still wait on the primary, try again")
+		b.failure = proxyError(pgerrcode.SerializationFailure, "a commit that is visible on a standby may not be visible on the primary yet, try again")
 		if pl.exchange.conn(Primary).tx == pgwire.TxInTransaction {
 			pl.exchange.failTransaction(Primary)
 		}

@@ -165,7 +165,7 @@ func (pl *router) toPrimary() Slot {
 	if first, retimed := pl.exchange.hasRetimed(); retimed && dependsOnTime(pl.input.queued) {
 		pl.env.NotePrimaryOnly(first)
 		pl.exchange.endRetimed()
-		pl.input.batch.failure = proxyError(pgerrcode.SerializationFailure, "the time of the transaction is known only to the standby on which it has begun, try again")
+		pl.input.batch.failure = proxyError(pgerrcode.SerializationFailure, "the transaction moved from a standby to the primary, so now() would change, try again")
 		pl.exchange.failTransaction(Primary)
 	}
 	if pl.awaitsVisibilityRetry() {

@@ -65,7 +65,7 @@ func (r refusal) error() []byte {
 		refusedNoCatalog: "The primary serves this session, and pgproxy could not read the system catalogs to check the statement.",
 	}[r]
 	return pgwire.AppendError(nil, pgwire.SeverityError, pgerrcode.ReadOnlySQLTransaction,
-		"pgproxy: this may need a read-write transaction, and the session is read-only", detail, "")
+		"pgproxy: the statement may need a read-write transaction, but the session is read-only", detail, "")
 }
 
 // readOnlySession holds the state that enforces the rules for a read-only session.

@@ -277,7 +277,7 @@ func (x *exchange) skipResponse(typ byte, body []byte) {
 	if replay.toSkip.responses > 0 || replay.toSkip.columns == 0 || open {
 		return
 	}
-	x.toClient(Primary, proxyError(pgerrcode.SerializationFailure, "the columns of the result have changed while a standby worked on it, try again"))
+	x.toClient(Primary, proxyError(pgerrcode.SerializationFailure, "the result columns changed while the statement was running on a standby, try again"))
 	x.env.Failed(Primary, false)
 	replay.resultSent = true
 	x.settings.noteError(true)

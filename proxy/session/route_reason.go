@@ -11,7 +11,7 @@ type Route struct {
 	Why  string
 }
 
-const reasonStandbyLags = "no standby has replayed yet what the session must see"
+const reasonStandbyLags = "no standby has yet replayed the WAL that the session must see"
 
 // LastRoute returns the route of the last batch that accessed data. pgproxy's own SHOW commands do not count.
 func (c *Core) LastRoute() Route { return c.router.last() }
@@ -41,19 +41,19 @@ func (pl *router) whyRouted(slot Slot) string {
 	b, p := &pl.input.batch, pl.exchange.conn(Primary)
 	switch {
 	case slot == Standby:
-		return "it only reads, and the standby has what the session must see"
+		return "the statement only reads, and the standby has replayed the WAL that the session must see"
 	case p.attached() && p.tx != pgwire.TxIdle:
-		return "it is in a transaction that may write"
+		return "the statement is in a transaction that may write"
 	case b.hint == lb.ToPrimary:
-		return "its comment says so"
+		return "a comment hint in the statement requests the primary"
 	case b.primaryReason != "":
 		return b.primaryReason
 	case b.kind == batchWrites:
-		return "it may write"
+		return "the statement may write"
 	case pl.settings.pinned(pinReads):
-		return "the session keeps something in its connection that the statement may need"
+		return "the session has state on the primary that the statement may need, such as a temporary table"
 	case b.candidate != "":
 		return reasonStandbyLags
 	}
-	return "no standby takes reads of this session now: see balance, the weights and the lag"
+	return "no standby is available for this session's reads: check the balance settings, the weights and the replication lag"
 }

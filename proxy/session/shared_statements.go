@@ -186,7 +186,7 @@ func newShared(parse []byte, s *sharedStatement) *sharedStatement {
 func parseAs(parse []byte, name string) []byte {
 	old, rest, ok := pgwire.CString(parse[pgwire.HeaderLen:])
 	if !ok {
-		panic("BUG: a Parse message was kept that has no name")
+		panic("BUG: a retained Parse message has no statement name")
 	}
 	size := len(parse) - len(old) + len(name)
 	out := binary.BigEndian.AppendUint32(append(make([]byte, 0, size), pgwire.Parse), uint32(size-1))

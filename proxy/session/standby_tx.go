@@ -134,7 +134,7 @@ func (x *exchange) endRetimed() {
 }
 
 func movedError() []byte {
-	return proxyError(pgerrcode.SerializationFailure, "a standby cannot run this in its read-only transaction, try again")
+	return proxyError(pgerrcode.SerializationFailure, "the statement needs the primary, but its read-only transaction cannot move from the standby, try again")
 }
 
 // failStandbyTx rolls back the transaction on the standby and fails the queued messages with SQLSTATE 40001.
