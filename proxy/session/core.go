@@ -102,9 +102,9 @@ func (c *Core) Attach(slot Slot, a Attachment) {
 	c.listenOnOwnConn()
 }
 
-// AttachFailed reports that the requested connection could not be acquired. If slot is Primary, raw is the
-// ErrorResponse to send to the client. If slot is Standby, the batch goes to the primary instead, or to
-// another standby while the primary is draining.
+// AttachFailed informs the core that the requested connection could not be acquired. If slot is Primary, raw
+// is the ErrorResponse to send to the client. If slot is Standby, the batch goes to the primary instead, or
+// to another standby while the primary is draining.
 func (c *Core) AttachFailed(slot Slot, raw []byte) {
 	c.router.clearRequest()
 	switch {
@@ -156,8 +156,8 @@ func (c *Core) InTransaction() bool {
 	return c.exchange.status() != pgwire.TxIdle
 }
 
-// ClientGone reports that the client has sent Terminate or closed its side of the connection. Messages in
-// flight still receive their responses, because PostgreSQL also processes its input to the end.
+// ClientGone informs the core that the client has sent Terminate or closed its side of the connection.
+// Messages in flight still receive their responses, because PostgreSQL also processes its input to the end.
 func (c *Core) ClientGone() {
 	c.clientLeft = c.clientLeft || c.phase == sessionOpen
 	c.phase = max(c.phase, clientGone)

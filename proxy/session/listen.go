@@ -128,9 +128,9 @@ func (c *Core) deferReady(slot Slot) bool {
 	return false
 }
 
-// ChannelsJoined reports that the shared LISTEN connection is listening on the requested channels and has
-// delivered all earlier notifications. If ok is false, the shared connection cannot listen, and no longer
-// listens on any channel for this session.
+// ChannelsJoined informs the core that the shared LISTEN connection is listening on the requested channels
+// and has delivered all earlier notifications. If ok is false, the shared connection cannot listen, and no
+// longer listens on any channel for this session.
 func (c *Core) ChannelsJoined(ok bool) {
 	l := &c.rare.listens
 	if !l.joining || c.phase == sessionClosed {
@@ -147,8 +147,8 @@ func (c *Core) ChannelsJoined(ok bool) {
 	c.flushListens()
 }
 
-// ListensLost reports that the shared LISTEN connection has missed notifications. The session ends after its
-// current statement or transaction completes.
+// ListensLost informs the core that the shared LISTEN connection has missed notifications. The session ends
+// after its current statement or transaction completes.
 func (c *Core) ListensLost() {
 	if l := &c.rare.listens; c.phase != sessionClosed && (c.listensShared() || l.joining) {
 		l.lost, l.joining = true, false

@@ -28,7 +28,7 @@ import (
 // These rules require that the session's state can be restored on another server. Otherwise the session ends
 // (lost_state.go).
 
-// ServerClosed reports that the server connection in slot has been closed.
+// ServerClosed informs the core that the server connection in slot has been closed.
 func (c *Core) ServerClosed(slot Slot) { c.serverLost(slot, "") }
 
 // closeConn asks the proxy to close an unusable connection and treats it as lost. why is passed to
@@ -101,7 +101,7 @@ func (c *Core) serverLost(slot Slot, why string) {
 	c.listenOnOwnConn()
 }
 
-// recheckWrites classifies the messages in the replay buffer again before rule 2 repeats them. After a schema
+// recheckWrites classifies the messages in the replay buffer again before they are replayed. After a schema
 // change, a supposed read may have written. If so, the batches are not replayed and are treated as possible
 // writes.
 func (x *exchange) recheckWrites(gone *server) {
@@ -116,8 +116,9 @@ func (x *exchange) recheckWrites(gone *server) {
 	}
 }
 
-// recoverBatches applies rules 2 to 4 to the batches that a lost server did not complete. open is true if the
-// end of the last batch was not sent. It returns true if the batches are to be replayed on the primary.
+// recoverBatches decides whether to replay or fail the batches that a lost server did not complete (rules 2
+// to 4). open is true if the end of the last batch was not sent. It returns true if the batches are to be
+// replayed on the primary.
 func (x *exchange) recoverBatches(slot Slot, gone *server, open bool, l lossError) (again bool) {
 	replay := &x.replay
 	unfinished := gone.clientPending > 0 || open
@@ -197,9 +198,9 @@ func (b *lostBatch) stateAfter(state txState) txState {
 	return txFailed
 }
 
-// firstUncertain returns the index of the first batch to which rule 3 applies: the first batch of the
-// earliest transaction that may have committed. It returns len(all) if there is none. state is the
-// transaction state before all[0].
+// firstUncertain returns the index of the first batch whose outcome is unknown (rule 3), which is the first
+// batch of the earliest transaction that may have committed. It returns len(all) if there is none. state is
+// the transaction state before all[0].
 func firstUncertain(all []lostBatch, state txState) int {
 	began := 0
 	for i := range all {

@@ -43,8 +43,8 @@ func (pl *router) awaitsVisibilityRetry() bool {
 	return pl.input.batch.visibilityFailures > 0 && pl.readPosition.waiting
 }
 
-// ShownChecked reports the result of the Requests.Shown request with the given number. shows is true if every
-// commit visible on the standby is visible on the primary.
+// ShownChecked gives the core the result of the Requests.Shown request with the given number. shows is true
+// if every commit visible on the standby is visible on the primary.
 func (c *Core) ShownChecked(number uint32, shows bool) {
 	if c.router.visibilityChecked(number, shows) {
 		c.resumeReplay() // the client may send no further input to trigger the replay

@@ -72,7 +72,7 @@ func (r refusal) error() []byte {
 type readOnlySession struct {
 	on      bool
 	set     bool // the session may have changed a setting at some point
-	changed bool // default_transaction_read_only may be off since rule 1 was last applied
+	changed bool // default_transaction_read_only may have been turned off again
 	ended   bool // the batch may have ended a transaction while changed was true
 	// unproven is true if the open transaction ran a statement on a standby that was not proven to stay in
 	// read-only mode (rule 5).
@@ -114,9 +114,9 @@ func (x *exchange) defaultToReadOnly(s *server) {
 	s.defaultsReadOnly = true
 }
 
-// checkReadOnly applies rules 2 to 5 to the next message of a read-only session and stores the result in
-// m.refused. b is the message, or the start of a large message. It returns false if the message must wait for
-// the catalog.
+// checkReadOnly decides whether to refuse the next message of a read-only session (rules 2 to 5) and stores
+// the result in m.refused. b is the message, or the start of a large message. It returns false if the message
+// must wait for the catalog.
 func (x *exchange) checkReadOnly(m *message, b []byte) bool {
 	s, r, v := x.server[Primary], &x.readOnlySession, m.verdict
 	runs := m.typ == pgwire.Query || m.typ == pgwire.Execute
@@ -160,9 +160,9 @@ func (x *exchange) mayHaveEffects(m *message) bool {
 		v.Effects&lb.EffectEnd != 0 && !v.Rollback && x.settings.pinned(pinCursor)
 }
 
-// checkText applies rule 3 to a query string and to the prepared statements that it runs with EXECUTE.
-// executed is true if sql is one of those statements. It returns false if the message must wait for the
-// catalog.
+// checkText refuses m unless its query string, and the prepared statements that it runs with EXECUTE, are
+// proven to stay in read-only mode (rule 3). executed is true if sql is one of those statements. It returns
+// false if the message must wait for the catalog.
 func (x *exchange) checkText(m *message, v *lb.Verdict, sql []byte, executed bool) bool {
 	switch {
 	case m.received < m.n && (m.typ == pgwire.Query || m.typ == pgwire.Parse), sql == nil:
@@ -213,7 +213,8 @@ func lexingDependsOnSettings(sql []byte) bool {
 	return false
 }
 
-// noteReadOnly updates the state for rules 1, 4 and 5 when a message of a read-only session is sent.
+// noteReadOnly records whether a message being sent may take a read-only session out of read-only mode (rules
+// 1, 4 and 5).
 func (x *exchange) noteReadOnly(m *message) {
 	s, r, v := x.server[Primary], &x.readOnlySession, m.verdict
 	s.defaultsReadOnly = false
@@ -228,7 +229,7 @@ func (x *exchange) noteReadOnly(m *message) {
 	case v != nil:
 		unknown := mayChangeDefault(v)
 		r.set, r.unproven = r.set || unknown, r.unproven || !s.writable && !v.SurelyReadOnly()
-		// on the primary, rule 3 lets only SET change the default
+		// On the primary, only SET can change the default, because unproven statements are refused.
 		r.changed = r.changed || v.ReadWriteDefault || unknown && !s.writable
 	}
 	r.ended = r.ended || r.changed && m.typ == pgwire.Execute

@@ -16,8 +16,8 @@ type shutdownCheck struct {
 	closed bool // the server closed the connection while the check was pending
 }
 
-// ShutdownChecked reports the result of Requests.Ended. administrator is true if the server is still running,
-// which means that an administrator terminated the connection.
+// ShutdownChecked gives the core the result of Requests.Ended. administrator is true if the server is still
+// running, which means that an administrator terminated the connection.
 func (c *Core) ShutdownChecked(administrator bool) {
 	check := c.rare.shutdownCheck
 	if !check.open {

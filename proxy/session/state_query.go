@@ -93,7 +93,7 @@ func (own *settings) handleStateRow(primary *server, body []byte) {
 		}
 	}
 	own.pins &^= pinNeedsQuery
-	// a function ran LISTEN
+	// If the connection is listening but no channel is known, a function must have run LISTEN.
 	own.unknownChannels = own.unknownChannels || own.pinned(pinListen) && len(own.channels) == 0
 	if own.pinsBeforeTx&pinUnknown == 0 { // the result predates any transaction that began after the query was sent
 		own.pinsBeforeTx = own.pinsBeforeTx&^(pinNeedsQuery|pinTemporary|pinListen|pinLock|pinCursor) | own.pins&pinBound
