@@ -11,11 +11,11 @@ import (
 )
 
 // lostTx is the state of a session whose transaction was lost with its server. Until the client ends the
-// transaction, the core answers in the place of a server, also while there is none: it refuses everything
-// but the statements that end the transaction.
+// transaction, the core responds in place of a server, and so needs no connection. It rejects all statements
+// except those that end the transaction.
 type lostTx struct {
 	state lostTxState
-	// unreported is the error that tells the client of the loss; nil: it has been told.
+	// unreported is the error that informs the client of the loss. It is nil if the client has been informed.
 	unreported []byte
 }
 
@@ -23,23 +23,25 @@ type lostTxState uint8
 
 const (
 	lostTxNone   lostTxState = iota
-	lostTxFailed             // the client has not ended it yet
-	lostTxEnded              // it has, in the middle of a batch of which no server has got anything
+	lostTxFailed             // the client has not ended the lost transaction yet
+	lostTxEnded              // an Execute ended the transaction, and its batch is still open
 )
 
-// lose notes in what state the transaction is that was lost; unreported is as in lostTx.
-func (l *lostTx) lose(state txState, unreported []byte) {
+// set records the state of the lost transaction and the error, if any, that the client has yet to receive.
+func (l *lostTx) set(state txState, unreported []byte) {
 	l.state, l.unreported = lostTxNone, unreported
 	if state != txOutside {
 		l.state = lostTxFailed
 	}
 }
 
-// open reports that the core answers the client's messages, failed that it does so as in a failed transaction.
+// open reports whether the core responds to the client's messages itself. failed reports whether it responds
+// as a server does in a failed transaction.
 func (l *lostTx) open() bool   { return l.state != lostTxNone }
 func (l *lostTx) failed() bool { return l.state == lostTxFailed }
 
-// refuse returns the error for a message in the transaction. The first one tells the client of the loss.
+// refuse returns the error for a message in the lost transaction. It returns the unreported error if there is
+// one, and raw otherwise.
 func (l *lostTx) refuse(raw []byte) []byte {
 	if l.unreported != nil {
 		raw, l.unreported = l.unreported, nil
@@ -47,11 +49,12 @@ func (l *lostTx) refuse(raw []byte) []byte {
 	return raw
 }
 
-// end returns the answer to a statement that PostgreSQL runs in a failed transaction. No savepoint and no server is
-// left to go on with. A COMMIT is refused if the client does not know yet that there is nothing to commit.
+// end returns the response to a statement that PostgreSQL accepts in a failed transaction. ROLLBACK TO and
+// AND CHAIN fail, because the savepoints and the server are gone. COMMIT fails if the client does not yet
+// know that the transaction was lost.
 func (l *lostTx) end(v *lb.Verdict) (answer []byte, ok bool) {
 	if v.Effects&lb.EffectEnd == 0 || v.Effects&lb.EffectChain != 0 {
-		return l.refuse(ownError(pgerrcode.SerializationFailure, "the transaction was lost with its server, try again")), false
+		return l.refuse(proxyError(pgerrcode.SerializationFailure, "the transaction was lost with its server, try again")), false
 	}
 	l.state = lostTxNone
 	if raw := l.refuse(nil); raw != nil && !v.Rollback {
@@ -60,15 +63,15 @@ func (l *lostTx) end(v *lb.Verdict) (answer []byte, ok bool) {
 	return pgwire.AppendCommandComplete(nil, "ROLLBACK"), true
 }
 
-// answerLostTx answers a message of the client instead of a server. It returns false if the message is
-// for a server. b is the message, or the start of a large one of n bytes.
+// answerLostTx responds to a client message in place of a server. It returns false if the message must be
+// sent to a server instead. b is the message, or the start of a large message of n bytes.
 func (x *exchange) answerLostTx(typ byte, b []byte, n int) bool {
 	l := &x.cold.lostTx
 	taken := typ == pgwire.Sync || typ == pgwire.Flush
 	switch {
 	case l.state == lostTxFailed:
-		x.statements.readUnder(x.sharing.Schema, x.settings.between())
-		taken = x.answerFailed(typ, b)
+		x.statements.setParseContext(x.sharing.Schema, x.settings.sessionParseKey())
+		taken = x.answerInFailedTx(typ, b)
 	case typ != pgwire.Flush:
 		if l.state = lostTxNone; taken {
 			x.sendReady()
@@ -81,9 +84,9 @@ func (x *exchange) answerLostTx(typ byte, b []byte, n int) bool {
 	return taken
 }
 
-// answerFailed answers a message in the failed transaction. It returns false if the message ends the
-// transaction and is for a server.
-func (x *exchange) answerFailed(typ byte, b []byte) bool {
+// answerInFailedTx responds to a message in the lost transaction. It returns false for a multi-statement
+// Query that starts by ending the transaction, because a server must run the rest.
+func (x *exchange) answerInFailedTx(typ byte, b []byte) bool {
 	l := &x.cold.lostTx
 	m := x.statements.classify(typ, b, false)
 	v := m.verdict
@@ -99,8 +102,8 @@ func (x *exchange) answerFailed(typ byte, b []byte) bool {
 		return true
 	case typ == pgwire.Close:
 		answer = pgwire.AppendEmpty(nil, pgwire.CloseComplete)
-	case typ == pgwire.Query && v.Statements > 1 && l.unreported == nil && x.statements.endsFirst(b):
-		l.state = lostTxNone // the server warns that no transaction is open, and runs the others
+	case typ == pgwire.Query && v.Statements > 1 && l.unreported == nil && x.statements.startsWithTxEnd(b):
+		l.state = lostTxNone // the server warns that no transaction is open and runs the other statements
 		return false
 	case v == nil || !runsInFailedTx(v) || typ == pgwire.Parse && m.prev != nil && m.name != "":
 		answer, ok = l.refuse(abortedError()), false
@@ -118,34 +121,35 @@ func (x *exchange) answerFailed(typ byte, b []byte) bool {
 	x.toClient(None, answer)
 	switch {
 	case ok || typ == pgwire.Query:
-		x.statements.confirm(m.op)
-	case m.name == "": // the old one is dropped before the new one is parsed
-		x.statements.confirmNone(m.op)
+		x.statements.confirm(m.changeSeq)
+	case m.name == "": // a failed Parse still drops the old unnamed statement
+		x.statements.confirmDropped(m.changeSeq)
 	default:
-		x.statements.cancel(m.op)
+		x.statements.cancel(m.changeSeq)
 	}
 	if typ == pgwire.Query || typ == pgwire.FunctionCall {
 		x.sendReady()
 	} else {
-		x.input.skips = !ok
+		x.input.skipsToSync = !ok
 	}
 	return true
 }
 
-// abortedError is PostgreSQL's error for a statement in a failed transaction.
+// abortedError returns PostgreSQL's error for a statement in a failed transaction.
 func abortedError() []byte {
 	return pgwire.AppendError(nil, pgwire.SeverityError, pgerrcode.InFailedSQLTransaction,
 		"current transaction is aborted, commands ignored until end of transaction block", "", "")
 }
 
-// runsInFailedTx reports a statement that PostgreSQL runs in a failed transaction.
+// runsInFailedTx reports whether PostgreSQL accepts the statement in a failed transaction.
 func runsInFailedTx(v *lb.Verdict) bool {
 	return v.Statements == 1 && (v.Effects&lb.EffectEnd != 0 ||
 		v.Effects&lb.EffectSavepoint != 0 && (v.Savepoint == lb.SavepointRollback || v.Savepoint == lb.NoSavepoint))
 }
 
-// endsFirst reports a Query of several statements of which the first ends the transaction.
-func (n *statements) endsFirst(b []byte) bool {
+// startsWithTxEnd reports whether the Query message b has several statements and the first one ends the
+// transaction.
+func (n *statements) startsWithTxEnd(b []byte) bool {
 	sql, _, whole := pgwire.CString(b[pgwire.HeaderLen:])
 	first, _, several := bytes.Cut(sql, []byte(";"))
 	if !whole || !several {
@@ -155,7 +159,8 @@ func (n *statements) endsFirst(b []byte) bool {
 	return v.Statements == 1 && v.Effects&(lb.EffectEnd|lb.EffectChain) == lb.EffectEnd
 }
 
-// describeTxCommand returns the answer to a Describe of a statement without parameters and rows.
+// describeTxCommand returns the response to a Describe of a statement or portal that has no parameters and
+// returns no rows.
 func describeTxCommand(statement bool) (out []byte) {
 	if statement {
 		out = pgwire.AppendMessage(out, pgwire.ParameterDescription, []byte{0, 0})

@@ -7,70 +7,72 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// situation has the values that decide where the queued messages go.
-type situation struct {
+// routeFacts holds the inputs from which place decides where the queued messages go.
+type routeFacts struct {
 	kind         batchKind
-	needsPrimary bool // they may write, or need something that only the primary has
-	busy         Slot // whose server owes the client answers; None: neither does
+	needsPrimary bool // the messages may write, or must use the primary for another reason
+	busy         Slot // slot from which the client awaits responses, or None
 
-	attached bool // there is a connection to the primary
-	tx       byte // transaction status there
-	copying  bool // it reads a COPY
-	unsynced bool // it has ignored the Sync of one, so that the transaction is still open
-	moved    bool // a read-only transaction is just moving there
+	attached bool // the session has a primary connection
+	tx       byte // transaction status of the primary connection
+	copying  bool // the primary is in COPY FROM STDIN
+	unsynced bool // the primary ignored a Sync during COPY, so its transaction is open
+	moved    bool // a read-only transaction is moving to the primary
 
-	fits bool // the standby can run them, and has what they must see
+	standbyFits bool // the standby can run the messages and has replayed enough WAL
 
-	// What follows is about a read-only transaction on the standby.
-	readOnly bool // there is one
-	answered bool // the client has the answer to a query of it
-	movable  bool // it can move to the primary although it has answered a query
-	timed    bool // but the client has been told its time,
-	clock    bool // on which the answer depends, too
-	waits    bool // the standby only lacks what others have written
-	early    bool // and will have that soon, so that the snapshot that the transaction is about to take can wait
+	// The remaining fields describe a read-only transaction on the standby.
+	readOnly     bool // such a transaction is open
+	answered     bool // the client has received a query result in the transaction
+	movable      bool // the transaction can move to the primary even after a result
+	timeReported bool // an earlier query used the transaction's start time
+	needsTime    bool // the queued messages depend on the current time
+	standbyLags  bool // the only obstacle is that the standby lacks other sessions' writes
+	// canDelaySnapshot is true if the transaction has yet to take its single snapshot and the missing writes
+	// are complete, so that it can wait briefly for the standby.
+	canDelaySnapshot bool
 }
 
-// placement is where the queued messages go.
+// placement is the routing decision for the queued messages.
 type placement uint8
 
 const (
-	placeRead      placement = iota // to a standby that has what they must see, or to the primary
-	placeOnPrimary                  // to the primary, when it shows what the standby has shown
-	placeBehind                     // to the primary at once: they belong to what runs there
+	placeRead         placement = iota // to a standby that has caught up, or else to the primary
+	placeOnPrimary                     // to the primary, after any pending retry of the visibility check
+	placeOnPrimaryNow                  // to the primary immediately, e.g. to continue work in progress there
 	placeOnStandby
-	placeLater   // nowhere before an answer or a sample
-	placeMoved   // to the primary, together with their transaction
-	placeNowhere // no server can run them in their transaction
+	placeLater   // wait for a response or a WAL position sample
+	placeMoved   // move the read-only transaction to the primary, then send there
+	placeNowhere // no server can run the messages in their transaction
 )
 
-// place decides. Answers to the client come from one server at a time, so that nothing is sent to a server while the other one
-// still owes some.
-func place(f situation) placement {
+// place decides where the queued messages go. The client receives responses from one server at a time, so
+// nothing is sent to a server while responses from the other are pending.
+func place(f routeFacts) placement {
 	switch {
 	case f.busy == Primary && (f.copying || f.unsynced):
-		return placeBehind
+		return placeOnPrimaryNow
 	case f.busy == Primary:
 		return placeOnPrimary
-	case f.busy == Standby && f.fits:
+	case f.busy == Standby && f.standbyFits:
 		return placeOnStandby
 	case f.busy == Standby:
 		return placeLater
 
 	case f.attached && f.tx == pgwire.TxInTransaction && !f.unsynced:
 		return placeOnPrimary
-	case f.attached && (f.tx != pgwire.TxIdle || f.unsynced || f.moved): // a failed transaction sees no data
-		return placeBehind
+	case f.attached && (f.tx != pgwire.TxIdle || f.unsynced || f.moved): // a failed transaction reads no data
+		return placeOnPrimaryNow
 
-	case f.readOnly && f.fits:
+	case f.readOnly && f.standbyFits:
 		return placeOnStandby
-	case f.readOnly && f.waits && f.early:
+	case f.readOnly && f.standbyLags && f.canDelaySnapshot:
 		return placeLater
-	case f.readOnly && (!f.answered || f.movable && !f.timed):
+	case f.readOnly && (!f.answered || f.movable && !f.timeReported):
 		return placeMoved
-	case f.readOnly && f.waits:
+	case f.readOnly && f.standbyLags:
 		return placeLater
-	case f.readOnly && f.movable && !f.clock:
+	case f.readOnly && f.movable && !f.needsTime:
 		return placeMoved
 	case f.readOnly:
 		return placeNowhere
@@ -80,70 +82,75 @@ func place(f situation) placement {
 	case f.kind > batchShows:
 		return placeRead
 
-	// What needs neither data nor a certain server goes to the one that the session has: a Sync alone, pgproxy's own SHOW
-	// commands. Without a connection a SHOW gets one to the primary, and anything else one that a read would get.
+	// A lone Sync and pgproxy's SHOW commands need no data and no particular server, so they use a connection
+	// that the session already has. If there is none, SHOW goes to the primary and other messages are routed
+	// like a read.
 	case f.attached:
-		return placeBehind
-	case f.fits:
+		return placeOnPrimaryNow
+	case f.standbyFits:
 		return placeOnStandby
 	case f.kind == batchShows:
-		return placeBehind
+		return placeOnPrimaryNow
 	}
 	return placeRead
 }
 
-// situation finds out those values.
-func (pl *placing) situation() situation {
+// routeFacts collects the inputs for place.
+func (pl *router) routeFacts() routeFacts {
 	b, r, p, s := &pl.input.batch, pl.exchange.standbyTx(), pl.exchange.conn(Primary), pl.exchange.conn(Standby)
-	f := situation{
+	f := routeFacts{
 		kind: b.kind, busy: pl.exchange.busy(),
 		needsPrimary: b.kind == batchWrites || pl.settings.pinned(pinReads) || b.hint == lb.ToPrimary || b.readsOnPrimary,
-		attached:     p.attached(), tx: p.tx, copying: p.input == inputCopy, unsynced: p.unsynced, moved: pl.exchange.moves(),
-		readOnly: r.open, answered: r.answered, timed: r.timed,
+		attached:     p.attached(), tx: p.tx, copying: p.input == inputCopy, unsynced: p.unsynced, moved: pl.exchange.txMoving(),
+		readOnly: r.open, answered: r.answered, timeReported: r.usesTime,
 	}
 	switch {
 	case f.busy == Primary || f.attached && f.tx != pgwire.TxIdle:
 	case f.busy == Standby:
-		f.fits = pl.standbyGoesOn()
+		f.standbyFits = pl.standbyCanContinue()
 	case r.open:
-		if f.fits = pl.staysReadOnly(); !f.fits {
-			f.movable, f.clock = pl.exchange.movable(), asksTime(pl.input.queued)
-			f.waits = !pl.tooLarge() && b.control && !b.readsOnPrimary && !pl.clockOff(s.backend)
-			f.early = r.snapshot && !r.answered && b.writesRound != InFlight && !pl.boundForPrimary()
+		if f.standbyFits = pl.fitsStandbyTx(); !f.standbyFits {
+			f.movable, f.needsTime = pl.exchange.movable(), dependsOnTime(pl.input.queued)
+			f.standbyLags = !pl.tooLarge() && b.fitsStandbyTx && !b.readsOnPrimary && !pl.clockSkewed(s.backend)
+			f.canDelaySnapshot = r.snapshot && !r.answered && b.writesRound != InFlight && !pl.primaryOnlyTx()
 		}
-	case f.kind <= batchShows: // else the next read would take it for a server that has caught up
-		f.fits = s.attached() && pl.caughtUp(s.backend, s.run)
+	case f.kind <= batchShows:
+		// The standby must have caught up even for a batch that reads no data. Otherwise the next read would
+		// trust it as the server that answered last.
+		f.standbyFits = s.attached() && pl.caughtUp(s.backend, s.run)
 	}
 	return f
 }
 
-// route returns the slot to which the queued messages go now. It returns None if an answer or a sample must come first.
+// route carries out the placement and returns the slot for the queued messages. It returns None if they must
+// wait.
 func (c *Core) route(where placement) Slot {
 	switch where {
 	case placeRead:
-		to := c.placing.chooseRead()
-		if s := c.exchange.conn(Standby); to == Standby && s.attached() && s.backend != c.placing.standby() {
+		to := c.router.chooseRead()
+		if s := c.exchange.conn(Standby); to == Standby && s.attached() && s.backend != c.router.chosenStandby() {
 			c.releaseConn(Standby)
 		}
 		return to
 	case placeOnPrimary:
-		return c.placing.toPrimary()
-	case placeBehind:
+		return c.router.toPrimary()
+	case placeOnPrimaryNow:
 		return Primary
 	case placeOnStandby:
 		if c.exchange.inStandbyTx() {
-			c.placing.waitForSample(false)
+			c.router.waitForSample(false)
 		}
 		return Standby
 	case placeLater:
-		if c.exchange.inStandbyTx() && c.exchange.busy() == None { // until the standby has what it lacks, or StopWaiting
+		// wait until the standby catches up or StopWaiting is called
+		if c.exchange.inStandbyTx() && c.exchange.busy() == None {
 			if c.input.batch.writesRound == InFlight {
-				c.env.RequestSample() // the next look at whether that commit has ended
+				c.env.RequestSample() // the sample triggers another check of the commit in flight
 			}
-			c.placing.waitForSample(true)
+			c.router.waitForSample(true)
 		}
 	case placeMoved:
-		if c.replayOnPrimary(); !c.exchange.replays() {
+		if c.replayOnPrimary(); !c.exchange.replayPending() {
 			return Primary
 		}
 	case placeNowhere:
@@ -151,15 +158,17 @@ func (c *Core) route(where placement) Slot {
 	return None
 }
 
-// toPrimary sends the messages to the primary, unless that is known to lack what a standby has shown: then it returns None.
-func (pl *placing) toPrimary() Slot {
-	if first, retimed := pl.exchange.hasRetimed(); retimed && asksTime(pl.input.queued) {
+// toPrimary returns Primary, or None if the batch must wait to retry a failed visibility check (see
+// monotonicRead). It fails the batch if the batch needs the start time of a transaction that has moved from a
+// standby.
+func (pl *router) toPrimary() Slot {
+	if first, retimed := pl.exchange.hasRetimed(); retimed && dependsOnTime(pl.input.queued) {
 		pl.env.NotePrimaryOnly(first)
 		pl.exchange.endRetimed()
-		pl.input.batch.failure = ownError(pgerrcode.SerializationFailure, "the time of the transaction is known only to the standby on which it has begun, try again")
+		pl.input.batch.failure = proxyError(pgerrcode.SerializationFailure, "the transaction moved from a standby to the primary, so now() would change, try again")
 		pl.exchange.failTransaction(Primary)
 	}
-	if pl.lacksShown() {
+	if pl.awaitsVisibilityRetry() {
 		return None
 	}
 	return Primary

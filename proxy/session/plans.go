@@ -7,75 +7,82 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// A function in PL/pgSQL keeps the plans of its statements in the server connection. They have the constants
-// as the settings say under which it ran first: at >= '2024-01-01' by TimeZone. So the plans of other sessions
-// are discarded before a function runs under other settings. Prepared statements are planned again, too, so
-// that nothing is discarded without that need.
+// A PL/pgSQL function caches the plans of its statements in the server connection. Constants in those plans
+// are interpreted with the settings of the first call. For example, the literal in at >= '2024-01-01' depends
+// on TimeZone. Plans from other sessions are therefore discarded before a function runs with different
+// settings. DISCARD PLANS also forces prepared statements to be planned again, so it is sent only when
+// necessary.
 
 const discardPlans = "DISCARD PLANS"
 
-// plans tells what functions have left in a connection.
-type plans struct {
-	made      bool   // there may be some
-	inherited bool   // earlier sessions may have made some
-	meaning   string // settings.meaning of when they were made; unknownSettings: several, or not known
+// cachedPlans describes the plans that functions may have cached in a connection.
+type cachedPlans struct {
+	made      bool   // the connection may hold cached plans
+	inherited bool   // some plans may come from earlier sessions
+	parseKey  string // settings.parseKey when the plans were made; unknownSettings if mixed or unknown
 }
 
-// keepsPlans reports that a statement may run functions that keep plans. v nil: it may do anything.
-func keepsPlans(v *lb.Verdict) bool { return runs(v) && (v == nil || !v.NoPlans) }
+// keepsPlans reports whether a statement may run functions that cache plans. A nil v means that the statement
+// may do anything.
+func keepsPlans(v *lb.Verdict) bool { return mayCallFunctions(v) && (v == nil || !v.NoPlans) }
 
-// changesMeaning reports a statement behind which other settings may hold than the session is known to
-// have, of those that decide what texts mean.
-func changesMeaning(v *lb.Verdict) bool {
+// changesParseSettings reports whether a statement may change a setting that affects parsing, so that the
+// session's parse key may be out of date afterward.
+func changesParseSettings(v *lb.Verdict) bool {
 	const effects = lb.EffectMeaning | lb.EffectResetAll | lb.EffectDiscardAll | lb.EffectUnknownInSession | lb.EffectMayChangeState
 	return v.Unread || v.Unknown || v.MovesMeaning || v.Effects&effects != 0 || v.Asks && slices.ContainsFunc(v.AskedSettings, lb.DecidesMeaning)
 }
 
-// unsettled is the meaning where other settings may hold than the session is known to have.
-const unsettled = "\x02"
+// unsettledParseKey is the parse key used while the connection's settings may differ from those recorded for
+// the session.
+const unsettledParseKey = "\x02"
 
-// now returns settings.meaning as it is for what the connection parses now.
-func (own *settings) now(s *server) string {
+// currentParseKey returns the parse key that applies to statements parsed on s now. It returns
+// unsettledParseKey if the connection's settings may differ from those recorded for the session.
+func (own *settings) currentParseKey(s *server) string {
 	if s.parseSettingsDiffer || own.pins&(pinUnknown|pinUnclassified) != 0 || slices.ContainsFunc(own.query.settings, lb.DecidesMeaning) {
-		return unsettled
+		return unsettledParseKey
 	}
-	return own.meaning
+	return own.parseKey
 }
 
-// notePlans is called when a statement is sent that may run functions. now is settings.now.
+// notePlans records that a statement being sent may cache plans. now is the result of
+// settings.currentParseKey.
 func (s *server) notePlans(now string) {
 	meaning := now
-	if meaning == unsettled || s.plans.made && s.plans.meaning != meaning {
+	if meaning == unsettledParseKey || s.plans.made && s.plans.parseKey != meaning {
 		meaning = unknownSettings
 	}
-	s.plans.made, s.plans.meaning = true, meaning
+	s.plans.made, s.plans.parseKey = true, meaning
 }
 
-// ownPlans discards the plans of other sessions if the messages that come next, or the rest of their batch or
-// transaction, may use them under other settings. Inside of a transaction DISCARD would take its snapshot.
-func (s *server) ownPlans(env Env, next []message, now string) {
+// discardForeignPlans sends DISCARD PLANS if the next messages, or the rest of their batch or transaction,
+// may use other sessions' plans under different settings. It is sent ahead of BEGIN, because inside a
+// transaction DISCARD would take the snapshot.
+func (s *server) discardForeignPlans(env Env, next []message, now string) {
 	if !s.plans.inherited || s.tx == pgwire.TxFailed {
 		return
 	}
-	differ := s.plans.meaning != now
+	differ := s.plans.parseKey != now
 	uses := !next[len(next)-1].endsBatch()
 	for i := range next {
 		switch m := &next[i]; m.typ {
 		case pgwire.Query, pgwire.Execute:
-			differ = differ || m.verdict != nil && (changesMeaning(m.verdict) || m.verdict.Effects&lb.EffectSetConfig != 0 && configuresMeaning(env, m.st))
+			differ = differ || m.verdict != nil && (changesParseSettings(m.verdict) || m.verdict.Effects&lb.EffectSetConfig != 0 && configuresParseSettings(env, m.st))
 			uses = uses || keepsPlans(m.verdict) || m.verdict != nil && m.verdict.Effects&lb.EffectBegin != 0
 		case pgwire.FunctionCall:
 			uses = true
 		}
 	}
 	if differ && uses {
-		s.plans = plans{}
+		s.plans = cachedPlans{}
 		s.injectQuery(discardPlans, purposeDiscardPlans)
 	}
 }
 
-// configuresMeaning reports a statement with set_config that may change a setting which decides what texts mean.
-func configuresMeaning(env Env, st *statement) bool {
+// configuresParseSettings reports whether the statement's set_config calls may change a setting that affects
+// parsing.
+func configuresParseSettings(env Env, st *statement) bool {
 	changes, ok := st.setConfig(env, st.sqlText())
 	return !ok || slices.ContainsFunc(changes, func(change lb.ConfigChange) bool { return lb.DecidesMeaning(change.Name) })
 }

@@ -5,21 +5,22 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// Route is where the last batch with data went, and why, for SHOW pgproxy_route.
+// Route records where the last batch that accessed data was sent, and why. SHOW pgproxy_route displays it.
 type Route struct {
-	Slot Slot // None: there was none yet
+	Slot Slot // None if there has been no such batch
 	Why  string
 }
 
-const lacksWrites = "no standby has replayed yet what the session must see"
+const reasonStandbyLags = "no standby has yet replayed the WAL that the session must see"
 
-// LastRoute returns where the last batch went that was no SHOW of pgproxy's own.
-func (c *Core) LastRoute() Route { return c.placing.last() }
+// LastRoute returns the route of the last batch that accessed data. pgproxy's own SHOW commands do not count.
+func (c *Core) LastRoute() Route { return c.router.last() }
 
-func (pl *placing) last() Route { return pl.lastRoute }
+func (pl *router) last() Route { return pl.lastRoute }
 
-// needsPrimary says what of the message's statement only the primary can do; "" nobody has said.
-func (m *message) needsPrimary() string {
+// primaryReason returns the verdict's explanation of why the message's statement needs the primary, or "" if
+// there is none.
+func (m *message) primaryReason() string {
 	switch {
 	case m.st != nil && m.st.verdict != nil:
 		return m.st.verdict.Why
@@ -29,30 +30,30 @@ func (m *message) needsPrimary() string {
 	return ""
 }
 
-// noteRoute notes where the batch goes, before anything of it changes the session.
-func (pl *placing) noteRoute(slot Slot) {
-	if b := &pl.input.batch; b.kind != batchShows && (b.data || b.kind == batchWrites) {
+// noteRoute records the batch's route. It must be called before the batch changes the session's state.
+func (pl *router) noteRoute(slot Slot) {
+	if b := &pl.input.batch; b.kind != batchShows && (b.needsData || b.kind == batchWrites) {
 		pl.lastRoute = Route{Slot: slot, Why: pl.whyRouted(slot)}
 	}
 }
 
-func (pl *placing) whyRouted(slot Slot) string {
+func (pl *router) whyRouted(slot Slot) string {
 	b, p := &pl.input.batch, pl.exchange.conn(Primary)
 	switch {
 	case slot == Standby:
-		return "it only reads, and the standby has what the session must see"
+		return "the statement only reads, and the standby has replayed the WAL that the session must see"
 	case p.attached() && p.tx != pgwire.TxIdle:
-		return "it is in a transaction that may write"
+		return "the statement is in a transaction that may write"
 	case b.hint == lb.ToPrimary:
-		return "its comment says so"
-	case b.why != "":
-		return b.why
+		return "a comment hint in the statement requests the primary"
+	case b.primaryReason != "":
+		return b.primaryReason
 	case b.kind == batchWrites:
-		return "it may write"
+		return "the statement may write"
 	case pl.settings.pinned(pinReads):
-		return "the session keeps something in its connection that the statement may need"
+		return "the session has state on the primary that the statement may need, such as a temporary table"
 	case b.candidate != "":
-		return lacksWrites
+		return reasonStandbyLags
 	}
-	return "no standby takes reads of this session now: see balance, the weights and the lag"
+	return "no standby is available for this session's reads: check the balance settings, the weights and the replication lag"
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// queuedCopy reports that the queue holds data for the COPY under way.
+// queuedCopy reports whether the queue starts with a message for a COPY that may be in progress.
 func (x *exchange) queuedCopy() bool {
 	switch x.input.queued[0].typ {
 	case pgwire.CopyData, pgwire.CopyDone, pgwire.CopyFail:
@@ -16,46 +16,46 @@ func (x *exchange) queuedCopy() bool {
 	return false
 }
 
-// send sends one message to a server. Before it go the prepared statements that it needs and the server
-// lacks. at is the place of the message in the input, -1 if it is not there. inject: the client has had
-// the answer already.
+// send sends one client message to the server in slot, after preparing any statements that the message needs
+// and the server lacks. at is the message's offset in the input, or -1 if b is not part of the input. If
+// inject is true, the response is hidden because the client has already received it from another server.
 func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 	s := x.server[slot]
-	if x.readsOnly.on {
+	if x.readOnlySession.on {
 		if x.noteReadOnly(m); m.refused != notRefused {
 			x.sendRefused(m, inject)
 			return
 		}
 	}
-	if m.lastValue && x.sequences.remembered(m) {
-		m.verdict, m.text = constant, pgwire.AppendQuery(nil, x.sequences.constantQuery())
+	if m.lastValue && x.sequences.cached(m) {
+		m.verdict, m.replacement = constantVerdict, pgwire.AppendQuery(nil, x.sequences.constantQuery())
 	}
-	e := expect{kind: m.typ, inject: inject, flush: m.flush}
+	e := pendingResponse{kind: m.typ, hidden: inject, replacesFlush: m.replacesFlush}
 	if !inject {
-		e.op = m.op
+		e.changeSeq = m.changeSeq
 	}
-	cut := 0 // bytes of the message for which something else was sent
+	cut := 0 // length of the message prefix that was replaced
 	if s.input == inputSkipped {
 		if m.typ != pgwire.Sync {
-			x.statements.cancel(m.op)
-			s.putMessage(m.text, 0, b, at)
+			x.statements.cancel(m.changeSeq)
+			s.putMessage(m.replacement, 0, b, at)
 			return
 		}
 		s.input, e.failed = inputMessages, true
 	}
 	before := s.openOutcome
-	long := m.have < m.n && (m.typ == pgwire.Query || m.typ == pgwire.Parse && m.st != nil)
+	long := m.received < m.n && (m.typ == pgwire.Query || m.typ == pgwire.Parse && m.st != nil)
 	switch m.typ {
 	case pgwire.Query, pgwire.Execute, pgwire.FunctionCall:
 		command := x.statements.commandOf(m)
 		s.openOutcome.add(command)
 		x.settings.notePinsBeforeTx(command, m.verdict)
 	}
-	owes := true
+	expectsResponse := true
 	switch m.typ {
 	case pgwire.Query:
 		if long {
-			e.verdict = passing
+			e.verdict = pendingVerdict
 			break
 		}
 		x.prepareQuery(slot, m, &e, b)
@@ -73,15 +73,15 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 	case pgwire.Bind:
 		e.st = m.st
 		p := x.preparer(slot)
-		if m.st != nil && m.st.show != "" && !x.statements.changes(m.st) { // its Parse is answered
+		if m.st != nil && m.st.show != "" && !x.statements.pendingParse(m.st) { // the statement's Parse has completed
 			x.statements.renewShow(m.st)
 		}
 		p.ensureNamed(m)
 		if p.rejectStatement(m.typ, m.st) {
 			break
 		}
-		if x.sequences.remembered(m) && m.have == m.n {
-			if own := x.sequences.recall(p, b); own != nil {
+		if x.sequences.cached(m) && m.received == m.n {
+			if own := x.sequences.bindCached(p, b); own != nil {
 				s.out.write(own)
 				cut = len(b)
 				break
@@ -110,7 +110,7 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 		}
 	case pgwire.Close:
 		if m.stmt {
-			e.named, e.name, e.before = true, m.name, s.version(m.name)
+			e.named, e.name, e.prevVersion = true, m.name, s.version(m.name)
 			s.setVersion(m.name, 0)
 		}
 	case pgwire.Execute:
@@ -120,24 +120,24 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 		s.noteStatement(m.verdict)
 		x.noteResidue(s, m.verdict)
 	case pgwire.Sync:
-		owes = s.input != inputCopy
+		expectsResponse = s.input != inputCopy
 		s.unsynced = s.unsynced || s.input == inputCopy
 	case pgwire.CopyDone, pgwire.CopyFail:
 		if s.input == inputCopy {
-			s.input, owes = inputMessages, false
+			s.input, expectsResponse = inputMessages, false
 		}
 		e.kind = copyEnd
 	default:
-		owes = false
+		expectsResponse = false
 	}
-	s.putMessage(m.text, cut, b, at)
+	s.putMessage(m.replacement, cut, b, at)
 	if long {
 		x.beginLong(m, b, before)
 	}
-	if owes && m.endsBatch() {
+	if expectsResponse && m.endsBatch() {
 		e.outcome, s.openOutcome = s.openOutcome, txOutcome{}
 	}
-	if owes {
+	if expectsResponse {
 		s.push(e)
 	}
 	if m.typ == pgwire.Parse && e.reason == describeLearn {
@@ -145,8 +145,8 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 	}
 }
 
-// putMessage sends b without its first cut bytes, for which something else was sent. If nothing was,
-// and text is not nil, it sends that instead.
+// putMessage sends b, omitting the first cut bytes, which the caller has already replaced. If cut is 0 and
+// text is not nil, it sends text instead of b.
 func (s *server) putMessage(text []byte, cut int, b []byte, at int) {
 	switch {
 	case text != nil && cut == 0:
@@ -158,7 +158,7 @@ func (s *server) putMessage(text []byte, cut int, b []byte, at int) {
 	}
 }
 
-func (x *exchange) prepareQuery(slot Slot, m *message, e *expect, b []byte) {
+func (x *exchange) prepareQuery(slot Slot, m *message, e *pendingResponse, b []byte) {
 	s := x.server[slot]
 	v := m.verdict
 	e.verdict = v
@@ -167,7 +167,7 @@ func (x *exchange) prepareQuery(slot Slot, m *message, e *expect, b []byte) {
 		e.text = bytes.Clone(sql)
 	}
 	x.settings.predictTextPins(s, v, nil, e.text)
-	if v.Effects&byName != 0 {
+	if v.Effects&namedStatementEffects != 0 {
 		if st, _ := x.statements.executedBy(m); !x.statements.isRejected(st) {
 			x.preparer(slot).ensureQueried(m)
 		}
@@ -176,43 +176,45 @@ func (x *exchange) prepareQuery(slot Slot, m *message, e *expect, b []byte) {
 	x.noteResidue(s, v)
 }
 
-// needsText reports that the text of a statement must be kept, because only it tells what the statement
-// does to the session.
+// needsText reports whether the query string must be kept, because the verdict alone does not determine the
+// statement's effect on the session.
 func needsText(v *lb.Verdict) bool {
 	const effects = lb.EffectSetConfig | lb.EffectSet | lb.EffectSetLocal | lb.EffectMeaning | lb.EffectResetAll | lb.EffectDiscardAll | lb.EffectPrepare | lb.EffectDeallocate | lb.EffectListen | lb.EffectUnpin
 	switch {
 	case v.Unknown:
 		return true
-	case v.Statements == 1 && v.Effects&lb.EffectEnd != 0: // ends the transaction; temporary tables may go with it
+	case v.Statements == 1 && v.Effects&lb.EffectEnd != 0:
+		// ending a transaction can only drop state, such as temporary tables
 		return false
 	}
 	return v.Effects&effects != 0 && v.Effects&lb.EffectUnknownInSession == 0
 }
 
-// failBatch answers the queued batch with an error.
+// failBatch answers the queued batch with the ErrorResponse raw instead of sending it to a server.
 func (x *exchange) failBatch(raw []byte) {
 	x.toClient(None, raw)
 	single := len(x.input.queued) > 0 && x.input.queued[0].typ != pgwire.Sync && x.input.queued[0].endsBatch()
 	x.skipQueued()
 	if single {
-		x.input.skips = false
+		x.input.skipsToSync = false
 		x.sendReady()
 	}
 }
 
-// skipQueued drops the queue after an error, and has the rest of its batch ignored up to Sync.
+// skipQueued discards the queued messages after an error, and makes Client discard the rest of the batch up
+// to Sync.
 func (x *exchange) skipQueued() {
-	x.input.skips = true
+	x.input.skipsToSync = true
 	for i := range x.input.queued {
 		m := &x.input.queued[i]
-		x.statements.cancel(m.op)
+		x.statements.cancel(m.changeSeq)
 		if m.typ == pgwire.Sync {
-			x.input.skips = false
+			x.input.skipsToSync = false
 			x.sendReady()
 		}
-		x.input.body.left += m.n - m.have
+		x.input.body.left += m.n - m.received
 	}
-	x.input.body.left += x.input.queuedLen // Client drops these bytes, too
+	x.input.body.left += x.input.queuedLen // makes Client skip the bytes of the queued messages
 	x.input.body.to = None
 	x.input.clearQueue()
 	x.input.batch = batch{}

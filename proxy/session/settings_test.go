@@ -7,31 +7,32 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// TestSettingsFollowTransactions: what a transaction sets is the session's when it commits, without what a savepoint undoes.
+// TestSettingsFollowTransactions checks that a transaction's settings apply to the session after the commit,
+// except those undone by ROLLBACK TO SAVEPOINT.
 func TestSettingsFollowTransactions(t *testing.T) {
 	own, conn := &settings{rareSettings: noRareSettings, sharesListens: true}, &server{slot: Primary}
 	savepoint := func(what lb.Savepoint) *lb.Verdict {
 		return &lb.Verdict{Statements: 1, Effects: lb.EffectSavepoint, Savepoint: what, Name: "a"}
 	}
 	own.noteSet(conn, []string{"timezone"}, "SET TimeZone = 'UTC'", false)
-	own.listen(lb.EffectListen, "news")
-	own.ended(savepoint(lb.SavepointSet), []byte("SAVEPOINT"))
+	own.addListen(lb.EffectListen, "news")
+	own.trackTxCommand(savepoint(lb.SavepointSet), []byte("SAVEPOINT"))
 	own.noteSet(conn, []string{"timezone"}, "SET TimeZone = 'CET'", false)
-	own.listen(lb.EffectListen, "gossip")
-	own.ended(savepoint(lb.SavepointRollback), []byte("ROLLBACK"))
-	if own.between() != "" || !slices.Equal(own.listensTo(), []string{"news"}) {
-		t.Errorf("before its end the transaction has set %q, and it listens to %q", own.between(), own.listensTo())
+	own.addListen(lb.EffectListen, "gossip")
+	own.trackTxCommand(savepoint(lb.SavepointRollback), []byte("ROLLBACK"))
+	if own.sessionParseKey() != "" || !slices.Equal(own.wantedChannels(), []string{"news"}) {
+		t.Errorf("before its end the transaction has set %q, and it listens to %q", own.sessionParseKey(), own.wantedChannels())
 	}
-	if !own.ended(nil, []byte("COMMIT")) {
+	if !own.trackTxCommand(nil, []byte("COMMIT")) {
 		t.Fatal("a COMMIT commits nothing")
 	}
 	own.commit(conn)
-	if own.between() != "SET TimeZone = 'UTC'" || !slices.Equal(own.listened(), []string{"news"}) {
-		t.Errorf("the session has set %q and listens to %q", own.between(), own.listened())
+	if own.sessionParseKey() != "SET TimeZone = 'UTC'" || !slices.Equal(own.committedChannels(), []string{"news"}) {
+		t.Errorf("the session has set %q and listens to %q", own.sessionParseKey(), own.committedChannels())
 	}
 }
 
-// TestSettingsApplied: another connection gets what it lacks, and no more.
+// TestSettingsApplied checks that a connection receives only the settings that it is missing.
 func TestSettingsApplied(t *testing.T) {
 	own, first := &settings{rareSettings: noRareSettings}, &server{slot: Standby}
 	own.noteSet(first, []string{"work_mem"}, "SET work_mem = '1MB'", false)

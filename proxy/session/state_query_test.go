@@ -7,7 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// TestSetValue: a value is repeated by its characters, which not every database has.
+// TestSetValue checks that a non-ASCII setting value is restored only if the client and server encodings
+// preserve its characters.
 func TestSetValue(t *testing.T) {
 	for _, c := range []struct {
 		value, client, server string
@@ -21,13 +22,13 @@ func TestSetValue(t *testing.T) {
 	} {
 		p := newPlay(t)
 		p.core.Begin(Start{Params: []pgwire.Parameter{{Name: "client_encoding", Value: c.client}, {Name: "server_encoding", Value: c.server}}})
-		if _, ok := p.core.settings.setValue("app.colour", c.value); ok != c.ok {
+		if _, ok := p.core.settings.setConfigSQL("app.colour", c.value); ok != c.ok {
 			t.Errorf("%q from %s in a database in %s: %v, want %v", c.value, c.client, c.server, ok, c.ok)
 		}
 	}
 }
 
-// TestSettingsDoNotGrow: what a client sets again and again is kept once.
+// TestSettingsDoNotGrow checks that repeating the same SET statements does not add entries.
 func TestSettingsDoNotGrow(t *testing.T) {
 	var j settings
 	for range 10 {

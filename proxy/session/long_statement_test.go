@@ -7,7 +7,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// TestLongText: a text that is too long to be queued has the effects of a short one.
+// TestLongText checks that a statement too long to queue has the same effects on the session as a short one.
 func TestLongText(t *testing.T) {
 	long := strings.Repeat("x", 3*maxQueued)
 	done := []string{"C INSERT 0 1", "Z I"}
@@ -22,18 +22,18 @@ func TestLongText(t *testing.T) {
 	p.want("prepared", p.step([]string{"P s INSERT INTO t VALUES ('" + long + "')", "S"}, []string{"1", "Z I"}), true)
 	p.want("executed", p.step([]string{"B - s", "E - 0", "S"}, []string{"1", "2", "C INSERT 0 1", "Z I"}), true)
 	p.want("temporary table", p.step([]string{"Q CREATE TEMP TABLE t (n int) /*" + long + "*/"}, []string{"C CREATE TABLE", "Z I"}), false)
-	if p.core.settings.pins&pinReads != pinTemporary|pinAsk && p.core.settings.pins&pinReads != pinTemporary {
+	if p.core.settings.pins&pinReads != pinTemporary|pinNeedsQuery && p.core.settings.pins&pinReads != pinTemporary {
 		t.Errorf("a temporary table pins the session as %b", p.core.settings.pins)
 	}
 }
 
-// TestHugeText: behind one that is not kept the server is asked what has become of the session, which
-// then goes on elsewhere.
+// TestHugeText checks that the core queries the session's state after a statement too long to classify, and
+// that the session can then move to another connection.
 func TestHugeText(t *testing.T) {
 	p := newSharing(t)
 	p.step([]string{"Q SET app.tenant = 'A'"}, []string{"C SET", "Z I"})
 	p.step([]string{"Q BEGIN"}, []string{"Z I", "C BEGIN", "Z T"})
-	p.step([]string{"Q INSERT INTO t VALUES ('" + strings.Repeat("x", maxText) + "')"}, []string{"C INSERT 0 1", "Z T"})
+	p.step([]string{"Q INSERT INTO t VALUES ('" + strings.Repeat("x", maxLongStatement) + "')"}, []string{"C INSERT 0 1", "Z T"})
 	p.unread = pgwire.AppendQuery(nil, "COMMIT")
 	p.client()
 	p.server(Primary, append(serverMessage(t, "C COMMIT"), serverMessage(t, "Z I")...))
@@ -55,7 +55,7 @@ func TestHugeText(t *testing.T) {
 	}
 	released(p.core)
 	p.core.StopLingering()
-	answer("7") // lastval
+	answer("7") // result of the lastval query
 	d := released(p.core)
 	if len(d) != 1 || d[0].Disposal == Reuse {
 		t.Fatalf("given back: %+v, want a connection that nobody uses again", d)

@@ -9,8 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// sharing plays a session in transaction mode. Each step sends messages of the client,
-// gives it a connection to the primary if it wants one, and answers from there.
+// sharing drives a session in transaction mode. Each step sends client messages, attaches a primary
+// connection if one is requested, and supplies the server's responses.
 type sharing struct {
 	*play
 	t *testing.T
@@ -23,14 +23,14 @@ func newSharing(t *testing.T) *sharing {
 	return &sharing{p, t}
 }
 
-// step returns whether the connection was given back at the end.
+// step runs one exchange and reports whether the session released its primary connection afterward.
 func (p *sharing) step(client, answers []string) (gaveBack bool) {
 	p.t.Helper()
 	var sent []byte
 	for _, line := range client {
 		sent = append(sent, clientMessage(p.t, line)...)
 	}
-	for len(sent) > 0 { // as much at once as a driver has place for
+	for len(sent) > 0 { // send at most one read buffer at a time, as the proxy does
 		n := min(len(sent), MinBuffer-len(p.unread))
 		p.unread, sent = append(p.unread, sent[:n]...), sent[n:]
 		p.client()
@@ -43,10 +43,10 @@ func (p *sharing) step(client, answers []string) (gaveBack bool) {
 	}
 	for _, a := range answers {
 		p.server(Primary, serverMessage(p.t, a))
-		if owed := p.core.exchange.server[Primary].next(); owed != nil && owed.inject && owed.kind == pgwire.Describe {
+		if owed := p.core.exchange.server[Primary].next(); owed != nil && owed.hidden && owed.kind == pgwire.Describe {
 			p.server(Primary, append(serverMessage(p.t, "t"), serverMessage(p.t, "n")...))
 		}
-		p.client() // what has waited for that
+		p.client() // resume messages that waited for this response
 	}
 	p.client()
 	for {
@@ -55,7 +55,7 @@ func (p *sharing) step(client, answers []string) (gaveBack bool) {
 		}
 		owed := p.core.exchange.server[Primary].next()
 		switch {
-		case owed == nil || !owed.inject:
+		case owed == nil || !owed.hidden:
 			return gaveBack
 		case owed.kind == pgwire.Close:
 			p.server(Primary, serverMessage(p.t, "3"))
@@ -72,9 +72,10 @@ func (p *sharing) want(what string, got, want bool) {
 	}
 }
 
-// TestUnkeptStatementBinds: what cannot be made again keeps the session where it is.
+// TestUnkeptStatementBinds checks that a prepared statement too large to retain pins the session to its
+// connection.
 func TestUnkeptStatementBinds(t *testing.T) {
-	large := "INSERT INTO t VALUES (" + strings.Repeat("1,", maxText/2) + "1)"
+	large := "INSERT INTO t VALUES (" + strings.Repeat("1,", maxLongStatement/2) + "1)"
 	for _, name := range []string{"s", "-"} {
 		p := newSharing(t)
 		parsed := []string{"1", "Z I"}
@@ -89,39 +90,40 @@ func TestUnkeptStatementBinds(t *testing.T) {
 		} else {
 			p.want("replaced", p.step([]string{"P - INSERT INTO t VALUES (1)", "S"}, parsed), true)
 		}
-		if n := &p.core.statements; n.unkept != 0 {
-			t.Errorf("%d unkept statements are left", n.unkept)
+		if n := &p.core.statements; n.unretained != 0 {
+			t.Errorf("%d unkept statements are left", n.unretained)
 		}
 	}
 }
 
-// TestKeptIsBounded prepares more than is kept.
+// TestKeptIsBounded checks that the memory for retained statements stays within maxRetained.
 func TestKeptIsBounded(t *testing.T) {
 	padding := strings.Repeat("x", 32<<10)
 	for _, sql := range []bool{false, true} {
 		p := newSharing(t)
 		n := &p.core.statements
-		for i := range 2 * maxKept / len(padding) {
+		for i := range 2 * maxRetained / len(padding) {
 			if sql {
 				p.step([]string{fmt.Sprintf("Q PREPARE s%d AS INSERT INTO t VALUES ('%s')", i, padding)}, []string{"C PREPARE", "Z I"})
 			} else {
 				p.step([]string{fmt.Sprintf("P s%d INSERT INTO t VALUES ('%s')", i, padding), "S"}, []string{"1", "Z I"})
 			}
-			if n.kept > maxKept {
-				t.Fatalf("%d bytes are kept", n.kept)
+			if n.retainedBytes > maxRetained {
+				t.Fatalf("%d bytes are kept", n.retainedBytes)
 			}
 		}
-		if n.kept < maxKept/2 || n.unkept == 0 {
-			t.Errorf("%d bytes are kept, %d statements are not", n.kept, n.unkept)
+		if n.retainedBytes < maxRetained/2 || n.unretained == 0 {
+			t.Errorf("%d bytes are kept, %d statements are not", n.retainedBytes, n.unretained)
 		}
 		n.clear()
-		if n.kept != 0 || n.unkept != 0 {
-			t.Errorf("%d bytes are kept, %d statements are not, of none", n.kept, n.unkept)
+		if n.retainedBytes != 0 || n.unretained != 0 {
+			t.Errorf("%d bytes are kept, %d statements are not, of none", n.retainedBytes, n.unretained)
 		}
 	}
 }
 
-// TestSettingsAreBounded sets more in one transaction than is kept.
+// TestSettingsAreBounded checks that a transaction that exceeds maxSettings pins the session and makes its
+// connection unusable for others.
 func TestSettingsAreBounded(t *testing.T) {
 	value := strings.Repeat("x", maxSettings/4)
 	p := newSharing(t)
@@ -140,12 +142,13 @@ func TestSettingsAreBounded(t *testing.T) {
 	}
 }
 
-// yieldingEnv has always had its share of the turn.
+// yieldingEnv is an Env whose Yield always returns true.
 type yieldingEnv struct{ *fakeEnv }
 
 func (yieldingEnv) Yield() bool { return true }
 
-// TestClientYields: the core leaves the rest of a pipeline for the next call, and makes progress in each.
+// TestClientYields checks that Client leaves the rest of a pipeline for the next call when it yields, and
+// that every call makes progress.
 func TestClientYields(t *testing.T) {
 	core := New(yieldingEnv{newPlay(t).env})
 	core.Attach(Primary, Attachment{Backend: "h1", ID: 1, Fresh: true})

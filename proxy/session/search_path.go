@@ -1,0 +1,144 @@
+package session
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/lb"
+)
+
+// PostgreSQL compiles a PL/pgSQL function once per connection. Unqualified variable types are resolved with
+// the search_path at that time, and the function is not recompiled when search_path changes
+// (lb.Traits.TypesByPath). A connection on which such functions may have run can therefore serve only one
+// search_path. If a session uses two on it, the connection is closed instead of being reused. In session mode
+// it is closed after its first session, because the next session's search_path is unknown.
+//
+// A transaction may change search_path on a connection where other sessions have compiled functions. It must
+// not call those functions (hasStaleTypes), so the connection is closed and the client receives SQLSTATE
+// 40001. The session's later transactions start on connections without compiled functions. Outside a
+// transaction, the statement simply runs on another connection.
+
+// loginPath is the key that represents the search_path in effect at login.
+const loginPath = "\x02"
+
+// noPath is a search_path key that matches no connection with compiled functions. A session uses it to
+// request a connection without any.
+const noPath = "\x03"
+
+// pathKey returns a key that identifies the session's search_path between transactions.
+func (own *settings) pathKey() string {
+	key := loginPath
+	for i := range own.entries {
+		if e := &own.entries[i]; slices.ContainsFunc(e.names, affectsPath) {
+			key += keySeparator + e.sql
+		}
+	}
+	return key
+}
+
+// affectsPath reports whether the named setting affects how names are resolved. The role does, because
+// search_path may contain "$user".
+func affectsPath(name string) bool {
+	return name == "search_path" || name == "role" || name == sessionAuthorization
+}
+
+// mayCompile reports whether a statement may call functions whose variable types depend on search_path. A nil
+// v means that the statement may do anything.
+func mayCompile(v *lb.Verdict) bool { return mayCallFunctions(v) && (v == nil || !v.Untyped) }
+
+// obscuresPath reports whether a statement may change search_path in a way that pathKey does not reflect.
+func obscuresPath(v *lb.Verdict) bool {
+	return v.Effects&(lb.EffectMayChangeState|lb.EffectUnknownInSession) != 0 || v.Asks && slices.ContainsFunc(v.AskedSettings, affectsPath)
+}
+
+// hasStaleTypes reports whether the queued messages must avoid the connection in slot, because functions were
+// compiled there for another search_path. It also updates wantsUncompiled for the next connection request.
+// base is the input that contains the messages.
+func (pl *router) hasStaleTypes(slot Slot, base []byte) bool {
+	s := pl.exchange.conn(slot)
+	moved := s.movedPath || pl.settings.pathUnknown()
+	begins := !pl.input.queued[len(pl.input.queued)-1].endsBatch()
+	apart, stale := false, false
+	for i := range pl.input.queued {
+		m := &pl.input.queued[i]
+		v := m.verdict
+		switch m.typ {
+		case pgwire.Bind: // Bind plans the statement, which may call functions
+			if m.st != nil {
+				v = m.st.executed()
+			}
+		case pgwire.Query, pgwire.Execute, pgwire.FunctionCall:
+		default:
+			continue
+		}
+		if v != nil {
+			moved = moved || pl.settings.movesPath(m, v, base)
+			apart = apart || obscuresPath(v)
+			begins = begins || v.Effects&lb.EffectBegin != 0
+		}
+		if mayCompile(v) {
+			apart = apart || moved || v != nil && v.OtherPath
+			stale = stale || s.inheritsTypes && (apart || s.path != pl.settings.pathKey())
+		}
+	}
+	pl.wantsUncompiled = apart || begins && pl.movesPath || pl.wantsUncompiled && pl.exchange.busy() != None
+	// A statement that obscures search_path pins the session, so this is the last chance to switch
+	// connections.
+	return stale || apart && s.inheritsTypes && s.tx == pgwire.TxIdle && !pl.input.batch.begun() && !pl.settings.pinned(pinBound)
+}
+
+// needsUncompiled reports whether the session needs a connection without compiled functions. noteMovedPath
+// records that a transaction lost its connection because of its search_path.
+func (pl *router) needsUncompiled() bool { return pl.wantsUncompiled }
+func (pl *router) noteMovedPath()        { pl.movesPath = true }
+
+// pathUnknown reports whether the session's actual search_path may differ from pathKey.
+func (own *settings) pathUnknown() bool {
+	return own.pins&(pinUnknown|pinUnclassified) != 0 || slices.ContainsFunc(own.query.settings, affectsPath)
+}
+
+// setsPath reports whether the statement is a SET, RESET or DISCARD that may change search_path.
+func (own *settings) setsPath(v *lb.Verdict, sql []byte) bool {
+	switch {
+	case v.Effects&(lb.EffectResetAll|lb.EffectDiscardAll) != 0 && own.pathKey() != loginPath:
+		return true
+	case v.Effects&(lb.EffectSet|lb.EffectSetLocal) != 0:
+		text := string(bytes.ToLower(sql))
+		return slices.ContainsFunc([]string{"search_path", "schema", "role", "authorization", `\`, "u&"}, func(word string) bool {
+			return strings.Contains(text, word)
+		})
+	}
+	return false
+}
+
+// movesPath reports whether the message may change search_path. v is the verdict for its statement, and base
+// is the input that contains it.
+func (own *settings) movesPath(m *message, v *lb.Verdict, base []byte) bool {
+	const sets = lb.EffectSet | lb.EffectSetLocal | lb.EffectResetAll | lb.EffectDiscardAll | lb.EffectSetConfig
+	switch {
+	case v.MovesPath || obscuresPath(v):
+		return true
+	case v.Effects&sets == 0:
+		return false
+	}
+	sql := m.sqlText(base)
+	if v.Effects&lb.EffectSetConfig == 0 {
+		return own.setsPath(v, sql)
+	}
+	changes, ok := m.st.setConfig(own.env, sql)
+	return !ok || own.setsPath(v, sql) || slices.ContainsFunc(changes, func(change lb.ConfigChange) bool { return affectsPath(change.Name) })
+}
+
+// noteCompiled records that a statement may compile functions under the search_path with key path. moved is
+// true if the statement may use a different search_path. A connection that may have used two paths becomes
+// unusable for other sessions.
+func (s *server) noteCompiled(path string, moved bool) {
+	if s.path == "" {
+		s.path = path
+	}
+	if s.path != path || s.movedPath || moved {
+		s.markDirty(connUnusable)
+	}
+}

@@ -1,0 +1,147 @@
+package session
+
+import (
+	"github.com/jackc/pgerrcode"
+
+	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/lb"
+)
+
+// standbyTransaction is the state of a transaction that BEGIN READ ONLY opened on the standby. See the rules
+// below.
+type standbyTransaction struct {
+	open       bool        // BEGIN READ ONLY was sent
+	answered   bool        // the client has received a query result in this transaction
+	snapshot   bool        // all queries use one snapshot (REPEATABLE READ)
+	suspended  bool        // the client may fetch more rows from an open portal
+	unexecuted uint16      // portals bound in the current batch but not yet executed
+	sets       bool        // a statement in the transaction changes a setting
+	usesTime   bool        // a query depends on the time, which BEGIN fixed for the transaction
+	first      *lb.Verdict // verdict for the transaction's first query
+}
+
+// note updates the transaction's state for a message that was sent to the standby.
+func (r *standbyTransaction) note(m *message) {
+	const sets = lb.EffectSet | lb.EffectSetLocal | lb.EffectResetAll
+	v := m.verdict
+	if m.beginsReadOnlyTx() {
+		r.open, r.snapshot = true, v.Effects&lb.EffectIsolation != 0
+	}
+	if v != nil {
+		if r.first == nil && v.Read {
+			r.first = v
+		}
+		r.usesTime = r.usesTime || v.Clock
+		r.sets = r.sets || v.Effects&sets != 0
+	}
+	switch m.typ {
+	case pgwire.Bind:
+		r.unexecuted++
+	case pgwire.Execute:
+		r.unexecuted -= min(r.unexecuted, 1)
+	case pgwire.Sync:
+		if !m.replacesFlush {
+			r.suspended, r.unexecuted = r.suspended || r.unexecuted > 0, 0
+		}
+	}
+}
+
+// answeringStandbyTx reports whether the standby's next response belongs to the read-only transaction, rather
+// than to a batch sent before its BEGIN.
+func (x *exchange) answeringStandbyTx() bool {
+	if !x.readOnlyTx.open || x.server[Standby].tx != pgwire.TxIdle {
+		return x.readOnlyTx.open
+	}
+	for i := x.replay.done; i < len(x.replay.messages); i++ {
+		if m := &x.replay.messages[i]; m.beginsReadOnlyTx() || m.endsBatch() {
+			return m.beginsReadOnlyTx()
+		}
+	}
+	return false
+}
+
+// A read-only transaction on a standby runs only reads. PostgreSQL would accept some other statements there,
+// but they would not work as intended: a lock would not block sessions on the primary, a sequence value would
+// be out of date, and a setting would be lost. These rules apply:
+//
+//  1. The transaction moves to the primary if a statement is not a read, or needs writes by other sessions
+//     that the standby has not replayed. The statements that built the transaction's state (BEGIN, SET LOCAL,
+//     savepoints) are repeated there. The client does not notice the move.
+//  2. After the transaction has returned a query result, it can move only if it is READ COMMITTED and has no
+//     portal with rows left to fetch. Otherwise the statement fails with SQLSTATE 40001. For a limited time,
+//     transactions with the same first query then start on the primary, so that a retry succeeds.
+//  3. A moved transaction starts later on the primary, so now() changes. If the transaction has returned a
+//     result that depends on the time, it waits for the standby to replay the missing writes. It moves only
+//     if that takes too long or a statement is not a read. After the move, a statement that depends on the
+//     time fails with SQLSTATE 40001.
+
+// fitsStandbyTx reports whether the queued messages may run in the read-only transaction on the standby.
+func (pl *router) fitsStandbyTx() bool {
+	b, s := &pl.input.batch, pl.exchange.conn(Standby)
+	switch {
+	case s.tx == pgwire.TxFailed:
+		return true
+	case pl.tooLarge() || !b.fitsStandbyTx && !(pl.exchange.standbyTx().answered && pl.settings.onlySetsOrShows(pl.input.queued)):
+		return false
+	case pl.clockSkewed(s.backend):
+		return false
+	case pl.exchange.standbyTx().snapshot && pl.exchange.standbyTx().answered:
+		return true
+	case pl.exchange.standbyTx().answered:
+		return pl.hasOthersWrites(s.backend) || pl.settings.pinned(pinIsolation)
+	}
+	return !pl.primaryOnlyTx() && pl.hasOthersWrites(s.backend)
+}
+
+// primaryOnlyTx reports whether the queued messages contain the first query of a read-only transaction, and
+// transactions with that first query must currently start on the primary.
+func (pl *router) primaryOnlyTx() bool {
+	if pl.exchange.standbyTx().first != nil || !pl.exchange.inStandbyTx() && pl.input.batch.kind != batchBegins {
+		return false
+	}
+	for i := range pl.input.queued {
+		if v := pl.input.queued[i].verdict; v != nil && v.Read {
+			return pl.env.IsPrimaryOnly(v)
+		}
+	}
+	return false
+}
+
+// movable reports whether the read-only transaction can move to the primary even after it has returned a
+// query result.
+func (x *exchange) movable() bool {
+	r := &x.readOnlyTx
+	return !r.snapshot && !r.suspended && r.unexecuted == 0 && !x.replay.incomplete && !x.settings.pinned(pinIsolation)
+}
+
+// retimedTx describes a transaction that moved to the primary after a query used its start time, so that
+// now() has changed (rule 3).
+type retimedTx struct {
+	open  bool
+	first *lb.Verdict // verdict for the transaction's first query
+}
+
+// hasRetimed reports whether the open transaction moved to the primary after using its start time. If so, it
+// also returns the verdict for its first query.
+func (x *exchange) hasRetimed() (first *lb.Verdict, ok bool) {
+	return x.cold.retimed.first, x.cold.retimed.open
+}
+
+func (x *exchange) endRetimed() {
+	if x.cold.retimed.open {
+		x.cold.retimed = retimedTx{}
+	}
+}
+
+func movedError() []byte {
+	return proxyError(pgerrcode.SerializationFailure, "the statement needs the primary, but its read-only transaction cannot move from the standby, try again")
+}
+
+// failStandbyTx rolls back the transaction on the standby and fails the queued messages with SQLSTATE 40001.
+func (x *exchange) failStandbyTx() {
+	x.env.NotePrimaryOnly(x.readOnlyTx.first)
+	x.leaveStandby()
+	x.forgetTransaction(Standby)
+	x.writableCold().lostTx.set(txFailed, nil)
+	x.failBatch(movedError())
+}
