@@ -79,7 +79,7 @@ func (p *pass) calm(known cluster.Problem) time.Duration {
 func (p *pass) report(problem cluster.Problem, over bool) {
 	c := cluster.Command{Kind: cluster.KindTrouble, Backend: problem.Backend, Problem: problem.Kind, Reason: problem.Detail, Off: over}
 	if p.state.Format < cluster.ThirdRelease {
-		c.Problem, c.Reason, c.Off = cluster.ProblemUnknown, problem.Text(), false
+		c.Problem, c.Reason, c.Off = cluster.ProblemUnknown, problem.LegacyText(), false
 		if over {
 			c.Reason = ""
 		}

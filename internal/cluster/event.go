@@ -1,9 +1,6 @@
 package cluster
 
-import (
-	"strings"
-	"time"
-)
+import "time"
 
 // MaxEvents bounds State.Events.
 const MaxEvents = 100
@@ -143,20 +140,7 @@ func (k *EventKind) UnmarshalText(text []byte) error {
 }
 
 // Text returns the event as people read it, without its backend.
-func (e Event) Text() string {
-	text := strings.Replace(eventForms[e.Kind].text, "%s", e.Detail, 1)
-	switch e.Kind {
-	case EventTrouble:
-		text = e.Problem.text(e.Detail)
-	case EventTroubleOver:
-		text = e.Problem.over()
-	default:
-	}
-	if e.Reason != "" {
-		text += ": " + e.Reason
-	}
-	return text
-}
+func (e Event) Text() string { return currentWording.eventText(e) }
 
 // operationEvents are the kinds of what happens to an operation.
 var operationEvents = map[OperationKind]struct{ begins, step, ended EventKind }{

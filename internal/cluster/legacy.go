@@ -32,18 +32,21 @@ type legacyEvent struct {
 	Text    string    `json:"text"`
 }
 
+// LegacyText returns the text that stands for the problem in a State or Command up to SecondRelease.
+func (p Problem) LegacyText() string { return legacyWording.problemText(p.Kind, p.Detail) }
+
 func newLegacyState(s State) legacyState {
 	l := legacyState{State: s}
 	l.State.Backends, l.State.Events, l.State.Problems = nil, nil, nil // they are in its own fields
 	for _, b := range s.Backends {
 		old := legacyBackend{Backend: b}
 		if p := s.Problem(b.Name); p != nil {
-			old.Trouble = p.Text()
+			old.Trouble = p.LegacyText()
 		}
 		l.Backends = append(l.Backends, old)
 	}
 	for _, e := range s.Events {
-		l.Events = append(l.Events, legacyEvent{e.At, e.Epoch, e.Backend, e.Text()})
+		l.Events = append(l.Events, legacyEvent{e.At, e.Epoch, e.Backend, legacyWording.eventText(e)})
 	}
 	return l
 }
@@ -57,7 +60,7 @@ func (l *legacyState) state() State {
 		}
 	}
 	for _, old := range l.Events {
-		e := ParseEvent(old.Text)
+		e := parseLegacyEvent(old.Text)
 		e.At, e.Epoch, e.Backend = old.At, old.Epoch, old.Backend
 		s.Events = append(s.Events, e)
 	}
@@ -99,7 +102,7 @@ func (e *edit) legacyTrouble(b *Backend, text string) {
 	switch {
 	case text == "" && old != nil:
 		e.endProblem(*old)
-	case text == "" || old != nil && old.Text() == text:
+	case text == "" || old != nil && old.LegacyText() == text:
 	default:
 		p := parseTrouble(b.Name, text, e.at)
 		e.dropProblems(func(q Problem) bool { return q.Backend == b.Name && !q.Same(p) })
@@ -110,12 +113,9 @@ func (e *edit) legacyTrouble(b *Backend, text string) {
 // parseTrouble reads what is wrong with a backend out of its text.
 func parseTrouble(backend, text string, since time.Time) Problem {
 	p := Problem{Kind: ProblemSlow, Backend: backend, Detail: text, Since: since}
-	for _, kind := range []ProblemKind{ProblemLoginRefused, ProblemNotStreaming} {
-		before, after, _ := strings.Cut(problemForms[kind].text, "%s")
-		if detail, ok := strings.CutPrefix(text, before); ok {
-			p.Kind, p.Detail = kind, strings.TrimSuffix(detail, after)
-			return p
-		}
+	if kind, detail, ok := legacyWording.parseProblem(text); ok {
+		p.Kind, p.Detail = kind, detail
+		return p
 	}
 	for _, part := range []string{"it is not replaced", "nobody takes its place", " takes its place when "} {
 		if strings.Contains(text, part) {
@@ -138,48 +138,17 @@ var legacyForms = []struct {
 	{kind: EventDiscarded, text: regexp.MustCompile(`^(\d+ bytes are|nothing is) discarded(?:: |$)`)},
 }
 
-// ParseEvent reads the text of an event, which is all that earlier releases have of it.
-func ParseEvent(text string) Event {
+// parseLegacyEvent returns the Event that a text of the first two releases describes.
+func parseLegacyEvent(text string) Event {
 	for _, f := range legacyForms {
 		if m := f.text.FindStringSubmatch(text); m != nil {
 			reason := strings.TrimSuffix(f.reason+": "+text[len(m[0]):], ": ")
 			return Event{Kind: f.kind, Detail: cmp.Or(m[1], f.detail), Reason: strings.TrimPrefix(reason, ": ")}
 		}
 	}
-	for kind, f := range eventForms {
-		before, after, hasDetail := strings.Cut(f.text, "%s")
-		rest, ok := strings.CutPrefix(text, before)
-		if !ok || before == "" {
-			continue
-		}
-		detail := ""
-		if hasDetail {
-			if detail, rest, ok = cutDetail(rest, after); !ok {
-				continue
-			}
-		}
-		if reason, has := strings.CutPrefix(rest, ": "); has || rest == "" {
-			return Event{Kind: EventKind(kind), Detail: detail, Reason: reason}
-		}
-	}
-	for _, kind := range []ProblemKind{
-		ProblemLoginRefused, ProblemNotStreaming, ProblemWritesFail, ProblemCommitsWait, ProblemDiskFilling, ProblemArchiveFails,
-		ProblemUnprepared, ProblemSlow,
-	} {
-		if text == kind.over() {
-			return Event{Kind: EventTroubleOver, Problem: kind}
-		}
+	if e, ok := legacyWording.parseEvent(text); ok {
+		return e
 	}
 	p := parseTrouble("", text, time.Time{})
 	return Event{Kind: EventTrouble, Problem: p.Kind, Detail: p.Detail}
-}
-
-// cutDetail returns what stands before after, where the reason or nothing follows.
-func cutDetail(s, after string) (detail, rest string, ok bool) {
-	for i := 1; i <= len(s); i++ {
-		if rest, ok = strings.CutPrefix(s[i:], after); ok && (rest == "" || strings.HasPrefix(rest, ": ")) {
-			return s[:i], rest, true
-		}
-	}
-	return "", s, false
 }

@@ -2,9 +2,12 @@ package cluster
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"encoding/json"
+	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -37,7 +40,7 @@ func TestReleasedStates(t *testing.T) {
 				t.Fatal(err)
 			}
 			for i, e := range before.Events {
-				text := s.Events[i].Text()
+				text := legacyWording.eventText(s.Events[i])
 				if want := reworded.Replace(e.Text); text != want && s.Events[i].Kind != EventNodeChanged || after.Events[i].Text != text {
 					t.Errorf("%s: event %q is %+v, and written as %q", file, e.Text, s.Events[i], after.Events[i].Text)
 				}
@@ -86,6 +89,82 @@ func TestParseEvent(t *testing.T) {
 	} {
 		if got := ParseEvent(text); got != want {
 			t.Errorf("%q is %+v, want %+v", text, got, want)
+		}
+	}
+}
+
+// TestLegacyTextsAreWrittenAndRead checks that a State up to SecondRelease is encoded with the texts of that release, and that
+// these texts are decoded to the same events and problems.
+func TestLegacyTextsAreWrittenAndRead(t *testing.T) {
+	for text, event := range map[string]Event{
+		"backends in another order": {Kind: EventNodesReordered},
+		"its configuration file has a fault, the old configuration is in force: x": {Kind: EventFileFaulty, Reason: "x"},
+		"its configuration file has no fault any more":                             {Kind: EventFileMended},
+		"failover given up: x": {Kind: EventFailoverEnded, Reason: "x"},
+		"recovery begins":      {Kind: EventRecoveryBegins},
+		"format 6":             {Kind: EventFormat, Detail: "6"},
+		"nothing is discarded: h2 has all that it had": {Kind: EventDiscarded, Detail: "nothing is", Reason: "h2 has all that it had"},
+		"answers in time again":                        {Kind: EventTroubleOver, Problem: ProblemSlow},
+		"lets pgproxy's monitor in again":              {Kind: EventTroubleOver, Problem: ProblemLoginRefused},
+		"it refuses pgproxy's monitor on h2: no":       {Kind: EventTrouble, Problem: ProblemLoginRefused, Detail: "h2: no"},
+		"it does not stream from h2; its log says why": {Kind: EventTrouble, Problem: ProblemNotStreaming, Detail: "h2"},
+		"nobody takes its place: x":                    {Kind: EventTrouble, Problem: ProblemNotReplaced, Detail: "nobody takes its place: x"},
+	} {
+		s := State{Format: SecondRelease, Backends: []Backend{{Name: "h1"}}, Events: []Event{event}}
+		want := []string{`"text":"` + text + `"`}
+		if event.Kind == EventTrouble {
+			s.Problems = []Problem{{Kind: event.Problem, Backend: "h1", Detail: event.Detail}}
+			want = append(want, `"trouble":"`+text+`"`)
+		}
+		data := encode(t, s)
+		for _, field := range want {
+			if !strings.Contains(data, field) {
+				t.Errorf("%s lacks %s", data, field)
+			}
+		}
+		if got := decodeState(t, data); !slices.Equal(got.Events, s.Events) || !slices.Equal(got.Problems, s.Problems) {
+			t.Errorf("%q is decoded as %+v, %+v", text, got.Events, got.Problems)
+		}
+	}
+}
+
+// TestLegacyTextsAreFrozen checks that no text in legacy_texts.go has changed. If it fails, restore the text.
+func TestLegacyTextsAreFrozen(t *testing.T) {
+	var lines []string
+	for kind, text := range legacyEventTexts {
+		lines = append(lines, "event "+kind.String()+" "+text)
+	}
+	for kind, text := range legacyProblemTexts {
+		lines = append(lines, "problem "+kind.String()+" "+text+" / "+legacyWording.resolved(kind))
+	}
+	slices.Sort(lines)
+	const want = "b2b8b2eebc319350ad98613e723d468a2f38b9511cbd2dba5580c9505b11249b"
+	if got := fmt.Sprintf("%x", sha256.Sum256([]byte(strings.Join(lines, "\n")))); got != want {
+		t.Errorf("the texts have the checksum %s, want %s", got, want)
+	}
+}
+
+// TestParseCurrentWording checks that ParseEvent recognizes the text that Event.Text returns for each kind of event.
+func TestParseCurrentWording(t *testing.T) {
+	events := []Event{
+		{Kind: EventDiscarded, Detail: "3 bytes are", Reason: "why"},
+		{Kind: EventTrouble, Problem: ProblemNotStreaming, Detail: "h2"},
+		{Kind: EventTrouble, Problem: ProblemLoginRefused, Detail: "h2: no"},
+		{Kind: EventTroubleOver, Problem: ProblemLoginRefused},
+		{Kind: EventTroubleOver, Problem: ProblemSlow},
+	}
+	for kind, f := range eventForms {
+		switch before, _, hasDetail := strings.Cut(f.text, "%s"); {
+		case before == "":
+		case hasDetail:
+			events = append(events, Event{Kind: EventKind(kind), Detail: "3", Reason: "why"})
+		default:
+			events = append(events, Event{Kind: EventKind(kind), Reason: "why"})
+		}
+	}
+	for _, want := range events {
+		if got := ParseEvent(want.Text()); got != want {
+			t.Errorf("%q is %+v, want %+v", want.Text(), got, want)
 		}
 	}
 }

@@ -187,9 +187,7 @@ func (s *State) Standing() []Problem {
 	return all
 }
 
-func (k ProblemKind) text(detail string) string {
-	return strings.Replace(problemForms[k].text, "%s", detail, 1)
-}
+func (k ProblemKind) text(detail string) string { return currentWording.problemText(k, detail) }
 
 // LocalProblem is what an agent tells of its server. The leader passes over kinds that its program does not know.
 type LocalProblem struct {

@@ -1,0 +1,105 @@
+package cluster
+
+import "strings"
+
+// A wording is a set of texts for events and problems. In a text, %s stands for the detail.
+type wording struct {
+	event    func(EventKind) string
+	problem  func(ProblemKind) string
+	resolved func(ProblemKind) string // text of the event that ends a problem
+}
+
+// currentWording is the wording that operators see.
+var currentWording = wording{
+	event:    func(k EventKind) string { return eventForms[k].text },
+	problem:  func(k ProblemKind) string { return problemForms[k].text },
+	resolved: ProblemKind.over,
+}
+
+// problemText returns the text of a problem with its detail filled in.
+func (w wording) problemText(kind ProblemKind, detail string) string {
+	return strings.Replace(w.problem(kind), "%s", detail, 1)
+}
+
+// eventText returns the text of an event, followed by its reason if it has one.
+func (w wording) eventText(e Event) string {
+	text := strings.Replace(w.event(e.Kind), "%s", e.Detail, 1)
+	switch e.Kind {
+	case EventTrouble:
+		text = w.problemText(e.Problem, e.Detail)
+	case EventTroubleOver:
+		text = w.resolved(e.Problem)
+	default:
+	}
+	if e.Reason != "" {
+		text += ": " + e.Reason
+	}
+	return text
+}
+
+// parseEvent is the inverse of eventText. It returns false if it does not recognize the text. It recognizes only some kinds
+// of problems. Do not add to them, because Apply depends on the result.
+func (w wording) parseEvent(text string) (Event, bool) {
+	for kind := range EventKind(len(eventForms)) {
+		before, after, hasDetail := strings.Cut(w.event(kind), "%s")
+		rest, ok := strings.CutPrefix(text, before)
+		if !ok || before == "" {
+			continue
+		}
+		detail := ""
+		if hasDetail {
+			if detail, rest, ok = cutDetail(rest, after); !ok {
+				continue
+			}
+		}
+		if reason, has := strings.CutPrefix(rest, ": "); has || rest == "" {
+			return Event{Kind: kind, Detail: detail, Reason: reason}, true
+		}
+	}
+	for _, kind := range []ProblemKind{
+		ProblemLoginRefused, ProblemNotStreaming, ProblemWritesFail, ProblemCommitsWait, ProblemDiskFilling, ProblemArchiveFails,
+		ProblemUnprepared, ProblemSlow,
+	} {
+		if text == w.resolved(kind) {
+			return Event{Kind: EventTroubleOver, Problem: kind}, true
+		}
+	}
+	if kind, detail, ok := w.parseProblem(text); ok {
+		return Event{Kind: EventTrouble, Problem: kind, Detail: detail}, true
+	}
+	return Event{}, false
+}
+
+// parseProblem recognizes the texts of ProblemLoginRefused and ProblemNotStreaming. It returns false for any other text.
+func (w wording) parseProblem(text string) (kind ProblemKind, detail string, ok bool) {
+	for _, kind := range []ProblemKind{ProblemLoginRefused, ProblemNotStreaming} {
+		before, after, _ := strings.Cut(w.problem(kind), "%s")
+		if detail, ok := strings.CutPrefix(text, before); ok {
+			return kind, strings.TrimSuffix(detail, after), true
+		}
+	}
+	return ProblemUnknown, "", false
+}
+
+// cutDetail splits s at the first occurrence of after that is followed by a reason or by the end of s. The detail before it is
+// never empty.
+func cutDetail(s, after string) (detail, rest string, ok bool) {
+	for i := 1; i <= len(s); i++ {
+		if rest, ok = strings.CutPrefix(s[i:], after); ok && (rest == "" || strings.HasPrefix(rest, ": ")) {
+			return s[:i], rest, true
+		}
+	}
+	return "", s, false
+}
+
+// ParseEvent returns the Event that a text describes. It accepts the current wording and that of the first two releases, which
+// report an event only as text. It treats an unknown text as the beginning of a problem.
+func ParseEvent(text string) Event {
+	e := parseLegacyEvent(text)
+	if e.Kind == EventTrouble { // parseLegacyEvent returns this kind for every unknown text
+		if current, ok := currentWording.parseEvent(text); ok {
+			return current
+		}
+	}
+	return e
+}
