@@ -6,53 +6,58 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Mode says who gives the backends their roles.
+// Mode is the value of failover.mode. It determines who promotes servers.
 type Mode string
 
 // The modes.
 const (
-	ModeManaged  Mode = "managed"  // pgproxy; where no backend has an agent, as external
-	ModeExternal Mode = "external" // another tool; pgproxy follows
-	ModeOff      Mode = "off"      // nobody: the primary found first stays the only one
+	ModeManaged  Mode = "managed"  // pgproxy promotes servers; same as ModeExternal if no backend has an agent
+	ModeExternal Mode = "external" // another tool promotes servers, and pgproxy follows
+	ModeOff      Mode = "off"      // the first primary that pgproxy finds remains the only primary
 )
 
-// Synchronous says whether pgproxy has commits wait for standbys.
+// Synchronous determines whether pgproxy manages synchronous replication.
 type Synchronous string
 
 // The values of failover.synchronous.
 const (
-	SynchronousOff    Synchronous = "off"    // synchronous_standby_names is the operator's
-	SynchronousOn     Synchronous = "on"     // while there is a standby
-	SynchronousStrict Synchronous = "strict" // also while there is none
+	SynchronousOff    Synchronous = "off"    // the operator manages synchronous_standby_names
+	SynchronousOn     Synchronous = "on"     // commits wait for a standby as long as one is available
+	SynchronousStrict Synchronous = "strict" // commits wait even if no standby is available
 )
 
-// SynchronousMethod is failover.synchronous_method.
+// SynchronousMethod is the value of failover.synchronous_method.
 type SynchronousMethod string
 
-// The methods.
+// The values of failover.synchronous_method.
 const (
-	MethodFirst SynchronousMethod = "first" // as many standbys as have to confirm; the others are spares
-	MethodAny   SynchronousMethod = "any"   // all, of which any may confirm
+	// list only as many standbys as must confirm a commit; the others are spares
+	MethodFirst SynchronousMethod = "first"
+	MethodAny   SynchronousMethod = "any" // list all standbys, and let any of them confirm a commit
 )
 
-// Config is the section `failover` of the configuration.
+// Config is the failover section of the configuration file.
 type Config struct {
-	Mode        Mode          `yaml:"mode"`
-	FenceAfter  time.Duration `yaml:"fence_after"`  // without a quorum an agent makes its primary a standby after this
-	RestartWait time.Duration `yaml:"restart_wait"` // for a primary that was stopped cleanly to come back
-	StartWait   time.Duration `yaml:"start_wait"`   // for servers that are starting up, and for a lost primary whose standbys are far behind
-	PromoteWait time.Duration `yaml:"promote_wait"` // for a promotion, before another candidate is tried
-	StopWait    time.Duration `yaml:"stop_wait"`    // for the old primary of a switchover to stop, before it is started again
-	DiskWait    time.Duration `yaml:"disk_wait"`    // how long the primary may be unable to write before it is replaced
-	HungAfter   time.Duration `yaml:"hung_after"`   // without an answer of a server whose processes do nothing; then it is lost
-	SlotKeep    int64         `yaml:"slot_keep"`    // bytes of log that are kept for a server that does not stream; 0: no bound
+	Mode Mode `yaml:"mode"`
+	// time without a majority after which an agent restarts its primary as a standby
+	FenceAfter  time.Duration `yaml:"fence_after"`
+	RestartWait time.Duration `yaml:"restart_wait"` // time to wait for a primary that was shut down cleanly to restart
+	// time to wait for a starting server, or for a lost primary whose standbys are far behind
+	StartWait   time.Duration `yaml:"start_wait"`
+	PromoteWait time.Duration `yaml:"promote_wait"` // time to wait for a promotion before trying another candidate
+	// time to wait for the old primary to stop in a switchover before restarting it
+	StopWait time.Duration `yaml:"stop_wait"`
+	DiskWait time.Duration `yaml:"disk_wait"` // how long the primary may be unable to write before it is replaced
+	// time after which an unresponsive server with idle processes counts as lost
+	HungAfter time.Duration `yaml:"hung_after"`
+	SlotKeep  int64         `yaml:"slot_keep"` // bytes of WAL to retain for a server that is not streaming; 0 for no limit
 
 	Synchronous         Synchronous       `yaml:"synchronous"`
 	SynchronousMethod   SynchronousMethod `yaml:"synchronous_method"`
-	SynchronousStandbys int               `yaml:"synchronous_standbys"` // that have to confirm a commit
+	SynchronousStandbys int               `yaml:"synchronous_standbys"` // number of standbys that must confirm a commit
 }
 
-// Rule returns what the file says of synchronous replication; nil: that is the operator's.
+// Rule returns the settings for synchronous replication, or nil if pgproxy does not manage it.
 func (c Config) Rule() *cluster.SyncRule {
 	if c.Synchronous == SynchronousOff || c.Synchronous == "" || c.Mode != ModeManaged {
 		return nil
@@ -64,7 +69,7 @@ func (c Config) Rule() *cluster.SyncRule {
 	return rule
 }
 
-// Default returns the values that hold where the file is silent.
+// Default returns the default configuration.
 func Default() Config {
 	return Config{
 		Mode:        ModeManaged,

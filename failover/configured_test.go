@@ -8,7 +8,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestConfigured: the files of the members count when all that are there agree.
+// TestConfigured checks that a configuration change takes effect when all reachable members have it.
 func TestConfigured(t *testing.T) {
 	const vip = "10.0.0.9/24"
 	old := []cluster.Spec{{Name: "h1", Address: "h1:5432"}}
@@ -26,8 +26,8 @@ func TestConfigured(t *testing.T) {
 	for _, tt := range []struct {
 		name      string
 		state     cluster.State
-		reports   map[string]cluster.Report // m1 leads
-		weight    int                       // of h1 afterwards
+		reports   map[string]cluster.Report // m1 is the leader
+		weight    int                       // expected weight of h1
 		addresses []string
 	}{
 		{"the first list is the leader's", cluster.State{}, map[string]cluster.Report{"m1": file("new", vip)}, 5, nil},

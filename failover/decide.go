@@ -10,62 +10,61 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Input is all that Decide looks at: the leader's view.
+// Input holds everything that Decide uses: the cluster state, the members' reports and the leader's settings.
 type Input struct {
 	Now   time.Time
-	Since time.Time // when the leadership began
-	Self  string    // the leader
+	Since time.Time // when this member became the leader
+	Self  string    // name of the leader
 	State *cluster.State
-	// Known is what this member has learnt before, by its own clock; times in the State are by the clocks of those
-	// who proposed them.
+	// Known is what this member remembers from earlier states and reports. Its times are on this member's
+	// clock, whereas a time in the State is on the clock of the member that proposed the command.
 	Known Known
-	// Reports by member, the leader's own included.
+	// Reports holds the latest report of each member, including the leader, by member name.
 	Reports       map[string]cluster.Reported
-	Voters        []string // names of all voting members, there or not
-	BarrierPassed bool     // the barrier of State.Operation has passed (S2)
+	Voters        []string // names of all voting members, including unreachable ones
+	BarrierPassed bool     // no member can use the old primary of State.Operation anymore (S2)
 
-	Backends []cluster.Spec    // of the leader's file; nil: leave the State's
-	Rule     *cluster.SyncRule // failover.synchronous of the leader's file; nil: off
-	Config   string            // what Report.Config is with that file
+	Backends []cluster.Spec    // backends in the leader's configuration file; nil keeps those of the State
+	Rule     *cluster.SyncRule // failover.synchronous in the leader's configuration file; nil if it is off
+	Config   string            // value of Report.Config for the leader's configuration file
 
 	Mode      Mode
 	Retries   int           // health.retries
 	Interval  time.Duration // health.interval
 	Timeout   time.Duration // health.timeout
-	Lease     time.Duration // watchdog.lease: a member reports four times in it
+	Lease     time.Duration // watchdog.lease; a member reports four times per lease
 	StartWait time.Duration // failover.start_wait
-	// RestartWait is failover.restart_wait, PromoteWait failover.promote_wait,
-	// StopWait failover.stop_wait, DiskWait failover.disk_wait, HungAfter failover.hung_after,
-	// Drain hold.drain.
+	// These durations are failover.restart_wait, failover.promote_wait, failover.stop_wait,
+	// failover.disk_wait, failover.hung_after and hold.drain.
 	RestartWait, PromoteWait, StopWait, DiskWait, HungAfter, Drain time.Duration
 }
 
-// Decision is what Decide wants done.
+// Decision is the result of Decide.
 type Decision struct {
-	// Commands in this order, each decided on the state that the ones before it
-	// make; the first expects the epoch of Input.State.
+	// Commands must be proposed in order. The first command expects the epoch of Input.State, and each later
+	// command expects the epoch that its predecessor produces.
 	Commands []cluster.Command
-	// Probe names backends that every member is to probe now.
+	// Probe lists the backends that every member should probe immediately.
 	Probe []string
-	// Troubled are the keys of the problems that there are now.
+	// Troubled holds the keys of the problems that are currently observed.
 	Troubled []cluster.Problem
-	// Idle are the standbys that are up and do not stream from the primary, with the end of their log.
+	// Idle maps each standby that is up but not streaming from the primary to the end of its WAL.
 	Idle map[string]cluster.LSN
-	// Gone are the standbys that commits wait for and that do not stream, as the primary's agent has it; Unreached those that a majority
-	// fails to reach.
+	// Gone lists the synchronous standbys that are not streaming, according to the primary's agent. Unreached
+	// lists the synchronous standbys that a majority cannot reach.
 	Gone, Unreached []string
-	// Stalled are the standbys that are connected to the primary and confirm no WAL.
+	// Stalled lists the standbys that are connected to the primary but confirm no WAL.
 	Stalled []string
-	// Waiting says why there is no primary that works and none is adopted, or what the
-	// operation under way waits for; "" when there is a primary and no operation.
+	// Waiting explains why there is no working primary, or what the current operation is waiting for. It is
+	// empty if there is a working primary and no operation.
 	Waiting string
 }
 
-// Decide returns the commands that bring the state in line with what is seen.
-// With the state that they make and the same reports it returns none.
+// Decide returns the commands that bring the cluster state in line with the reports. If it is called again
+// with the resulting state and the same reports, it returns no commands.
 //
-// The order of the situations matters: first what ends the recorded primary, then
-// what makes one, then the others, measured against the outcome.
+// The order of the steps matters. The steps that can remove the recorded primary come first, then those that
+// can adopt a primary, and then the others, which compare the remaining backends with the resulting primary.
 func Decide(in Input) Decision {
 	p := &pass{in: in, state: *in.State}
 	p.configured()
@@ -75,7 +74,7 @@ func Decide(in Input) Decision {
 	}
 	if b := p.state.Backend(p.state.Primary); b != nil && b.Status != cluster.StatusDown && p.state.Operation == nil {
 		p.waiting = ""
-	} else if p.waiting == "" { // else a situation knew better
+	} else if p.waiting == "" { // no step has given a more specific reason
 		p.waiting = p.describeBackends()
 	}
 	d := Decision{Commands: p.commands, Probe: p.suspects(), Waiting: p.waiting, Idle: make(map[string]cluster.LSN)}
@@ -102,6 +101,7 @@ func Decide(in Input) Decision {
 	return d
 }
 
+// steps lists the parts of Decide in the order in which they run.
 var situations = []func(*pass){
 	impostorSeen,
 	outageBegins,
@@ -142,21 +142,22 @@ var situations = []func(*pass){
 	formatRaised,
 }
 
-// pass is one run of Decide.
+// pass holds the working data of one call of Decide.
 type pass struct {
 	in       Input
-	state    cluster.State // after commands
+	state    cluster.State // Input.State with the commands applied
 	views    map[string]*backendView
 	commands []cluster.Command
 	waiting  string
 }
 
-// propose adds a command and applies it to the state that later situations see.
+// propose adds a command to the decision and applies it to p.state, so that later steps see its effect. It
+// drops a command that changes nothing.
 func (p *pass) propose(c cluster.Command) {
 	c.At, c.Expect = p.in.Now, p.state.Epoch
 	next, err := cluster.Apply(p.state, c)
 	if err != nil {
-		// Apply guards the safety rules; what it refuses is not proposed.
+		// Apply enforces the safety rules, so a command that it rejects is not proposed.
 		p.wait("%v", err)
 		return
 	}
@@ -187,8 +188,8 @@ func (p *pass) adopt(o cluster.Observation, reason string) {
 	})
 }
 
-// backends returns those whose status follows what is seen: not the ones that an
-// operator or a rebuild has taken out. They are as of the call; do changes none.
+// activeBackends returns the backends that are neither detached nor being rebuilt. Only their status follows
+// the probes. The result is a snapshot that later calls of propose do not update.
 func (p *pass) backends() []*cluster.Backend {
 	var all []*cluster.Backend
 	for i := range p.state.Backends {
@@ -200,7 +201,8 @@ func (p *pass) backends() []*cluster.Backend {
 	return all
 }
 
-// seen returns what the members together see at the address that b has now.
+// observation returns the members' merged observation of b. It returns false if there is no recent probe of
+// b's current address.
 func (p *pass) seen(b *cluster.Backend) (cluster.Observation, bool) {
 	l := p.views[b.Name]
 	if l == nil {
@@ -209,7 +211,7 @@ func (p *pass) seen(b *cluster.Backend) (cluster.Observation, bool) {
 	return l.obs, l.ok
 }
 
-// members returns the names of all who reported, voters or not, in order.
+// members returns the sorted names of all members that have reported, including non-voters.
 func (p *pass) members() []string {
 	return slices.Sorted(maps.Keys(p.in.Reports))
 }
@@ -218,8 +220,8 @@ func (p *pass) voter(member string) bool { return slices.Contains(p.in.Voters, m
 
 func (p *pass) majority() int { return len(p.in.Voters)/2 + 1 }
 
-// managed reports whether pgproxy itself gives the backends their roles: the mode
-// says so and there are agents.
+// managed reports whether pgproxy itself promotes servers. That requires mode managed and at least one
+// backend with an agent.
 func (p *pass) managed() bool {
 	if p.in.Mode != ModeManaged {
 		return false
@@ -227,9 +229,10 @@ func (p *pass) managed() bool {
 	return slices.ContainsFunc(p.state.Backends, func(b cluster.Backend) bool { return b.Agent != "" })
 }
 
-// configured takes over what the files of the members say, when all that are there
-// agree: a file that is changed on one member after the other counts when the last one
-// has it, and a forgotten one does no harm. The first list is the leader's.
+// adoptConfiguration copies the backends and virtual IPs from the configuration into the State when all
+// reachable members have the same configuration. A change that is rolled out member by member thus takes
+// effect with the last member, and a single outdated file does no harm. A new cluster starts with the
+// leader's configuration.
 func (p *pass) configured() {
 	if p.in.Backends == nil || p.state.Operation != nil {
 		return
@@ -241,8 +244,9 @@ func (p *pass) configured() {
 	p.propose(cluster.Command{Kind: cluster.KindConfigure, Backends: p.specs(), Addresses: p.addresses()})
 }
 
-// allHaveFile reports whether all members that are there, and a majority at least, say that they have the leader's file: a new leader
-// has yet to hear from the others. Its own last report may be older than the file.
+// configsAgree reports whether all reachable voters report the leader's configuration, and whether they form
+// a majority. It is false while a new leader is waiting for first reports. The leader's own report is checked
+// too, because it may predate a reload.
 func (p *pass) allHaveFile() bool {
 	have := 0
 	for _, v := range p.in.Voters {
@@ -257,8 +261,8 @@ func (p *pass) allHaveFile() bool {
 	return have >= p.majority()
 }
 
-// addresses returns the virtual addresses that the files name, when all members agree
-// that could hold one; else those of the State.
+// agreedAddresses returns the configured virtual IPs if all members that could hold one have the same list.
+// Otherwise it returns the virtual IPs in the State.
 func (p *pass) addresses() []string {
 	var now, all []string
 	for _, a := range p.state.Addresses {
@@ -290,13 +294,13 @@ func (p *pass) addresses() []string {
 	return all
 }
 
-// ready returns the observation of a backend that answered in full.
+// readyObservation returns the merged observation of b, and whether b accepted the session and ran the probe.
 func (p *pass) ready(b *cluster.Backend) (cluster.Observation, bool) {
 	o, ok := p.seen(b)
 	return o, ok && o.Ready
 }
 
-// recorded returns what is seen of the recorded primary.
+// recordedPrimary returns the recorded primary, its observation, and whether it is ready.
 func (p *pass) recorded() (*cluster.Backend, cluster.Observation, bool) {
 	b := p.state.Backend(p.state.Primary)
 	if b == nil {
@@ -306,13 +310,14 @@ func (p *pass) recorded() (*cluster.Backend, cluster.Observation, bool) {
 	return b, o, ok
 }
 
-// ours reports whether o is of this cluster's data.
+// sameCluster reports whether the observed server has the cluster's system identifier, or no identifier is
+// recorded yet.
 func (p *pass) ours(o cluster.Observation) bool {
 	return p.state.SystemID == 0 || o.SystemID == p.state.SystemID
 }
 
-// primaries returns the backends but one that say they are primaries of this
-// cluster and could be adopted.
+// observedPrimaries returns the observations of the servers that run as a primary of this cluster and could
+// be adopted. It skips the backend named by except.
 func (p *pass) primaries(but string) []cluster.Observation {
 	var all []cluster.Observation
 	for _, b := range p.backends() {
@@ -323,7 +328,7 @@ func (p *pass) primaries(but string) []cluster.Observation {
 	return all
 }
 
-// describeBackends lists what is seen of all backends, for the operator.
+// describeBackends summarizes the observations of all active backends for the operator.
 func (p *pass) describeBackends() string {
 	var parts []string
 	for _, b := range p.backends() {

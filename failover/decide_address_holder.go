@@ -7,9 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// holders gives each virtual address to a member that is fit for it (S8). It stays
-// where it is until its holder is gone or unfit and another is fit. It does not
-// depend on who leads, nor on whether there is a primary.
+// assignAddresses assigns each virtual IP to a member that is fit to hold it (S8). A virtual IP for writes moves only if its
+// holder is unreachable or unfit and another member is fit. A change of the leader or the loss of the primary does not move it.
 func holders(p *pass) {
 	for _, a := range p.state.Addresses {
 		if p.isReadAddress(a.Address) {
@@ -36,12 +35,12 @@ func holders(p *pass) {
 	}
 }
 
-// available reports whether a member is not gone, and is one.
+// available reports whether a member is a voter and is reachable.
 func (p *pass) available(member string) bool {
 	return p.in.present(member) && slices.Contains(p.in.Voters, member)
 }
 
-// unfit returns why a member should not hold the address, or "" if it is fit.
+// whyUnfit returns the reason why a member should not hold a virtual IP, or "" if it is fit.
 func (p *pass) unfit(member, address string) string {
 	if why := p.cannotHold(member, address); why != "" {
 		return why
@@ -55,8 +54,8 @@ func (p *pass) unfit(member, address string) string {
 	return ""
 }
 
-// cannotHold returns why clients could not connect to the address on that member, whatever it sees of the primary. It returns
-// "" if they could.
+// whyCannotHold returns the reason why clients could not connect to a virtual IP on that member, or "" if
+// they could. It does not consider whether the member reaches the primary.
 func (p *pass) cannotHold(member, address string) string {
 	if member == "" {
 		return "nobody holds it"
@@ -66,7 +65,7 @@ func (p *pass) cannotHold(member, address string) string {
 	}
 	r, ok := p.in.Reports[member]
 	if !ok {
-		return "" // a new leader waits for its first report
+		return "" // a new leader waits for the member's first report
 	}
 	switch l := r.Link(address); {
 	case r.Witness:
@@ -92,15 +91,15 @@ func (p *pass) cannotHold(member, address string) string {
 	return ""
 }
 
-// missesPrimary reports whether a member's last health check of the primary has failed although others reach it. That is too
-// little to take an address away, and enough not to give the member one.
+// missesPrimary reports whether a member's last probe of the primary has failed although other members reach
+// it. That is enough not to give the member a virtual IP, but not enough to take one away.
 func (p *pass) missesPrimary(member string) bool {
 	b := p.state.Backend(p.state.Primary)
 	return b != nil && b.Status == cluster.StatusUp && p.views[b.Name].reached > 0 && slices.Contains(p.views[b.Name].failed, member)
 }
 
-// someGateway: a member that is there reaches a gateway. If none does, it is the
-// gateway that is down.
+// anyGatewayReached reports whether any reachable member reaches a gateway of the virtual IP. If none does,
+// the gateway itself is assumed to be down.
 func (p *pass) someGateway(address string) bool {
 	for _, m := range p.members() {
 		r := p.in.Reports[m]
@@ -111,10 +110,12 @@ func (p *pass) someGateway(address string) bool {
 	return false
 }
 
-// cutFromPrimary: that member cannot reach a primary that a majority reaches. A primary that only answers
-// slowly would do so to the next holder, too. After a restart of the primary that member may not have probed it again
-// yet; after a crash, or the loss of its host, the others may not have. So a majority must have been answered while that
-// member was not.
+// cutFromPrimary reports whether a member cannot reach a primary that a majority reaches. A slow primary does
+// not count, because it would be slow for the next holder too.
+//
+// The majority must have received responses during the period in which this member received none. Otherwise
+// the probes may merely be out of step: after a restart of the primary this member may not have probed it
+// yet, and after a crash the others may not have.
 func (p *pass) cutFromPrimary(member string) bool {
 	b := p.state.Backend(p.state.Primary)
 	if b == nil || b.Status != cluster.StatusUp || p.inStatus(b) < p.in.fresh() {
@@ -130,12 +131,12 @@ func (p *pass) cutFromPrimary(member string) bool {
 	}
 	reported := own.at.Add(own.Age)
 	began, last := reported.Add(-own.Evidence.Unacknowledged), reported
-	enough := own.Evidence.Unacknowledged >= goneAfter // not for one packet that was lost
+	enough := own.Evidence.Unacknowledged >= goneAfter // a single lost packet is not enough
 	if own.Refused {
 		began, last = reported.Add(-own.Evidence.Unanswered), own.at
 		enough = own.Failures > p.in.Retries
 	}
-	answered := 0 // while that member was not
+	answered := 0 // number of voters that got a response while this member got none
 	for _, s := range l.probes {
 		if s.voter && s.Alive && s.at.After(began) && !s.at.Add(-s.Took).After(last) {
 			answered++
@@ -144,8 +145,9 @@ func (p *pass) cutFromPrimary(member string) bool {
 	return enough && answered >= p.majority()
 }
 
-// fittest returns the member that gets an address, or "" if none is fit. Members that reach the primary come first. Among
-// them it is the leader, which is known to be there, or else the first by name.
+// fittest returns the member that should get a virtual IP, or "" if none is fit. It prefers members that
+// reach the primary. Among those it prefers the leader, which is known to be running, and then the first by
+// name.
 func (p *pass) fittest(address string) string {
 	fit := slices.DeleteFunc(slices.Clone(p.in.Voters), func(m string) bool {
 		_, reported := p.in.Reports[m]

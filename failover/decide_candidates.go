@@ -9,31 +9,30 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// candidate is a standby that has said how far it got, cut off from the old
-// primary.
+// candidate is a standby that is being considered for promotion, with the WAL position that it has reported.
 type candidate struct {
 	name     string
 	timeline uint32
 	end      cluster.LSN
 	history  []cluster.Fork
-	replays  uint64 // what it has yet to replay, in units of maxLag; much with recovery_min_apply_delay
-	order    int    // in the list of backends: the configured priority
-	copied   bool   // it is to be copied anew, and has its old data
-	unfit    bool   // its disk takes no writes, or a majority does not reach it
-	wanted   bool   // an operator has named it
+	replays  uint64 // WAL still to replay, in units of maxLag; large with recovery_min_apply_delay
+	order    int    // index in the list of backends, which is the configured priority
+	copied   bool   // a rebuild is pending, but the server still has its old data
+	unfit    bool   // the server cannot write to its disk, or a majority does not reach it
+	wanted   bool   // an operator has named the server as the target of a switchover
 }
 
-// choose returns the standby to promote, or why there is none (S5):
-//  1. its history is one that the recorded timeline continues
-//  2. with synchronous replication enough standbys have reported that every
-//     acknowledged commit is on the newest of them (unreported), and no lost standby had
-//     more (hadMore): PostgreSQL may have changed its synchronous standby before that was
-//     recorded
-//  3. the standby with the most WAL wins; among equals the one that an operator has named, then one that can write and is
-//     reached, then the one with less WAL to replay, then the order of the backends
+// choose returns the standby to promote, or the reason why there is none. It applies the rules of S5:
+//  1. The standby's WAL must be part of the recorded timeline's history.
+//  2. With synchronous replication, enough standbys must have reported that the most advanced one has every
+//     acknowledged commit (see unreported). No lost standby may have had more WAL (see lostStandbyAhead),
+//     because PostgreSQL may have made it synchronous before that was recorded.
+//  3. The standby with the most WAL wins. Ties go to the standby that an operator has named, then to one that
+//     is reachable and can write, then to the one with less WAL to replay, and then to the first in the list
+//     of backends.
 //
-// The old primary itself, when it runs as a standby, has all that it acknowledged. Only if there is no other, it is one that an
-// operator wants to be copied anew.
+// If the old primary runs as a standby, it has all commits that it acknowledged. A standby with a pending
+// rebuild is chosen only if no other standby qualifies.
 func (p *pass) choose(reported []candidate, old string) (*candidate, string) {
 	sound := slices.DeleteFunc(slices.Clone(reported), func(c candidate) bool { return c.copied })
 	best, why := p.newest(sound, old)
@@ -42,7 +41,8 @@ func (p *pass) choose(reported []candidate, old string) (*candidate, string) {
 	}
 	best, why = p.newest(reported, old)
 	if best != nil && best.copied {
-		if lag, _ := p.lagOf(*best, reported, nil, false); lag != "" { // for how long has nobody looked after it?
+		// its old data may have been out of date for a long time
+		if lag, _ := p.lagOf(*best, reported, nil, false); lag != "" {
 			return nil, lag + ", and it was to be copied anew"
 		}
 	}
@@ -88,8 +88,9 @@ func prefer(a, b bool) int {
 	return -1
 }
 
-// hadMore returns a standby that has not reported, is not recorded as synchronous, and had more of the log than best.
-// PostgreSQL may have made it synchronous before that was recorded, unless pgproxy chooses. "": there is none, or an operator has
+// lostStandbyAhead returns the name of a standby that has not reported, is not recorded as synchronous, and
+// had more WAL than best. Unless pgproxy chooses the synchronous standbys, PostgreSQL may have made that
+// standby synchronous before this was recorded. It returns "" if there is no such standby or an operator has
 // detached it.
 func (p *pass) hadMore(best candidate, reported []candidate) string {
 	if g := p.state.Guarantee; p.state.Sync.Method == cluster.SyncNone || g != nil && g.InForce {
@@ -104,8 +105,8 @@ func (p *pass) hadMore(best candidate, reported []candidate) string {
 	return ""
 }
 
-// lacks returns how many bytes a candidate lacks of the log that b had. It is 0 if b is a candidate, too, or is detached or being
-// rebuilt.
+// missingBytes returns how many bytes of WAL b had that best does not have. It returns 0 if b is also a
+// candidate, is detached or is being rebuilt.
 func (p *pass) lacks(best candidate, b *cluster.Backend, reported []candidate) uint64 {
 	end := p.hadUpTo(b.Name)
 	if end <= best.end || b.Status == cluster.StatusDetached || b.Status == cluster.StatusRecovering ||
@@ -115,7 +116,7 @@ func (p *pass) lacks(best candidate, b *cluster.Backend, reported []candidate) u
 	return uint64(end - best.end)
 }
 
-// hadUpTo returns how far the log of a server went, as far as is known; 0: nobody knows.
+// knownWALEnd returns the highest known WAL position of a server, or 0 if none is known.
 func (p *pass) hadUpTo(backend string) cluster.LSN {
 	end := p.in.Known.Logs[backend].End
 	for _, l := range p.state.Logs {
@@ -126,8 +127,9 @@ func (p *pass) hadUpTo(backend string) cluster.LSN {
 	return end
 }
 
-// logs returns what a later leader has to know of the servers' logs. It does not know how fast the primary wrote, so that
-// what a standby may lack for that is left out.
+// knownWALEnds returns the servers' WAL positions for the State, so that a later leader knows them. That
+// leader does not know the primary's WAL rate, so the lag that maxLagSeconds allows is subtracted from the
+// primary's position.
 func (p *pass) logs() []cluster.KnownLog {
 	if p.state.Format < cluster.SecondRelease {
 		return nil
@@ -146,24 +148,25 @@ func (p *pass) logs() []cluster.KnownLog {
 	return all
 }
 
-// maxLag is how many bytes of the log a standby may lack and still take over at once. With asynchronous replication it may
-// be hours behind, while another server would only have to be restarted to have the rest.
+// maxLag is how many bytes of WAL a standby may lack and still be promoted immediately. An asynchronous
+// standby can be hours behind, while a server that has the missing WAL may only need a restart.
 const maxLag = 64 << 20
 
-// maxLagSeconds is how many seconds of the primary's log a standby may lack and still take over at once, if that is more than
-// maxLag. Under load one that streams may lack as much.
+// maxLagSeconds is how many seconds of the primary's WAL a standby may lack and still be promoted
+// immediately, if that is more than maxLag. Under load, a healthy standby can lag that much.
 const maxLagSeconds = 3
 
-// lagOf returns which other server had more of the log than a candidate, and by how many bytes: the lost primary, or a
-// standby that has not said how far it got. "" it is no more than maxLag, or than the primary wrote in maxLagSeconds. But
-// each byte counts if old was shut down cleanly and can be started again: then nothing is lost.
+// excessiveLag checks whether best is far behind the lost primary or a standby that has not reported. If so,
+// it returns a description and the number of missing bytes. A lag of up to maxLag or maxLagSeconds is
+// tolerated. No lag is tolerated if old was shut down cleanly and can be restarted, because a restart loses
+// nothing.
 func (p *pass) lagOf(best candidate, reported []candidate, old *cluster.Backend, canStart bool) (why string, most uint64) {
 	if p.state.Sync.Method != cluster.SyncNone || p.accepted() != "" {
-		return "", 0 // choose knows what was acknowledged, or an operator does
+		return "", 0 // choose has checked the acknowledged commits, or an operator has accepted the loss
 	}
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
-		l := p.in.Reports[b.Agent].Local // the last one, however old; a new leader may have none
+		l := p.in.Reports[b.Agent].Local // the agent's last report, regardless of its age; a new leader may have none
 		if b.Rebuild || l != nil && l.Marker {
 			continue
 		}

@@ -9,7 +9,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
-// otherHost returns the backend that has the disk of b, too; nil: b has its disk to itself.
+// otherHost returns the other host of b's DRBD disk, or nil if b is not on a DRBD disk.
 func (p *pass) otherHost(b *cluster.Backend) *cluster.Backend {
 	if b == nil || !p.state.OnDisk(b.Name) {
 		return nil
@@ -17,7 +17,8 @@ func (p *pass) otherHost(b *cluster.Backend) *cluster.Backend {
 	return p.state.Backend(p.state.Disk.Other(b.Name))
 }
 
-// specs returns the backends of the leader's file, as far as all members can read them.
+// backendSpecs returns the backends in the leader's configuration. It omits the storage setting until all
+// members can decode it.
 func (p *pass) specs() []cluster.Spec {
 	if p.state.Format >= cluster.ThirdRelease {
 		return p.in.Backends
@@ -29,7 +30,8 @@ func (p *pass) specs() []cluster.Spec {
 	return all
 }
 
-// ruledOut returns why the State does not let a host take over the disk, or "".
+// whyRuledOut returns the reason why the State forbids a host to take over the DRBD disk, or "" if it does
+// not.
 func (p *pass) ruledOut(b *cluster.Backend) string {
 	if b.Status == cluster.StatusDetached {
 		return b.Name + " is detached"
@@ -37,7 +39,7 @@ func (p *pass) ruledOut(b *cluster.Backend) string {
 	return p.state.Disk.MayHold(b.Name)
 }
 
-// whyNotHold returns why a host cannot take over the disk now, or "".
+// whyCannotOwnDisk returns the reason why a host cannot take over the DRBD disk now, or "" if it can.
 func (p *pass) whyNotHold(b *cluster.Backend) string {
 	if why := p.ruledOut(b); why != "" || p.local(b) != nil {
 		return why
@@ -45,10 +47,11 @@ func (p *pass) whyNotHold(b *cluster.Backend) string {
 	return "the pgproxy of " + b.Name + " does not answer"
 }
 
-// whyNotMoved returns what stands against having the other host take over the disk of a server that is lost.
+// whyNotMoved returns the reason why the other DRBD host should not take over from a lost server now, or ""
+// if it should.
 func (p *pass) whyNotMoved(old, other *cluster.Backend) string {
 	lost := p.lostFor(old)
-	back := min(lost, p.in.Reports[old.Agent].Up) // one whose host was away has its time from then on, and is silent since before
+	back := min(lost, p.in.Reports[old.Agent].Up) // if the host was restarted, count from the start of its member
 	hung := p.views[old.Name].finding.verdict == verdictHung && back == lost
 	switch {
 	case p.local(old) != nil && !hung && !p.local(old).CrashedAgain && back < p.in.RestartWait+agentStartWait:
@@ -62,7 +65,8 @@ func (p *pass) whyNotMoved(old, other *cluster.Backend) string {
 	return p.whyNotReplacedBy(other)
 }
 
-// secondLine returns the standby that an operator has ordered to take the place of the server on two hosts, if it could; else nil.
+// fallbackStandby returns the standby that an operator has chosen to replace the server on the DRBD disk. It
+// returns nil if there is none or it cannot be promoted.
 func (p *pass) secondLine() *cluster.Backend {
 	if b := p.state.Backend(p.state.Disk.Standby); b != nil && p.mayBecomePrimary(b) {
 		return b
@@ -70,7 +74,7 @@ func (p *pass) secondLine() *cluster.Backend {
 	return nil
 }
 
-// nextHolder returns a host that can take over a disk that was set aside, or nil.
+// nextDiskOwner returns a host that can take over a DRBD disk that has no owner, or nil if there is none.
 func (p *pass) nextHolder() *cluster.Backend {
 	for _, host := range p.state.Disk.Hosts {
 		if b := p.state.Backend(host); p.whyNotHold(b) == "" {
@@ -80,7 +84,7 @@ func (p *pass) nextHolder() *cluster.Backend {
 	return nil
 }
 
-// whyNotReplacedBy is whyNotHold of the host that is to take the place of a lost one, with the way out.
+// whyNoTakeover is like whyCannotOwnDisk, but appends the commands with which an operator can proceed.
 func (p *pass) whyNotReplacedBy(b *cluster.Backend) string {
 	why := p.whyNotHold(b)
 	if why != "" && why == p.state.Disk.MayHold(b.Name) {
@@ -94,8 +98,9 @@ func (p *pass) whyNotReplacedBy(b *cluster.Backend) string {
 	return why
 }
 
-// diskGiven: nobody uses the old server any more, and the disk goes to the host that did not have it last. An operator's order for a
-// standby comes first: the hosts may answer, and have nothing on their disks that starts.
+// chooseDiskOwner handles PhaseDetach for a DRBD disk by giving the disk to the host that did not own it
+// last. A standby that an operator has chosen takes precedence, because the hosts may be reachable and still
+// be unable to start the server.
 func (p *pass) diskGiven(o *cluster.Operation) {
 	if b := p.secondLine(); b != nil {
 		if l := p.local(b); l.Operation == o.ID && l.Detached {
@@ -105,7 +110,7 @@ func (p *pass) diskGiven(o *cluster.Operation) {
 		}
 		return
 	}
-	if p.state.Disk.Aside() { // for a standby that was given up
+	if p.state.Disk.Aside() { // the disk was set aside for a standby that has since been abandoned
 		if next := p.nextHolder(); next != nil {
 			p.advance(cluster.PhasePromote, next.Name, "it has the disk")
 		} else {
@@ -132,7 +137,8 @@ func (p *pass) diskGiven(o *cluster.Operation) {
 	p.setTrouble(p.state.Backend(o.Old), "nobody takes its place: "+why)
 }
 
-// cannotMove returns why a move by order ends before anything was stopped; "" it goes on.
+// whyNoDiskSwitchover returns the reason to abort a switchover between DRBD hosts before the server is
+// stopped, or "" if it can continue.
 func (p *pass) cannotMove(o *cluster.Operation, agents time.Duration) string {
 	if p.views[o.Old].down {
 		return o.Old + " is lost"
@@ -143,7 +149,8 @@ func (p *pass) cannotMove(o *cluster.Operation, agents time.Duration) string {
 	return p.whyNotHold(p.state.Backend(o.Target))
 }
 
-// diskReleased: the old server of a move has stopped, and its disk has all that it wrote.
+// finishDiskStopPhase gives the DRBD disk to the target of a switchover when the old server has stopped. If
+// that fails, it has the old server restarted.
 func (p *pass) diskReleased(o *cluster.Operation) {
 	l := p.local(p.state.Backend(o.Old))
 	mine := l != nil && l.Operation == o.ID
@@ -155,7 +162,7 @@ func (p *pass) diskReleased(o *cluster.Operation) {
 	case mine && l.Stopped:
 		p.advance(cluster.PhasePromote, o.Target, "it has the disk")
 	case l == nil && p.views[o.Old].down:
-		p.end("%s is lost", o.Old) // and then fail over
+		p.end("%s is lost", o.Old) // beginFailover handles the lost primary
 	case p.inPhase() >= p.in.StopWait:
 		p.advance(cluster.PhaseRestart, "", o.Old+" did not stop in time")
 	default:
@@ -163,7 +170,8 @@ func (p *pass) diskReleased(o *cluster.Operation) {
 	}
 }
 
-// diskNotTaken: a host does not manage to take over, and the other one could. Recovery takes what it takes.
+// abandonDiskCandidate gives up a DRBD host that has not taken over within promote_wait, if another server
+// can take over. It sets no time limit on crash recovery.
 func (p *pass) diskNotTaken(o *cluster.Operation) {
 	b := p.state.Backend(o.Candidate)
 	l := p.local(b)
@@ -177,9 +185,11 @@ func (p *pass) diskNotTaken(o *cluster.Operation) {
 	p.propose(cluster.Command{Kind: cluster.KindAbandon, Backend: b.Name, Reason: fmt.Sprintf("it has not taken over within %v", p.in.PromoteWait)})
 }
 
-// secondLineLost: the standby that was to take the place of the server on two hosts cannot be promoted. To give it up costs its data,
-// which may be the only good copy: a host that answers may have nothing that starts. So that is done when an operator has chosen another
-// standby, or for a host when the standby neither replays its log nor has come back in its time to start.
+// abandonFallbackStandby handles a standby that should replace the server on the DRBD disk but cannot be
+// promoted. Abandoning it discards its data, which may be the only good copy, because a reachable DRBD host
+// may be unable to start the server. It is therefore abandoned only if an operator has chosen another
+// standby, or if a DRBD host can take over and the standby is neither replaying WAL nor within its
+// start_wait.
 func (p *pass) secondLineLost(b *cluster.Backend, why string, slow bool) {
 	kind := p.state.Operation.Kind
 	switch next := p.secondLine(); {
@@ -197,12 +207,14 @@ func (p *pass) secondLineLost(b *cluster.Backend, why string, slow bool) {
 	p.propose(cluster.Command{Kind: cluster.KindAbandon, Backend: b.Name, Reason: why})
 }
 
-// hasNoServer: the other host has it, or this one is about to start it.
+// hasNoServer reports whether b is a DRBD host on which no server is expected, because the other host runs it
+// or b has yet to start it.
 func (p *pass) hasNoServer(b *cluster.Backend) bool {
 	return p.state.OnDisk(b.Name) && b.Name != p.state.LastPrimary()
 }
 
-// passive: a host that does not hold the disk has no server to look at.
+// markPassiveHosts sets the status of a DRBD host that does not own the disk to waiting, because it has no
+// server to probe.
 func passive(p *pass) {
 	if p.state.Operation != nil || p.state.Disk == nil {
 		return
@@ -215,8 +227,8 @@ func passive(p *pass) {
 	}
 }
 
-// splitBrain says what the two copies of the primary's disk have that the other one lacks, and how to end that; "" they can be made the
-// same.
+// splitBrain describes a split brain of the primary's DRBD disk and how to resolve it. It returns "" if DRBD
+// can resynchronize the disks.
 func (p *pass) splitBrain(b *cluster.Backend) string {
 	other := p.otherHost(b)
 	if other == nil || b.Name != p.state.Primary {
@@ -227,7 +239,7 @@ func (p *pass) splitBrain(b *cluster.Backend) string {
 	unseen := func(d *cluster.LocalDisk) bool { return !d.Connected && len(d.Generations) == 0 }
 	switch {
 	case (unseen(own) || unseen(its)) && known >= 0:
-		return p.state.Problems[known].Detail // until both are seen again
+		return p.state.Problems[known].Detail // keep the problem until both hosts report their disks again
 	case !diskowner.Split(own.Generations, its.Generations):
 		return ""
 	}
@@ -236,7 +248,7 @@ func (p *pass) splitBrain(b *cluster.Backend) string {
 		b.Name, other.Name, megabytes(own.Ahead), megabytes(its.Ahead), its.Resource)
 }
 
-// disk returns what a host says of its copy, which may be nothing.
+// diskReport returns the state of b's DRBD disk, or an empty LocalDisk if its agent reports none.
 func (p *pass) disk(b *cluster.Backend) *cluster.LocalDisk {
 	if l := p.local(b); l != nil && l.Disk != nil {
 		return l.Disk

@@ -9,7 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
-// A server that has just taken the disk over may be found hung as it becomes the primary.
+// TestPrimaryIsLostAsItTakesTheDisk covers a server that is found hung in the same pass in which it takes
+// over the DRBD disk.
 func TestPrimaryIsLostAsItTakesTheDisk(t *testing.T) {
 	now := time.Now()
 	state := cluster.State{

@@ -11,10 +11,10 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestDecideIsSafe asserts, for any state that commands can reach and any
-// observations: Decide proposes nothing that Apply refuses, settles, and never
-// makes a primary of a server that is dead, foreign, on an older timeline, or on
-// the recorded timeline without having been its primary.
+// TestDecideIsSafe runs Decide on random reachable states and random observations. It checks that Apply
+// accepts every proposed command and that Decide reaches a fixed point. It also checks that Decide never
+// adopts a server that is dead, belongs to another cluster, is on an older timeline, or is on the recorded
+// timeline without having been its primary.
 func TestDecideIsSafe(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		names := []string{"h1", "h2", "h3"}

@@ -8,17 +8,20 @@ import (
 )
 
 const (
-	// leftWait is for how long a standby may be gone from its primary until commits do not wait for it any more.
+	// disconnectedWait is how long a synchronous standby may be disconnected from the primary before commits
+	// stop waiting for it.
 	leftWait = time.Second
-	// unreachedWait is for how long a majority may not reach it until then. Its primary takes a minute to notice that its host is
-	// gone (wal_sender_timeout).
+	// unreachedWait is how long a majority may fail to reach a synchronous standby before commits stop
+	// waiting for it. The primary itself needs a minute (wal_sender_timeout) to notice that the standby's
+	// host is lost.
 	unreachedWait = 3 * time.Second
-	// connectWait is what standbys have to connect to a primary that was promoted or started again.
+	// connectWait is how long standbys get to connect to a primary that was promoted or restarted.
 	connectWait = 3 * time.Second
 )
 
-// guaranteed has the primary's commits wait for standbys as failover.synchronous says. It is one entry to choose them and
-// another when they are in force; until then the record of the old ones holds as well (S5).
+// manageSyncStandbys chooses the primary's synchronous standbys according to failover.synchronous. One
+// command records the choice, and a second command records that it is in effect. In between, a failover must
+// also consider the previous standbys (S5).
 func guaranteed(p *pass) {
 	if p.state.Format < cluster.ThirdRelease || p.state.Operation.BarrierBegun() {
 		return
@@ -31,7 +34,7 @@ func guaranteed(p *pass) {
 	l := p.local(primary)
 	if l == nil || l.Server != cluster.ServerPrimary || l.Timeline != p.state.Timeline || primary.Status != cluster.StatusUp ||
 		p.in.State.Timeline != p.state.Timeline || g == nil && len(l.Followers) == 0 && p.in.Now.Sub(p.in.Since) < connectWait {
-		return // it has the setting of before, or its standbys are not known yet
+		return // the primary keeps its previous setting, or its standbys are not known yet
 	}
 	chosen := p.chosen(*rule, l)
 	switch {
@@ -47,7 +50,8 @@ func guaranteed(p *pass) {
 	}
 }
 
-// rule returns failover.synchronous; nil: it is off. A changed one counts when all members have it.
+// syncRule returns the failover.synchronous settings in effect, or nil if the feature is off. A change takes
+// effect when all reachable members have it.
 func (p *pass) rule() *cluster.SyncRule {
 	switch {
 	case !p.managed():
@@ -60,7 +64,8 @@ func (p *pass) rule() *cluster.SyncRule {
 	return nil
 }
 
-// chosen returns the standbys that the primary's commits are to wait for. Those of now stay as long as they are there.
+// chooseSyncStandbys returns the standbys that the primary's commits should wait for. It prefers the current
+// synchronous standbys as long as they are available.
 func (p *pass) chosen(rule cluster.SyncRule, primary *cluster.Local) *cluster.Chosen {
 	var now, spare []string
 	for i := range p.state.Backends {
@@ -83,14 +88,16 @@ func (p *pass) stalled(b *cluster.Backend) bool {
 	return l != nil && slices.Contains(l.Stalled, b.Name)
 }
 
-// delayed reports whether a standby has recovery_min_apply_delay. What its agent said last still holds if that is silent now.
+// delayed reports whether a standby has recovery_min_apply_delay set, according to its agent's last report of
+// any age.
 func (p *pass) delayed(b *cluster.Backend) bool {
 	l := p.in.Reports[b.Agent].Local
 	return l != nil && l.Backend == b.Name && l.Delayed
 }
 
-// choice returns what commits of a server are to wait for where those standbys are there, the best first. Standbys
-// that are delayed, or whose agent could not take part in a failover, come last.
+// selectStandbys selects the synchronous standbys of a primary from the available standbys, which are given
+// in order of preference. It selects a standby last if the standby is delayed or its agent could not take
+// part in a failover.
 func (p *pass) choice(rule cluster.SyncRule, primary string, there []string) *cluster.Chosen {
 	last := func(b *cluster.Backend) bool { return p.delayed(b) || p.faultOf(b.Name) != "" }
 	delayedLast := func(a, b *cluster.Backend) int { return prefer(last(a), last(b)) }
@@ -98,7 +105,8 @@ func (p *pass) choice(rule cluster.SyncRule, primary string, there []string) *cl
 	if rule.Method == cluster.SyncFirst && len(there) > rule.Standbys {
 		there = there[:rule.Standbys]
 	}
-	if rule.Strict && len(there) < rule.Standbys { // commits wait until enough of them come
+	// list unavailable standbys too, so that commits wait until enough return
+	if rule.Strict && len(there) < rule.Standbys {
 		for _, b := range slices.SortedStableFunc(slices.Values(p.byGuarantee()), delayedLast) {
 			if len(there) < rule.Standbys && b.Name != primary && b.Agent != "" && !slices.Contains(there, b.Name) {
 				there = append(there, b.Name)
@@ -112,7 +120,7 @@ func (p *pass) choice(rule cluster.SyncRule, primary string, there []string) *cl
 	return &cluster.Chosen{Rule: rule, Num: min(rule.Standbys, len(there)), Names: there}
 }
 
-// byGuarantee returns the backends, those first that commits wait for now.
+// syncStandbysFirst returns all backends, starting with the current synchronous standbys.
 func (p *pass) byGuarantee() []*cluster.Backend {
 	var now, others []*cluster.Backend
 	for i := range p.state.Backends {
@@ -125,7 +133,8 @@ func (p *pass) byGuarantee() []*cluster.Backend {
 	return append(now, others...)
 }
 
-// mayConfirm reports whether a server could take over what it has confirmed.
+// mayConfirm reports whether a server may be a synchronous standby. That requires that a failover could
+// promote it.
 func (p *pass) mayConfirm(b *cluster.Backend) bool {
 	if l := p.in.Reports[b.Agent].Local; l != nil && l.Backend == b.Name && l.NoHotStandby {
 		return false
@@ -133,11 +142,11 @@ func (p *pass) mayConfirm(b *cluster.Backend) bool {
 	return b.Agent != "" && b.Name != p.state.Primary && !b.Rebuild && b.Status != cluster.StatusDetached && b.Status != cluster.StatusRecovering
 }
 
-// reached reports whether a majority does not fail to reach a standby.
+// reached reports whether fewer than a majority of the voters fail to reach a standby.
 func (p *pass) reached(b *cluster.Backend) bool { return len(p.views[b.Name].failed) < p.majority() }
 
-// confirms reports that a standby streams and is reached, or was lately. What a new leader or a restarted agent has not seen yet does
-// not count against it.
+// staysSynchronous reports whether a synchronous standby is streaming and reachable, or was until very
+// recently. Time that a new leader or a restarted agent has not observed does not count against the standby.
 func (p *pass) confirms(b *cluster.Backend, streams bool) bool {
 	gone, unreached := p.in.Known.Gone[b.Name], p.in.Known.Unreached[b.Name]
 	for _, at := range []time.Time{p.in.Known.Promoted, p.in.Known.Status[p.state.Primary]} {
@@ -155,7 +164,8 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// chosenFor returns what the commits of a candidate are to wait for from the first one on; nil: its operator knows.
+// syncStandbysFor returns the synchronous standbys that a candidate should have from its first commit on. It
+// returns nil if the operator manages synchronous_standby_names.
 func (p *pass) chosenFor(candidate string) *cluster.Chosen {
 	g := p.state.Guarantee
 	if g == nil {
@@ -170,15 +180,17 @@ func (p *pass) chosenFor(candidate string) *cluster.Chosen {
 		}
 	}
 	if o := p.state.Operation; o != nil && o.Kind == cluster.Switchover {
-		if old := p.state.Backend(o.Old); p.local(old) != nil && p.mayConfirm(old) && !slices.Contains(there, o.Old) { // it follows in a moment
+		// the old primary will rejoin as a standby shortly
+		if old := p.state.Backend(o.Old); p.local(old) != nil && p.mayConfirm(old) && !slices.Contains(there, o.Old) {
 			there = append(there, o.Old)
 		}
 	}
 	return p.choice(g.Rule, candidate, there)
 }
 
-// atStake says which commits a failover would lose that no standby has confirmed; "" none. The lost primary has them, and so has a
-// standby that got all of its log before it was shut down.
+// commitsAtRisk describes the unreplicated commits that a failover would lose, or returns "" if there are
+// none. No commits are at risk if the old primary is itself a candidate, or if it was shut down cleanly and a
+// standby has all of its WAL.
 func (p *pass) atStake(reported []candidate, old string) string {
 	why := p.state.Guarantee.AtStake(old)
 	if why == "" || slices.ContainsFunc(reported, func(c candidate) bool { return c.name == old }) || p.hasSuccessor(p.state.Backend(old)) {
@@ -187,7 +199,8 @@ func (p *pass) atStake(reported []candidate, old string) string {
 	return why + "; start that server, or give up what it has by pgproxy promote NODE --accept-loss"
 }
 
-// accepted returns the standby that an operator has chosen to take over whatever it lacks; "" none.
+// acceptedStandby returns the standby that an operator has named in promote --accept-loss, or "" if there is
+// none.
 func (p *pass) accepted() string {
 	if p.state.Guarantee == nil {
 		return ""

@@ -8,19 +8,21 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// impostorSeen ends the promise of synchronous replication when something other than a standby has confirmed commits in its
-// name (S5). It runs before any decision on a failover, and the last report of the primary's agent counts however old it is.
+// handleImpostors records that commits may be on no real standby, if an impostor has confirmed commits in a
+// standby's name (S5). It runs before any decision on a failover, and uses the last report of the primary's
+// agent regardless of its age.
 func impostorSeen(p *pass) {
 	for _, found := range p.confirmingImpostors() {
 		g := p.state.Guarantee
-		if g == nil { // the list is the operator's, so the names stay
+		if g == nil { // the operator manages synchronous_standby_names, so the standby cannot be renamed
 			if s := p.state.Sync; s.Method != cluster.SyncNone && p.state.Operation == nil {
 				s.Num = 0
 				p.propose(cluster.Command{Kind: cluster.KindSync, Sync: s})
 			}
 			continue
 		}
-		// A connection that merely cannot be verified may be the real standby, which would follow each new name.
+		// Rename the standby only if the connection is surely not its own. An unverified connection may be
+		// the real standby, which would adopt each new name.
 		b := p.state.Backend(found.Backend)
 		unreal := found.Certain || b != nil && b.Status == cluster.StatusDown
 		named := slices.ContainsFunc(g.AcceptedNames(found.Backend), func(name string) bool { return strings.EqualFold(name, found.Name) })
@@ -48,7 +50,7 @@ func (p *pass) confirmingImpostors() []cluster.Impostor {
 	return slices.DeleteFunc(slices.Clone(l.Impostors), func(i cluster.Impostor) bool { return !i.Confirmed || i.Pending && !lost })
 }
 
-// standbysRenamed moves the standbys to unique application_names, as soon as all members can follow.
+// renameStandbys moves the standbys to unique application_names as soon as all members support that.
 func standbysRenamed(p *pass) {
 	g, l := p.state.Guarantee, p.local(p.state.Backend(p.state.Primary))
 	if p.state.Format < cluster.FourthRelease || p.state.Operation != nil || g == nil || l == nil || l.Server != cluster.ServerPrimary {

@@ -9,22 +9,23 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// detachWait bounds how long the choice of a candidate waits for a standby whose
-// host is there and that has not said how far it got.
+// detachWait is how long the choice of a candidate waits for a reachable standby to report its final WAL
+// position.
 const detachWait = 3 * time.Second
 
-// stopOldWait bounds how long a promotion waits for the agent of a lost primary, when it
-// answers, to stop what is left of it.
+// stopOldWait is how long a failover waits for the agent of the lost primary to stop the server's remaining
+// processes.
 const stopOldWait = 300 * time.Millisecond
 
-// rejoinWait is how long a member may take to find a leader that was elected without it.
+// rejoinWait is how long a member may take to find a leader that was elected in its absence.
 const rejoinWait = 3 * time.Second
 
-// agentStartWait is how long an agent may take, on top of restart_wait, until it begins to start a server that has ended.
+// agentStartWait is how long an agent may take, in addition to restart_wait, before it restarts a stopped
+// server.
 const agentStartWait = 5 * time.Second
 
-// primaryLost: the primary is down, or is no primary any more, and somebody can
-// take its place.
+// beginFailover starts a failover if the primary is down, unusable or demoted, and another server can be
+// promoted.
 func primaryLost(p *pass) {
 	if p.state.Operation != nil {
 		return
@@ -51,18 +52,18 @@ func primaryLost(p *pass) {
 	})
 }
 
-// diskHangs: the recorded primary may answer queries from memory, and can commit
-// nothing.
+// diskHangs reports whether writes to the disk of the recorded primary have hung for disk_wait. The server
+// may still respond to queries from memory, but it cannot commit.
 func (p *pass) diskHangs(old *cluster.Backend) bool {
 	l := p.local(old)
-	if p.state.OnDisk(old.Name) { // DRBD has times of its own, and freezes it until the record is right
+	if p.state.OnDisk(old.Name) { // DRBD has its own timeouts, and suspends I/O until State.Disk is updated
 		return false
 	}
 	return l != nil && old.Name == p.state.Primary && p.in.DiskWait > 0 && l.DiskHangs >= p.in.DiskWait
 }
 
-// inPhase returns for how long the operation has been in its phase with its candidate; what
-// began in this pass has just begun.
+// timeInPhase returns how long the operation has had its current phase and candidate. It returns 0 if either
+// has changed during this pass.
 func (p *pass) inPhase() time.Duration {
 	a, b := p.in.State.Operation, p.state.Operation
 	if a == nil || b == nil || a.ID != b.ID || a.Phase != b.Phase || a.Candidate != b.Candidate {
@@ -71,16 +72,17 @@ func (p *pass) inPhase() time.Duration {
 	return p.in.Now.Sub(p.in.Known.Phase)
 }
 
-// oldStarts returns since when the agent of the lost primary may start it again, because a failover was given up for
-// that. It returns false if that has not been tried.
+// sinceRestartAllowed returns the time since a failover was aborted so that the agent could restart the lost
+// primary. It returns false if that has not been tried.
 func (p *pass) oldStarts() (time.Duration, bool) {
 	if was := p.in.State.Operation; was != nil && was.Kind == cluster.Failover && p.state.Operation == nil {
-		return 0, true // given up in this pass
+		return 0, true // the failover was aborted in this pass
 	}
 	return p.in.Now.Sub(p.in.Known.OldStarts), !p.in.Known.OldStarts.IsZero()
 }
 
-// startsAgain reports that the lost primary is being started again, or that its agent has yet to begin with it.
+// isRestarting reports whether the agent is restarting the lost primary after an aborted failover, or is
+// about to.
 func (p *pass) startsAgain(old *cluster.Backend) bool {
 	since, ok := p.oldStarts()
 	l := p.local(old)
@@ -93,8 +95,9 @@ func (p *pass) startsAgain(old *cluster.Backend) bool {
 	return p.mayStart(old) && since < 2*p.in.RestartWait+agentStartWait
 }
 
-// resumes reports whether the recorded primary was fenced (S7) and its agent is about to undo that. A new leader waits a moment
-// for the agent's first report, because the members that elected it may have met before the others.
+// resumesFromFence reports whether the recorded primary was fenced (S7) and its agent is about to restart it
+// as a primary. A new leader waits briefly for that agent's first report, because the election may have ended
+// before the agent's member reconnected.
 func (p *pass) resumes(old *cluster.Backend) bool {
 	if old.Name != p.state.Primary || !p.managed() || !p.voter(old.Agent) {
 		return false
@@ -109,20 +112,20 @@ func (p *pass) resumes(old *cluster.Backend) bool {
 		return false
 	}
 	wait := p.in.RestartWait + agentStartWait
-	if l.Server == cluster.ServerStarting { // it replays WAL that no other server may have
+	if l.Server == cluster.ServerStarting { // the server is replaying WAL that may exist on no other server
 		wait = max(wait, p.in.StartWait)
 	}
 	return p.in.Now.Sub(p.in.Known.Fenced) < wait
 }
 
-// mayStart reports whether the agent of the lost primary could start it again.
+// canRestart reports whether the lost primary is stopped and its agent could restart it.
 func (p *pass) mayStart(old *cluster.Backend) bool {
 	l := p.local(old)
 	return l != nil && l.Server == cluster.ServerStopped && !l.Marker && !old.Rebuild && l.SystemID == p.state.SystemID && l.Timeline == p.state.Timeline
 }
 
-// lostFor returns for how long a lost server has been down. One that is lost but not recorded as down, as after its disk hung,
-// counts from the beginning of the operation's phase.
+// lostFor returns how long a lost server has been down. If its status is not down, for example because only
+// its disk hangs, the time counts from the start of the operation's phase.
 func (p *pass) lostFor(b *cluster.Backend) time.Duration {
 	if b.Status == cluster.StatusDown {
 		return p.inStatus(b)
@@ -130,13 +133,13 @@ func (p *pass) lostFor(b *cluster.Backend) time.Duration {
 	return p.inPhase()
 }
 
-// downBefore returns for how long the lost primary was down before the operation under way began. Its agent could start it in
-// that time, and does not during an operation.
+// downBeforeOperation returns how long the lost primary was down before the current operation began. Its
+// agent had only that time to restart it, because an agent does not restart it during an operation.
 func (p *pass) downBefore(old *cluster.Backend) time.Duration {
 	return p.in.Known.Began.Sub(p.in.Known.Status[old.Name])
 }
 
-// inStatus returns for how long a backend has had its status.
+// timeInStatus returns how long a backend has had its current status.
 func (p *pass) inStatus(b *cluster.Backend) time.Duration {
 	if was := p.in.State.Backend(b.Name); was == nil || was.Status != b.Status {
 		return 0
@@ -163,8 +166,8 @@ func (p *pass) whyLost(old *cluster.Backend, demoted bool) string {
 	return fmt.Sprintf("disk hangs: it has not taken a write for %v, nor the rest of the server's log", p.in.DiskWait)
 }
 
-// whyNoFailover returns what stands against a failover of a primary that is down;
-// "" nothing.
+// whyNoFailover returns the reason why the lost primary must not be replaced now, or "" if a failover can
+// begin.
 func (p *pass) whyNoFailover(old *cluster.Backend) string {
 	switch {
 	case !p.managed():
@@ -175,9 +178,9 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 	if other := p.otherHost(old); other != nil {
 		return p.whyNotMoved(old, other)
 	}
-	// What its agent said last holds also when that is late now.
+	// Use the agent's last report even if the agent has stopped reporting.
 	if l := p.in.Reports[old.Agent].Local; l != nil && l.Backend == old.Name && l.Server == cluster.ServerStopped && l.Clean {
-		// Down since: before the command that says so, since now.
+		// If the primary is not recorded as down yet, restart_wait begins now.
 		if old.Status != cluster.StatusDown || p.inStatus(old) < p.in.RestartWait {
 			return fmt.Sprintf("it was shut down cleanly and has %v to come back", p.in.RestartWait)
 		}
@@ -195,7 +198,7 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 		return fmt.Sprintf("it has not been seen since the start and has %v to come up", p.in.StartWait)
 	}
 	if o, ok := p.ready(old); ok && o.Role == cluster.RoleStandby && p.mayBecomePrimary(old) {
-		return "" // if no other, then it is itself the newest there is
+		return "" // the demoted primary is itself a candidate
 	}
 	var there []candidate
 	for i := range p.state.Backends {
@@ -211,9 +214,9 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 	if why := p.whyNotReplaced(old, *best, there); why != "" {
 		return why
 	}
-	// It may come back, and could not during a failover, in which its agent keeps it stopped. One that runs and cannot be
-	// reached gets a failover at once, which stops it and has it started again, but only once. One that is not down, or that
-	// an operator has detached, is not waited for.
+	// Consider waiting for the old primary, which cannot return during a failover because its agent keeps it
+	// stopped. If it is running but unreachable, begin one failover immediately, which stops the server and
+	// has it restarted. Do not wait for a primary that is not down or that an operator has detached.
 	l := p.local(old)
 	starts := p.mayStart(old) || l != nil && (l.Server == cluster.ServerBusy || l.Server == cluster.ServerStarting)
 	if best.copied && starts && p.lostFor(old) < p.in.StartWait {
@@ -228,9 +231,9 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 	return ""
 }
 
-// allStartedLately reports that all members on the hosts of servers have started lately. So the servers may have,
-// too, and what the primary has acknowledged last may be nowhere else. A witness does not count: it may have its
-// power from elsewhere.
+// allStartedRecently reports whether all reachable members started less than start_wait ago, as after a power
+// failure. The servers may then be starting too, and the last acknowledged commits may exist only on the
+// primary. Witnesses are ignored because they may have a separate power supply.
 func (p *pass) allStartedLately() bool {
 	for member, r := range p.in.Reports {
 		if p.in.present(member) && !r.Witness && r.Up >= p.in.StartWait {
@@ -240,8 +243,8 @@ func (p *pass) allStartedLately() bool {
 	return true
 }
 
-// hasSuccessor: the agent of a primary that was shut down has read where its log ends, and a standby
-// has all of that.
+// standbyHasAllWAL reports whether the old primary was shut down cleanly and a promotable standby has all of
+// its WAL.
 func (p *pass) hasSuccessor(old *cluster.Backend) bool {
 	l := p.local(old)
 	if l == nil || l.Server != cluster.ServerStopped || !l.Clean || l.End == 0 || l.Timeline != p.state.Timeline {
@@ -253,27 +256,29 @@ func (p *pass) hasSuccessor(old *cluster.Backend) bool {
 	})
 }
 
-// mayBecomePrimary reports whether a server could be a candidate as far as can be
-// seen before the standbys are asked.
+// mayBecomePrimary reports whether a server could be a candidate, judging by its agent's latest report. The
+// standby need not have reported its final WAL position yet.
 func (p *pass) mayBecomePrimary(b *cluster.Backend) bool {
 	l := p.local(b)
 	return l != nil && eligible(b, l) && p.couldFollow(b, l)
 }
 
-// keepsData reports that a server which is to be copied anew still runs with its old data, and that nothing else speaks against it.
+// runsWithOldData reports whether a server that is being rebuilt still runs on its old data, and could be a
+// candidate otherwise.
 func (p *pass) keepsData(b *cluster.Backend) bool {
 	l := p.local(b)
 	return l != nil && b.Recovery != nil && !b.Rebuild && !l.Rebuilt && !l.Marker && p.couldFollow(b, l)
 }
 
-// couldFollow reports that a standby works whose log the recorded timeline continues.
+// onRecordedHistory reports whether b is a working standby whose WAL is part of the recorded timeline's
+// history.
 func (p *pass) couldFollow(b *cluster.Backend, l *cluster.Local) bool {
 	return l.Server == cluster.ServerStandby && l.SystemID == p.state.SystemID && !p.views[b.Name].down && p.state.Continues(l.Timeline, l.End, l.History)
 }
 
-// flushed: the primary of a switchover has little left to write when it is stopped. Its clients have
-// noticed nothing so far. The checkpoint only shortens the stop, so a switchover goes on if it fails, and does not wait for
-// it while writes fail anyway.
+// finishCheckpointPhase advances a switchover to PhaseDrain after the primary has written a checkpoint and
+// the target has caught up. Clients are not affected until then. The checkpoint only shortens the shutdown,
+// so the switchover continues if it fails, and does not wait for it if writes are failing anyway.
 func flushed(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseCheckpoint {
@@ -298,10 +303,11 @@ func flushed(p *pass) {
 	}
 }
 
-// restoreCommandWait is how long a switchover waits for the standbys to suspend their restore_command, before any client has to wait.
+// restoreCommandWait is how long a switchover waits for the standbys to suspend their restore_command.
+// Clients are not blocked during that time.
 const restoreCommandWait = 2 * time.Second
 
-// standbyRestores reports whether a standby would still ask the WAL archive when its primary stops.
+// standbyRestores reports whether a standby would still run its restore_command when the primary stops.
 func (p *pass) standbyRestores() bool {
 	return slices.ContainsFunc(p.backends(), func(b *cluster.Backend) bool {
 		l := p.local(b)
@@ -309,8 +315,8 @@ func (p *pass) standbyRestores() bool {
 	})
 }
 
-// drained: nothing runs on the primary of a switchover any more, or what runs has
-// had its time.
+// finishDrainPhase advances a switchover to PhaseBarrier when no statement is running on the primary, or when
+// hold.drain has expired.
 func drained(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseDrain {
@@ -323,13 +329,14 @@ func drained(p *pass) {
 	}
 }
 
-// bothAnswer: the agents that a switchover needs are there.
+// bothAgentsReport reports whether the agents of the old primary and of the target of a switchover are both
+// reporting.
 func (p *pass) bothAnswer(o *cluster.Operation) bool {
 	return p.local(p.state.Backend(o.Old)) != nil && p.local(p.state.Backend(o.Target)) != nil
 }
 
-// cannotSwitch returns why a switchover ends before anything was stopped; "" it goes on. An agent
-// that does not answer has that long since the phase began.
+// whyNoSwitchover returns the reason to abort a switchover that has not stopped the primary yet, or "" if it
+// can continue. agents is how long after the start of the phase it waits for an agent that is not reporting.
 func (p *pass) cannotSwitch(o *cluster.Operation, agents time.Duration) string {
 	if p.state.Shares(o.Old, o.Target) {
 		return p.cannotMove(o, agents)
@@ -356,7 +363,8 @@ func (p *pass) cannotSwitch(o *cluster.Operation, agents time.Duration) string {
 	return ""
 }
 
-// faultOf returns why the agent of a backend cannot follow an operation although it reports, or "".
+// memberError returns the reason why the member on a backend's host cannot take part in an operation although
+// it is reporting. It returns "" if there is none.
 func (p *pass) faultOf(backend string) string {
 	member := p.state.Backend(backend).Agent
 	if fault := p.in.Reports[member].Fault; fault != "" {
@@ -374,7 +382,7 @@ func (p *pass) allDrained(id uint64) bool {
 	return true
 }
 
-// barrierPassed: nobody can use the old primary any more (S2).
+// finishBarrierPhase advances the operation when no member can use the old primary anymore (S2).
 func barrierPassed(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseBarrier {
@@ -390,8 +398,9 @@ func barrierPassed(p *pass) {
 	}
 }
 
-// oldStopped: the old primary of a switchover has stopped cleanly and the target
-// has all it wrote; or it has not, and is started again.
+// finishStopPhase promotes the target of a switchover when the old primary has shut down cleanly and the
+// target has all of its WAL. If either step fails, it has the old primary restarted, or continues as a
+// failover.
 func oldStopped(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseStop {
@@ -414,7 +423,7 @@ func oldStopped(p *pass) {
 	case mine && l.Stopped && target != nil && target.Timeline == p.state.Timeline && target.End >= l.End && l.End != 0:
 		p.advance(cluster.PhasePromote, o.Target, "it has received all")
 	case l == nil && p.views[o.Old].down:
-		p.end("%s is lost", o.Old) // and then fail over
+		p.end("%s is lost", o.Old) // beginFailover handles the lost primary
 	case p.inPhase() >= p.in.StopWait && mine && l.Stopped:
 		p.advance(cluster.PhaseRestart, "", o.Target+" has not received all in time")
 	case p.inPhase() >= p.in.StopWait:
@@ -424,7 +433,8 @@ func oldStopped(p *pass) {
 	}
 }
 
-// oldRestarted: the switchover has failed and its old primary is one again.
+// finishRestartPhase ends a failed switchover when the old primary is running as a primary again, or has
+// failed to restart.
 func oldRestarted(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseRestart {
@@ -442,15 +452,15 @@ func oldRestarted(p *pass) {
 	}
 }
 
-// restarted reports whether the agent has done its part: what is seen may be from
-// before the stop.
+// restarted reports whether the agent has restarted the old primary for this operation. A probe is not
+// enough, because it may predate the shutdown.
 func (p *pass) restarted(old *cluster.Backend, id uint64) bool {
 	l := p.local(old)
 	return l != nil && l.Operation == id && l.Restarted && l.Server == cluster.ServerPrimary
 }
 
-// standbysDetached: the standbys have said how far they got; the newest is
-// promoted (S5).
+// finishDetachPhase waits for the standbys to report their final WAL positions, and then promotes the most
+// advanced one (S5).
 func standbysDetached(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseDetach {
@@ -514,7 +524,8 @@ func standbysDetached(p *pass) {
 	}
 }
 
-// reported returns the standbys that have said how far they got, without one that is being promoted.
+// detachedCandidates returns the standbys that have disconnected from the old primary and reported their
+// final WAL position. It omits a standby that is already being promoted.
 func (p *pass) reported(o *cluster.Operation) (all []candidate) {
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
@@ -530,20 +541,23 @@ func (p *pass) reported(o *cluster.Operation) (all []candidate) {
 	return all
 }
 
-// eligible reports that a server may be promoted, if it is a standby.
+// eligible reports whether a server's status allows its promotion: it is not detached, does not need a
+// rebuild, and has no unfinished rewind.
 func eligible(b *cluster.Backend, l *cluster.Local) bool {
 	return !b.Rebuild && b.Status != cluster.StatusDetached && b.Status != cluster.StatusRecovering && !l.Marker
 }
 
-// mayStillWrite: the agent of the lost primary answers, and has not stopped it yet. It
-// tries, for those who are connected to it directly; nothing depends on it.
+// mayStillWrite reports whether the agent of the lost primary is reporting and has not stopped the server
+// yet. The agent stops it to protect clients that connect directly. The safety of the failover does not
+// depend on that.
 func (p *pass) mayStillWrite(old *cluster.Backend) bool {
 	l := p.local(old)
 	return l != nil && (l.Server == cluster.ServerPrimary || l.Server == cluster.ServerHung || l.Server == cluster.ServerBusy)
 }
 
-// unheard reports that a standby works, and that its agent does not say how far it got. A new leader waits for first
-// reports. With synchronous replication it may have acknowledged a commit before that was recorded.
+// awaitsAgentReport reports whether a failover should wait for the silent agent of a working standby. A new
+// leader waits for the agent's first report. With synchronous replication the leader always waits, because
+// the standby may have confirmed a commit before it was recorded as synchronous.
 func (p *pass) unheard(b *cluster.Backend) bool {
 	if b.Agent == "" || b.Rebuild || b.Status != cluster.StatusUp || p.views[b.Name].down {
 		return false
@@ -552,12 +566,12 @@ func (p *pass) unheard(b *cluster.Backend) bool {
 	return !reported && p.in.present(b.Agent) || p.state.Sync.Method != cluster.SyncNone
 }
 
-// mayReport reports whether a standby is expected to say how far it got.
+// expectedToReport reports whether a standby can be expected to report its final WAL position.
 func (p *pass) mayReport(b *cluster.Backend, l *cluster.Local) bool {
 	return l.Server == cluster.ServerStandby && !p.views[b.Name].down && l.SystemID == p.state.SystemID
 }
 
-// candidatePromoted: the candidate is a primary on a new timeline.
+// adoptPromotedCandidate records the candidate as the primary when its promotion has succeeded.
 func candidatePromoted(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhasePromote {
@@ -579,7 +593,7 @@ func candidatePromoted(p *pass) {
 		})
 		return
 	}
-	// Its agent may have died after it did its work.
+	// The candidate's agent may have died after the promotion.
 	if seen, ok := p.ready(b); l == nil && ok && seen.Role == cluster.RolePrimary && p.ours(seen) && seen.Timeline > p.state.Timeline {
 		p.adopt(seen, o.Kind.String()+", its agent is gone")
 		return
@@ -587,8 +601,8 @@ func candidatePromoted(p *pass) {
 	p.wait("%s: %s is being promoted", o.Kind, b.Name)
 }
 
-// candidateLost: the candidate cannot be promoted, and another one can, or the old
-// primary can come back.
+// abandonFailedCandidate gives up a candidate that cannot be promoted, provided that another standby can be
+// promoted or the old primary can return.
 func candidateLost(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhasePromote {
@@ -635,9 +649,10 @@ func candidateLost(p *pass) {
 	p.wait("%s: %s cannot be promoted (%s), nor another", o.Kind, b.Name, why)
 }
 
-// replaceable reports that the candidate can be given up for another server, which costs it its data: that one, or the best
-// there is, has all that was acknowledged, too. One that is only slow replays its log, and is waited for unless another one
-// has as much. With asynchronous replication one that is lost has start_wait to come back if the other lacks much.
+// canReplaceCandidate reports whether the candidate may be abandoned in favor of other. An abandoned
+// candidate loses its data, so another server must have all acknowledged commits. A slow candidate is still
+// replaying WAL, and is abandoned only if another standby has as much WAL. With asynchronous replication, a
+// lost candidate gets start_wait to return if other is far behind it.
 func (p *pass) replaceable(o *cluster.Operation, other *cluster.Backend, slow bool) bool {
 	best, _ := p.choose(p.reported(o), o.Old)
 	end := p.hadUpTo(o.Candidate)
@@ -651,8 +666,8 @@ func (p *pass) replaceable(o *cluster.Operation, other *cluster.Backend, slow bo
 	return best != nil || o.Kind == cluster.Switchover && end > 0 && p.local(other).End >= end || p.mayStart(p.state.Backend(o.Old))
 }
 
-// mayReturn: the old primary, which has all that was acknowledged, works or can be started again. Nobody has
-// written to the candidate, which never was the primary.
+// oldPrimaryCanReturn reports whether the old primary is running as a standby or can be restarted. It has all
+// acknowledged commits, because clients have not written to the candidate.
 func (p *pass) mayReturn(o *cluster.Operation) bool {
 	old := p.state.Backend(o.Old)
 	return p.mayBecomePrimary(old) || p.mayStart(old)
@@ -664,7 +679,7 @@ func (p *pass) advance(to cluster.Phase, candidate, reason string) {
 		c.Chosen = p.chosenFor(candidate)
 	}
 	c.Forced = to == cluster.PhaseDrain && p.storageFails(p.state.Operation)
-	if to != cluster.PhaseDrain { // until then there is a primary
+	if to != cluster.PhaseDrain { // the cluster still has a primary during PhaseDrain
 		c.Logs = p.logs()
 	}
 	p.propose(c)

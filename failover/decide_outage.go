@@ -8,24 +8,28 @@ import (
 )
 
 const (
-	// restateEvery limits how often the cause of an outage changes, because each change is an event.
+	// causeUpdateInterval is the minimum time between updates of an outage's cause, because each update
+	// creates an event.
 	restateEvery = 5 * time.Second
-	// proofAge is how recent a commit must be to end an outage. During an outage every member probes more often than that.
+	// maxCommitAge is how recent a commit must be to end an outage. During an outage every member probes more
+	// often than that.
 	proofAge = 3 * time.Second
-	// hindsight is how long a new leader looks for an outage that ended with its election.
+	// lookbackWindow is how long after its election a leader checks for an outage that ended with the
+	// election.
 	hindsight = 10 * time.Second
 )
 
-// gap describes why, and since when, clients cannot write through one virtual IP or one member.
+// writeGap describes why and since when clients cannot write through one virtual IP or one member.
 type gap struct {
-	worked   time.Time // the last sign that they could
+	worked   time.Time // last time at which writes were known to work
 	began    time.Time // when the failure was first seen
-	cause    string    // "" if it is not known
+	cause    string    // empty if unknown
 	sqlState string
 }
 
-// outageBegins records in the State that clients cannot write. It goes by the outcome that the members report, and looks for a
-// cause only afterwards. It comes first in a pass, because what ends the outage also removes the evidence.
+// recordOutageStart records in the State that clients cannot write. It relies on the results of the members'
+// writes, even if the cause is unknown. It runs early in a pass, because a step that ends the outage also
+// removes the evidence of its cause.
 func outageBegins(p *pass) {
 	if p.state.Format < cluster.FourthRelease || p.state.LastPrimary() == "" || p.state.Outage != nil {
 		return
@@ -37,7 +41,7 @@ func outageBegins(p *pass) {
 	}
 }
 
-// outageGoesOn keeps the cause of an outage up to date, and ends the outage at the first commit.
+// updateOutage keeps the cause of an outage up to date, and ends the outage at the first successful commit.
 func outageGoesOn(p *pass) {
 	open := p.state.Outage
 	if open == nil {
@@ -55,8 +59,9 @@ func (p *pass) proposeOutage(g gap) {
 	p.propose(cluster.Command{Kind: cluster.KindOutage, Silent: p.in.Now.Sub(g.worked).Round(time.Millisecond), Reason: g.cause, SQLState: g.sqlState})
 }
 
-// service looks at every way by which clients write: the virtual IPs for writes or, without one, the members. failing says that
-// none of them works, and g describes the one that worked last. proven says that a commit has just succeeded on one of them.
+// writeStatus checks every path through which clients write: the virtual IPs for writes, or the members if
+// there is no such virtual IP. failing is true if no path works, and g then describes the path that failed
+// last. proven is true if a commit has just succeeded on a path.
 func (p *pass) service() (g gap, failing, proven bool) {
 	var gaps []gap
 	ways := p.writeAddresses()
@@ -71,8 +76,9 @@ func (p *pass) service() (g gap, failing, proven bool) {
 		if g, found := p.gapAt(a); found {
 			gaps = append(gaps, g)
 		} else if r, ok := p.in.Reports[a.Holder]; ok && p.in.present(a.Holder) {
-			committed := r.CommittedAfter(p.in.Now.Add(-proofAge)) && r.Outcome.Probing < tick // else its next probe may be hanging
-			proven = proven || committed || p.state.Paused != nil                              // nobody probes during a pause
+			// a probe that has run for longer than a tick may be hanging
+			committed := r.CommittedAfter(p.in.Now.Add(-proofAge)) && r.Outcome.Probing < tick
+			proven = proven || committed || p.state.Paused != nil // members do not probe during a pause
 		}
 	}
 	if len(gaps) == 0 || len(gaps) < len(ways) {
@@ -88,14 +94,16 @@ func (p *pass) writeAddresses() []cluster.Address {
 	})
 }
 
-// gapAt returns the gap at a virtual IP, or at a member if a.Address is empty. It returns false if there is none.
+// gapAt describes why writes fail through a virtual IP, or through the member a.Holder if a.Address is empty.
+// It returns false if they do not fail.
 func (p *pass) gapAt(a cluster.Address) (g gap, found bool) {
 	if a.Address != "" {
 		since, why := cluster.Reports(p.in.Reports).Unavailable(a, p.in.Now)
 		if a.Holder != "" && !p.in.present(a.Holder) {
 			since, why = p.lastReport(a.Holder), a.Holder+" is gone"
 		}
-		if why != "" && (a.Holder != "" || p.fittest(a.Address) == "") { // a new address gets its holder in this pass
+		// an unassigned virtual IP gets its holder later in this pass
+		if why != "" && (a.Holder != "" || p.fittest(a.Address) == "") {
 			since = later(since, p.in.Since)
 			return gap{worked: since, began: since, cause: "clients cannot connect to " + a.Address + ": " + why}, true
 		}
@@ -106,15 +114,17 @@ func (p *pass) gapAt(a cluster.Address) (g gap, found bool) {
 		return gap{}, false
 	}
 	g = gap{worked: r.At.Add(-f.Worked), began: r.At.Add(-f.Began), cause: p.causeOf(a.Holder, f), sqlState: f.SQLState}
-	if got := a.Since.Add(-cluster.OutageAfter); got.After(g.began) && !a.Since.After(p.in.Now) { // it failed before it got the address
+	// the member was already failing before it got the virtual IP
+	if got := a.Since.Add(-cluster.OutageAfter); got.After(g.began) && !a.Since.After(p.in.Now) {
 		g.worked, g.began = got, got
 	}
 	return g, true
 }
 
-// gapWithoutLeader returns the time before this leadership in which no member had a lease, if the history lacks it. Nobody
-// could record that outage while it lasted. It needs the reports of a majority without witnesses, because any majority
-// includes a member of the previous one, and a witness observes nothing.
+// gapWithoutLeader returns the period before this leadership in which no member had a lease, unless the
+// history already has it. That outage could not be recorded while it lasted. The function needs reports from
+// a majority, because any majority includes a member of the previous one. Witnesses do not count, because
+// they do not observe writes.
 func (p *pass) gapWithoutLeader() (g gap, found bool) {
 	n := len(p.state.Changes)
 	recorded := n > 0 && p.state.Changes[n-1].Outage && !p.state.Changes[n-1].At.Before(p.in.Since) && !p.state.Changes[n-1].At.After(p.in.Now)
@@ -138,8 +148,8 @@ func (p *pass) gapWithoutLeader() (g gap, found bool) {
 	return g, heard >= p.majority() && p.in.Since.Sub(g.worked) >= cluster.OutageAfter
 }
 
-// causeOf returns the cause of a member's failure, or "" if no evidence explains it. The result is shown on the open status
-// port, so it never contains the text of an error.
+// causeOf returns the cause of a member's write failure, or "" if no evidence explains it. The result is
+// shown on the unauthenticated status port, so it never contains an error message.
 func (p *pass) causeOf(member string, f *cluster.Failure) string {
 	primary := p.state.Backend(p.state.Primary)
 	l := p.local(primary)

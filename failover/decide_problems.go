@@ -9,25 +9,26 @@ import (
 )
 
 const (
-	// calmWait is for how long a server must be without trouble until it has none any more. One that has too much to do answers
-	// in time now and then, and would fill the events.
+	// problemClearDelay is how long a problem must be absent before it is ended. An overloaded server
+	// responds in time now and then, and would otherwise flood the events.
 	calmWait = 30 * time.Second
-	// streamWait is for how long a standby may get no log. Its agent waits as long for one that it has rewound, and has changed by
-	// then what it can.
+	// streamWait is how long a standby may receive no WAL before that is a problem. Its agent waits equally
+	// long for a rewound standby to stream, and has made the corrections that it can by then.
 	streamWait = 2 * time.Minute
-	// stalledWait is how long a standby's stream may stall before that is a problem. Commits cease to wait for it much earlier.
+	// stalledWait is how long a standby's stream may stall before that is a problem. Commits stop waiting for
+	// the standby much earlier.
 	stalledWait = 10 * time.Second
 )
 
-// troubled: something is wrong with a server that goes on being used, or is not any more. What keeps a former primary from
-// being replaced stays although it answers.
+// updateProblems records and ends the problems of servers that remain in use. It skips the former primary,
+// whose ProblemNotReplaced must stay even if the server responds.
 func troubled(p *pass) {
 	if p.state.Format < cluster.SecondRelease {
 		return
 	}
 	for _, b := range p.backends() {
 		found := p.problems(b)
-		if p.state.Format < cluster.ThirdRelease { // earlier releases know one at a time
+		if p.state.Format < cluster.ThirdRelease { // earlier releases store only one problem for each backend
 			found = found[:min(1, len(found))]
 		}
 		if b.Name == p.state.Former {
@@ -51,16 +52,17 @@ func troubled(p *pass) {
 	}
 }
 
-// restated reports whether the agent says something else of a problem than before, or the standbys get no reads for another reason.
-// What the members see otherwise changes all the time.
+// detailChanged reports whether a problem has a new detail that should be recorded. That applies only to
+// problems that the agent reports and to ProblemNoReaders. The details of other problems change constantly.
 func (p *pass) restated(now, before cluster.Problem) bool {
 	l := p.local(p.state.Backend(now.Backend))
 	lasts := now.Kind == cluster.ProblemNoReaders || l != nil && slices.Contains(l.Known(), now)
 	return p.state.Format >= cluster.ThirdRelease && lasts && now.Detail != before.Detail
 }
 
-// calmFor returns how long a problem must have been absent before it is over. That writes fail must not be said for longer than
-// it takes the agent to look again, and a problem that an operator ends by a command does not come back by itself.
+// clearDelayFor returns how long a problem must be absent before it is ended. The delay is short for
+// ProblemWritesFail, which must not outlast the agent's next inspection. It is also short for problems that
+// an operator fixes with a command, because those do not recur by themselves.
 func calmFor(kind cluster.ProblemKind) time.Duration {
 	if slices.Contains([]cluster.ProblemKind{
 		cluster.ProblemWritesFail, cluster.ProblemGuaranteeVoid, cluster.ProblemDurability, cluster.ProblemCommandLine, cluster.ProblemArchiveHole,
@@ -70,12 +72,12 @@ func calmFor(kind cluster.ProblemKind) time.Duration {
 	return calmWait
 }
 
-// calm returns for how long a problem has not been there, as far as this leader knows.
+// absentFor returns how long this leader has not observed a recorded problem.
 func (p *pass) calm(known cluster.Problem) time.Duration {
 	return min(p.in.Now.Sub(p.in.Known.Troubled[known.Key()]), p.in.Now.Sub(p.in.Since))
 }
 
-// report proposes to note a problem, or that it is over.
+// proposeProblem proposes to record a problem, or to end it if over is true.
 func (p *pass) report(problem cluster.Problem, over bool) {
 	c := cluster.Command{Kind: cluster.KindTrouble, Backend: problem.Backend, Problem: problem.Kind, Reason: problem.Detail, Off: over}
 	if p.state.Format < cluster.ThirdRelease {
@@ -87,13 +89,14 @@ func (p *pass) report(problem cluster.Problem, over bool) {
 	p.propose(c)
 }
 
-// problems returns what is wrong with a server that is no reason to replace it, what lasts longest first.
+// problems returns the observed problems of a server that are no reason to replace it. Those that tend to
+// last longest come first.
 func (p *pass) problems(b *cluster.Backend) (all []cluster.Problem) {
 	add := func(kind cluster.ProblemKind, detail string) {
 		all = append(all, cluster.Problem{Kind: kind, Backend: b.Name, Detail: detail})
 	}
 	v := p.views[b.Name]
-	var refused []string // members may have different passwords
+	var refused []string // members whose login is refused; they may have different passwords
 	why := ""
 	for _, m := range v.probes {
 		if m.LoginRefused != "" {
@@ -106,7 +109,7 @@ func (p *pass) problems(b *cluster.Backend) (all []cluster.Problem) {
 	if p.notStreaming(b) || p.stalledFor(b) >= stalledWait {
 		add(cluster.ProblemNotStreaming, p.state.Primary)
 	}
-	if p.state.Format >= cluster.ThirdRelease { // earlier releases have no such kinds
+	if p.state.Format >= cluster.ThirdRelease { // earlier releases do not know the following kinds
 		if l := p.local(b); l != nil {
 			all = append(all, slices.DeleteFunc(l.Known(), func(f cluster.Problem) bool { return !cluster.Command{Problem: f.Kind}.Known(&p.state) })...)
 			if l.Server == cluster.ServerUnknown && l.Postmaster == cluster.PostmasterRunning && l.Trouble != "" {
@@ -126,7 +129,7 @@ func (p *pass) problems(b *cluster.Backend) (all []cluster.Problem) {
 	return all
 }
 
-// noReaders returns why no member sends reads to a standby; "" one does.
+// noReaders returns the reason why no member sends reads to a standby, or "" if at least one member does.
 func (p *pass) noReaders() (why string) {
 	for _, member := range p.members() {
 		r := p.in.Reports[member]
@@ -141,7 +144,8 @@ func (p *pass) noReaders() (why string) {
 	return why
 }
 
-// recoveryWaits: an order to copy a server anew stays in force until it is done.
+// reportStuckRebuilds records a problem for each rebuild that has failed or whose agent is unreachable. The
+// rebuild stays pending until it succeeds.
 func recoveryWaits(p *pass) {
 	if p.state.Format < cluster.ThirdRelease || p.state.Operation != nil {
 		return
@@ -170,18 +174,21 @@ func (p *pass) stalledFor(b *cluster.Backend) time.Duration {
 	return 0
 }
 
-// notStreaming reports whether a standby has got no log for streamWait, or gets none yet.
+// notStreaming reports whether a standby has received no WAL for streamWait. If the problem is already
+// recorded, it reports whether the standby still receives none.
 func (p *pass) notStreaming(b *cluster.Backend) bool {
 	known := p.in.Known.Idle[b.Name]
 	end, idle := p.idle(b)
 	if slices.ContainsFunc(p.state.Problems, cluster.Problem{Kind: cluster.ProblemNotStreaming, Backend: b.Name}.Same) {
-		return idle && (known.Since.IsZero() || end == known.End) // a new leader does not know since when
+		// a new leader does not know since when the standby has been idle
+		return idle && (known.Since.IsZero() || end == known.End)
 	}
 	return idle && !known.Since.IsZero() && end == known.End && p.in.Now.Sub(known.Since) >= streamWait
 }
 
-// idle reports whether b is up and does not stream from the primary, though there is one, and where its log ends. One that
-// follows an old timeline streams from another server.
+// idleStandby reports whether b is a standby that is up but does not stream from a working primary, and
+// returns the end of its WAL. A standby that streams on an old timeline counts as idle, because its source is
+// another server.
 func (p *pass) idle(b *cluster.Backend) (end cluster.LSN, idle bool) {
 	primary := p.state.Backend(p.state.Primary)
 	if primary == nil || primary.Status != cluster.StatusUp || p.state.Operation != nil || b.Status != cluster.StatusUp {
@@ -194,10 +201,10 @@ func (p *pass) idle(b *cluster.Backend) (end cluster.LSN, idle bool) {
 	case o.Streaming:
 		return 0, true
 	}
-	return o.LSN, p.managed() && b.Agent != "" // else it may have its log from an archive
+	return o.LSN, p.managed() && b.Agent != "" // a standby without an agent may be meant to restore WAL from an archive
 }
 
-// notReplaced: the primary is lost, and stays the primary. Operators find the reason in the events.
+// reportBlockedFailover records a problem that explains why a lost primary is not being replaced.
 func notReplaced(p *pass) {
 	old := p.state.Backend(p.state.Primary)
 	if old == nil || p.state.Operation != nil || !p.managed() || old.Status != cluster.StatusDown && !p.diskHangs(old) && p.unusable(old) == "" || p.inStatus(old) < detachWait {
@@ -208,7 +215,8 @@ func notReplaced(p *pass) {
 	}
 }
 
-// setTrouble records what keeps a lost primary from being replaced. Each change of that is an event.
+// setNotReplaced records why a lost primary is not being replaced. Each change of the reason creates an
+// event.
 func (p *pass) setTrouble(old *cluster.Backend, why string) {
 	problem := cluster.Problem{Kind: cluster.ProblemNotReplaced, Backend: old.Name, Detail: why}
 	if p.state.Format >= cluster.SecondRelease && !slices.ContainsFunc(p.state.Problems, func(q cluster.Problem) bool { return q.Same(problem) && q.Detail == why }) {

@@ -9,26 +9,27 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// lateWait is for how long the standby of the holder may be too late before the address for read-only sessions moves.
+// laggingWait is how long the standby on the holder's host may exceed balance.max_lag before the virtual IP
+// for reads moves.
 const lateWait = 30 * time.Second
 
-// reader is a member that could hold an address for read-only sessions.
+// readHolder is a member that could hold a virtual IP for reads.
 type reader struct {
 	member  string
 	server  *cluster.Backend
 	reads   *cluster.Reads
-	stalled bool // its standby gets no WAL or is not reached, so the address does not move there
+	stalled bool // the member's standby is stalled or unreachable, so the virtual IP must not move there
 }
 
-// standby reports that the member's server is a standby in use.
+// standby reports whether the server on the member's host is a standby that is up.
 func (r *reader) standby() bool { return r.server != nil && inUseAsStandby(*r.server) }
 
 func inUseAsStandby(b cluster.Backend) bool {
 	return b.Status == cluster.StatusUp && b.Role == cluster.RoleStandby
 }
 
-// readers returns the members that may hold an address for read-only sessions, the best one first: with a standby that is
-// not late, a synchronous one before others; then one without a server, and that of the primary. It is empty for any other address.
+// readHolders returns the members that may hold a virtual IP for reads, sorted by readRank. The result is
+// empty for any other virtual IP.
 func (p *pass) readers(address string) []reader {
 	var all []reader
 	for _, m := range p.members() {
@@ -48,7 +49,9 @@ func (p *pass) readers(address string) []reader {
 	return all
 }
 
-// readRank is less for those who should hold the address, and unfitReader for those who must not.
+// readRank ranks a member as the holder of a virtual IP for reads. Lower is better. The order is a host with
+// a synchronous standby, a host with another standby, a host without a server, and the host of the primary.
+// It returns unfitReader if the member must not hold the virtual IP, for example because its standby lags.
 func (p *pass) readRank(r *reader) int {
 	switch {
 	case r.standby() && r.stalled:
@@ -57,7 +60,8 @@ func (p *pass) readRank(r *reader) int {
 		return 0
 	case r.standby() && r.reads.Late == 0:
 		return 1
-	case r.server == nil && slices.ContainsFunc(p.state.Backends, inUseAsStandby): // its pgproxy has them run there
+	case r.server == nil && slices.ContainsFunc(p.state.Backends, inUseAsStandby):
+		// the member forwards the sessions to a standby on another host
 		return 2
 	case !r.reads.StandbysOnly && (r.server == nil || r.server.Name == p.state.Primary):
 		return 3
@@ -67,7 +71,7 @@ func (p *pass) readRank(r *reader) int {
 
 const unfitReader = 4
 
-// isReadAddress reports that an address is for read-only sessions.
+// isReadAddress reports whether address is a virtual IP for reads.
 func (p *pass) isReadAddress(address string) bool {
 	for _, r := range p.in.Reports {
 		if slices.ContainsFunc(r.Links, func(l cluster.Link) bool { return l.Address == address && l.Reads != nil }) {
@@ -77,9 +81,10 @@ func (p *pass) isReadAddress(address string) bool {
 	return false
 }
 
-// holdReadAddress gives an address for read-only sessions to the host of a standby. It stays there until that is lost, or
-// has been late for lateWait while another one is not. While there is none the host of the primary has it, or nobody.
-// If that standby is promoted, the address stays until the sessions that it had then have ended.
+// holdReadAddress assigns a virtual IP for reads to the host of a standby. It stays there until the standby
+// is lost, or has lagged for laggingWait while another standby has not. If there is no standby, it goes to
+// the host of the primary or stays unassigned. If the holder's standby is promoted, it stays until the
+// sessions from before the promotion have ended.
 func (p *pass) holdReadAddress(a cluster.Address) {
 	why := p.unfit(a.Holder, a.Address)
 	all := p.readers(a.Address)
@@ -89,20 +94,21 @@ func (p *pass) holdReadAddress(a cluster.Address) {
 		best = &all[0]
 	}
 	switch {
-	case i < 0 && why == "": // a new leader waits for its first report
+	case i < 0 && why == "": // a new leader waits for the holder's first report
 		return
 	case i < 0:
 	case all[i].standby() && all[i].reads.Late == 0:
 		return
-	case all[i].reads.Promoted && all[i].server != nil && all[i].server.Name == p.state.Primary && (best != nil || !all[i].reads.StandbysOnly): // a move would end its sessions
+	case all[i].reads.Promoted && all[i].server != nil && all[i].server.Name == p.state.Primary && (best != nil || !all[i].reads.StandbysOnly):
+		// a move would end the holder's sessions
 		return
 	case all[i].standby():
-		// Where the others do not reach its standby any more, the host of the primary is better, too.
+		// If a majority cannot reach the lagging standby, even a host without a standby is better.
 		if all[i].reads.Late < lateWait || best == nil || best.standby() && !best.reads.Near || !best.standby() && p.reached(all[i].server) {
 			return
 		}
 		why = fmt.Sprintf("%s has been late for %v", all[i].server.Name, all[i].reads.Late.Truncate(time.Second))
-	case best == nil && !all[i].reads.StandbysOnly: // until there is a primary
+	case best == nil && !all[i].reads.StandbysOnly: // keep the holder until there is a primary
 		return
 	case best != nil && p.readRank(best) == p.readRank(&all[i]):
 		return

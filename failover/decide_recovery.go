@@ -2,8 +2,7 @@ package failover
 
 import "github.com/pgproxy/pgproxy/internal/cluster"
 
-// rebuildMarked: a server that comes back only by a base backup, and whose agent
-// is there, gets one.
+// beginRebuilds starts a rebuild of each server that is marked with Rebuild and whose agent is reporting.
 func rebuildMarked(p *pass) {
 	primary := p.state.Backend(p.state.Primary)
 	if !p.managed() || p.state.Operation != nil || primary == nil || primary.Status != cluster.StatusUp {
@@ -16,8 +15,8 @@ func rebuildMarked(p *pass) {
 	}
 }
 
-// historyKnown: the primary was adopted by what it was seen to be, and its agent can
-// tell the history of its timeline.
+// recordTimelineHistory records the timeline history from the report of the primary's agent. The history is
+// missing if the primary was adopted on the basis of probes alone.
 func historyKnown(p *pass) {
 	b := p.state.Backend(p.state.Primary)
 	l := p.local(b)
@@ -30,7 +29,7 @@ func historyKnown(p *pass) {
 	})
 }
 
-// rebuilt: a recovery has ended.
+// finishRebuilds records the success or failure of each rebuild that has ended.
 func rebuilt(p *pass) {
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
@@ -48,7 +47,7 @@ func rebuilt(p *pass) {
 	}
 }
 
-// formatRaised: every member's program reads a higher level.
+// raiseFormat raises the format level of the State to the highest level that every voter can read.
 func formatRaised(p *pass) {
 	level := cluster.Format
 	for _, v := range p.in.Voters {

@@ -6,7 +6,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// isReplicationAddress reports that an address is for those who receive the log from PostgreSQL itself.
+// isReplicationAddress reports whether address is a virtual IP for replication clients, which connect
+// directly to PostgreSQL.
 func (p *pass) isReplicationAddress(address string) bool {
 	for _, r := range p.in.Reports {
 		if slices.ContainsFunc(r.Links, func(l cluster.Link) bool { return l.Address == address && l.Replication }) {
@@ -16,8 +17,9 @@ func (p *pass) isReplicationAddress(address string) bool {
 	return false
 }
 
-// holdReplicationAddress gives an address for replication to the host of the primary, or to nobody where that cannot take it. During
-// a switchover it stays, so that the old primary can send the rest of its log.
+// holdReplicationAddress assigns a virtual IP for replication to the host of the primary, or unassigns it if
+// that host cannot hold it. The virtual IP does not move during a switchover, so that the old primary can
+// send its remaining WAL.
 func (p *pass) holdReplicationAddress(a cluster.Address) {
 	b := p.state.Backend(p.state.Primary)
 	if b == nil || a.Holder == b.Agent && !p.in.Reports[b.Agent].Leaving {

@@ -7,8 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// backendDown: the evidence says that nobody can use the backend. A server that
-// answers with an error is not down (S4).
+// markBackendsDown sets the status of each backend to down if the evidence shows that it is lost. A server
+// that responds with an error is not down (S4).
 func backendDown(p *pass) {
 	for _, b := range p.backends() {
 		if l := p.views[b.Name]; l.down && !p.lostPrimary(b) && !p.hasNoServer(b) {
@@ -21,8 +21,8 @@ func backendDown(p *pass) {
 	}
 }
 
-// stoppedForSwitchover reports whether b does not run because another server takes, or has taken, its place by order. That is often
-// seen when the switchover is over. Until b is back as a standby it has no role.
+// stoppedForSwitchover reports whether b is not running because a switchover has stopped it. The members
+// often notice that only after the switchover has ended. b has no role until it returns as a standby.
 func (p *pass) stoppedForSwitchover(b *cluster.Backend) bool {
 	agent := p.local(b)
 	if p.state.Format < cluster.ThirdRelease || agent == nil || agent.Postmaster == cluster.PostmasterKilled || p.views[b.Name].finding.verdict != verdictDead || b.Role != cluster.RoleUnknown {
@@ -35,7 +35,8 @@ func (p *pass) stoppedForSwitchover(b *cluster.Backend) bool {
 	return c != nil && c.Kind == cluster.Switchover && c.From == b.Name
 }
 
-// whyDown returns the row of the table that says so, with its evidence.
+// whyDown returns the reason why the backend is down. In mode managed, that is the matching row of the S4
+// table and its evidence.
 func (l *backendView) whyDown() string {
 	if l.finding.down() {
 		return l.finding.String()
@@ -43,14 +44,13 @@ func (l *backendView) whyDown() string {
 	return fmt.Sprintf("not seen by %s: %v", strings.Join(l.failed, ", "), l.obs.Err)
 }
 
-// lostPrimary reports whether primaryLost is about to begin a failover of b, which
-// says in one entry that it is down.
+// failoverImminent reports whether beginFailover is about to replace b. That command also marks b as down, so
+// no separate command is needed.
 func (p *pass) lostPrimary(b *cluster.Backend) bool {
 	return b.Name == p.state.Primary && p.state.Operation == nil && p.whyNoFailover(b) == ""
 }
 
-// primaryDemoted: the recorded primary says it is a standby; somebody restarted it
-// as one. Reads go on.
+// clearDemotedPrimary clears the recorded primary if it has been restarted as a standby. Reads continue.
 func primaryDemoted(p *pass) {
 	if p.state.Operation != nil {
 		return
@@ -60,13 +60,13 @@ func primaryDemoted(p *pass) {
 		return
 	}
 	if l := p.local(b); l != nil && l.Server == cluster.ServerPrimary && !p.in.Known.Resumed.IsZero() && o.At.Add(-o.ProbeDuration).Before(p.in.Known.Resumed) {
-		return // the probe saw it while it was fenced
+		return // the probe is from the time when the server was fenced
 	}
 	p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: "it says that it is a standby"})
 }
 
-// primaryWentBack: what answers in the recorded primary's place is a primary, but
-// holds other or older data, as after a restored backup.
+// clearPrimaryWithOtherData clears the recorded primary if the server at its address has another system
+// identifier or an older timeline, for example after a backup was restored.
 func primaryWentBack(p *pass) {
 	b, o, ok := p.recorded()
 	if !ok || o.Role != cluster.RolePrimary || p.state.Operation != nil {
@@ -83,7 +83,7 @@ func primaryWentBack(p *pass) {
 	p.wait("%s came back with other data: %s", b.Name, p.describeBackends())
 }
 
-// primaryOnNewTimeline: the recorded primary was a standby for a moment and was
+// adoptNewTimeline records the new timeline if the recorded primary was briefly a standby and has been
 // promoted again.
 func primaryOnNewTimeline(p *pass) {
 	if _, o, ok := p.recorded(); ok && o.Role == cluster.RolePrimary && p.ours(o) && o.Timeline > p.state.Timeline {
@@ -91,8 +91,8 @@ func primaryOnNewTimeline(p *pass) {
 	}
 }
 
-// formerReturns: there is no primary, and the last one is a primary again, on its
-// timeline or a newer one, and the only one.
+// adoptFormerPrimary adopts the former primary if it runs as a primary again, on the recorded timeline or a
+// newer one. It waits if another primary is on a newer timeline.
 func formerReturns(p *pass) {
 	b := p.state.Backend(p.state.Former)
 	if b == nil || p.state.Operation != nil {
@@ -109,7 +109,8 @@ func formerReturns(p *pass) {
 	p.adopt(o, "the former primary is back")
 }
 
-// newer returns the primaries but one on a timeline newer than the recorded one.
+// newerPrimaries returns the observed primaries whose timeline is newer than the recorded one. It skips the
+// backend named by except.
 func (p *pass) newer(but string) []cluster.Observation {
 	var all []cluster.Observation
 	for _, o := range p.primaries(but) {
@@ -120,10 +121,10 @@ func (p *pass) newer(but string) []cluster.Observation {
 	return all
 }
 
-// roleChanged: the recorded primary is gone or a standby, and exactly one other
-// backend is a primary on a newer timeline: another tool or an operator promoted
-// it. Not on the same or an older one: it never had all that was acknowledged. Where
-// pgproxy itself promotes, such a server is an operator's to judge (S6).
+// adoptExternalPromotion adopts a server that another tool or an operator has promoted. The recorded primary
+// must be down or demoted, and exactly one other primary must be on a newer timeline. A primary on the same
+// or an older timeline cannot have all acknowledged commits. If pgproxy manages failover itself, it leaves
+// such a server to the operator (S6).
 func roleChanged(p *pass) {
 	if p.in.Mode == ModeOff || p.managed() || p.state.Operation != nil || p.state.Primary == "" && p.state.Former == "" {
 		return
@@ -133,7 +134,7 @@ func roleChanged(p *pass) {
 	}
 	if former := p.state.Backend(p.state.Former); former != nil {
 		if o, ok := p.ready(former); ok && o.Role == cluster.RolePrimary && p.ours(o) && o.Timeline >= p.state.Timeline {
-			return // formerReturns has said why
+			return // adoptFormerPrimary has already given the reason for waiting
 		}
 	}
 	switch promoted := p.newer(p.state.LastPrimary()); len(promoted) {
@@ -146,12 +147,11 @@ func roleChanged(p *pass) {
 	}
 }
 
-// firstStart: no primary was ever recorded, or the recorded one was removed from
-// the configuration. Exactly one primary is adopted, when every backend has been
-// looked at, all that answer have one system identifier, and none has seen a newer
-// timeline: then a primary that was replaced long ago is not taken for the present
-// one. A server that is starting up may turn out to be a primary; it is awaited,
-// for start_wait.
+// adoptFirstPrimary adopts a primary if none has ever been recorded, or if the recorded one was removed from
+// the configuration. There must be exactly one primary, all backends must have been probed, and all that
+// respond must have the same system identifier. No backend may be on a newer timeline, so that a primary that
+// was replaced long ago is not mistaken for the current one. It waits up to start_wait for a starting server,
+// which may turn out to be a primary.
 func firstStart(p *pass) {
 	if p.state.Primary != "" || p.state.Former != "" {
 		return
@@ -187,7 +187,7 @@ func firstStart(p *pass) {
 	p.adopt(one, "the only primary")
 }
 
-// foreignSystem: a server holds another cluster's data.
+// quarantineForeignSystems quarantines each server whose system identifier is not the cluster's.
 func foreignSystem(p *pass) {
 	for _, b := range p.backends() {
 		if o, ok := p.ready(b); ok && !p.ours(o) {
@@ -196,10 +196,9 @@ func foreignSystem(p *pass) {
 	}
 }
 
-// falsePrimary: a server says that it is a primary and is not the recorded one. It
-// is never used. One on a timeline whose primary was another has written what pg_rewind cannot
-// see (S6), so that nothing but a base backup makes it whole; one on a newer
-// timeline waits for an operator.
+// quarantineFalsePrimaries quarantines each server that runs as a primary but is not the recorded primary. If
+// another server was the primary of its timeline, the server is also marked to be rebuilt, because pg_rewind
+// cannot detect that divergence (S6). A server on a newer timeline is left to the operator.
 func falsePrimary(p *pass) {
 	if p.state.Primary == "" && p.state.Former == "" {
 		return
@@ -217,8 +216,9 @@ func falsePrimary(p *pass) {
 	}
 }
 
-// divergedTimeline: the timeline of a server only has the number of the recorded one. Somebody promoted it and stopped it, and a
-// later promotion took the same number. As a standby it would mix the two logs, whoever starts it (S6).
+// markDivergedTimelines marks a server to be rebuilt if its timeline has the recorded number but a different
+// history. That happens if the server was promoted by hand and stopped, and a later promotion chose the same
+// number. If the server were started as a standby, it would mix the WAL of both timelines (S6).
 func divergedTimeline(p *pass) {
 	if !p.managed() || p.state.Primary == "" {
 		return
@@ -234,23 +234,22 @@ func divergedTimeline(p *pass) {
 	}
 }
 
-// stopped reports whether the agent of b says that it runs as no primary any more: what
-// a probe saw was before that.
+// notRunningAsPrimary reports whether b's agent shows that the server is stopped, missing or a standby. A
+// probe that found a primary is then outdated.
 func (p *pass) stopped(b *cluster.Backend) bool {
 	l := p.local(b)
 	return l != nil && (l.Server == cluster.ServerStopped || l.Server == cluster.ServerStandby || l.Server == cluster.ServerMissing)
 }
 
-// mayBePrimary reports whether the operation under way knows b as a primary: its
-// candidate, or the old one of a switchover, which is yet to be stopped or was
-// started again.
+// expectedAsPrimary reports whether the current operation expects b to run as a primary. That is true of its
+// candidate, and of the old primary of a switchover, which is yet to be stopped or has been restarted.
 func (p *pass) mayBePrimary(b *cluster.Backend) bool {
 	o := p.state.Operation
 	return o != nil && (o.Candidate == b.Name || o.Kind == cluster.Switchover && o.Old == b.Name)
 }
 
-// standbyAhead: a standby follows a timeline that the cluster has not recorded:
-// its source is a false primary.
+// quarantineStandbysAhead quarantines each standby whose timeline is newer than the recorded one. Such a
+// standby follows a primary that is not the recorded primary.
 func standbyAhead(p *pass) {
 	for _, b := range p.backends() {
 		if o, ok := p.ready(b); ok && p.ahead(o) && p.state.Operation == nil {
@@ -264,15 +263,15 @@ func (p *pass) ahead(o cluster.Observation) bool {
 	return o.Role == cluster.RoleStandby && p.state.Timeline != 0 && o.Timeline > p.state.Timeline
 }
 
-// primaryBack: the recorded primary answers again, as what it was.
+// markPrimaryUp sets the status of the recorded primary to up if it responds as a primary.
 func primaryBack(p *pass) {
 	if b, o, ok := p.recorded(); ok && o.Role == cluster.RolePrimary {
 		p.setStatus(b, cluster.StatusUp, "it answers")
 	}
 }
 
-// standbyBack: a standby with this cluster's data and history answers. Before the
-// first primary is recorded all that answer must agree whose data that is.
+// markStandbysUp sets the status of each standby to up if it responds and belongs to this cluster. Until the
+// first primary is recorded, all responding servers must have the same system identifier.
 func standbyBack(p *pass) {
 	if p.state.SystemID == 0 && !p.sameSystem() {
 		return
@@ -289,14 +288,13 @@ func standbyBack(p *pass) {
 	}
 }
 
-// follows reports whether a standby that comes back follows the primary, as far as
-// that can be asked for: with an agent it streams by itself sooner or later, and
-// without a primary there is nothing to follow.
+// followsPrimary reports whether a returning standby streams on the recorded timeline. It also returns true
+// if that cannot be required, because no agent manages the standby or there is no primary.
 func (p *pass) follows(b *cluster.Backend, o cluster.Observation) bool {
 	return !p.managed() || b.Agent == "" || p.state.Primary == "" || o.Streaming && o.Timeline == p.state.Timeline
 }
 
-// sameSystem reports whether all backends that answer have one system identifier.
+// sameSystem reports whether all ready backends have the same system identifier.
 func (p *pass) sameSystem() bool {
 	var id uint64
 	for _, b := range p.backends() {

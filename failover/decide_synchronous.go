@@ -6,12 +6,14 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// syncChanged records on which standbys each acknowledged commit is (S5). What the members see counts, and not what
-// synchronous_standby_names lists: people write one list for all servers, and keep names of servers that are gone.
-//  1. Who may acknowledge a commit from now on is added at once, by the word of one member.
-//  2. Who may not any more is left out when all members see it so, and each has seen enough of the others get
-//     all that was acknowledged before.
-//  3. For a new primary no standby is recorded until then: any that follows it may have what it acknowledged.
+// recordObservedSync records which standbys have the acknowledged commits when the operator manages
+// synchronous_standby_names (S5). It uses the standbys that the members observe and not the names in the
+// setting, because operators often use one list for all servers and keep the names of removed servers.
+//  1. A standby that can confirm commits is added as soon as one member observes that.
+//  2. A standby is removed when all members agree, and each has seen that enough of the remaining standbys
+//     have all earlier commits.
+//  3. For a new primary, no standby is recorded until the same condition holds. Any standby may have its
+//     commits until then.
 func syncChanged(p *pass) {
 	if p.state.Operation != nil || p.state.Primary == "" || p.state.Guarantee != nil || len(p.confirmingImpostors()) > 0 {
 		return
@@ -25,7 +27,8 @@ func syncChanged(p *pass) {
 	if len(views) == 0 {
 		return
 	}
-	now, next := p.ofBackends(cluster.SyncView{Sync: p.state.Sync}).Sync, views[0].Sync // one may have been removed
+	// a recorded standby may have been removed from the configuration
+	now, next := p.ofBackends(cluster.SyncView{Sync: p.state.Sync}).Sync, views[0].Sync
 	agreed := !slices.ContainsFunc(views, func(v cluster.SyncView) bool { return !v.Sync.Equal(next) })
 	complete := !slices.ContainsFunc(views, func(v cluster.SyncView) bool { return !v.Complete })
 	switch {
@@ -38,8 +41,9 @@ func syncChanged(p *pass) {
 	p.propose(cluster.Command{Kind: cluster.KindSync, Sync: next})
 }
 
-// ofBackends returns v without standbys that the State does not have: the file of one member may name a new server
-// before the others do. They may have acknowledged, too.
+// withKnownBackends returns v without the standbys that are not in the State. One member's configuration may
+// list a new server before the others do. Those standbys may have confirmed commits, so Num is reduced
+// accordingly.
 func (p *pass) ofBackends(v cluster.SyncView) cluster.SyncView {
 	known := slices.DeleteFunc(slices.Clone(v.Standbys), func(name string) bool { return p.state.Backend(name) == nil })
 	if others := len(v.Standbys) - len(known); others > 0 {
@@ -48,7 +52,7 @@ func (p *pass) ofBackends(v cluster.SyncView) cluster.SyncView {
 	return v
 }
 
-// widened returns what holds whichever of now and the views does.
+// joinViews returns a record that is true no matter whether now or any of the views is correct.
 func widened(now cluster.Sync, views []cluster.SyncView) cluster.Sync {
 	next := now
 	for _, v := range views {
@@ -57,21 +61,21 @@ func widened(now cluster.Sync, views []cluster.SyncView) cluster.Sync {
 	return next
 }
 
-// unreported returns the standbys that may have a commit that none of those that have reported has; none where
-// that cannot be.
+// unreported returns the missing standbys that may have an acknowledged commit that no candidate has. It
+// returns nil if the candidates are certain to have all acknowledged commits.
 func (p *pass) unreported(reported []candidate, old string) []string {
 	s := p.state.Sync
 	has := func(name string) bool {
 		return slices.ContainsFunc(reported, func(c candidate) bool { return c.name == name })
 	}
-	if s.Method == cluster.SyncNone || has(old) { // which has all that it acknowledged
+	if s.Method == cluster.SyncNone || has(old) { // the old primary has every commit that it acknowledged
 		return nil
 	}
 	if s.Num == 0 && !p.givenUp(p.state.Backend(old), nil) && !p.hasSuccessor(p.state.Backend(old)) {
 		return []string{"a standby that is not in backends"}
 	}
 	may := s.Standbys
-	if len(may) == 0 { // of a new primary, which was the only one to have all that the former one had acknowledged
+	if len(may) == 0 { // the primary was new, so any other server may have confirmed its commits
 		for i := range p.state.Backends {
 			if b := &p.state.Backends[i]; b.Name != old {
 				may = append(may, b.Name)
@@ -81,7 +85,8 @@ func (p *pass) unreported(reported []candidate, old string) []string {
 	var missing []string
 	for _, name := range may {
 		b := p.state.Backend(name)
-		gone := b == nil && p.state.Guarantee != nil // from the files; without a Guarantee the name may never have been a server's
+		// removed from the configuration; without a Guarantee the name may never have been a server's
+		gone := b == nil && p.state.Guarantee != nil
 		if gone || b != nil && !has(name) && !p.surpassed(b, reported) && !p.givenUp(b, p.state.Backend(old)) {
 			missing = append(missing, name)
 		}
@@ -92,8 +97,9 @@ func (p *pass) unreported(reported []candidate, old string) []string {
 	return missing
 }
 
-// givenUp reports that an operator has detached a standby that is lost, or has done so after the primary old was. One
-// that works and was detached for maintenance may have what was acknowledged, and is waited for.
+// writtenOff reports whether an operator has given up the data of b by detaching it. That is the case if b's
+// agent is unreachable, or if b was detached after the primary old went down. A standby that was detached
+// earlier for maintenance may have acknowledged commits, so a failover waits for it.
 func (p *pass) givenUp(b, old *cluster.Backend) bool {
 	if b.Status != cluster.StatusDetached {
 		return false
@@ -102,16 +108,18 @@ func (p *pass) givenUp(b, old *cluster.Backend) bool {
 	return p.local(b) == nil || old != nil && old.Status == cluster.StatusDown && known[b.Name].After(known[old.Name])
 }
 
-// surpassed reports that one of those that have reported has all that a server can have acknowledged that is no candidate itself:
-//   - a standby that was rewound, or is being copied anew, and runs. It says how far it got when the failover has begun.
-//   - one that ended before it followed the lost primary, which had all that was acknowledged until then.
+// coveredByCandidate reports whether a candidate has every commit that the non-candidate b can have
+// confirmed. This can be shown in two cases:
+//   - b is a running standby that was rewound or is being rebuilt. It reports its WAL position after the
+//     failover has begun.
+//   - b stopped before it followed the lost primary, so it has confirmed no commit of that primary.
 func (p *pass) surpassed(b *cluster.Backend, reported []candidate) bool {
 	l, o := p.local(b), p.state.Operation
 	if l == nil || l.SystemID != p.state.SystemID || b.Status == cluster.StatusDetached || l.Rebuilt {
-		return false // a new copy may have less than the server whose place it took
+		return false // the rebuilt server may have less WAL than its old data had
 	}
 	if o != nil && p.in.Now.Sub(p.in.Reports[b.Agent].At)+l.Age > p.inPhase() {
-		return false // since it was looked at it may have been started, and have acknowledged
+		return false // b may have been started and confirmed commits since its last inspection
 	}
 	has := func(timeline uint32, end cluster.LSN) bool {
 		return slices.ContainsFunc(reported, func(c candidate) bool { return c.timeline >= timeline && c.end >= end })

@@ -18,28 +18,40 @@ import (
 
 var testStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// TestDecide runs the scripts of testdata. Each keeps a cluster state and a clock:
+// TestDecide runs the scripts in testdata. Each script has its own cluster state and clock, and uses three
+// directives:
 //
-//	state [primary=NAME|former=NAME] [timeline=N] [agents]  sets it; lines: NAME STATUS [ROLE] [rebuild] [alone]
-//	operator                                 lines: promote|detach|attach|recover|accept|remove NAME, failover off, address TEXT [by MEMBER], sync first|any N LISTED NAME...
-//	decide [synchronous=on|strict|any] [mode=MODE] [after=SECONDS] [barrier-passed] [self=LEADER] [interval=SECONDS] [elected]  prints the commands and applies them; elected: it leads since now, and has heard nothing before
+//	state [primary=NAME|former=NAME] [timeline=N] [agents]
+//	    Sets the state. Each line is NAME STATUS [ROLE] [rebuild] [alone].
+//	operator
+//	    Applies one command per line: promote|detach|attach|recover|accept|remove NAME, failover off,
+//	    address TEXT [by MEMBER], or sync first|any N LISTED NAME...
+//	decide [synchronous=on|strict|any] [mode=MODE] [after=SECONDS] [barrier-passed] [self=LEADER] [interval=SECONDS] [elected]
+//	    Calls Decide, prints its commands and applies them. With elected, the leader is new and has no earlier reports.
 //
-// With agents, backend hN has the agent mN unless it is alone, and there are three voting members. The
-// lines of decide are then reports, MEMBER: ITEM, ITEM...; a member without a line
-// is gone, one with "=" reports as before, of one with "late" there is the last report only. ITEM is NAME WHAT for what it sees of a
-// backend, "local WHAT" for its agent's server, "link WHAT", "writes WHAT" (see parseOutcome), or a word. Without
-// agents the lines are NAME WHAT, as the one member sees it.
+// After each decide, a second call with the same reports must produce no command.
 //
-// WHAT of a backend is primary or standby with tl=N (default 1) and sys=N (default
-// 7), or starting, or dead with the number of failed probes, refused, or moved (a
-// primary at an address that the backend no longer has). A backend without a line
-// has not been probed. Members of older programs say no more; "asks" in a member's line makes it a newer one,
-// and then a backend is also silent=SECONDS (a question waits), cut=SECONDS (nor does its host acknowledge
-// it), or has nologin=SECONDS or heard=SECONDS. A server that lets no probe log in has no-monitor. A standby that does not stream is idle. A standby has lag=BYTES, and a
-// primary that does not answer last=LSN, which was seen before. An agent's server has postmaster=STATE, and
-// idle=, works= or frozen=SECONDS while it does not answer its agent. The agent of a primary has followers=NAME+NAME that stream, and
-// in-force when they confirm commits as the State says, renamed when they have their unique names, and impostor=NAME when something
-// else has confirmed commits in that backend's name. After each decide the same reports must lead to no command.
+// Without agents there is one member, and each line of decide is its probe of a backend, NAME WHAT. With
+// agents there are three voters, and backend hN has the agent mN unless it is marked alone. Each line is then
+// a report, MEMBER: ITEM, ITEM... A member without a line is unreachable. "=" repeats the member's previous
+// report, and "late" keeps that report without renewing it. An ITEM is NAME WHAT for a probe, "local WHAT"
+// for the agent's report, "link WHAT", "writes WHAT" (see parseOutcome), or a single flag.
+//
+// WHAT for a probe is one of the following. A backend that is not mentioned has not been probed.
+//   - primary or standby, with tl=N (default 1) and sys=N (default 7)
+//   - starting, refused, or dead followed by the number of failed probes
+//   - moved, for a primary at an address that the backend no longer has
+//
+// A member reports only that much, like an older release, unless its line contains "asks". A probe can then
+// also be silent=SECONDS (a query is pending) or cut=SECONDS (the host does not acknowledge it either), or
+// have nologin=SECONDS or heard=SECONDS. Other attributes are no-monitor (the monitor's login is refused),
+// idle (a standby does not stream), lag=BYTES, and last=LSN (the last known position of an unresponsive
+// primary).
+//
+// WHAT for an agent can have postmaster=STATE, and idle=, works= or frozen=SECONDS while the server does not
+// respond to it. For a primary it can have followers=NAME+NAME (the streaming standbys), in-force (the
+// Guarantee is in effect), renamed (the standbys use their unique names) and impostor=NAME (an impostor has
+// confirmed commits as that backend).
 func TestDecide(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		s := &script{now: testStart}
@@ -60,14 +72,14 @@ func TestDecide(t *testing.T) {
 	})
 }
 
-// script is the state of one file.
+// script holds the state of one script file while it runs.
 type script struct {
 	state    cluster.State
 	now      time.Time
 	since    time.Time
 	known    Known
-	impostor string        // its application_name
-	last     cluster.State // that known was learnt from
+	impostor string        // application_name of the impostor
+	last     cluster.State // State with which known was last updated
 	reports  map[string]cluster.Reported
 }
 
@@ -100,7 +112,7 @@ func (s *script) decide(t *testing.T, d *datadriven.TestData) string {
 	}
 	if d.HasArg("elected") {
 		s.since = s.now
-		s.known.Logs, s.known.Pace = nil, Pace{} // only a leader learns them
+		s.known.Logs, s.known.Pace = nil, Pace{} // only a leader receives the reports that these come from
 	}
 	s.now = s.now.Add(10 * time.Millisecond)
 	s.learn()
@@ -119,10 +131,10 @@ func (s *script) decide(t *testing.T, d *datadriven.TestData) string {
 	return decide(t, in)
 }
 
-// learn is what a member does when the State has changed.
+// learn updates s.known after a change of the State, as the Reconciler does.
 func (s *script) learn() { s.known, s.last = s.known.Learn(&s.last, &s.state, s.now), s.state }
 
-// reportOf is what one member that sees all of this reports.
+// reportOf returns the report of a single member that has made the given observations.
 func reportOf(now time.Time, epoch uint64, all []cluster.Observation) map[string]cluster.Reported {
 	r := cluster.Reported{At: now, Report: cluster.Report{Member: "m1", Format: cluster.Format, Up: time.Hour, Epoch: epoch}}
 	for _, o := range all {
@@ -191,7 +203,7 @@ func atoi(t *testing.T, text string) int {
 	return n
 }
 
-// parseReports reads MEMBER: ITEM, ITEM...
+// parseReports parses lines of the form MEMBER: ITEM, ITEM...
 func (s *script) parseReports(t *testing.T, d *datadriven.TestData) map[string]cluster.Reported {
 	all := map[string]cluster.Reported{}
 	for line := range strings.Lines(d.Input) {
@@ -290,8 +302,9 @@ func seconds(t *testing.T, text string) time.Duration {
 	return time.Duration(atoi(t, text)) * time.Second
 }
 
-// parseOutcome reads what follows "writes": ok=SECONDS since a probe succeeded, assumed, served, wrote, or STEP=SECONDS for which that step has
-// failed, with code=SQLSTATE, hangs, stuck=SECONDS, storage, lsn=N and ended=SECONDS.
+// parseOutcome parses the words after "writes". ok=SECONDS is the time since a probe succeeded, and assumed,
+// served and wrote set the Outcome fields of those names. STEP=SECONDS is how long that step has been
+// failing, optionally with code=SQLSTATE, hangs, stuck=SECONDS, storage, lsn=N and ended=SECONDS.
 func (s *script) parseOutcome(t *testing.T, d *datadriven.TestData, w []string) *cluster.Outcome {
 	o := new(cluster.Outcome)
 	for _, word := range w {
@@ -329,8 +342,8 @@ func (s *script) parseOutcome(t *testing.T, d *datadriven.TestData, w []string) 
 	return o
 }
 
-// addSync has a member tell whom the primary waits for, from what it says of the standbys. They have all that was
-// acknowledged before, unless the primary's line says that they are behind.
+// addSync derives the primary's SyncView in a report from the probes of the standbys. The view is complete
+// unless the primary's item marks the standbys as behind.
 func addSync(t *testing.T, r *cluster.Report) {
 	var standbys []cluster.SyncStandby
 	for _, v := range r.Probes {
@@ -356,7 +369,7 @@ func addSync(t *testing.T, r *cluster.Report) {
 	}
 }
 
-// addEvidence has a member say of the backends that it sees what a newer program knows.
+// addEvidence adds to each probe the Evidence that a member of a newer release reports.
 func addEvidence(r *cluster.Report) {
 	for i := range r.Probes {
 		v := &r.Probes[i]
@@ -490,7 +503,7 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 			l.Followers = strings.Split(value, "+")
 		case "renamed":
 			l.Renamed = true
-		case "impostor": // under the name that the backend had at first
+		case "impostor": // the impostor uses the backend's original application_name
 			if g := s.state.Guarantee; g != nil && s.impostor == "" {
 				s.impostor = g.StandbyName(value)
 			}
@@ -523,7 +536,7 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 			l.Marker = true
 		case "disk":
 			l.DiskHangs = time.Duration(atoi(t, value)) * time.Second
-		case "copy": // of a disk that another host has, too: its generations, the newest first
+		case "copy": // a DRBD disk, followed by its generations, newest first
 			l.Disk = &cluster.LocalDisk{Resource: "r0", State: "UpToDate", Ahead: 5e6}
 			for g := range strings.SplitSeq(value, "+") {
 				l.Disk.Generations = append(l.Disk.Generations, uint64(atoi(t, g)))
@@ -543,7 +556,7 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 	return l
 }
 
-// decide prints what Decide wants and leaves *in.State as the commands make it.
+// decide formats the result of Decide, and applies its commands to *in.State.
 func decide(t testing.TB, in Input) string {
 	var b strings.Builder
 	d := Decide(in)
@@ -636,7 +649,7 @@ func parseState(t *testing.T, d *datadriven.TestData) cluster.State {
 		s.Backends = append(s.Backends, b)
 	}
 	var holder string
-	if d.MaybeScanArgs(t, "disk", &holder); holder != "" { // h1 and h2 have one disk; this one holds it, or nobody
+	if d.MaybeScanArgs(t, "disk", &holder); holder != "" { // h1 and h2 share a DRBD disk, and holder names its owner
 		s.Disk = &diskowner.Disk{Hosts: []string{"h1", "h2"}, Holder: holder, Term: 1, Current: []string{"h1", "h2"}}
 		if d.HasArg("behind") { // the other disk lacks commits
 			s.Disk.Current = []string{holder}

@@ -12,19 +12,22 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// The rows of S4 for a primary that runs and responds to its own host, and is of no use to clients.
+// These are the rows of the S4 table for a primary that is running but unusable for clients. repeatsFailure
+// searches stored reasons for them, so the wording must not change.
 const (
 	rowCannotWrite = "cannot write"
 	rowUnreachable = "unreachable"
 )
 
-// seriesWait is how long after a failover for one of these rows there is no second one. The cause may have followed the
-// primary to its new host, as a workload that fills the disk does.
+// repeatWindow is how long after a failover for one of these rows a second such failover is blocked. The
+// cause may have followed the primary to its new host, like a workload that fills the disk.
 const seriesWait = 10 * time.Minute
 
-// unusable returns why the recorded primary should be replaced although it is not down. It returns "" if it should not.
+// whyUnusable returns the reason why the recorded primary should be replaced although it is not down, or ""
+// if there is none.
 func (p *pass) unusable(old *cluster.Backend) string {
-	if old.Name != p.state.Primary || p.state.OnDisk(old.Name) { // DRBD has timers of its own, and both hosts share the disk
+	// DRBD has its own timeouts, and both hosts share the disk
+	if old.Name != p.state.Primary || p.state.OnDisk(old.Name) {
 		return ""
 	}
 	if why := p.cannotWrite(old, p.in.DiskWait); why != "" && p.in.DiskWait > 0 {
@@ -39,11 +42,12 @@ func (p *pass) unusable(old *cluster.Backend) string {
 	return ""
 }
 
-// cannotWrite returns why the primary has been unable to write its files for that long, or "". It needs a write probe that
-// has failed for that long, evidence that the storage is at fault, and no probe that has succeeded meanwhile.
+// whyCannotWrite returns the reason why the primary has been unable to write its files for the duration wait,
+// or "" if it has not. That requires a write probe that has failed for that long, evidence of a storage
+// failure, and no successful probe in the meantime.
 func (p *pass) cannotWrite(old *cluster.Backend, wait time.Duration) (why string) {
 	l := p.local(old)
-	if l == nil { // the server's own errors are evidence without an agent, too
+	if l == nil { // the server's own errors are evidence even without an agent
 		l = &cluster.Local{}
 	}
 	var began time.Time
@@ -64,8 +68,9 @@ func (p *pass) cannotWrite(old *cluster.Backend, wait time.Duration) (why string
 	return why
 }
 
-// awaitsStandbyWithoutAgent reports whether the commits of all members have waited for a synchronous standby for disk_wait while
-// the primary's agent, which alone can change synchronous_standby_names, is gone. S5 decides whether a failover is possible.
+// awaitsStandbyWithoutAgent reports whether commits have waited for a synchronous standby for disk_wait while
+// the primary's agent is unavailable. Only that agent can change synchronous_standby_names. S5 decides
+// whether a failover is possible.
 func (p *pass) awaitsStandbyWithoutAgent(old *cluster.Backend) bool {
 	waits := func(s *memberProbe) bool { return s.CommitWaits }
 	if p.state.Guarantee == nil || p.local(old) != nil && p.faultOf(old.Name) == "" || p.in.DiskWait == 0 || !slices.ContainsFunc(p.views[old.Name].probes, waits) {
@@ -83,26 +88,29 @@ func (p *pass) awaitsStandbyWithoutAgent(old *cluster.Backend) bool {
 	return stuck
 }
 
-// showsFailingStorage reports whether a failed probe, together with the agent's view, points to the primary's storage. Locks,
-// load and synchronous standbys do not: a probe that waits for a lock ends with an error, and in the other two cases the
-// server goes on flushing WAL.
+// showsFailingStorage reports whether a failed write probe and the agent's report indicate a failure of the
+// primary's storage. Locks, load and synchronous standbys are not mistaken for one. A probe that waits for a
+// lock ends with an error, and in the other two cases the server keeps flushing WAL.
 func (p *pass) showsFailingStorage(l *cluster.Local, f *cluster.Failure) bool {
 	switch {
 	case !f.Step.Probed():
 		return false
 	case f.Storage && l.Storage != "":
 		return true
-	case f.Storage: // the error may concern the probe alone, as a library that its role loads or a disk for temporary files does
+	case f.Storage:
+		// the error may affect only the probe, like a missing library of its role or a full disk for
+		// temporary files
 		return (f.Step != cluster.StepLogin || f.SQLState == pgerrcode.DiskFull) && !p.clientsWrite()
 	case f.Hangs && l.WriteHangs >= cluster.OutageAfter:
 		return !p.clientsWrite()
 	case f.Hangs:
 		return f.Step != cluster.StepLogin && l.Server == cluster.ServerPrimary && l.WALStalled >= cluster.OutageAfter && (f.LSN == 0 || l.End < f.LSN)
 	}
-	return l.Storage != "" && f.SQLState == pgerrcode.CannotConnectNow // it crashes and restarts on that disk
+	// the server keeps crashing and restarting because of the disk error
+	return l.Storage != "" && f.SQLState == pgerrcode.CannotConnectNow
 }
 
-// clientsWrite reports whether a client of some member has just completed a write.
+// clientsWrite reports whether a client of any member has completed a write within disk_wait.
 func (p *pass) clientsWrite() bool {
 	return slices.ContainsFunc(p.members(), func(m string) bool {
 		o := p.in.Reports[m].Outcome
@@ -120,8 +128,9 @@ func storageCause(l *cluster.Local, f *cluster.Failure) string {
 	return cmp.Or(l.Storage, "a write fails with SQLSTATE "+f.SQLState)
 }
 
-// cutFromClients returns the members that clients can connect to, if none of them has reached the primary for that long and
-// a majority reaches a standby. Otherwise it returns nil. The second condition fails when a network is lost for all hosts.
+// cutFromClients returns the members that clients can connect to, if none of them has reached the primary for
+// the duration wait and a majority reaches a standby. Otherwise it returns nil. The second condition prevents
+// a failover when a network fails for all hosts.
 func (p *pass) cutFromClients(old *cluster.Backend, wait time.Duration) (cut []string) {
 	e := p.evidence(old, p.views[old.Name].probes)
 	fails := func(v *memberView) bool {
@@ -152,14 +161,16 @@ func (p *pass) cutFromClients(old *cluster.Backend, wait time.Duration) (cut []s
 	return cut
 }
 
-// serviceable reports whether a majority reaches a standby, and one of those members does.
+// reachableStandby reports whether b is a promotable standby that a majority reaches, including one of the
+// given members.
 func (p *pass) serviceable(b *cluster.Backend, members []string) bool {
 	v := p.views[b.Name]
 	return p.mayBecomePrimary(b) && v.reached >= p.majority() &&
 		slices.ContainsFunc(v.probes, func(s *memberProbe) bool { return s.Alive && slices.Contains(members, s.member) })
 }
 
-// whyNotReplaced returns what stands against replacing an unusable primary by the best standby, or "".
+// whyNotReplaced returns the reason why an unusable primary should not be replaced by the best standby, or ""
+// if there is none.
 func (p *pass) whyNotReplaced(old *cluster.Backend, best candidate, there []candidate) string {
 	if p.accepted() != "" || old.Status == cluster.StatusDetached { // an operator has decided
 		return ""
@@ -167,7 +178,7 @@ func (p *pass) whyNotReplaced(old *cluster.Backend, best candidate, there []cand
 	unusable := p.unusable(old) != "" && !p.views[old.Name].down && !p.diskHangs(old)
 	if c := p.state.LastChange(); c != nil && (unusable || p.crashedOnDisk(old) != "") && p.continuesSeries(c) {
 		command := "promote NODE"
-		if !unusable { // a switchover needs a primary that runs
+		if !unusable { // a switchover needs a running primary
 			command = "detach " + old.Name
 		}
 		return "it has just taken over from " + c.From + ", which failed in the same way; remove the cause, or use pgproxy " + command
@@ -182,7 +193,8 @@ func (p *pass) whyNotReplaced(old *cluster.Backend, best candidate, there []cand
 	return lag
 }
 
-// continuesSeries reports whether the last change replaced an unusable primary, and the present outage began soon after it.
+// repeatsFailure reports whether the last change replaced an unusable primary, and the current outage began
+// within repeatWindow after it.
 func (p *pass) continuesSeries(last *cluster.Change) bool {
 	began := p.in.Now
 	if o := p.state.Outage; o != nil {
@@ -192,7 +204,8 @@ func (p *pass) continuesSeries(last *cluster.Change) bool {
 	return last.Kind == cluster.Failover && unusable && began.Sub(last.At) < seriesWait
 }
 
-// crashedOnDisk returns what is wrong with the disk of a primary that is down, or "". A full pg_wal stops the server at once.
+// storageErrorWhileDown returns the storage error of a primary that is down, or "" if there is none. For
+// example, a full pg_wal stops the server immediately.
 func (p *pass) crashedOnDisk(old *cluster.Backend) string {
 	if l := p.local(old); l != nil && p.views[old.Name].down {
 		return l.Storage
@@ -200,13 +213,15 @@ func (p *pass) crashedOnDisk(old *cluster.Backend) string {
 	return ""
 }
 
-// unfitAsPrimary reports whether a standby would be an unusable primary.
+// unfitAsPrimary reports whether a standby would be unusable as a primary, because it cannot write or a
+// majority does not reach it.
 func (p *pass) unfitAsPrimary(b *cluster.Backend, l *cluster.Local) bool {
 	return l.Storage != "" || l.DiskHangs >= cluster.OutageAfter || p.views[b.Name].reached < p.majority()
 }
 
-// aboutToBeReplaced reports whether the primary shows the signs of an unusable one. Its standbys then stay synchronous although
-// they get no WAL, because S5 could promote none of them otherwise.
+// aboutToBeReplaced reports whether the primary shows signs of being unusable and may soon be replaced. Its
+// standbys then stay synchronous even though they receive no WAL, because S5 would otherwise allow none of
+// them to be promoted.
 func (p *pass) aboutToBeReplaced(primary *cluster.Backend) bool {
 	if p.state.FailoverOff || p.state.OnDisk(primary.Name) {
 		return false

@@ -10,25 +10,25 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// verdict is what the evidence about a backend comes to.
+// verdict is the conclusion drawn from the evidence about a backend.
 type verdict uint8
 
 const (
-	verdictAlive verdict = iota // or nobody knows better
-	verdictSlow                 // it works and answers late: an event, never a failover
-	verdictDead                 // it does not run, or nobody can use it
-	verdictLost                 // its host is gone
-	verdictHung                 // it runs and does nothing
+	verdictAlive verdict = iota // there is no evidence of a failure
+	verdictSlow                 // the server works but responds slowly; this never causes a failover
+	verdictDead                 // the server is not running, or members cannot connect to it
+	verdictLost                 // the server's host is unreachable
+	verdictHung                 // the server is running but makes no progress
 )
 
-// finding is a verdict with the row of the table that it follows from, and the evidence.
+// finding is a verdict together with its evidence and the row of the S4 table that it follows from.
 type finding struct {
 	verdict verdict
-	row     string // as docs/failover.md, S4, names it
+	row     string // name of the row in docs/failover.md, S4
 	what    string
 }
 
-// down reports whether another server may take this one's place.
+// down reports whether the verdict allows the server to be replaced.
 func (f finding) down() bool {
 	return f.verdict == verdictDead || f.verdict == verdictLost || f.verdict == verdictHung
 }
@@ -36,62 +36,62 @@ func (f finding) down() bool {
 func (f finding) String() string { return f.row + ": " + f.what }
 
 const (
-	// forever is the age of what has never been.
+	// forever is the age of an event that has never occurred.
 	forever = time.Duration(math.MaxInt64)
-	// agentWait is how long an agent may take to report how its server has ended, when nobody listens there
-	// any more. It learns of the end no earlier than the members.
+	// agentWait is how long to wait for an agent to report how its server stopped, after the server has begun
+	// to refuse connections. The agent does not notice the stop earlier than the members do.
 	agentWait = 300 * time.Millisecond
-	// hostWait is for how long a host must have acknowledged nothing.
+	// hostWait is how long TCP packets must remain unacknowledged before a host counts as lost.
 	hostWait = time.Second
-	// blindWait is for how long a server must be silent whose processes nobody sees: it may be slow.
+	// noAgentWait is how long a server must be unresponsive before it counts as hung, if no agent can inspect
+	// its processes. The server may merely be slow.
 	blindWait = 30 * time.Second
-	// frozenExtra is what a host gets on top of hung_after that answers by its kernel alone.
+	// frozenExtra is added to hung_after if only the kernel of the server's host responds.
 	frozenExtra = time.Second
-	// graceTime is for how long a new primary, with cold caches and all clients at once, gets
-	// graceFactor times as long before it is hung.
+	// graceTime is the period after a promotion in which hung_after is multiplied by graceFactor. A new
+	// primary has cold caches and gets all clients at once.
 	graceTime   = time.Minute
 	graceFactor = 3
 )
 
-// evidence is all that is known of a backend, as ages by the leader's clock. What somebody does not
-// tell is never held against the backend: without anybody's answer a server is given longer,
-// with one it is alive.
+// evidence holds everything that is known about a backend, with times given as ages on the leader's clock.
+// Missing information never counts against the backend. It only makes the leader wait longer.
 type evidence struct {
-	voters    int          // that there are, not only those that report
-	views     []memberView // of the voters that report
+	voters    int          // total number of voters, including those that do not report
+	views     []memberView // one view for each voter that reports
 	hungAfter time.Duration
 	retries   int
-	heard     time.Duration // since a standby last got something from it; forever: nobody knows
-	told      time.Duration // since each standby has answered; one that does not may get something all the time
+	heard     time.Duration // time since a standby last received a message from the backend; forever if unknown
+	told      time.Duration // longest time since a standby responded; a silent standby may still be receiving WAL
 	primary   bool
 
-	agent  string        // the member on its host; "" none
-	silent time.Duration // since that member was last heard; 0: it is there
-	unmet  bool          // the leader is so new that it may not have heard that member yet
+	agent  string        // name of the member on the backend's host; empty if there is none
+	silent time.Duration // time since that member's last report; 0 if it is reachable
+	unmet  bool          // the leader is so new that this member may not have reported yet
 	local  *cluster.Local
-	looked time.Duration // since the agent's last look
-	runs   time.Duration // for how long the agent has told this leader that the postmaster runs
+	looked time.Duration // time since the agent's last inspection
+	runs   time.Duration // how long the agent has been reporting a running postmaster to this leader
 }
 
-// memberView is what one voter knows.
+// memberView is one voter's evidence about a backend.
 type memberView struct {
 	member string
-	older  bool // its program does not tell more than the outcome of its last probe
+	older  bool // the member runs an older release, which reports only the result of its last probe
 
-	answers  bool          // its last probe was answered
-	refused  bool          // nobody listened
-	probed   time.Duration // since that probe
-	failures int           // probes in a row
+	answers  bool          // the last probe got a response
+	refused  bool          // the host refused the connection
+	probed   time.Duration // time since the last probe
+	failures int           // number of consecutive failed probes
 	err      string
 
-	answered       time.Duration // since it was last answered; forever: never
-	unanswered     time.Duration // since the question that waits; 0: none does
-	unacknowledged time.Duration // since the bytes that the host has not acknowledged; 0: it has
-	noLogin        time.Duration // since the login that no new process has answered; 0: one has
+	answered       time.Duration // time since the last response; forever if there has been none
+	unanswered     time.Duration // age of the pending probe; 0 if none is pending
+	unacknowledged time.Duration // age of the data that the host has not acknowledged over TCP; 0 if there is none
+	noLogin        time.Duration // age of the login to which no server process has responded; 0 if there is none
 }
 
-// find returns what the first row says that fits. The rows are those of the table in
-// docs/failover.md, S4, in its order.
+// find returns the finding of the first row that matches. The rows are those of the table in
+// docs/failover.md, S4, in the same order.
 func (e *evidence) find() finding {
 	for _, row := range []func(*evidence) finding{
 		shutDown, noProcess, refusedByTwo, hostLost, postmasterStopped, cutOff, unansweredQuestion, unansweredLogin,
@@ -103,7 +103,8 @@ func (e *evidence) find() finding {
 	return finding{}
 }
 
-// shutDown: its log is complete, and nobody can write any more, whatever its postmaster still waits for.
+// shutDown matches a server that has written its shutdown checkpoint. It accepts no more writes, even though
+// its postmaster has not exited yet.
 func shutDown(e *evidence) finding {
 	if l := e.local; l == nil || l.Postmaster != cluster.PostmasterStopping || l.Server != cluster.ServerStopped || !l.Clean {
 		return finding{}
@@ -111,7 +112,7 @@ func shutDown(e *evidence) finding {
 	return finding{verdictDead, "shut down", "its postmaster only waits for the archive, or for somebody who receives its log"}
 }
 
-// noProcess: its agent sees that it does not run, and somebody found nobody listening.
+// noProcess matches if the agent finds no postmaster, and the members' probes confirm that.
 func noProcess(e *evidence) finding {
 	if !e.gone() {
 		return finding{}
@@ -119,7 +120,7 @@ func noProcess(e *evidence) finding {
 	refused := e.members(func(l *memberView) bool { return l.refused })
 	newer := e.members(func(l *memberView) bool { return l.answers && l.probed < e.looked })
 	if e.local.Postmaster == cluster.PostmasterKilled {
-		newer = nil // it was seen to run before, so the agent is not blind
+		newer = nil // the agent saw the postmaster earlier, so it is able to see the server's processes
 	}
 	if len(newer) > 0 || len(refused) == 0 && len(e.failed()) < len(e.views) {
 		return finding{}
@@ -131,20 +132,21 @@ func noProcess(e *evidence) finding {
 	return finding{verdictDead, "no process", what + e.errors()}
 }
 
-// gone reports whether the agent is there and has found no postmaster.
+// postmasterGone reports whether the agent is reporting and has found no postmaster.
 func (e *evidence) gone() bool {
 	l := e.local
 	switch {
 	case l == nil:
 		return false
-	case l.Postmaster == cluster.PostmasterUnknown: // an older agent
+	case l.Postmaster == cluster.PostmasterUnknown: // the agent runs an older release
 		return l.Server == cluster.ServerStopped || l.Server == cluster.ServerMissing
 	}
 	return l.Postmaster == cluster.PostmasterKilled || l.Postmaster == cluster.PostmasterGone && l.Server != cluster.ServerBusy && l.Server != cluster.ServerUnknown
 }
 
-// refusedByTwo: a majority cannot use it, and nobody listens there, unless its agent has seen it run
-// since, or is about to tell how it ended: a server that was shut down has time to come back.
+// refusedByTwo matches if a majority gets no response, and the host has refused two members or has refused
+// repeatedly. It does not match if the agent has seen the server running since then, or is about to report
+// how it stopped, because a server that was shut down cleanly gets time to restart.
 func refusedByTwo(e *evidence) finding {
 	if e.unmet {
 		return finding{}
@@ -168,16 +170,17 @@ func refusedByTwo(e *evidence) finding {
 	return finding{verdictDead, "refused", "nobody listens there for " + strings.Join(refused, ", ") + e.errors()}
 }
 
-// hostLost: the kernel of its host is silent to a majority, and so is the member there.
+// hostLost matches if the host acknowledges no TCP packets from a majority, and the member on that host has
+// stopped reporting.
 func hostLost(e *evidence) finding {
 	wait := hostWait
 	if e.agent == "" {
-		wait *= 2 // there is no member whose silence would say the same
+		wait *= 2 // there is no member on the host whose silence could confirm the loss
 	} else if e.silent == 0 || e.voters < 3 {
 		return finding{}
 	}
 	cut := e.members(func(l *memberView) bool {
-		// A member of an older program cannot tell a host that is silent from a server that is.
+		// A member of an older release cannot distinguish an unresponsive host from an unresponsive server.
 		return l.unacknowledged >= wait || l.older && !l.answers && !l.refused && l.unanswered >= wait
 	})
 	if !e.majority(len(cut)) || e.answeredWithin(wait) || e.heard < wait {
@@ -190,7 +193,8 @@ func hostLost(e *evidence) finding {
 	return finding{verdictLost, "host lost", what}
 }
 
-// postmasterStopped: no login is ever answered, whatever old sessions do.
+// postmasterStopped matches if the postmaster has been stopped by a signal for hung_after. No login can
+// succeed, even if existing sessions still work.
 func postmasterStopped(e *evidence) finding {
 	if e.local == nil || e.local.Processes == nil || e.local.Processes.Frozen < e.hungAfter {
 		return finding{}
@@ -198,19 +202,20 @@ func postmasterStopped(e *evidence) finding {
 	return finding{verdictHung, "stopped", fmt.Sprintf("its postmaster has been stopped for %v", round(e.local.Processes.Frozen))}
 }
 
-// cutOff: it works on its host, and a majority cannot connect to it: a firewall, or other
-// listen_addresses.
+// cutOff matches if the server is running but a majority cannot connect to it, for example because of a
+// firewall or a change of listen_addresses.
 func cutOff(e *evidence) finding {
 	cut := e.members(func(l *memberView) bool {
 		return !l.answers && (l.refused && l.unanswered >= e.hungAfter && l.probed < e.runs || l.unacknowledged >= e.hungAfter)
 	})
 	if !e.majority(len(cut)) || e.answeredWithin(e.hungAfter) || e.local == nil || e.runs < e.hungAfter {
-		return finding{} // one that has just been started has yet to be looked at
+		return finding{} // a server that has just started may not have been probed yet
 	}
 	return finding{verdictDead, "cut off", "it runs, and cannot be reached by " + strings.Join(cut, ", ") + e.errors()}
 }
 
-// unansweredQuestion: nobody gets an answer any more.
+// unansweredProbe matches if the server has stopped responding to all members. It distinguishes a hung server
+// from a slow one.
 func unansweredQuestion(e *evidence) finding {
 	silence := e.silence()
 	answers := func(after time.Duration) bool {
@@ -225,14 +230,14 @@ func unansweredQuestion(e *evidence) finding {
 		if answers(e.hungAfter) {
 			return finding{}
 		}
-		// A healthy process is awake as soon as it is asked.
+		// A healthy process wakes up as soon as it receives a query.
 		if l.Processes.Idle >= e.hungAfter {
 			return finding{verdictHung, "hung", nobody + ", and the process that was asked does nothing"}
 		}
 		return finding{verdictSlow, "slow", nobody + ", and the process that was asked works or waits for its turn"}
 	case l != nil && l.Postmaster == cluster.PostmasterUnknown && l.Server != cluster.ServerUnknown:
-		// An older agent does not see what the processes do. One that could not look at all, as without a file descriptor,
-		// counts as none.
+		// An agent of an older release does not report what the processes are doing. An agent that could not
+		// inspect the server at all, for example for lack of file descriptors, is treated as absent.
 		if answers(e.hungAfter) || e.failures() <= e.retries {
 			return finding{}
 		}
@@ -247,17 +252,18 @@ func unansweredQuestion(e *evidence) finding {
 	return finding{}
 }
 
-// hostFrozen: all that answers a majority is the kernel. The member there is silent, too, and the
-// standbys get nothing.
+// hostFrozen reports whether only the kernel of the host still responds to a majority. The member on that
+// host must be silent too, and the standbys must receive nothing from the server.
 func (e *evidence) hostFrozen(silence time.Duration) bool {
 	wait := e.hungAfter + frozenExtra
 	kernels := e.members(func(l *memberView) bool { return l.unanswered >= e.hungAfter && l.unacknowledged == 0 })
-	unheard := !e.primary || e.heard != forever && e.heard-e.told >= e.hungAfter // else its pgproxy may have died, and the server be slow
+	// otherwise the server may just be slow while its pgproxy has died
+	unheard := !e.primary || e.heard != forever && e.heard-e.told >= e.hungAfter
 	return silence >= wait && e.silent >= e.hungAfter && unheard && e.majority(len(kernels))
 }
 
-// unansweredLogin: old sessions go on, and no new one comes about. Where an agent sees the
-// postmaster run that is a matter of time, or of a lock.
+// unansweredLogin matches if existing sessions work but new logins get no response. If the server has an
+// agent, it only counts as slow, because the cause is then load or a lock.
 func unansweredLogin(e *evidence) finding {
 	waits := func(after time.Duration) []string {
 		return e.members(func(l *memberView) bool { return l.noLogin >= after })
@@ -274,8 +280,8 @@ func unansweredLogin(e *evidence) finding {
 	return finding{}
 }
 
-// silence returns for how long nobody has been answered. It begins with a question: a server that
-// nobody asks is not silent.
+// silence returns how long the server has not responded to any member or to its agent. The time counts only
+// from the oldest pending query, because a server that is not queried has no reason to respond.
 func (e *evidence) silence() time.Duration {
 	asked, answered := time.Duration(0), forever
 	for i := range e.views {
@@ -293,12 +299,12 @@ func (e *evidence) silence() time.Duration {
 
 func (e *evidence) majority(n int) bool { return n >= e.voters/2+1 }
 
-// answeredWithin reports whether a member was answered in that time.
+// answeredWithin reports whether any member has received a response within the last d.
 func (e *evidence) answeredWithin(d time.Duration) bool {
 	return slices.ContainsFunc(e.views, func(l memberView) bool { return l.answered < d })
 }
 
-// members returns the names of those whose view is so.
+// members returns the names of the members whose view satisfies the predicate.
 func (e *evidence) members(is func(*memberView) bool) []string {
 	var names []string
 	for i := range e.views {
@@ -313,7 +319,7 @@ func (e *evidence) failed() []string {
 	return e.members(func(l *memberView) bool { return !l.answers })
 }
 
-// failures returns how often it has not answered in a row, where that was most often.
+// failures returns the highest number of consecutive failed probes of any member.
 func (e *evidence) failures() int {
 	most := 0
 	for i := range e.views {
@@ -322,7 +328,7 @@ func (e *evidence) failures() int {
 	return most
 }
 
-// firstRefusal returns since when nobody has listened.
+// firstRefusal returns the time since the host first refused a member's connection.
 func (e *evidence) firstRefusal() time.Duration {
 	first := time.Duration(0)
 	for i := range e.views {
@@ -333,7 +339,7 @@ func (e *evidence) firstRefusal() time.Duration {
 	return first
 }
 
-// errors returns what the members got instead of an answer.
+// errors returns the distinct errors of the failed probes in parentheses, or "" if there are none.
 func (e *evidence) errors() string {
 	var all []string
 	for i := range e.views {
@@ -347,5 +353,5 @@ func (e *evidence) errors() string {
 	return " (" + strings.Join(all, "; ") + ")"
 }
 
-// round drops what nobody wants to read.
+// round rounds a duration to 100 ms for display.
 func round(d time.Duration) time.Duration { return d.Round(100 * time.Millisecond) }

@@ -8,28 +8,26 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// backendView is what all members together report of one backend.
+// backendView merges the reports of all members on one backend.
 type backendView struct {
 	obs     cluster.Observation
-	ok      bool     // a member has probed it lately
-	down    bool     // another may take its place (S4)
-	finding finding  // why, where pgproxy itself decides
-	failed  []string // voting members whose last probe found it dead
-	reached int      // voting members whose last probe found it alive
-	seen    int      // voting members that saw it alive since their processes started
+	ok      bool     // obs is valid, because a member has probed the backend recently
+	down    bool     // the server counts as lost and may be replaced (S4)
+	finding finding  // verdict and evidence; set only if pgproxy manages failover
+	failed  []string // voters whose last probe got no response
+	reached int      // number of voters whose last probe got a response
+	seen    int      // number of voters that have had a response since they started
 	probes  []*memberProbe
 }
 
-// fresh is how old a probe may be to say something: the next one must have ended
-// by then.
+// maxProbeAge returns the age at which a probe result is outdated. The next probe must have ended by then.
 func (in *Input) fresh() time.Duration { return in.Interval + 2*in.Timeout + time.Second/2 }
 
-// present reports whether a member has reported so lately that it is not gone.
+// present reports whether a member's last report is recent enough to consider the member reachable.
 func (in *Input) present(member string) bool { return in.Now.Before(in.goneAt(member)) }
 
-// goneAt returns when a member counts as gone that does not report any more. A new
-// leader waits a moment for the first reports: every member sends one as soon as it
-// knows the leader.
+// goneAt returns the time at which a member counts as unreachable unless it reports again. A new leader waits
+// only briefly for first reports, because every member sends one as soon as it learns of the leader.
 func (in *Input) goneAt(member string) time.Time {
 	if r, ok := in.Reports[member]; ok {
 		return r.At.Add(max(goneAfter, in.Lease*7/10))
@@ -38,14 +36,14 @@ func (in *Input) goneAt(member string) time.Time {
 }
 
 const (
-	// goneAfter is for how long a member may be silent with a lease of a second: it
-	// reports four times in a lease, so two were lost.
+	// goneAfter is the minimum time without a report after which a member counts as unreachable. With the
+	// default lease of one second, a member has missed two reports by then.
 	goneAfter = 700 * time.Millisecond
-	// firstReport is what a member has for its first report to a new leader.
+	// firstReportWait is how long a new leader waits for a member's first report.
 	firstReport = 150 * time.Millisecond
 )
 
-// mergeReports merges what all members report.
+// mergeReports returns the merged view of each backend, by backend name.
 func (p *pass) mergeReports() map[string]*backendView {
 	all := make(map[string]*backendView, len(p.state.Backends))
 	for i := range p.state.Backends {
@@ -54,8 +52,8 @@ func (p *pass) mergeReports() map[string]*backendView {
 	return all
 }
 
-// mergeProbes merges what the members see of b. The newest answer in full counts; what
-// only some cannot reach is not down.
+// mergeProbes merges the members' probes of b. Unless b is down, the newest successful probe becomes the
+// observation. A backend is not down just because some members cannot reach it.
 func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 	l := &backendView{probes: p.memberProbes(b)}
 	failures, refused := 0, 0
@@ -89,7 +87,7 @@ func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 		l.finding = p.evidence(b, l.probes).find()
 		l.down = l.finding.down()
 	} else {
-		// Others replace it, and may well have done so.
+		// Another tool handles the failover and may already have performed it, so failed probes are enough.
 		l.down = len(l.failed) >= p.majority() && (failures > p.in.Retries || refused >= 2)
 	}
 	switch {
@@ -107,7 +105,7 @@ func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 	return l
 }
 
-// evidence returns what is known of b, as the table wants it.
+// evidence collects the data about b that the table of S4 needs.
 func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence {
 	e := &evidence{
 		voters: len(p.in.Voters), hungAfter: p.in.HungAfter, retries: p.in.Retries,
@@ -124,7 +122,7 @@ func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence {
 	if e.local != nil {
 		e.looked = p.in.Now.Sub(p.in.Reports[b.Agent].At) + e.local.Age
 		if since := p.in.Known.Runs[b.Name]; !since.IsZero() {
-			r := p.in.Reports[b.Agent] // its host may have been off meanwhile
+			r := p.in.Reports[b.Agent] // limit the time to the agent's uptime, because its host may have been off
 			e.runs = min(p.in.Now.Sub(since), r.Up+p.in.Now.Sub(r.At))
 		}
 	}
@@ -136,7 +134,7 @@ func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence {
 	return e
 }
 
-// view returns what a member's probe says, with ages as of now.
+// view converts a member's probe to a memberView whose ages are relative to now.
 func (s *memberProbe) view(now time.Time, timeout time.Duration) memberView {
 	l := memberView{
 		member: s.member, answers: s.Alive, refused: s.Refused, probed: now.Sub(s.at), failures: s.Failures, err: s.Error,
@@ -152,18 +150,19 @@ func (s *memberProbe) view(now time.Time, timeout time.Duration) memberView {
 		}
 		return l
 	}
-	// What waited when the report was made may have been answered since. What was answered is as
-	// much older now as the report.
+	// The age of the last response has grown since the report. The ages of pending requests are not
+	// increased, because the server may have responded in the meantime.
 	if e.Answered > 0 {
 		l.answered = e.Answered + l.probed - s.Age
 	}
 	if l.unanswered, l.unacknowledged, l.noLogin = e.Unanswered, e.Unacknowledged, e.NoLogin; s.Refused {
-		l.unanswered += l.probed - s.Age // there is no answer that may have come since
+		l.unanswered += l.probed - s.Age // a refused connection cannot get a response later
 	}
 	return l
 }
 
-// heard returns how long ago a standby last got something from its primary b.
+// sinceLastWALMessage returns the time since any standby last received a message from the primary b, or
+// forever if that is unknown.
 func (p *pass) heard(b *cluster.Backend) time.Duration {
 	if b.Name != p.in.State.Primary || p.in.Known.Heard.IsZero() {
 		return forever
@@ -171,7 +170,8 @@ func (p *pass) heard(b *cluster.Backend) time.Duration {
 	return p.in.Now.Sub(p.in.Known.Heard)
 }
 
-// told returns since when each standby of b has told a member what it got.
+// sinceStandbysResponded returns the longest time for which a standby that is up has not responded to any
+// member. It ignores b.
 func (p *pass) told(b *cluster.Backend) (longest time.Duration) {
 	for i := range p.in.State.Backends {
 		standby, since := &p.in.State.Backends[i], forever
@@ -190,8 +190,8 @@ func (p *pass) told(b *cluster.Backend) (longest time.Duration) {
 	return longest
 }
 
-// lastReport returns when a member last reported; before its first report to a new leader, when that
-// became one.
+// lastReport returns the time of a member's last report. If the member has not reported to this leader, it
+// returns the start of the leadership.
 func (p *pass) lastReport(member string) time.Time {
 	if r, ok := p.in.Reports[member]; ok {
 		return r.At
@@ -199,8 +199,8 @@ func (p *pass) lastReport(member string) time.Time {
 	return p.in.Since
 }
 
-// hostGone reports whether the member on the backend's host has fallen silent, and
-// since when: all that are there look then (S4).
+// agentGone reports whether the member on b's host has stopped reporting, and since when. All remaining
+// members then probe b immediately (S4).
 func (p *pass) hostGone(b *cluster.Backend) (since time.Time, gone bool) {
 	if b.Agent == "" || len(p.in.Voters) < 3 || p.in.present(b.Agent) {
 		return time.Time{}, false
@@ -211,12 +211,12 @@ func (p *pass) hostGone(b *cluster.Backend) (since time.Time, gone bool) {
 	return p.in.Since, true
 }
 
-// memberProbe is one member's view of one backend.
+// memberProbe is one member's latest probe of one backend.
 type memberProbe struct {
 	cluster.ProbeResult
 	member string
 	voter  bool
-	at     time.Time // when the probe ended, by the leader's clock
+	at     time.Time // when the probe ended, on the leader's clock
 }
 
 func newer(a, b *memberProbe) *memberProbe {
@@ -226,9 +226,9 @@ func newer(a, b *memberProbe) *memberProbe {
 	return a
 }
 
-// memberProbes returns the views of b that are fresh and of its present address. A
-// member that is gone has no view, nor of the primary one that did not know yet that
-// it is the primary; a member that knows leaves out what it saw before.
+// memberProbes returns the recent probes of b's current address by reachable members. If b is the primary, it
+// skips members that did not know that when they reported. A member that does know omits its earlier probes
+// from the report.
 func (p *pass) memberProbes(b *cluster.Backend) []*memberProbe {
 	var all []*memberProbe
 	for _, member := range p.members() {
@@ -263,7 +263,8 @@ func (s *memberProbe) observation() cluster.Observation {
 	return o
 }
 
-// local returns what the agent of b sees of its server, if that member is there.
+// agentReport returns the report of b's agent. It returns nil if b has no agent or the agent is not
+// reporting.
 func (p *pass) local(b *cluster.Backend) *cluster.Local {
 	if b == nil || b.Agent == "" || !p.in.present(b.Agent) {
 		return nil
@@ -274,10 +275,12 @@ func (p *pass) local(b *cluster.Backend) *cluster.Local {
 	return nil
 }
 
-// suspects returns the backends that are to be looked at now by all: those that a
-// member could not reach while the others have not agreed, the primary when the
-// member on its host is silent, when it is lost and its standbys may have more than they have told, or when it
-// comes up, and the standby of a switchover that has yet to receive the last of the log.
+// backendsToProbe returns the backends that all members should probe immediately:
+//   - a backend that some member cannot reach and that is not down yet
+//   - the primary, if the member on its host has just stopped reporting
+//   - a lost primary, if its standbys may have more WAL than they have reported
+//   - a primary that is down but responds to some members again
+//   - the target of a switchover, while it receives the last WAL
 func (p *pass) suspects() []string {
 	var names []string
 	for _, b := range p.backends() {
@@ -293,8 +296,8 @@ func (p *pass) suspects() []string {
 	return names
 }
 
-// mayHaveMore reports that the primary b was just lost, and that the agent of a standby last looked before that. Under load the
-// standby may have received much since, which counts in lagOf.
+// standbyReportsStale reports whether the primary b has just gone down and a standby was last inspected
+// before that. Under load the standby may have received much more WAL since, which matters for excessiveLag.
 func (p *pass) mayHaveMore(b *cluster.Backend) bool {
 	if b.Name != p.state.Primary || b.Status != cluster.StatusDown || p.inStatus(b) >= p.in.fresh() {
 		return false
@@ -305,8 +308,8 @@ func (p *pass) mayHaveMore(b *cluster.Backend) bool {
 	})
 }
 
-// fallenSilent reports whether the member on the host of b has just fallen silent,
-// or has not reported to a new leader.
+// agentJustSilent reports whether the member on b's host has recently stopped reporting, or has not reported
+// to a new leader yet.
 func (p *pass) fallenSilent(b *cluster.Backend) bool {
 	if b.Agent == "" {
 		return false

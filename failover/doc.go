@@ -1,17 +1,19 @@
-// Package failover compares what the cluster has agreed on with what its backends
-// are seen to be, and proposes the commands that bring the two together.
+// Package failover makes the leader's decisions. It compares the cluster state with the members' reports, and
+// proposes the commands that bring the state up to date or replace a lost primary.
 //
-// Decide is pure, one small function per situation; text scripts in testdata are
-// its specification in examples. Reconciler.Run is level-triggered: it compares
-// everything on a tick and on each change, so nothing depends on having seen an
-// event. The rules are S4 to S6 of docs/failover.md: a server that says it is a
-// primary and is not the recorded one is never used, and a timeline never goes
-// back.
+// Decide is a pure function that consists of one small step for each situation. The scripts in testdata
+// specify it by example. Reconciler.Run is level-triggered: it calls Decide on a timer and after every
+// change, so no decision depends on having seen a particular event. The package implements rules S4 to S6 of
+// docs/failover.md, which the comments cite by number. In particular, a server that claims to be a primary is
+// never used unless it is the recorded primary, and the timeline never decreases. "Recorded" means stored in
+// the cluster state.
 //
-// It starts, stops and promotes no server itself. In mode managed it begins and advances
-// operations in the State, and the agents carry them out. In mode external it follows the
-// roles that an operator or another tool gives the servers. In mode off it keeps the first
-// primary that it found.
+// The package never starts, stops or promotes a server itself. Its role depends on failover.mode:
+//   - In mode managed, it starts and advances operations (failovers and switchovers) in the cluster state,
+//     and the agents carry them out.
+//   - In mode external, it follows the roles that an operator or another tool gives the servers.
+//   - In mode off, it keeps the first primary that it found.
 //
-// Goroutines: none of its own; Run is one, owned by its caller.
+// The caller owns the goroutine of Reconciler.Run. Run starts short-lived goroutines that request probes, and
+// waits for them before it returns.
 package failover

@@ -7,49 +7,52 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Known is when a member learnt of parts of the State, and what earlier reports have said.
+// Known is a member's memory between calls of Decide. It holds the times at which the member saw parts of the
+// State change, and data from earlier reports. It is not replicated.
 type Known struct {
-	// PrimaryEpoch is an epoch at which the State had its present primary and timeline.
-	// A member that had not applied it when it reported may have looked at that server
-	// before it was the primary.
+	// PrimaryEpoch is an epoch at which the State had its current primary and timeline. A report with a lower
+	// epoch may contain a probe from before that server became the primary.
 	PrimaryEpoch uint64
-	Promoted     time.Time            // that another server has become the primary; zero: not since this member began
-	Began        time.Time            // the operation under way
-	Phase        time.Time            // the phase and the candidate of that operation
-	OldStarts    time.Time            // that a failover was given up for the lost primary to be started again; zero: not since it was lost
-	Status       map[string]time.Time // the status of each backend
+	Promoted     time.Time            // when another server last became the primary; zero if not since this member started
+	Began        time.Time            // when the current operation began
+	Phase        time.Time            // when the phase or candidate of the operation last changed
+	OldStarts    time.Time            // when a failover was aborted to let the lost primary restart; zero if none was
+	Status       map[string]time.Time // when each backend got its current status
 
-	Logs map[string]Log // the most that each backend had of the recorded history
-	Pace Pace           // of the primary when it last ran
+	Logs map[string]Log // highest WAL position that each backend has had on the recorded history
+	Pace Pace           // WAL rate of the primary when it last ran
 
-	// Of the leadership that began then:
+	// Since is the start of this member's leadership. The fields below describe only that leadership.
 	Since time.Time
-	Runs  map[string]time.Time // since when the agent of each backend has told that its postmaster runs
-	Heard time.Time            // when a standby last got something from the primary; zero: none has told
-	// Fenced is since when the primary's agent has been reporting a fence, and Resumed when it ceased to. Either may be zero.
+	Runs  map[string]time.Time // since when each backend's agent has been reporting a running postmaster
+	Heard time.Time            // when a standby last received a message from the primary; zero if unknown
+	// Fenced is when the primary's agent began to report that the server is fenced, and Resumed is when it
+	// stopped reporting that. Either may be zero.
 	Fenced, Resumed time.Time
 
-	Troubled map[cluster.Problem]time.Time // when each problem last was in Decision.Troubled
-	Idle     map[string]Idle               // of those in Decision.Idle
+	Troubled map[cluster.Problem]time.Time // when each problem was last in Decision.Troubled
+	Idle     map[string]Idle               // one entry for each standby in Decision.Idle
 
-	Gone, Unreached, Stalled map[string]time.Time // since when each standby has been in those of Decision
+	// since when each standby has been in the Decision field of the same name
+	Gone, Unreached, Stalled map[string]time.Time
 }
 
-// Idle is since when a standby has got no log.
+// Idle records since when a standby has received no WAL.
 type Idle struct {
 	Since time.Time
-	End   cluster.LSN // of its log
+	End   cluster.LSN // end of the standby's WAL
 }
 
-// Pace is how much log a primary writes.
+// Pace is the rate at which a primary writes WAL.
 type Pace struct {
 	Backend string
-	At      time.Time   // of the last look that counts
-	End     cluster.LSN // then
-	Second  uint64      // bytes a second since the look before
+	At      time.Time   // time of the last sample
+	End     cluster.LSN // end of the WAL at that time
+	Second  uint64      // bytes per second between the last two samples
 }
 
-// next returns p after a look at the running primary, or after the same look was reported again.
+// next returns p updated with a sample of the primary's WAL position. It ignores a sample that is less than
+// half a second newer than the last one, such as a repeated report of the same inspection.
 func (p Pace) next(backend string, at time.Time, end cluster.LSN) Pace {
 	since := at.Sub(p.At)
 	switch {
@@ -61,14 +64,14 @@ func (p Pace) next(backend string, at time.Time, end cluster.LSN) Pace {
 	return Pace{backend, at, end, uint64(float64(end-p.End) / since.Seconds())}
 }
 
-// Log is how far the log of a server went.
+// Log is the end of a server's WAL, together with its timeline and timeline history.
 type Log struct {
 	Timeline uint32
 	End      cluster.LSN
 	History  []cluster.Fork
 }
 
-// Learn returns k after a State was looked at that is not older than the one before.
+// Learn returns k updated for a change of the State from before to now. now must not be older than before.
 func (k Known) Learn(before, now *cluster.State, at time.Time) Known {
 	if before.Primary != now.Primary || before.Timeline != now.Timeline {
 		k.PrimaryEpoch, k.Heard = now.Epoch, time.Time{}
@@ -103,11 +106,12 @@ func (k Known) Learn(before, now *cluster.State, at time.Time) Known {
 	return k
 }
 
-// Decided returns k after Decide.
+// Decided returns k updated with the result of Decide.
 func (k Known) Decided(d Decision, at time.Time) Known {
 	idle := make(map[string]Idle, len(d.Idle))
 	for b, end := range d.Idle {
-		if idle[b] = k.Idle[b]; idle[b].Since.IsZero() || idle[b].End != end { // from an archive it gets on, too
+		// a standby that restores WAL from the archive is making progress
+		if idle[b] = k.Idle[b]; idle[b].Since.IsZero() || idle[b].End != end {
 			idle[b] = Idle{at, end}
 		}
 	}
@@ -125,7 +129,8 @@ func (k Known) Decided(d Decision, at time.Time) Known {
 	return k
 }
 
-// since returns since when those names have been there.
+// trackSince returns the time since which each of names has been listed. A name that is not in last gets the
+// time at.
 func since(last map[string]time.Time, names []string, at time.Time) map[string]time.Time {
 	next := make(map[string]time.Time, len(names))
 	for _, name := range names {
@@ -136,8 +141,9 @@ func since(last map[string]time.Time, names []string, at time.Time) map[string]t
 	return next
 }
 
-// lastSeen returns how far the members saw the log of the lost primary go. A new leader may have heard nothing from its agent.
-// 0: all reach the primary, or nobody knows.
+// lastSeenWALEnd returns the highest WAL position that the members saw on the primary before they lost
+// contact with it. A new leader needs this because it may have no report from the primary's agent. It returns
+// 0 if all members reach the primary or none knows a position.
 func lastSeen(s *cluster.State, reports map[string]cluster.Reported) cluster.LSN {
 	var end cluster.LSN
 	for _, r := range reports {
@@ -150,7 +156,8 @@ func lastSeen(s *cluster.State, reports map[string]cluster.Reported) cluster.LSN
 	return end
 }
 
-// heardBy returns when a standby last got something from the primary, by what the members were told by the standbys.
+// lastWALMessage returns when a standby last received a message from the primary, according to the members'
+// probes of the standbys.
 func heardBy(s *cluster.State, reports map[string]cluster.Reported) (last time.Time) {
 	for _, r := range reports {
 		for i := range r.Probes {
@@ -162,9 +169,12 @@ func heardBy(s *cluster.State, reports map[string]cluster.Reported) (last time.T
 	return last
 }
 
-// Hear returns k after the reports to the leader, which is that since then, were looked at. A server that has crashed, or whose
-// agent has just begun, reports less log than it has, so the most that it reported counts. But a running primary has only what
-// it reports: the snapshot of its host may have been restored. A server that is being rebuilt has nothing.
+// Hear returns k updated with the members' reports. since is the start of this member's leadership.
+//
+// Hear keeps the highest WAL position that each server has reported, because a crashed server or a newly
+// started agent reports less WAL than the server has. For a running primary it uses the latest position
+// instead, because the host may have been restored from a snapshot. It forgets the position of a server that
+// is being rebuilt.
 func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since, at time.Time) Known {
 	if !since.Equal(k.Since) {
 		k.Since, k.Runs, k.Heard, k.Troubled, k.Idle, k.Gone, k.Unreached = since, nil, time.Time{}, nil, nil, nil, nil
@@ -209,7 +219,7 @@ func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since
 	return k
 }
 
-// hearFence returns k after the report of the primary's agent about a fence.
+// trackFence returns k with Fenced and Resumed updated from the report of the primary's agent.
 func (k Known) hearFence(s *cluster.State, reports map[string]cluster.Reported, at time.Time) Known {
 	var l *cluster.Local
 	if b := s.Backend(s.Primary); b != nil {

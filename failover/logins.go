@@ -7,19 +7,19 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// loginEvery is how often one of the members logs in to each backend. The others ask on the
-// connections that they keep: only a login shows that there are new server processes, and only a login
-// costs the server one.
+// loginEvery is how often one member tests a new login to each backend. All other probes reuse open
+// connections. Only a login proves that the server can start new processes, but it also costs the server a
+// process.
 const loginEvery = 10 * time.Second
 
-// loginTurn is who has logged in to a backend last.
+// loginTurn records which member last tested a login to a backend, and when.
 type loginTurn struct {
 	member string
 	at     time.Time
 }
 
-// next returns whose turn it is now; false: nobody's. A login that is not answered is soon
-// followed by that of another member.
+// next returns the member that should test a login to b now. It returns false if no login is due. If a login
+// gets no response, the next member tries after one health interval.
 func (l loginTurn) next(in *Input, b *cluster.Backend) (loginTurn, bool) {
 	if b.Status == cluster.StatusDetached || b.Status == cluster.StatusRecovering {
 		return l, false
@@ -41,7 +41,7 @@ func (l loginTurn) next(in *Input, b *cluster.Backend) (loginTurn, bool) {
 	return loginTurn{member: there[i%len(there)], at: in.Now}, true
 }
 
-// loginFailed reports whether a member waits for an answer to its login.
+// loginFailed reports whether a member's login to the backend has not received a response.
 func (in *Input) loginFailed(member, backend string) bool {
 	for _, s := range in.Reports[member].Probes {
 		if s.Backend == backend {

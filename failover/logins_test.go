@@ -7,8 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestLoginTurns: one member after the other logs in, every ten seconds; when one is not answered the
-// next one tries at once.
+// TestLoginTurns checks that the members take turns testing a login every ten seconds, and that the next
+// member tries early if a login gets no response.
 func TestLoginTurns(t *testing.T) {
 	in := Input{Now: testStart, Since: testStart.Add(-time.Hour), Interval: time.Second, Voters: []string{"m3", "m1", "m2"}}
 	b := &cluster.Backend{Name: "h1", Status: cluster.StatusUp}

@@ -9,10 +9,10 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// kindExternal labels a primary that was promoted by others and followed.
+// kindExternal is the label value for a primary that was promoted outside of pgproxy.
 const kindExternal = "external"
 
-// metrics are the instruments of this package.
+// metrics holds the Prometheus metrics of this package.
 type metrics struct {
 	failovers *prometheus.CounterVec
 	trouble   *prometheus.GaugeVec
@@ -30,12 +30,12 @@ func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 		return nil, fmt.Errorf("register metrics of failover: %w", err)
 	}
 	for _, kind := range []string{kindExternal, cluster.Failover.String(), cluster.Switchover.String()} {
-		m.failovers.WithLabelValues(kind) // shown as 0
+		m.failovers.WithLabelValues(kind) // export the counter with the value 0
 	}
 	return m, nil
 }
 
-// observe shows what the State says of the backends.
+// observe updates the backend_trouble gauge from the State.
 func (m *metrics) observe(s *cluster.State) {
 	m.trouble.Reset()
 	for i := range s.Backends {
@@ -47,7 +47,7 @@ func (m *metrics) observe(s *cluster.State) {
 	}
 }
 
-// count counts an accepted command that made another backend the primary.
+// count increments failovers_total if the applied command c made another backend the primary.
 func (m *metrics) count(before *cluster.State, c cluster.Command) {
 	was := before.LastPrimary()
 	if c.Kind != cluster.KindAdoptPrimary || was == "" || was == c.Backend {

@@ -8,8 +8,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// A member reports four times in a lease: with a long one it is silent for longer, and
-// still there.
+// TestSilenceIsMeasuredInLeases checks that a longer lease lets a member be silent for longer before it
+// counts as unreachable.
 func TestSilenceIsMeasuredInLeases(t *testing.T) {
 	for _, tt := range []struct {
 		lease, silent time.Duration
@@ -31,8 +31,8 @@ func TestSilenceIsMeasuredInLeases(t *testing.T) {
 	}
 }
 
-// As long as all is well the leader looks again when the first member would count as gone,
-// no earlier and no later.
+// TestLooksAgainWhenAMemberIsSilent checks that the leader of a healthy cluster decides again exactly when
+// the first member would count as unreachable.
 func TestLooksAgainWhenAMemberIsSilent(t *testing.T) {
 	state := newState(t, "h1", "h2")
 	seen := []cluster.Observation{is("h1", cluster.RolePrimary, 1), is("h2", cluster.RoleStandby, 1)}

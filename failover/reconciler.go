@@ -17,76 +17,76 @@ import (
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 )
 
-// tick is how often the leader looks while something may wait for a time to pass.
+// tick is how often the leader calls Decide while a decision may be waiting for a timeout.
 const tick = 100 * time.Millisecond
 
-// askTimeout bounds one round of probes by all members.
+// probeRequestTimeout limits how long the leader waits for the members to perform a requested probe.
 const askTimeout = 5 * time.Second
 
-// Watchdog is the replicated state, and what the leader knows of the members.
+// Watchdog provides the replicated cluster state and the leader's knowledge of the members.
 type Watchdog interface {
 	State() *cluster.State
-	Changed() <-chan struct{} // closed at the next change
+	Changed() <-chan struct{} // closed at the next change of the State
 	Propose(context.Context, cluster.Command) (cluster.State, error)
 
-	// Leading reports whether this member leads, and since when.
+	// Leading reports whether this member is the leader, and since when.
 	Leading() (term uint64, since time.Time, ok bool)
 	LeaderChanged() <-chan struct{}
-	// Reports are those of this leadership, by member, this one's included.
+	// Reports returns the latest report of each member, including this one, that was received during the
+	// current leadership.
 	Reports() map[string]cluster.Reported
 	ReportsChanged() <-chan struct{}
 	Voters() []string
-	// BarrierPassed reports whether nobody can use the old primary of o any more (S2), or
-	// how long to wait at most.
+	// BarrierPassed reports whether no member can use the old primary of o anymore (S2). If a member still
+	// can, wait is the maximum remaining time.
 	BarrierPassed(o *cluster.Operation) (done bool, wait time.Duration)
-	// ProbeAll has every member look at a backend now; it returns when they have reported.
+	// ProbeAll makes every member probe a backend immediately. It returns when they have reported.
 	ProbeAll(ctx context.Context, backend string)
-	// ProbeLogin has one member log in to a backend.
+	// ProbeLogin makes one member test a new login to a backend.
 	ProbeLogin(ctx context.Context, member, backend string)
 }
 
-// Settings is what the Reconciler takes from other sections of the configuration.
+// Settings holds the values that the Reconciler needs from other sections of the configuration.
 type Settings struct {
 	Self              string         // name of this member
-	Backends          []cluster.Spec // of the file
-	Config            string         // Report.Config of it
+	Backends          []cluster.Spec // backends in the configuration file
+	Config            string         // value of Report.Config for the configuration file
 	Retries           int            // health.retries
 	Interval, Timeout time.Duration  // health.interval, health.timeout
 	Drain             time.Duration  // hold.drain
 	Lease             time.Duration  // watchdog.lease
 }
 
-// startupGrace is for how long after the start it is not logged that there is no
-// primary.
+// startupGrace is how long after its start the Reconciler does not log that there is no primary.
 const startupGrace = 2 * time.Second
 
-// Reconciler proposes what Decide wants, while this member leads.
+// Reconciler calls Decide and proposes the resulting commands while this member is the leader.
 type Reconciler struct {
 	active   atomic.Pointer[activeConfig]
 	watchdog Watchdog
 	log      *slog.Logger
 	metrics  *metrics
-	began    time.Time      // when Run did
-	last     *cluster.State // that known was learnt from
+	began    time.Time      // when Run started
+	last     *cluster.State // State with which known was last updated
 	known    Known
-	logins   map[string]loginTurn // by backend
+	logins   map[string]loginTurn // last login test, by backend name
 	waiting  logthrottle.Throttle
 	refused  logthrottle.Throttle
 
 	asks sync.WaitGroup
 	mu   struct {
 		sync.Mutex
-		asking map[string]bool // backends that are being asked for
+		asking map[string]bool // backends for which a ProbeAll call is in progress
 	}
 }
 
-// activeConfig is the configuration in force. It is immutable.
+// activeConfig is the configuration in effect. It is immutable.
 type activeConfig struct {
 	cfg      Config
 	settings Settings
 }
 
-// Configure puts another configuration in force, from the next look on.
+// Configure replaces the configuration. The change takes effect with the next decision.
 func (r *Reconciler) Configure(cfg Config, settings Settings) {
 	r.active.Store(&activeConfig{cfg: cfg, settings: settings})
 }
@@ -103,14 +103,14 @@ func New(cfg Config, settings Settings, watchdog Watchdog, log *slog.Logger, reg
 	return r, nil
 }
 
-// Run reconciles until ctx ends.
+// Run reconciles the cluster state until ctx is done.
 func (r *Reconciler) Run(ctx context.Context) error {
 	r.began = time.Now()
 	defer r.asks.Wait()
 	t := time.NewTimer(0)
 	defer t.Stop()
 	for {
-		// Taken before the look, so that what changes during it is looked at too.
+		// Get the channels before reading the state, so that a concurrent change triggers another iteration.
 		state, reports, leader := r.watchdog.Changed(), r.watchdog.ReportsChanged(), r.watchdog.LeaderChanged()
 		r.learn()
 		var ticks <-chan time.Time
@@ -129,7 +129,7 @@ func (r *Reconciler) Run(ctx context.Context) error {
 	}
 }
 
-// learn notes when this member learnt of what the State says now.
+// learn updates r.known and the metrics if the State has changed.
 func (r *Reconciler) learn() {
 	if now := r.watchdog.State(); now != r.last {
 		r.known, r.last = r.known.Learn(r.last, now, time.Now()), now
@@ -137,15 +137,15 @@ func (r *Reconciler) learn() {
 	}
 }
 
-// reconcile looks once and proposes what follows. It returns after what time to look
-// again when nothing seems to have changed.
+// reconcile calls Decide once and proposes its commands. It returns how long to wait before the next call if
+// nothing changes.
 func (r *Reconciler) reconcile(ctx context.Context, since time.Time) time.Duration {
 	in := r.input(since)
 	d := Decide(in)
 	r.known = r.known.Decided(d, in.Now)
 	switch {
 	case in.Now.Sub(r.began) < startupGrace:
-		// Not all backends have been probed: nothing to complain about yet.
+		// Do not warn yet, because not all backends have been probed.
 	case d.Waiting == "":
 		r.waiting.Reset()
 	default:
@@ -161,7 +161,7 @@ func (r *Reconciler) reconcile(ctx context.Context, since time.Time) time.Durati
 		before := r.watchdog.State()
 		after, err := r.watchdog.Propose(ctx, c)
 		if errors.Is(err, cluster.ErrEpoch) || ctx.Err() != nil {
-			return tick // decided on what is no longer so
+			return tick // the decision was based on an outdated State, or Run is stopping
 		}
 		if err != nil {
 			if n := r.refused.Count(err.Error()); n > 0 {
@@ -175,8 +175,8 @@ func (r *Reconciler) reconcile(ctx context.Context, since time.Time) time.Durati
 	return in.recheckAfter(d)
 }
 
-// recheckAfter returns for how long d stands if nothing changes. Where all is well, only a member
-// that falls silent makes a difference.
+// recheckAfter returns how long the decision d stays valid if no report or state changes. In a healthy
+// cluster, that is the time until the first member would count as unreachable.
 func (in *Input) recheckAfter(d Decision) time.Duration {
 	if len(d.Commands) > 0 || len(d.Probe) > 0 || d.Waiting != "" || in.State.Operation != nil || in.State.Outage != nil || len(d.Stalled) > 0 {
 		return tick
@@ -197,7 +197,7 @@ func (in *Input) recheckAfter(d Decision) time.Duration {
 			until = at
 		}
 	}
-	if !until.After(in.Now) { // what follows from that waits for times, too
+	if !until.After(in.Now) { // a member is already unreachable, and the resulting decisions depend on timeouts
 		return tick
 	}
 	return until.Sub(in.Now)
@@ -221,7 +221,7 @@ func (r *Reconciler) input(since time.Time) Input {
 	return in
 }
 
-// requestLogins has members log in to the backends whose turn it is.
+// requestLogins asks a member to test a login to each backend for which a login test is due.
 func (r *Reconciler) requestLogins(ctx context.Context, in *Input) {
 	for i := range in.State.Backends {
 		b := &in.State.Backends[i]
@@ -238,7 +238,7 @@ func (r *Reconciler) requestLogins(ctx context.Context, in *Input) {
 	}
 }
 
-// probeAll has all members look at a backend, once at a time.
+// probeAll asks all members to probe a backend, unless such a request is already in progress.
 func (r *Reconciler) probeAll(ctx context.Context, backend string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -256,7 +256,7 @@ func (r *Reconciler) probeAll(ctx context.Context, backend string) {
 	})
 }
 
-// level returns how loud a change is.
+// logLevel returns the level at which a command is logged.
 func level(c cluster.Command) slog.Level {
 	switch c.Kind {
 	case cluster.KindClearPrimary, cluster.KindMarkRebuild, cluster.KindBegin, cluster.KindAbandon, cluster.KindEnd,

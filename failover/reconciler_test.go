@@ -22,8 +22,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fakeWatchdog is a log of one process whose member leads and sees what the test
-// sets.
+// fakeWatchdog is an in-memory Watchdog. Its only member is the leader and reports the observations that the
+// test sets.
 type fakeWatchdog struct {
 	*clustertest.Log
 	reports atomic.Pointer[map[string]cluster.Reported]
@@ -46,7 +46,7 @@ func (f *fakeWatchdog) BarrierPassed(*cluster.Operation) (bool, time.Duration) {
 func (f *fakeWatchdog) ProbeAll(_ context.Context, backend string)             { f.asked <- backend }
 func (f *fakeWatchdog) ProbeLogin(context.Context, string, string)             {}
 
-// Reports are always new: the member goes on reporting.
+// Reports returns a report with the current time, as if the member reported continuously.
 func (f *fakeWatchdog) Reports() map[string]cluster.Reported {
 	m := maps.Clone(*f.reports.Load())
 	for name, r := range m {
@@ -142,7 +142,7 @@ func TestRunFollowsChanges(t *testing.T) {
 	})
 }
 
-// TestRunLooksAgainInTime: nothing changes but the time, and start_wait ends.
+// TestRunLooksAgainInTime checks that Run acts when start_wait expires, even if nothing else changes.
 func TestRunLooksAgainInTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		seen := newWatchdog(newState(t, "h1", "h2"))

@@ -6,8 +6,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// silentFor returns for how long a backend has left a question unanswered: the history of the
-// cluster counts the time without writes from there. 0 where a member could not read the command.
+// silentFor returns how long the oldest probe of a backend has been waiting for a response. The history
+// counts that time as time without writes. It returns 0 before SecondRelease, which introduced
+// Command.Silent.
 func (p *pass) silentFor(b *cluster.Backend) time.Duration {
 	if p.state.Format < cluster.SecondRelease {
 		return 0

@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// Apply returns the State after c. It is pure, shares nothing with s that either
-// could change, and raises the epoch by one when anything changed; a command that
-// changes nothing returns s as it was. An error leaves s in force.
+// Apply returns the State that results from applying c to s. It is a pure function and never modifies s. If
+// the command changes anything, the epoch increases by one. If the command changes nothing or is rejected,
+// Apply returns s.
 func Apply(s State, c Command) (State, error) {
 	if s.Format > Format {
 		return s, fmt.Errorf("apply %s: state has format %d: %w", c.Kind, s.Format, ErrUnknown)
@@ -19,11 +19,14 @@ func Apply(s State, c Command) (State, error) {
 	if c.Expect != 0 && c.Expect != s.Epoch {
 		return s, fmt.Errorf("apply %s: epoch is %d, expected %d: %w", c.Kind, s.Epoch, c.Expect, ErrEpoch)
 	}
-	e := edit{State: s, at: c.At.UTC().Round(0)} // as a decoded one: no zone, no monotonic clock
+	// Drop the time zone and the monotonic reading, so that the time equals a decoded one.
+	e := edit{State: s, at: c.At.UTC().Round(0)}
 	e.Backends = slices.Clone(s.Backends)
-	e.Events = slices.Clip(s.Events) // copied by the first one that is added
+	e.Events = slices.Clip(s.Events) // the first append copies the slice
 	if e.Format == 0 {
-		e.Format = FirstRelease // of a cluster that begins: whoever reads its log anew comes to the same
+		// A new cluster starts at the lowest level, so that every version computes the same State from its
+		// Raft log.
+		e.Format = FirstRelease
 	}
 	if c.level() > e.Format {
 		return s, fmt.Errorf("apply %s: a member runs a version that does not know it", c.Kind)
@@ -38,14 +41,14 @@ func Apply(s State, c Command) (State, error) {
 	return e.State, nil
 }
 
-// edit is a State that is being made from its predecessor.
+// edit is the State that Apply is building from the previous State.
 type edit struct {
 	State
 	at      time.Time
 	changed bool
 }
 
-// clusterChanges are the commands that are not about one backend.
+// clusterCommands maps the commands that concern the whole cluster to their handlers.
 var clusterChanges = map[Kind]func(*edit, Command) error{
 	KindConfigure:      (*edit).configure,
 	KindClearPrimary:   (*edit).losePrimary,
@@ -63,7 +66,7 @@ var clusterChanges = map[Kind]func(*edit, Command) error{
 	KindRenameStandbys: (*edit).renameStandbys,
 }
 
-// backendChanges are those that are.
+// backendCommands maps the commands that concern one backend to their handlers.
 var backendChanges = map[Kind]func(*edit, *Backend, Command) error{
 	KindSetStatus:     (*edit).setStatus,
 	KindSetRole:       (*edit).setRole,
@@ -99,7 +102,8 @@ func (e *edit) apply(c Command) error {
 	return change(e, b, c)
 }
 
-// addEvent marks the State as changed and adds an event to its history.
+// addEvent appends an event and marks the State as changed. The first event of a command increments the
+// epoch.
 func (e *edit) addEvent(event Event) {
 	if !e.changed {
 		e.changed = true
@@ -112,19 +116,20 @@ func (e *edit) addEvent(event Event) {
 	}
 }
 
-// setStatusAndRole changes status and role of b together, so that Since is right.
+// setStatusAndRole sets the status and role of b, and updates b.Since if either changes.
 func (e *edit) setStatusAndRole(b *Backend, status Status, role Role) {
 	if b.Status != status {
-		e.dropProblems(func(p Problem) bool { return p.Backend == b.Name }) // the event of the new status says more
+		// the event for the new status supersedes them
+		e.dropProblems(func(p Problem) bool { return p.Backend == b.Name })
 	}
 	if b.Status != status || b.Role != role {
 		b.Status, b.Role, b.Since, b.Until = status, role, e.at, time.Time{}
 	}
 }
 
-// configure takes over the list of the file. A known backend keeps what is known
-// about it unless its address changed: then it may be another server, and has to
-// be seen first.
+// configure replaces the backends and virtual IPs with those of the configuration file. An existing backend
+// keeps its status and role unless its address has changed. A new address may belong to another server, which
+// has to be probed first.
 func (e *edit) configure(c Command) error {
 	seen := make(map[string]bool, len(c.Backends))
 	for i, s := range c.Backends {
@@ -188,8 +193,8 @@ func (e *edit) configure(c Command) error {
 	return nil
 }
 
-// configureAddresses takes over the virtual addresses of the file. Who holds one
-// goes on.
+// configureAddresses replaces the virtual IPs with those of the configuration file. An existing virtual IP
+// keeps its holder.
 func (e *edit) configureAddresses(c Command) error {
 	next := make([]Address, 0, len(c.Addresses))
 	for _, text := range c.Addresses {
@@ -213,7 +218,7 @@ func (e *edit) configureAddresses(c Command) error {
 	return nil
 }
 
-// changes names what a backend's settings were and are.
+// describeChanges lists the old and new values of the settings that differ between two Specs.
 func changes(old, next Spec) string {
 	var all []string
 	for _, d := range old.Differences(next) {
@@ -222,7 +227,7 @@ func changes(old, next Spec) string {
 	return strings.Join(all, ", ")
 }
 
-// Spec returns what the configuration files have agreed on.
+// Spec returns the configured settings of the backend.
 func (b *Backend) Spec() Spec {
 	return Spec{Name: b.Name, Address: b.Address, Weight: b.Weight, Agent: b.Agent, MaxConnections: b.MaxConnections, Storage: b.Storage}
 }
@@ -263,13 +268,13 @@ func (e *edit) setStatus(b *Backend, c Command) error {
 	return nil
 }
 
-// fault notes that something is wrong with a member's files, or nothing any more.
+// setMemberProblem records or ends a problem of a member, such as an error in its configuration file.
 func (e *edit) fault(c Command) error {
 	p := Problem{Kind: cmp.Or(c.Problem, ProblemFileFaulty), Member: c.Member, Detail: c.Reason}
 	switch {
 	case c.Member == "":
 		return errors.New("whose file it is, is missing")
-	case e.Format < ThirdRelease: // as the second release does: an event each time, and nothing else
+	case e.Format < ThirdRelease: // like the second release, record only an event
 		e.addEvent(p.event(c.Reason == ""))
 	case c.Reason == "" || c.Off:
 		e.endProblem(p)
@@ -279,14 +284,14 @@ func (e *edit) fault(c Command) error {
 	return nil
 }
 
-// trouble notes what is wrong with a backend that goes on being used, or that it is over.
+// setBackendProblem records or ends a problem of a backend. It does not change the backend's status.
 func (e *edit) trouble(b *Backend, c Command) error {
 	switch {
-	case c.Problem == ProblemUnknown: // of a leader of an earlier release, or for a member of one
+	case c.Problem == ProblemUnknown: // the command is in the text format of SecondRelease
 		e.legacyTrouble(b, c.Reason)
 	case c.Off:
 		e.endProblem(Problem{Kind: c.Problem, Backend: b.Name})
-		if c.Problem == ProblemNotReplaced { // it commits again
+		if c.Problem == ProblemNotReplaced { // the primary commits again
 			e.withdrawLoss()
 		}
 	default:
@@ -318,8 +323,8 @@ func (e *edit) setRole(b *Backend, c Command) error {
 	return nil
 }
 
-// adoptPrimary records b as the primary when that cannot lose a write that the
-// recorded one acknowledged (S6): its history is the recorded one or newer.
+// adoptPrimary records b as the primary. It rejects b unless b is the recorded primary or is on a newer
+// timeline, because acknowledged writes could be lost otherwise (S6).
 func (e *edit) adoptPrimary(b *Backend, c Command) error {
 	if c.Renew {
 		if err := e.renew(b, c); err != nil {
@@ -365,8 +370,8 @@ func (e *edit) adoptPrimary(b *Backend, c Command) error {
 	e.setStatusAndRole(b, StatusUp, RolePrimary)
 	e.Primary, e.Former = b.Name, ""
 	if e.Timeline != c.Timeline {
-		// Of the former primary. Until the new one has said whom it waits for, nobody is
-		// known to have what it acknowledges.
+		// The recorded standbys are those of the former primary. No standby is known to have the new
+		// primary's commits until its synchronous standbys are recorded.
 		e.Sync.Standbys = nil
 		e.guaranteeNext(recorded == b.Name)
 	}
@@ -381,7 +386,8 @@ func (e *edit) adoptPrimary(b *Backend, c Command) error {
 	return nil
 }
 
-// renew forgets whose data the cluster had: that of b takes its place, as after a major upgrade. All others are copied from it.
+// replaceClusterData makes the data of b the data of the cluster, for example after a major upgrade. It
+// discards the recorded system identifier and timeline, and marks the other servers to be rebuilt from b.
 func (e *edit) renew(b *Backend, c Command) error {
 	switch old := e.Backend(e.Primary); {
 	case e.Operation != nil:
@@ -407,16 +413,16 @@ func (e *edit) renew(b *Backend, c Command) error {
 	return nil
 }
 
-// recordPrimaryTerm notes who is the primary of the recorded timeline.
+// recordPrimaryTerm records which backend is the primary of the recorded timeline.
 func (e *edit) recordPrimaryTerm(backend string) {
 	next := slices.DeleteFunc(slices.Clone(e.PrimaryTerms), func(r PrimaryTerm) bool { return r.Timeline == e.Timeline })
 	next = append(next, PrimaryTerm{Timeline: e.Timeline, Backend: backend})
 	e.PrimaryTerms = next[max(len(next)-maxPrimaryTerms, 0):]
 }
 
-// historyOf returns the timeline whose history History is: one more than its last,
-// or 0 when there is none. It is a guess only where a history has a gap, and then
-// History is forgotten.
+// historyTimeline returns the timeline that History belongs to, which is one more than its last entry, or 0
+// if History is empty. The result is wrong if a timeline number was skipped. The caller then discards
+// History.
 func (e *edit) historyOf() uint32 {
 	if n := len(e.History); n > 0 {
 		return e.History[n-1].Timeline + 1
@@ -424,9 +430,9 @@ func (e *edit) historyOf() uint32 {
 	return 0
 }
 
-// mayAdopt tells what an operation under way allows (S3): its candidate on a newer
-// timeline once it is being promoted, or the old primary back on its own while
-// nobody was promoted.
+// checkAdoption returns an error if the current operation does not allow b to become the primary (S3). It
+// allows the candidate during PhasePromote, and the old primary on the recorded timeline if no other server
+// was promoted.
 func (e *edit) mayAdopt(b *Backend, c Command) error {
 	o := e.Operation
 	switch {
@@ -437,12 +443,12 @@ func (e *edit) mayAdopt(b *Backend, c Command) error {
 	case o.Phase == PhaseRestart && b.Name == o.Old && c.Timeline == e.Timeline:
 		return nil
 	case o.Phase == PhasePromote && b.Name == o.Candidate && b.Name == o.Old && c.Timeline == e.Timeline:
-		return nil // it was started as what it had been, before it could be promoted
+		return nil // the old primary was restarted as a primary before it could be promoted
 	}
 	return fmt.Errorf("%s: a %s is in phase %s", b.Name, o.Kind, o.Phase)
 }
 
-// losePrimary clears the primary outside of an operation.
+// clearPrimaryCommand handles KindClearPrimary, which is not allowed during an operation.
 func (e *edit) losePrimary(c Command) error {
 	if o := e.Operation; o != nil {
 		return fmt.Errorf("a %s is under way", o.Kind)
@@ -485,7 +491,8 @@ func (e *edit) toRebuild(b *Backend, reason string) {
 
 func (e *edit) detach(b *Backend, c Command) error {
 	switch {
-	case b.Name == e.Primary && b.Status == StatusDown && e.Operation == nil && e.Format >= ThirdRelease: // lost, and given up
+	case b.Name == e.Primary && b.Status == StatusDown && e.Operation == nil && e.Format >= ThirdRelease:
+		// the operator gives up a primary that is down
 		e.clearPrimary(c.Reason)
 	case b.Name == e.Primary:
 		return fmt.Errorf("%s is the primary", b.Name)
@@ -498,7 +505,7 @@ func (e *edit) detach(b *Backend, c Command) error {
 	case e.Operation != nil && e.Operation.Kind == Switchover && e.Operation.Old == b.Name:
 		return fmt.Errorf("%s may have to be the primary again", b.Name)
 	}
-	b.Recovery = nil // a mark stays: it is rebuilt when it is attached again
+	b.Recovery = nil // b.Rebuild stays set, so the server is rebuilt after it is attached
 	e.setStatusAndRole(b, StatusDetached, b.Role)
 	b.Until = c.Until
 	if e.Guarantee != nil && e.Guarantee.Accepted == b.Name || e.Disk != nil && (e.Disk.Accepted == b.Name || e.Disk.Standby == b.Name) {

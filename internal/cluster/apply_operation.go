@@ -8,12 +8,12 @@ import (
 	"strings"
 )
 
-// errExpect guards the steps of an operation: each is decided on one State (S3).
+// errMissingExpect rejects a step of an operation that has no Command.Expect. A step is valid only for the
+// State on which it was decided (S3).
 var errExpect = errors.New("the epoch it was decided on is missing")
 
-// begin starts an operation. A failover starts with the barrier, so that from the
-// same entry on there is no primary (S2); a switchover with a primary that still
-// works.
+// begin starts an operation. A failover starts in PhaseBarrier, so the same Raft log entry clears the primary
+// (S2). A switchover starts while the primary is still in use.
 func (e *edit) begin(old *Backend, c Command) error {
 	if e.Operation != nil {
 		return fmt.Errorf("a %s is under way", e.Operation.Kind)
@@ -48,7 +48,7 @@ func (e *edit) begin(old *Backend, c Command) error {
 	return nil
 }
 
-// rememberLogs keeps the most that was known of each log.
+// recordWALEnds merges c.Logs into the State, keeping the highest WAL position of each backend.
 func (e *edit) rememberLogs(c Command) {
 	e.Logs = slices.Clone(e.Logs)
 	for _, l := range c.Logs {
@@ -73,7 +73,9 @@ func (e *edit) mayTarget(old *Backend, target string) error {
 		if why := e.Disk.MayHold(t.Name); why != "" {
 			return errors.New(why)
 		}
-	case e.OnDisk(old.Name): // it could not come back as a standby: DRBD would bring its disk to the other host, too
+	case e.OnDisk(old.Name):
+		// The old primary could not rejoin as a standby, because DRBD would replicate its disk to the other
+		// host as well.
 		return onlyByOrder(t.Name, old.Name)
 	case e.OnDisk(t.Name):
 		return notOnDisk(t.Name, old.Name)
@@ -83,7 +85,7 @@ func (e *edit) mayTarget(old *Backend, target string) error {
 	return nil
 }
 
-// advance goes to the next phase.
+// advance moves the operation to its next phase.
 func (e *edit) advance(c Command) error {
 	if c.Expect == 0 {
 		return errExpect
@@ -96,7 +98,7 @@ func (e *edit) advance(c Command) error {
 	if !o.follows(c.Phase) || o.Phase == PhasePromote || forced && e.Format < FourthRelease {
 		return fmt.Errorf("a %s in phase %s does not go to %s", o.Kind, o.Phase, c.Phase)
 	}
-	if forced { // S5 chooses the candidate, and prefers Target among equals
+	if forced { // S5 chooses the candidate, and prefers Target among equally advanced standbys
 		o.Kind = Failover
 	}
 	if c.Phase == PhasePromote {
@@ -134,9 +136,9 @@ func (e *edit) advance(c Command) error {
 	return nil
 }
 
-// abandon gives a candidate up that was told to promote itself: it may do so yet,
-// on a timeline that another candidate will take too, and so comes back only by a
-// base backup (S6).
+// abandon gives up a candidate that was ordered to promote itself. The promotion may still complete, on the
+// same timeline number that the next candidate gets. The server therefore needs a new base backup before it
+// can rejoin (S6).
 func (e *edit) abandon(b *Backend, c Command) error {
 	if c.Expect == 0 {
 		return errExpect
@@ -147,12 +149,11 @@ func (e *edit) abandon(b *Backend, c Command) error {
 	o := *e.Operation
 	o.Phase, o.Candidate, o.Chosen, o.Since = PhaseDetach, "", nil, e.at
 	if o.Kind == Switchover {
-		// The old primary was stopped and others may have less: from here on it is as if
-		// it had been lost.
+		// The old primary is stopped and the other standbys may have less WAL, so continue as a failover.
 		o.Kind, o.Target = Failover, ""
 	}
 	e.Operation = &o
-	if e.OnDisk(b.Name) { // it has no data of its own
+	if e.OnDisk(b.Name) { // a DRBD host has no separate data to rebuild
 		e.addEvent(Event{Kind: EventFailoverStep, Backend: b.Name, Detail: o.Phase.String(), Reason: c.Reason})
 		return nil
 	}
@@ -164,8 +165,8 @@ func (e *edit) abandon(b *Backend, c Command) error {
 	return nil
 }
 
-// end gives the operation up. While a candidate may be promoting itself it cannot
-// be: nobody would know whose timeline is the next one.
+// end aborts the operation. That is not allowed while a candidate is being promoted, because it would be
+// unknown which server has the next timeline.
 func (e *edit) end(c Command) error {
 	if c.Expect == 0 {
 		return errExpect
@@ -182,7 +183,7 @@ func (e *edit) end(c Command) error {
 	return nil
 }
 
-// hold gives a virtual address to a member.
+// assignAddress assigns a virtual IP to a member.
 func (e *edit) hold(c Command) error {
 	i := slices.IndexFunc(e.Addresses, func(a Address) bool { return a.Address == c.Address })
 	if i < 0 {
@@ -233,7 +234,7 @@ func (e *edit) setFailover(c Command) error {
 	return nil
 }
 
-// pause has nothing new begin on the primary, or lets it begin again.
+// pause pauses or resumes the primary. No new statement starts on a paused primary.
 func (e *edit) pause(c Command) error {
 	switch {
 	case !c.Off && e.Paused != nil && !c.Until.IsZero():
@@ -251,8 +252,8 @@ func (e *edit) pause(c Command) error {
 	return nil
 }
 
-// raiseFormat raises the level at which the State is written. It never goes back:
-// a member that cannot read it stops.
+// raiseFormat raises the format level of the State. The level never decreases, and a member that cannot read
+// it stops.
 func (e *edit) raiseFormat(c Command) error {
 	if c.Format > Format {
 		return fmt.Errorf("format %d: %w", c.Format, ErrUnknown)
@@ -268,8 +269,9 @@ func (e *edit) raiseFormat(c Command) error {
 	return nil
 }
 
-// recover has a backend rebuilt. What a standby has may still be needed until its copy takes its place: it is not marked, unless
-// that is removed first.
+// recover starts the rebuild of a backend. A failover may still need the data of a standby until the new base
+// backup replaces it. A standby is therefore not marked with Rebuild, unless the rebuild is in place and
+// removes the data first.
 func (e *edit) recover(b *Backend, c Command) error {
 	switch {
 	case b.Name == e.Primary:
@@ -304,7 +306,7 @@ func (e *edit) recoverFailed(b *Backend, c Command) error {
 	return nil
 }
 
-// recovered takes the mark back: the server was made anew and streams.
+// recovered clears the Rebuild mark of a server that has been rebuilt and is streaming.
 func (e *edit) recovered(b *Backend, c Command) error {
 	if b.Status != StatusRecovering {
 		return fmt.Errorf("%s is %s", b.Name, b.Status)

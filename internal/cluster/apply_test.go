@@ -56,7 +56,8 @@ func TestEventsAreBounded(t *testing.T) {
 	}
 }
 
-// TestUnknownIsRefused: nothing of a newer program is skipped.
+// TestUnknownIsRefused checks that a command or state from a newer version is rejected instead of being
+// partly ignored.
 func TestUnknownIsRefused(t *testing.T) {
 	for _, data := range []string{
 		`{"kind":"levitate","at":"2024-01-01T00:00:00Z"}`,
@@ -100,8 +101,7 @@ func TestUnknownIsRefused(t *testing.T) {
 	}
 }
 
-// FuzzDecode: what a member sends never panics, and what is read is written as
-// the same again.
+// FuzzDecode checks that decoding never panics, and that a decoded value survives another round trip.
 func FuzzDecode(f *testing.F) {
 	f.Add([]byte(`{"kind":"configure","at":"2024-01-01T00:00:00Z","backends":[{"name":"a","address":"x:1","weight":1}]}`))
 	f.Add([]byte(`{"epoch":3,"format":1,"backends":[{"name":"a","address":"x","weight":1,"status":"up","role":"primary","since":"2024-01-01T00:00:00Z"}],"primary":"a","timeline":2,"system_id":7}`))
@@ -136,7 +136,8 @@ func TestWords(t *testing.T) {
 	}
 }
 
-// TestNewCommandsNeedEveryMember: a member that cannot read one would stop.
+// TestNewCommandsNeedEveryMember checks that Apply rejects a command until the format level shows that every
+// member can decode it.
 func TestNewCommandsNeedEveryMember(t *testing.T) {
 	for _, c := range []Command{
 		{Kind: KindFault, Member: "h1", Reason: "no colon"},
@@ -154,7 +155,8 @@ func TestNewCommandsNeedEveryMember(t *testing.T) {
 	}
 }
 
-// TestFileFault: the State tells whether a member's file has a fault, also to a process that has just begun.
+// TestFileFault checks that the State shows whether a member's configuration file has an error, even to a
+// newly started process.
 func TestFileFault(t *testing.T) {
 	s := State{Format: Format}
 	for _, want := range []string{"no colon", "another: one", ""} {

@@ -7,10 +7,11 @@ import (
 	"time"
 )
 
-// Role is what a PostgreSQL server is in its replication cluster.
+// Role is the replication role of a PostgreSQL server.
 type Role uint8
 
-// The roles. The zero value means that nobody has seen the server yet.
+// The roles. RoleUnknown means that no role is recorded for the server, for example because it has not been
+// probed yet.
 const (
 	RoleUnknown Role = iota
 	RolePrimary
@@ -19,45 +20,45 @@ const (
 
 var roleWords = []string{"unknown", "primary", "standby"}
 
-// String returns the word that operators see.
+// String returns the name of the role.
 func (r Role) String() string { return wordOf(roleWords, r) }
 
-// MarshalText writes the word of String.
+// MarshalText encodes the role as its name.
 func (r Role) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
 
-// UnmarshalText reads the word of String.
+// UnmarshalText decodes the name of a role.
 func (r *Role) UnmarshalText(text []byte) error { return parseWord(r, roleWords, text, "role") }
 
-// Status is what the cluster has agreed about the use of a backend.
+// Status is the availability of a backend, as recorded in the cluster state.
 type Status uint8
 
-// The statuses, in pgpool's words where it has them.
+// The statuses. They have pgpool-II's names if pgpool-II has an equivalent.
 const (
 	StatusUnknown     Status = iota
-	StatusUp                 // answers and is used
-	StatusWaiting            // known from the file, not seen yet
-	StatusDown               // does not answer
-	StatusDetached           // taken out by an operator
-	StatusQuarantined        // seen in a state that only an operator can judge, or down by a minority
-	StatusRecovering         // being rebuilt
+	StatusUp                 // the server responds and is in use
+	StatusWaiting            // the server is configured, but has not been seen running yet
+	StatusDown               // the server does not respond
+	StatusDetached           // an operator has taken the server out of service
+	StatusQuarantined        // the server is in a state that an operator must examine, or only a minority fails to reach it
+	StatusRecovering         // the server is being rebuilt
 )
 
 var statusWords = []string{"unknown", "up", "waiting", "down", "detached", "quarantine", "recovering"}
 
-// String returns the word that operators see.
+// String returns the name of the status.
 func (s Status) String() string { return wordOf(statusWords, s) }
 
-// MarshalText writes the word of String.
+// MarshalText encodes the status as its name.
 func (s Status) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
-// UnmarshalText reads the word of String.
+// UnmarshalText decodes the name of a status.
 func (s *Status) UnmarshalText(text []byte) error { return parseWord(s, statusWords, text, "status") }
 
-// LSN is a write-ahead log location in bytes (PostgreSQL manual, pg_lsn type).
-// LSNs compare only on one timeline.
+// LSN is a WAL position in bytes, like PostgreSQL's pg_lsn. LSNs are comparable only within one timeline
+// history.
 type LSN uint64
 
-// ParseLSN reads the text form of pg_lsn, "16/B374D848".
+// ParseLSN parses the text form of pg_lsn, such as "16/B374D848".
 func ParseLSN(s string) (LSN, error) {
 	hi, lo, ok := strings.Cut(s, "/")
 	if !ok {
@@ -77,69 +78,73 @@ func ParseLSN(s string) (LSN, error) {
 // String returns the text form of pg_lsn.
 func (l LSN) String() string { return fmt.Sprintf("%X/%X", uint32(l>>32), uint32(l)) }
 
-// Observation is what one probe of one backend saw. It is not state: each
-// member keeps its own, balances by it, and reports it to the leader.
+// Observation is the result of one probe of one backend. It is not replicated. Each member keeps its own
+// observations, uses them for load balancing, and reports them to the leader.
 type Observation struct {
-	Backend string    // its name in the configuration
-	Address string    // that was asked; an observation of another address says nothing about the backend
-	At      time.Time // when the probe ended; carries the monotonic clock
+	Backend string    // name of the backend in the configuration
+	Address string    // address that was probed; the observation is invalid if the backend has another address
+	At      time.Time // time at which the probe ended, with a monotonic clock reading
 
-	// Alive: the server answered, be it with an error (57P03 starting up, 53300 too
-	// many connections). Ready: it accepted the session and answered the probe.
+	// Alive is true if the server responded, even with an error such as 57P03 (starting up) or 53300 (too
+	// many connections). Ready is true if it accepted the session and ran the probe's query.
 	Alive, Ready bool
-	Err          error // why it is not Ready; nil when it is
-	Failures     int   // probes in a row, this one included, that found it not Alive
-	Refused      bool  // not Alive: the host answered that nobody listens there
+	Err          error // reason why the server is not Ready, or nil
+	Failures     int   // number of consecutive probes, including this one, in which the server was not Alive
+	Refused      bool  // the host refused the connection, so the server is not Alive
 
-	Role          Role
-	SystemID      uint64
-	Timeline      uint32
-	LSN           LSN       // insert position of a primary, the greater of received and replayed of a standby
-	ReplayLSN     LSN       // of a standby; LSN of a primary
-	LagBytes      uint64    // of a standby behind the primary's last observation; 0 when their timelines differ (then Incompatible says so)
-	LagSeconds    float64   // an upper bound of what a read on this standby misses
-	PostmasterAt  time.Time // pg_postmaster_start_time()
-	ReplicaState  string    // pg_stat_replication.state, as its primary sees it; "" unknown
-	SyncState     string    // pg_stat_replication.sync_state
-	SyncNames     string    // of a primary: its synchronous_standby_names
-	KeepsLog      []Slot    // the physical replication slots that keep log
-	Unslotted     []string  // receivers of its log that are no backend and have no slot, each by name and address
-	Sync          SyncView  // of the State's primary
-	CommitWaits   bool      // of a primary: a commit has waited for a synchronous standby since the probe before
-	Streaming     bool      // of a standby: its walreceiver streams
-	ClockOff      bool      // of a standby: its clock is not known to agree with the primary's
-	Slots         int       // sessions that it allows to those who are not superusers; 0: not known
-	FreeSlots     int       // of these; below 0: superusers have some
-	LoginRefused  string    // what it answers to the probes' role, which it does not let in; "" it does. It may be Ready by a session that it let in before
-	Incompatible  string    // why its answers could differ from the primary's; "" they do not
+	Role      Role
+	SystemID  uint64
+	Timeline  uint32
+	LSN       LSN // insert position of a primary; for a standby, the greater of the received and replayed positions
+	ReplayLSN LSN // replay position of a standby; equal to LSN for a primary
+	// LagBytes is how far a standby is behind the last observation of the primary. It is 0 if their timelines
+	// differ, which Incompatible reports.
+	LagBytes     uint64
+	LagSeconds   float64   // upper bound on the staleness of a read on this standby
+	PostmasterAt time.Time // pg_postmaster_start_time()
+	ReplicaState string    // pg_stat_replication.state on the primary; empty if unknown
+	SyncState    string    // pg_stat_replication.sync_state
+	SyncNames    string    // synchronous_standby_names, if the server is a primary
+	KeepsLog     []Slot    // physical replication slots that retain WAL
+	Unslotted    []string  // name and address of each WAL receiver that is not a backend and has no slot
+	Sync         SyncView  // synchronous standbys, if the server is the recorded primary
+	CommitWaits  bool      // a commit on this primary has waited for a synchronous standby since the previous probe
+	Streaming    bool      // the WAL receiver of this standby is streaming
+	ClockOff     bool      // the clock of this standby is not known to agree with the primary's
+	Slots        int       // number of connections that the server allows to non-superusers; 0 if unknown
+	FreeSlots    int       // unused part of Slots; negative if superusers use reserved connections
+	// LoginRefused is the server's error message if it rejects logins of the monitor role. The server can
+	// still be Ready through a session that it accepted earlier.
+	LoginRefused  string
+	Incompatible  string // reason why queries could return other results than on the primary; empty if there is none
 	ProbeDuration time.Duration
 }
 
 // Slot is a physical replication slot.
 type Slot struct {
 	Name    string
-	Restart LSN  // the oldest log that it keeps
-	Active  bool // somebody receives by it
+	Restart LSN  // oldest WAL position that the slot retains
+	Active  bool // a receiver is connected to the slot
 }
 
-// Samples is a set of log positions read on demand for read-your-writes
-// (never part of the State). It is immutable.
+// Samples is a set of WAL positions that are queried on demand for read-your-writes consistency. It is
+// immutable and is not part of the State.
 type Samples struct {
-	// Round numbers the samples of the primary: the query of round n was sent after
-	// every Mark call that returned less than n.
+	// Round numbers the samples of the primary. The query of round n was sent after every Mark call that
+	// returned less than n.
 	Round    uint64
-	Primary  string // backend that was asked
+	Primary  string // name of the backend that was queried as the primary
 	Timeline uint32
-	LSN      LSN // pg_current_wal_insert_lsn() of round Round
+	LSN      LSN // result of pg_current_wal_insert_lsn() in this round
 	Replayed []Replayed
 }
 
-// Replayed is how far one standby had replayed when it was last asked.
+// Replayed is the replay position of one standby when it was last queried.
 type Replayed struct {
 	Backend  string
 	Timeline uint32
 	LSN      LSN
-	// Round is the newest round whose LSN it has replayed; 0: none is known. What was answered
-	// before a Mark is there when Round is greater than that.
+	// Round is the newest round whose LSN the standby has replayed, or 0 if none is known. If Round is
+	// greater than the result of a Mark call, the standby has every write that completed before that call.
 	Round uint64
 }

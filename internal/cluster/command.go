@@ -11,52 +11,53 @@ import (
 	"time"
 )
 
-// ErrEpoch is returned by Apply for a Command whose Expect is not the epoch of
-// the State: the proposer decided on an older one and should look again.
+// ErrEpoch is returned by Apply if Command.Expect is not the epoch of the State. The proposer based the
+// command on an outdated State and should decide again.
 var ErrEpoch = errors.New("the cluster state has changed")
 
-// ErrUnknown is returned for a Command or a State that a newer program wrote. Who
-// cannot decode an entry of a log must stop: to skip it would fork the truth.
+// ErrUnknown is returned for a Command or State that a newer version wrote. A member that cannot decode a
+// Raft log entry must stop, because skipping the entry would make its State differ from that of the other
+// members.
 var ErrUnknown = errors.New("unknown kind or format")
 
-// Kind says what a Command does.
+// Kind identifies what a Command does.
 type Kind uint8
 
-// The kinds. Each names the fields of Command that it reads beside At, Expect
-// and Reason.
+// The kinds of commands. Each comment names the fields of Command that the kind uses in addition to At,
+// Expect and Reason.
 const (
 	KindUnknown        Kind = iota
-	KindConfigure           // Backends, Addresses: the whole lists of the configuration file
-	KindSetStatus           // Backend, Status: any but unknown, detached and recovering
-	KindSetRole             // Backend, Role: standby or unknown, of one that is not the primary
-	KindAdoptPrimary        // Backend, Timeline, SystemID, History; ends the operation under way
-	KindClearPrimary        // nothing: there is no primary until one is adopted
-	KindMarkRebuild         // Backend: holds WAL that is nobody's, comes back only by a base backup
-	KindDetach              // Backend: an operator takes it out; never the primary, but one that is lost
-	KindAttach              // Backend: back from Detach, waiting to be seen
-	KindBegin               // Backend: the old primary; Operation, Logs, and for a switchover Target
-	KindAdvance             // Phase, Logs, and for PhasePromote Backend: the candidate; Expect is required
-	KindAbandon             // Backend: the candidate, to be rebuilt; back to PhaseDetach; Expect is required
-	KindEnd                 // gives the operation under way up; Expect is required
-	KindHold                // Address, Member: who holds it; "" nobody
-	KindSync                // Sync
-	KindRecover             // Backend, InPlace: an operator has it rebuilt
-	KindRecoverFailed       // Backend: an attempt ended, Reason says why; a later one may succeed
-	KindRecovered           // Backend: it was rebuilt and streams
-	KindSetFailover         // Off
-	KindFormat              // Format
-	KindPause               // Off: false pauses, true resumes
-	KindTrouble             // Backend, Problem: it has that problem, and Reason is the detail; or Off: not any more
-	KindLoss                // Backend: the former primary, whose agent has found Lost, or Reason: why it cannot
-	KindFault               // Member: its configuration file has the fault of Reason, or it has another Problem; "" or Off: none any more
-	KindSessionsEnded       // Backend, Reason: the sessions that it has ended to become the primary
-	KindGuarantee           // Chosen: whom the primary's commits are to wait for; nil: its operator knows
-	KindInForce             // they do, since the last KindGuarantee; Expect is required
-	KindAcceptLoss          // Backend: it is to take over although it may lack what was acknowledged
-	KindDisk                // Backend, which holds the disk: which copies of it have everything, as Disk says
-	KindOutage              // Silent, SQLState: writes fail, and Reason is the cause if it is known; or Off: they succeed again
-	KindRenameStandbys      // Token: the standbys change to names made with it; "": their plain names no longer confirm commits
-	KindImpostor            // Backend: something else has confirmed commits in its name; Token: a new one for it, or ""
+	KindConfigure           // replaces the configured Backends and Addresses
+	KindSetStatus           // sets the Status of Backend to up, waiting, down or quarantine
+	KindSetRole             // sets the Role of a Backend that is not the primary to standby or unknown
+	KindAdoptPrimary        // records Backend as the primary with Timeline, SystemID and History, and ends the operation
+	KindClearPrimary        // leaves the cluster without a primary until one is adopted
+	KindMarkRebuild         // marks a Backend whose WAL has diverged, so that it needs a new base backup
+	KindDetach              // takes Backend out of service; not allowed for the primary unless it is down
+	KindAttach              // returns a detached Backend to StatusWaiting
+	KindBegin               // starts an Operation that replaces the primary Backend; uses Logs, and Target for a switchover
+	KindAdvance             // moves the operation to Phase; uses Logs, and Backend as the candidate; requires Expect
+	KindAbandon             // gives up the candidate Backend, marks it to be rebuilt and returns to PhaseDetach; requires Expect
+	KindEnd                 // aborts the current operation; requires Expect
+	KindHold                // assigns the virtual IP Address to Member, or unassigns it if Member is empty
+	KindSync                // records the observed synchronous standbys in Sync
+	KindRecover             // starts a rebuild of Backend; uses InPlace
+	KindRecoverFailed       // records that an attempt to rebuild Backend failed for Reason; a later attempt may succeed
+	KindRecovered           // records that Backend was rebuilt and is streaming
+	KindSetFailover         // disables automatic failover if Off is true, and enables it otherwise
+	KindFormat              // raises the format level to Format
+	KindPause               // pauses the primary, or resumes it if Off is true
+	KindTrouble             // records that Backend has Problem with Reason as the detail, or ends the problem if Off is true
+	KindLoss                // records what the former primary Backend has Lost, or in Reason why that is unknown
+	KindFault               // records a configuration error or another Problem of Member; Off or an empty Reason ends it
+	KindSessionsEnded       // records in Reason the sessions that Backend terminated in order to be promoted
+	KindGuarantee           // sets the Chosen synchronous standbys; nil leaves synchronous_standby_names to the operator
+	KindInForce             // records that the standbys of the last KindGuarantee are in effect; requires Expect
+	KindAcceptLoss          // allows Backend to be promoted even if it lacks acknowledged commits
+	KindDisk                // records in Disk which DRBD disks have all commits, as reported by the disk owner Backend
+	KindOutage              // records an outage with Silent, SQLState and its cause in Reason, or ends it if Off is true
+	KindRenameStandbys      // starts the change to standby names derived from Token, or completes it if Token is empty
+	KindImpostor            // records that an impostor has confirmed commits as Backend; Token, if set, renames Backend's standby
 )
 
 var kindWords = []string{
@@ -94,10 +95,10 @@ var kindWords = []string{
 	KindImpostor:       "impostor",
 }
 
-// String returns the word that stands in the log.
+// String returns the name under which the kind is stored in the Raft log.
 func (k Kind) String() string { return wordOf(kindWords, k) }
 
-// MarshalText writes the word of String.
+// MarshalText encodes the kind as its name. It returns ErrUnknown for an unknown kind.
 func (k Kind) MarshalText() ([]byte, error) {
 	if k == KindUnknown || int(k) >= len(kindWords) {
 		return nil, fmt.Errorf("encode kind %d: %w", k, ErrUnknown)
@@ -105,15 +106,15 @@ func (k Kind) MarshalText() ([]byte, error) {
 	return []byte(k.String()), nil
 }
 
-// UnmarshalText reads the word of String.
+// UnmarshalText decodes the name of a kind.
 func (k *Kind) UnmarshalText(text []byte) error { return parseWord(k, kindWords, text, "command kind") }
 
-// Command is one change of the State, the entry of the log.
+// Command is one change to the State. It is stored as one entry of the Raft log.
 type Command struct {
 	Kind     Kind      `json:"kind"`
-	At       time.Time `json:"at"`               // when it was proposed; Apply reads no clock
-	Expect   uint64    `json:"expect,omitempty"` // epoch that the proposer looked at; 0: any
-	Reason   string    `json:"reason,omitempty"` // for the event log
+	At       time.Time `json:"at"`               // time of the proposal; Apply uses it instead of a clock
+	Expect   uint64    `json:"expect,omitempty"` // epoch that the State must have, or 0 for any epoch
+	Reason   string    `json:"reason,omitempty"` // explanation that is recorded in the event
 	Backend  string    `json:"backend,omitempty"`
 	Status   Status    `json:"status,omitempty"`
 	Role     Role      `json:"role,omitempty"`
@@ -132,27 +133,30 @@ type Command struct {
 	InPlace   bool          `json:"in_place,omitempty"`
 	Off       bool          `json:"off,omitempty"`
 	Format    int           `json:"format,omitempty"`
-	// Of SecondRelease on:
-	Silent time.Duration `json:"silent,omitempty"` // KindBegin: since the old primary last answered; KindOutage: since writes last worked
+	// The following fields require SecondRelease.
+	// Silent is the time since the old primary last responded (KindBegin), or since writes last succeeded
+	// (KindOutage).
+	Silent time.Duration `json:"silent,omitempty"`
 	Lost   *Loss         `json:"lost,omitempty"`
 	Logs   []KnownLog    `json:"logs,omitempty"`
-	// Of ThirdRelease on:
-	Problem    ProblemKind `json:"problem,omitempty"`    // 0 up to SecondRelease, where Reason is a text, and "" the end
-	Switchover bool        `json:"switchover,omitempty"` // KindSetStatus: it was stopped for a switchover
-	Until      time.Time   `json:"until,omitzero"`       // KindPause, KindDetach: for how long the order is expected to stay
-	Renew      bool        `json:"renew,omitempty"`      // KindAdoptPrimary: an operator wants its data for the whole cluster
-	Chosen     *Chosen     `json:"chosen,omitempty"`     // KindGuarantee; KindAdvance to PhasePromote: for the candidate
-	Disk       *DiskChange `json:"disk,omitempty"`       // KindDisk
-	// Of FourthRelease on:
-	SQLState string `json:"sqlstate,omitempty"` // KindOutage
+	// The following fields require ThirdRelease.
+	Problem    ProblemKind `json:"problem,omitempty"`    // zero up to SecondRelease, which has the whole text in Reason
+	Switchover bool        `json:"switchover,omitempty"` // KindSetStatus: the server was stopped for a switchover
+	Until      time.Time   `json:"until,omitzero"`       // KindPause, KindDetach: when the operator expects to undo the command
+	Renew      bool        `json:"renew,omitempty"`      // KindAdoptPrimary: replace the cluster's data with that of Backend
+	// synchronous standbys for KindGuarantee, or for the candidate of KindAdvance
+	Chosen *Chosen     `json:"chosen,omitempty"`
+	Disk   *DiskChange `json:"disk,omitempty"` // used by KindDisk
+	// The following fields require FourthRelease.
+	SQLState string `json:"sqlstate,omitempty"` // used by KindOutage
 	Forced   bool   `json:"forced,omitempty"`   // KindAdvance to PhaseDrain: see Operation.Forced
-	Token    string `json:"token,omitempty"`    // KindRenameStandbys, KindImpostor
+	Token    string `json:"token,omitempty"`    // used by KindRenameStandbys and KindImpostor
 }
 
-// Known reports whether all members know the command.
+// Known reports whether the format level of s is high enough that all members can decode the command.
 func (c Command) Known(s *State) bool { return c.level() <= s.Format }
 
-// level returns the lowest one at which all members know the command.
+// requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) level() int {
 	switch {
 	case c.Kind >= KindOutage, c.Forced, slices.Contains(fourthReleaseProblems, c.Problem):
@@ -167,7 +171,7 @@ func (c Command) level() int {
 	return 0
 }
 
-// Spec is what the configuration file says about a backend.
+// Spec holds the settings of a backend from the configuration file.
 type Spec struct {
 	Name           string `json:"name"`
 	Address        string `json:"address"`
@@ -177,13 +181,13 @@ type Spec struct {
 	Storage        string `json:"storage,omitempty"`
 }
 
-// Difference is a setting that two Specs of a backend have otherwise.
+// Difference is a setting whose value differs between two Specs of a backend.
 type Difference struct {
 	Key     string
 	Was, Is any
 }
 
-// Differences compares the settings of a backend, without its name and address.
+// Differences returns the settings that differ between s and next. It ignores the name and the address.
 func (s Spec) Differences(next Spec) (all []Difference) {
 	for _, d := range []Difference{
 		{"weight", s.Weight, next.Weight},
@@ -198,8 +202,7 @@ func (s Spec) Differences(next Spec) (all []Difference) {
 	return all
 }
 
-// String returns the command as one line without its time and epoch, for tests
-// and logs.
+// String formats the command as one line for tests and the pgproxy log. It omits the time and the epoch.
 func (c Command) String() string {
 	var b bytes.Buffer
 	b.WriteString(c.Kind.String())
@@ -290,7 +293,7 @@ func (c Command) String() string {
 	return b.String()
 }
 
-// EncodeCommand returns the bytes of c for a log.
+// EncodeCommand encodes c as a Raft log entry.
 func EncodeCommand(c Command) ([]byte, error) {
 	data, err := json.Marshal(c)
 	if err != nil {
@@ -299,8 +302,8 @@ func EncodeCommand(c Command) ([]byte, error) {
 	return data, nil
 }
 
-// DecodeCommand reads what EncodeCommand wrote. A kind that this program
-// does not know is ErrUnknown, a field that it does not know an error too.
+// DecodeCommand decodes the output of EncodeCommand. It returns ErrUnknown for an unknown kind. An unknown
+// field is also an error.
 func DecodeCommand(data []byte) (Command, error) {
 	var c Command
 	if err := decode(data, &c); err != nil {
@@ -312,7 +315,7 @@ func DecodeCommand(data []byte) (Command, error) {
 	return c, nil
 }
 
-// EncodeState returns the bytes of s for a snapshot.
+// EncodeState encodes s for a Raft snapshot.
 func EncodeState(s State) ([]byte, error) {
 	var value any = s
 	if s.Format <= SecondRelease {
@@ -325,11 +328,11 @@ func EncodeState(s State) ([]byte, error) {
 	return data, nil
 }
 
-// DecodeState reads what EncodeState wrote. A format that this program does
-// not know is ErrUnknown, a field that it does not know an error too.
+// DecodeState decodes the output of EncodeState. It returns ErrUnknown for a newer format level. An unknown
+// field is also an error.
 func DecodeState(data []byte) (State, error) {
-	// The format is looked at first: a newer one explains the fields better than
-	// the first strange name among them.
+	// Check the format level first. For a newer State, that gives a more useful error than its first unknown
+	// field.
 	var level struct {
 		Format int `json:"format"`
 	}
@@ -356,7 +359,7 @@ func DecodeState(data []byte) (State, error) {
 	return s, nil
 }
 
-// decode is json.Unmarshal that refuses unknown fields and trailing bytes.
+// decode is like json.Unmarshal, but rejects unknown fields and trailing bytes.
 func decode(data []byte, into any) error {
 	d := json.NewDecoder(bytes.NewReader(data))
 	d.DisallowUnknownFields()

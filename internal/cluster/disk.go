@@ -10,27 +10,28 @@ import (
 	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
-// DiskChange is what the host that holds a disk says of the copies.
+// DiskChange is the disk owner's report on which of the two DRBD disks receive writes.
 type DiskChange struct {
-	Term uint64 `json:"term"`           // of the holder that says so
-	On   string `json:"on,omitempty"`   // the only backend whose disk gets what is written; "" both do
-	Seen uint64 `json:"seen,omitempty"` // the epoch that was applied when the disks were seen to be the same
+	Term uint64 `json:"term"`           // term of the disk owner that sends the report
+	On   string `json:"on,omitempty"`   // the only backend whose disk receives writes; empty if both do
+	Seen uint64 `json:"seen,omitempty"` // epoch that the owner had applied when it saw both disks in sync
 }
 
-// LocalDisk is what one host sees of a disk that it has together with another one.
+// LocalDisk is the state of the DRBD resource on one host.
 type LocalDisk struct {
-	Resource  string  `json:"resource"`            // its name in DRBD's configuration
-	State     string  `json:"state"`               // of this host's copy, in DRBD's words; "" not known
-	Connected bool    `json:"connected,omitempty"` // with the other host
-	Synced    float64 `json:"synced,omitempty"`    // per cent, while one copy is made from the other
-	// Generations of the data, the newest first, and how many bytes the other host lacks. Not while they are connected, nor
-	// always before that.
+	Resource  string  `json:"resource"`            // name of the resource in DRBD's configuration
+	State     string  `json:"state"`               // DRBD disk state on this host; empty if unknown
+	Connected bool    `json:"connected,omitempty"` // DRBD is connected to the other host
+	Synced    float64 `json:"synced,omitempty"`    // progress of a resynchronization, in percent
+	// Generations are DRBD's data generation identifiers, newest first. Ahead is the number of bytes that the
+	// other host lacks. Both are unset while the hosts are connected, and may also be unset before they
+	// connect.
 	Generations []uint64 `json:"generations,omitempty"`
 	Ahead       uint64   `json:"ahead,omitempty"`
-	Trouble     string   `json:"trouble,omitempty"` // what needs somebody's attention; "" nothing
+	Trouble     string   `json:"trouble,omitempty"` // error that needs an operator's attention; empty if there is none
 }
 
-// String says how the copy of a host that waits stands.
+// String describes the replication state of the disk on a passive host.
 func (d *LocalDisk) String() string {
 	switch {
 	case d.State == "":
@@ -42,15 +43,16 @@ func (d *LocalDisk) String() string {
 	case d.State == "Inconsistent":
 		return fmt.Sprintf("syncing %.0f %%", d.Synced)
 	}
-	return strings.ToLower(d.State) // outdated, diskless
+	return strings.ToLower(d.State) // for example "outdated" or "diskless"
 }
 
-// OnDisk reports whether a backend has its data directory on a disk that another one has, too.
+// OnDisk reports whether a backend has its data directory on the DRBD disk.
 func (s *State) OnDisk(backend string) bool {
 	return s.Disk != nil && slices.Contains(s.Disk.Hosts, backend)
 }
 
-// Holding returns the term in which the primary holds a disk that two hosts have; 0: it has its disk to itself.
+// Holding returns the term in which the primary owns the DRBD disk, or 0 if the primary is not on the DRBD
+// disk.
 func (s *State) Holding() uint64 {
 	if !s.OnDisk(s.Primary) {
 		return 0
@@ -58,12 +60,13 @@ func (s *State) Holding() uint64 {
 	return s.Disk.Term
 }
 
-// Passive reports whether a backend has no server, because the other host holds the disk, or that is set aside.
+// Passive reports whether a backend is a DRBD host that must not run the server, because the other host owns
+// the disk or a standby has replaced both hosts.
 func (s *State) Passive(backend string) bool {
 	return s.OnDisk(backend) && (s.Disk.Aside() || s.Disk.Holder != "" && s.Disk.Holder != backend)
 }
 
-// WhyPassive says why a backend is Passive.
+// WhyPassive returns the reason why a backend is Passive.
 func (s *State) WhyPassive() string {
 	if s.Disk.Aside() {
 		return "a standby has taken its place"
@@ -71,10 +74,10 @@ func (s *State) WhyPassive() string {
 	return s.Disk.Holder + " holds the disk"
 }
 
-// Shares reports whether two backends are one server on two hosts.
+// Shares reports whether a and b are the two hosts of the DRBD disk.
 func (s *State) Shares(a, b string) bool { return a != b && s.OnDisk(a) && s.OnDisk(b) }
 
-// disksBehind returns a problem for each host that cannot take over, because its disk lacks commits.
+// disksBehind returns a problem for each DRBD host that cannot take over because its disk lacks commits.
 func (s *State) disksBehind() (all []Problem) {
 	if s.Disk == nil || s.Disk.Holder == "" {
 		return nil
@@ -95,7 +98,8 @@ func (s *State) disksBehind() (all []Problem) {
 	return all
 }
 
-// disksAside returns a problem for each host that has what the server had when a standby took its place.
+// disksAside returns a problem for each DRBD host whose disk was up to date when a standby replaced the
+// server.
 func (s *State) disksAside() (all []Problem) {
 	if s.Disk == nil || !s.Disk.Aside() || s.Operation != nil && s.OnDisk(s.Operation.Old) {
 		return nil
@@ -112,7 +116,7 @@ func (s *State) disksAside() (all []Problem) {
 	return all
 }
 
-// configureDisk brings the record in line with the backends, which were old before.
+// configureDisk updates State.Disk after the backends have changed. old is the previous list of backends.
 func (e *edit) configureDisk(old []Backend) {
 	var hosts []string
 	for i := range e.Backends {
@@ -120,7 +124,7 @@ func (e *edit) configureDisk(old []Backend) {
 			hosts = append(hosts, e.Backends[i].Name)
 		}
 	}
-	slices.Sort(hosts) // their order in the file says nothing
+	slices.Sort(hosts) // the order in the configuration file is irrelevant
 	switch {
 	case len(hosts) == 0:
 		e.Disk = nil
@@ -133,7 +137,8 @@ func (e *edit) configureDisk(old []Backend) {
 	e.keepDisk()
 }
 
-// hostNames returns the new name of each host of the disk that stays. A host is known by its agent, and otherwise by its name.
+// hostNames maps the old name of each remaining DRBD host to its new name. It matches hosts by their agent,
+// and otherwise by their name.
 func (e *edit) hostNames(old []Backend, hosts []string) map[string]string {
 	names := make(map[string]string)
 	var unknown []string
@@ -153,7 +158,7 @@ func (e *edit) hostNames(old []Backend, hosts []string) map[string]string {
 	return names
 }
 
-// keepDisk makes the host where the server runs the first holder.
+// initDiskOwner makes the host of the last primary the disk owner if the disk has no owner.
 func (e *edit) keepDisk() {
 	if first := e.LastPrimary(); e.OnDisk(first) && e.Disk.Holder == "" {
 		if next, err := e.Disk.Give(first); err == nil {
@@ -162,8 +167,8 @@ func (e *edit) keepDisk() {
 	}
 }
 
-// passDisk does what the promotion of b in the place of old means for the disk: a host becomes its holder, and a standby has it set
-// aside.
+// transferDisk updates State.Disk for the promotion of b in place of old. If b is a DRBD host, it becomes the
+// disk owner. If b is a streaming standby, the disk is left without an owner.
 func (e *edit) passDisk(old string, b *Backend) error {
 	switch {
 	case !e.OnDisk(old) && e.OnDisk(b.Name):
@@ -192,7 +197,8 @@ func notOnDisk(host, primary string) error {
 	return fmt.Errorf("the disk of %s lacks all that %s has written: docs/storage.md has the way back to it", host, primary)
 }
 
-// acceptDisk has a backend take the place of a server on two hosts although it may lack commits: the other host, or a standby.
+// acceptDiskLoss allows b to replace the server on the DRBD disk even though b may lack commits. b is either
+// the other DRBD host or a streaming standby.
 func (e *edit) acceptDisk(b *Backend, c Command) (err error) {
 	next := *e.Disk
 	switch {
@@ -207,7 +213,7 @@ func (e *edit) acceptDisk(b *Backend, c Command) (err error) {
 	case b.Agent == "":
 		return fmt.Errorf("%s has no agent", b.Name)
 	default:
-		next = next.Withdraw() // the last order counts
+		next = next.Withdraw() // the latest command replaces an earlier one
 		next.Standby = b.Name
 	}
 	e.Disk = &next
@@ -215,10 +221,11 @@ func (e *edit) acceptDisk(b *Backend, c Command) (err error) {
 	return nil
 }
 
-// didWithout reports whether the next primary takes over by acceptDisk.
+// lossAccepted reports whether an operator has allowed next to take over with promote --accept-loss.
 func (s *State) didWithout(next string) bool {
 	for _, e := range slices.Backward(s.Events) {
-		// An order before a primary, or before both disks had everything, says nothing.
+		// Ignore a command that precedes the last change of the primary, or the last time both disks were in
+		// sync.
 		if e.Kind == EventPrimary || e.Kind == EventDiskCurrent || e.Kind == EventLossAccepted && e.Backend == next {
 			return e.Kind == EventLossAccepted
 		}
@@ -226,8 +233,9 @@ func (s *State) didWithout(next string) bool {
 	return false
 }
 
-// markStandbysAhead has the standbys copied again when the server goes on with a disk that lacks commits. They may have those, and on
-// the same timeline: neither PostgreSQL nor pg_rewind would notice that the logs differ.
+// markStandbysAhead marks the standbys to be rebuilt if the server continues on a DRBD disk that lacks
+// commits. The standbys may have those commits on the same timeline, so neither PostgreSQL nor pg_rewind
+// would notice that the WAL has diverged.
 func (e *edit) markStandbysAhead(next *Backend) {
 	if !e.Shares(e.LastPrimary(), next.Name) || !e.didWithout(next.Name) {
 		return
@@ -235,14 +243,14 @@ func (e *edit) markStandbysAhead(next *Backend) {
 	for i := range e.Backends {
 		if b := &e.Backends[i]; !e.OnDisk(b.Name) {
 			e.toRebuild(b, "it may have log that the disk of "+next.Name+" lacks")
-			if b.Recovery != nil { // its copy is of the other disk
+			if b.Recovery != nil { // restart the rebuild, whose base backup came from the other disk
 				b.Recovery = &Recovery{ID: e.Epoch, InPlace: b.Recovery.InPlace}
 			}
 		}
 	}
 }
 
-// disk records which copies have every acknowledged commit.
+// recordDiskChange records which DRBD disks have every acknowledged commit.
 func (e *edit) disk(b *Backend, c Command) error {
 	if !e.OnDisk(b.Name) || c.Disk == nil {
 		return fmt.Errorf("%s has no disk together with another backend", b.Name)
@@ -274,15 +282,17 @@ func (e *edit) disk(b *Backend, c Command) error {
 }
 
 const (
-	// CrashWindow is the time within which a second crash moves a server to the other host of its disk.
+	// CrashWindow is the time within which a second crash moves a server to the other DRBD host.
 	CrashWindow = time.Minute
-	// CrashedTwice is part of the reason for such a move.
+	// CrashedTwice is part of the reason for such a move. MovesAfterCrashes searches stored reasons for it,
+	// so the wording must not change.
 	CrashedTwice = "it has crashed twice within a minute"
-	// crashMoveRest is how long after such a move crashes cause no other: their cause has probably moved with the server.
+	// crashMoveInterval is the minimum time between two such moves. If the crashes continue, their cause has
+	// probably moved with the server.
 	crashMoveRest = time.Hour
 )
 
-// MovesAfterCrashes reports whether the primary would be moved to the other host of its disk if it crashed twice.
+// MovesAfterCrashes reports whether the primary would be moved to the other DRBD host if it crashed twice.
 func (s *State) MovesAfterCrashes(now time.Time) bool {
 	if s.Format < FourthRelease || s.FailoverOff || !s.OnDisk(s.Primary) {
 		return false

@@ -10,7 +10,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
-// oneServer is a State with a server that runs on h1 and whose disk h2 has, too.
+// oneServer returns a State in which h1 and h2 share a DRBD disk and the server runs on h1.
 func oneServer(t *testing.T) State {
 	s := State{Format: Format}
 	return change(t, s,
@@ -70,7 +70,7 @@ func TestOneServerOnTwoHosts(t *testing.T) {
 
 	refused(t, s, Command{Kind: KindRecover, Backend: "h1"}, "has its disk from DRBD")
 
-	// The server comes up on the same timeline, as it was there before.
+	// The server starts on h2 without a change of the timeline.
 	s = change(t, s, Command{Kind: KindAdoptPrimary, Backend: "h2", Timeline: 4, SystemID: 7})
 	if s.Primary != "h2" || s.Operation != nil {
 		t.Errorf("the primary is %q, the operation %+v", s.Primary, s.Operation)
@@ -80,7 +80,8 @@ func TestOneServerOnTwoHosts(t *testing.T) {
 	}
 }
 
-// A host that does not manage to take over gives the disk back, and has nothing to rebuild.
+// TestDiskIsGivenBack checks that a host that fails to take over returns the disk and is not marked to be
+// rebuilt.
 func TestDiskIsGivenBack(t *testing.T) {
 	s := oneServer(t)
 	s = change(t, s,
@@ -97,7 +98,7 @@ func TestDiskIsGivenBack(t *testing.T) {
 	}
 }
 
-// withStandby is oneServer with a streaming standby, h3.
+// withStandby is like oneServer, but adds the streaming standby h3.
 func withStandby(t *testing.T) State {
 	s := oneServer(t)
 	return change(t, s,
@@ -109,7 +110,8 @@ func withStandby(t *testing.T) State {
 	)
 }
 
-// A streaming standby takes the place of the two hosts by an operator's order only, and then neither of them is the primary again.
+// TestStandbyBesideTheDisk checks that a streaming standby replaces the DRBD hosts only on an operator's
+// command, and that neither host becomes the primary afterwards.
 func TestStandbyBesideTheDisk(t *testing.T) {
 	s := withStandby(t)
 	order, promote := Command{Kind: KindAcceptLoss, Backend: "h3"}, Command{Kind: KindAdvance, Phase: PhasePromote, Backend: "h3"}
@@ -117,7 +119,7 @@ func TestStandbyBesideTheDisk(t *testing.T) {
 	refused(t, s, order, "h1 is the primary, and works")
 	s = change(t, s, Command{Kind: KindSetStatus, Backend: "h1", Status: StatusDown}, order, Command{Kind: KindSetStatus, Backend: "h1", Status: StatusUp})
 	s = change(t, s, Command{Kind: KindBegin, Operation: Failover, Backend: "h1"}, Command{Kind: KindAdvance, Phase: PhaseDetach})
-	refused(t, s, promote, "h3 has no copy of the disk of h1") // the order has ended when h1 was back
+	refused(t, s, promote, "h3 has no copy of the disk of h1") // the command was withdrawn when h1 returned
 
 	s = change(t, s, order, promote)
 	refused(t, s, Command{Kind: KindDisk, Backend: "h1", Disk: &DiskChange{Term: 1, On: "h1"}}, "h1 does not hold the disk")
@@ -135,7 +137,8 @@ func TestStandbyBesideTheDisk(t *testing.T) {
 	refused(t, s, Command{Kind: KindAdvance, Phase: PhasePromote, Backend: "h1"}, "the disk of h1 lacks all that h3 has written")
 }
 
-// A standby may have the commits that an operator gives up, and the server stays on its timeline.
+// TestStandbyMayBeAheadOfTheDisk checks that a standby is marked to be rebuilt when an outdated disk takes
+// over, because it may have the lost commits on the same timeline.
 func TestStandbyMayBeAheadOfTheDisk(t *testing.T) {
 	s := withStandby(t)
 	for first, want := range map[*Command]bool{
@@ -145,7 +148,7 @@ func TestStandbyMayBeAheadOfTheDisk(t *testing.T) {
 		s := change(t, s, Command{Kind: KindSetStatus, Backend: "h1", Status: StatusDown}, *first,
 			Command{Kind: KindBegin, Operation: Failover, Backend: "h1"},
 			Command{Kind: KindAdvance, Phase: PhaseDetach}, Command{Kind: KindAdvance, Phase: PhasePromote, Backend: "h2"},
-			Command{Kind: KindAcceptLoss, Backend: "h3"}, // too late
+			Command{Kind: KindAcceptLoss, Backend: "h3"}, // too late to change the candidate
 			Command{Kind: KindAdoptPrimary, Backend: "h2", Timeline: 4, SystemID: 7})
 		if b := s.Backend("h3"); b.Rebuild != want || (b.Status == StatusUp) == want {
 			t.Errorf("after %s: h3 is %+v, want rebuild %t", first, *b, want)
@@ -153,7 +156,7 @@ func TestStandbyMayBeAheadOfTheDisk(t *testing.T) {
 	}
 }
 
-// So may the copy that a standby has just got.
+// TestCopyMayBeAheadOfTheDisk checks that a standby's rebuild starts over when an outdated disk takes over.
 func TestCopyMayBeAheadOfTheDisk(t *testing.T) {
 	s := change(t, withStandby(t), Command{Kind: KindRecover, Backend: "h3"})
 	first := s.Backend("h3").Recovery.ID
@@ -166,7 +169,8 @@ func TestCopyMayBeAheadOfTheDisk(t *testing.T) {
 	}
 }
 
-// An order for a standby takes the place of one for the host whose disk is behind.
+// TestLastOrderCounts checks that promote --accept-loss for a standby replaces an earlier one for the
+// outdated DRBD host.
 func TestLastOrderCounts(t *testing.T) {
 	s := change(t, withStandby(t), Command{Kind: KindSetStatus, Backend: "h1", Status: StatusDown},
 		Command{Kind: KindAcceptLoss, Backend: "h2"}, Command{Kind: KindAcceptLoss, Backend: "h3"},
@@ -184,7 +188,8 @@ func TestReorderedBackendsKeepTheDisk(t *testing.T) {
 	}
 }
 
-// Where nobody is the primary, the first holder is the host that was the last one.
+// TestFirstHolderWithoutAPrimary checks that the former primary becomes the first disk owner if there is no
+// primary.
 func TestFirstHolderWithoutAPrimary(t *testing.T) {
 	s := oneServer(t)
 	specs := []Spec{s.Backends[0].Spec(), s.Backends[1].Spec()}
@@ -197,7 +202,8 @@ func TestFirstHolderWithoutAPrimary(t *testing.T) {
 	}
 }
 
-// The disk of the holder has failed and was replaced: it counts again.
+// TestTheHoldersDiskComesBack checks that the owner's disk counts as up to date again after it has failed and
+// been replaced.
 func TestTheHoldersDiskComesBack(t *testing.T) {
 	s := oneServer(t)
 	s = change(t, s, Command{Kind: KindDisk, Backend: "h1", Disk: &DiskChange{Term: 1, Seen: s.Epoch}})
@@ -208,7 +214,8 @@ func TestTheHoldersDiskComesBack(t *testing.T) {
 	}
 }
 
-// Only an order has the other host take over without what the lost one alone has, and it ends when that one is back.
+// TestAcceptedLossOfADisk checks that an outdated host takes over only on an operator's command, and that the
+// command is withdrawn when the lost host returns.
 func TestAcceptedLossOfADisk(t *testing.T) {
 	s := oneServer(t)
 	accept := Command{Kind: KindAcceptLoss, Backend: "h2"}
@@ -246,7 +253,8 @@ func TestHowADiskStands(t *testing.T) {
 	}
 }
 
-// An order that was not needed in the end says nothing of the next move, for which the other host had everything.
+// TestWithdrawnLossOfADisk checks that an unused promote --accept-loss does not make a later move between
+// up-to-date disks count as a loss.
 func TestWithdrawnLossOfADisk(t *testing.T) {
 	s := change(t, oneServer(t), Command{Kind: KindSetStatus, Backend: "h1", Status: StatusDown}, Command{Kind: KindAcceptLoss, Backend: "h2"},
 		Command{Kind: KindSetStatus, Backend: "h1", Status: StatusUp})
@@ -259,11 +267,11 @@ func TestWithdrawnLossOfADisk(t *testing.T) {
 	}
 }
 
-// What is known of the disks stays with their hosts, whatever the file calls them.
+// TestDiskHostsAreRenamed checks that the record of each disk follows its host when the backends are renamed.
 func TestDiskHostsAreRenamed(t *testing.T) {
 	for _, c := range []struct {
 		names, agents [2]string
-		both          bool // both disks have everything
+		both          bool // both disks are up to date
 		want          string
 	}{
 		{[2]string{"a", "b"}, [2]string{"h1", "h2"}, true, "a 1 [a b]"},

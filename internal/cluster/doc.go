@@ -1,12 +1,22 @@
-// Package cluster holds the nouns that all parts share and the truth about the
-// cluster: Backend, Role, Status, LSN, State, Command and Apply.
+// Package cluster defines the cluster state that Raft replicates, the commands that change it, and the
+// reports that members send to the leader. Its main parts are State, Command, Apply and Report.
 //
-// It does no I/O, reads no clock and starts no goroutine. A State is an immutable
-// value; it changes only by a Command given to Apply, driven by the log that owns
-// the order of commands. Log is the log of one process; a replicated log has the
-// same three methods.
+// The package does no I/O, reads no clock and starts no goroutine. A State is immutable. Apply computes the
+// next State from a Command, and the Raft log determines the order of the commands. Members of different
+// versions run side by side during an upgrade, so Apply must compute the same State as the released versions
+// do, including every text that it stores.
 //
-// Apply is the last guard of the safety rules: it refuses a primary on another
-// cluster's system identifier, on a timeline that went back, or on the recorded
-// timeline without having been the recorded primary, whoever proposes it.
+// Apply enforces the safety rules, regardless of which member proposed a command. It rejects a primary that
+// has another system identifier, that is on an older timeline, or that is on the recorded timeline without
+// having been the recorded primary. S1 to S9 in the comments refer to the rules in docs/failover.md.
+//
+// The package uses these terms:
+//   - The epoch is the version number of the State. Every change increments it.
+//   - The format level is the version of the encoding of State and Command.
+//   - A "recorded" value, such as the recorded primary, is the value in the State, as opposed to what a
+//     server reports.
+//   - An operation is a failover or a switchover.
+//   - A recovery is the rebuild of a server from a new base backup.
+//   - A Guarantee is the set of synchronous standbys that pgproxy manages when failover.synchronous is
+//     enabled.
 package cluster

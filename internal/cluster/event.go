@@ -2,21 +2,22 @@ package cluster
 
 import "time"
 
-// MaxEvents bounds State.Events.
+// MaxEvents is the maximum length of State.Events.
 const MaxEvents = 100
 
-// Event is one thing that has happened to the cluster.
+// Event records one change of the cluster state for operators.
 type Event struct {
-	At      time.Time   `json:"at"`
-	Epoch   uint64      `json:"epoch"`
-	Kind    EventKind   `json:"kind"`
-	Backend string      `json:"backend,omitempty"` // that it is about; or a member, where its files are
-	Detail  string      `json:"detail,omitempty"`  // what stands for %s in the text of its kind
-	Problem ProblemKind `json:"problem,omitempty"` // of EventTrouble and EventTroubleOver; Detail is the problem's
+	At      time.Time `json:"at"`
+	Epoch   uint64    `json:"epoch"`
+	Kind    EventKind `json:"kind"`
+	Backend string    `json:"backend,omitempty"` // affected backend, or the member for a problem of a member
+	Detail  string    `json:"detail,omitempty"`  // replaces %s in the text of the kind
+	// set for EventTrouble and EventTroubleOver; Detail is then the problem's detail
+	Problem ProblemKind `json:"problem,omitempty"`
 	Reason  string      `json:"reason,omitempty"`
 }
 
-// EventKind says what has happened. Programs read its word.
+// EventKind identifies the type of an Event. Its name is stable, so scripts can rely on it.
 type EventKind uint8
 
 // The kinds of events.
@@ -42,7 +43,7 @@ const (
 	EventRecoveryFailed
 	EventFailoverBegins
 	EventFailoverStep
-	EventFailoverEnded // without a new primary
+	EventFailoverEnded // the failover was aborted without a new primary
 	EventSwitchoverBegins
 	EventSwitchoverStep
 	EventSwitchoverEnded
@@ -56,21 +57,21 @@ const (
 	EventResumed
 	EventAddressAdded
 	EventAddressRemoved
-	EventAddressHeld // Detail: the address and its holder
+	EventAddressHeld // a virtual IP has a new holder; Detail names both
 	EventFormat
 	EventDiscarded
 	EventTrouble
 	EventTroubleOver
 	EventSessionsEnded
-	EventUnprotected  // commits wait for nobody, by pgproxy's own doing
-	EventProtected    // all that was acknowledged is on a standby; Detail: for how long it was not
-	EventLossAccepted // an operator has the backend take over that may lack what was acknowledged
-	EventDiskBehind   // the backend's disk does not get what is written
-	EventDiskCurrent  // it has everything again
-	EventStandbyNames // the standbys' application_names change; from FourthRelease on
+	EventUnprotected  // pgproxy has suspended the guarantee that commits are on a standby
+	EventProtected    // all commits are on a standby again; Detail is how long they were not
+	EventLossAccepted // an operator allows the backend to take over even if it lacks commits
+	EventDiskBehind   // the backend's DRBD disk no longer receives writes
+	EventDiskCurrent  // the backend's DRBD disk is up to date again
+	EventStandbyNames // the standbys' application_names change; requires FourthRelease
 )
 
-// eventForms are the word of each kind, and the text that people read.
+// eventForms holds the name and the text of each kind of event. In a text, %s stands for the detail.
 var eventForms = []struct{ word, text string }{
 	EventUnknown:          {"unknown", "%s"},
 	EventNodeAdded:        {"node_added", "added"},
@@ -128,27 +129,27 @@ var eventWords = func() (words []string) {
 	return words
 }()
 
-// String returns the word that programs read.
+// String returns the stable name of the kind.
 func (k EventKind) String() string { return wordOf(eventWords, k) }
 
-// MarshalText writes the word of String.
+// MarshalText encodes the kind as its name.
 func (k EventKind) MarshalText() ([]byte, error) { return []byte(k.String()), nil }
 
-// UnmarshalText reads the word of String.
+// UnmarshalText decodes the name of a kind.
 func (k *EventKind) UnmarshalText(text []byte) error {
 	return parseWord(k, eventWords, text, "event kind")
 }
 
-// Text returns the event as people read it, without its backend.
+// Text returns the description of the event for operators. It does not include the name of the backend.
 func (e Event) Text() string { return currentWording.eventText(e) }
 
-// operationEvents are the kinds of what happens to an operation.
+// operationEvents holds the kinds of events for the start, the steps and the abort of each kind of operation.
 var operationEvents = map[OperationKind]struct{ begins, step, ended EventKind }{
 	Failover:   {EventFailoverBegins, EventFailoverStep, EventFailoverEnded},
 	Switchover: {EventSwitchoverBegins, EventSwitchoverStep, EventSwitchoverEnded},
 }
 
-// statusEvents are the kinds of what observations say.
+// statusEvents maps each status that KindSetStatus can set to its kind of event.
 var statusEvents = map[Status]EventKind{
 	StatusUp: EventNodeUp, StatusWaiting: EventNodeWaiting, StatusDown: EventNodeDown, StatusQuarantined: EventNodeQuarantined,
 }

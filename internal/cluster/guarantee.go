@@ -7,38 +7,43 @@ import (
 	"time"
 )
 
-// SyncRule is failover.synchronous as the files of all members have it.
+// SyncRule holds the failover.synchronous settings on which the configuration files of all members agree.
 type SyncRule struct {
-	Strict   bool       `json:"strict,omitempty"` // without enough standbys writes wait
+	Strict   bool       `json:"strict,omitempty"` // commits wait even if too few standbys are available
 	Method   SyncMethod `json:"method"`
-	Standbys int        `json:"standbys"` // that have to confirm a commit
+	Standbys int        `json:"standbys"` // number of standbys that must confirm a commit
 }
 
-// Guarantee is what pgproxy has the commits of a primary wait for. It is never changed in place. What a failover goes by is
-// State.Sync, which holds for the commits of before as well.
+// Guarantee holds the synchronous standbys that pgproxy has chosen for the primary. It is immutable. A
+// failover relies on State.Sync, which also covers the commits that were made before this choice.
 type Guarantee struct {
 	Rule SyncRule `json:"rule"`
-	// ID is the epoch of the entry that has chosen Standbys. By it the primary's agent reports that they are in force.
+	// ID is the epoch at which Standbys were chosen. The primary's agent reports this ID when the choice is
+	// in effect.
 	ID       uint64         `json:"id"`
-	Num      int            `json:"num,omitempty"`      // of Standbys that have to confirm a commit
-	Standbys []GuaranteedBy `json:"standbys,omitempty"` // none: commits wait for nobody
+	Num      int            `json:"num,omitempty"`      // number of Standbys that must confirm a commit
+	Standbys []GuaranteedBy `json:"standbys,omitempty"` // empty if commits do not wait for any standby
 	InForce  bool           `json:"in_force,omitempty"`
-	// Suspended is since when commits have been acknowledged that may be on the primary alone; zero: there are none.
+	// Suspended is the time since which acknowledged commits may exist only on the primary. It is zero if
+	// there are no such commits.
 	Suspended time.Time `json:"suspended,omitzero"`
-	// Accepted is the standby that an operator has ordered to take over although it may lack such commits.
+	// Accepted is the standby that an operator has chosen for promotion even though it may lack such commits.
 	Accepted string `json:"accepted,omitempty"`
 	// Token makes the standbys' application_names unique (StandbyName). It is empty before FourthRelease.
 	Token string `json:"token,omitempty"`
-	// Tokens replace Token for the backends that have had an impostor.
+	// Tokens overrides Token for the backends that have had an impostor.
 	Tokens map[string]string `json:"tokens,omitempty"`
-	// PlainNames is set while the standbys change to those names, and may still confirm under the names of their backends.
+	// PlainNames is true while the standbys are changing to unique names and may still confirm commits under
+	// their backend names.
 	PlainNames bool `json:"plain_names,omitempty"`
 }
 
-// GuaranteedBy is a standby that commits wait for.
+// GuaranteedBy is one synchronous standby of a Guarantee.
 type GuaranteedBy struct {
-	Backend string    `json:"backend"`
-	Since   time.Time `json:"since,omitzero"` // that it has had all; zero: it has not yet, or others may confirm in its place
+	Backend string `json:"backend"`
+	// Since is the time since which the standby has had every acknowledged commit. It is zero if the standby
+	// has not caught up yet, or if other standbys can confirm a commit instead.
+	Since time.Time `json:"since,omitzero"`
 }
 
 // Names returns the backends that commits wait for.
@@ -62,22 +67,24 @@ func (g *Guarantee) Setting() string {
 	return names.String()
 }
 
-// Setting returns the value of synchronous_standby_names when this choice follows g, which may be nil.
+// Setting returns the value that synchronous_standby_names gets when this choice replaces g, which may be
+// nil.
 func (c *Chosen) Setting(g *Guarantee) string { return c.follow(g, time.Time{}).Setting() }
 
-// record returns what holds for each commit that was acknowledged while only this was in force.
+// syncRecord returns the Sync record that is true for the commits acknowledged while only g was in effect.
 func (g *Guarantee) record() Sync {
 	names := slices.Sorted(slices.Values(g.Names()))
 	return Sync{Method: g.Rule.Method, Num: g.Num, Standbys: names, Listed: len(names)}
 }
 
-// keeps reports whether what s says holds for the commits of g, too: nobody is known to have them, or all standbys of s confirm them.
+// preserves reports whether the record s stays true for commits that are acknowledged under g. That is the
+// case if s names no standby, or if every standby in s must confirm each commit under g.
 func (g *Guarantee) keeps(s Sync) bool {
 	all := g.Num == len(g.Standbys) && !slices.ContainsFunc(s.Standbys, func(name string) bool { return g.By(name) == nil })
 	return s.Method != SyncNone && (all || len(s.Standbys) == 0)
 }
 
-// By returns how a standby takes part, or nil.
+// By returns the entry of a backend in Standbys. It returns nil if there is none or if g is nil.
 func (g *Guarantee) By(backend string) *GuaranteedBy {
 	if g == nil {
 		return nil
@@ -90,8 +97,8 @@ func (g *Guarantee) By(backend string) *GuaranteedBy {
 	return nil
 }
 
-// NotDown counts the synchronous standbys of those names that may confirm a commit. A primary goes on showing one whose host is
-// lost, for a minute (wal_sender_timeout).
+// NotDown returns how many of the named standbys are not recorded as down. The primary's own view is not
+// enough, because it lists a standby on a lost host until wal_sender_timeout (one minute) expires.
 func (s *State) NotDown(standbys []string) (n int) {
 	for _, name := range standbys {
 		if b := s.Backend(name); b == nil || b.Status != StatusDown {
@@ -101,19 +108,20 @@ func (s *State) NotDown(standbys []string) (n int) {
 	return n
 }
 
-// Chosen is what a leader wants commits to wait for.
+// Chosen is the leader's choice of synchronous standbys.
 type Chosen struct {
 	Rule  SyncRule `json:"rule"`
 	Num   int      `json:"num,omitempty"`
-	Names []string `json:"names,omitempty"` // of backends; none: commits wait for nobody
+	Names []string `json:"names,omitempty"` // backend names; empty if commits should not wait for any standby
 }
 
-// Is reports whether g has chosen the same.
+// Is reports whether g has the same rule and standbys as c.
 func (c *Chosen) Is(g *Guarantee) bool {
 	return g != nil && c.Rule == g.Rule && c.Num == g.Num && slices.Equal(c.Names, g.Names())
 }
 
-// String returns it for logs: "first 1 of [h2]", "nobody".
+// String formats the choice, for example "first 1 of [h2]" or "nobody". Apply stores the result in the State,
+// so the wording must not change.
 func (c *Chosen) String() string {
 	if len(c.Names) == 0 {
 		return "nobody"
@@ -121,7 +129,8 @@ func (c *Chosen) String() string {
 	return fmt.Sprintf("%s %d of %v", c.Rule.Method, c.Num, c.Names)
 }
 
-// follow returns the Guarantee after another choice. What is in force goes on to be so where only the rule has changed.
+// nextGuarantee returns the Guarantee that results when c replaces g. If synchronous_standby_names stays the
+// same, the new Guarantee inherits ID and InForce from g.
 func (c *Chosen) follow(g *Guarantee, at time.Time) *Guarantee {
 	next := &Guarantee{Rule: c.Rule, Num: c.Num}
 	for _, name := range c.Names {
@@ -159,8 +168,8 @@ func (e *edit) checkChosen(c *Chosen, primary string) error {
 	return nil
 }
 
-// guarantee has the primary's commits wait for other standbys. Until these are in force, the State holds both: who has confirmed a
-// commit is one of the old ones or one of the new ones.
+// chooseSyncStandbys records a new choice of synchronous standbys. Until the choice is in effect, State.Sync
+// includes both the old and the new standbys, because either may have confirmed a commit.
 func (e *edit) guarantee(c Command) error {
 	switch {
 	case e.Operation.BarrierBegun():
@@ -181,7 +190,7 @@ func (e *edit) guarantee(c Command) error {
 		return nil
 	}
 	next := c.Chosen.follow(e.Guarantee, e.at)
-	if e.Guarantee == nil { // what was committed until it is in force may be on the primary alone
+	if e.Guarantee == nil { // commits made before the choice takes effect may be only on the primary
 		next.Suspended = e.at
 	}
 	if len(next.Standbys) > 0 && !next.InForce && !next.keeps(e.Sync) {
@@ -206,7 +215,8 @@ func (e *edit) guarantee(c Command) error {
 	return nil
 }
 
-// inForce notes that commits wait for the standbys that were chosen last, and that these have all that was acknowledged before.
+// confirmSyncStandbys records that commits wait for the chosen standbys, and that those standbys have all
+// earlier commits.
 func (e *edit) inForce(c Command) error {
 	g := e.Guarantee
 	switch {
@@ -223,7 +233,8 @@ func (e *edit) inForce(c Command) error {
 	next.InForce, next.Suspended, next.Accepted = true, time.Time{}, ""
 	next.Standbys = slices.Clone(g.Standbys)
 	for i := range next.Standbys {
-		if s := &next.Standbys[i]; next.Num < len(next.Standbys) { // any one of them may be behind
+		// not every standby must confirm, so any one of them may be behind
+		if s := &next.Standbys[i]; next.Num < len(next.Standbys) {
 			s.Since = time.Time{}
 		} else if s.Since.IsZero() {
 			s.Since = e.at
@@ -237,8 +248,9 @@ func (e *edit) inForce(c Command) error {
 	return nil
 }
 
-// copied notes that a standby has another's data, and may have yet to get what it had confirmed before. While the standbys are
-// changed that may be any.
+// suspendAfterRebuild suspends the Guarantee if the rebuilt standby b is synchronous, because its new data
+// may lack commits that it confirmed earlier. While a change of the standbys is not in effect yet, this
+// applies to every standby.
 func (e *edit) copied(b *Backend) {
 	if e.Guarantee == nil || e.Guarantee.InForce && e.Guarantee.By(b.Name) == nil {
 		return
@@ -246,7 +258,8 @@ func (e *edit) copied(b *Backend) {
 	e.Guarantee = e.Guarantee.suspend(e.Epoch, e.at, b.Name)
 }
 
-// suspend returns the Guarantee when those standbys may lack acknowledged commits. It has to come into force again under a new ID.
+// suspend returns a copy of g in which the given standbys may lack acknowledged commits. The copy has to take
+// effect again under the new id.
 func (g *Guarantee) suspend(id uint64, at time.Time, standbys ...string) *Guarantee {
 	next := *g
 	next.ID, next.InForce, next.Standbys = id, false, slices.Clone(next.Standbys)
@@ -261,7 +274,7 @@ func (g *Guarantee) suspend(id uint64, at time.Time, standbys ...string) *Guaran
 	return &next
 }
 
-// acceptLoss has a standby take over that may lack what was acknowledged.
+// acceptLoss records an operator's command to promote b even though it may lack acknowledged commits.
 func (e *edit) acceptLoss(b *Backend, c Command) error {
 	disk := e.OnDisk(e.LastPrimary()) || e.OnDisk(b.Name)
 	switch {
@@ -287,7 +300,7 @@ func (e *edit) acceptLoss(b *Backend, c Command) error {
 	return nil
 }
 
-// withdrawLoss ends the order to do without what only a lost primary has.
+// withdrawAcceptedLoss cancels a pending promote --accept-loss.
 func (e *edit) withdrawLoss() {
 	if e.Disk != nil {
 		next := e.Disk.Withdraw()
@@ -300,9 +313,9 @@ func (e *edit) withdrawLoss() {
 	}
 }
 
-// guaranteeNext has the Guarantee of a new timeline begin. The server of a new primary has had the setting since before it was
-// promoted, and one that was promoted again by hand has it still. It alone is known to have what was acknowledged before, until its
-// standbys have all of that, too.
+// resetGuarantee starts the Guarantee of a new timeline. A candidate got its synchronous_standby_names before
+// it was promoted. If the same server was promoted again by hand (again is true), it still has its previous
+// setting. Until the standbys have caught up, only the new primary is known to have the earlier commits.
 func (e *edit) guaranteeNext(again bool) {
 	old := e.Guarantee
 	if old == nil {
@@ -315,7 +328,7 @@ func (e *edit) guaranteeNext(again bool) {
 		chosen.Num, chosen.Names = old.Num, old.Names()
 	}
 	e.Guarantee = chosen.follow(nil, e.at)
-	e.Guarantee.ID = e.Epoch + 1 // of this entry
+	e.Guarantee.ID = e.Epoch + 1 // the epoch that the current command produces
 	e.Guarantee.Token, e.Guarantee.Tokens, e.Guarantee.PlainNames = old.Token, old.Tokens, old.PlainNames
 	if again && !old.Suspended.IsZero() {
 		e.Guarantee.Suspended = old.Suspended
@@ -323,7 +336,8 @@ func (e *edit) guaranteeNext(again bool) {
 	e.Sync = Sync{Method: chosen.Rule.Method, Num: max(1, chosen.Num)}
 }
 
-// Join returns what holds for commits of which some are as s says, and some as o says.
+// Join returns a record that is true for a mix of commits, some of which s describes and some of which o
+// describes.
 func (s Sync) Join(o Sync) Sync {
 	switch {
 	case o.Method == SyncNone:
@@ -335,12 +349,13 @@ func (s Sync) Join(o Sync) Sync {
 	slices.Sort(next.Standbys)
 	next.Standbys = slices.Compact(next.Standbys)
 	if next.Listed = len(next.Standbys); next.Listed > next.Num {
-		next.Method = SyncAny // of FIRST, members of the first release take any one for complete
+		next.Method = SyncAny // with FIRST, the first release would assume that any one standby has all commits
 	}
 	return next
 }
 
-// AtStake says what a failover would lose while the guarantee is suspended; "" nothing.
+// AtStake describes the commits that a failover could lose while the Guarantee is suspended. It returns "" if
+// g is nil or not suspended.
 func (g *Guarantee) AtStake(primary string) string {
 	if g == nil || g.Suspended.IsZero() {
 		return ""

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// TestGuarantee: while the standbys are changed the State holds both, and an order to accept a loss is for one failover.
+// TestGuarantee checks that State.Sync covers the old and the new standbys during a change, and that an
+// accepted loss applies to one failover only.
 func TestGuarantee(t *testing.T) {
 	s := State{Format: Format, Epoch: 1, Primary: "h1", Timeline: 1, SystemID: 7, Backends: []Backend{
 		{Name: "h1", Status: StatusUp, Role: RolePrimary}, {Name: "h2", Status: StatusUp, Role: RoleStandby}, {Name: "h3", Status: StatusUp, Role: RoleStandby},
@@ -17,7 +18,7 @@ func TestGuarantee(t *testing.T) {
 	}
 	for i, step := range []struct {
 		c       Command
-		want    string // of State.Sync
+		want    string // expected State.Sync
 		setting string
 		refused string
 	}{
@@ -33,7 +34,8 @@ func TestGuarantee(t *testing.T) {
 		{c: Command{Kind: KindSetStatus, Backend: "h1", Status: StatusDown}, want: "any 1 of 2 [h2 h3]", setting: `FIRST 1 ("h2")`},
 		{c: Command{Kind: KindAcceptLoss, Backend: "h3"}, want: "any 1 of 2 [h2 h3]", setting: `FIRST 1 ("h2")`},
 		{c: Command{Kind: KindSetStatus, Backend: "h1", Status: StatusUp}, want: "any 1 of 2 [h2 h3]", setting: `FIRST 1 ("h2")`},
-		{c: Command{Kind: KindAdoptPrimary, Backend: "h1", Timeline: 2, SystemID: 7}, want: "first 1 of []", setting: `FIRST 1 ("h2")`}, // by hand
+		// promoted by hand
+		{c: Command{Kind: KindAdoptPrimary, Backend: "h1", Timeline: 2, SystemID: 7}, want: "first 1 of []", setting: `FIRST 1 ("h2")`},
 	} {
 		step.c.Expect, step.c.At = s.Epoch, testStart.Add(time.Duration(i)*time.Second)
 		next, err := Apply(s, step.c)
@@ -58,7 +60,8 @@ func TestGuarantee(t *testing.T) {
 	}
 }
 
-// TestMoreStandbys: the one that had all goes on to have all while a second one joins it, unless any one of them may confirm.
+// TestMoreStandbys checks that a synchronous standby still counts as having all commits when a second one is
+// added, unless either of them may confirm a commit alone.
 func TestMoreStandbys(t *testing.T) {
 	for method, want := range map[SyncMethod]string{SyncFirst: "first 1 of [h2]", SyncAny: "any 1 of 2 [h2 h3]"} {
 		s := State{Format: Format, Epoch: 1, Primary: "h1", Timeline: 1, SystemID: 7, Backends: []Backend{
@@ -89,7 +92,8 @@ func TestMoreStandbys(t *testing.T) {
 	}
 }
 
-// TestCopiedWhileOthersAreChosen: the old data of h2 had what was acknowledged, its copy may not, and h3 has yet to catch up.
+// TestCopiedWhileOthersAreChosen checks that rebuilding h2 suspends the Guarantee while its successor h3 has
+// not caught up. Only h2's old data was known to have all commits.
 func TestCopiedWhileOthersAreChosen(t *testing.T) {
 	rule := SyncRule{Method: SyncFirst, Standbys: 1}
 	s := State{Format: Format, Epoch: 1, Primary: "h1", Timeline: 1, SystemID: 7, Backends: []Backend{
@@ -113,7 +117,7 @@ func TestCopiedWhileOthersAreChosen(t *testing.T) {
 	}
 }
 
-// TestAcceptedIsWithdrawn: an order to accept a loss does not wait for a failover that comes another day.
+// TestAcceptedIsWithdrawn checks that a promote --accept-loss does not stay pending for a later failover.
 func TestAcceptedIsWithdrawn(t *testing.T) {
 	lost := State{Format: Format, Epoch: 1, Primary: "h1", Timeline: 1, SystemID: 7, Guarantee: &Guarantee{}, Backends: []Backend{
 		{Name: "h1", Status: StatusDown, Role: RolePrimary}, {Name: "h2", Status: StatusUp, Role: RoleStandby},

@@ -7,42 +7,45 @@ import (
 	"time"
 )
 
-// MaxChanges bounds State.Changes.
+// MaxChanges is the maximum length of State.Changes.
 const MaxChanges = 50
 
-// Change is one change of the primary. One that was interrupted and went on is a Change to itself.
+// Change records one change of the primary. If writes were interrupted and the same primary continued, From
+// equals To.
 type Change struct {
-	At       time.Time     `json:"at"`             // since then To takes writes
-	From     string        `json:"from,omitempty"` // the primary before; "" there was none
+	At       time.Time     `json:"at"`             // time at which To began to accept writes
+	From     string        `json:"from,omitempty"` // previous primary; empty if there was none
 	To       string        `json:"to"`
 	Timeline uint32        `json:"timeline"`
-	Kind     OperationKind `json:"kind,omitempty"`   // unknown: no operation led to it
+	Kind     OperationKind `json:"kind,omitempty"`   // OperationUnknown if no operation caused the change
 	Reason   string        `json:"reason,omitempty"` // why writes stopped
 	NoWrites time.Duration `json:"no_writes,omitempty"`
-	Lost     *Loss         `json:"lost,omitempty"`    // nil: not known, or not yet: From has not come back. Never changed in place
-	Unknown  string        `json:"unknown,omitempty"` // why Lost is nil although From has come back
+	Lost     *Loss         `json:"lost,omitempty"`    // nil if unknown, for example until From has rejoined; immutable
+	Unknown  string        `json:"unknown,omitempty"` // reason why Lost is nil although From has rejoined
 	Outage   bool          `json:"outage,omitempty"`  // an Outage ended with this entry, and At is the first commit after it
 }
 
-// Loss is what a former primary had and the new one has not: it was acknowledged or not, and is discarded.
+// Loss is the amount of WAL that a former primary had and the new primary does not have. That WAL is
+// discarded, whether or not its commits were acknowledged.
 type Loss struct {
-	Transactions uint64 `json:"transactions"` // committed ones
-	Bytes        uint64 `json:"bytes"`        // of log
+	Transactions uint64 `json:"transactions"` // number of committed transactions
+	Bytes        uint64 `json:"bytes"`        // size of the WAL
 }
 
-// Interruption is the time in which nobody takes writes.
+// Interruption describes the current period in which no primary accepts writes.
 type Interruption struct {
 	Since  time.Time     `json:"since"`
 	Kind   OperationKind `json:"kind,omitempty"`
 	Reason string        `json:"reason,omitempty"`
 }
 
-// takesWrites reports whether there is a primary for new transactions. A pause is no change of it.
+// acceptsWrites reports whether there is a primary for new transactions. It ignores a pause.
 func (s *State) takesWrites() bool {
 	return s.Primary != "" && (s.Operation == nil || s.Operation.Phase != PhaseDrain)
 }
 
-// recordChange compares the State with the one before it, and notes when writes stop and go on.
+// recordChange compares the new State with the previous one. It starts an Interruption when writes stop, and
+// adds a Change when they resume or the primary changes.
 func (e *edit) recordChange(before *State, c Command) {
 	if e.Format < SecondRelease {
 		return
@@ -63,12 +66,13 @@ func (e *edit) recordChange(before *State, c Command) {
 	if i := e.Interruption; i != nil {
 		change.Kind, change.Reason, change.NoWrites = i.Kind, i.Reason, max(e.at.Sub(i.Since), 0)
 	} else if old := before.Backend(before.Primary); old != nil && old.Status == StatusDown && e.Format >= ThirdRelease {
-		change.NoWrites = e.at.Sub(old.Since) // somebody else has promoted the new one
+		change.NoWrites = e.at.Sub(old.Since) // the new primary was promoted outside of pgproxy
 	}
 	if o := before.Operation; change.From == change.To || o != nil && o.Kind == Switchover {
-		change.Lost = &Loss{} // the new one had all when the old one was stopped
+		change.Lost = &Loss{} // the new primary had all WAL when the old one stopped
 	} else if before.OnDisk(change.From) {
-		if change.Lost = new(Loss); !before.OnDisk(change.To) || before.didWithout(change.To) { // its log is not compared: it is not mounted
+		// the old disk is not mounted, so its WAL cannot be compared
+		if change.Lost = new(Loss); !before.OnDisk(change.To) || before.didWithout(change.To) {
 			change.Lost, change.Unknown = nil, "an operator did without what only the disk of "+change.From+" had"
 		}
 	}
@@ -76,8 +80,8 @@ func (e *edit) recordChange(before *State, c Command) {
 	e.addChange(change)
 }
 
-// addChange adds an entry to the history, and drops the oldest one if the history is full. If outages fill half of it,
-// the oldest of them goes instead, so that many short ones do not push the failovers out.
+// addChange appends an entry to Changes, and drops the oldest entry if the list is full. If outages fill half
+// of the list, it drops the oldest outage instead, so that many short outages do not push out the failovers.
 func (e *edit) addChange(change Change) {
 	e.Changes = append(slices.Clone(e.Changes), change)
 	if len(e.Changes) <= MaxChanges {
@@ -96,7 +100,7 @@ func (e *edit) addChange(change Change) {
 	e.Changes = slices.Delete(e.Changes, oldest, oldest+1)
 }
 
-// lose notes what the former primary b has more than the present one.
+// recordLoss records how much WAL the former primary b had that its successor does not have.
 func (e *edit) lose(b *Backend, c Command) error {
 	if c.Lost == nil && c.Reason == "" {
 		return errors.New("it is not said what is lost")

@@ -10,11 +10,13 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestApplyKeepsInvariants applies arbitrary commands and asserts after each: the
-// invariants of State.check; the epoch rises by one when the state changed and
-// not at all when it did not; an error changes nothing; the former state is not
-// written to; a log that stores every command and state as bytes gets the same;
-// and the rules of what one command may do to the one before (ledger).
+// TestApplyKeepsInvariants applies random commands and checks after each one that:
+//   - the invariants of State.check hold
+//   - the epoch increases by one if the state changed, and stays the same otherwise
+//   - a rejected command changes nothing
+//   - the previous state is not modified
+//   - encoding and decoding every command and state gives the same result
+//   - the transition satisfies the rules that ledger checks
 func TestApplyKeepsInvariants(t *testing.T) {
 	reached := make(map[Phase]bool)
 	check := func(t *rapid.T) {
@@ -56,7 +58,7 @@ func TestApplyKeepsInvariants(t *testing.T) {
 			}
 		}
 	}
-	// One sequence in twenty comes to the last phase, so that a hundred may miss it.
+	// Only one sequence in twenty reaches the last phase, so a hundred sequences may miss it.
 	const phases = int(PhaseRestart-PhaseCheckpoint) + 1
 	for round := 0; round == 0 || len(reached) < phases && round < 20 && !t.Failed(); round++ {
 		rapid.Check(t, check)
@@ -66,10 +68,10 @@ func TestApplyKeepsInvariants(t *testing.T) {
 	}
 }
 
-// ledger remembers what no State says.
+// ledger tracks facts about earlier states that the current State does not contain.
 type ledger struct {
 	operation uint64          // ID of the last operation
-	rebuild   map[string]bool // marked, and neither recovered nor removed since
+	rebuild   map[string]bool // backends that were marked to be rebuilt and have not been rebuilt or removed since
 }
 
 func (l *ledger) step(t *rapid.T, s *State, c Command, next *State) {
@@ -87,8 +89,8 @@ func (l *ledger) step(t *rapid.T, s *State, c Command, next *State) {
 	}
 }
 
-// operations: one at a time, never the same again, each step on the epoch it was
-// decided on (S3).
+// operations checks that only one operation runs at a time, that no ID is reused, and that each step is
+// applied at the epoch on which it was decided (S3).
 func (l *ledger) operations(t *rapid.T, s *State, c Command, next *State) {
 	o, n := s.Operation, next.Operation
 	switch {
@@ -120,15 +122,15 @@ func (l *ledger) operations(t *rapid.T, s *State, c Command, next *State) {
 	}
 }
 
-// marks: who holds log that is nobody's is no candidate and no primary before it
-// was rebuilt or an operator took it out of the file (S6).
+// marks checks that a server with diverged WAL becomes neither a candidate nor the primary until it is
+// rebuilt or removed from the configuration (S6).
 func (l *ledger) marks(t *rapid.T, c Command, changed bool, next *State) {
 	if c.Kind == KindRecovered {
 		if b := next.Backend(c.Backend); b != nil && b.Status == StatusWaiting {
 			delete(l.rebuild, c.Backend)
 		}
 	}
-	if c.Kind == KindAbandon && changed && !next.OnDisk(c.Backend) { // which has no log of its own
+	if c.Kind == KindAbandon && changed && !next.OnDisk(c.Backend) { // a DRBD host has no WAL of its own
 		l.rebuild[c.Backend] = true
 	}
 	for name := range l.rebuild {
@@ -149,9 +151,8 @@ func (l *ledger) marks(t *rapid.T, c Command, changed bool, next *State) {
 	}
 }
 
-// primaryChange: a server is the primary again on the recorded timeline only when
-// it was the last one; another one is on a newer timeline, and during an operation
-// it is the candidate (S2, S6).
+// primaryChange checks that only the last primary becomes the primary on the recorded timeline. Any other new
+// primary must be on a newer timeline, and during an operation it must be the candidate (S2, S6).
 func primaryChange(t *rapid.T, s *State, c Command, next *State) {
 	last := s.LastPrimary()
 	if next.Primary == "" || next.Primary == s.Primary {
@@ -170,13 +171,13 @@ func primaryChange(t *rapid.T, s *State, c Command, next *State) {
 	}
 }
 
-// drawStart draws an empty cluster or one that works.
+// drawStart draws either an empty cluster or a working one.
 func drawStart(t *rapid.T) State {
 	s := State{Format: Format}
 	if rapid.IntRange(0, 3).Draw(t, "empty") == 0 {
 		return s
 	}
-	storage := rapid.SampledFrom([]string{"", "", "drbd"}).Draw(t, "storage") // a and b are one server
+	storage := rapid.SampledFrom([]string{"", "", "drbd"}).Draw(t, "storage") // with "drbd", a and b share a disk
 	for _, c := range []Command{
 		{Kind: KindConfigure, Backends: []Spec{{Name: "a", Agent: "a", Storage: storage}, {Name: "b", Agent: "b", Storage: storage}, {Name: "c"}}, Addresses: []string{"v"}},
 		{Kind: KindAdoptPrimary, Backend: "a", Timeline: 1, SystemID: 7},
@@ -194,8 +195,8 @@ func drawStart(t *rapid.T) State {
 	return s
 }
 
-// drawCommand draws a command of any kind, more often than not one that the state
-// could allow: else the late phases are never reached.
+// drawCommand draws a command of any kind. It favors commands that the state may allow, because the late
+// phases would never be reached otherwise.
 func drawCommand(t *rapid.T, s *State) Command {
 	c := Command{
 		Kind:    Kind(rapid.IntRange(int(KindConfigure), len(kindWords)-1).Draw(t, "kind")),
@@ -271,7 +272,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 	return c
 }
 
-// drawStep draws what a leader could do next with the operation under way.
+// drawStep draws a command that a leader could propose next for the current operation.
 func drawStep(t *rapid.T, s *State, o *Operation, c *Command) {
 	c.Expect = s.Epoch
 	switch c.Kind = rapid.SampledFrom([]Kind{KindAdvance, KindAdvance, KindAdvance, KindAdvance, KindAdvance, KindAdoptPrimary, KindAbandon, KindEnd}).Draw(t, "step"); c.Kind {

@@ -9,10 +9,11 @@ import (
 	"time"
 )
 
-// Up to SecondRelease a State has its events as texts, and one text for what is wrong with a backend. It is read and
-// written like that until all members know better.
+// Up to SecondRelease, a State stores each event as text, and at most one problem for each backend, also as
+// text. This file reads and writes that encoding, which is used until all members support ThirdRelease.
 
-// legacyState is such a State in JSON. Its fields hide those of the same name.
+// legacyState is the JSON form of a State up to SecondRelease. Its fields shadow the fields of State that
+// have the same name.
 type legacyState struct {
 	State
 	Backends []legacyBackend `json:"backends"`
@@ -37,7 +38,7 @@ func (p Problem) LegacyText() string { return legacyWording.problemText(p.Kind, 
 
 func newLegacyState(s State) legacyState {
 	l := legacyState{State: s}
-	l.State.Backends, l.State.Events, l.State.Problems = nil, nil, nil // they are in its own fields
+	l.State.Backends, l.State.Events, l.State.Problems = nil, nil, nil // the shadowing fields replace them
 	for _, b := range s.Backends {
 		old := legacyBackend{Backend: b}
 		if p := s.Problem(b.Name); p != nil {
@@ -67,7 +68,8 @@ func (l *legacyState) state() State {
 	return s
 }
 
-// fileFaults returns the faults of configuration files that the events tell of, by member.
+// fileErrors derives the current errors in the members' configuration files from the events. The result is
+// sorted by member.
 func fileFaults(events []Event) (all []Problem) {
 	faults := make(map[string]Problem)
 	for _, e := range events {
@@ -85,8 +87,9 @@ func fileFaults(events []Event) (all []Problem) {
 	return all
 }
 
-// leaveLegacy has events and problems be data from now on. A member that has read them from a snapshot and one that has not come to the
-// same: what a text does not tell is forgotten.
+// leaveLegacy prepares the events and problems for ThirdRelease, which stores them in structured form. It
+// converts them to text and back, so that a member that applied the commands and a member that restored a
+// snapshot get the same State.
 func (e *edit) leaveLegacy() {
 	old := newLegacyState(e.State)
 	s := old.state()
@@ -96,7 +99,8 @@ func (e *edit) leaveLegacy() {
 	}
 }
 
-// legacyTrouble takes the one trouble of a backend over, or ends it.
+// setLegacyProblem replaces the single problem of a backend with the one that text describes. An empty text
+// ends the problem.
 func (e *edit) legacyTrouble(b *Backend, text string) {
 	old := e.Problem(b.Name)
 	switch {
@@ -110,7 +114,8 @@ func (e *edit) legacyTrouble(b *Backend, text string) {
 	}
 }
 
-// parseTrouble reads what is wrong with a backend out of its text.
+// parseLegacyProblem returns the Problem that a text up to SecondRelease describes. An unknown text becomes
+// ProblemSlow.
 func parseTrouble(backend, text string, since time.Time) Problem {
 	p := Problem{Kind: ProblemSlow, Backend: backend, Detail: text, Since: since}
 	if kind, detail, ok := legacyWording.parseProblem(text); ok {
@@ -125,11 +130,12 @@ func parseTrouble(backend, text string, since time.Time) Problem {
 	return p
 }
 
-// legacyForms are texts of earlier releases that are put otherwise now, or begin with their detail.
+// legacyForms match the event texts of the first two releases that are not in legacyEventTexts or that begin
+// with their detail.
 var legacyForms = []struct {
 	kind           EventKind
-	text           *regexp.Regexp // its group is the detail
-	detail, reason string         // that stand for it
+	text           *regexp.Regexp // the first group captures the detail
+	detail, reason string         // default detail, and prefix of the reason
 }{
 	{kind: EventNodeChanged, text: regexp.MustCompile(`^(address \S+ instead of \S+[^:])(?:: |$)`)},
 	{kind: EventNodeChanged, text: regexp.MustCompile(`^configuration changed()(?:: |$)`), detail: "its settings"},

@@ -12,14 +12,15 @@ import (
 	"testing"
 )
 
-// reworded are texts of events that are put otherwise than in the releases before.
+// reworded maps the event texts of the first two releases to their form in legacyEventTexts.
 var reworded = strings.NewReplacer(
 	"down: stopped for the switchover", "stopped for the switchover",
 	"promotion abandoned, to be rebuilt", "to be rebuilt: its promotion was given up",
 )
 
-// TestReleasedStates: what the first two releases have written is read whole, and members that run them read what is written now.
-// testdata/released has States that their programs made, by level.
+// TestReleasedStates checks that the States of the first two releases are decoded without loss, and are
+// encoded in a form that those releases can read. testdata/released has States that those releases wrote,
+// with one file for each format level.
 func TestReleasedStates(t *testing.T) {
 	files, err := filepath.Glob("testdata/released/*.json")
 	if err != nil || len(files) != 2 {
@@ -68,7 +69,8 @@ func TestReleasedStates(t *testing.T) {
 	}
 }
 
-// TestParseEvent: an earlier release tells programs of events by their text alone.
+// TestParseEvent checks that ParseEvent recognizes the texts of earlier releases, which report an event only
+// as text.
 func TestParseEvent(t *testing.T) {
 	for text, want := range map[string]Event{
 		"switchover begins: ordered by anna":                         {Kind: EventSwitchoverBegins, Reason: "ordered by anna"},

@@ -2,88 +2,92 @@ package cluster
 
 import "time"
 
-// OperationKind says what an Operation is for.
+// OperationKind distinguishes a failover from a switchover.
 type OperationKind uint8
 
 // The kinds of operations.
 const (
 	OperationUnknown OperationKind = iota
-	Failover                       // the primary is lost; the best standby takes its place
-	Switchover                     // an operator wants another primary; the old one is stopped cleanly
+	Failover                       // the primary is lost, and the best standby is promoted
+	Switchover                     // an operator has requested another primary, and the old primary is shut down cleanly
 )
 
 var operationKindWords = []string{"unknown", "failover", "switchover"}
 
-// String returns the word that operators see.
+// String returns the name of the kind.
 func (k OperationKind) String() string { return wordOf(operationKindWords, k) }
 
-// MarshalText writes the word of String.
+// MarshalText encodes the kind as its name.
 func (k OperationKind) MarshalText() ([]byte, error) { return []byte(k.String()), nil }
 
-// UnmarshalText reads the word of String.
+// UnmarshalText decodes the name of a kind.
 func (k *OperationKind) UnmarshalText(text []byte) error {
 	return parseWord(k, operationKindWords, text, "operation kind")
 }
 
-// Phase is the step of an Operation that is being carried out.
+// Phase is the current step of an Operation.
 type Phase uint8
 
-// The phases. A failover goes barrier, detach, promote; a switchover checkpoint, drain,
-// barrier, stop, promote, or from stop to restart when the candidate did not
-// receive all. From promote a candidate that cannot be promoted is abandoned, and
-// the operation goes back to detach. A switchover whose old primary cannot write its files goes from stop to detach, and is a
-// failover from there on.
+// The phases. A failover goes through barrier, detach and promote. A switchover goes through checkpoint,
+// drain, barrier, stop and promote. There are three exceptions:
+//   - If the target of a switchover has not received all WAL, stop is followed by restart.
+//   - If the old primary of a switchover cannot write its files, stop is followed by detach, and the
+//     operation becomes a failover.
+//   - If the candidate cannot be promoted, it is abandoned and the operation returns to detach.
 const (
-	PhaseUnknown    Phase = iota
-	PhaseCheckpoint       // switchover: the primary writes a checkpoint, so that its stop is quick; nothing is queued yet
-	PhaseDrain            // switchover: the primary still is one; members let what runs there end and queue the rest
-	PhaseBarrier          // there is no primary, nothing is granted; members close their connections to the old one
-	PhaseStop             // switchover: the old primary is stopped cleanly, and the candidate receives its last record
-	PhaseDetach           // standbys are cut off from the old primary and say how far they got
-	PhasePromote          // Candidate is promoted
-	PhaseRestart          // switchover that failed: the old primary is started again
+	PhaseUnknown Phase = iota
+	// switchover: the primary writes a checkpoint to speed up its shutdown; clients are not affected yet
+	PhaseCheckpoint
+	PhaseDrain   // switchover: members let running transactions finish on the primary and queue new ones
+	PhaseBarrier // there is no primary and no lease for one; members close their connections to the old primary
+	PhaseStop    // switchover: the old primary shuts down cleanly, and the target receives its last WAL record
+	PhaseDetach  // the standbys disconnect from the old primary and report their WAL positions
+	PhasePromote // Operation.Candidate is being promoted
+	PhaseRestart // the switchover has failed, and the old primary is being restarted
 )
 
 var phaseWords = []string{"unknown", "checkpoint", "drain", "barrier", "stop", "detach", "promote", "restart"}
 
-// String returns the word that operators see.
+// String returns the name of the phase.
 func (p Phase) String() string { return wordOf(phaseWords, p) }
 
-// MarshalText writes the word of String.
+// MarshalText encodes the phase as its name.
 func (p Phase) MarshalText() ([]byte, error) { return []byte(p.String()), nil }
 
-// UnmarshalText reads the word of String.
+// UnmarshalText decodes the name of a phase.
 func (p *Phase) UnmarshalText(text []byte) error { return parseWord(p, phaseWords, text, "phase") }
 
-// Operation is the change of the primary that is under way. There is one at a
-// time (S3); it is begun, advanced and ended by commands only.
+// Operation is the failover or switchover in progress. There is at most one at a time, and only commands
+// start, advance and end it (S3).
 type Operation struct {
-	ID        uint64        `json:"id"` // the epoch that it began with; never used again
+	ID        uint64        `json:"id"` // epoch at which the operation began; never reused
 	Kind      OperationKind `json:"kind"`
 	Phase     Phase         `json:"phase"`
-	Old       string        `json:"old"`                 // the primary that is replaced
+	Old       string        `json:"old"`                 // primary that is being replaced
 	Target    string        `json:"target,omitempty"`    // the standby that the operator named for a switchover
 	Candidate string        `json:"candidate,omitempty"` // the standby that is being promoted, in PhasePromote
 	Began     time.Time     `json:"began"`
 	Since     time.Time     `json:"since"` // when Phase began
 	Reason    string        `json:"reason,omitempty"`
-	Chosen    *Chosen       `json:"chosen,omitempty"` // what the commits of Candidate are to wait for from the first one on; nil: the operator knows
-	Forced    bool          `json:"forced,omitempty"` // the old primary of a switchover cannot write its files, so it is not asked to shut down
+	// synchronous standbys of Candidate from its first commit on; nil if the operator manages them
+	Chosen *Chosen `json:"chosen,omitempty"`
+	// the old primary of a switchover cannot write its files, so no clean shutdown is attempted
+	Forced bool `json:"forced,omitempty"`
 }
 
-// KnownLog is how far the log of a backend went when a leader last heard of it.
+// KnownLog is the end of a backend's WAL as last reported to a leader.
 type KnownLog struct {
 	Backend string `json:"backend"`
 	End     LSN    `json:"end"`
 }
 
-// BarrierBegun reports whether the barrier has begun: there must be no primary (S2).
+// BarrierBegun reports whether the operation has reached PhaseBarrier. From then on the State must have no
+// primary (S2). It returns false if o is nil.
 func (o *Operation) BarrierBegun() bool {
 	return o != nil && o.Phase != PhaseCheckpoint && o.Phase != PhaseDrain
 }
 
-// follows reports whether an operation of that kind may go from one phase to the
-// next. Other ways end it.
+// canAdvanceTo reports whether the operation may move from its current phase to next.
 func (o *Operation) follows(next Phase) bool {
 	switch o.Phase {
 	case PhaseCheckpoint:
@@ -103,33 +107,33 @@ func (o *Operation) follows(next Phase) bool {
 	return false
 }
 
-// Address is a virtual address and who holds it (S8).
+// Address is a virtual IP and the member that holds it (S8).
 type Address struct {
-	Address string    `json:"address"`          // with the length of its prefix, 10.77.0.100/24
-	Holder  string    `json:"holder,omitempty"` // name of a member; "" nobody
+	Address string    `json:"address"`          // in CIDR notation, such as 10.77.0.100/24
+	Holder  string    `json:"holder,omitempty"` // name of the member; empty if the virtual IP is unassigned
 	Since   time.Time `json:"since"`
 }
 
-// Fork is the end of a timeline in the history of a newer one: the LSN at which it
-// was left (timeline history file).
+// Fork is one entry of a timeline history file: a timeline, and the WAL position at which the next timeline
+// branched off from it.
 type Fork struct {
 	Timeline uint32 `json:"timeline"`
 	End      LSN    `json:"end"`
 }
 
-// PrimaryTerm is the time in which a backend was the primary, on one timeline.
+// PrimaryTerm records which backend was the primary of a timeline.
 type PrimaryTerm struct {
 	Timeline uint32 `json:"timeline"`
 	Backend  string `json:"backend"`
 }
 
-// maxPrimaryTerms bounds State.PrimaryTerms.
+// maxPrimaryTerms is the maximum length of State.PrimaryTerms.
 const maxPrimaryTerms = 32
 
-// Recovery is the rebuilding of a backend that an operator or S6 asked for. It
-// goes on beside an Operation.
+// Recovery is the rebuild of a backend from a new base backup, requested by an operator or by rule S6. It can
+// run concurrently with an Operation.
 type Recovery struct {
-	ID      uint64 `json:"id"`                 // the epoch that it began with; never used again
+	ID      uint64 `json:"id"`                 // epoch at which the rebuild began; never reused
 	InPlace bool   `json:"in_place,omitempty"` // the old data is removed first (S9)
-	Failed  string `json:"failed,omitempty"`   // why the last attempt ended; "" none has
+	Failed  string `json:"failed,omitempty"`   // reason why the last attempt failed; empty if none has failed
 }

@@ -7,20 +7,22 @@ import (
 	"time"
 )
 
-// Outage is a period in which clients cannot write, whatever the cause. The leader derives it from the members' Outcomes.
-// It is never changed in place.
+// Outage is a period in which clients cannot write, for any reason. The leader derives it from the members'
+// Outcomes. It is immutable.
 type Outage struct {
-	Since    time.Time `json:"since"`           // the last sign that writes worked
-	Cause    string    `json:"cause,omitempty"` // "" if pgproxy does not know it; never the text of an error
+	Since    time.Time `json:"since"`           // last time at which writes are known to have worked
+	Cause    string    `json:"cause,omitempty"` // empty if unknown; never contains an error message
 	SQLState string    `json:"sqlstate,omitempty"`
-	First    string    `json:"first,omitempty"` // the first known cause, which the history keeps
+	First    string    `json:"first,omitempty"` // first known cause, which is recorded in State.Changes
 	Stated   time.Time `json:"stated"`          // when Cause or SQLState last changed
 }
 
-// CauseCommitsWait is the Cause of an outage in which the primary writes and no standby confirms.
+// CauseCommitsWait is the Cause of an outage in which the primary flushes commits but no standby confirms
+// them.
 const CauseCommitsWait = "commits wait for a synchronous standby"
 
-// Why returns the cause for people to read.
+// Why returns the cause in readable form. Apply stores the result in the State, so the wording must not
+// change.
 func (o *Outage) Why() string {
 	switch {
 	case o.Cause != "":
@@ -31,7 +33,7 @@ func (o *Outage) Why() string {
 	return "cause unknown"
 }
 
-// outage records that an outage has begun, has another cause now, or has ended.
+// setOutage records the start of an outage, a change of its cause, or its end.
 func (e *edit) outage(c Command) error {
 	was := e.Outage
 	switch {
@@ -47,7 +49,7 @@ func (e *edit) outage(c Command) error {
 	}
 	next := Outage{Since: e.at.Add(-c.Silent), Cause: c.Reason, SQLState: c.SQLState, First: c.Reason, Stated: e.at}
 	if n := len(e.Changes); n > 0 && e.Changes[n-1].Outage && e.Changes[n-1].At.After(next.Since) && !e.Changes[n-1].At.After(e.at) {
-		next.Since = e.Changes[n-1].At // the history has the time up to there
+		next.Since = e.Changes[n-1].At // the previous entry of Changes already covers the time before that
 	}
 	if was != nil {
 		next.Since, next.First = was.Since, cmp.Or(was.First, c.Reason)
@@ -60,8 +62,8 @@ func (e *edit) outage(c Command) error {
 	return nil
 }
 
-// recordOutage adds an outage that ends now to the history. If the primary changed during the outage, the entries of those
-// changes are stretched to cover it, so that no time counts twice.
+// recordOutage adds an outage that has just ended to Changes. If the primary changed during the outage, it
+// extends the entries of those changes to cover the outage instead, so that no time is counted twice.
 func (e *edit) recordOutage(o *Outage) {
 	why := cmp.Or(o.First, o.Why())
 	first := len(e.Changes)
@@ -86,7 +88,7 @@ func (e *edit) recordOutage(o *Outage) {
 	}
 }
 
-// LastChange returns the most recent entry of the history that is not merely an outage, or nil.
+// LastChange returns the most recent entry of Changes that is not merely an outage, or nil if there is none.
 func (s *State) LastChange() *Change {
 	for i := len(s.Changes) - 1; i >= 0; i-- {
 		if !s.Changes[i].OnlyOutage() {

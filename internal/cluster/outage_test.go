@@ -59,7 +59,8 @@ func TestOutageNeedsAllMembersUpgraded(t *testing.T) {
 	}
 }
 
-// TestOutageKeepsAgentsFinding: an outage and the agent's finding are one problem, which names each cause once.
+// TestOutageKeepsAgentsFinding checks that an outage and the agent's ProblemWritesFail are merged into one
+// problem that names each cause once.
 func TestOutageKeepsAgentsFinding(t *testing.T) {
 	const found = "the disk of /a is full"
 	for cause, want := range map[string]string{"": "cause unknown; " + found, "h1 cannot write: " + found: "h1 cannot write: " + found} {

@@ -9,11 +9,12 @@ import (
 	"github.com/jackc/pgerrcode"
 )
 
-// OutageAfter is how long a failure must last before pgproxy reports it or acts on it. A change of the leader, a move of a
-// virtual IP and an ordinary failover take less.
+// OutageAfter is how long a failure must last before pgproxy reports it or acts on it. A leader election, a
+// move of a virtual IP and an ordinary failover take less time.
 const OutageAfter = 3 * time.Second
 
-// ErrNoVerdict is returned by a write probe that was not let in for a reason that does not affect clients.
+// ErrNoVerdict is returned by a write probe whose login was rejected for a reason that does not affect
+// clients.
 var ErrNoVerdict = errors.New("the write probe could not be made")
 
 // Outcome is a member's observation of whether logins and commits through it succeed. It is part of a Report, so its times
@@ -21,40 +22,43 @@ var ErrNoVerdict = errors.New("the write probe could not be made")
 type Outcome struct {
 	// Committed is the age of the last successful write probe, or 0 if there was none.
 	Committed time.Duration `json:"committed,omitempty"`
-	// Assumed is set if the server did not let that probe in, but went on serving the member's clients. It proves no commit.
+	// Assumed is true if the server rejected that probe's login but kept serving the member's clients. Such a
+	// probe does not prove that commits succeed.
 	Assumed bool `json:"assumed,omitempty"`
-	// Probing is the age of the write probe under way, or 0 if there is none.
+	// Probing is the age of the running write probe, or 0 if there is none.
 	Probing time.Duration `json:"probing,omitempty"`
 	// Served is the age of the last login or statement that the member completed for a client, or 0 if there was none.
 	Served time.Duration `json:"served,omitempty"`
 	// Wrote is the age of the last INSERT, UPDATE or DELETE that a client completed, or 0 if there was none.
 	Wrote time.Duration `json:"wrote,omitempty"`
-	// Failure is the present failure or the most recent one, or nil if there was none.
+	// Failure is the current or most recent failure, or nil if there has been none.
 	Failure *Failure `json:"failure,omitempty"`
 }
 
-// Failure is a period in which a member cannot commit on the primary. It never holds the text of an error.
+// Failure is a period in which a member cannot commit on the primary. It never contains an error message.
 type Failure struct {
-	Worked time.Duration `json:"worked"`          // since the last sign that writes worked
-	Began  time.Duration `json:"began"`           // since the member first failed to write
-	Ended  time.Duration `json:"ended,omitempty"` // since the first commit after the failure; 0 while it lasts
-	Step   WriteStep     `json:"step"`            // where the last attempt stopped
+	Worked time.Duration `json:"worked"` // time since writes were last known to work
+	Began  time.Duration `json:"began"`  // time since the member first failed to write
+	// time since the first commit after the failure; 0 while the failure lasts
+	Ended time.Duration `json:"ended,omitempty"`
+	Step  WriteStep     `json:"step"` // step at which the last attempt failed
 
 	// The remaining fields describe the write probes that have failed on one primary. They are zero if there were none.
 	Backend  string        `json:"backend,omitempty"`
 	Timeline uint32        `json:"timeline,omitempty"`
-	Probed   time.Duration `json:"probed,omitempty"`   // since the first of them began
-	SQLState string        `json:"sqlstate,omitempty"` // the last one that the server sent
+	Probed   time.Duration `json:"probed,omitempty"`   // time since the first failed probe began
+	SQLState string        `json:"sqlstate,omitempty"` // last SQLSTATE that the server sent
 	Hangs    bool          `json:"hangs,omitempty"`    // the last probe got no response in time
 	Stuck    time.Duration `json:"stuck,omitempty"`    // how long probes have been hanging after their login
 	Storage  bool          `json:"storage,omitempty"`  // the server reported that it cannot write its files
-	LSN      LSN           `json:"lsn,omitempty"`      // of the WAL record whose commit is waiting
+	LSN      LSN           `json:"lsn,omitempty"`      // position of the probe's WAL record whose commit is waiting
 }
 
-// WriteStep says how far an attempt to write got.
+// WriteStep is the step at which an attempt to write failed.
 type WriteStep string
 
-// The first three steps need no probe: the member knows that it must not use the primary.
+// The steps. The first three involve no probe, because the member already knows that it must not use the
+// primary.
 const (
 	StepNoLease   WriteStep = "no_lease"
 	StepNoPrimary WriteStep = "no_primary"
@@ -64,10 +68,11 @@ const (
 	StepCommit    WriteStep = "commit"
 )
 
-// Probed reports whether the step is one of a write probe.
+// Probed reports whether the step is part of a write probe.
 func (s WriteStep) Probed() bool { return s == StepLogin || s == StepWrite || s == StepCommit }
 
-// Failing returns the present failure, or nil if writes succeed or the member runs an earlier release.
+// Failing returns the current failure. It returns nil if writes succeed or the member runs an earlier
+// release.
 func (o *Outcome) Failing() *Failure {
 	if o == nil || o.Failure == nil || o.Failure.Ended > 0 {
 		return nil
@@ -80,21 +85,22 @@ func (f *Failure) LoginRefused() bool {
 	return f.Step == StepLogin && !f.Hangs && pgerrcode.IsInvalidAuthorizationSpecification(f.SQLState)
 }
 
-// Reports are the last reports of the members, by name.
+// Reports holds the latest report of each member, by member name.
 type Reports map[string]Reported
 
 const (
-	// hangsAfter is how long a member's probes must get no response before that is the member's fault. It is longer than
-	// OutageAfter because a host with too much to do is slow, too.
+	// hangsAfter is how long a member's probes must hang before the member itself is considered broken. It is
+	// longer than OutageAfter because an overloaded host is slow too.
 	hangsAfter = 2 * OutageAfter
-	// settleTime is how long one member must have been writing again before another one that still fails is at fault.
+	// settleTime is how long one member must have been writing again before another member that still fails
+	// is considered broken.
 	settleTime = 2 * time.Second
-	// staleReport is the age from which a report says nothing about its member any more.
+	// staleReport is the age at which a report is considered outdated.
 	staleReport = 3 * time.Second
 )
 
-// CannotServe returns why a member cannot serve clients through a fault of its own. It returns "" if the member can serve,
-// or if the other members fail as well.
+// CannotServe returns the reason why a member cannot serve clients because of a local error. It returns "" if
+// the member can serve clients, or if the other members fail as well.
 func (all Reports) CannotServe(member string, now time.Time) string {
 	r, ok := all[member]
 	if !ok || now.Sub(r.At) >= staleReport {
@@ -115,14 +121,15 @@ func (all Reports) CannotServe(member string, now time.Time) string {
 	return "its " + string(f.Step) + " on " + f.Backend + " fails, while other members can write"
 }
 
-// concernsAll reports whether an SQLSTATE is about the server's load, locks or state. One member may get it and the next
-// one not, but that is chance.
+// affectsAllMembers reports whether a SQLSTATE is caused by the server's load, locks or state. It is only
+// chance if one member gets such an error and another member does not.
 func concernsAll(code string) bool {
 	return pgerrcode.IsInsufficientResources(code) || pgerrcode.IsOperatorIntervention(code) ||
 		code == pgerrcode.LockNotAvailable || code == pgerrcode.ReadOnlySQLTransaction
 }
 
-// othersWrite reports whether another member has committed after that time, and has not only just recovered.
+// othersWrite reports whether another member has committed after the given time. A member that recovered less
+// than settleTime ago does not count.
 func (all Reports) othersWrite(member string, after, now time.Time) bool {
 	for name, r := range all {
 		o := r.Outcome
@@ -139,14 +146,15 @@ func (r Reported) CommittedAfter(t time.Time) bool {
 	return o != nil && o.Failing() == nil && o.Committed > 0 && r.At.Add(-o.Committed).After(t)
 }
 
-// Unavailable returns since when clients cannot connect to a virtual IP, and why. It returns "" if they can.
+// Unavailable returns since when and why clients cannot connect to a virtual IP. The reason is empty if they
+// can connect.
 func (all Reports) Unavailable(a Address, now time.Time) (since time.Time, why string) {
 	r, ok := all[a.Holder]
 	switch {
 	case a.Holder == "":
 		return a.Since, "no member is fit to hold it"
 	case !ok:
-		return now, "" // a new leader has yet to hear from the holder
+		return now, "" // the holder has not reported to a new leader yet
 	case now.Sub(r.At) >= staleReport:
 		return r.At, a.Holder + " is gone"
 	}
@@ -160,8 +168,9 @@ func (all Reports) Unavailable(a Address, now time.Time) (since time.Time, why s
 	return all.Unreached(a, now)
 }
 
-// Unreached returns since when a majority of the members has failed to connect to a virtual IP. The time counts from the
-// holder's last service to a client at the earliest, because only the other members may be shut out.
+// Unreached returns since when and why a majority of the members cannot connect to a virtual IP. The time is
+// never earlier than the holder's last response to a client, because clients may get through even if the
+// other members do not.
 func (all Reports) Unreached(a Address, now time.Time) (since time.Time, why string) {
 	var names []string
 	for name, r := range all {
@@ -184,14 +193,16 @@ func (all Reports) Unreached(a Address, now time.Time) (since time.Time, why str
 	return since, strings.Join(names, " and ") + " cannot connect to it on " + a.Holder
 }
 
-// Unreached says that a member cannot connect to a virtual IP any more, although it could while the same member held it.
+// Unreached describes a virtual IP to which a member can no longer connect, although it could earlier with
+// the same holder.
 type Unreached struct {
 	Address string        `json:"address"`
 	Holder  string        `json:"holder"`
 	For     time.Duration `json:"for"`
 }
 
-// Link returns the member's link for a virtual IP, or nil if its configuration lacks the address.
+// Link returns the member's Link for a virtual IP, or nil if the address is not in the member's
+// configuration.
 func (r Report) Link(address string) *Link {
 	for i := range r.Links {
 		if r.Links[i].Address == address {

@@ -7,65 +7,68 @@ import (
 	"time"
 )
 
-// Problem is something that is wrong and lasts. There is one of each kind for a backend or a member.
+// Problem is a lasting condition that an operator should know about. A backend or member has at most one
+// problem of each kind.
 type Problem struct {
 	Kind    ProblemKind `json:"kind"`
-	Backend string      `json:"backend,omitempty"` // that has it; "" a member, or the cluster
+	Backend string      `json:"backend,omitempty"` // affected backend; empty for a problem of a member or of the cluster
 	Member  string      `json:"member,omitempty"`
 	Detail  string      `json:"detail,omitempty"`
 	Since   time.Time   `json:"since"`
-	Until   time.Time   `json:"-"` // of an order: for how long it is expected to stay
+	Until   time.Time   `json:"-"` // for a pause or detach, when the operator expects to undo it
 }
 
-// ProblemKind says what is wrong. Programs read its word.
+// ProblemKind identifies the type of a Problem. Its name is stable, so scripts can rely on it.
 type ProblemKind uint8
 
-// The kinds of problems, the worst first. A member stops at a kind in the Raft log that it does not know, so a new kind may be
-// recorded in the State only from a new format level on (Command.level).
+// The kinds of problems, most severe first. A member stops if it finds an unknown kind in the Raft log, so a
+// new kind may be recorded in the State only from a new format level on (see Command.requiredFormat).
 const (
 	ProblemUnknown            ProblemKind = iota
-	ProblemNotReplaced                    // nobody takes the place of a lost primary; Detail says why
-	ProblemWritesFail                     // on the primary; Detail says why
-	ProblemCommitsWait                    // for the synchronous standbys Detail, none of which is there
-	ProblemAddressUnavailable             // clients cannot connect to a virtual IP; Detail says which, and why
-	ProblemCannotServe                    // a member cannot serve clients through a fault of its own; Detail says why
-	ProblemSplitBrain                     // two hosts have written on their copies of one disk; Detail says how to end it
-	ProblemDiskBehind                     // the disk of a backend that is one server with the primary lacks commits
-	ProblemDiskAside                      // a standby has taken the place of the server on two hosts, and this one has what that had
-	ProblemImpostor                       // something else streams from a primary with the slot or the name of a standby; Detail says what
-	ProblemGuaranteeVoid                  // a server-wide setting keeps commits from waiting as failover.synchronous promises; Detail has the remedy
-	ProblemUnprotected                    // commits of a primary wait for nobody although failover.synchronous is on
-	ProblemSyncNotInEffect                // failover.synchronous is configured and there is no Guarantee; Detail says why
-	ProblemLoopStalled                    // an event loop of a member has just spent a second of CPU time in one turn
-	ProblemRecoveryWaits                  // an order to copy a backend anew cannot be carried out; Detail says what it waits for
-	ProblemFileFaulty                     // a member's configuration file has the fault Detail
-	ProblemLoginRefused                   // a backend does not let the monitor in; Detail: on which members, and why
-	ProblemAgentLockedOut                 // a backend runs, and its agent cannot ask it; Detail says why
-	ProblemNotStreaming                   // a standby gets no log from the primary Detail
-	ProblemNotReplaying                   // a standby gets log and does not replay it; Detail says why
-	ProblemReceiverLost                   // the receivers Detail got the log of the last primary, and do not get that of this one
-	ProblemDiskFilling                    // Detail: the directory
-	ProblemArchiveHole                    // the archive may lack WAL that no server has any more; Detail says which, and what to do
-	ProblemArchiveBacklog                 // WAL of an earlier timeline that the agent has kept is not archived; Detail says which, and why
-	ProblemArchiveFails                   // Detail: the first file that waits
-	ProblemArchiveLate                    // nothing fails, and log waits for the archive for longer than Detail
-	ProblemCertificate                    // a member's, which is about to expire; Detail: its file, and when
-	ProblemUnprepared                     // something that a failover needs is missing; Detail says what
+	ProblemNotReplaced                    // the primary is lost and no server is promoted; Detail is the reason
+	ProblemWritesFail                     // writes on the primary fail; Detail is the reason
+	ProblemCommitsWait                    // too few synchronous standbys are connected; Detail is synchronous_standby_names
+	ProblemAddressUnavailable             // clients cannot connect to a virtual IP; Detail has the address and the reason
+	ProblemCannotServe                    // a local error keeps a member from serving clients; Detail is the reason
+	ProblemSplitBrain                     // both DRBD hosts have written independently; Detail has the remedy
+	ProblemDiskBehind                     // the disk of a DRBD host lacks commits
+	ProblemDiskAside                      // a standby has replaced the DRBD server, and this host's disk is kept unchanged
+	ProblemImpostor                       // an unknown client streams with the slot or name of a standby; Detail describes it
+	ProblemGuaranteeVoid                  // a server-wide setting defeats failover.synchronous; Detail has the remedy
+	ProblemUnprotected                    // commits may be on the primary alone although failover.synchronous is on
+	ProblemSyncNotInEffect                // failover.synchronous is configured, but there is no Guarantee; Detail is the reason
+	ProblemLoopStalled                    // an event loop of a member has just spent a second of CPU time in one iteration
+	ProblemRecoveryWaits                  // the rebuild of a backend is not making progress; Detail is the reason
+	ProblemFileFaulty                     // a member's configuration file has an error; Detail is the error
+	ProblemLoginRefused                   // a backend rejects the monitor role; Detail has the affected members and the error
+	ProblemAgentLockedOut                 // a backend is running, but its agent cannot query it; Detail is the reason
+	ProblemNotStreaming                   // a standby receives no WAL; Detail is the name of the primary
+	ProblemNotReplaying                   // a standby receives WAL but does not replay it; Detail is the reason
+	ProblemReceiverLost                   // outside receivers have not followed a change of the primary; Detail lists them
+	ProblemDiskFilling                    // a disk is nearly full; Detail is the directory
+	ProblemArchiveHole                    // the archive may lack WAL that no server has anymore; Detail has the range and the remedy
+	ProblemArchiveBacklog                 // WAL of an earlier timeline that the agent kept is not archived; Detail has the reason
+	ProblemArchiveFails                   // archive_command fails; Detail is the first file that is waiting
+	ProblemArchiveLate                    // archive_command does not fail, but WAL has waited for longer than Detail
+	ProblemCertificate                    // a member's certificate is about to expire; Detail has the file and the expiry time
+	ProblemUnprepared                     // a prerequisite for failover is missing; Detail names it
 	ProblemDurability                     // settings allow the loss of acknowledged commits despite synchronous replication; Detail has the remedies
-	ProblemCommandLine                    // options on a server's command line override its files; Detail names them
-	ProblemRestart                        // a member has to be restarted for the keys Detail of its file
-	ProblemServerRestart                  // a backend has to be restarted for its settings Detail
-	ProblemNoReaders                      // of the primary, which gets all reads; Detail: why each standby gets none
-	ProblemSyncChanged                    // somebody else has set a primary's synchronous_standby_names to Detail
-	ProblemSlow                           // a backend answers late; Detail is the evidence
+	ProblemCommandLine                    // options on a server's command line override its configuration files; Detail names them
+	ProblemRestart                        // a member must be restarted to apply the configuration keys in Detail
+	ProblemServerRestart                  // a server must be restarted to apply the settings in Detail
+	ProblemNoReaders                      // the primary gets all reads; Detail has the reason for each standby
+	ProblemSyncChanged                    // synchronous_standby_names was changed outside of pgproxy; Detail is the value
+	ProblemSlow                           // a backend responds slowly; Detail is the evidence
 
-	// Orders of an operator that keep something from working. They are never in State.Problems.
+	// The remaining kinds are operator commands that disable something. Standing derives them, and they are
+	// never in State.Problems.
 	ProblemPaused
 	ProblemFailoverOff
 	ProblemDetached
 )
 
-// problemForms are the word of each kind, and what people read, with the detail for %s. A note needs nobody.
+// problemForms holds the name and the text of each kind of problem. In a text, %s stands for the detail. If
+// note is true, the problem is only informational.
 var problemForms = []struct {
 	word, text string
 	note       bool
@@ -110,7 +113,7 @@ var problemForms = []struct {
 	ProblemDetached:           {"detached", "it is not used, and takes no primary's place: pgproxy attach %s", false},
 }
 
-// fourthReleaseProblems are the kinds that members of earlier releases do not know.
+// fourthReleaseProblems are the kinds that releases before FourthRelease cannot decode.
 var fourthReleaseProblems = []ProblemKind{
 	ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemImpostor, ProblemGuaranteeVoid,
 	ProblemArchiveHole, ProblemArchiveBacklog, ProblemDurability, ProblemCommandLine,
@@ -123,21 +126,22 @@ var problemWords = func() (words []string) {
 	return words
 }()
 
-// String returns the word that programs read; "" none.
+// String returns the stable name of the kind, or "" for ProblemUnknown.
 func (k ProblemKind) String() string { return wordOf(problemWords, k) }
 
-// MarshalText writes the word of String.
+// MarshalText encodes the kind as its name.
 func (k ProblemKind) MarshalText() ([]byte, error) { return []byte(k.String()), nil }
 
-// UnmarshalText reads the word of String.
+// UnmarshalText decodes the name of a kind.
 func (k *ProblemKind) UnmarshalText(text []byte) error {
 	return parseWord(k, problemWords, text, "kind of problem")
 }
 
-// orderExpected is for how long an order is expected to stay whose operator has not said it. Then it may have been forgotten.
+// defaultCommandDuration is how long a pause, a detach or "failover off" is expected to last if the operator
+// gave no duration. After that time the operator may have forgotten to undo it.
 const orderExpected = time.Hour
 
-// Note reports whether a problem needs nobody, or not yet.
+// Note reports whether the problem is only informational and needs no action yet.
 func (p Problem) Note(now time.Time) bool {
 	if p.Kind < ProblemPaused {
 		return problemForms[p.Kind].note
@@ -148,12 +152,14 @@ func (p Problem) Note(now time.Time) bool {
 	return now.Before(p.Until)
 }
 
-// Standing returns all that is wrong, the oldest first: also what an operator has ordered.
+// Standing returns all current problems, oldest first. In addition to State.Problems, it includes those that
+// follow from other fields, such as an outage or a pause.
 func (s *State) Standing() []Problem {
 	all := slices.Clone(s.Problems)
 	if o := s.Outage; o != nil {
 		p := Problem{Kind: ProblemWritesFail, Backend: s.LastPrimary(), Detail: o.Why(), Since: o.Since}
-		if i := slices.IndexFunc(all, p.Same); i >= 0 && !strings.Contains(p.Detail, all[i].Detail) { // the agent has found another cause
+		// the agent has found an additional cause
+		if i := slices.IndexFunc(all, p.Same); i >= 0 && !strings.Contains(p.Detail, all[i].Detail) {
 			p.Detail += "; " + all[i].Detail
 		}
 		all = append(slices.DeleteFunc(all, p.Same), p)
@@ -164,13 +170,13 @@ func (s *State) Standing() []Problem {
 	all = slices.Concat(all, s.disksBehind(), s.disksAside())
 	if s.Paused != nil {
 		p := Problem{Kind: ProblemPaused, Since: s.Paused.Since, Until: s.Paused.Until}
-		if s.Outage != nil && p.Until.IsZero() { // clients are being refused, and no operator has announced that
+		if s.Outage != nil && p.Until.IsZero() { // clients are being refused, and the operator gave no duration
 			p.Until = p.Since
 		}
 		all = append(all, p)
 	}
 	if s.FailoverOff {
-		p := Problem{Kind: ProblemFailoverOff} // for longer than there are events
+		p := Problem{Kind: ProblemFailoverOff} // Since stays zero if the event has already been dropped
 		for _, e := range s.Events {
 			if e.Kind == EventFailoverOff {
 				p.Since = e.At
@@ -189,13 +195,14 @@ func (s *State) Standing() []Problem {
 
 func (k ProblemKind) text(detail string) string { return currentWording.problemText(k, detail) }
 
-// LocalProblem is what an agent tells of its server. The leader passes over kinds that its program does not know.
+// LocalProblem is a problem that an agent reports for its server. Kind is a string so that the leader can
+// skip kinds that its version does not know.
 type LocalProblem struct {
 	Kind   string `json:"kind"`
 	Detail string `json:"detail,omitempty"`
 }
 
-// Known returns the problems that this program knows.
+// Known returns the agent's problems, except those whose kind this version does not know.
 func (l *Local) Known() (all []Problem) {
 	for _, p := range l.Problems {
 		var kind ProblemKind
@@ -206,7 +213,7 @@ func (l *Local) Known() (all []Problem) {
 	return all
 }
 
-// over says that there is no such problem any more.
+// resolvedText returns the text of the event that ends a problem of this kind.
 func (k ProblemKind) over() string {
 	switch k {
 	case ProblemNotStreaming:
@@ -263,16 +270,17 @@ func (k ProblemKind) over() string {
 	return "answers in time again"
 }
 
-// Text returns what is wrong as people read it, without whose problem it is.
+// Text returns the description of the problem for operators. It does not include the name of the backend or
+// member.
 func (p Problem) Text() string { return p.Kind.text(p.Detail) }
 
-// Key returns what tells p from other problems.
+// Key returns a copy of p with only the fields that identify the problem.
 func (p Problem) Key() Problem { return Problem{Kind: p.Kind, Backend: p.Backend, Member: p.Member} }
 
-// Same reports whether q is p, perhaps with another detail.
+// Same reports whether p and q are the same problem. Their details may differ.
 func (p Problem) Same(q Problem) bool { return p.Key() == q.Key() }
 
-// Problem returns what is wrong with a backend, the worst first where it is more than one; nil nothing.
+// Problem returns the most severe problem of a backend, or nil if it has none.
 func (s *State) Problem(backend string) *Problem {
 	var worst *Problem
 	for i := range s.Problems {
@@ -283,7 +291,7 @@ func (s *State) Problem(backend string) *Problem {
 	return worst
 }
 
-// Fault returns what is wrong with a member's files; "" nothing of that kind.
+// Fault returns the detail of a member's problem of the given kind, or "" if the member has no such problem.
 func (s *State) Fault(member string, kind ProblemKind) string {
 	all := s.Problems
 	if s.Format < ThirdRelease {
@@ -297,7 +305,7 @@ func (s *State) Fault(member string, kind ProblemKind) string {
 	return ""
 }
 
-// event returns what tells of a problem, or that it is over.
+// event returns the event that announces the problem, or its end if over is true.
 func (p Problem) event(over bool) Event {
 	switch {
 	case p.Kind == ProblemFileFaulty && over:
@@ -310,7 +318,7 @@ func (p Problem) event(over bool) Event {
 	return Event{Kind: EventTrouble, Backend: cmp.Or(p.Backend, p.Member), Problem: p.Kind, Detail: p.Detail}
 }
 
-// setProblem notes a problem, or what has become of one. The event of one that goes on has the new detail.
+// setProblem adds a problem or updates its detail. It records an event in both cases.
 func (e *edit) setProblem(p Problem) {
 	i := slices.IndexFunc(e.Problems, p.Same)
 	p.Since = e.at
@@ -327,7 +335,7 @@ func (e *edit) setProblem(p Problem) {
 	e.addEvent(p.event(false))
 }
 
-// endProblem notes that a problem is over.
+// endProblem removes a problem and records an event, if the problem exists.
 func (e *edit) endProblem(p Problem) {
 	if !slices.ContainsFunc(e.Problems, p.Same) {
 		return
@@ -336,7 +344,7 @@ func (e *edit) endProblem(p Problem) {
 	e.addEvent(p.event(true))
 }
 
-// dropProblems forgets some, because another event says more.
+// dropProblems removes the matching problems without recording an event.
 func (e *edit) dropProblems(which func(Problem) bool) {
 	e.Problems = slices.DeleteFunc(slices.Clone(e.Problems), which)
 	if len(e.Problems) == 0 {

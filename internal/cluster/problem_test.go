@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// TestStanding: an order that keeps something from working is a problem when it may have been forgotten.
+// TestStanding checks that a pause, a detach and "failover off" are notes at first, and become problems when
+// they may have been forgotten.
 func TestStanding(t *testing.T) {
 	at := testStart
 	s := State{Format: Format}
@@ -43,7 +44,7 @@ func TestStanding(t *testing.T) {
 	}
 }
 
-// TestExpectedOrder: an operator says for how long he expects an order to stay, also anew.
+// TestExpectedOrder checks that an operator can set and extend the expected duration of a pause or a detach.
 func TestExpectedOrder(t *testing.T) {
 	at := testStart
 	s := State{Format: Format, Primary: "h1", Backends: []Backend{{Name: "h1", Status: StatusUp}, {Name: "h2", Status: StatusUp}}}

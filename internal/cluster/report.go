@@ -2,241 +2,264 @@ package cluster
 
 import "time"
 
-// Report is what one member tells the leader, with each request for a lease and
-// at once when something changed. It is not state. Ages, not times, cross the
-// network: the clocks of two hosts have nothing to do with each other.
+// Report is the status that a member sends to the leader with each lease request, and immediately after a
+// change. It is not replicated. It contains ages instead of timestamps, because the hosts' clocks are not
+// synchronized.
 type Report struct {
 	Member  string        `json:"member"`
 	Witness bool          `json:"witness,omitempty"`
-	Leaving bool          `json:"leaving,omitempty"` // it is about to stop; addresses go elsewhere
-	Format  int           `json:"format"`            // highest level that the member's program reads
-	Up      time.Duration `json:"up"`                // since the member's process started
-	Epoch   uint64        `json:"epoch"`             // that the member has applied
-	Differs string        `json:"differs,omitempty"` // how its configuration file differs from the State; "" it does not
-	Config  string        `json:"config,omitempty"`  // stands for the backends that its configuration file names
-	Version string        `json:"version,omitempty"` // of the member's program, for operators
+	Leaving bool          `json:"leaving,omitempty"` // the member is about to stop, so its virtual IPs must move
+	Format  int           `json:"format"`            // highest format level that the member can read
+	Up      time.Duration `json:"up"`                // time since the member's process started
+	Epoch   uint64        `json:"epoch"`             // epoch of the last State that the member has applied
+	// how the member's configuration file differs from the State; empty if it does not
+	Differs string `json:"differs,omitempty"`
+	Config  string `json:"config,omitempty"`  // fingerprint of the backends in the member's configuration file
+	Version string `json:"version,omitempty"` // pgproxy version of the member, for display
 
-	Probes []ProbeResult `json:"sights,omitempty"` // of the backends that it has probed
-	Local  *Local        `json:"local,omitempty"`  // nil: no agent
+	Probes []ProbeResult `json:"sights,omitempty"` // latest probe result for each backend
+	Local  *Local        `json:"local,omitempty"`  // report of the member's agent; nil if it has none
 
-	// Drained and BarrierAcknowledged are the IDs of the operations for which no statement runs
-	// on the old primary any more, and for which the connections to it are closed.
+	// Drained is the ID of the operation for which the member has no more statements running on the old
+	// primary. BarrierAcknowledged is the ID of the operation for which it has closed its connections to the
+	// old primary.
 	Drained             uint64 `json:"drained,omitempty"`
 	BarrierAcknowledged uint64 `json:"barred,omitempty"`
 
-	Links []Link `json:"links,omitempty"` // one for each virtual address that its file names
+	Links []Link `json:"links,omitempty"` // one entry for each virtual IP in the member's configuration file
 
-	// NoReaders is why all reads through the member have gone to the primary for some time; "" they do not, or are to.
+	// NoReaders is the reason why the member has been sending all reads to the primary for some time. It is
+	// empty if standbys get reads, or if reads are meant to go to the primary.
 	NoReaders string `json:"no_readers,omitempty"`
 
 	// Outcome is nil for a witness and for a member of an earlier release.
 	Outcome *Outcome `json:"outcome,omitempty"`
-	// Fault says what keeps the member itself from working, such as a data_dir that takes no writes.
+	// Fault describes an error that keeps the member itself from working, such as a data_dir that is not
+	// writable.
 	Fault string `json:"fault,omitempty"`
 	// LoopStall is the age of the last moment at which an event loop was stalled, or 0 if none has been.
 	LoopStall time.Duration `json:"loop_stall,omitempty"`
 	// Unreached lists the virtual IPs of other members that this member cannot connect to.
 	Unreached []Unreached `json:"unreached,omitempty"`
 
-	// Pause is there while one is in force on the member: nothing begins on the primary through it.
-	// A member of the first release never says so.
+	// Pause is non-nil while the member is enforcing a pause, that is, it starts no statement on the primary.
+	// Members of the first release never set it.
 	Pause *PauseReport `json:"pause,omitempty"`
 }
 
-// DiffersByFault begins Report.Differs if the member's file has a fault. The fault follows it.
+// DiffersByFault is the prefix of Report.Differs if the member's configuration file has an error. The error
+// message follows it.
 const DiffersByFault = "the file has a fault, the old configuration is in force: "
 
-// PauseReport tells how far a pause is on one member.
+// PauseReport describes the progress of a pause on one member.
 type PauseReport struct {
-	Running int `json:"running"` // sessions of which something still runs on the primary
+	Running int `json:"running"` // number of sessions that are still active on the primary
 }
 
-// ProbeResult is an Observation in a Report.
+// ProbeResult is the form in which a Report carries an Observation.
 type ProbeResult struct {
-	Backend      string        `json:"backend"`
-	Address      string        `json:"address"`
-	Age          time.Duration `json:"age"`            // since the probe ended, when the report was made
-	Took         time.Duration `json:"took"`           // the probe
-	Seen         bool          `json:"seen,omitempty"` // Alive at some time since the member's process started
-	Alive        bool          `json:"alive,omitempty"`
-	Ready        bool          `json:"ready,omitempty"`
-	Refused      bool          `json:"refused,omitempty"` // the host answered that nobody listens
-	Error        string        `json:"error,omitempty"`
-	Failures     int           `json:"failures,omitempty"`
-	Role         Role          `json:"role,omitempty"`
-	SystemID     uint64        `json:"system_id,omitempty"`
-	Timeline     uint32        `json:"timeline,omitempty"`
-	LSN          LSN           `json:"lsn,omitempty"` // of a primary that is not Ready: where its log ended three seconds before it was last seen
-	LagBytes     uint64        `json:"lag_bytes,omitempty"`
-	PostmasterAt time.Time     `json:"postmaster_at,omitzero"`
-	Streaming    bool          `json:"streaming,omitempty"`     // a standby whose walreceiver streams, as it or its primary says
-	SyncState    string        `json:"sync_state,omitempty"`    // this and SyncNames are for leaders of the first release, which have no Sync
-	SyncNames    string        `json:"sync_names,omitempty"`    // of a primary: synchronous_standby_names
-	Sync         *SyncView     `json:"sync,omitempty"`          // of the State's primary; nil: not known, or the member's program is older
-	LoginRefused string        `json:"login_refused,omitempty"` // as in an Observation
-	CommitWaits  bool          `json:"commit_waits,omitempty"`  // as in an Observation
-	Evidence     *Evidence     `json:"evidence,omitempty"`      // nil: the member's program is older, and knows nothing more
+	Backend  string        `json:"backend"`
+	Address  string        `json:"address"`
+	Age      time.Duration `json:"age"`            // time between the end of the probe and the report
+	Took     time.Duration `json:"took"`           // duration of the probe
+	Seen     bool          `json:"seen,omitempty"` // the server has been Alive at least once since the member started
+	Alive    bool          `json:"alive,omitempty"`
+	Ready    bool          `json:"ready,omitempty"`
+	Refused  bool          `json:"refused,omitempty"` // the host refused the connection
+	Error    string        `json:"error,omitempty"`
+	Failures int           `json:"failures,omitempty"`
+	Role     Role          `json:"role,omitempty"`
+	SystemID uint64        `json:"system_id,omitempty"`
+	Timeline uint32        `json:"timeline,omitempty"`
+	// for a primary that is not Ready, its WAL position three seconds before it was last seen
+	LSN          LSN       `json:"lsn,omitempty"`
+	LagBytes     uint64    `json:"lag_bytes,omitempty"`
+	PostmasterAt time.Time `json:"postmaster_at,omitzero"`
+	Streaming    bool      `json:"streaming,omitempty"`     // the standby is streaming, according to itself or to its primary
+	SyncState    string    `json:"sync_state,omitempty"`    // for leaders of the first release, which do not read Sync
+	SyncNames    string    `json:"sync_names,omitempty"`    // synchronous_standby_names, if the server is a primary
+	Sync         *SyncView `json:"sync,omitempty"`          // set for the recorded primary; nil if unknown or from an older release
+	LoginRefused string    `json:"login_refused,omitempty"` // see Observation.LoginRefused
+	CommitWaits  bool      `json:"commit_waits,omitempty"`  // see Observation.CommitWaits
+	Evidence     *Evidence `json:"evidence,omitempty"`      // nil if the member runs an older release
 }
 
-// Evidence is what tells a backend that is dead from one that is slow. Its times are those that
-// had passed when the report was made.
+// Evidence holds the timings that distinguish a dead backend from a slow one. All durations are measured at
+// the time of the report.
 type Evidence struct {
-	Answered       time.Duration `json:"answered,omitempty"`       // since the backend last answered this member; 0: it never has
-	Unanswered     time.Duration `json:"unanswered,omitempty"`     // since the question, or the attempt to connect, that waits for an answer; 0: none does
-	Unacknowledged time.Duration `json:"unacknowledged,omitempty"` // since bytes were sent that its host's kernel has not acknowledged; 0: it has
-	NoLogin        time.Duration `json:"no_login,omitempty"`       // since the login that no new server process has answered; 0: one has
-	Heard          time.Duration `json:"heard,omitempty"`          // of a standby: since its primary last sent it something; 0: not known
+	// time since the backend last responded to this member; 0 if it never has
+	Answered time.Duration `json:"answered,omitempty"`
+	// age of the pending query or connection attempt; 0 if none is pending
+	Unanswered time.Duration `json:"unanswered,omitempty"`
+	// age of the data that the backend's host has not acknowledged over TCP; 0 if there is none
+	Unacknowledged time.Duration `json:"unacknowledged,omitempty"`
+	// age of the login to which no server process has responded; 0 if there is none
+	NoLogin time.Duration `json:"no_login,omitempty"`
+	// time since this standby last received a message from its primary; 0 if unknown
+	Heard time.Duration `json:"heard,omitempty"`
 }
 
-// Link is a member's fitness to hold one virtual address.
+// Link describes whether a member is able to hold one virtual IP.
 type Link struct {
 	Address  string `json:"address"`
-	Carrier  bool   `json:"carrier"`            // its interface is there, up and has a carrier
-	Gateway  bool   `json:"gateway"`            // one of vip.check answers, or there is none to ask
-	Held     bool   `json:"held,omitempty"`     // the address is on the interface now
-	Hardware string `json:"hardware,omitempty"` // address of the interface
-	Foreign  string `json:"foreign,omitempty"`  // hardware address, not a member's, that answers for it
-	Reads    *Reads `json:"reads,omitempty"`    // of an address for read-only sessions
+	Carrier  bool   `json:"carrier"`            // the network interface exists, is up and has a carrier
+	Gateway  bool   `json:"gateway"`            // a host in vip.check responds, or there is no host to check
+	Held     bool   `json:"held,omitempty"`     // the virtual IP is currently on the interface
+	Hardware string `json:"hardware,omitempty"` // MAC address of the interface
+	Foreign  string `json:"foreign,omitempty"`  // MAC address of a host outside the cluster that claims the virtual IP
+	Reads    *Reads `json:"reads,omitempty"`    // set only for a virtual IP for reads
 
-	Replication bool `json:"replication,omitempty"` // it is an address for replication
+	Replication bool `json:"replication,omitempty"` // the virtual IP is for replication connections
 
-	// Missing is how long the State has given the address to this member without it being on the interface.
+	// Missing is how long the virtual IP has been assigned to this member without being on its interface.
 	Missing time.Duration `json:"missing,omitempty"`
-	// Failed is set for a while after the address was missing for OutageAfter, so that the member does not get it back at once.
+	// Failed is set for a while after the virtual IP was missing for OutageAfter, so that the member does not
+	// get it back immediately.
 	Failed bool `json:"failed,omitempty"`
 }
 
-// Reads tells how well the standby on a member's host can serve read-only sessions.
+// Reads describes how well the standby on a member's host can serve read-only sessions.
 type Reads struct {
-	StandbysOnly bool          `json:"standbys_only,omitempty"` // nobody holds the address while there is no standby
-	Late         time.Duration `json:"late,omitempty"`          // for how long it has been more than balance.max_lag behind; 0: it is not
-	Near         bool          `json:"near,omitempty"`          // it is less than half of that behind
-	// Promoted is set while sessions remain on the address that began before the standby was promoted.
+	StandbysOnly bool `json:"standbys_only,omitempty"` // the virtual IP stays unassigned while there is no standby
+	// how long the standby's lag has exceeded balance.max_lag; 0 if it does not
+	Late time.Duration `json:"late,omitempty"`
+	Near bool          `json:"near,omitempty"` // the standby's lag is less than half of balance.max_lag
+	// Promoted is set while the virtual IP still has sessions that began before the standby was promoted.
 	Promoted bool `json:"promoted,omitempty"`
 }
 
-// ServerState is what an agent sees of its server's processes and files.
+// ServerState is the state of a server that its agent derives from the server's processes and files.
 type ServerState uint8
 
 // The states of a local server.
 const (
 	ServerUnknown  ServerState = iota
-	ServerMissing              // no data directory, or an empty one
-	ServerStopped              // not running; Control tells how it ended
-	ServerStarting             // running, does not accept connections yet
+	ServerMissing              // the data directory is missing or empty
+	ServerStopped              // not running; Local.Clean reports whether it was shut down cleanly
+	ServerStarting             // running, but not accepting connections yet
 	ServerPrimary              // running and writable
 	ServerStandby              // running in recovery
-	ServerHung                 // running and does not answer
-	ServerBusy                 // the agent works on it: see Task
+	ServerHung                 // running, but not responding
+	ServerBusy                 // the agent is running Local.Task on the server
 )
 
 var serverStateWords = []string{"unknown", "missing", "stopped", "starting", "primary", "standby", "hung", "busy"}
 
-// String returns the word that operators see.
+// String returns the name of the state.
 func (s ServerState) String() string { return wordOf(serverStateWords, s) }
 
-// MarshalText writes the word of String.
+// MarshalText encodes the state as its name.
 func (s ServerState) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
-// UnmarshalText reads the word of String; one of a newer program is ServerUnknown.
+// UnmarshalText decodes the name of a state. An unknown name from a newer version becomes ServerUnknown.
 func (s *ServerState) UnmarshalText(text []byte) error {
 	*s = ServerUnknown
 	_ = parseWord(s, serverStateWords, text, "")
 	return nil
 }
 
-// Postmaster is what an agent sees of the first process of its server.
+// Postmaster is the state of a server's postmaster process, as seen by its agent.
 type Postmaster uint8
 
 // The states of a postmaster.
 const (
-	PostmasterUnknown  Postmaster = iota // the agent's program is older, or it could not look
-	PostmasterGone                       // there is none; others of its processes may be there
-	PostmasterRunning                    // it runs
-	PostmasterStopping                   // it has been told to shut down
-	PostmasterKilled                     // it has ended without having shut down; others of its processes may be there
+	PostmasterUnknown  Postmaster = iota // the agent runs an older release, or could not inspect the process
+	PostmasterGone                       // there is no postmaster; other processes of the server may remain
+	PostmasterRunning                    // the postmaster is running
+	PostmasterStopping                   // the postmaster has received a shutdown request
+	PostmasterKilled                     // the postmaster exited without a shutdown; other processes of the server may remain
 )
 
 var postmasterWords = []string{"unknown", "gone", "running", "stopping", "killed"}
 
-// String returns the word of reports.
+// String returns the name of the state.
 func (s Postmaster) String() string { return wordOf(postmasterWords, s) }
 
-// MarshalText writes the word of String.
+// MarshalText encodes the state as its name.
 func (s Postmaster) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
-// UnmarshalText reads the word of String; one of a newer program is PostmasterUnknown.
+// UnmarshalText decodes the name of a state. An unknown name from a newer version becomes PostmasterUnknown.
 func (s *Postmaster) UnmarshalText(text []byte) error {
 	*s = PostmasterUnknown
 	_ = parseWord(s, postmasterWords, text, "")
 	return nil
 }
 
-// Local is what an agent knows about the server of its host.
+// Local is an agent's report on the server that runs on its host.
 type Local struct {
 	Backend string        `json:"backend"`
-	Age     time.Duration `json:"age"` // since it was looked at, when the report was made
+	Age     time.Duration `json:"age"` // time between the inspection and the report
 	Server  ServerState   `json:"server"`
 
-	Postmaster Postmaster       `json:"postmaster,omitzero"`
-	Processes  *ProcessEvidence `json:"processes,omitempty"` // nil: the agent's program is older, or none of them was asked
-	// Clean: the control file says that the server was shut down, not killed
-	// (pg_control: "shut down" or "shut down in recovery").
+	Postmaster Postmaster `json:"postmaster,omitzero"`
+	// nil if the agent runs an older release or has not queried the server
+	Processes *ProcessEvidence `json:"processes,omitempty"`
+	// Clean is true if pg_control shows a clean shutdown, that is, the state "shut down" or "shut down in
+	// recovery".
 	Clean bool `json:"clean,omitempty"`
-	// WasPrimary: a server that does not run was a primary when it ended. An older program does not say so.
+	// WasPrimary is true if a stopped server was a primary when it stopped. Older releases do not set it.
 	WasPrimary bool   `json:"was_primary,omitempty"`
 	SystemID   uint64 `json:"system_id,omitempty"`
 	Timeline   uint32 `json:"timeline,omitempty"`
-	// End is where its log ends: the greater of received and replayed of a standby,
-	// behind the checkpoint of a server that was shut down.
+	// End is the end of the server's WAL. For a standby it is the greater of the received and replayed
+	// positions. For a server that was shut down it is a position after the shutdown checkpoint.
 	End       LSN           `json:"end,omitempty"`
-	History   []Fork        `json:"history,omitempty"`    // of Timeline, oldest first
-	Marker    bool          `json:"marker,omitempty"`     // a rewind was begun and not finished (S9)
-	DiskSlow  bool          `json:"disk_slow,omitempty"`  // a small write with fsync has not ended within the probe's timeout
-	DiskHangs time.Duration `json:"disk_hangs,omitempty"` // for how long such a write has been under way, when the report was made
-	// Storage says why the agent expects the server's writes to fail: a disk that is full or read-only, or its own failed write.
+	History   []Fork        `json:"history,omitempty"`    // timeline history of Timeline, oldest first
+	Marker    bool          `json:"marker,omitempty"`     // the marker file of an unfinished rewind exists (S9)
+	DiskSlow  bool          `json:"disk_slow,omitempty"`  // the agent's test write with fsync has exceeded the probe timeout
+	DiskHangs time.Duration `json:"disk_hangs,omitempty"` // how long that test write has been pending
+	// Storage is the reason why the agent expects the server's writes to fail: a disk is full or read-only,
+	// or the agent's test write has failed.
 	Storage string `json:"storage,omitempty"`
-	// WriteHangs is DiskHangs without regard to the WAL, which may be on another disk or have nothing to flush.
+	// WriteHangs is how long the agent's test write has been pending. Unlike DiskHangs it does not depend on
+	// the WAL, which may be on another disk or have nothing to flush.
 	WriteHangs time.Duration `json:"write_hangs,omitempty"`
 	// WALStalled is how long a primary has had WAL to flush without flushing any.
 	WALStalled time.Duration `json:"wal_stalled,omitempty"`
-	ReadOnly   bool          `json:"read_only,omitempty"` // a primary's files set default_transaction_read_only
-	Delayed    bool          `json:"delayed,omitempty"`   // recovery_min_apply_delay is set
-	// Fenced is set from a fence (S7) until the server is the primary again, or streams from another one.
+	// the configuration files of this primary enable default_transaction_read_only
+	ReadOnly bool `json:"read_only,omitempty"`
+	Delayed  bool `json:"delayed,omitempty"` // recovery_min_apply_delay is set
+	// Fenced is true from the time the server is fenced (S7) until it is the primary again or streams from
+	// another primary.
 	Fenced bool `json:"fenced,omitempty"`
 
-	// Of the operation with that ID: the walreceiver is seen gone, so that End does
-	// not grow any more; the promotion has succeeded; the server was stopped cleanly,
-	// or started again.
+	// Operation is the ID of the operation to which the next fields refer. Detached means that the WAL
+	// receiver has exited, so End no longer grows. Promoted means that the promotion has succeeded. Stopped
+	// means that the server was shut down cleanly, and Restarted that it was started again.
 	Operation uint64 `json:"operation,omitempty"`
 	Detached  bool   `json:"detached,omitempty"`
 	Promoted  bool   `json:"promoted,omitempty"`
 	Stopped   bool   `json:"stopped,omitempty"`
 	Restarted bool   `json:"restarted,omitempty"`
-	Flushed   bool   `json:"flushed,omitempty"` // a checkpoint was written since the operation began
-	Failed    string `json:"failed,omitempty"`  // why the agent's part of the operation cannot be done
+	Flushed   bool   `json:"flushed,omitempty"` // the server has written a checkpoint since the operation began
+	Failed    string `json:"failed,omitempty"`  // reason why the agent cannot perform its step of the operation
 
-	// Of the Recovery with that ID: done, and the server that runs is the new one;
-	// or not done, and then Trouble says why when Task is empty.
+	// Recovery is the ID of the rebuild to which Rebuilt refers. Rebuilt is true if the rebuild is complete
+	// and the server runs on the new data. If it is false and Task is empty, Trouble contains the reason.
 	Recovery uint64 `json:"recovery,omitempty"`
 	Rebuilt  bool   `json:"rebuilt,omitempty"`
 
-	Task     string  `json:"task,omitempty"`     // rewind, rebuild, ...; "" none
-	Progress float64 `json:"progress,omitempty"` // of Task, 0 to 1
-	Detail   string  `json:"detail,omitempty"`   // of Task, for the operator
-	Trouble  string  `json:"trouble,omitempty"`  // why the last Task failed, or what is refused; "" nothing
+	Task     string  `json:"task,omitempty"`     // running task, such as "rewind" or "rebuild"; empty if there is none
+	Progress float64 `json:"progress,omitempty"` // progress of Task, from 0 to 1
+	Detail   string  `json:"detail,omitempty"`   // description of Task for the operator
+	// reason why the last task failed or why the agent refuses to act; empty if there is none
+	Trouble string `json:"trouble,omitempty"`
 
-	// Of a primary with a Guarantee: the ID of the one that is in force, and whose standbys have what was acknowledged before;
-	// and the backends that stream, so that commits can wait for them.
+	// Guaranteed is the ID of the Guarantee that is in effect on this primary and whose standbys have all
+	// earlier commits. Followers lists the backends that stream from this primary and can therefore confirm
+	// commits.
 	Guaranteed uint64   `json:"guaranteed,omitempty"`
 	Followers  []string `json:"followers,omitempty"`
 	// Stalled lists the standbys that are connected and have stopped confirming WAL. They are not among Followers.
 	Stalled []string `json:"stalled,omitempty"`
-	// Renamed is set when the Guarantee has a Token and no chosen standby streams under its plain name.
+	// Renamed is true if the Guarantee has a Token and no chosen standby still streams under its backend
+	// name.
 	Renamed bool `json:"renamed,omitempty"`
-	// Impostors remain listed after the server has stopped, because a failover must heed them.
+	// Impostors lists the replication connections that pose as a standby. They remain listed after the server
+	// has stopped, because a failover must take them into account.
 	Impostors []Impostor `json:"impostors,omitempty"`
-	// Streamed is how far a standby that streams from the recorded primary has received WAL, also if it refuses logins.
+	// Streamed is the WAL position that a standby has received from the recorded primary. It is set even if
+	// the standby refuses logins.
 	Streamed LSN `json:"streamed,omitempty"`
 	// Restores is set for a standby with a restore_command that its agent can suspend for a switchover.
 	Restores bool `json:"restores,omitempty"`
@@ -245,40 +268,43 @@ type Local struct {
 	// RemoteApply is set if the server, a database or a role has synchronous_commit = remote_apply.
 	RemoteApply bool `json:"remote_apply,omitempty"`
 
-	// WALDirectory is the target of pg_wal if that is a symbolic link. A first copy of this server uses the same path.
+	// WALDirectory is the target of pg_wal if that is a symbolic link. A first base backup from this server
+	// uses the same path.
 	WALDirectory string `json:"wal_directory,omitempty"`
-	// Archived is of the primary, or of a former primary, if it archives its WAL.
+	// Archived is set for the current or a former primary if it archives its WAL.
 	Archived *Archived `json:"archived,omitempty"`
-	// CrashedAgain is set while a primary on a shared disk is left stopped after its second crash within CrashWindow.
+	// CrashedAgain is true while the agent leaves a primary on a DRBD disk stopped after its second crash
+	// within CrashWindow.
 	CrashedAgain bool `json:"crashed_again,omitempty"`
 
-	Problems []LocalProblem `json:"problems,omitempty"` // that last and are no reason for a step
-	Disk     *LocalDisk     `json:"disk,omitempty"`     // that another host has, too; nil: it has its disk to itself
+	Problems []LocalProblem `json:"problems,omitempty"` // lasting conditions that the agent only reports
+	Disk     *LocalDisk     `json:"disk,omitempty"`     // state of the DRBD disk; nil if the server has none
 }
 
-// Archived says which WAL the primary of a timeline has put into the archive: the segments of its own timeline before To, and those
-// of earlier timelines between From and To.
+// Archived describes which WAL the primary of a timeline has archived: the segments of its own timeline
+// before To, and the segments of earlier timelines between From and To.
 type Archived struct {
 	Timeline uint32 `json:"timeline"`
 	From     LSN    `json:"from"`
 	To       LSN    `json:"to"`
-	Final    bool   `json:"final,omitempty"` // the server is no longer the primary, so only its agent archives more
+	Final    bool   `json:"final,omitempty"` // the server is no longer the primary, so only its agent can archive more WAL
 }
 
-// ProcessEvidence is what the processes of a server do while their agent waits for an answer.
-// Its times are those that had passed when the report was made.
+// ProcessEvidence describes what the processes of a server are doing while the agent waits for the response
+// to a query. All durations are measured at the time of the report.
 type ProcessEvidence struct {
-	Answered   time.Duration `json:"answered,omitempty"`   // since the server last answered its agent; 0: it never has
-	Unanswered time.Duration `json:"unanswered,omitempty"` // since the question that waits for an answer; 0: none does
-	// Idle: since the process that has the question has done nothing, though it only has to
-	// answer that it is there: it is stopped, or it sleeps. 0: it works, waits for a disk, or for a processor.
+	// time since the server last responded to its agent; 0 if it never has
+	Answered   time.Duration `json:"answered,omitempty"`
+	Unanswered time.Duration `json:"unanswered,omitempty"` // age of the agent's pending query; 0 if none is pending
+	// Idle is how long the process that received the agent's trivial query has been stopped or asleep. It is
+	// 0 if the process is running, or is waiting for disk I/O or a CPU.
 	Idle time.Duration `json:"idle,omitempty"`
-	// Frozen: since the postmaster has been stopped by a signal; 0: it is not.
+	// Frozen is how long the postmaster has been stopped by a signal, or 0 if it is not stopped.
 	Frozen time.Duration `json:"frozen,omitempty"`
 }
 
-// Reported is a Report as the leader keeps it.
+// Reported is a Report together with the time at which the leader received it.
 type Reported struct {
 	Report
-	At time.Time // by the leader's clock, when it came in
+	At time.Time // time of receipt on the leader's clock
 }

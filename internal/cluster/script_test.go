@@ -12,8 +12,8 @@ import (
 
 var testStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// TestApply runs the scripts of testdata/apply: each line of input is a command
-// in words, the output what it changed or why it was refused, then the state.
+// TestApply runs the scripts in testdata/apply. Each input line is a command. The output shows the events or
+// the error of each command, followed by the state. The commands are:
 //
 //	configure NAME=ADDRESS[,WEIGHT[,AGENT]] ... vip=ADDRESS ...
 //	status NAME STATUS | role NAME ROLE | rebuild NAME | detach NAME | attach NAME
@@ -24,8 +24,8 @@ var testStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 //	recover NAME [inplace] | recoverfailed NAME | recovered NAME
 //	failover on|off | pause | resume | format N | trouble NAME KIND [over] [-- DETAIL] | trouble NAME [-- TEXT] | lose NAME TRANSACTIONS BYTES
 //
-// "expect=N" before it sets the expected epoch, "expect=." that of the state. What
-// stands behind " -- " is the reason.
+// The prefix "expect=N" sets the expected epoch, and "expect=." uses the current epoch. The text after " -- "
+// is the reason.
 func TestApply(t *testing.T) {
 	datadriven.Walk(t, "testdata/apply", func(t *testing.T, path string) {
 		s := State{Format: Format}
@@ -66,7 +66,7 @@ func TestApply(t *testing.T) {
 	})
 }
 
-// showChanges shows how the primary has changed.
+// showChanges formats the history of changes of the primary.
 func showChanges(s *State) string {
 	var b strings.Builder
 	for _, c := range s.Changes {
@@ -84,7 +84,7 @@ func showChanges(s *State) string {
 	return b.String()
 }
 
-// writeState leaves out what is as in a new State.
+// writeState formats a State. It omits optional fields that have their zero value.
 func writeState(b *strings.Builder, s *State) {
 	fmt.Fprintf(b, "epoch %d primary=%q former=%q timeline %d", s.Epoch, s.Primary, s.Former, s.Timeline)
 	for _, f := range s.History {
@@ -210,7 +210,7 @@ func scriptCommand(t *testing.T, line string, epoch uint64) Command {
 		c.Off = len(args) > 2 && args[2] == "over"
 	case "lose":
 		c.Kind = KindLoss
-		if args[1] == "" { // unknown
+		if args[1] == "" { // the empty name stands for the unknown value
 			break
 		}
 		c.Lost = &Loss{Transactions: scriptNumber(t, args[1]), Bytes: scriptNumber(t, args[2])}

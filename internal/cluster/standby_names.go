@@ -9,19 +9,24 @@ import (
 	"strings"
 )
 
-// PostgreSQL knows a synchronous standby only by its application_name, which any replication client can choose. Under a
-// Guarantee, a standby therefore streams under a name that nothing else has by accident. A copy of its data directory has that
-// name too, so the primary's agent also verifies each new connection, and reports an Impostor if it is not the standby's.
+// PostgreSQL identifies a synchronous standby only by its application_name, which any replication client can
+// choose. While there is a Guarantee, each standby therefore uses a name that no other client has by
+// accident. A copy of its data directory would have that name too, so the primary's agent also verifies each
+// new connection. It reports an Impostor if the connection does not come from the standby.
 
-// Impostor is a replication connection that has the slot or the name of a backend, and is not known to come from that backend.
+// Impostor is a replication connection that uses the slot or the name of a backend, but is not known to come
+// from that backend.
 type Impostor struct {
 	Backend string `json:"backend"`
-	Name    string `json:"name"` // its application_name
-	// Certain is set if the connection is proven not to be the backend's. Otherwise the backend could not be asked.
+	Name    string `json:"name"` // application_name of the connection
+	// Certain is true if the connection is proven not to come from the backend. If it is false, the backend
+	// could not be queried.
 	Certain bool `json:"certain,omitempty"`
-	// Confirmed is set if it has confirmed commits that no real synchronous standby has yet.
+	// Confirmed is true if the connection has confirmed commits that no real synchronous standby has received
+	// yet.
 	Confirmed bool `json:"confirmed,omitempty"`
-	// Pending is set while the backend still has time to show those commits. It matters only if the primary is lost meanwhile.
+	// Pending is true while the backend still has time to show that it has those commits. A pending impostor
+	// matters only if the primary is lost meanwhile.
 	Pending bool `json:"pending,omitempty"`
 }
 
@@ -53,8 +58,9 @@ func (g *Guarantee) AcceptedNames(backend string) []string {
 	return []string{g.StandbyName(backend)}
 }
 
-// renameStandbys begins or completes the change from the backends' own names to names with a token. Between the two entries
-// both names may confirm, so no commit waits for the change. The standbys remain the same, so the Guarantee stays in force.
+// renameStandbys starts or completes the change of the standbys' application_names from their backend names
+// to unique names. Between the two commands both names can confirm commits, so no commit waits for the
+// change. The standbys are the same, so the Guarantee stays in effect.
 func (e *edit) renameStandbys(c Command) error {
 	g := e.Guarantee
 	switch {
@@ -78,8 +84,9 @@ func (e *edit) renameStandbys(c Command) error {
 	return nil
 }
 
-// impostor suspends the Guarantee because commits were confirmed in the name of backend b. It comes into force again by the
-// usual rules. With a new token the backend gets another name, and the impostor's no longer confirms commits.
+// recordImpostor suspends the Guarantee because an impostor has confirmed commits in the name of b. The
+// Guarantee takes effect again through the usual KindInForce. If c has a Token, b gets a new
+// application_name, so that the impostor can no longer confirm commits.
 func (e *edit) impostor(b *Backend, c Command) error {
 	if e.Guarantee == nil {
 		return errors.New("failover.synchronous is off")

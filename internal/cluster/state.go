@@ -11,69 +11,75 @@ import (
 
 // Backend is one PostgreSQL server of the cluster.
 type Backend struct {
-	Name           string    `json:"name"`
-	Address        string    `json:"address"` // host:port, or a socket directory and :port
-	Weight         int       `json:"weight"`
-	Agent          string    `json:"agent,omitempty"`
-	MaxConnections int       `json:"max_connections,omitempty"` // of one member on that server; 0: no bound
-	Storage        string    `json:"storage,omitempty"`         // drbd: it is one server with the other backend that has it, and this its host
+	Name    string `json:"name"`
+	Address string `json:"address"` // host:port, or a socket directory and :port
+	Weight  int    `json:"weight"`
+	Agent   string `json:"agent,omitempty"`
+	// limit on each member's connections to this server; 0 for no limit
+	MaxConnections int       `json:"max_connections,omitempty"`
+	Storage        string    `json:"storage,omitempty"` // "drbd" if the backend is one of the two hosts of a DRBD disk
 	Status         Status    `json:"status"`
 	Role           Role      `json:"role"`
-	Rebuild        bool      `json:"rebuild,omitempty"`  // never routed to, comes back only by a base backup
-	Recovery       *Recovery `json:"recovery,omitempty"` // of StatusRecovering only; never changed in place
+	Rebuild        bool      `json:"rebuild,omitempty"`  // the server gets no queries until it is rebuilt from a base backup
+	Recovery       *Recovery `json:"recovery,omitempty"` // non-nil only with StatusRecovering; immutable
 	Since          time.Time `json:"since"`              // when Status or Role last changed
-	Until          time.Time `json:"until,omitzero"`     // StatusDetached: for how long its operator expects that; zero: he has not said
-	Listed         time.Time `json:"listed,omitzero"`    // when it last came into the Guarantee or left it, or that changed its method
+	Until          time.Time `json:"until,omitzero"`     // when the operator expects to attach a detached backend; zero if not given
+	// when the backend last joined or left the Guarantee, or its method changed
+	Listed time.Time `json:"listed,omitzero"`
 }
 
-// The levels of the encoding of State and Command that releases have. A State is written at its own level, which KindFormat raises
-// when every member's program reads the higher one.
+// The format levels of the releases. A level is a version of the encoding of State and Command. A State is
+// encoded at its own level, which KindFormat raises when every member can read a higher one.
 const (
 	FirstRelease  = 2
-	SecondRelease = 6 // Changes, Interruption, Logs, and one trouble for each backend
-	ThirdRelease  = 7 // events and problems are data; Guarantee, Disk
-	FourthRelease = 8 // outages in Changes, and the problems that come with them
-	// Format is the highest level that this program reads. Use it only to reject newer data and to report what a member reads.
-	// A condition on a feature names the release that introduced the feature, because Format changes.
+	SecondRelease = 6 // adds Changes, Interruption, Logs, and one problem for each backend
+	ThirdRelease  = 7 // adds structured events and problems, Guarantee and Disk
+	FourthRelease = 8 // adds outages in Changes, and the kinds in fourthReleaseProblems
+	// Format is the highest level that this version can read. Use it only to reject newer data and to report
+	// a member's level. To test for a feature, use the release that introduced the feature, because Format
+	// changes.
 	Format = FourthRelease
 )
 
-// State is the agreed truth about the cluster. It is immutable: Apply makes a new one.
+// State is the cluster state that Raft replicates. It is immutable. Apply returns a new State for every
+// change.
 type State struct {
-	Epoch    uint64    `json:"epoch"`  // raised by every command that changed something
-	Format   int       `json:"format"` // level of the encoding
+	Epoch    uint64    `json:"epoch"`  // incremented by every command that changes the State
+	Format   int       `json:"format"` // format level of the encoding
 	Backends []Backend `json:"backends"`
-	Primary  string    `json:"primary,omitempty"` // name of the backend that takes writes; "" none
-	// Former is the last primary while there is none. Of all servers it alone may
-	// be the primary again on the recorded timeline.
+	Primary  string    `json:"primary,omitempty"` // name of the backend that accepts writes; empty if there is none
+	// Former is the name of the last primary while Primary is empty. It is the only server that may become
+	// the primary again on the recorded timeline.
 	Former   string `json:"former,omitempty"`
-	Timeline uint32 `json:"timeline,omitempty"` // of Primary or Former; never goes back
-	// History is that of Timeline, oldest first; nil where nobody could read it.
+	Timeline uint32 `json:"timeline,omitempty"` // timeline of Primary or Former; never decreases for one SystemID
+	// History is the timeline history of Timeline, oldest first. It is nil if no agent could read it.
 	History      []Fork          `json:"history,omitempty"`
 	PrimaryTerms []PrimaryTerm   `json:"reigns,omitempty"`    // the last maxPrimaryTerms, oldest first
-	SystemID     uint64          `json:"system_id,omitempty"` // of all backends; 0 until a primary was adopted
-	Replaced     uint64          `json:"replaced,omitempty"`  // system identifier before an operator has adopted another one
+	SystemID     uint64          `json:"system_id,omitempty"` // system identifier of all backends; 0 until a primary is adopted
+	Replaced     uint64          `json:"replaced,omitempty"`  // previous SystemID, after an operator ran pgproxy adopt
 	Sync         Sync            `json:"sync,omitzero"`
-	Guarantee    *Guarantee      `json:"guarantee,omitempty"` // nil: synchronous_standby_names is the operator's
-	Disk         *diskowner.Disk `json:"disk,omitempty"`      // of the two backends that are one server; never changed in place
-	Operation    *Operation      `json:"operation,omitempty"` // under way; never changed in place
+	Guarantee    *Guarantee      `json:"guarantee,omitempty"` // nil if the operator manages synchronous_standby_names
+	Disk         *diskowner.Disk `json:"disk,omitempty"`      // DRBD disk that two backends share, or nil; immutable
+	Operation    *Operation      `json:"operation,omitempty"` // current failover or switchover, or nil; immutable
 	Addresses    []Address       `json:"addresses,omitempty"`
-	FailoverOff  bool            `json:"failover_off,omitempty"` // an operator wants no failover
-	Paused       *Pause          `json:"paused,omitempty"`       // an operator has the primary rest; never changed in place
-	Problems     []Problem       `json:"problems,omitempty"`     // of now, oldest first
+	FailoverOff  bool            `json:"failover_off,omitempty"` // an operator has disabled automatic failover
+	Paused       *Pause          `json:"paused,omitempty"`       // non-nil while an operator has paused the primary; immutable
+	Problems     []Problem       `json:"problems,omitempty"`     // current problems, oldest first
 	Events       []Event         `json:"events,omitempty"`       // the last MaxEvents, oldest first
-	Changes      []Change        `json:"changes,omitempty"`      // of the primary: the last MaxChanges, oldest first
-	Interruption *Interruption   `json:"interruption,omitempty"` // nil: writes go on; never changed in place
+	Changes      []Change        `json:"changes,omitempty"`      // the last MaxChanges changes of the primary, oldest first
+	Interruption *Interruption   `json:"interruption,omitempty"` // non-nil while no primary accepts writes; immutable
 	Outage       *Outage         `json:"outage,omitempty"`       // nil while clients can write
-	// Logs are of the failovers since there was a primary. A new leader has heard nothing from a server that is lost, and
-	// that may alone have what was acknowledged.
+	// Logs holds the WAL positions that leaders have recorded since the cluster last had a primary. A new
+	// leader gets no report from a lost server, and that server may be the only one with an acknowledged
+	// commit.
 	Logs []KnownLog `json:"logs,omitempty"`
 }
 
-// LastPrimary returns the primary, or the last one while there is none; "" there has been none.
+// LastPrimary returns the name of the primary, or of the former primary while there is none. It returns "" if
+// neither is recorded.
 func (s *State) LastPrimary() string { return cmp.Or(s.Primary, s.Former) }
 
-// Address returns the virtual address of that text, or nil.
+// Address returns the entry of a virtual IP, or nil if there is none.
 func (s *State) Address(address string) *Address {
 	for i := range s.Addresses {
 		if s.Addresses[i].Address == address {
@@ -83,16 +89,19 @@ func (s *State) Address(address string) *Address {
 	return nil
 }
 
-// Ancestor reports whether a server on that timeline with its log ending at end has
-// a history that the recorded timeline continues: it can follow the primary
-// without a rewind.
+// Ancestor reports whether the recorded timeline continues the history of a server whose WAL ends at end on
+// the given timeline. Such a server can follow the primary without a rewind.
 func (s *State) Ancestor(timeline uint32, end LSN) bool {
 	left, ok := LeftAt(s.History, timeline)
 	return timeline == s.Timeline || ok && end <= left
 }
 
-// LeftAt returns where a timeline with that history has left an earlier one; false: it does not come from that. A standby that
-// was promoted before it had all of the timeline that it followed has left those before that one earlier than its history says.
+// LeftAt returns the WAL position at which history branches off from the given timeline. It returns false if
+// history does not contain that timeline.
+//
+// The result is the lowest position from that entry on. A standby can be promoted before it has reached the
+// start of the timeline that it follows. It then leaves the earlier timelines sooner than their entries
+// state.
 func LeftAt(history []Fork, timeline uint32) (LSN, bool) {
 	i := slices.IndexFunc(history, func(f Fork) bool { return f.Timeline == timeline })
 	if i < 0 {
@@ -101,24 +110,23 @@ func LeftAt(history []Fork, timeline uint32) (LSN, bool) {
 	return slices.MinFunc(history[i:], func(a, b Fork) int { return cmp.Compare(a.End, b.End) }).End, true
 }
 
-// Pause says since when nothing new begins on the primary by an operator's order, and
-// who ordered it.
+// Pause describes an operator's command to start no new statements on the primary. Reason names the operator.
 type Pause struct {
 	Since  time.Time `json:"since"`
-	Until  time.Time `json:"until,omitzero"` // for how long the operator expects it; it stays in force
+	Until  time.Time `json:"until,omitzero"` // when the operator expects to resume; the pause does not end by itself
 	Reason string    `json:"reason,omitempty"`
 }
 
-// PrimaryBlock tells what members keep from the primary although there is one.
+// PrimaryBlock specifies which uses of an existing primary the members hold back.
 type PrimaryBlock uint8
 
 const (
 	BlockNothing    PrimaryBlock = iota
-	BlockStatements              // an operator has paused it: clients may log in, and nothing else begins there
-	BlockAll                     // a switchover waits for what runs there: nobody may open a connection for a client
+	BlockStatements              // the primary is paused: clients may log in, but no statement starts
+	BlockAll                     // a switchover is draining the primary: no connection may be opened for a client either
 )
 
-// PrimaryBlock returns what is kept from the primary now.
+// PrimaryBlock returns which uses of the primary are currently held back.
 func (s *State) PrimaryBlock() PrimaryBlock {
 	switch {
 	case s.Operation != nil && s.Operation.Phase == PhaseDrain:
@@ -129,10 +137,10 @@ func (s *State) PrimaryBlock() PrimaryBlock {
 	return BlockNothing
 }
 
-// PrimaryBlocked reports whether members let no statement begin on the primary, although there is one.
+// PrimaryBlocked reports whether a pause or a switchover keeps new statements from starting on the primary.
 func (s *State) PrimaryBlocked() bool { return s.PrimaryBlock() != BlockNothing }
 
-// Backend returns the backend of that name, or nil.
+// Backend returns the backend with the given name, or nil if there is none.
 func (s *State) Backend(name string) *Backend {
 	for i := range s.Backends {
 		if s.Backends[i].Name == name {
@@ -142,9 +150,9 @@ func (s *State) Backend(name string) *Backend {
 	return nil
 }
 
-// WasSplitBrain reports whether a server that was a primary on that timeline was it beside the
-// recorded one: what it wrote then has positions that the other's writes have too, so
-// that no comparison of histories can tell them apart (S6).
+// WasSplitBrain reports whether the recorded primary of a timeline was a server other than backend. If
+// backend was also a primary on that timeline, both wrote different WAL at the same positions, and comparing
+// their timeline histories cannot detect that (S6).
 func (s *State) WasSplitBrain(timeline uint32, backend string) bool {
 	for _, r := range s.PrimaryTerms {
 		if r.Timeline == timeline {
@@ -154,15 +162,13 @@ func (s *State) WasSplitBrain(timeline uint32, backend string) bool {
 	return false
 }
 
-// Continues is Ancestor for a server whose own history is known: two timelines may
-// have the same number, and are the same one only where all before them were left
-// at the same positions.
+// Continues is like Ancestor, but also checks the server's own timeline history. Two different timelines can
+// have the same number. They are the same timeline only if all earlier timelines ended at the same positions.
 func (s *State) Continues(timeline uint32, end LSN, history []Fork) bool {
 	return s.Ancestor(timeline, end) && !s.Differs(history)
 }
 
-// Differs reports whether a history left a timeline at another position than the
-// recorded one.
+// Differs reports whether any timeline ends at a different position in history than in the recorded history.
 func (s *State) Differs(history []Fork) bool {
 	for _, f := range history {
 		for _, own := range s.History {
@@ -174,18 +180,18 @@ func (s *State) Differs(history []Fork) bool {
 	return false
 }
 
-// check returns the first invariant that s breaks:
-//  1. the names of the backends are unique and not empty
-//  2. Primary is "" or names the only backend with RolePrimary, which is not
-//     Rebuild, Detached or Recovering
-//  3. Former is "" when there is a primary, else "" or the name of a backend
-//  4. a primary has a timeline and a system identifier
-//  5. there are at most MaxEvents events, of rising epochs not above Epoch
-//  6. from the barrier of an operation on there is no primary, and its candidate
-//     is a backend that is not Rebuild
-//  7. the virtual addresses are unique
-//  8. a backend has a Recovery exactly while it is recovering
-//  9. an operation's old primary is Primary before its barrier and Former behind it
+// check returns an error for the first violation of these invariants:
+//  1. Backend names are unique and not empty.
+//  2. Primary is empty or names the only backend with RolePrimary. That backend is not marked with Rebuild,
+//     detached or recovering.
+//  3. Former is empty if there is a primary. Otherwise it is empty or names a backend.
+//  4. If there is a primary, the timeline and the system identifier are set.
+//  5. There are at most MaxEvents events. Their epochs never decrease and do not exceed Epoch.
+//  6. From the barrier of an operation on, there is no primary. The candidate is a backend that is not marked
+//     with Rebuild.
+//  7. Virtual IPs are unique.
+//  8. A backend has a Recovery if and only if it is recovering.
+//  9. The old primary of an operation is Primary before the barrier and Former after it.
 func (s *State) check() error {
 	names := make(map[string]bool, len(s.Backends))
 	for i := range s.Backends {

@@ -8,41 +8,39 @@ import (
 	"strings"
 )
 
-// SyncMethod is how a primary waits for its synchronous standbys.
+// SyncMethod is the method by which a primary selects its synchronous standbys.
 type SyncMethod uint8
 
 // The methods of synchronous_standby_names.
 const (
-	SyncNone  SyncMethod = iota // commits wait for nobody
-	SyncFirst                   // for the first Num of the list that are connected
-	SyncAny                     // for any Num of the list
+	SyncNone  SyncMethod = iota // commits do not wait for any standby
+	SyncFirst                   // commits wait for the first Num listed standbys that are connected
+	SyncAny                     // commits wait for any Num of the listed standbys
 )
 
 var syncMethodWords = []string{"none", "first", "any"}
 
-// String returns the word that operators see.
+// String returns the name of the method.
 func (m SyncMethod) String() string { return wordOf(syncMethodWords, m) }
 
-// MarshalText writes the word of String.
+// MarshalText encodes the method as its name.
 func (m SyncMethod) MarshalText() ([]byte, error) { return []byte(m.String()), nil }
 
-// UnmarshalText reads the word of String.
+// UnmarshalText decodes the name of a method.
 func (m *SyncMethod) UnmarshalText(text []byte) error {
 	return parseWord(m, syncMethodWords, text, "synchronous method")
 }
 
-// SyncNames is a value of synchronous_standby_names (PostgreSQL manual,
-// "Replication", Primary Server).
+// SyncNames is a parsed value of synchronous_standby_names.
 type SyncNames struct {
 	Method SyncMethod
-	Num    int      // of standbys that a commit waits for; 0 with SyncNone
-	Names  []string // application names; "*" stands for every standby
+	Num    int      // number of standbys that a commit waits for; 0 with SyncNone
+	Names  []string // application names; "*" matches every standby
 }
 
-// ParseSyncNames reads the setting by PostgreSQL's grammar (syncrep_gram.y,
-// syncrep_scanner.l): "", "a, b", "2 (a, b)", "FIRST 2 (a, b)" or "ANY 2 (a, b)".
-// A name is an identifier, a number, * or anything in double quotes; FIRST and
-// ANY are names in quotes only.
+// ParseSyncNames parses synchronous_standby_names according to PostgreSQL's grammar (syncrep_gram.y,
+// syncrep_scanner.l). The forms are "", "a, b", "2 (a, b)", "FIRST 2 (a, b)" and "ANY 2 (a, b)". A name is an
+// identifier, a number, * or any text in double quotes. FIRST and ANY are names only if they are quoted.
 func ParseSyncNames(s string) (SyncNames, error) {
 	if s == "" {
 		return SyncNames{}, nil
@@ -58,7 +56,7 @@ func ParseSyncNames(s string) (SyncNames, error) {
 	return n, nil
 }
 
-// String returns a value of the setting that says the same.
+// String formats n as a value of synchronous_standby_names.
 func (n SyncNames) String() string {
 	if n.Method == SyncNone {
 		return ""
@@ -70,7 +68,8 @@ func (n SyncNames) String() string {
 	return fmt.Sprintf("%s %d (%s)", strings.ToUpper(n.Method.String()), n.Num, strings.Join(quoted, ", "))
 }
 
-// syncConfig reads a list, or a method and a number before one in parentheses.
+// syncConfig parses either a plain list of names, or an optional method and a number followed by a list in
+// parentheses.
 func syncConfig(tokens []syncToken) (SyncNames, error) {
 	n := SyncNames{Method: SyncFirst, Num: 1}
 	switch {
@@ -96,7 +95,7 @@ func syncConfig(tokens []syncToken) (SyncNames, error) {
 	return n, n.list(tokens[2:], ')')
 }
 
-// list reads names up to a token of the kind end and the end of the text.
+// list parses comma-separated names up to a token of the kind end, which must be the last token.
 func (n *SyncNames) list(tokens []syncToken, end syncKind) error {
 	for {
 		if k := tokens[0].kind; k != syncName && k != syncNumber {
@@ -115,15 +114,15 @@ func (n *SyncNames) list(tokens []syncToken, end syncKind) error {
 	}
 }
 
-// syncKind is the kind of a token: a constant below, or the character itself.
+// syncKind is the kind of a token. It is one of the constants below, or the punctuation character itself.
 type syncKind byte
 
 const (
-	syncEnd       syncKind = iota // every text ends with two, so that one may look ahead
-	syncName                      // text without its quotes
-	syncNumber                    // which is a name too, where a name may stand
-	syncFirstWord                 // FIRST
-	syncAnyWord                   // ANY
+	syncEnd       syncKind = iota // end of input; the scanner appends two of these so that the parser can look ahead
+	syncName                      // a name, without its quotes
+	syncNumber                    // a number, which is also valid as a name
+	syncFirstWord                 // the keyword FIRST
+	syncAnyWord                   // the keyword ANY
 )
 
 type syncToken struct {
@@ -175,8 +174,8 @@ func syncWord(word string) syncToken {
 	return syncToken{syncName, word}
 }
 
-// cutQuoted returns the name that s begins with, and how many bytes it takes with
-// its quotes. Two quotes within stand for one.
+// cutQuoted returns the quoted name at the start of s, and its length in bytes including the quotes. A
+// doubled quote inside the name stands for one quote.
 func cutQuoted(s string) (name string, n int, ok bool) {
 	for n = 1; n < len(s); n++ {
 		if s[n] != '"' {
@@ -203,18 +202,21 @@ func prefixLen(s string, is func(byte) bool) int {
 	return n
 }
 
-// Sync is what is recorded of synchronous replication (S5): each commit that the primary has acknowledged is
-// on Num of Standbys, or on all where they are less. Num 0: it may be on a standby alone that is none of the cluster's.
+// Sync records which standbys have the primary's commits (S5). Each acknowledged commit is on at least Num of
+// Standbys, or on all of them if there are fewer than Num. If Num is 0, a commit may be only on a standby
+// outside the cluster.
 type Sync struct {
 	Method SyncMethod `json:"method,omitempty"`
 	Num    int        `json:"num,omitempty"`
-	// Standbys are backends. None: the primary is new, or has none, and nobody is known to have its commits.
+	// Standbys are backend names. The list is empty if no standby is known to have the commits, because the
+	// primary is new or has no standby.
 	Standbys []string `json:"standbys,omitempty"`
-	// Listed is how many they are, for members of the first release.
+	// Listed is the length of Standbys. Members of the first release need it.
 	Listed int `json:"listed,omitempty"`
 }
 
-// String returns it for logs: "none", "first 1 of [b]", "any 1 of 2 [b c]".
+// String formats the record, for example "none", "first 1 of [b]" or "any 1 of 2 [b c]". Apply stores the
+// result in the State, so the wording must not change.
 func (s Sync) String() string {
 	switch s.Method {
 	case SyncFirst:
@@ -226,7 +228,7 @@ func (s Sync) String() string {
 	return "none"
 }
 
-// Equal reports whether two records say the same.
+// Equal reports whether two records are identical.
 func (s Sync) Equal(o Sync) bool {
 	return s.Method == o.Method && s.Num == o.Num && s.Listed == o.Listed && slices.Equal(s.Standbys, o.Standbys)
 }

@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// TestParseSyncNames holds what postgres 15 says to each of these values:
+// TestParseSyncNames checks that ParseSyncNames agrees with PostgreSQL 15, which was tested on each value
+// with:
 //
 //	postgres -C synchronous_standby_names -c "synchronous_standby_names=VALUE"
 func TestParseSyncNames(t *testing.T) {
@@ -26,7 +27,7 @@ func TestParseSyncNames(t *testing.T) {
 		"ANY 1 (a)":                       any(1, "a"),
 		"aNy 1(a,b)":                      any(1, "a", "b"),
 		"ANY\n2\n(a)":                     any(2, "a"),
-		"3 (a)":                           first(3, "a"), // more than there are: every commit waits
+		"3 (a)":                           first(3, "a"), // valid, although every commit waits for missing standbys
 		"007 (a)":                         first(7, "a"),
 		"*":                               first(1, "*"),
 		"* , a":                           first(1, "*", "a"),
@@ -74,8 +75,8 @@ func TestParseSyncNames(t *testing.T) {
 	}
 }
 
-// FuzzParseSyncNames: it never panics, and what it reads means the same when it is
-// written by the grammar.
+// FuzzParseSyncNames checks that the parser never panics, and that formatting and parsing its result gives
+// the same value.
 func FuzzParseSyncNames(f *testing.F) {
 	for _, text := range []string{"a, b", "FIRST 2 (a, b)", `ANY 1 ("a""b", *)`, "2 (1, 2)", "first", `"`} {
 		f.Add(text)

@@ -2,22 +2,23 @@ package cluster
 
 import "slices"
 
-// SyncStandby is a standby that a commit on its primary may wait for: pg_stat_replication.sync_state is sync or
-// quorum.
+// SyncStandby is a standby whose pg_stat_replication.sync_state is sync or quorum, so that commits may wait
+// for it.
 type SyncStandby struct {
-	Backend  string // "": none of the cluster's
+	Backend  string // empty if the standby is not one of the cluster's backends
 	Flush    LSN
-	Receiver bool // it can never be promoted, such as pg_receivewal
+	Receiver bool // the client only receives WAL and cannot be promoted, like pg_receivewal
 }
 
-// SyncView is what one member sees of a primary's synchronous replication.
+// SyncView is one member's observation of a primary's synchronous standbys.
 type SyncView struct {
 	Sync
-	// Complete: Num of Standbys have whatever the primary has acknowledged, also while it waited for others.
+	// Complete is true if Num of the Standbys have every commit that the primary has acknowledged, including
+	// the commits that earlier synchronous standbys confirmed.
 	Complete bool `json:"complete,omitempty"`
 }
 
-// String returns it for logs, as Sync does.
+// String formats the view like Sync.String, and appends whether it is complete.
 func (v SyncView) String() string {
 	if v.Complete {
 		return v.Sync.String() + ", complete"
@@ -25,19 +26,19 @@ func (v SyncView) String() string {
 	return v.Sync.String()
 }
 
-// SyncWatch follows a primary's synchronous replication from look to look. The zero value has seen nothing.
+// SyncWatch tracks a primary's synchronous standbys over consecutive probes. The zero value is ready to use.
 type SyncWatch struct {
 	view SyncView
-	// since is where the log ended when the view was seen for the second time; 0: it was seen once. Whoever
-	// acknowledged a commit that is before it is out of the first look, or in the view.
+	// since is the end of the primary's WAL when view was observed for the second time, or 0 if it has been
+	// observed only once. Standbys outside of view can have confirmed only commits before that position.
 	since LSN
 }
 
-// View returns what the last look has found.
+// View returns the result of the last probe.
 func (w SyncWatch) View() SyncView { return w.view }
 
-// Next returns w after another look at the same primary: at its synchronous_standby_names, at the end of its log, and then at
-// the standbys.
+// Next returns w updated with another probe of the same primary. The caller must read the values in this
+// order: synchronous_standby_names, the end of the WAL, and the standbys.
 func (w SyncWatch) Next(names SyncNames, end LSN, standbys []SyncStandby) SyncWatch {
 	next := SyncWatch{view: SyncView{Sync: Sync{Method: names.Method, Num: names.Num}}}
 	others, strangers := 0, 0
@@ -53,8 +54,8 @@ func (w SyncWatch) Next(names SyncNames, end LSN, standbys []SyncStandby) SyncWa
 	}
 	slices.Sort(next.view.Standbys)
 	if names.Method != SyncNone {
-		next.view.Num = max(1, names.Num-others) // the others may have acknowledged, too
-		if strangers > 0 {                       // and may alone have a commit, which is not lost with the primary
+		next.view.Num = max(1, names.Num-others) // plain WAL receivers may have provided some of the confirmations
+		if strangers > 0 {                       // a standby outside the cluster may be the only survivor that has a commit
 			next.view.Num = max(0, names.Num-others-strangers)
 		}
 		next.view.Listed = len(next.view.Standbys)

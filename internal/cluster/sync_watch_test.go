@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// TestSyncWatch: who has just begun to acknowledge has not what was acknowledged before, until he is seen to.
+// TestSyncWatch checks that a new synchronous standby counts as complete only after it is seen to have the
+// earlier commits.
 func TestSyncWatch(t *testing.T) {
 	var w SyncWatch
 	for i, look := range []struct {
@@ -20,14 +21,17 @@ func TestSyncWatch(t *testing.T) {
 		{"h2", 200, []SyncStandby{{Backend: "h2", Flush: 150}}, "first 1 of [h2]"},
 		{"h2", 300, []SyncStandby{{Backend: "h2", Flush: 199}}, "first 1 of [h2]"},
 		{"h2", 400, []SyncStandby{{Backend: "h2", Flush: 200}}, "first 1 of [h2], complete"},
-		{"h2", 900, []SyncStandby{{Backend: "h2", Flush: 200}}, "first 1 of [h2], complete"}, // commits wait for it
+		// h2 stays complete because commits wait for it
+		{"h2", 900, []SyncStandby{{Backend: "h2", Flush: 200}}, "first 1 of [h2], complete"},
 		{"h3", 900, []SyncStandby{{Backend: "h3", Flush: 900}}, "first 1 of [h3]"},
 		{"h3", 900, []SyncStandby{{Backend: "h3", Flush: 900}}, "first 1 of [h3], complete"},
-		{"ANY 2 (*)", 900, []SyncStandby{{Backend: "h3", Flush: 900}, {Backend: "h2", Flush: 900}, {Flush: 900, Receiver: true}}, "any 1 of 2 [h2 h3]"}, // pg_receivewal and one of them
+		// pg_receivewal may provide one of the two confirmations
+		{"ANY 2 (*)", 900, []SyncStandby{{Backend: "h3", Flush: 900}, {Backend: "h2", Flush: 900}, {Flush: 900, Receiver: true}}, "any 1 of 2 [h2 h3]"},
 		{"ANY 2 (*)", 900, []SyncStandby{{Backend: "h3", Flush: 900}, {Backend: "h2", Flush: 0}, {Flush: 900, Receiver: true}}, "any 1 of 2 [h2 h3], complete"},
 		{"ANY 2 (*)", 900, []SyncStandby{{Backend: "h3", Flush: 900}, {Backend: "h2", Flush: 900}}, "any 2 of 2 [h2 h3]"},
 		{"ANY 2 (*)", 900, []SyncStandby{{Backend: "h3", Flush: 900}, {Backend: "h2", Flush: 0}}, "any 2 of 2 [h2 h3]"},
-		{"ANY 1 (h2, dr)", 900, []SyncStandby{{Backend: "h2", Flush: 900}, {Flush: 900}}, "any 0 of 1 [h2]"}, // dr is a standby, too
+		// dr is a standby outside the cluster
+		{"ANY 1 (h2, dr)", 900, []SyncStandby{{Backend: "h2", Flush: 900}, {Flush: 900}}, "any 0 of 1 [h2]"},
 		{"ANY 2 (h2, dr)", 900, []SyncStandby{{Backend: "h2", Flush: 900}, {Flush: 900}}, "any 1 of 1 [h2]"},
 	} {
 		names, err := ParseSyncNames(look.names)

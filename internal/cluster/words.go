@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// wordOf returns the word of a value. One that this program does not know has that of zero.
+// enumName returns the name of an enum value. For an unknown value it returns the name of the zero value.
 func wordOf[T ~uint8](words []string, value T) string {
 	if int(value) >= len(words) {
 		return words[0]
@@ -13,7 +13,8 @@ func wordOf[T ~uint8](words []string, value T) string {
 	return words[value]
 }
 
-// parseWord is the reverse of wordOf. A word that this program does not know leaves value as it is.
+// parseEnum sets value to the enum value whose name is text. For an unknown name it returns ErrUnknown and
+// leaves value unchanged.
 func parseWord[T ~uint8](value *T, words []string, text []byte, what string) error {
 	i := slices.Index(words, string(text))
 	if i < 0 {

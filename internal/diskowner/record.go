@@ -1,11 +1,12 @@
-// Package diskowner records who holds a data directory that two hosts have: replicated storage such as DRBD, where one
-// of them has PostgreSQL running and the other one a copy of the disk below it.
+// Package diskowner records which of two hosts owns a data directory on replicated storage such as DRBD. The
+// owner runs PostgreSQL, and the other host keeps a block-level copy of the disk.
 //
-// The record is part of the cluster's state, and so a majority has each change on disk before it counts. It rests on
-// one sentence: before the first commit that only one disk has, the record says that the other disk lacks it. What a
-// disk says of itself is no test: one that was cut off calls itself up to date.
+// The record is part of the cluster state, so a majority has stored each change before it takes effect.
+// Safety rests on one rule: before a commit is written to only one disk, the record must show that the other
+// disk is out of date. The state that a disk reports about itself cannot be trusted, because a disk that was
+// disconnected still reports that it is up to date.
 //
-// Everything here is pure. The caller numbers the changes by the epochs of the state.
+// All functions are pure. The caller uses the epochs of the cluster state to order the changes.
 package diskowner
 
 import (
@@ -13,29 +14,32 @@ import (
 	"slices"
 )
 
-// Disk is a data directory that several hosts have. It is immutable: a change returns another one. Hosts are named by
-// the members that run there.
+// Disk records the owner of a replicated data directory, and which hosts have an up-to-date copy. It is
+// immutable, so its methods return a modified copy. Hosts are identified by their backend names.
 type Disk struct {
-	Hosts  []string `json:"hosts"`
-	Holder string   `json:"holder,omitempty"` // the one that may write; "" none has yet, or the disk is set aside
-	// Term grows with each holder. System identifier and timeline are the same on all hosts, so that nothing else
-	// tells an order to the old holder from one to the new.
+	Hosts []string `json:"hosts"`
+	// disk owner, the only host that may write; empty if there is none yet or the disk is set aside
+	Holder string `json:"holder,omitempty"`
+	// Term increases with each change of the owner. Both hosts have the same system identifier and timeline,
+	// so only the term distinguishes a command for the old owner from one for the new owner.
 	Term uint64 `json:"term,omitempty"`
-	// Current are the hosts whose disk has every acknowledged commit; nil while there was no holder.
+	// Current lists the hosts whose disk has every acknowledged commit. It is nil until the disk has had an
+	// owner.
 	Current []string `json:"current,omitempty"`
-	// Since is the epoch in which writes last went to fewer disks. What was seen of the disks before that says nothing
-	// about what was written since.
+	// Since is the epoch at which writes were last restricted to one disk. Earlier observations of the disks
+	// do not cover the writes since then.
 	Since uint64 `json:"since,omitempty"`
-	// Accepted is a host that an operator has take over although its disk lacks commits. It holds until that disk counts.
+	// Accepted is a host that an operator has allowed to take over even though its disk lacks commits. It
+	// stays set until that host is in Current.
 	Accepted string `json:"accepted,omitempty"`
-	// Standby is a streaming standby that an operator has ordered to take the place of the server on both hosts.
+	// Standby is a streaming standby that an operator has chosen to replace the server on the disk.
 	Standby string `json:"standby,omitempty"`
 }
 
-// Aside reports that the disk was taken from its holder and given to nobody.
+// Aside reports whether the disk is set aside, that is, it had an owner and has none anymore.
 func (d Disk) Aside() bool { return d.Holder == "" && d.Term != 0 }
 
-// Other returns the host that has the disk together with this one; "" there is none.
+// Other returns the name of the other host of the disk, or "" if there is none.
 func (d Disk) Other(host string) string {
 	for _, h := range d.Hosts {
 		if h != host {
@@ -45,8 +49,9 @@ func (d Disk) Other(host string) string {
 	return ""
 }
 
-// Rename returns the record for other hosts. names has the new name of each host that stays; the disk of a new host has nothing
-// that counts. If the holder does not stay, or no host with every commit of a disk that is set aside, the record begins again.
+// Rename returns the record for a new list of hosts. names maps the old name of each remaining host to its
+// new name. The disk of an added host is not up to date. The record is reset if the owner is removed, or if
+// the disk is set aside and no up-to-date host remains.
 func (d Disk) Rename(hosts []string, names map[string]string) Disk {
 	next := d
 	next.Hosts, next.Holder, next.Accepted, next.Current = hosts, names[d.Holder], names[d.Accepted], nil
@@ -61,15 +66,15 @@ func (d Disk) Rename(hosts []string, names map[string]string) Disk {
 	return next
 }
 
-// SetAside takes the disk from its holder, because a standby takes the server's place. From this entry on neither host is allowed
-// to go on alone. Current still says which disk has what the server had.
+// SetAside leaves the disk without an owner, because a standby replaces the server. From then on neither host
+// may write without the other. Current still lists the disks that have all commits of the replaced server.
 func (d Disk) SetAside() Disk {
 	d.Holder, d.Accepted = "", ""
 	d.Term++
 	return d
 }
 
-// MayHold returns why a host must not become the holder; "" it may.
+// MayHold returns the reason why a host must not become the disk owner, or "" if it may.
 func (d Disk) MayHold(host string) string {
 	switch {
 	case !slices.Contains(d.Hosts, host):
@@ -80,21 +85,22 @@ func (d Disk) MayHold(host string) string {
 	return ""
 }
 
-// Give makes a host the holder. From this entry on the former one is not allowed to go on alone. Its disk stays in
-// Current until the new one writes alone, so that it can take over again where the new one cannot.
+// Give makes a host the disk owner. From then on the former owner may not write without the other host. Its
+// disk stays in Current until the new owner writes alone, so it can take over again if the new owner fails to
+// start.
 func (d Disk) Give(host string) (Disk, error) {
 	if why := d.MayHold(host); why != "" {
 		return d, fmt.Errorf("%s cannot hold it: %s", host, why)
 	}
 	if d.Term == 0 {
-		d.Current = []string{host} // of the others nobody knows anything yet
+		d.Current = []string{host} // the state of the other disks is not known yet
 	}
 	d.Holder = host
 	d.Term++
 	return d.Withdraw(), nil
 }
 
-// Accept lets a host take over although its disk lacks commits.
+// Accept allows a host to take over even though its disk lacks commits.
 func (d Disk) Accept(host string) (Disk, error) {
 	switch {
 	case !slices.Contains(d.Hosts, host):
@@ -106,7 +112,7 @@ func (d Disk) Accept(host string) (Disk, error) {
 	return d, nil
 }
 
-// Withdraw takes an operator's order back, unless its host holds the disk by now.
+// Withdraw cancels an operator's promote --accept-loss, unless the chosen host already owns the disk.
 func (d Disk) Withdraw() Disk {
 	d.Standby = ""
 	if d.Accepted != d.Holder {
@@ -115,8 +121,9 @@ func (d Disk) Withdraw() Disk {
 	return d
 }
 
-// Rely records that writes go to one disk only: that of the holder when it goes on without the other host, or the other one when
-// the holder's has failed. The change counts also where it changes no name: it makes void what was seen before.
+// Rely records that writes go only to the disk of the host named by on. That is the owner if it continues
+// without the other host, or the other host if the owner's disk has failed. Rely updates Since even if
+// Current stays the same, which invalidates earlier observations of the disks.
 func (d Disk) Rely(holder string, term uint64, on string, epoch uint64) (Disk, error) {
 	if err := d.holds(holder, term); err != nil {
 		return d, err
@@ -128,8 +135,9 @@ func (d Disk) Rely(holder string, term uint64, on string, epoch uint64) (Disk, e
 	return d, nil
 }
 
-// Rejoin records that both disks, that of the holder and that of peer, have everything again and get every write before it is
-// acknowledged. The holder says so, by a look that it began when it had applied epoch seen.
+// Rejoin records that the disks of the owner (host) and of peer are in sync again, and that both receive
+// every write before it is acknowledged. seen is the epoch that the owner had applied when it began to
+// inspect the disks.
 func (d Disk) Rejoin(host string, term uint64, peer string, seen uint64) (Disk, error) {
 	if err := d.holds(host, term); err != nil {
 		return d, err
@@ -157,8 +165,9 @@ func (d Disk) holds(host string, term uint64) error {
 	return nil
 }
 
-// Split reports whether both hosts have written what the other one lacks. a and b are the generations of their data, the newest
-// first: neither has the other's newest among its own. Without them nobody knows.
+// Split reports whether both hosts have written data that the other host lacks. a and b are their DRBD data
+// generations, newest first. There is a split brain if neither list contains the newest generation of the
+// other. Split returns false if either list is empty.
 func Split(a, b []uint64) bool {
 	return len(a) > 0 && len(b) > 0 && !slices.Contains(a, b[0]) && !slices.Contains(b, a[0])
 }

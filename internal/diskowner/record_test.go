@@ -25,7 +25,7 @@ func refused(t *testing.T, err error, want string) {
 	}
 }
 
-// pair is a disk on h1 and h2 that h1 holds, and that both have.
+// pair returns a disk that h1 owns and that is up to date on both h1 and h2.
 func pair(t *testing.T) diskowner.Disk {
 	t.Helper()
 	d := must(t)(diskowner.Disk{Hosts: []string{"h1", "h2"}}.Give("h1"))
@@ -50,7 +50,7 @@ func TestOnlyTheHolderMayRelyOnOneDisk(t *testing.T) {
 	if !slices.Contains(d.Current, "h1") {
 		t.Errorf("current is %v; h1 still has everything", d.Current)
 	}
-	// Given back to h1, what h1 asked for in its first term is as void as before.
+	// After the disk returns to h1, a request from h1's first term is still rejected.
 	d = must(t)(d.Give("h1"))
 	_, err = d.Rely("h1", 1, "h1", 11)
 	refused(t, err, "in term 3")
@@ -59,7 +59,8 @@ func TestOnlyTheHolderMayRelyOnOneDisk(t *testing.T) {
 	}
 }
 
-// What was seen before the holder went on alone, and comes in late, must not make the other disk count again.
+// TestALateLookDoesNotRejoin checks that a delayed observation from before the owner continued alone does not
+// mark the other disk as up to date.
 func TestALateLookDoesNotRejoin(t *testing.T) {
 	d := must(t)(pair(t).Rely("h1", 1, "h1", 10))
 	_, err := d.Rejoin("h1", 1, "h2", 9)
@@ -79,7 +80,8 @@ func TestChangesShareNothing(t *testing.T) {
 	}
 }
 
-// The holder's disk has failed and it works on that of h2: only that one may be given.
+// TestAFailedDiskOfTheHolder checks that only h2 can take over after the owner's disk has failed and writes
+// go only to h2.
 func TestAFailedDiskOfTheHolder(t *testing.T) {
 	d := must(t)(pair(t).Rely("h1", 1, "h2", 10))
 	_, err := d.Give("h1")
@@ -89,7 +91,8 @@ func TestAFailedDiskOfTheHolder(t *testing.T) {
 	must(t)(d.Give("h2"))
 }
 
-// An operator gives up what only the lost host has. What the record says of the disks stays true all the time.
+// TestAcceptedHost checks that an operator can let an outdated host take over, and that Current stays
+// accurate throughout.
 func TestAcceptedHost(t *testing.T) {
 	d := must(t)(pair(t).Rely("h1", 1, "h1", 10))
 	_, err := d.Accept("h3")

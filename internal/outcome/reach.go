@@ -8,14 +8,17 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// reachEvery is how often a member connects to the virtual IPs of the other members, and how long it waits for each.
+// reachEvery is the interval between attempts to connect to the other members' virtual IPs, and the timeout
+// of each attempt.
 const reachEvery = time.Second
 
-// Reach observes whether this member can connect to the virtual IPs that other members hold. That reveals what the holder
-// cannot see itself: a firewall in front of its port, or a switch port that has a carrier and forwards nothing.
+// Reach observes whether this member can connect to the virtual IPs that other members hold. This detects
+// failures that the holder cannot see itself, such as a firewall that blocks its port, or a switch port that
+// has a carrier but forwards nothing.
 //
-// A failure counts only after a success with the same holder. A network in which the members cannot connect to each other's
-// client port therefore raises no alarm, and a cause that affects every holder moves an address only once.
+// A failure counts only after a successful connection to the same holder. A network in which members can
+// never connect to each other's client port therefore raises no alarm, and a cause that affects every holder
+// moves a virtual IP only once.
 type Reach struct {
 	Member string
 	State  func() *cluster.State
@@ -24,11 +27,12 @@ type Reach struct {
 
 	mu struct {
 		sync.Mutex
-		failing map[cluster.Address]time.Time // since when; zero: the last attempt succeeded; absent: none ever has
+		// start of the failure; zero if the last attempt succeeded; absent if none ever has
+		failing map[cluster.Address]time.Time
 	}
 }
 
-// Run observes until ctx ends.
+// Run checks the virtual IPs periodically until ctx is done.
 func (r *Reach) Run(ctx context.Context) error {
 	ticker := time.NewTicker(reachEvery)
 	defer ticker.Stop()
@@ -71,7 +75,7 @@ func (r *Reach) look(ctx context.Context) {
 	r.mu.failing = next
 }
 
-// Unreached returns the virtual IPs that this member has lost.
+// Unreached returns the virtual IPs to which this member can no longer connect.
 func (r *Reach) Unreached() (all []cluster.Unreached) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -14,34 +14,38 @@ import (
 )
 
 const (
-	// tick is how often the Watcher looks for a suspicion.
+	// tick is how often the Watcher checks for signs that writes are failing.
 	tick = 250 * time.Millisecond
-	// slowStatement is how long a statement must wait or run before it raises a suspicion.
+	// slowStatement is how long a statement must wait or run before it triggers a write probe.
 	slowStatement = time.Second
-	// probeEvery is the least time between probes that succeed, and retryEvery that between probes that fail.
+	// probeEvery is the minimum interval after a successful probe. retryEvery is the minimum interval after a
+	// failed probe.
 	probeEvery = 2 * time.Second
 	retryEvery = 500 * time.Millisecond
-	// recheckEvery is the time between probes for a long statement that an earlier probe has already outlived.
+	// recheckEvery is the interval between probes while a statement that began before the last successful
+	// probe is still running.
 	recheckEvery = 10 * time.Second
-	// loginPatience is how long a login may take before it counts as failed. Under load it is by far the slowest step.
+	// loginTimeout is how long a probe's login may take before it counts as failed. Under load the login is
+	// by far the slowest step.
 	loginPatience = 5 * time.Second
 	// abandonAfter is how long a probe may wait before a new one replaces it.
 	abandonAfter = 30 * time.Second
 )
 
-// Traffic describes what this member's clients experience. The counters only grow.
+// Traffic summarizes the statements of this member's clients. The counters never decrease.
 type Traffic struct {
-	// Oldest and Newest are when the oldest and the newest of the statements began that have been waiting for the primary,
-	// or running on it, for the time that the caller asked for. They are zero if there is no such statement.
+	// Oldest and Newest are the start times of the oldest and the newest slow statement, or zero if there is
+	// none. A statement is slow if it has been waiting for the primary, or running on it, for the duration
+	// passed to Deps.Traffic.
 	Oldest, Newest time.Time
-	Errors         uint64 // errors of the primary that may mean that it cannot write
+	Errors         uint64 // errors from the primary that may indicate that it cannot write
 	Refused        uint64 // statements that were refused because the primary was not available
 	Writes         uint64 // INSERT, UPDATE and DELETE statements completed
 	OnPrimary      uint64 // statements completed on the primary
 	Served         uint64 // logins and statements completed
 }
 
-// Deps is what a Watcher needs from the other parts of a member.
+// Deps holds the dependencies of a Watcher.
 type Deps struct {
 	State func() *cluster.State
 	// Leased reports whether the member has a lease, and whether the lease lets it use the primary.
@@ -51,24 +55,25 @@ type Deps struct {
 	Suspect func(primary string) bool
 	// Responds reports whether the primary responds to this member's health checks.
 	Responds func(primary string) bool
-	// Probe logs in on the primary, writes and commits. It calls reached when it begins a step.
+	// Probe logs in to the primary, writes and commits. It calls reached at the start of each step.
 	Probe func(ctx context.Context, primary cluster.Backend, reached func(cluster.WriteStep, cluster.LSN)) error
 	// Changed is called when a failure begins or ends. It must not block.
 	Changed func()
-	// LastWorked is when the previous process of this member could last have served, or zero.
+	// LastWorked is the last time at which the previous process of this member could have served clients, or
+	// zero.
 	LastWorked time.Time
 	Logger     *slog.Logger
 }
 
-// Watcher keeps the Outcome of one member.
+// Watcher maintains the Outcome of one member.
 type Watcher struct {
 	deps Deps
 
 	// Only Run uses these fields.
 	traffic   Traffic
-	looked    time.Time // the previous tick
-	suspicion time.Time // the last sign that writes worked before the open suspicion; zero if none is open
-	probe     *probe    // the one under way, or nil
+	looked    time.Time // time of the previous tick
+	suspicion time.Time // last time writes were known to work before the open suspicion; zero if none is open
+	probe     *probe    // running probe, or nil
 	probed    time.Time // when the last probe ended
 	answered  time.Time // when the primary last completed a statement of a client
 	proved    time.Time // when the last successful probe began
@@ -77,22 +82,22 @@ type Watcher struct {
 	mu struct {
 		sync.Mutex
 		committed, served, wrote time.Time
-		probing                  time.Time // when the probe under way began, or zero
+		probing                  time.Time // when the running probe began, or zero
 		assumed                  bool
 		failure                  *failure
-		step                     cluster.WriteStep // of the probe under way
+		step                     cluster.WriteStep // current step of the running probe
 		stepBegan                time.Time
 		lsn                      cluster.LSN
 	}
 }
 
-// failure is a cluster.Failure with times in place of ages.
+// failure is a cluster.Failure with timestamps instead of ages.
 type failure struct {
 	cluster.Failure
 	worked, began, probed, stuck, ended time.Time
 }
 
-// probe is a write probe under way.
+// probe is a running write probe.
 type probe struct {
 	backend  string
 	timeline uint32
@@ -105,14 +110,15 @@ type probe struct {
 func New(deps Deps) *Watcher {
 	w := &Watcher{deps: deps, starting: true, looked: time.Now()}
 	if !deps.LastWorked.IsZero() {
-		// A file's time has no monotonic reading, so convert it once, before the clock can be set.
+		// LastWorked is a file time without a monotonic reading. Convert it once, so that later clock changes
+		// do not affect it.
 		worked := w.looked.Add(-max(time.Since(deps.LastWorked), 0))
 		w.mu.failure = &failure{Failure: cluster.Failure{Step: cluster.StepNoLease}, worked: worked, began: w.looked}
 	}
 	return w
 }
 
-// Outcome returns the observation as of now.
+// Outcome returns the current observation.
 func (w *Watcher) Outcome() *cluster.Outcome {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -133,7 +139,7 @@ func age(t time.Time) time.Duration {
 	return max(time.Since(t), 1)
 }
 
-// Run observes until ctx ends.
+// Run observes the member's writes until ctx is done.
 func (w *Watcher) Run(ctx context.Context) error {
 	ticker := time.NewTicker(tick)
 	defer ticker.Stop()
@@ -154,7 +160,8 @@ func (w *Watcher) Run(ctx context.Context) error {
 	}
 }
 
-// look gathers suspicions, and begins a probe or judges the one under way.
+// check runs on every tick. It looks for signs that writes are failing, and then starts a probe or checks the
+// running probe for a timeout.
 func (w *Watcher) look(ctx context.Context) {
 	state, before := w.deps.State(), w.traffic
 	w.traffic = w.deps.Traffic(slowStatement)
@@ -199,11 +206,12 @@ func (w *Watcher) noteTraffic(before Traffic) {
 	}
 }
 
-// judgePause counts a pause as a failure once it has made the member refuse a client, unless the operator has said how long
-// it will last.
+// checkPause counts a pause as a failure after it has caused the member to refuse a client, unless the
+// operator gave a duration for the pause.
 func (w *Watcher) judgePause(pause *cluster.Pause, refused bool) {
 	if pause.Until.IsZero() && refused {
-		w.fail(time.Now().Add(-cluster.OutageAfter), func(f *failure) { f.block(cluster.StepPaused) }) // the client has waited already
+		// the client has already waited before it was refused
+		w.fail(time.Now().Add(-cluster.OutageAfter), func(f *failure) { f.block(cluster.StepPaused) })
 	} else if f := w.Outcome().Failing(); f != nil && (f.Step != cluster.StepPaused || !pause.Until.IsZero()) {
 		w.endFailure()
 	}
@@ -223,7 +231,7 @@ func (w *Watcher) blocked(s *cluster.State) cluster.WriteStep {
 	return ""
 }
 
-// gatherSuspicions opens a suspicion if anything has happened since the previous tick that a probe should settle.
+// gatherSuspicions opens a suspicion if anything since the previous tick suggests that writes may be failing.
 func (w *Watcher) gatherSuspicions(s *cluster.State, before Traffic) {
 	t, committed := w.traffic, w.proved
 	switch {
@@ -237,7 +245,8 @@ func (w *Watcher) gatherSuspicions(s *cluster.State, before Traffic) {
 	}
 }
 
-// suspect opens a suspicion unless one is open. worked is the last sign that writes worked.
+// suspect opens a suspicion, which triggers a write probe, unless one is already open. worked is the last
+// time at which writes were known to work.
 func (w *Watcher) suspect(worked time.Time) {
 	if w.suspicion.IsZero() {
 		w.suspicion = worked
@@ -253,7 +262,7 @@ func (w *Watcher) beginProbe(ctx context.Context, s *cluster.State) {
 	go func() { p.done <- w.deps.Probe(ctx, primary, w.reached) }()
 }
 
-// setProbe records the probe under way, or with nil that there is none.
+// setProbe records the running probe. p is nil if no probe is running.
 func (w *Watcher) setProbe(p *probe) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -262,14 +271,14 @@ func (w *Watcher) setProbe(p *probe) {
 	}
 }
 
-// reached records the step that the probe under way begins.
+// reached records that the running probe has begun a step.
 func (w *Watcher) reached(step cluster.WriteStep, lsn cluster.LSN) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.mu.step, w.mu.stepBegan, w.mu.lsn = step, time.Now(), lsn
 }
 
-// abandon ends the probe under way, if there is one, without a verdict.
+// abandon cancels the running probe, if there is one, and ignores its result.
 func (w *Watcher) abandon() {
 	if w.probe != nil {
 		w.probe.cancel()
@@ -278,8 +287,9 @@ func (w *Watcher) abandon() {
 	}
 }
 
-// judgeProbe counts a probe as failed once one of its steps takes too long. The probe keeps waiting, because a commit that
-// waits cannot be taken back, and its end is the end of the failure.
+// checkProbeTimeout counts the running probe as failed if one of its steps takes too long. The probe normally
+// keeps waiting, because a waiting commit cannot be rolled back, and its completion marks the end of the
+// failure.
 func (w *Watcher) judgeProbe(s *cluster.State) {
 	p := w.probe
 	if p.backend != s.Primary || p.timeline != s.Timeline {
@@ -304,19 +314,21 @@ func (w *Watcher) probeEnded(err error) {
 	p.cancel()
 	w.setProbe(nil)
 	w.probed = time.Now()
-	if s := w.deps.State(); err == nil || w.blocked(s) == "" && s.Paused == nil && s.Primary == p.backend { // else the member closed the connection itself
+	// otherwise the member closed the connection itself
+	if s := w.deps.State(); err == nil || w.blocked(s) == "" && s.Paused == nil && s.Primary == p.backend {
 		w.settle(p, err)
 	}
 }
 
-// settle records the verdict of a probe.
+// recordResult records the success or failure of a probe.
 func (w *Watcher) settle(p *probe, err error) {
 	w.mu.Lock()
 	step, stepBegan, lsn := w.mu.step, w.mu.stepBegan, w.mu.lsn
 	w.mu.Unlock()
 	refusal, refused := errors.AsType[*pgconn.PgError](err)
 	hangs := !refused && (errors.Is(err, context.DeadlineExceeded) || pgconn.Timeout(err))
-	// A server that is too busy for one more session has no outage while it serves the sessions that it has.
+	// A server that is too busy to accept another session has no outage as long as it serves its existing
+	// sessions.
 	busy := step == cluster.StepLogin && (hangs || refused && refusal.Code == pgerrcode.TooManyConnections)
 	if busy && time.Since(w.answered) < cluster.OutageAfter || err == nil || errors.Is(err, cluster.ErrNoVerdict) {
 		w.suspicion, w.proved = time.Time{}, p.began
@@ -331,7 +343,8 @@ func (w *Watcher) settle(p *probe, err error) {
 		if f.Backend != p.backend || f.Timeline != p.timeline {
 			f.Failure, f.probed, f.stuck = cluster.Failure{Backend: p.backend, Timeline: p.timeline}, p.began, time.Time{}
 		}
-		// A server that has crashed over its disk only refuses logins afterwards, so that does not clear Storage.
+		// A server that has crashed because of a disk error only refuses logins afterwards, so a failed login
+		// does not clear Storage.
 		f.Storage = refused && storageError(refusal) || f.Storage && (step == cluster.StepLogin || !hangs && !refused)
 		f.Step, f.Hangs, f.LSN = step, hangs, lsn
 		if !hangs || step == cluster.StepLogin {
@@ -348,8 +361,9 @@ func (w *Watcher) settle(p *probe, err error) {
 	}
 }
 
-// storageError reports whether an error means that the server cannot write its own files. PostgreSQL reports a read-only
-// file system as a missing privilege, so the routine has to tell that from a real one.
+// storageError reports whether an error means that the server cannot write its own files. PostgreSQL reports
+// a read-only file system as insufficient_privilege, so the source file of the error is used to distinguish
+// it from a real permission error.
 func storageError(e *pgconn.PgError) bool {
 	if e.Code == pgerrcode.InsufficientPrivilege {
 		return e.File != "aclchk.c" && e.File != "postinit.c" && e.File != "guc.c"
@@ -357,7 +371,8 @@ func storageError(e *pgconn.PgError) bool {
 	return e.Code == pgerrcode.DiskFull || pgerrcode.IsSystemError(e.Code) || pgerrcode.IsInternalError(e.Code)
 }
 
-// block records that no probe is possible. What the probes have found is kept across a change of the leader.
+// block records that the member cannot run a probe. The results of earlier probes are kept while the member
+// only lacks a lease, so that they survive a change of the leader.
 func (f *failure) block(step cluster.WriteStep) {
 	if step != cluster.StepNoLease {
 		f.Failure, f.probed = cluster.Failure{SQLState: f.SQLState}, time.Time{}
@@ -365,7 +380,8 @@ func (f *failure) block(step cluster.WriteStep) {
 	f.Step, f.stuck = step, time.Time{}
 }
 
-// fail begins a failure unless one lasts, and updates it. It reports whether the step or the SQLSTATE has changed.
+// fail starts a failure if none is in progress, and applies update to it. It reports whether the step or the
+// SQLSTATE has changed.
 func (w *Watcher) fail(began time.Time, update func(*failure)) (changed bool) {
 	w.mu.Lock()
 	f := w.mu.failure
@@ -383,7 +399,7 @@ func (w *Watcher) fail(began time.Time, update func(*failure)) (changed bool) {
 	return changed
 }
 
-// endFailure ends the failure, if one lasts.
+// endFailure ends the current failure, if there is one.
 func (w *Watcher) endFailure() {
 	failing := w.failing()
 	w.mu.Lock()

@@ -13,7 +13,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// world is what a Watcher observes. Its server fails or hangs at one step of the probe.
+// world simulates the environment of a Watcher. Its server can fail or hang at one step of the probe.
 type world struct {
 	sync.Mutex
 	state   cluster.State
@@ -21,7 +21,7 @@ type world struct {
 	traffic Traffic
 	writing bool // clients complete writes all the time
 	step    cluster.WriteStep
-	err     error // nil: the step hangs
+	err     error // error of the step; nil makes the step hang
 	probes  int
 }
 

@@ -8,10 +8,10 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// rule returns the public form of a text that is not empty.
+// A rule returns the public form of a non-empty text.
 type rule func(text string) string
 
-// apply hides the text if there is no rule. An empty text stays empty.
+// apply returns the public form of text. A nil rule hides the text. An empty text stays empty.
 func (r rule) apply(text string) string {
 	switch {
 	case text == "":
@@ -22,10 +22,11 @@ func (r rule) apply(text string) string {
 	return r(text)
 }
 
-// always returns a rule that replaces every text.
+// always returns a rule that replaces every text with replacement.
 func always(replacement string) rule { return func(string) string { return replacement } }
 
-// matching returns a rule that keeps a text if all of it matches a regular expression.
+// matching returns a rule that keeps a text if the whole text matches the regular expression, and hides it
+// otherwise.
 func matching(expr string) rule {
 	re := sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^(?:` + expr + `)$`) })
 	return func(text string) string {
@@ -36,10 +37,10 @@ func matching(expr string) rule {
 	}
 }
 
-// oneOf is matching for phrases with slots.
+// oneOf returns a rule that keeps a text if it matches one of the given phrases, which may contain slots.
 func oneOf(forms ...string) rule { return matching(pattern(strings.Join(forms, "\n"))) }
 
-// listOf is matching for a list with commas.
+// listOf returns a rule that keeps a comma-separated list if every item matches the regular expression.
 func listOf(expr string) rule { return matching(expr + `(?:, ` + expr + `)*`) }
 
 // problemDetails has the rule for the detail of each kind of problem.
@@ -47,33 +48,33 @@ var problemDetails = map[cluster.ProblemKind]rule{
 	cluster.ProblemUnknown:            Text,
 	cluster.ProblemNotReplaced:        Text,
 	cluster.ProblemWritesFail:         Text,
-	cluster.ProblemCommitsWait:        always("synchronous_standby_names"), // it lists application names
-	cluster.ProblemAddressUnavailable: nil,                                 // never in the State: pcp derives it from the Reports
-	cluster.ProblemCannotServe:        nil,                                 // likewise
-	cluster.ProblemSyncNotInEffect:    nil,                                 // likewise
-	cluster.ProblemLoopStalled:        nil,                                 // likewise
+	cluster.ProblemCommitsWait:        always("synchronous_standby_names"), // the detail lists application names
+	cluster.ProblemAddressUnavailable: nil,                                 // never in the State; pcp derives it from the Reports
+	cluster.ProblemCannotServe:        nil,                                 // never in the State
+	cluster.ProblemSyncNotInEffect:    nil,                                 // never in the State
+	cluster.ProblemLoopStalled:        nil,                                 // never in the State
 	cluster.ProblemSplitBrain:         Text,
 	cluster.ProblemDiskBehind:         nil,
 	cluster.ProblemDiskAside:          nil,
 	cluster.ProblemImpostor:           always("an unknown server streams with the slot or the name of a standby " + Hidden),
 	cluster.ProblemGuaranteeVoid:      nil,
 	cluster.ProblemArchiveHole:        nil,
-	cluster.ProblemArchiveBacklog:     nil, // the output of archive_command
-	cluster.ProblemDurability:         nil, // names of roles, databases and subscriptions
-	cluster.ProblemCommandLine:        nil, // values of settings
+	cluster.ProblemArchiveBacklog:     nil, // contains the output of archive_command
+	cluster.ProblemDurability:         nil, // contains names of roles, databases and subscriptions
+	cluster.ProblemCommandLine:        nil, // contains values of settings
 	cluster.ProblemUnprotected:        nil,
 	cluster.ProblemRecoveryWaits:      Text,
 	cluster.ProblemFileFaulty:         faultPlace,
 	cluster.ProblemLoginRefused:       refusedMembers,
-	cluster.ProblemAgentLockedOut:     nil, // the driver's error
+	cluster.ProblemAgentLockedOut:     nil, // contains the driver's error
 	cluster.ProblemNotStreaming:       oneOf("NAME"),
 	cluster.ProblemNotReplaying:       Text,
-	cluster.ProblemReceiverLost:       nil, // names and addresses of replication clients
+	cluster.ProblemReceiverLost:       nil, // contains names and addresses of replication clients
 	cluster.ProblemDiskFilling:        oneOf("PATH"),
 	cluster.ProblemArchiveFails:       matching(`[0-9A-F]{8,24}(?:\.[0-9A-F]{8})?(?:\.history|\.partial|\.backup)?`),
 	cluster.ProblemArchiveLate:        oneOf("NUMBER minutes"),
 	cluster.ProblemCertificate:        oneOf("PATH until TIME"),
-	cluster.ProblemUnprepared:         nil, // roles, and errors of servers
+	cluster.ProblemUnprepared:         nil, // contains role names and server errors
 	cluster.ProblemRestart:            listOf(`[a-z_]+(?:\.[a-z_]+|\[\d+\])*`),
 	cluster.ProblemServerRestart:      listOf(`[a-z_][a-z0-9_.]*`),
 	cluster.ProblemNoReaders:          Text,
@@ -84,7 +85,7 @@ var problemDetails = map[cluster.ProblemKind]rule{
 	cluster.ProblemDetached:           oneOf("NAME"),
 }
 
-// eventRules are the rules for the two texts of an event.
+// eventRules holds the rules for the detail and the reason of an event.
 type eventRules struct{ detail, reason rule }
 
 var (
@@ -136,7 +137,7 @@ var eventTexts = map[cluster.EventKind]eventRules{
 	cluster.EventDiscarded:        {oneOf("it is not known what is", "nothing is", "NUMBER bytes are"), Text},
 	cluster.EventTrouble:          {},
 	cluster.EventTroubleOver:      {},
-	cluster.EventSessionsEnded:    {reason: always("")}, // the clients' names
+	cluster.EventSessionsEnded:    {reason: always("")}, // the reason names clients
 	cluster.EventUnprotected:      {synchronous, Text},
 	cluster.EventProtected:        {oneOf("DURATION"), Text},
 	cluster.EventLossAccepted:     {reason: Text},
@@ -150,11 +151,12 @@ const (
 	ruleFile = `(?:load )?auth\.(?:hba|ident|password)_file: ` + fileName + `:\d+`
 )
 
-// place matches the position at the start of a fault: in pgproxy.yaml, in a file that it names, or in both.
+// errorPosition matches the file position at the start of a configuration error. The position is in
+// pgproxy.yaml, in a file that pgproxy.yaml refers to, or in both.
 var place = regexp.MustCompile(`^(` + fileName + `:\d+:\d+(?:: ` + ruleFile + `)?|` + ruleFile + `): `)
 
-// faultPlace returns the file and line of the first fault. It omits other keys than the three above, because an unknown key
-// is the user's text.
+// errorLocation reduces a configuration error to its file and line. It shows no configuration key except the
+// three in ruleFile, because an unknown key is arbitrary user input.
 func faultPlace(fault string) string {
 	if m := place.FindStringSubmatch(fault); m != nil {
 		return m[1] + " " + Hidden
@@ -164,7 +166,8 @@ func faultPlace(fault string) string {
 
 var names = oneOf("NAMES")
 
-// refusedMembers returns the members in front of the server's error.
+// refusedMembers reduces the detail of ProblemLoginRefused to the member names that precede the server's
+// error.
 func refusedMembers(detail string) string {
 	if members, _, found := strings.Cut(detail, ": "); found && names(members) != Hidden {
 		return members + " " + Hidden

@@ -6,13 +6,14 @@ import (
 	"sync"
 )
 
-// Hidden stands for text that only operators may read.
+// Hidden replaces text that only operators may read.
 const Hidden = "(see pgproxy status)"
 
-// slots are the placeholders in phrases, each followed by the pattern that it matches.
+// slots lists the placeholders that phrases may contain, each followed by the regular expression that it
+// stands for.
 var slots = []string{
 	"NAMES", `[\w.-]+(?:(?:, | and )[\w.-]+)*`,
-	"NAME", `[\w.-]+`, // of a backend, a member or a DRBD resource
+	"NAME", `[\w.-]+`, // name of a backend, a member or a DRBD resource
 	"LIST", `\[[\w. -]*\]`,
 	"NUMBER", `\d+(?:\.\d+)?`,
 	"SIZE", `\d+(?:\.\d+)? [kMG]?B`,
@@ -20,19 +21,19 @@ var slots = []string{
 	"TIME", `[\d-]+ [\d:]+ UTC`,
 	"LSN", `[0-9A-F]+/[0-9A-F]+`,
 	"CODE", `[0-9A-Z]{5}`,
-	"ADDRESS", `[\w.:/\[\]%-]*\d`, // of a backend, or a virtual IP
+	"ADDRESS", `[\w.:/\[\]%-]*\d`, // address of a backend, or a virtual IP
 	"PATH", `/[^\s:;]*`,
 	"OPERATOR", `[^:;\n]+`,
 	"SETTING", `(?:weight|agent|max_connections|storage)`,
-	"VALUE", `[\w.-]*`, // of a SETTING
+	"VALUE", `[\w.-]*`, // value of a SETTING
 	"STATUS", `(?:waiting|down|detached|quarantine|recovering)`,
 }
 
-// phrases are the parts of reasons that pgproxy composes from its own words, one on each line. A phrase has a slot only where
-// pgproxy fills in a value of its configuration or a number.
+// phrases lists, one per line, the parts of reasons that pgproxy composes itself. A phrase may have a slot
+// only where pgproxy inserts a configured value or a number.
 const phrases = evidencePhrases + operationPhrases + statusPhrases + outagePhrases + configurationPhrases
 
-// evidencePhrases are the rows of the table in docs/failover.md, and their evidence.
+// evidencePhrases are the row names of the table in docs/failover.md, S4, and the evidence for each row.
 const evidencePhrases = `
 shut down
 no process
@@ -66,7 +67,7 @@ it has not taken a write for DURATION, nor the rest of the server's log
 it runs, and no member that can serve clients reaches it (NAMES)
 it is a standby now`
 
-// operationPhrases say how a failover or switchover proceeds, or why it does not.
+// operationPhrases describe the progress of a failover or switchover, or what prevents it.
 const operationPhrases = `
 ordered by OPERATOR
 by order of an operator
@@ -143,7 +144,7 @@ NAME has all that it had
 NUMBER transaction that NAME did not get
 NUMBER transactions that NAME did not get`
 
-// statusPhrases say why a backend has its status or role, and why a member holds a virtual IP.
+// statusPhrases explain the status or role of a backend, and the assignment of a virtual IP.
 const statusPhrases = `
 it answers
 it streams
@@ -184,7 +185,7 @@ NAME has no carrier
 NAME has no such address in its configuration
 NAME cannot serve`
 
-// outagePhrases say why clients cannot connect or write.
+// outagePhrases explain why clients cannot connect or write.
 const outagePhrases = `
 cause unknown
 last SQLSTATE CODE
@@ -227,7 +228,7 @@ NAME cannot put it on its interface
 a host outside of the cluster uses it
 NAMES cannot connect to it on NAME`
 
-// configurationPhrases say how a member's file differs from the State, or has changed it.
+// configurationPhrases describe how a member's configuration file differs from the State or has changed it.
 const configurationPhrases = `
 removed from the configuration
 its address changed
@@ -237,23 +238,23 @@ backend NAME is not in the file
 backend NAME has address ADDRESS in the file, not ADDRESS
 SETTING of NAME is VALUE in the file, not VALUE`
 
-// pattern returns a regular expression for any one of the lines, with their slots filled in.
+// pattern returns a regular expression that matches any one of the lines, with their slots expanded.
 func pattern(lines string) string {
 	alternatives := strings.ReplaceAll(regexp.QuoteMeta(strings.TrimSpace(lines)), "\n", "|")
 	return "(?:" + strings.NewReplacer(slots...).Replace(alternatives) + ")"
 }
 
-// nextPhrase matches a phrase at the start of a text, and the separator behind it.
+// nextPhrase matches a phrase at the start of a text, and the separator after it.
 var nextPhrase = sync.OnceValue(func() *regexp.Regexp {
 	re := regexp.MustCompile(`^(` + pattern(phrases) + `)($|: |; |, and |, | \()`)
 	re.Longest()
 	return re
 })
 
-// Text returns the phrases with which a text begins. It drops errors in parentheses behind them, and replaces any other
-// remainder with Hidden.
+// Text returns the longest prefix of text that consists of allowed phrases. If an opening parenthesis follows
+// a phrase, the rest is an error message and is dropped. Any other remainder is replaced with Hidden.
 func Text(text string) string {
-	end := 0 // of the last phrase
+	end := 0 // end of the last matched phrase
 	for at := 0; at < len(text); {
 		m := nextPhrase().FindStringSubmatch(text[at:])
 		if m == nil {

@@ -72,14 +72,14 @@ func TestProblemDetails(t *testing.T) {
 	}
 }
 
-// TestDecisionsArePublic checks that phrases keeps up with the reasons that the leader composes in the scripts of package
-// failover. A reason that is missing there would be cut short on the status page.
+// TestDecisionsArePublic checks that phrases covers every reason that the leader produces in the scripts of
+// package failover. A missing reason would be truncated on the status page.
 func TestDecisionsArePublic(t *testing.T) {
 	// command matches the output of a script for a command, and captures its reason.
 	command := regexp.MustCompile(`^[a-z][^:=]*: (.*)`)
-	// noReason matches the lines that are no commands, and the fixed texts of kinds of problems.
+	// noReason matches lines that are not commands, and problems whose text is fixed by their kind.
 	noReason := regexp.MustCompile(`^(ask|waiting):|^trouble \S+ (it gets|it does not stream|it refuses|its recovery|its split|split brain|the pgproxy|lets|.* again$)`)
-	// foreign matches the texts that the scripts make up for agents and servers.
+	// foreign matches the error messages that the scripts invent for agents and servers.
 	foreign := regexp.MustCompile(`it did not work|its disk is full|its data_dir takes|too little space|connection refused$`)
 	scripts, _ := filepath.Glob("../../failover/testdata/*")
 	checked := 0

@@ -11,7 +11,7 @@ import (
 func State(s *cluster.State) *cluster.State {
 	p := &cluster.State{
 		Epoch: s.Epoch, Format: s.Format, Primary: s.Primary, Former: s.Former, Timeline: s.Timeline, FailoverOff: s.FailoverOff,
-		Disk:     s.Disk, // its only texts are names of backends
+		Disk:     s.Disk, // it contains no text except backend names
 		Backends: each(s.Backends, backend), Addresses: each(s.Addresses, address),
 		Problems: each(s.Problems, problem), Events: each(s.Events, event), Changes: each(s.Changes, change),
 	}
@@ -110,7 +110,7 @@ func local(l *cluster.Local) *cluster.Local {
 	return p
 }
 
-// trouble replaces an agent's error, which may include the output of PostgreSQL's programs.
+// hideAgentError replaces an agent's error, which may include the output of PostgreSQL's programs.
 var trouble = always("its agent reports an error " + Hidden).apply
 
 func link(l cluster.Link) cluster.Link {

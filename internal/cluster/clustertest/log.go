@@ -1,4 +1,4 @@
-// Package clustertest orders commands as the members' log does, within one test.
+// Package clustertest provides an in-memory replacement for the Raft log, for use in tests.
 package clustertest
 
 import (
@@ -10,23 +10,23 @@ import (
 	"github.com/pgproxy/pgproxy/internal/notify"
 )
 
-// Log owns a state and the order of its commands.
+// Log holds a cluster state and applies commands to it one at a time.
 type Log struct {
 	state atomic.Pointer[cluster.State]
 
-	mu      sync.Mutex // orders the writers of state
+	mu      sync.Mutex // serializes calls of Propose
 	changed notify.Notifier
 }
 
-// NewLog returns a log whose first state is s.
+// NewLog returns a Log with the initial state s.
 func NewLog(s cluster.State) *Log {
 	l := &Log{}
 	l.state.Store(&s)
 	return l
 }
 
-// Propose applies c after all commands proposed before it and returns the state
-// that it made. An error is ctx's or Apply's; then nothing has changed.
+// Propose applies c after all previously proposed commands and returns the resulting state. If ctx is done or
+// Apply fails, it returns that error and the state is unchanged.
 func (l *Log) Propose(ctx context.Context, c cluster.Command) (cluster.State, error) {
 	if err := ctx.Err(); err != nil {
 		return cluster.State{}, err
@@ -43,9 +43,9 @@ func (l *Log) Propose(ctx context.Context, c cluster.Command) (cluster.State, er
 	return next, nil
 }
 
-// State returns the state in force. It is shared: nobody may write to it.
+// State returns the current state. The caller must not modify it.
 func (l *Log) State() *cluster.State { return l.state.Load() }
 
-// Changed returns a channel that is closed when a newer state than the present one is in
-// force. Who takes the channel first and the state afterwards misses no change.
+// Changed returns a channel that is closed at the next change of the state. A caller that calls Changed
+// before State misses no change.
 func (l *Log) Changed() <-chan struct{} { return l.changed.Next() }

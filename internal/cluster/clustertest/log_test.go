@@ -9,8 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestLogIsSerial: of many who expect the same epoch one wins, and a watcher that
-// takes the channel before the state misses no change.
+// TestLogIsSerial checks that only one of several proposals for the same epoch succeeds, and that a caller
+// that calls Changed before State misses no change.
 func TestLogIsSerial(t *testing.T) {
 	l := NewLog(cluster.State{})
 	if _, err := l.Propose(t.Context(), cluster.Command{Kind: cluster.KindConfigure, Backends: []cluster.Spec{{Name: "a", Address: "x"}}}); err != nil {
