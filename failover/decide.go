@@ -67,22 +67,22 @@ type Decision struct {
 // can adopt a primary, and then the others, which compare the remaining backends with the resulting primary.
 func Decide(in Input) Decision {
 	p := &pass{in: in, state: *in.State}
-	p.configured()
+	p.adoptConfiguration()
 	p.views = p.mergeReports()
-	for _, situation := range situations {
-		situation(p)
+	for _, step := range steps {
+		step(p)
 	}
 	if b := p.state.Backend(p.state.Primary); b != nil && b.Status != cluster.StatusDown && p.state.Operation == nil {
 		p.waiting = ""
 	} else if p.waiting == "" { // no step has given a more specific reason
 		p.waiting = p.describeBackends()
 	}
-	d := Decision{Commands: p.commands, Probe: p.suspects(), Waiting: p.waiting, Idle: make(map[string]cluster.LSN)}
-	for _, b := range p.backends() {
+	d := Decision{Commands: p.commands, Probe: p.backendsToProbe(), Waiting: p.waiting, Idle: make(map[string]cluster.LSN)}
+	for _, b := range p.activeBackends() {
 		for _, found := range p.problems(b) {
 			d.Troubled = append(d.Troubled, found.Key())
 		}
-		if end, idle := p.idle(b); idle {
+		if end, idle := p.idleStandby(b); idle {
 			d.Idle[b.Name] = end
 		}
 		if p.stalled(b) {
@@ -94,7 +94,7 @@ func Decide(in Input) Decision {
 		if !p.reached(b) {
 			d.Unreached = append(d.Unreached, b.Name)
 		}
-		if l := p.local(p.state.Backend(p.state.Primary)); l != nil && l.Server == cluster.ServerPrimary && !slices.Contains(l.Followers, b.Name) {
+		if l := p.agentReport(p.state.Backend(p.state.Primary)); l != nil && l.Server == cluster.ServerPrimary && !slices.Contains(l.Followers, b.Name) {
 			d.Gone = append(d.Gone, b.Name)
 		}
 	}
@@ -102,44 +102,44 @@ func Decide(in Input) Decision {
 }
 
 // steps lists the parts of Decide in the order in which they run.
-var situations = []func(*pass){
-	impostorSeen,
-	outageBegins,
-	backendDown,
-	flushed,
-	drained,
-	primaryDemoted,
-	primaryWentBack,
-	primaryOnNewTimeline,
-	barrierPassed,
-	oldStopped,
-	oldRestarted,
-	candidateLost,
-	candidatePromoted,
-	standbysDetached,
-	formerReturns,
-	roleChanged,
-	firstStart,
-	primaryLost,
-	passive,
-	foreignSystem,
-	falsePrimary,
-	divergedTimeline,
-	standbyAhead,
-	rebuilt,
-	primaryBack,
-	standbyBack,
-	rebuildMarked,
-	historyKnown,
-	guaranteed,
-	standbysRenamed,
-	syncChanged,
-	troubled,
-	recoveryWaits,
-	notReplaced,
-	holders,
-	outageGoesOn,
-	formatRaised,
+var steps = []func(*pass){
+	handleImpostors,
+	recordOutageStart,
+	markBackendsDown,
+	finishCheckpointPhase,
+	finishDrainPhase,
+	clearDemotedPrimary,
+	clearPrimaryWithOtherData,
+	adoptNewTimeline,
+	finishBarrierPhase,
+	finishStopPhase,
+	finishRestartPhase,
+	abandonFailedCandidate,
+	adoptPromotedCandidate,
+	finishDetachPhase,
+	adoptFormerPrimary,
+	adoptExternalPromotion,
+	adoptFirstPrimary,
+	beginFailover,
+	markPassiveHosts,
+	quarantineForeignSystems,
+	quarantineFalsePrimaries,
+	markDivergedTimelines,
+	quarantineStandbysAhead,
+	finishRebuilds,
+	markPrimaryUp,
+	markStandbysUp,
+	beginRebuilds,
+	recordTimelineHistory,
+	manageSyncStandbys,
+	renameStandbys,
+	recordObservedSync,
+	updateProblems,
+	reportStuckRebuilds,
+	reportBlockedFailover,
+	assignAddresses,
+	updateOutage,
+	raiseFormat,
 }
 
 // pass holds the working data of one call of Decide.
@@ -190,7 +190,7 @@ func (p *pass) adopt(o cluster.Observation, reason string) {
 
 // activeBackends returns the backends that are neither detached nor being rebuilt. Only their status follows
 // the probes. The result is a snapshot that later calls of propose do not update.
-func (p *pass) backends() []*cluster.Backend {
+func (p *pass) activeBackends() []*cluster.Backend {
 	var all []*cluster.Backend
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
@@ -203,12 +203,12 @@ func (p *pass) backends() []*cluster.Backend {
 
 // observation returns the members' merged observation of b. It returns false if there is no recent probe of
 // b's current address.
-func (p *pass) seen(b *cluster.Backend) (cluster.Observation, bool) {
+func (p *pass) observation(b *cluster.Backend) (cluster.Observation, bool) {
 	l := p.views[b.Name]
 	if l == nil {
 		return cluster.Observation{}, false
 	}
-	return l.obs, l.ok
+	return l.obs, l.probed
 }
 
 // members returns the sorted names of all members that have reported, including non-voters.
@@ -233,21 +233,21 @@ func (p *pass) managed() bool {
 // reachable members have the same configuration. A change that is rolled out member by member thus takes
 // effect with the last member, and a single outdated file does no harm. A new cluster starts with the
 // leader's configuration.
-func (p *pass) configured() {
+func (p *pass) adoptConfiguration() {
 	if p.in.Backends == nil || p.state.Operation != nil {
 		return
 	}
 	first := len(p.state.Backends) == 0
-	if !first && !p.allHaveFile() {
+	if !first && !p.configsAgree() {
 		return
 	}
-	p.propose(cluster.Command{Kind: cluster.KindConfigure, Backends: p.specs(), Addresses: p.addresses()})
+	p.propose(cluster.Command{Kind: cluster.KindConfigure, Backends: p.backendSpecs(), Addresses: p.agreedAddresses()})
 }
 
 // configsAgree reports whether all reachable voters report the leader's configuration, and whether they form
 // a majority. It is false while a new leader is waiting for first reports. The leader's own report is checked
 // too, because it may predate a reload.
-func (p *pass) allHaveFile() bool {
+func (p *pass) configsAgree() bool {
 	have := 0
 	for _, v := range p.in.Voters {
 		if !p.in.present(v) {
@@ -263,7 +263,7 @@ func (p *pass) allHaveFile() bool {
 
 // agreedAddresses returns the configured virtual IPs if all members that could hold one have the same list.
 // Otherwise it returns the virtual IPs in the State.
-func (p *pass) addresses() []string {
+func (p *pass) agreedAddresses() []string {
 	var now, all []string
 	for _, a := range p.state.Addresses {
 		now = append(now, a.Address)
@@ -295,33 +295,33 @@ func (p *pass) addresses() []string {
 }
 
 // readyObservation returns the merged observation of b, and whether b accepted the session and ran the probe.
-func (p *pass) ready(b *cluster.Backend) (cluster.Observation, bool) {
-	o, ok := p.seen(b)
+func (p *pass) readyObservation(b *cluster.Backend) (cluster.Observation, bool) {
+	o, ok := p.observation(b)
 	return o, ok && o.Ready
 }
 
 // recordedPrimary returns the recorded primary, its observation, and whether it is ready.
-func (p *pass) recorded() (*cluster.Backend, cluster.Observation, bool) {
+func (p *pass) recordedPrimary() (*cluster.Backend, cluster.Observation, bool) {
 	b := p.state.Backend(p.state.Primary)
 	if b == nil {
 		return nil, cluster.Observation{}, false
 	}
-	o, ok := p.ready(b)
+	o, ok := p.readyObservation(b)
 	return b, o, ok
 }
 
 // sameCluster reports whether the observed server has the cluster's system identifier, or no identifier is
 // recorded yet.
-func (p *pass) ours(o cluster.Observation) bool {
+func (p *pass) sameCluster(o cluster.Observation) bool {
 	return p.state.SystemID == 0 || o.SystemID == p.state.SystemID
 }
 
 // observedPrimaries returns the observations of the servers that run as a primary of this cluster and could
 // be adopted. It skips the backend named by except.
-func (p *pass) primaries(but string) []cluster.Observation {
+func (p *pass) observedPrimaries(except string) []cluster.Observation {
 	var all []cluster.Observation
-	for _, b := range p.backends() {
-		if o, ok := p.ready(b); ok && o.Role == cluster.RolePrimary && p.ours(o) && b.Name != but && !b.Rebuild {
+	for _, b := range p.activeBackends() {
+		if o, ok := p.readyObservation(b); ok && o.Role == cluster.RolePrimary && p.sameCluster(o) && b.Name != except && !b.Rebuild {
 			all = append(all, o)
 		}
 	}
@@ -331,8 +331,8 @@ func (p *pass) primaries(but string) []cluster.Observation {
 // describeBackends summarizes the observations of all active backends for the operator.
 func (p *pass) describeBackends() string {
 	var parts []string
-	for _, b := range p.backends() {
-		o, ok := p.seen(b)
+	for _, b := range p.activeBackends() {
+		o, ok := p.observation(b)
 		switch {
 		case !ok:
 			parts = append(parts, b.Name+" not probed yet")

@@ -9,7 +9,7 @@ import (
 
 // assignAddresses assigns each virtual IP to a member that is fit to hold it (S8). A virtual IP for writes moves only if its
 // holder is unreachable or unfit and another member is fit. A change of the leader or the loss of the primary does not move it.
-func holders(p *pass) {
+func assignAddresses(p *pass) {
 	for _, a := range p.state.Addresses {
 		if p.isReadAddress(a.Address) {
 			p.holdReadAddress(a)
@@ -20,7 +20,7 @@ func holders(p *pass) {
 			continue
 		}
 		holder := a.Holder
-		why := p.unfit(holder, a.Address)
+		why := p.whyUnfit(holder, a.Address)
 		if why == "" {
 			continue
 		}
@@ -41,8 +41,8 @@ func (p *pass) available(member string) bool {
 }
 
 // whyUnfit returns the reason why a member should not hold a virtual IP, or "" if it is fit.
-func (p *pass) unfit(member, address string) string {
-	if why := p.cannotHold(member, address); why != "" {
+func (p *pass) whyUnfit(member, address string) string {
+	if why := p.whyCannotHold(member, address); why != "" {
 		return why
 	}
 	if p.cutFromPrimary(member) {
@@ -56,7 +56,7 @@ func (p *pass) unfit(member, address string) string {
 
 // whyCannotHold returns the reason why clients could not connect to a virtual IP on that member, or "" if
 // they could. It does not consider whether the member reaches the primary.
-func (p *pass) cannotHold(member, address string) string {
+func (p *pass) whyCannotHold(member, address string) string {
 	if member == "" {
 		return "nobody holds it"
 	}
@@ -76,7 +76,7 @@ func (p *pass) cannotHold(member, address string) string {
 		return member + " has no such address in its configuration"
 	case !l.Carrier:
 		return member + " has no carrier"
-	case !l.Gateway && p.someGateway(address):
+	case !l.Gateway && p.anyGatewayReached(address):
 		return member + " does not reach its gateway"
 	case r.Fault != "":
 		return member + " cannot serve: " + r.Fault
@@ -100,7 +100,7 @@ func (p *pass) missesPrimary(member string) bool {
 
 // anyGatewayReached reports whether any reachable member reaches a gateway of the virtual IP. If none does,
 // the gateway itself is assumed to be down.
-func (p *pass) someGateway(address string) bool {
+func (p *pass) anyGatewayReached(address string) bool {
 	for _, m := range p.members() {
 		r := p.in.Reports[m]
 		if p.available(m) && !r.Witness && slices.ContainsFunc(r.Links, func(l cluster.Link) bool { return l.Address == address && l.Gateway && l.Carrier }) {
@@ -118,7 +118,7 @@ func (p *pass) someGateway(address string) bool {
 // yet, and after a crash the others may not have.
 func (p *pass) cutFromPrimary(member string) bool {
 	b := p.state.Backend(p.state.Primary)
-	if b == nil || b.Status != cluster.StatusUp || p.inStatus(b) < p.in.fresh() {
+	if b == nil || b.Status != cluster.StatusUp || p.timeInStatus(b) < p.in.maxProbeAge() {
 		return false
 	}
 	l := p.views[b.Name]
@@ -151,7 +151,7 @@ func (p *pass) cutFromPrimary(member string) bool {
 func (p *pass) fittest(address string) string {
 	fit := slices.DeleteFunc(slices.Clone(p.in.Voters), func(m string) bool {
 		_, reported := p.in.Reports[m]
-		return !reported || p.unfit(m, address) != ""
+		return !reported || p.whyUnfit(m, address) != ""
 	})
 	if reach := slices.DeleteFunc(slices.Clone(fit), p.missesPrimary); len(reach) > 0 {
 		fit = reach

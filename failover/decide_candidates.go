@@ -11,15 +11,15 @@ import (
 
 // candidate is a standby that is being considered for promotion, with the WAL position that it has reported.
 type candidate struct {
-	name     string
-	timeline uint32
-	end      cluster.LSN
-	history  []cluster.Fork
-	replays  uint64 // WAL still to replay, in units of maxLag; large with recovery_min_apply_delay
-	order    int    // index in the list of backends, which is the configured priority
-	copied   bool   // a rebuild is pending, but the server still has its old data
-	unfit    bool   // the server cannot write to its disk, or a majority does not reach it
-	wanted   bool   // an operator has named the server as the target of a switchover
+	name          string
+	timeline      uint32
+	end           cluster.LSN
+	history       []cluster.Fork
+	replayBacklog uint64 // WAL still to replay, in units of maxLag; large with recovery_min_apply_delay
+	order         int    // index in the list of backends, which is the configured priority
+	rebuilding    bool   // a rebuild is pending, but the server still has its old data
+	unfit         bool   // the server cannot write to its disk, or a majority does not reach it
+	target        bool   // an operator has named the server as the target of a switchover
 }
 
 // choose returns the standby to promote, or the reason why there is none. It applies the rules of S5:
@@ -34,44 +34,44 @@ type candidate struct {
 // If the old primary runs as a standby, it has all commits that it acknowledged. A standby with a pending
 // rebuild is chosen only if no other standby qualifies.
 func (p *pass) choose(reported []candidate, old string) (*candidate, string) {
-	sound := slices.DeleteFunc(slices.Clone(reported), func(c candidate) bool { return c.copied })
-	best, why := p.newest(sound, old)
+	sound := slices.DeleteFunc(slices.Clone(reported), func(c candidate) bool { return c.rebuilding })
+	best, why := p.mostAdvanced(sound, old)
 	if best != nil || len(sound) == len(reported) {
 		return best, why
 	}
-	best, why = p.newest(reported, old)
-	if best != nil && best.copied {
+	best, why = p.mostAdvanced(reported, old)
+	if best != nil && best.rebuilding {
 		// its old data may have been out of date for a long time
-		if lag, _ := p.lagOf(*best, reported, nil, false); lag != "" {
+		if lag, _ := p.excessiveLag(*best, reported, nil, false); lag != "" {
 			return nil, lag + ", and it was to be copied anew"
 		}
 	}
 	return best, why
 }
 
-func (p *pass) newest(reported []candidate, old string) (*candidate, string) {
+func (p *pass) mostAdvanced(reported []candidate, old string) (*candidate, string) {
 	reported = slices.DeleteFunc(slices.Clone(reported), func(c candidate) bool { return !p.state.Continues(c.timeline, c.end, c.history) })
 	if len(reported) == 0 {
 		return nil, "no standby with the recorded history can be reached"
 	}
-	if name := p.accepted(); name != "" {
+	if name := p.acceptedStandby(); name != "" {
 		i := slices.IndexFunc(reported, func(c candidate) bool { return c.name == name })
 		if i < 0 {
 			return nil, name + " is to take over by order of an operator, and cannot be promoted yet"
 		}
 		return &reported[i], ""
 	}
-	if why := p.atStake(reported, old); why != "" {
+	if why := p.commitsAtRisk(reported, old); why != "" {
 		return nil, why
 	}
 	if missing := p.unreported(reported, old); missing != nil {
 		return nil, fmt.Sprintf("what was acknowledged may be on %s alone", strings.Join(missing, ", "))
 	}
 	best := slices.MaxFunc(reported, func(a, b candidate) int {
-		return cmp.Or(cmp.Compare(a.timeline, b.timeline), cmp.Compare(a.end, b.end), prefer(a.wanted, b.wanted), prefer(!a.unfit, !b.unfit),
-			cmp.Compare(b.replays, a.replays), cmp.Compare(b.order, a.order))
+		return cmp.Or(cmp.Compare(a.timeline, b.timeline), cmp.Compare(a.end, b.end), prefer(a.target, b.target), prefer(!a.unfit, !b.unfit),
+			cmp.Compare(b.replayBacklog, a.replayBacklog), cmp.Compare(b.order, a.order))
 	})
-	if lost := p.hadMore(best, reported); lost != "" {
+	if lost := p.lostStandbyAhead(best, reported); lost != "" {
 		return nil, fmt.Sprintf("%s had more of the log than %s, and may hold what was acknowledged", lost, best.name)
 	}
 	return &best, ""
@@ -92,13 +92,13 @@ func prefer(a, b bool) int {
 // had more WAL than best. Unless pgproxy chooses the synchronous standbys, PostgreSQL may have made that
 // standby synchronous before this was recorded. It returns "" if there is no such standby or an operator has
 // detached it.
-func (p *pass) hadMore(best candidate, reported []candidate) string {
+func (p *pass) lostStandbyAhead(best candidate, reported []candidate) string {
 	if g := p.state.Guarantee; p.state.Sync.Method == cluster.SyncNone || g != nil && g.InForce {
 		return ""
 	}
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
-		if !slices.Contains(p.state.Sync.Standbys, b.Name) && b.Name != p.state.Primary && b.Name != p.state.Former && p.lacks(best, b, reported) > 0 {
+		if !slices.Contains(p.state.Sync.Standbys, b.Name) && b.Name != p.state.Primary && b.Name != p.state.Former && p.missingBytes(best, b, reported) > 0 {
 			return b.Name
 		}
 	}
@@ -107,8 +107,8 @@ func (p *pass) hadMore(best candidate, reported []candidate) string {
 
 // missingBytes returns how many bytes of WAL b had that best does not have. It returns 0 if b is also a
 // candidate, is detached or is being rebuilt.
-func (p *pass) lacks(best candidate, b *cluster.Backend, reported []candidate) uint64 {
-	end := p.hadUpTo(b.Name)
+func (p *pass) missingBytes(best candidate, b *cluster.Backend, reported []candidate) uint64 {
+	end := p.knownWALEnd(b.Name)
 	if end <= best.end || b.Status == cluster.StatusDetached || b.Status == cluster.StatusRecovering ||
 		slices.ContainsFunc(reported, func(c candidate) bool { return c.name == b.Name }) {
 		return 0
@@ -117,7 +117,7 @@ func (p *pass) lacks(best candidate, b *cluster.Backend, reported []candidate) u
 }
 
 // knownWALEnd returns the highest known WAL position of a server, or 0 if none is known.
-func (p *pass) hadUpTo(backend string) cluster.LSN {
+func (p *pass) knownWALEnd(backend string) cluster.LSN {
 	end := p.in.Known.Logs[backend].End
 	for _, l := range p.state.Logs {
 		if l.Backend == backend {
@@ -130,7 +130,7 @@ func (p *pass) hadUpTo(backend string) cluster.LSN {
 // knownWALEnds returns the servers' WAL positions for the State, so that a later leader knows them. That
 // leader does not know the primary's WAL rate, so the lag that maxLagSeconds allows is subtracted from the
 // primary's position.
-func (p *pass) logs() []cluster.KnownLog {
+func (p *pass) knownWALEnds() []cluster.KnownLog {
 	if p.state.Format < cluster.SecondRelease {
 		return nil
 	}
@@ -160,8 +160,8 @@ const maxLagSeconds = 3
 // it returns a description and the number of missing bytes. A lag of up to maxLag or maxLagSeconds is
 // tolerated. No lag is tolerated if old was shut down cleanly and can be restarted, because a restart loses
 // nothing.
-func (p *pass) lagOf(best candidate, reported []candidate, old *cluster.Backend, canStart bool) (why string, most uint64) {
-	if p.state.Sync.Method != cluster.SyncNone || p.accepted() != "" {
+func (p *pass) excessiveLag(best candidate, reported []candidate, old *cluster.Backend, canStart bool) (why string, most uint64) {
+	if p.state.Sync.Method != cluster.SyncNone || p.acceptedStandby() != "" {
 		return "", 0 // choose has checked the acknowledged commits, or an operator has accepted the loss
 	}
 	for i := range p.state.Backends {
@@ -171,7 +171,7 @@ func (p *pass) lagOf(best candidate, reported []candidate, old *cluster.Backend,
 			continue
 		}
 		exact := canStart && b.Name == old.Name && l.Clean
-		if n := p.lacks(best, b, reported); n > most && (n > max(maxLag, maxLagSeconds*p.in.Known.Pace.Second) || exact) {
+		if n := p.missingBytes(best, b, reported); n > most && (n > max(maxLag, maxLagSeconds*p.in.Known.Pace.Second) || exact) {
 			why, most = fmt.Sprintf("%s lacks log that %s has", best.name, b.Name), n
 		}
 	}

@@ -19,7 +19,7 @@ func (p *pass) otherHost(b *cluster.Backend) *cluster.Backend {
 
 // backendSpecs returns the backends in the leader's configuration. It omits the storage setting until all
 // members can decode it.
-func (p *pass) specs() []cluster.Spec {
+func (p *pass) backendSpecs() []cluster.Spec {
 	if p.state.Format >= cluster.ThirdRelease {
 		return p.in.Backends
 	}
@@ -32,7 +32,7 @@ func (p *pass) specs() []cluster.Spec {
 
 // whyRuledOut returns the reason why the State forbids a host to take over the DRBD disk, or "" if it does
 // not.
-func (p *pass) ruledOut(b *cluster.Backend) string {
+func (p *pass) whyRuledOut(b *cluster.Backend) string {
 	if b.Status == cluster.StatusDetached {
 		return b.Name + " is detached"
 	}
@@ -40,8 +40,8 @@ func (p *pass) ruledOut(b *cluster.Backend) string {
 }
 
 // whyCannotOwnDisk returns the reason why a host cannot take over the DRBD disk now, or "" if it can.
-func (p *pass) whyNotHold(b *cluster.Backend) string {
-	if why := p.ruledOut(b); why != "" || p.local(b) != nil {
+func (p *pass) whyCannotOwnDisk(b *cluster.Backend) string {
+	if why := p.whyRuledOut(b); why != "" || p.agentReport(b) != nil {
 		return why
 	}
 	return "the pgproxy of " + b.Name + " does not answer"
@@ -54,20 +54,20 @@ func (p *pass) whyNotMoved(old, other *cluster.Backend) string {
 	back := min(lost, p.in.Reports[old.Agent].Up) // if the host was restarted, count from the start of its member
 	hung := p.views[old.Name].finding.verdict == verdictHung && back == lost
 	switch {
-	case p.local(old) != nil && !hung && !p.local(old).CrashedAgain && back < p.in.RestartWait+agentStartWait:
+	case p.agentReport(old) != nil && !hung && !p.agentReport(old).CrashedAgain && back < p.in.RestartWait+agentStartWait:
 		return "it is being started again where it was"
-	case p.views[old.Name].seen < p.majority() && p.allStartedLately() && lost < p.in.StartWait:
+	case p.views[old.Name].seen < p.majority() && p.allStartedRecently() && lost < p.in.StartWait:
 		return fmt.Sprintf("it has not been seen since the start and has %v to come up", p.in.StartWait)
 	}
-	if p.secondLine() != nil {
+	if p.fallbackStandby() != nil {
 		return ""
 	}
-	return p.whyNotReplacedBy(other)
+	return p.whyNoTakeover(other)
 }
 
 // fallbackStandby returns the standby that an operator has chosen to replace the server on the DRBD disk. It
 // returns nil if there is none or it cannot be promoted.
-func (p *pass) secondLine() *cluster.Backend {
+func (p *pass) fallbackStandby() *cluster.Backend {
 	if b := p.state.Backend(p.state.Disk.Standby); b != nil && p.mayBecomePrimary(b) {
 		return b
 	}
@@ -75,9 +75,9 @@ func (p *pass) secondLine() *cluster.Backend {
 }
 
 // nextDiskOwner returns a host that can take over a DRBD disk that has no owner, or nil if there is none.
-func (p *pass) nextHolder() *cluster.Backend {
+func (p *pass) nextDiskOwner() *cluster.Backend {
 	for _, host := range p.state.Disk.Hosts {
-		if b := p.state.Backend(host); p.whyNotHold(b) == "" {
+		if b := p.state.Backend(host); p.whyCannotOwnDisk(b) == "" {
 			return b
 		}
 	}
@@ -85,12 +85,12 @@ func (p *pass) nextHolder() *cluster.Backend {
 }
 
 // whyNoTakeover is like whyCannotOwnDisk, but appends the commands with which an operator can proceed.
-func (p *pass) whyNotReplacedBy(b *cluster.Backend) string {
-	why := p.whyNotHold(b)
+func (p *pass) whyNoTakeover(b *cluster.Backend) string {
+	why := p.whyCannotOwnDisk(b)
 	if why != "" && why == p.state.Disk.MayHold(b.Name) {
 		why += ": bring the other host back, or give them up by pgproxy promote " + b.Name + " --accept-loss"
 	}
-	for _, s := range p.backends() {
+	for _, s := range p.activeBackends() {
 		if why != "" && !p.state.OnDisk(s.Name) && p.mayBecomePrimary(s) {
 			return why + "; standby " + s.Name + " takes over by pgproxy promote " + s.Name + " --accept-loss"
 		}
@@ -101,9 +101,9 @@ func (p *pass) whyNotReplacedBy(b *cluster.Backend) string {
 // chooseDiskOwner handles PhaseDetach for a DRBD disk by giving the disk to the host that did not own it
 // last. A standby that an operator has chosen takes precedence, because the hosts may be reachable and still
 // be unable to start the server.
-func (p *pass) diskGiven(o *cluster.Operation) {
-	if b := p.secondLine(); b != nil {
-		if l := p.local(b); l.Operation == o.ID && l.Detached {
+func (p *pass) chooseDiskOwner(o *cluster.Operation) {
+	if b := p.fallbackStandby(); b != nil {
+		if l := p.agentReport(b); l.Operation == o.ID && l.Detached {
 			p.advance(cluster.PhasePromote, b.Name, fmt.Sprintf("by order of an operator; it has the log up to %v on timeline %d", l.End, l.Timeline))
 		} else {
 			p.wait("%s: %s has not said how far it got", o.Kind, b.Name)
@@ -111,7 +111,7 @@ func (p *pass) diskGiven(o *cluster.Operation) {
 		return
 	}
 	if p.state.Disk.Aside() { // the disk was set aside for a standby that has since been abandoned
-		if next := p.nextHolder(); next != nil {
+		if next := p.nextDiskOwner(); next != nil {
 			p.advance(cluster.PhasePromote, next.Name, "it has the disk")
 		} else {
 			p.wait("%s: neither host can take the disk over", o.Kind)
@@ -124,46 +124,46 @@ func (p *pass) diskGiven(o *cluster.Operation) {
 		return
 	}
 	next := p.otherHost(last)
-	why := p.whyNotReplacedBy(next)
+	why := p.whyNoTakeover(next)
 	if why == "" {
 		p.advance(cluster.PhasePromote, next.Name, "it has the disk")
 		return
 	}
-	if last.Name == o.Old && p.whyNotHold(last) == "" {
+	if last.Name == o.Old && p.whyCannotOwnDisk(last) == "" {
 		p.end("%s; %s can be started again", why, last.Name)
 		return
 	}
 	p.wait("%s: %s", o.Kind, why)
-	p.setTrouble(p.state.Backend(o.Old), "nobody takes its place: "+why)
+	p.setNotReplaced(p.state.Backend(o.Old), "nobody takes its place: "+why)
 }
 
 // whyNoDiskSwitchover returns the reason to abort a switchover between DRBD hosts before the server is
 // stopped, or "" if it can continue.
-func (p *pass) cannotMove(o *cluster.Operation, agents time.Duration) string {
+func (p *pass) whyNoDiskSwitchover(o *cluster.Operation, agents time.Duration) string {
 	if p.views[o.Old].down {
 		return o.Old + " is lost"
 	}
-	if why := p.ruledOut(p.state.Backend(o.Target)); why != "" || p.inPhase() < agents {
+	if why := p.whyRuledOut(p.state.Backend(o.Target)); why != "" || p.timeInPhase() < agents {
 		return why
 	}
-	return p.whyNotHold(p.state.Backend(o.Target))
+	return p.whyCannotOwnDisk(p.state.Backend(o.Target))
 }
 
 // finishDiskStopPhase gives the DRBD disk to the target of a switchover when the old server has stopped. If
 // that fails, it has the old server restarted.
-func (p *pass) diskReleased(o *cluster.Operation) {
-	l := p.local(p.state.Backend(o.Old))
+func (p *pass) finishDiskStopPhase(o *cluster.Operation) {
+	l := p.agentReport(p.state.Backend(o.Old))
 	mine := l != nil && l.Operation == o.ID
 	switch {
 	case mine && l.Failed != "":
 		p.advance(cluster.PhaseRestart, "", l.Failed)
-	case p.ruledOut(p.state.Backend(o.Target)) != "":
-		p.advance(cluster.PhaseRestart, "", p.ruledOut(p.state.Backend(o.Target)))
+	case p.whyRuledOut(p.state.Backend(o.Target)) != "":
+		p.advance(cluster.PhaseRestart, "", p.whyRuledOut(p.state.Backend(o.Target)))
 	case mine && l.Stopped:
 		p.advance(cluster.PhasePromote, o.Target, "it has the disk")
 	case l == nil && p.views[o.Old].down:
 		p.end("%s is lost", o.Old) // beginFailover handles the lost primary
-	case p.inPhase() >= p.in.StopWait:
+	case p.timeInPhase() >= p.in.StopWait:
 		p.advance(cluster.PhaseRestart, "", o.Old+" did not stop in time")
 	default:
 		p.wait("%s: %s is being stopped", o.Kind, o.Old)
@@ -172,13 +172,13 @@ func (p *pass) diskReleased(o *cluster.Operation) {
 
 // abandonDiskCandidate gives up a DRBD host that has not taken over within promote_wait, if another server
 // can take over. It sets no time limit on crash recovery.
-func (p *pass) diskNotTaken(o *cluster.Operation) {
+func (p *pass) abandonDiskCandidate(o *cluster.Operation) {
 	b := p.state.Backend(o.Candidate)
-	l := p.local(b)
-	if p.inPhase() < p.in.PromoteWait || l != nil && l.Server == cluster.ServerStarting || l != nil && l.Promoted {
+	l := p.agentReport(b)
+	if p.timeInPhase() < p.in.PromoteWait || l != nil && l.Server == cluster.ServerStarting || l != nil && l.Promoted {
 		return
 	}
-	if why := p.whyNotHold(p.otherHost(b)); why != "" && p.secondLine() == nil {
+	if why := p.whyCannotOwnDisk(p.otherHost(b)); why != "" && p.fallbackStandby() == nil {
 		p.wait("%s: %s does not take over, and %s", o.Kind, b.Name, why)
 		return
 	}
@@ -190,17 +190,17 @@ func (p *pass) diskNotTaken(o *cluster.Operation) {
 // may be unable to start the server. It is therefore abandoned only if an operator has chosen another
 // standby, or if a DRBD host can take over and the standby is neither replaying WAL nor within its
 // start_wait.
-func (p *pass) secondLineLost(b *cluster.Backend, why string, slow bool) {
+func (p *pass) abandonFallbackStandby(b *cluster.Backend, why string, slow bool) {
 	kind := p.state.Operation.Kind
-	switch next := p.secondLine(); {
+	switch next := p.fallbackStandby(); {
 	case next != nil && next.Name != b.Name:
 	case slow:
 		p.wait("%s: %s replays its log", kind, b.Name)
 		return
-	case p.nextHolder() == nil:
+	case p.nextDiskOwner() == nil:
 		p.wait("%s: %s cannot be promoted (%s), and neither host can take the disk over", kind, b.Name, why)
 		return
-	case p.views[b.Name].down && p.inStatus(b) < p.in.StartWait:
+	case p.views[b.Name].down && p.timeInStatus(b) < p.in.StartWait:
 		p.wait("%s: %s is lost, and has %v to come back", kind, b.Name, p.in.StartWait)
 		return
 	}
@@ -215,11 +215,11 @@ func (p *pass) hasNoServer(b *cluster.Backend) bool {
 
 // markPassiveHosts sets the status of a DRBD host that does not own the disk to waiting, because it has no
 // server to probe.
-func passive(p *pass) {
+func markPassiveHosts(p *pass) {
 	if p.state.Operation != nil || p.state.Disk == nil {
 		return
 	}
-	for _, b := range p.backends() {
+	for _, b := range p.activeBackends() {
 		if p.state.Passive(b.Name) {
 			p.setRole(b, cluster.RoleUnknown)
 			p.setStatus(b, cluster.StatusWaiting, "%s", p.state.WhyPassive())
@@ -235,7 +235,7 @@ func (p *pass) splitBrain(b *cluster.Backend) string {
 		return ""
 	}
 	known := slices.IndexFunc(p.state.Problems, cluster.Problem{Kind: cluster.ProblemSplitBrain, Backend: b.Name}.Same)
-	own, its := p.disk(b), p.disk(other)
+	own, its := p.diskReport(b), p.diskReport(other)
 	unseen := func(d *cluster.LocalDisk) bool { return !d.Connected && len(d.Generations) == 0 }
 	switch {
 	case (unseen(own) || unseen(its)) && known >= 0:
@@ -249,8 +249,8 @@ func (p *pass) splitBrain(b *cluster.Backend) string {
 }
 
 // diskReport returns the state of b's DRBD disk, or an empty LocalDisk if its agent reports none.
-func (p *pass) disk(b *cluster.Backend) *cluster.LocalDisk {
-	if l := p.local(b); l != nil && l.Disk != nil {
+func (p *pass) diskReport(b *cluster.Backend) *cluster.LocalDisk {
+	if l := p.agentReport(b); l != nil && l.Disk != nil {
 		return l.Disk
 	}
 	return new(cluster.LocalDisk)

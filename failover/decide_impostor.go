@@ -11,7 +11,7 @@ import (
 // handleImpostors records that commits may be on no real standby, if an impostor has confirmed commits in a
 // standby's name (S5). It runs before any decision on a failover, and uses the last report of the primary's
 // agent regardless of its age.
-func impostorSeen(p *pass) {
+func handleImpostors(p *pass) {
 	for _, found := range p.confirmingImpostors() {
 		g := p.state.Guarantee
 		if g == nil { // the operator manages synchronous_standby_names, so the standby cannot be renamed
@@ -51,8 +51,8 @@ func (p *pass) confirmingImpostors() []cluster.Impostor {
 }
 
 // renameStandbys moves the standbys to unique application_names as soon as all members support that.
-func standbysRenamed(p *pass) {
-	g, l := p.state.Guarantee, p.local(p.state.Backend(p.state.Primary))
+func renameStandbys(p *pass) {
+	g, l := p.state.Guarantee, p.agentReport(p.state.Backend(p.state.Primary))
 	if p.state.Format < cluster.FourthRelease || p.state.Operation != nil || g == nil || l == nil || l.Server != cluster.ServerPrimary {
 		return
 	}

@@ -26,7 +26,7 @@ const agentStartWait = 5 * time.Second
 
 // beginFailover starts a failover if the primary is down, unusable or demoted, and another server can be
 // promoted.
-func primaryLost(p *pass) {
+func beginFailover(p *pass) {
 	if p.state.Operation != nil {
 		return
 	}
@@ -36,10 +36,10 @@ func primaryLost(p *pass) {
 	}
 	demoted := false
 	if p.state.Former == old.Name {
-		o, ok := p.ready(old)
+		o, ok := p.readyObservation(old)
 		demoted = ok && o.Role == cluster.RoleStandby
 	}
-	if !p.views[old.Name].down && !demoted && !p.diskHangs(old) && p.unusable(old) == "" {
+	if !p.views[old.Name].down && !demoted && !p.diskHangs(old) && p.whyUnusable(old) == "" {
 		return
 	}
 	if why := p.whyNoFailover(old); why != "" {
@@ -48,14 +48,14 @@ func primaryLost(p *pass) {
 	}
 	p.propose(cluster.Command{
 		Kind: cluster.KindBegin, Backend: old.Name, Operation: cluster.Failover, Reason: p.whyLost(old, demoted), Silent: p.silentFor(old),
-		Logs: p.logs(),
+		Logs: p.knownWALEnds(),
 	})
 }
 
 // diskHangs reports whether writes to the disk of the recorded primary have hung for disk_wait. The server
 // may still respond to queries from memory, but it cannot commit.
 func (p *pass) diskHangs(old *cluster.Backend) bool {
-	l := p.local(old)
+	l := p.agentReport(old)
 	if p.state.OnDisk(old.Name) { // DRBD has its own timeouts, and suspends I/O until State.Disk is updated
 		return false
 	}
@@ -64,7 +64,7 @@ func (p *pass) diskHangs(old *cluster.Backend) bool {
 
 // timeInPhase returns how long the operation has had its current phase and candidate. It returns 0 if either
 // has changed during this pass.
-func (p *pass) inPhase() time.Duration {
+func (p *pass) timeInPhase() time.Duration {
 	a, b := p.in.State.Operation, p.state.Operation
 	if a == nil || b == nil || a.ID != b.ID || a.Phase != b.Phase || a.Candidate != b.Candidate {
 		return 0
@@ -74,7 +74,7 @@ func (p *pass) inPhase() time.Duration {
 
 // sinceRestartAllowed returns the time since a failover was aborted so that the agent could restart the lost
 // primary. It returns false if that has not been tried.
-func (p *pass) oldStarts() (time.Duration, bool) {
+func (p *pass) sinceRestartAllowed() (time.Duration, bool) {
 	if was := p.in.State.Operation; was != nil && was.Kind == cluster.Failover && p.state.Operation == nil {
 		return 0, true // the failover was aborted in this pass
 	}
@@ -83,31 +83,31 @@ func (p *pass) oldStarts() (time.Duration, bool) {
 
 // isRestarting reports whether the agent is restarting the lost primary after an aborted failover, or is
 // about to.
-func (p *pass) startsAgain(old *cluster.Backend) bool {
-	since, ok := p.oldStarts()
-	l := p.local(old)
+func (p *pass) isRestarting(old *cluster.Backend) bool {
+	since, ok := p.sinceRestartAllowed()
+	l := p.agentReport(old)
 	switch {
 	case !ok || l == nil || l.Trouble != "":
 		return false
 	case l.Server == cluster.ServerBusy, l.Server == cluster.ServerStarting:
 		return since < p.in.StartWait
 	}
-	return p.mayStart(old) && since < 2*p.in.RestartWait+agentStartWait
+	return p.canRestart(old) && since < 2*p.in.RestartWait+agentStartWait
 }
 
 // resumesFromFence reports whether the recorded primary was fenced (S7) and its agent is about to restart it
 // as a primary. A new leader waits briefly for that agent's first report, because the election may have ended
 // before the agent's member reconnected.
-func (p *pass) resumes(old *cluster.Backend) bool {
+func (p *pass) resumesFromFence(old *cluster.Backend) bool {
 	if old.Name != p.state.Primary || !p.managed() || !p.voter(old.Agent) {
 		return false
 	}
 	r, reported := p.in.Reports[old.Agent]
 	if !reported {
-		o, ok := p.ready(old)
+		o, ok := p.readyObservation(old)
 		return ok && o.Role == cluster.RoleStandby && p.in.Now.Sub(p.in.Since) < rejoinWait
 	}
-	l := p.local(old)
+	l := p.agentReport(old)
 	if l == nil || !l.Fenced || l.Server == cluster.ServerPrimary || r.Fault != "" {
 		return false
 	}
@@ -119,8 +119,8 @@ func (p *pass) resumes(old *cluster.Backend) bool {
 }
 
 // canRestart reports whether the lost primary is stopped and its agent could restart it.
-func (p *pass) mayStart(old *cluster.Backend) bool {
-	l := p.local(old)
+func (p *pass) canRestart(old *cluster.Backend) bool {
+	l := p.agentReport(old)
 	return l != nil && l.Server == cluster.ServerStopped && !l.Marker && !old.Rebuild && l.SystemID == p.state.SystemID && l.Timeline == p.state.Timeline
 }
 
@@ -128,19 +128,19 @@ func (p *pass) mayStart(old *cluster.Backend) bool {
 // its disk hangs, the time counts from the start of the operation's phase.
 func (p *pass) lostFor(b *cluster.Backend) time.Duration {
 	if b.Status == cluster.StatusDown {
-		return p.inStatus(b)
+		return p.timeInStatus(b)
 	}
-	return p.inPhase()
+	return p.timeInPhase()
 }
 
 // downBeforeOperation returns how long the lost primary was down before the current operation began. Its
 // agent had only that time to restart it, because an agent does not restart it during an operation.
-func (p *pass) downBefore(old *cluster.Backend) time.Duration {
+func (p *pass) downBeforeOperation(old *cluster.Backend) time.Duration {
 	return p.in.Known.Began.Sub(p.in.Known.Status[old.Name])
 }
 
 // timeInStatus returns how long a backend has had its current status.
-func (p *pass) inStatus(b *cluster.Backend) time.Duration {
+func (p *pass) timeInStatus(b *cluster.Backend) time.Duration {
 	if was := p.in.State.Backend(b.Name); was == nil || was.Status != b.Status {
 		return 0
 	}
@@ -151,17 +151,17 @@ func (p *pass) whyLost(old *cluster.Backend, demoted bool) string {
 	if demoted {
 		return "it is a standby now"
 	}
-	if why := p.crashedOnDisk(old); why != "" {
+	if why := p.storageErrorWhileDown(old); why != "" {
 		return p.views[old.Name].whyDown() + "; " + rowCannotWrite + ": " + why
 	}
-	if l := p.local(old); l != nil && l.CrashedAgain && p.views[old.Name].down {
+	if l := p.agentReport(old); l != nil && l.CrashedAgain && p.views[old.Name].down {
 		return cluster.CrashedTwice + "; " + p.views[old.Name].whyDown()
 	}
 	if l := p.views[old.Name]; l.down {
 		return l.whyDown()
 	}
 	if !p.diskHangs(old) {
-		return p.unusable(old)
+		return p.whyUnusable(old)
 	}
 	return fmt.Sprintf("disk hangs: it has not taken a write for %v, nor the rest of the server's log", p.in.DiskWait)
 }
@@ -181,51 +181,51 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 	// Use the agent's last report even if the agent has stopped reporting.
 	if l := p.in.Reports[old.Agent].Local; l != nil && l.Backend == old.Name && l.Server == cluster.ServerStopped && l.Clean {
 		// If the primary is not recorded as down yet, restart_wait begins now.
-		if old.Status != cluster.StatusDown || p.inStatus(old) < p.in.RestartWait {
+		if old.Status != cluster.StatusDown || p.timeInStatus(old) < p.in.RestartWait {
 			return fmt.Sprintf("it was shut down cleanly and has %v to come back", p.in.RestartWait)
 		}
-		if l.Postmaster == cluster.PostmasterStopping && !p.hasSuccessor(old) && p.inStatus(old) < p.in.StartWait {
+		if l.Postmaster == cluster.PostmasterStopping && !p.standbyHasAllWAL(old) && p.timeInStatus(old) < p.in.StartWait {
 			return "no standby has the rest of its log yet, which it still sends"
 		}
 	}
-	if p.resumes(old) {
+	if p.resumesFromFence(old) {
 		return "it was fenced, and is being started as the primary again"
 	}
-	if p.startsAgain(old) {
+	if p.isRestarting(old) {
 		return "it is being started again"
 	}
-	if p.views[old.Name].seen < p.majority() && p.allStartedLately() && !p.hasSuccessor(old) {
+	if p.views[old.Name].seen < p.majority() && p.allStartedRecently() && !p.standbyHasAllWAL(old) {
 		return fmt.Sprintf("it has not been seen since the start and has %v to come up", p.in.StartWait)
 	}
-	if o, ok := p.ready(old); ok && o.Role == cluster.RoleStandby && p.mayBecomePrimary(old) {
+	if o, ok := p.readyObservation(old); ok && o.Role == cluster.RoleStandby && p.mayBecomePrimary(old) {
 		return "" // the demoted primary is itself a candidate
 	}
-	var there []candidate
+	var candidates []candidate
 	for i := range p.state.Backends {
-		if b := &p.state.Backends[i]; b.Name != old.Name && (p.mayBecomePrimary(b) || p.keepsData(b)) {
-			l := p.local(b)
-			there = append(there, candidate{name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, copied: b.Recovery != nil, unfit: p.unfitAsPrimary(b, l)})
+		if b := &p.state.Backends[i]; b.Name != old.Name && (p.mayBecomePrimary(b) || p.runsWithOldData(b)) {
+			l := p.agentReport(b)
+			candidates = append(candidates, candidate{name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, rebuilding: b.Recovery != nil, unfit: p.unfitAsPrimary(b, l)})
 		}
 	}
-	best, why := p.choose(there, old.Name)
+	best, why := p.choose(candidates, old.Name)
 	if best == nil {
 		return "no standby can be promoted: " + why
 	}
-	if why := p.whyNotReplaced(old, *best, there); why != "" {
+	if why := p.whyNotReplaced(old, *best, candidates); why != "" {
 		return why
 	}
 	// Consider waiting for the old primary, which cannot return during a failover because its agent keeps it
 	// stopped. If it is running but unreachable, begin one failover immediately, which stops the server and
 	// has it restarted. Do not wait for a primary that is not down or that an operator has detached.
-	l := p.local(old)
-	starts := p.mayStart(old) || l != nil && (l.Server == cluster.ServerBusy || l.Server == cluster.ServerStarting)
-	if best.copied && starts && p.lostFor(old) < p.in.StartWait {
+	l := p.agentReport(old)
+	starts := p.canRestart(old) || l != nil && (l.Server == cluster.ServerBusy || l.Server == cluster.ServerStarting)
+	if best.rebuilding && starts && p.lostFor(old) < p.in.StartWait {
 		return "it is being started again, and only " + best.name + " could take its place, which is to be copied anew"
 	}
-	_, tried := p.oldStarts()
+	_, tried := p.sinceRestartAllowed()
 	runs := l != nil && (l.Server == cluster.ServerPrimary || l.Server == cluster.ServerHung)
 	returns := p.views[old.Name].down && old.Status != cluster.StatusDetached && (!runs || tried)
-	if lag, _ := p.lagOf(*best, there, old, false); lag != "" && returns && p.lostFor(old) < p.in.StartWait {
+	if lag, _ := p.excessiveLag(*best, candidates, old, false); lag != "" && returns && p.lostFor(old) < p.in.StartWait {
 		return fmt.Sprintf("it has %v to come back: %s", p.in.StartWait, lag)
 	}
 	return ""
@@ -234,7 +234,7 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 // allStartedRecently reports whether all reachable members started less than start_wait ago, as after a power
 // failure. The servers may then be starting too, and the last acknowledged commits may exist only on the
 // primary. Witnesses are ignored because they may have a separate power supply.
-func (p *pass) allStartedLately() bool {
+func (p *pass) allStartedRecently() bool {
 	for member, r := range p.in.Reports {
 		if p.in.present(member) && !r.Witness && r.Up >= p.in.StartWait {
 			return false
@@ -245,13 +245,13 @@ func (p *pass) allStartedLately() bool {
 
 // standbyHasAllWAL reports whether the old primary was shut down cleanly and a promotable standby has all of
 // its WAL.
-func (p *pass) hasSuccessor(old *cluster.Backend) bool {
-	l := p.local(old)
+func (p *pass) standbyHasAllWAL(old *cluster.Backend) bool {
+	l := p.agentReport(old)
 	if l == nil || l.Server != cluster.ServerStopped || !l.Clean || l.End == 0 || l.Timeline != p.state.Timeline {
 		return false
 	}
-	return slices.ContainsFunc(p.backends(), func(b *cluster.Backend) bool {
-		standby := p.local(b)
+	return slices.ContainsFunc(p.activeBackends(), func(b *cluster.Backend) bool {
+		standby := p.agentReport(b)
 		return b.Name != old.Name && p.mayBecomePrimary(b) && standby.Timeline == l.Timeline && standby.End >= l.End
 	})
 }
@@ -259,44 +259,44 @@ func (p *pass) hasSuccessor(old *cluster.Backend) bool {
 // mayBecomePrimary reports whether a server could be a candidate, judging by its agent's latest report. The
 // standby need not have reported its final WAL position yet.
 func (p *pass) mayBecomePrimary(b *cluster.Backend) bool {
-	l := p.local(b)
-	return l != nil && eligible(b, l) && p.couldFollow(b, l)
+	l := p.agentReport(b)
+	return l != nil && eligible(b, l) && p.onRecordedHistory(b, l)
 }
 
 // runsWithOldData reports whether a server that is being rebuilt still runs on its old data, and could be a
 // candidate otherwise.
-func (p *pass) keepsData(b *cluster.Backend) bool {
-	l := p.local(b)
-	return l != nil && b.Recovery != nil && !b.Rebuild && !l.Rebuilt && !l.Marker && p.couldFollow(b, l)
+func (p *pass) runsWithOldData(b *cluster.Backend) bool {
+	l := p.agentReport(b)
+	return l != nil && b.Recovery != nil && !b.Rebuild && !l.Rebuilt && !l.Marker && p.onRecordedHistory(b, l)
 }
 
 // onRecordedHistory reports whether b is a working standby whose WAL is part of the recorded timeline's
 // history.
-func (p *pass) couldFollow(b *cluster.Backend, l *cluster.Local) bool {
+func (p *pass) onRecordedHistory(b *cluster.Backend, l *cluster.Local) bool {
 	return l.Server == cluster.ServerStandby && l.SystemID == p.state.SystemID && !p.views[b.Name].down && p.state.Continues(l.Timeline, l.End, l.History)
 }
 
 // finishCheckpointPhase advances a switchover to PhaseDrain after the primary has written a checkpoint and
 // the target has caught up. Clients are not affected until then. The checkpoint only shortens the shutdown,
 // so the switchover continues if it fails, and does not wait for it if writes are failing anyway.
-func flushed(p *pass) {
+func finishCheckpointPhase(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseCheckpoint {
 		return
 	}
-	l, target := p.local(p.state.Backend(o.Old)), p.local(p.state.Backend(o.Target))
-	seen, ok := p.ready(p.state.Backend(o.Target))
-	far := p.bothAnswer(o) && !p.state.Shares(o.Old, o.Target) && (l.End > target.End+maxLag || ok && seen.LagBytes > maxLag)
-	switch why := p.cannotSwitch(o, p.in.StopWait); {
+	l, target := p.agentReport(p.state.Backend(o.Old)), p.agentReport(p.state.Backend(o.Target))
+	seen, ok := p.readyObservation(p.state.Backend(o.Target))
+	far := p.bothAgentsReport(o) && !p.state.Shares(o.Old, o.Target) && (l.End > target.End+maxLag || ok && seen.LagBytes > maxLag)
+	switch why := p.whyNoSwitchover(o, p.in.StopWait); {
 	case why != "":
 		p.end("%s", why)
-	case far && p.inPhase() >= max(p.in.StopWait, p.in.PromoteWait):
+	case far && p.timeInPhase() >= max(p.in.StopWait, p.in.PromoteWait):
 		p.end("%s lags by more than %d MB", o.Target, maxLag>>20)
 	case far:
 		p.wait("%s: %s lags by more than %d MB", o.Kind, o.Target, maxLag>>20)
-	case p.inPhase() < restoreCommandWait && p.standbyRestores():
+	case p.timeInPhase() < restoreCommandWait && p.standbyRestores():
 		p.wait("%s: the standbys suspend their restore_command", o.Kind)
-	case p.bothAnswer(o) && (l.Operation == o.ID && (l.Flushed || l.Failed != "") || p.state.Outage != nil || p.storageFails(o)):
+	case p.bothAgentsReport(o) && (l.Operation == o.ID && (l.Flushed || l.Failed != "") || p.state.Outage != nil || p.storageFails(o)):
 		p.advance(cluster.PhaseDrain, "", "")
 	default:
 		p.wait("%s: %s writes a checkpoint", o.Kind, o.Old)
@@ -309,46 +309,46 @@ const restoreCommandWait = 2 * time.Second
 
 // standbyRestores reports whether a standby would still run its restore_command when the primary stops.
 func (p *pass) standbyRestores() bool {
-	return slices.ContainsFunc(p.backends(), func(b *cluster.Backend) bool {
-		l := p.local(b)
+	return slices.ContainsFunc(p.activeBackends(), func(b *cluster.Backend) bool {
+		l := p.agentReport(b)
 		return l != nil && l.Restores
 	})
 }
 
 // finishDrainPhase advances a switchover to PhaseBarrier when no statement is running on the primary, or when
 // hold.drain has expired.
-func drained(p *pass) {
+func finishDrainPhase(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseDrain {
 		return
 	}
-	if why := p.cannotSwitch(o, p.in.Drain); why != "" {
+	if why := p.whyNoSwitchover(o, p.in.Drain); why != "" {
 		p.end("%s", why)
-	} else if p.bothAnswer(o) && (p.allDrained(o.ID) || p.inPhase() >= p.in.Drain) {
+	} else if p.bothAgentsReport(o) && (p.allDrained(o.ID) || p.timeInPhase() >= p.in.Drain) {
 		p.advance(cluster.PhaseBarrier, "", "")
 	}
 }
 
 // bothAgentsReport reports whether the agents of the old primary and of the target of a switchover are both
 // reporting.
-func (p *pass) bothAnswer(o *cluster.Operation) bool {
-	return p.local(p.state.Backend(o.Old)) != nil && p.local(p.state.Backend(o.Target)) != nil
+func (p *pass) bothAgentsReport(o *cluster.Operation) bool {
+	return p.agentReport(p.state.Backend(o.Old)) != nil && p.agentReport(p.state.Backend(o.Target)) != nil
 }
 
 // whyNoSwitchover returns the reason to abort a switchover that has not stopped the primary yet, or "" if it
 // can continue. agents is how long after the start of the phase it waits for an agent that is not reporting.
-func (p *pass) cannotSwitch(o *cluster.Operation, agents time.Duration) string {
+func (p *pass) whyNoSwitchover(o *cluster.Operation, agents time.Duration) string {
 	if p.state.Shares(o.Old, o.Target) {
-		return p.cannotMove(o, agents)
+		return p.whyNoDiskSwitchover(o, agents)
 	}
-	old, target := p.local(p.state.Backend(o.Old)), p.local(p.state.Backend(o.Target))
-	seen, ready := p.ready(p.state.Backend(o.Target))
-	late := p.inPhase() >= agents
+	old, target := p.agentReport(p.state.Backend(o.Old)), p.agentReport(p.state.Backend(o.Target))
+	seen, ready := p.readyObservation(p.state.Backend(o.Target))
+	late := p.timeInPhase() >= agents
 	switch {
 	case p.views[o.Old].down, p.diskHangs(p.state.Backend(o.Old)):
 		return o.Old + " is lost"
-	case p.faultOf(o.Old) != "", p.faultOf(o.Target) != "":
-		return cmp.Or(p.faultOf(o.Old), p.faultOf(o.Target))
+	case p.memberError(o.Old) != "", p.memberError(o.Target) != "":
+		return cmp.Or(p.memberError(o.Old), p.memberError(o.Target))
 	case old != nil && old.Server == cluster.ServerStandby:
 		return o.Old + " runs as a standby"
 	case target != nil && target.Server != cluster.ServerStandby || p.views[o.Target].down:
@@ -365,7 +365,7 @@ func (p *pass) cannotSwitch(o *cluster.Operation, agents time.Duration) string {
 
 // memberError returns the reason why the member on a backend's host cannot take part in an operation although
 // it is reporting. It returns "" if there is none.
-func (p *pass) faultOf(backend string) string {
+func (p *pass) memberError(backend string) string {
 	member := p.state.Backend(backend).Agent
 	if fault := p.in.Reports[member].Fault; fault != "" {
 		return "member " + member + " cannot take part: " + fault
@@ -383,7 +383,7 @@ func (p *pass) allDrained(id uint64) bool {
 }
 
 // finishBarrierPhase advances the operation when no member can use the old primary anymore (S2).
-func barrierPassed(p *pass) {
+func finishBarrierPhase(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseBarrier {
 		return
@@ -401,18 +401,18 @@ func barrierPassed(p *pass) {
 // finishStopPhase promotes the target of a switchover when the old primary has shut down cleanly and the
 // target has all of its WAL. If either step fails, it has the old primary restarted, or continues as a
 // failover.
-func oldStopped(p *pass) {
+func finishStopPhase(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseStop {
 		return
 	}
 	if p.state.Shares(o.Old, o.Target) {
-		p.diskReleased(o)
+		p.finishDiskStopPhase(o)
 		return
 	}
-	l, target := p.local(p.state.Backend(o.Old)), p.local(p.state.Backend(o.Target))
+	l, target := p.agentReport(p.state.Backend(o.Old)), p.agentReport(p.state.Backend(o.Target))
 	mine := l != nil && l.Operation == o.ID
-	unclean := mine && l.Failed != "" || p.inPhase() >= p.in.StopWait && !(mine && l.Stopped)
+	unclean := mine && l.Failed != "" || p.timeInPhase() >= p.in.StopWait && !(mine && l.Stopped)
 	switch {
 	case p.state.Format >= cluster.FourthRelease && l != nil && (o.Forced || unclean && l.Storage != ""):
 		p.advance(cluster.PhaseDetach, "", o.Old+" cannot write its files, and so cannot shut down cleanly")
@@ -424,9 +424,9 @@ func oldStopped(p *pass) {
 		p.advance(cluster.PhasePromote, o.Target, "it has received all")
 	case l == nil && p.views[o.Old].down:
 		p.end("%s is lost", o.Old) // beginFailover handles the lost primary
-	case p.inPhase() >= p.in.StopWait && mine && l.Stopped:
+	case p.timeInPhase() >= p.in.StopWait && mine && l.Stopped:
 		p.advance(cluster.PhaseRestart, "", o.Target+" has not received all in time")
-	case p.inPhase() >= p.in.StopWait:
+	case p.timeInPhase() >= p.in.StopWait:
 		p.advance(cluster.PhaseRestart, "", o.Old+" did not stop in time")
 	default:
 		p.wait("%s: %s is being stopped", o.Kind, o.Old)
@@ -435,17 +435,17 @@ func oldStopped(p *pass) {
 
 // finishRestartPhase ends a failed switchover when the old primary is running as a primary again, or has
 // failed to restart.
-func oldRestarted(p *pass) {
+func finishRestartPhase(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseRestart {
 		return
 	}
 	old := p.state.Backend(o.Old)
-	seen, ok := p.ready(old)
+	seen, ok := p.readyObservation(old)
 	switch {
-	case ok && seen.Role == cluster.RolePrimary && p.ours(seen) && seen.Timeline == p.state.Timeline && p.restarted(old, o.ID):
+	case ok && seen.Role == cluster.RolePrimary && p.sameCluster(seen) && seen.Timeline == p.state.Timeline && p.restarted(old, o.ID):
 		p.adopt(seen, "the switchover failed")
-	case p.views[old.Name].down && p.inPhase() >= p.in.StopWait:
+	case p.views[old.Name].down && p.timeInPhase() >= p.in.StopWait:
 		p.end("%s did not start again", o.Old)
 	default:
 		p.wait("%s failed: %s is being started again", o.Kind, o.Old)
@@ -455,52 +455,52 @@ func oldRestarted(p *pass) {
 // restarted reports whether the agent has restarted the old primary for this operation. A probe is not
 // enough, because it may predate the shutdown.
 func (p *pass) restarted(old *cluster.Backend, id uint64) bool {
-	l := p.local(old)
+	l := p.agentReport(old)
 	return l != nil && l.Operation == id && l.Restarted && l.Server == cluster.ServerPrimary
 }
 
 // finishDetachPhase waits for the standbys to report their final WAL positions, and then promotes the most
 // advanced one (S5).
-func standbysDetached(p *pass) {
+func finishDetachPhase(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseDetach {
 		return
 	}
-	if p.mayStillWrite(p.state.Backend(o.Old)) && p.inPhase() < stopOldWait {
+	if p.mayStillWrite(p.state.Backend(o.Old)) && p.timeInPhase() < stopOldWait {
 		p.wait("failover: %s is being stopped", o.Old)
 		return
 	}
 	if p.state.OnDisk(o.Old) {
-		p.diskGiven(o)
+		p.chooseDiskOwner(o)
 		return
 	}
-	late := p.inPhase() >= detachWait && p.in.Now.Sub(p.in.Since) >= detachWait
+	late := p.timeInPhase() >= detachWait && p.in.Now.Sub(p.in.Since) >= detachWait
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
-		l := p.local(b)
+		l := p.agentReport(b)
 		switch {
 		case late:
-		case l == nil && p.unheard(b):
+		case l == nil && p.awaitsAgentReport(b):
 			p.wait("failover: the agent of %s is silent", b.Name)
 			return
-		case l != nil && eligible(b, l) && !(l.Operation == o.ID && l.Detached) && p.mayReport(b, l):
+		case l != nil && eligible(b, l) && !(l.Operation == o.ID && l.Detached) && p.expectedToReport(b, l):
 			p.wait("failover: %s has not said how far it got", b.Name)
 			return
 		}
 	}
 	old := p.state.Backend(o.Old)
-	waited, tried := p.oldStarts()
-	reported := p.reported(o)
+	waited, tried := p.sinceRestartAllowed()
+	reported := p.detachedCandidates(o)
 	best, why := p.choose(reported, o.Old)
 	if best != nil {
-		lag, missing := p.lagOf(*best, reported, old, !tried && p.mayStart(old))
+		lag, missing := p.excessiveLag(*best, reported, old, !tried && p.canRestart(old))
 		lost := p.lostFor(old)
 		switch {
-		case lag != "" && p.mayStart(old) && (lost < p.in.StartWait || !tried && p.downBefore(old) < p.in.StartWait):
+		case lag != "" && p.canRestart(old) && (lost < p.in.StartWait || !tried && p.downBeforeOperation(old) < p.in.StartWait):
 			p.end("%s; %s can be started again", lag, o.Old)
 		case lag != "" && lost < p.in.StartWait:
 			p.wait("failover: %s", lag)
-			p.setTrouble(old, "nobody takes its place yet: "+lag)
+			p.setNotReplaced(old, "nobody takes its place yet: "+lag)
 		default:
 			reason := fmt.Sprintf("it has the log up to %v on timeline %d", best.end, best.timeline)
 			if lag != "" {
@@ -510,31 +510,31 @@ func standbysDetached(p *pass) {
 		}
 		return
 	}
-	if seen, ok := p.ready(old); ok && seen.Role == cluster.RolePrimary && seen.Timeline == p.state.Timeline {
+	if seen, ok := p.readyObservation(old); ok && seen.Role == cluster.RolePrimary && seen.Timeline == p.state.Timeline {
 		p.end("%s is back, and %s", o.Old, why)
 		return
 	}
-	if late && p.mayStart(old) && (!tried || waited >= p.in.StartWait) {
+	if late && p.canRestart(old) && (!tried || waited >= p.in.StartWait) {
 		p.end("%s; %s can be started again", why, o.Old)
 		return
 	}
 	p.wait("failover: %s", why)
 	if late {
-		p.setTrouble(old, "nobody takes its place: "+why)
+		p.setNotReplaced(old, "nobody takes its place: "+why)
 	}
 }
 
 // detachedCandidates returns the standbys that have disconnected from the old primary and reported their
 // final WAL position. It omits a standby that is already being promoted.
-func (p *pass) reported(o *cluster.Operation) (all []candidate) {
+func (p *pass) detachedCandidates(o *cluster.Operation) (all []candidate) {
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
-		if l := p.local(b); l != nil && (eligible(b, l) || p.keepsData(b)) && l.Operation == o.ID && l.Detached && l.SystemID == p.state.SystemID &&
+		if l := p.agentReport(b); l != nil && (eligible(b, l) || p.runsWithOldData(b)) && l.Operation == o.ID && l.Detached && l.SystemID == p.state.SystemID &&
 			b.Name != o.Candidate && !p.views[b.Name].down {
-			seen, _ := p.ready(b)
+			seen, _ := p.readyObservation(b)
 			all = append(all, candidate{
-				name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, replays: seen.LagBytes / maxLag, order: i, copied: b.Recovery != nil,
-				unfit: p.unfitAsPrimary(b, l), wanted: b.Name == o.Target,
+				name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, replayBacklog: seen.LagBytes / maxLag, order: i, rebuilding: b.Recovery != nil,
+				unfit: p.unfitAsPrimary(b, l), target: b.Name == o.Target,
 			})
 		}
 	}
@@ -551,14 +551,14 @@ func eligible(b *cluster.Backend, l *cluster.Local) bool {
 // yet. The agent stops it to protect clients that connect directly. The safety of the failover does not
 // depend on that.
 func (p *pass) mayStillWrite(old *cluster.Backend) bool {
-	l := p.local(old)
+	l := p.agentReport(old)
 	return l != nil && (l.Server == cluster.ServerPrimary || l.Server == cluster.ServerHung || l.Server == cluster.ServerBusy)
 }
 
 // awaitsAgentReport reports whether a failover should wait for the silent agent of a working standby. A new
 // leader waits for the agent's first report. With synchronous replication the leader always waits, because
 // the standby may have confirmed a commit before it was recorded as synchronous.
-func (p *pass) unheard(b *cluster.Backend) bool {
+func (p *pass) awaitsAgentReport(b *cluster.Backend) bool {
 	if b.Agent == "" || b.Rebuild || b.Status != cluster.StatusUp || p.views[b.Name].down {
 		return false
 	}
@@ -567,18 +567,18 @@ func (p *pass) unheard(b *cluster.Backend) bool {
 }
 
 // expectedToReport reports whether a standby can be expected to report its final WAL position.
-func (p *pass) mayReport(b *cluster.Backend, l *cluster.Local) bool {
+func (p *pass) expectedToReport(b *cluster.Backend, l *cluster.Local) bool {
 	return l.Server == cluster.ServerStandby && !p.views[b.Name].down && l.SystemID == p.state.SystemID
 }
 
 // adoptPromotedCandidate records the candidate as the primary when its promotion has succeeded.
-func candidatePromoted(p *pass) {
+func adoptPromotedCandidate(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhasePromote {
 		return
 	}
 	b := p.state.Backend(o.Candidate)
-	l := p.local(b)
+	l := p.agentReport(b)
 	if l != nil && l.Operation == o.ID && l.Promoted && (l.Timeline > p.state.Timeline || p.state.Shares(o.Old, b.Name)) {
 		p.propose(cluster.Command{
 			Kind: cluster.KindAdoptPrimary, Backend: b.Name, Timeline: l.Timeline, SystemID: p.state.SystemID,
@@ -594,7 +594,7 @@ func candidatePromoted(p *pass) {
 		return
 	}
 	// The candidate's agent may have died after the promotion.
-	if seen, ok := p.ready(b); l == nil && ok && seen.Role == cluster.RolePrimary && p.ours(seen) && seen.Timeline > p.state.Timeline {
+	if seen, ok := p.readyObservation(b); l == nil && ok && seen.Role == cluster.RolePrimary && p.sameCluster(seen) && seen.Timeline > p.state.Timeline {
 		p.adopt(seen, o.Kind.String()+", its agent is gone")
 		return
 	}
@@ -603,17 +603,17 @@ func candidatePromoted(p *pass) {
 
 // abandonFailedCandidate gives up a candidate that cannot be promoted, provided that another standby can be
 // promoted or the old primary can return.
-func candidateLost(p *pass) {
+func abandonFailedCandidate(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhasePromote {
 		return
 	}
 	if p.state.OnDisk(o.Candidate) {
-		p.diskNotTaken(o)
+		p.abandonDiskCandidate(o)
 		return
 	}
 	b := p.state.Backend(o.Candidate)
-	l := p.local(b)
+	l := p.agentReport(b)
 	why, slow := "", false
 	switch {
 	case l != nil && l.Operation == o.ID && l.Promoted:
@@ -622,28 +622,28 @@ func candidateLost(p *pass) {
 		why = l.Failed
 	case p.views[b.Name].down:
 		why = "it is lost"
-	case p.inPhase() >= p.in.PromoteWait:
+	case p.timeInPhase() >= p.in.PromoteWait:
 		why, slow = fmt.Sprintf("not promoted within %v", p.in.PromoteWait), l != nil || p.in.Now.Sub(p.lastReport(b.Agent)) < p.in.StartWait
 	default:
 		return
 	}
 	if p.state.OnDisk(o.Old) {
-		p.secondLineLost(b, why, slow)
+		p.abandonFallbackStandby(b, why, slow)
 		return
 	}
 	for i := range p.state.Backends {
-		if other := &p.state.Backends[i]; other.Name != b.Name && other.Name != o.Old && p.mayBecomePrimary(other) && p.replaceable(o, other, slow) {
+		if other := &p.state.Backends[i]; other.Name != b.Name && other.Name != o.Old && p.mayBecomePrimary(other) && p.canReplaceCandidate(o, other, slow) {
 			p.propose(cluster.Command{Kind: cluster.KindAbandon, Backend: b.Name, Reason: why})
 			return
 		}
 	}
-	if (!slow || o.Kind == cluster.Switchover) && p.inPhase() >= p.in.StopWait && p.mayReturn(o) {
+	if (!slow || o.Kind == cluster.Switchover) && p.timeInPhase() >= p.in.StopWait && p.oldPrimaryCanReturn(o) {
 		p.propose(cluster.Command{Kind: cluster.KindAbandon, Backend: b.Name, Reason: why + "; " + o.Old + " can come back"})
 		return
 	}
 	if slow {
 		p.wait("%s: %s replays its log, and no other server has as much", o.Kind, b.Name)
-		p.setTrouble(p.state.Backend(o.Old), b.Name+" takes its place when it has replayed its log; no other server has as much")
+		p.setNotReplaced(p.state.Backend(o.Old), b.Name+" takes its place when it has replayed its log; no other server has as much")
 		return
 	}
 	p.wait("%s: %s cannot be promoted (%s), nor another", o.Kind, b.Name, why)
@@ -653,34 +653,34 @@ func candidateLost(p *pass) {
 // candidate loses its data, so another server must have all acknowledged commits. A slow candidate is still
 // replaying WAL, and is abandoned only if another standby has as much WAL. With asynchronous replication, a
 // lost candidate gets start_wait to return if other is far behind it.
-func (p *pass) replaceable(o *cluster.Operation, other *cluster.Backend, slow bool) bool {
-	best, _ := p.choose(p.reported(o), o.Old)
-	end := p.hadUpTo(o.Candidate)
+func (p *pass) canReplaceCandidate(o *cluster.Operation, other *cluster.Backend, slow bool) bool {
+	best, _ := p.choose(p.detachedCandidates(o), o.Old)
+	end := p.knownWALEnd(o.Candidate)
 	switch {
 	case slow:
 		return best != nil && end > 0 && best.end >= end
 	case p.state.Sync.Method == cluster.SyncNone:
-		return end <= p.local(other).End+maxLag || o.Kind == cluster.Switchover && p.mayStart(p.state.Backend(o.Old)) ||
+		return end <= p.agentReport(other).End+maxLag || o.Kind == cluster.Switchover && p.canRestart(p.state.Backend(o.Old)) ||
 			p.lostFor(p.state.Backend(o.Candidate)) >= p.in.StartWait
 	}
-	return best != nil || o.Kind == cluster.Switchover && end > 0 && p.local(other).End >= end || p.mayStart(p.state.Backend(o.Old))
+	return best != nil || o.Kind == cluster.Switchover && end > 0 && p.agentReport(other).End >= end || p.canRestart(p.state.Backend(o.Old))
 }
 
 // oldPrimaryCanReturn reports whether the old primary is running as a standby or can be restarted. It has all
 // acknowledged commits, because clients have not written to the candidate.
-func (p *pass) mayReturn(o *cluster.Operation) bool {
+func (p *pass) oldPrimaryCanReturn(o *cluster.Operation) bool {
 	old := p.state.Backend(o.Old)
-	return p.mayBecomePrimary(old) || p.mayStart(old)
+	return p.mayBecomePrimary(old) || p.canRestart(old)
 }
 
 func (p *pass) advance(to cluster.Phase, candidate, reason string) {
 	c := cluster.Command{Kind: cluster.KindAdvance, Phase: to, Backend: candidate, Reason: reason}
 	if candidate != "" {
-		c.Chosen = p.chosenFor(candidate)
+		c.Chosen = p.syncStandbysFor(candidate)
 	}
 	c.Forced = to == cluster.PhaseDrain && p.storageFails(p.state.Operation)
 	if to != cluster.PhaseDrain { // the cluster still has a primary during PhaseDrain
-		c.Logs = p.logs()
+		c.Logs = p.knownWALEnds()
 	}
 	p.propose(c)
 }

@@ -10,17 +10,17 @@ import (
 const (
 	// causeUpdateInterval is the minimum time between updates of an outage's cause, because each update
 	// creates an event.
-	restateEvery = 5 * time.Second
+	causeUpdateInterval = 5 * time.Second
 	// maxCommitAge is how recent a commit must be to end an outage. During an outage every member probes more
 	// often than that.
-	proofAge = 3 * time.Second
+	maxCommitAge = 3 * time.Second
 	// lookbackWindow is how long after its election a leader checks for an outage that ended with the
 	// election.
-	hindsight = 10 * time.Second
+	lookbackWindow = 10 * time.Second
 )
 
 // writeGap describes why and since when clients cannot write through one virtual IP or one member.
-type gap struct {
+type writeGap struct {
 	worked   time.Time // last time at which writes were known to work
 	began    time.Time // when the failure was first seen
 	cause    string    // empty if unknown
@@ -30,61 +30,61 @@ type gap struct {
 // recordOutageStart records in the State that clients cannot write. It relies on the results of the members'
 // writes, even if the cause is unknown. It runs early in a pass, because a step that ends the outage also
 // removes the evidence of its cause.
-func outageBegins(p *pass) {
+func recordOutageStart(p *pass) {
 	if p.state.Format < cluster.FourthRelease || p.state.LastPrimary() == "" || p.state.Outage != nil {
 		return
 	}
 	if g, found := p.gapWithoutLeader(); found {
 		p.proposeOutage(g)
-	} else if g, failing, _ := p.service(); failing && p.in.Now.Sub(g.began) >= cluster.OutageAfter {
+	} else if g, failing, _ := p.writeStatus(); failing && p.in.Now.Sub(g.began) >= cluster.OutageAfter {
 		p.proposeOutage(g)
 	}
 }
 
 // updateOutage keeps the cause of an outage up to date, and ends the outage at the first successful commit.
-func outageGoesOn(p *pass) {
+func updateOutage(p *pass) {
 	open := p.state.Outage
 	if open == nil {
 		return
 	}
-	switch g, failing, proven := p.service(); {
-	case failing && p.in.Now.Sub(open.Stated).Abs() >= restateEvery:
+	switch g, failing, proven := p.writeStatus(); {
+	case failing && p.in.Now.Sub(open.Stated).Abs() >= causeUpdateInterval:
 		p.proposeOutage(g)
 	case proven:
 		p.propose(cluster.Command{Kind: cluster.KindOutage, Off: true})
 	}
 }
 
-func (p *pass) proposeOutage(g gap) {
+func (p *pass) proposeOutage(g writeGap) {
 	p.propose(cluster.Command{Kind: cluster.KindOutage, Silent: p.in.Now.Sub(g.worked).Round(time.Millisecond), Reason: g.cause, SQLState: g.sqlState})
 }
 
 // writeStatus checks every path through which clients write: the virtual IPs for writes, or the members if
 // there is no such virtual IP. failing is true if no path works, and g then describes the path that failed
 // last. proven is true if a commit has just succeeded on a path.
-func (p *pass) service() (g gap, failing, proven bool) {
-	var gaps []gap
-	ways := p.writeAddresses()
-	if len(ways) == 0 {
+func (p *pass) writeStatus() (g writeGap, failing, proven bool) {
+	var gaps []writeGap
+	paths := p.writeAddresses()
+	if len(paths) == 0 {
 		for _, m := range p.members() {
 			if p.available(m) && !p.in.Reports[m].Witness {
-				ways = append(ways, cluster.Address{Holder: m})
+				paths = append(paths, cluster.Address{Holder: m})
 			}
 		}
 	}
-	for _, a := range ways {
+	for _, a := range paths {
 		if g, found := p.gapAt(a); found {
 			gaps = append(gaps, g)
 		} else if r, ok := p.in.Reports[a.Holder]; ok && p.in.present(a.Holder) {
 			// a probe that has run for longer than a tick may be hanging
-			committed := r.CommittedAfter(p.in.Now.Add(-proofAge)) && r.Outcome.Probing < tick
+			committed := r.CommittedAfter(p.in.Now.Add(-maxCommitAge)) && r.Outcome.Probing < tick
 			proven = proven || committed || p.state.Paused != nil // members do not probe during a pause
 		}
 	}
-	if len(gaps) == 0 || len(gaps) < len(ways) {
-		return gap{}, false, proven
+	if len(gaps) == 0 || len(gaps) < len(paths) {
+		return writeGap{}, false, proven
 	}
-	return slices.MaxFunc(gaps, func(a, b gap) int { return a.began.Compare(b.began) }), true, false
+	return slices.MaxFunc(gaps, func(a, b writeGap) int { return a.began.Compare(b.began) }), true, false
 }
 
 // writeAddresses returns the virtual IPs through which clients write.
@@ -96,7 +96,7 @@ func (p *pass) writeAddresses() []cluster.Address {
 
 // gapAt describes why writes fail through a virtual IP, or through the member a.Holder if a.Address is empty.
 // It returns false if they do not fail.
-func (p *pass) gapAt(a cluster.Address) (g gap, found bool) {
+func (p *pass) gapAt(a cluster.Address) (g writeGap, found bool) {
 	if a.Address != "" {
 		since, why := cluster.Reports(p.in.Reports).Unavailable(a, p.in.Now)
 		if a.Holder != "" && !p.in.present(a.Holder) {
@@ -105,15 +105,15 @@ func (p *pass) gapAt(a cluster.Address) (g gap, found bool) {
 		// an unassigned virtual IP gets its holder later in this pass
 		if why != "" && (a.Holder != "" || p.fittest(a.Address) == "") {
 			since = later(since, p.in.Since)
-			return gap{worked: since, began: since, cause: "clients cannot connect to " + a.Address + ": " + why}, true
+			return writeGap{worked: since, began: since, cause: "clients cannot connect to " + a.Address + ": " + why}, true
 		}
 	}
 	r := p.in.Reports[a.Holder]
 	f := r.Outcome.Failing()
 	if f == nil {
-		return gap{}, false
+		return writeGap{}, false
 	}
-	g = gap{worked: r.At.Add(-f.Worked), began: r.At.Add(-f.Began), cause: p.causeOf(a.Holder, f), sqlState: f.SQLState}
+	g = writeGap{worked: r.At.Add(-f.Worked), began: r.At.Add(-f.Began), cause: p.causeOf(a.Holder, f), sqlState: f.SQLState}
 	// the member was already failing before it got the virtual IP
 	if got := a.Since.Add(-cluster.OutageAfter); got.After(g.began) && !a.Since.After(p.in.Now) {
 		g.worked, g.began = got, got
@@ -125,18 +125,18 @@ func (p *pass) gapAt(a cluster.Address) (g gap, found bool) {
 // history already has it. That outage could not be recorded while it lasted. The function needs reports from
 // a majority, because any majority includes a member of the previous one. Witnesses do not count, because
 // they do not observe writes.
-func (p *pass) gapWithoutLeader() (g gap, found bool) {
+func (p *pass) gapWithoutLeader() (g writeGap, found bool) {
 	n := len(p.state.Changes)
 	recorded := n > 0 && p.state.Changes[n-1].Outage && !p.state.Changes[n-1].At.Before(p.in.Since) && !p.state.Changes[n-1].At.After(p.in.Now)
-	if recorded || p.in.Now.Sub(p.in.Since) >= hindsight {
-		return gap{}, false
+	if recorded || p.in.Now.Sub(p.in.Since) >= lookbackWindow {
+		return writeGap{}, false
 	}
 	heard := 0
 	for _, r := range p.in.Reports {
 		switch o := r.Outcome; {
 		case r.Witness:
 		case o == nil || o.Failure == nil || o.Failure.Ended > 0 && r.At.Add(-o.Failure.Ended).Before(p.in.Since):
-			return gap{}, false
+			return writeGap{}, false
 		default:
 			heard++
 			g.worked = later(g.worked, r.At.Add(-o.Failure.Worked))
@@ -152,7 +152,7 @@ func (p *pass) gapWithoutLeader() (g gap, found bool) {
 // shown on the unauthenticated status port, so it never contains an error message.
 func (p *pass) causeOf(member string, f *cluster.Failure) string {
 	primary := p.state.Backend(p.state.Primary)
-	l := p.local(primary)
+	l := p.agentReport(primary)
 	switch o := p.state.Operation; {
 	case f.Step == cluster.StepPaused:
 		return "an operator has paused the primary"

@@ -11,7 +11,7 @@ import (
 const (
 	// problemClearDelay is how long a problem must be absent before it is ended. An overloaded server
 	// responds in time now and then, and would otherwise flood the events.
-	calmWait = 30 * time.Second
+	problemClearDelay = 30 * time.Second
 	// streamWait is how long a standby may receive no WAL before that is a problem. Its agent waits equally
 	// long for a rewound standby to stream, and has made the corrections that it can by then.
 	streamWait = 2 * time.Minute
@@ -22,11 +22,11 @@ const (
 
 // updateProblems records and ends the problems of servers that remain in use. It skips the former primary,
 // whose ProblemNotReplaced must stay even if the server responds.
-func troubled(p *pass) {
+func updateProblems(p *pass) {
 	if p.state.Format < cluster.SecondRelease {
 		return
 	}
-	for _, b := range p.backends() {
+	for _, b := range p.activeBackends() {
 		found := p.problems(b)
 		if p.state.Format < cluster.ThirdRelease { // earlier releases store only one problem for each backend
 			found = found[:min(1, len(found))]
@@ -37,16 +37,16 @@ func troubled(p *pass) {
 		for _, f := range found {
 			known := slices.IndexFunc(p.state.Problems, f.Same)
 			seen := b.Status == cluster.StatusUp || b.Status == cluster.StatusWaiting && f.Kind == cluster.ProblemLoginRefused
-			if seen && (known < 0 || p.restated(f, p.state.Problems[known])) {
-				p.report(f, false)
+			if seen && (known < 0 || p.detailChanged(f, p.state.Problems[known])) {
+				p.proposeProblem(f, false)
 			}
 		}
-		if v := p.views[b.Name]; !v.ok || v.finding.verdict != verdictAlive && v.finding.verdict != verdictSlow || b.Status == cluster.StatusDown || p.diskHangs(b) || p.unusable(b) != "" {
+		if v := p.views[b.Name]; !v.probed || v.finding.verdict != verdictAlive && v.finding.verdict != verdictSlow || b.Status == cluster.StatusDown || p.diskHangs(b) || p.whyUnusable(b) != "" {
 			continue
 		}
 		for _, known := range p.state.Problems {
-			if known.Backend == b.Name && !slices.ContainsFunc(found, known.Same) && p.calm(known) >= calmFor(known.Kind) {
-				p.report(known, true)
+			if known.Backend == b.Name && !slices.ContainsFunc(found, known.Same) && p.absentFor(known) >= clearDelayFor(known.Kind) {
+				p.proposeProblem(known, true)
 			}
 		}
 	}
@@ -54,8 +54,8 @@ func troubled(p *pass) {
 
 // detailChanged reports whether a problem has a new detail that should be recorded. That applies only to
 // problems that the agent reports and to ProblemNoReaders. The details of other problems change constantly.
-func (p *pass) restated(now, before cluster.Problem) bool {
-	l := p.local(p.state.Backend(now.Backend))
+func (p *pass) detailChanged(now, before cluster.Problem) bool {
+	l := p.agentReport(p.state.Backend(now.Backend))
 	lasts := now.Kind == cluster.ProblemNoReaders || l != nil && slices.Contains(l.Known(), now)
 	return p.state.Format >= cluster.ThirdRelease && lasts && now.Detail != before.Detail
 }
@@ -63,22 +63,22 @@ func (p *pass) restated(now, before cluster.Problem) bool {
 // clearDelayFor returns how long a problem must be absent before it is ended. The delay is short for
 // ProblemWritesFail, which must not outlast the agent's next inspection. It is also short for problems that
 // an operator fixes with a command, because those do not recur by themselves.
-func calmFor(kind cluster.ProblemKind) time.Duration {
+func clearDelayFor(kind cluster.ProblemKind) time.Duration {
 	if slices.Contains([]cluster.ProblemKind{
 		cluster.ProblemWritesFail, cluster.ProblemGuaranteeVoid, cluster.ProblemDurability, cluster.ProblemCommandLine, cluster.ProblemArchiveHole,
 	}, kind) {
 		return time.Second
 	}
-	return calmWait
+	return problemClearDelay
 }
 
 // absentFor returns how long this leader has not observed a recorded problem.
-func (p *pass) calm(known cluster.Problem) time.Duration {
+func (p *pass) absentFor(known cluster.Problem) time.Duration {
 	return min(p.in.Now.Sub(p.in.Known.Troubled[known.Key()]), p.in.Now.Sub(p.in.Since))
 }
 
 // proposeProblem proposes to record a problem, or to end it if over is true.
-func (p *pass) report(problem cluster.Problem, over bool) {
+func (p *pass) proposeProblem(problem cluster.Problem, over bool) {
 	c := cluster.Command{Kind: cluster.KindTrouble, Backend: problem.Backend, Problem: problem.Kind, Reason: problem.Detail, Off: over}
 	if p.state.Format < cluster.ThirdRelease {
 		c.Problem, c.Reason, c.Off = cluster.ProblemUnknown, problem.LegacyText(), false
@@ -110,7 +110,7 @@ func (p *pass) problems(b *cluster.Backend) (all []cluster.Problem) {
 		add(cluster.ProblemNotStreaming, p.state.Primary)
 	}
 	if p.state.Format >= cluster.ThirdRelease { // earlier releases do not know the following kinds
-		if l := p.local(b); l != nil {
+		if l := p.agentReport(b); l != nil {
 			all = append(all, slices.DeleteFunc(l.Known(), func(f cluster.Problem) bool { return !cluster.Command{Problem: f.Kind}.Known(&p.state) })...)
 			if l.Server == cluster.ServerUnknown && l.Postmaster == cluster.PostmasterRunning && l.Trouble != "" {
 				add(cluster.ProblemAgentLockedOut, l.Trouble)
@@ -146,7 +146,7 @@ func (p *pass) noReaders() (why string) {
 
 // reportStuckRebuilds records a problem for each rebuild that has failed or whose agent is unreachable. The
 // rebuild stays pending until it succeeds.
-func recoveryWaits(p *pass) {
+func reportStuckRebuilds(p *pass) {
 	if p.state.Format < cluster.ThirdRelease || p.state.Operation != nil {
 		return
 	}
@@ -161,7 +161,7 @@ func recoveryWaits(p *pass) {
 		}
 		now := cluster.Problem{Kind: cluster.ProblemRecoveryWaits, Backend: b.Name, Detail: why}
 		if known := slices.ContainsFunc(p.state.Problems, now.Same); why != "" || known {
-			p.report(now, why == "")
+			p.proposeProblem(now, why == "")
 		}
 	}
 }
@@ -178,7 +178,7 @@ func (p *pass) stalledFor(b *cluster.Backend) time.Duration {
 // recorded, it reports whether the standby still receives none.
 func (p *pass) notStreaming(b *cluster.Backend) bool {
 	known := p.in.Known.Idle[b.Name]
-	end, idle := p.idle(b)
+	end, idle := p.idleStandby(b)
 	if slices.ContainsFunc(p.state.Problems, cluster.Problem{Kind: cluster.ProblemNotStreaming, Backend: b.Name}.Same) {
 		// a new leader does not know since when the standby has been idle
 		return idle && (known.Since.IsZero() || end == known.End)
@@ -189,12 +189,12 @@ func (p *pass) notStreaming(b *cluster.Backend) bool {
 // idleStandby reports whether b is a standby that is up but does not stream from a working primary, and
 // returns the end of its WAL. A standby that streams on an old timeline counts as idle, because its source is
 // another server.
-func (p *pass) idle(b *cluster.Backend) (end cluster.LSN, idle bool) {
+func (p *pass) idleStandby(b *cluster.Backend) (end cluster.LSN, idle bool) {
 	primary := p.state.Backend(p.state.Primary)
 	if primary == nil || primary.Status != cluster.StatusUp || p.state.Operation != nil || b.Status != cluster.StatusUp {
 		return 0, false
 	}
-	o, ok := p.ready(b)
+	o, ok := p.readyObservation(b)
 	switch {
 	case !ok || o.Role != cluster.RoleStandby || o.Streaming && o.Timeline == p.state.Timeline:
 		return 0, false
@@ -205,21 +205,21 @@ func (p *pass) idle(b *cluster.Backend) (end cluster.LSN, idle bool) {
 }
 
 // reportBlockedFailover records a problem that explains why a lost primary is not being replaced.
-func notReplaced(p *pass) {
+func reportBlockedFailover(p *pass) {
 	old := p.state.Backend(p.state.Primary)
-	if old == nil || p.state.Operation != nil || !p.managed() || old.Status != cluster.StatusDown && !p.diskHangs(old) && p.unusable(old) == "" || p.inStatus(old) < detachWait {
+	if old == nil || p.state.Operation != nil || !p.managed() || old.Status != cluster.StatusDown && !p.diskHangs(old) && p.whyUnusable(old) == "" || p.timeInStatus(old) < detachWait {
 		return
 	}
 	if why := p.whyNoFailover(old); why != "" {
-		p.setTrouble(old, "it is not replaced: "+why)
+		p.setNotReplaced(old, "it is not replaced: "+why)
 	}
 }
 
 // setNotReplaced records why a lost primary is not being replaced. Each change of the reason creates an
 // event.
-func (p *pass) setTrouble(old *cluster.Backend, why string) {
+func (p *pass) setNotReplaced(old *cluster.Backend, why string) {
 	problem := cluster.Problem{Kind: cluster.ProblemNotReplaced, Backend: old.Name, Detail: why}
 	if p.state.Format >= cluster.SecondRelease && !slices.ContainsFunc(p.state.Problems, func(q cluster.Problem) bool { return q.Same(problem) && q.Detail == why }) {
-		p.report(problem, false)
+		p.proposeProblem(problem, false)
 	}
 }

@@ -11,10 +11,10 @@ import (
 
 // laggingWait is how long the standby on the holder's host may exceed balance.max_lag before the virtual IP
 // for reads moves.
-const lateWait = 30 * time.Second
+const laggingWait = 30 * time.Second
 
 // readHolder is a member that could hold a virtual IP for reads.
-type reader struct {
+type readHolder struct {
 	member  string
 	server  *cluster.Backend
 	reads   *cluster.Reads
@@ -22,7 +22,7 @@ type reader struct {
 }
 
 // standby reports whether the server on the member's host is a standby that is up.
-func (r *reader) standby() bool { return r.server != nil && inUseAsStandby(*r.server) }
+func (r *readHolder) standby() bool { return r.server != nil && inUseAsStandby(*r.server) }
 
 func inUseAsStandby(b cluster.Backend) bool {
 	return b.Status == cluster.StatusUp && b.Role == cluster.RoleStandby
@@ -30,29 +30,29 @@ func inUseAsStandby(b cluster.Backend) bool {
 
 // readHolders returns the members that may hold a virtual IP for reads, sorted by readRank. The result is
 // empty for any other virtual IP.
-func (p *pass) readers(address string) []reader {
-	var all []reader
+func (p *pass) readHolders(address string) []readHolder {
+	var all []readHolder
 	for _, m := range p.members() {
 		links := p.in.Reports[m].Links
 		i := slices.IndexFunc(links, func(l cluster.Link) bool { return l.Address == address && l.Reads != nil })
-		if i < 0 || p.unfit(m, address) != "" || p.missesPrimary(m) && p.state.Address(address).Holder != m {
+		if i < 0 || p.whyUnfit(m, address) != "" || p.missesPrimary(m) && p.state.Address(address).Holder != m {
 			continue
 		}
-		r := reader{member: m, reads: links[i].Reads}
+		r := readHolder{member: m, reads: links[i].Reads}
 		if j := slices.IndexFunc(p.state.Backends, func(b cluster.Backend) bool { return b.Agent == m }); j >= 0 {
 			r.server = &p.state.Backends[j]
 			r.stalled = p.state.Address(address).Holder != m && (p.stalled(r.server) || !p.reached(r.server))
 		}
 		all = append(all, r)
 	}
-	slices.SortStableFunc(all, func(a, b reader) int { return cmp.Compare(p.readRank(&a), p.readRank(&b)) })
+	slices.SortStableFunc(all, func(a, b readHolder) int { return cmp.Compare(p.readRank(&a), p.readRank(&b)) })
 	return all
 }
 
 // readRank ranks a member as the holder of a virtual IP for reads. Lower is better. The order is a host with
 // a synchronous standby, a host with another standby, a host without a server, and the host of the primary.
 // It returns unfitReader if the member must not hold the virtual IP, for example because its standby lags.
-func (p *pass) readRank(r *reader) int {
+func (p *pass) readRank(r *readHolder) int {
 	switch {
 	case r.standby() && r.stalled:
 		return unfitReader
@@ -86,10 +86,10 @@ func (p *pass) isReadAddress(address string) bool {
 // the host of the primary or stays unassigned. If the holder's standby is promoted, it stays until the
 // sessions from before the promotion have ended.
 func (p *pass) holdReadAddress(a cluster.Address) {
-	why := p.unfit(a.Holder, a.Address)
-	all := p.readers(a.Address)
-	i := slices.IndexFunc(all, func(r reader) bool { return r.member == a.Holder })
-	var best *reader
+	why := p.whyUnfit(a.Holder, a.Address)
+	all := p.readHolders(a.Address)
+	i := slices.IndexFunc(all, func(r readHolder) bool { return r.member == a.Holder })
+	var best *readHolder
 	if len(all) > 0 && p.readRank(&all[0]) < unfitReader {
 		best = &all[0]
 	}
@@ -104,7 +104,7 @@ func (p *pass) holdReadAddress(a cluster.Address) {
 		return
 	case all[i].standby():
 		// If a majority cannot reach the lagging standby, even a host without a standby is better.
-		if all[i].reads.Late < lateWait || best == nil || best.standby() && !best.reads.Near || !best.standby() && p.reached(all[i].server) {
+		if all[i].reads.Late < laggingWait || best == nil || best.standby() && !best.reads.Near || !best.standby() && p.reached(all[i].server) {
 			return
 		}
 		why = fmt.Sprintf("%s has been late for %v", all[i].server.Name, all[i].reads.Late.Truncate(time.Second))

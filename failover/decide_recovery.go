@@ -3,13 +3,13 @@ package failover
 import "github.com/pgproxy/pgproxy/internal/cluster"
 
 // beginRebuilds starts a rebuild of each server that is marked with Rebuild and whose agent is reporting.
-func rebuildMarked(p *pass) {
+func beginRebuilds(p *pass) {
 	primary := p.state.Backend(p.state.Primary)
 	if !p.managed() || p.state.Operation != nil || primary == nil || primary.Status != cluster.StatusUp {
 		return
 	}
-	for _, b := range p.backends() {
-		if b.Rebuild && b.Name != p.state.Primary && p.local(b) != nil {
+	for _, b := range p.activeBackends() {
+		if b.Rebuild && b.Name != p.state.Primary && p.agentReport(b) != nil {
 			p.propose(cluster.Command{Kind: cluster.KindRecover, Backend: b.Name, Reason: "it is marked to be rebuilt"})
 		}
 	}
@@ -17,9 +17,9 @@ func rebuildMarked(p *pass) {
 
 // recordTimelineHistory records the timeline history from the report of the primary's agent. The history is
 // missing if the primary was adopted on the basis of probes alone.
-func historyKnown(p *pass) {
+func recordTimelineHistory(p *pass) {
 	b := p.state.Backend(p.state.Primary)
-	l := p.local(b)
+	l := p.agentReport(b)
 	if l == nil || len(p.state.History) > 0 || len(l.History) == 0 || p.state.Operation != nil ||
 		l.Server != cluster.ServerPrimary || l.Timeline != p.state.Timeline || b.Status != cluster.StatusUp {
 		return
@@ -30,16 +30,16 @@ func historyKnown(p *pass) {
 }
 
 // finishRebuilds records the success or failure of each rebuild that has ended.
-func rebuilt(p *pass) {
+func finishRebuilds(p *pass) {
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
-		l := p.local(b)
+		l := p.agentReport(b)
 		if b.Status != cluster.StatusRecovering || l == nil || l.Recovery != b.Recovery.ID {
 			continue
 		}
-		o, ok := p.ready(b)
+		o, ok := p.readyObservation(b)
 		switch {
-		case l.Rebuilt && ok && o.Role == cluster.RoleStandby && o.Streaming && p.ours(o):
+		case l.Rebuilt && ok && o.Role == cluster.RoleStandby && o.Streaming && p.sameCluster(o):
 			p.propose(cluster.Command{Kind: cluster.KindRecovered, Backend: b.Name, Reason: "it streams"})
 		case !l.Rebuilt && l.Task == "" && l.Trouble != "":
 			p.propose(cluster.Command{Kind: cluster.KindRecoverFailed, Backend: b.Name, Reason: l.Trouble})
@@ -48,7 +48,7 @@ func rebuilt(p *pass) {
 }
 
 // raiseFormat raises the format level of the State to the highest level that every voter can read.
-func formatRaised(p *pass) {
+func raiseFormat(p *pass) {
 	level := cluster.Format
 	for _, v := range p.in.Voters {
 		r, ok := p.in.Reports[v]

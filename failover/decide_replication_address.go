@@ -26,7 +26,7 @@ func (p *pass) holdReplicationAddress(a cluster.Address) {
 		return
 	}
 	next, why := b.Agent, b.Name+" is the primary"
-	if unfit := p.unfit(next, a.Address); unfit != "" {
+	if unfit := p.whyUnfit(next, a.Address); unfit != "" {
 		next, why = "", unfit
 	}
 	if next != a.Holder {

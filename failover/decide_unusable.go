@@ -21,16 +21,16 @@ const (
 
 // repeatWindow is how long after a failover for one of these rows a second such failover is blocked. The
 // cause may have followed the primary to its new host, like a workload that fills the disk.
-const seriesWait = 10 * time.Minute
+const repeatWindow = 10 * time.Minute
 
 // whyUnusable returns the reason why the recorded primary should be replaced although it is not down, or ""
 // if there is none.
-func (p *pass) unusable(old *cluster.Backend) string {
+func (p *pass) whyUnusable(old *cluster.Backend) string {
 	// DRBD has its own timeouts, and both hosts share the disk
 	if old.Name != p.state.Primary || p.state.OnDisk(old.Name) {
 		return ""
 	}
-	if why := p.cannotWrite(old, p.in.DiskWait); why != "" && p.in.DiskWait > 0 {
+	if why := p.whyCannotWrite(old, p.in.DiskWait); why != "" && p.in.DiskWait > 0 {
 		return rowCannotWrite + ": " + why
 	}
 	if p.awaitsStandbyWithoutAgent(old) {
@@ -45,8 +45,8 @@ func (p *pass) unusable(old *cluster.Backend) string {
 // whyCannotWrite returns the reason why the primary has been unable to write its files for the duration wait,
 // or "" if it has not. That requires a write probe that has failed for that long, evidence of a storage
 // failure, and no successful probe in the meantime.
-func (p *pass) cannotWrite(old *cluster.Backend, wait time.Duration) (why string) {
-	l := p.local(old)
+func (p *pass) whyCannotWrite(old *cluster.Backend, wait time.Duration) (why string) {
+	l := p.agentReport(old)
 	if l == nil { // the server's own errors are evidence even without an agent
 		l = &cluster.Local{}
 	}
@@ -73,7 +73,7 @@ func (p *pass) cannotWrite(old *cluster.Backend, wait time.Duration) (why string
 // whether a failover is possible.
 func (p *pass) awaitsStandbyWithoutAgent(old *cluster.Backend) bool {
 	waits := func(s *memberProbe) bool { return s.CommitWaits }
-	if p.state.Guarantee == nil || p.local(old) != nil && p.faultOf(old.Name) == "" || p.in.DiskWait == 0 || !slices.ContainsFunc(p.views[old.Name].probes, waits) {
+	if p.state.Guarantee == nil || p.agentReport(old) != nil && p.memberError(old.Name) == "" || p.in.DiskWait == 0 || !slices.ContainsFunc(p.views[old.Name].probes, waits) {
 		return false
 	}
 	stuck := false
@@ -134,10 +134,10 @@ func storageCause(l *cluster.Local, f *cluster.Failure) string {
 func (p *pass) cutFromClients(old *cluster.Backend, wait time.Duration) (cut []string) {
 	e := p.evidence(old, p.views[old.Name].probes)
 	fails := func(v *memberView) bool {
-		return !v.answers && (v.unacknowledged >= wait || v.refused && v.unanswered >= wait && v.probed < e.runs)
+		return !v.answers && (v.unacknowledged >= wait || v.refused && v.unanswered >= wait && v.probeAge < e.runningFor)
 	}
 	failing := e.members(fails)
-	if e.local == nil || e.local.Server != cluster.ServerPrimary || e.runs < wait {
+	if e.local == nil || e.local.Server != cluster.ServerPrimary || e.runningFor < wait {
 		return nil
 	}
 	addresses := p.writeAddresses()
@@ -148,14 +148,14 @@ func (p *pass) cutFromClients(old *cluster.Backend, wait time.Duration) (cut []s
 		case !reported:
 			return nil
 		case len(addresses) == 0 && m == old.Agent && e.majority(len(failing)): // a load balancer is unlikely to reach that host either
-		case len(addresses) > 0 && !slices.ContainsFunc(addresses, func(a cluster.Address) bool { return p.cannotHold(m, a.Address) == "" }):
+		case len(addresses) > 0 && !slices.ContainsFunc(addresses, func(a cluster.Address) bool { return p.whyCannotHold(m, a.Address) == "" }):
 		case !slices.Contains(failing, m):
 			return nil
 		default:
 			cut = append(cut, m)
 		}
 	}
-	if !slices.ContainsFunc(p.backends(), func(b *cluster.Backend) bool { return b.Name != old.Name && p.serviceable(b, cut) }) {
+	if !slices.ContainsFunc(p.activeBackends(), func(b *cluster.Backend) bool { return b.Name != old.Name && p.reachableStandby(b, cut) }) {
 		return nil
 	}
 	return cut
@@ -163,7 +163,7 @@ func (p *pass) cutFromClients(old *cluster.Backend, wait time.Duration) (cut []s
 
 // reachableStandby reports whether b is a promotable standby that a majority reaches, including one of the
 // given members.
-func (p *pass) serviceable(b *cluster.Backend, members []string) bool {
+func (p *pass) reachableStandby(b *cluster.Backend, members []string) bool {
 	v := p.views[b.Name]
 	return p.mayBecomePrimary(b) && v.reached >= p.majority() &&
 		slices.ContainsFunc(v.probes, func(s *memberProbe) bool { return s.Alive && slices.Contains(members, s.member) })
@@ -171,12 +171,12 @@ func (p *pass) serviceable(b *cluster.Backend, members []string) bool {
 
 // whyNotReplaced returns the reason why an unusable primary should not be replaced by the best standby, or ""
 // if there is none.
-func (p *pass) whyNotReplaced(old *cluster.Backend, best candidate, there []candidate) string {
-	if p.accepted() != "" || old.Status == cluster.StatusDetached { // an operator has decided
+func (p *pass) whyNotReplaced(old *cluster.Backend, best candidate, candidates []candidate) string {
+	if p.acceptedStandby() != "" || old.Status == cluster.StatusDetached { // an operator has decided
 		return ""
 	}
-	unusable := p.unusable(old) != "" && !p.views[old.Name].down && !p.diskHangs(old)
-	if c := p.state.LastChange(); c != nil && (unusable || p.crashedOnDisk(old) != "") && p.continuesSeries(c) {
+	unusable := p.whyUnusable(old) != "" && !p.views[old.Name].down && !p.diskHangs(old)
+	if c := p.state.LastChange(); c != nil && (unusable || p.storageErrorWhileDown(old) != "") && p.repeatsFailure(c) {
 		command := "promote NODE"
 		if !unusable { // a switchover needs a running primary
 			command = "detach " + old.Name
@@ -189,25 +189,25 @@ func (p *pass) whyNotReplaced(old *cluster.Backend, best candidate, there []cand
 	if best.unfit {
 		return best.name + " cannot write either, or a majority does not reach it"
 	}
-	lag, _ := p.lagOf(best, there, old, false)
+	lag, _ := p.excessiveLag(best, candidates, old, false)
 	return lag
 }
 
 // repeatsFailure reports whether the last change replaced an unusable primary, and the current outage began
 // within repeatWindow after it.
-func (p *pass) continuesSeries(last *cluster.Change) bool {
+func (p *pass) repeatsFailure(last *cluster.Change) bool {
 	began := p.in.Now
 	if o := p.state.Outage; o != nil {
 		began = o.Since
 	}
 	unusable := strings.Contains(last.Reason, rowCannotWrite+": ") || strings.HasPrefix(last.Reason, rowUnreachable+": ")
-	return last.Kind == cluster.Failover && unusable && began.Sub(last.At) < seriesWait
+	return last.Kind == cluster.Failover && unusable && began.Sub(last.At) < repeatWindow
 }
 
 // storageErrorWhileDown returns the storage error of a primary that is down, or "" if there is none. For
 // example, a full pg_wal stops the server immediately.
-func (p *pass) crashedOnDisk(old *cluster.Backend) string {
-	if l := p.local(old); l != nil && p.views[old.Name].down {
+func (p *pass) storageErrorWhileDown(old *cluster.Backend) string {
+	if l := p.agentReport(old); l != nil && p.views[old.Name].down {
 		return l.Storage
 	}
 	return ""
@@ -226,14 +226,14 @@ func (p *pass) aboutToBeReplaced(primary *cluster.Backend) bool {
 	if p.state.FailoverOff || p.state.OnDisk(primary.Name) {
 		return false
 	}
-	if p.unusable(primary) != "" {
+	if p.whyUnusable(primary) != "" {
 		return p.whyNoFailover(primary) == ""
 	}
-	return p.cutFromClients(primary, goneAfter) != nil || p.in.DiskWait > 0 && p.cannotWrite(primary, 0) != ""
+	return p.cutFromClients(primary, goneAfter) != nil || p.in.DiskWait > 0 && p.whyCannotWrite(primary, 0) != ""
 }
 
 // storageFails reports whether the old primary of a switchover cannot be expected to shut down cleanly.
 func (p *pass) storageFails(o *cluster.Operation) bool {
 	old := p.state.Backend(o.Old)
-	return o.Forced || p.state.Format >= cluster.FourthRelease && !p.state.OnDisk(old.Name) && p.cannotWrite(old, 0) != ""
+	return o.Forced || p.state.Format >= cluster.FourthRelease && !p.state.OnDisk(old.Name) && p.whyCannotWrite(old, 0) != ""
 }

@@ -11,7 +11,7 @@ import (
 // backendView merges the reports of all members on one backend.
 type backendView struct {
 	obs     cluster.Observation
-	ok      bool     // obs is valid, because a member has probed the backend recently
+	probed  bool     // obs is valid, because a member has probed the backend recently
 	down    bool     // the server counts as lost and may be replaced (S4)
 	finding finding  // verdict and evidence; set only if pgproxy manages failover
 	failed  []string // voters whose last probe got no response
@@ -21,7 +21,7 @@ type backendView struct {
 }
 
 // maxProbeAge returns the age at which a probe result is outdated. The next probe must have ended by then.
-func (in *Input) fresh() time.Duration { return in.Interval + 2*in.Timeout + time.Second/2 }
+func (in *Input) maxProbeAge() time.Duration { return in.Interval + 2*in.Timeout + time.Second/2 }
 
 // present reports whether a member's last report is recent enough to consider the member reachable.
 func (in *Input) present(member string) bool { return in.Now.Before(in.goneAt(member)) }
@@ -32,7 +32,7 @@ func (in *Input) goneAt(member string) time.Time {
 	if r, ok := in.Reports[member]; ok {
 		return r.At.Add(max(goneAfter, in.Lease*7/10))
 	}
-	return in.Since.Add(firstReport)
+	return in.Since.Add(firstReportWait)
 }
 
 const (
@@ -40,7 +40,7 @@ const (
 	// default lease of one second, a member has missed two reports by then.
 	goneAfter = 700 * time.Millisecond
 	// firstReportWait is how long a new leader waits for a member's first report.
-	firstReport = 150 * time.Millisecond
+	firstReportWait = 150 * time.Millisecond
 )
 
 // mergeReports returns the merged view of each backend, by backend name.
@@ -59,7 +59,7 @@ func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 	failures, refused := 0, 0
 	var worst, alive, ready *memberProbe
 	for _, s := range l.probes {
-		l.ok = true
+		l.probed = true
 		switch {
 		case s.Alive && s.Ready:
 			ready = newer(ready, s)
@@ -95,7 +95,7 @@ func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 		if worst != nil {
 			l.obs = worst.observation()
 		} else {
-			l.ok = false
+			l.probed = false
 		}
 	case ready != nil:
 		l.obs = ready.observation()
@@ -109,21 +109,21 @@ func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence {
 	e := &evidence{
 		voters: len(p.in.Voters), hungAfter: p.in.HungAfter, retries: p.in.Retries,
-		heard: p.heard(b), told: p.told(b), primary: b.Name == p.in.State.Primary, agent: b.Agent, local: p.local(b),
+		sinceWALMessage: p.sinceLastWALMessage(b), sinceStandbyResponse: p.sinceStandbysResponded(b), primary: b.Name == p.in.State.Primary, agent: b.Agent, local: p.agentReport(b),
 	}
 	if p.voter(b.Agent) && !p.in.present(b.Agent) {
-		e.silent = p.in.Now.Sub(p.lastReport(b.Agent))
+		e.agentSilent = p.in.Now.Sub(p.lastReport(b.Agent))
 	}
 	_, met := p.in.Reports[b.Agent]
-	e.unmet = !met && p.voter(b.Agent) && p.in.Now.Sub(p.in.Since) < goneAfter
+	e.agentNotSeenYet = !met && p.voter(b.Agent) && p.in.Now.Sub(p.in.Since) < goneAfter
 	if b.Name == p.in.State.Primary && !p.in.Known.Promoted.IsZero() && p.in.Now.Sub(p.in.Known.Promoted) < graceTime {
 		e.hungAfter *= graceFactor
 	}
 	if e.local != nil {
-		e.looked = p.in.Now.Sub(p.in.Reports[b.Agent].At) + e.local.Age
+		e.inspectionAge = p.in.Now.Sub(p.in.Reports[b.Agent].At) + e.local.Age
 		if since := p.in.Known.Runs[b.Name]; !since.IsZero() {
 			r := p.in.Reports[b.Agent] // limit the time to the agent's uptime, because its host may have been off
-			e.runs = min(p.in.Now.Sub(since), r.Up+p.in.Now.Sub(r.At))
+			e.runningFor = min(p.in.Now.Sub(since), r.Up+p.in.Now.Sub(r.At))
 		}
 	}
 	for _, s := range probes {
@@ -137,33 +137,33 @@ func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence {
 // view converts a member's probe to a memberView whose ages are relative to now.
 func (s *memberProbe) view(now time.Time, timeout time.Duration) memberView {
 	l := memberView{
-		member: s.member, answers: s.Alive, refused: s.Refused, probed: now.Sub(s.at), failures: s.Failures, err: s.Error,
-		answered: forever,
+		member: s.member, answers: s.Alive, refused: s.Refused, probeAge: now.Sub(s.at), failures: s.Failures, err: s.Error,
+		sinceResponse: forever,
 	}
 	e := s.Evidence
 	if e == nil {
-		l.older = true
+		l.olderRelease = true
 		if s.Alive {
-			l.answered = l.probed
+			l.sinceResponse = l.probeAge
 		} else {
-			l.unanswered = l.probed + s.Took + time.Duration(max(s.Failures-1, 0))*timeout
+			l.unanswered = l.probeAge + s.Took + time.Duration(max(s.Failures-1, 0))*timeout
 		}
 		return l
 	}
 	// The age of the last response has grown since the report. The ages of pending requests are not
 	// increased, because the server may have responded in the meantime.
 	if e.Answered > 0 {
-		l.answered = e.Answered + l.probed - s.Age
+		l.sinceResponse = e.Answered + l.probeAge - s.Age
 	}
 	if l.unanswered, l.unacknowledged, l.noLogin = e.Unanswered, e.Unacknowledged, e.NoLogin; s.Refused {
-		l.unanswered += l.probed - s.Age // a refused connection cannot get a response later
+		l.unanswered += l.probeAge - s.Age // a refused connection cannot get a response later
 	}
 	return l
 }
 
 // sinceLastWALMessage returns the time since any standby last received a message from the primary b, or
 // forever if that is unknown.
-func (p *pass) heard(b *cluster.Backend) time.Duration {
+func (p *pass) sinceLastWALMessage(b *cluster.Backend) time.Duration {
 	if b.Name != p.in.State.Primary || p.in.Known.Heard.IsZero() {
 		return forever
 	}
@@ -172,7 +172,7 @@ func (p *pass) heard(b *cluster.Backend) time.Duration {
 
 // sinceStandbysResponded returns the longest time for which a standby that is up has not responded to any
 // member. It ignores b.
-func (p *pass) told(b *cluster.Backend) (longest time.Duration) {
+func (p *pass) sinceStandbysResponded(b *cluster.Backend) (longest time.Duration) {
 	for i := range p.in.State.Backends {
 		standby, since := &p.in.State.Backends[i], forever
 		if standby.Name == b.Name || standby.Status != cluster.StatusUp {
@@ -201,7 +201,7 @@ func (p *pass) lastReport(member string) time.Time {
 
 // agentGone reports whether the member on b's host has stopped reporting, and since when. All remaining
 // members then probe b immediately (S4).
-func (p *pass) hostGone(b *cluster.Backend) (since time.Time, gone bool) {
+func (p *pass) agentGone(b *cluster.Backend) (since time.Time, gone bool) {
 	if b.Agent == "" || len(p.in.Voters) < 3 || p.in.present(b.Agent) {
 		return time.Time{}, false
 	}
@@ -242,7 +242,7 @@ func (p *pass) memberProbes(b *cluster.Backend) []*memberProbe {
 		for i := range r.Probes {
 			s := &r.Probes[i]
 			at := r.At.Add(-s.Age)
-			if s.Backend == b.Name && s.Address == b.Address && p.in.Now.Sub(at) < p.in.fresh() {
+			if s.Backend == b.Name && s.Address == b.Address && p.in.Now.Sub(at) < p.in.maxProbeAge() {
 				all = append(all, &memberProbe{ProbeResult: *s, member: member, voter: p.voter(member), at: at})
 			}
 		}
@@ -265,7 +265,7 @@ func (s *memberProbe) observation() cluster.Observation {
 
 // agentReport returns the report of b's agent. It returns nil if b has no agent or the agent is not
 // reporting.
-func (p *pass) local(b *cluster.Backend) *cluster.Local {
+func (p *pass) agentReport(b *cluster.Backend) *cluster.Local {
 	if b == nil || b.Agent == "" || !p.in.present(b.Agent) {
 		return nil
 	}
@@ -281,12 +281,12 @@ func (p *pass) local(b *cluster.Backend) *cluster.Local {
 //   - a lost primary, if its standbys may have more WAL than they have reported
 //   - a primary that is down but responds to some members again
 //   - the target of a switchover, while it receives the last WAL
-func (p *pass) suspects() []string {
+func (p *pass) backendsToProbe() []string {
 	var names []string
-	for _, b := range p.backends() {
+	for _, b := range p.activeBackends() {
 		l := p.views[b.Name]
 		comesUp := b.Name == p.state.Primary && b.Status == cluster.StatusDown && l.reached > 0 && len(l.failed) > 0
-		if comesUp || p.mayHaveMore(b) || b.Status != cluster.StatusDown && !l.down && (len(l.failed) > 0 || b.Name == p.state.Primary && p.fallenSilent(b)) {
+		if comesUp || p.standbyReportsStale(b) || b.Status != cluster.StatusDown && !l.down && (len(l.failed) > 0 || b.Name == p.state.Primary && p.agentJustSilent(b)) {
 			names = append(names, b.Name)
 		}
 	}
@@ -298,25 +298,25 @@ func (p *pass) suspects() []string {
 
 // standbyReportsStale reports whether the primary b has just gone down and a standby was last inspected
 // before that. Under load the standby may have received much more WAL since, which matters for excessiveLag.
-func (p *pass) mayHaveMore(b *cluster.Backend) bool {
-	if b.Name != p.state.Primary || b.Status != cluster.StatusDown || p.inStatus(b) >= p.in.fresh() {
+func (p *pass) standbyReportsStale(b *cluster.Backend) bool {
+	if b.Name != p.state.Primary || b.Status != cluster.StatusDown || p.timeInStatus(b) >= p.in.maxProbeAge() {
 		return false
 	}
-	return slices.ContainsFunc(p.backends(), func(s *cluster.Backend) bool {
-		l := p.local(s)
-		return l != nil && l.Server == cluster.ServerStandby && p.in.Now.Sub(p.in.Reports[s.Agent].At)+l.Age > p.inStatus(b)
+	return slices.ContainsFunc(p.activeBackends(), func(s *cluster.Backend) bool {
+		l := p.agentReport(s)
+		return l != nil && l.Server == cluster.ServerStandby && p.in.Now.Sub(p.in.Reports[s.Agent].At)+l.Age > p.timeInStatus(b)
 	})
 }
 
 // agentJustSilent reports whether the member on b's host has recently stopped reporting, or has not reported
 // to a new leader yet.
-func (p *pass) fallenSilent(b *cluster.Backend) bool {
+func (p *pass) agentJustSilent(b *cluster.Backend) bool {
 	if b.Agent == "" {
 		return false
 	}
-	since, gone := p.hostGone(b)
+	since, gone := p.agentGone(b)
 	if _, ok := p.in.Reports[b.Agent]; !ok {
 		since, gone = p.in.Since, true
 	}
-	return gone && p.in.Now.Sub(since) < p.in.fresh()
+	return gone && p.in.Now.Sub(since) < p.in.maxProbeAge()
 }

@@ -27,18 +27,18 @@ func (l loginTurn) next(in *Input, b *cluster.Backend) (loginTurn, bool) {
 	if age := in.Now.Sub(l.at); age < loginEvery && (age < in.Interval || !in.loginFailed(l.member, b.Name)) {
 		return l, false
 	}
-	there := slices.DeleteFunc(slices.Sorted(slices.Values(in.Voters)), func(m string) bool {
+	reachable := slices.DeleteFunc(slices.Sorted(slices.Values(in.Voters)), func(m string) bool {
 		_, reports := in.Reports[m]
 		return !reports || !in.present(m)
 	})
-	if len(there) == 0 {
+	if len(reachable) == 0 {
 		return l, false
 	}
-	i, found := slices.BinarySearch(there, l.member)
+	i, found := slices.BinarySearch(reachable, l.member)
 	if found {
 		i++
 	}
-	return loginTurn{member: there[i%len(there)], at: in.Now}, true
+	return loginTurn{member: reachable[i%len(reachable)], at: in.Now}, true
 }
 
 // loginFailed reports whether a member's login to the backend has not received a response.

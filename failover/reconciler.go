@@ -21,7 +21,7 @@ import (
 const tick = 100 * time.Millisecond
 
 // probeRequestTimeout limits how long the leader waits for the members to perform a requested probe.
-const askTimeout = 5 * time.Second
+const probeRequestTimeout = 5 * time.Second
 
 // Watchdog provides the replicated cluster state and the leader's knowledge of the members.
 type Watchdog interface {
@@ -73,10 +73,10 @@ type Reconciler struct {
 	waiting  logthrottle.Throttle
 	refused  logthrottle.Throttle
 
-	asks sync.WaitGroup
-	mu   struct {
+	probeRequests sync.WaitGroup
+	mu            struct {
 		sync.Mutex
-		asking map[string]bool // backends for which a ProbeAll call is in progress
+		probing map[string]bool // backends for which a ProbeAll call is in progress
 	}
 }
 
@@ -98,7 +98,7 @@ func New(cfg Config, settings Settings, watchdog Watchdog, log *slog.Logger, reg
 		return nil, err
 	}
 	r := &Reconciler{watchdog: watchdog, log: log, metrics: m, last: &cluster.State{}, logins: make(map[string]loginTurn)}
-	r.mu.asking = make(map[string]bool)
+	r.mu.probing = make(map[string]bool)
 	r.Configure(cfg, settings)
 	return r, nil
 }
@@ -106,7 +106,7 @@ func New(cfg Config, settings Settings, watchdog Watchdog, log *slog.Logger, reg
 // Run reconciles the cluster state until ctx is done.
 func (r *Reconciler) Run(ctx context.Context) error {
 	r.began = time.Now()
-	defer r.asks.Wait()
+	defer r.probeRequests.Wait()
 	t := time.NewTimer(0)
 	defer t.Stop()
 	for {
@@ -169,7 +169,7 @@ func (r *Reconciler) reconcile(ctx context.Context, since time.Time) time.Durati
 			}
 			return tick
 		}
-		r.log.Log(ctx, level(c), fmt.Sprintf("cluster: %s", c), "epoch", after.Epoch)
+		r.log.Log(ctx, logLevel(c), fmt.Sprintf("cluster: %s", c), "epoch", after.Epoch)
 		r.metrics.count(before, c)
 	}
 	return in.recheckAfter(d)
@@ -230,8 +230,8 @@ func (r *Reconciler) requestLogins(ctx context.Context, in *Input) {
 			continue
 		}
 		r.logins[b.Name] = turn
-		r.asks.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, askTimeout)
+		r.probeRequests.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, probeRequestTimeout)
 			defer cancel()
 			r.watchdog.ProbeLogin(ctx, turn.member, b.Name)
 		})
@@ -242,22 +242,22 @@ func (r *Reconciler) requestLogins(ctx context.Context, in *Input) {
 func (r *Reconciler) probeAll(ctx context.Context, backend string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.mu.asking[backend] {
+	if r.mu.probing[backend] {
 		return
 	}
-	r.mu.asking[backend] = true
-	r.asks.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	r.mu.probing[backend] = true
+	r.probeRequests.Go(func() {
+		ctx, cancel := context.WithTimeout(ctx, probeRequestTimeout)
 		defer cancel()
 		r.watchdog.ProbeAll(ctx, backend)
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		delete(r.mu.asking, backend)
+		delete(r.mu.probing, backend)
 	})
 }
 
 // logLevel returns the level at which a command is logged.
-func level(c cluster.Command) slog.Level {
+func logLevel(c cluster.Command) slog.Level {
 	switch c.Kind {
 	case cluster.KindClearPrimary, cluster.KindMarkRebuild, cluster.KindBegin, cluster.KindAbandon, cluster.KindEnd,
 		cluster.KindRecoverFailed:

@@ -28,7 +28,7 @@ func Apply(s State, c Command) (State, error) {
 		// Raft log.
 		e.Format = FirstRelease
 	}
-	if c.level() > e.Format {
+	if c.requiredFormat() > e.Format {
 		return s, fmt.Errorf("apply %s: a member runs a version that does not know it", c.Kind)
 	}
 	if err := e.apply(c); err != nil {
@@ -49,25 +49,25 @@ type edit struct {
 }
 
 // clusterCommands maps the commands that concern the whole cluster to their handlers.
-var clusterChanges = map[Kind]func(*edit, Command) error{
+var clusterCommands = map[Kind]func(*edit, Command) error{
 	KindConfigure:      (*edit).configure,
-	KindClearPrimary:   (*edit).losePrimary,
+	KindClearPrimary:   (*edit).clearPrimaryCommand,
 	KindAdvance:        (*edit).advance,
 	KindEnd:            (*edit).end,
-	KindHold:           (*edit).hold,
-	KindSync:           (*edit).sync,
+	KindHold:           (*edit).assignAddress,
+	KindSync:           (*edit).recordSync,
 	KindSetFailover:    (*edit).setFailover,
 	KindFormat:         (*edit).raiseFormat,
 	KindPause:          (*edit).pause,
-	KindFault:          (*edit).fault,
-	KindGuarantee:      (*edit).guarantee,
-	KindInForce:        (*edit).inForce,
-	KindOutage:         (*edit).outage,
+	KindFault:          (*edit).setMemberProblem,
+	KindGuarantee:      (*edit).chooseSyncStandbys,
+	KindInForce:        (*edit).confirmSyncStandbys,
+	KindOutage:         (*edit).setOutage,
 	KindRenameStandbys: (*edit).renameStandbys,
 }
 
 // backendCommands maps the commands that concern one backend to their handlers.
-var backendChanges = map[Kind]func(*edit, *Backend, Command) error{
+var backendCommands = map[Kind]func(*edit, *Backend, Command) error{
 	KindSetStatus:     (*edit).setStatus,
 	KindSetRole:       (*edit).setRole,
 	KindAdoptPrimary:  (*edit).adoptPrimary,
@@ -79,19 +79,19 @@ var backendChanges = map[Kind]func(*edit, *Backend, Command) error{
 	KindRecover:       (*edit).recover,
 	KindRecoverFailed: (*edit).recoverFailed,
 	KindRecovered:     (*edit).recovered,
-	KindTrouble:       (*edit).trouble,
-	KindLoss:          (*edit).lose,
+	KindTrouble:       (*edit).setBackendProblem,
+	KindLoss:          (*edit).recordLoss,
 	KindSessionsEnded: (*edit).sessionsEnded,
 	KindAcceptLoss:    (*edit).acceptLoss,
-	KindDisk:          (*edit).disk,
-	KindImpostor:      (*edit).impostor,
+	KindDisk:          (*edit).recordDiskChange,
+	KindImpostor:      (*edit).recordImpostor,
 }
 
 func (e *edit) apply(c Command) error {
-	if change := clusterChanges[c.Kind]; change != nil {
+	if change := clusterCommands[c.Kind]; change != nil {
 		return change(e, c)
 	}
-	change := backendChanges[c.Kind]
+	change := backendCommands[c.Kind]
 	if change == nil {
 		return fmt.Errorf("kind %d: %w", c.Kind, ErrUnknown)
 	}
@@ -179,7 +179,7 @@ func (e *edit) configure(c Command) error {
 		default:
 			b = old[i]
 			if b.Spec() != s {
-				e.addEvent(Event{Kind: EventNodeChanged, Backend: s.Name, Detail: changes(b.Spec(), s), Reason: c.Reason})
+				e.addEvent(Event{Kind: EventNodeChanged, Backend: s.Name, Detail: describeChanges(b.Spec(), s), Reason: c.Reason})
 			}
 		}
 		b.Name, b.Address, b.Weight, b.Agent, b.MaxConnections, b.Storage = s.Name, s.Address, s.Weight, s.Agent, s.MaxConnections, s.Storage
@@ -219,7 +219,7 @@ func (e *edit) configureAddresses(c Command) error {
 }
 
 // describeChanges lists the old and new values of the settings that differ between two Specs.
-func changes(old, next Spec) string {
+func describeChanges(old, next Spec) string {
 	var all []string
 	for _, d := range old.Differences(next) {
 		all = append(all, fmt.Sprintf("%s %v -> %v", d.Key, d.Was, d.Is))
@@ -256,7 +256,7 @@ func (e *edit) setStatus(b *Backend, c Command) error {
 	}
 	if b.Status != c.Status {
 		if b.Name == e.Primary && c.Status == StatusUp {
-			e.withdrawLoss()
+			e.withdrawAcceptedLoss()
 		}
 		e.setStatusAndRole(b, c.Status, b.Role)
 		kind := statusEvents[c.Status]
@@ -269,7 +269,7 @@ func (e *edit) setStatus(b *Backend, c Command) error {
 }
 
 // setMemberProblem records or ends a problem of a member, such as an error in its configuration file.
-func (e *edit) fault(c Command) error {
+func (e *edit) setMemberProblem(c Command) error {
 	p := Problem{Kind: cmp.Or(c.Problem, ProblemFileFaulty), Member: c.Member, Detail: c.Reason}
 	switch {
 	case c.Member == "":
@@ -285,14 +285,14 @@ func (e *edit) fault(c Command) error {
 }
 
 // setBackendProblem records or ends a problem of a backend. It does not change the backend's status.
-func (e *edit) trouble(b *Backend, c Command) error {
+func (e *edit) setBackendProblem(b *Backend, c Command) error {
 	switch {
 	case c.Problem == ProblemUnknown: // the command is in the text format of SecondRelease
-		e.legacyTrouble(b, c.Reason)
+		e.setLegacyProblem(b, c.Reason)
 	case c.Off:
 		e.endProblem(Problem{Kind: c.Problem, Backend: b.Name})
 		if c.Problem == ProblemNotReplaced { // the primary commits again
-			e.withdrawLoss()
+			e.withdrawAcceptedLoss()
 		}
 	default:
 		e.setProblem(Problem{Kind: c.Problem, Backend: b.Name, Detail: c.Reason})
@@ -327,7 +327,7 @@ func (e *edit) setRole(b *Backend, c Command) error {
 // timeline, because acknowledged writes could be lost otherwise (S6).
 func (e *edit) adoptPrimary(b *Backend, c Command) error {
 	if c.Renew {
-		if err := e.renew(b, c); err != nil {
+		if err := e.replaceClusterData(b, c); err != nil {
 			return err
 		}
 	}
@@ -353,7 +353,7 @@ func (e *edit) adoptPrimary(b *Backend, c Command) error {
 	if c.Timeline == e.Timeline && recorded != "" && recorded != b.Name && !e.Shares(recorded, b.Name) {
 		return fmt.Errorf("%s is on timeline %d, whose primary was %s", b.Name, c.Timeline, recorded)
 	}
-	if err := e.mayAdopt(b, c); err != nil {
+	if err := e.checkAdoption(b, c); err != nil {
 		return err
 	}
 	if e.Primary == b.Name && e.Timeline == c.Timeline && b.Status == StatusUp {
@@ -373,13 +373,13 @@ func (e *edit) adoptPrimary(b *Backend, c Command) error {
 		// The recorded standbys are those of the former primary. No standby is known to have the new
 		// primary's commits until its synchronous standbys are recorded.
 		e.Sync.Standbys = nil
-		e.guaranteeNext(recorded == b.Name)
+		e.resetGuarantee(recorded == b.Name)
 	}
-	e.withdrawLoss()
+	e.withdrawAcceptedLoss()
 	e.Timeline, e.SystemID, e.Operation, e.Logs = c.Timeline, c.SystemID, nil, nil
 	e.recordPrimaryTerm(b.Name)
-	e.keepDisk()
-	if len(c.History) > 0 || e.History != nil && c.Timeline != e.historyOf() {
+	e.initDiskOwner()
+	if len(c.History) > 0 || e.History != nil && c.Timeline != e.historyTimeline() {
 		e.History = slices.Clone(c.History)
 	}
 	e.addEvent(Event{Kind: EventPrimary, Backend: b.Name, Detail: fmt.Sprint(c.Timeline), Reason: c.Reason})
@@ -388,7 +388,7 @@ func (e *edit) adoptPrimary(b *Backend, c Command) error {
 
 // replaceClusterData makes the data of b the data of the cluster, for example after a major upgrade. It
 // discards the recorded system identifier and timeline, and marks the other servers to be rebuilt from b.
-func (e *edit) renew(b *Backend, c Command) error {
+func (e *edit) replaceClusterData(b *Backend, c Command) error {
 	switch old := e.Backend(e.Primary); {
 	case e.Operation != nil:
 		return fmt.Errorf("a %s is under way", e.Operation.Kind)
@@ -423,7 +423,7 @@ func (e *edit) recordPrimaryTerm(backend string) {
 // historyTimeline returns the timeline that History belongs to, which is one more than its last entry, or 0
 // if History is empty. The result is wrong if a timeline number was skipped. The caller then discards
 // History.
-func (e *edit) historyOf() uint32 {
+func (e *edit) historyTimeline() uint32 {
 	if n := len(e.History); n > 0 {
 		return e.History[n-1].Timeline + 1
 	}
@@ -433,7 +433,7 @@ func (e *edit) historyOf() uint32 {
 // checkAdoption returns an error if the current operation does not allow b to become the primary (S3). It
 // allows the candidate during PhasePromote, and the old primary on the recorded timeline if no other server
 // was promoted.
-func (e *edit) mayAdopt(b *Backend, c Command) error {
+func (e *edit) checkAdoption(b *Backend, c Command) error {
 	o := e.Operation
 	switch {
 	case o == nil:
@@ -449,7 +449,7 @@ func (e *edit) mayAdopt(b *Backend, c Command) error {
 }
 
 // clearPrimaryCommand handles KindClearPrimary, which is not allowed during an operation.
-func (e *edit) losePrimary(c Command) error {
+func (e *edit) clearPrimaryCommand(c Command) error {
 	if o := e.Operation; o != nil {
 		return fmt.Errorf("a %s is under way", o.Kind)
 	}
@@ -477,11 +477,11 @@ func (e *edit) markRebuild(b *Backend, c Command) error {
 	if e.Operation != nil && e.Operation.Candidate == b.Name {
 		return fmt.Errorf("%s is being promoted", b.Name)
 	}
-	e.toRebuild(b, c.Reason)
+	e.setRebuild(b, c.Reason)
 	return nil
 }
 
-func (e *edit) toRebuild(b *Backend, reason string) {
+func (e *edit) setRebuild(b *Backend, reason string) {
 	b.Rebuild = true
 	if b.Status == StatusUp {
 		e.setStatusAndRole(b, StatusQuarantined, b.Role)
@@ -509,7 +509,7 @@ func (e *edit) detach(b *Backend, c Command) error {
 	e.setStatusAndRole(b, StatusDetached, b.Role)
 	b.Until = c.Until
 	if e.Guarantee != nil && e.Guarantee.Accepted == b.Name || e.Disk != nil && (e.Disk.Accepted == b.Name || e.Disk.Standby == b.Name) {
-		e.withdrawLoss()
+		e.withdrawAcceptedLoss()
 	}
 	e.addEvent(Event{Kind: EventNodeDetached, Backend: b.Name, Reason: c.Reason})
 	return nil

@@ -10,7 +10,7 @@ import (
 
 // errMissingExpect rejects a step of an operation that has no Command.Expect. A step is valid only for the
 // State on which it was decided (S3).
-var errExpect = errors.New("the epoch it was decided on is missing")
+var errMissingExpect = errors.New("the epoch it was decided on is missing")
 
 // begin starts an operation. A failover starts in PhaseBarrier, so the same Raft log entry clears the primary
 // (S2). A switchover starts while the primary is still in use.
@@ -30,7 +30,7 @@ func (e *edit) begin(old *Backend, c Command) error {
 			e.setStatusAndRole(old, StatusDown, RoleUnknown)
 		}
 	case Switchover:
-		if err := e.mayTarget(old, c.Target); err != nil {
+		if err := e.checkTarget(old, c.Target); err != nil {
 			return err
 		}
 		if o.Phase = PhaseCheckpoint; e.Format < SecondRelease {
@@ -44,12 +44,12 @@ func (e *edit) begin(old *Backend, c Command) error {
 	e.addEvent(Event{Kind: operationEvents[c.Operation].begins, Backend: old.Name, Reason: c.Reason})
 	o.ID = e.Epoch
 	e.Operation = &o
-	e.rememberLogs(c)
+	e.recordWALEnds(c)
 	return nil
 }
 
 // recordWALEnds merges c.Logs into the State, keeping the highest WAL position of each backend.
-func (e *edit) rememberLogs(c Command) {
+func (e *edit) recordWALEnds(c Command) {
 	e.Logs = slices.Clone(e.Logs)
 	for _, l := range c.Logs {
 		if i := slices.IndexFunc(e.Logs, func(k KnownLog) bool { return k.Backend == l.Backend }); i < 0 {
@@ -60,7 +60,7 @@ func (e *edit) rememberLogs(c Command) {
 	}
 }
 
-func (e *edit) mayTarget(old *Backend, target string) error {
+func (e *edit) checkTarget(old *Backend, target string) error {
 	t := e.Backend(target)
 	switch {
 	case old.Name != e.Primary:
@@ -76,9 +76,9 @@ func (e *edit) mayTarget(old *Backend, target string) error {
 	case e.OnDisk(old.Name):
 		// The old primary could not rejoin as a standby, because DRBD would replicate its disk to the other
 		// host as well.
-		return onlyByOrder(t.Name, old.Name)
+		return errStandbyNeedsAcceptLoss(t.Name, old.Name)
 	case e.OnDisk(t.Name):
-		return notOnDisk(t.Name, old.Name)
+		return errDiskOutdated(t.Name, old.Name)
 	case t.Status != StatusUp || t.Role != RoleStandby || t.Rebuild:
 		return fmt.Errorf("%s is %s and %s, not a standby that is up", t.Name, t.Status, t.Role)
 	}
@@ -88,14 +88,14 @@ func (e *edit) mayTarget(old *Backend, target string) error {
 // advance moves the operation to its next phase.
 func (e *edit) advance(c Command) error {
 	if c.Expect == 0 {
-		return errExpect
+		return errMissingExpect
 	}
 	if e.Operation == nil {
 		return errors.New("no operation is under way")
 	}
 	o := *e.Operation
 	forced := o.Phase == PhaseStop && c.Phase == PhaseDetach
-	if !o.follows(c.Phase) || o.Phase == PhasePromote || forced && e.Format < FourthRelease {
+	if !o.canAdvanceTo(c.Phase) || o.Phase == PhasePromote || forced && e.Format < FourthRelease {
 		return fmt.Errorf("a %s in phase %s does not go to %s", o.Kind, o.Phase, c.Phase)
 	}
 	if forced { // S5 chooses the candidate, and prefers Target among equally advanced standbys
@@ -111,7 +111,7 @@ func (e *edit) advance(c Command) error {
 		case o.Kind == Switchover && b.Name != o.Target:
 			return fmt.Errorf("%s is not the target %s", b.Name, o.Target)
 		}
-		if err := e.passDisk(o.Old, b); err != nil {
+		if err := e.transferDisk(o.Old, b); err != nil {
 			return err
 		}
 		if c.Chosen != nil {
@@ -131,7 +131,7 @@ func (e *edit) advance(c Command) error {
 	}
 	o.Phase, o.Since, o.Forced = c.Phase, e.at, o.Forced || c.Forced
 	e.Operation = &o
-	e.rememberLogs(c)
+	e.recordWALEnds(c)
 	e.addEvent(Event{Kind: operationEvents[o.Kind].step, Backend: c.Backend, Detail: c.Phase.String(), Reason: c.Reason})
 	return nil
 }
@@ -141,7 +141,7 @@ func (e *edit) advance(c Command) error {
 // can rejoin (S6).
 func (e *edit) abandon(b *Backend, c Command) error {
 	if c.Expect == 0 {
-		return errExpect
+		return errMissingExpect
 	}
 	if e.Operation == nil || e.Operation.Phase != PhasePromote || e.Operation.Candidate != b.Name {
 		return fmt.Errorf("%s is not being promoted", b.Name)
@@ -169,7 +169,7 @@ func (e *edit) abandon(b *Backend, c Command) error {
 // unknown which server has the next timeline.
 func (e *edit) end(c Command) error {
 	if c.Expect == 0 {
-		return errExpect
+		return errMissingExpect
 	}
 	o := e.Operation
 	if o == nil {
@@ -184,7 +184,7 @@ func (e *edit) end(c Command) error {
 }
 
 // assignAddress assigns a virtual IP to a member.
-func (e *edit) hold(c Command) error {
+func (e *edit) assignAddress(c Command) error {
 	i := slices.IndexFunc(e.Addresses, func(a Address) bool { return a.Address == c.Address })
 	if i < 0 {
 		return fmt.Errorf("no virtual address %q", c.Address)
@@ -198,7 +198,7 @@ func (e *edit) hold(c Command) error {
 	return nil
 }
 
-func (e *edit) sync(c Command) error {
+func (e *edit) recordSync(c Command) error {
 	for _, name := range c.Sync.Standbys {
 		if e.Backend(name) == nil {
 			return fmt.Errorf("no backend %q", name)
@@ -228,7 +228,7 @@ func (e *edit) setFailover(c Command) error {
 	kind := EventFailoverOn
 	if c.Off {
 		kind = EventFailoverOff
-		e.withdrawLoss()
+		e.withdrawAcceptedLoss()
 	}
 	e.addEvent(Event{Kind: kind, Reason: c.Reason})
 	return nil
@@ -314,6 +314,6 @@ func (e *edit) recovered(b *Backend, c Command) error {
 	b.Rebuild, b.Recovery = false, nil
 	e.setStatusAndRole(b, StatusWaiting, RoleUnknown)
 	e.addEvent(Event{Kind: EventNodeRecovered, Backend: b.Name, Reason: c.Reason})
-	e.copied(b)
+	e.suspendAfterRebuild(b)
 	return nil
 }

@@ -148,7 +148,7 @@ func TestNewCommandsNeedEveryMember(t *testing.T) {
 		for _, format := range []int{FirstRelease, SecondRelease, Format} {
 			s := State{Format: format, Backends: []Backend{{Name: "h1", Status: StatusUp}}}
 			next, err := Apply(s, c)
-			if known := format >= c.level(); known != (err == nil) || known != (len(next.Events) == 1) {
+			if known := format >= c.requiredFormat(); known != (err == nil) || known != (len(next.Events) == 1) {
 				t.Errorf("%v at level %d: %+v, %v", c, format, next.Events, err)
 			}
 		}

@@ -18,16 +18,16 @@ const (
 	RoleStandby
 )
 
-var roleWords = []string{"unknown", "primary", "standby"}
+var roleNames = []string{"unknown", "primary", "standby"}
 
 // String returns the name of the role.
-func (r Role) String() string { return wordOf(roleWords, r) }
+func (r Role) String() string { return enumName(roleNames, r) }
 
 // MarshalText encodes the role as its name.
 func (r Role) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
 
 // UnmarshalText decodes the name of a role.
-func (r *Role) UnmarshalText(text []byte) error { return parseWord(r, roleWords, text, "role") }
+func (r *Role) UnmarshalText(text []byte) error { return parseEnum(r, roleNames, text, "role") }
 
 // Status is the availability of a backend, as recorded in the cluster state.
 type Status uint8
@@ -43,16 +43,16 @@ const (
 	StatusRecovering         // the server is being rebuilt
 )
 
-var statusWords = []string{"unknown", "up", "waiting", "down", "detached", "quarantine", "recovering"}
+var statusNames = []string{"unknown", "up", "waiting", "down", "detached", "quarantine", "recovering"}
 
 // String returns the name of the status.
-func (s Status) String() string { return wordOf(statusWords, s) }
+func (s Status) String() string { return enumName(statusNames, s) }
 
 // MarshalText encodes the status as its name.
 func (s Status) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
 // UnmarshalText decodes the name of a status.
-func (s *Status) UnmarshalText(text []byte) error { return parseWord(s, statusWords, text, "status") }
+func (s *Status) UnmarshalText(text []byte) error { return parseEnum(s, statusNames, text, "status") }
 
 // LSN is a WAL position in bytes, like PostgreSQL's pg_lsn. LSNs are comparable only within one timeline
 // history.

@@ -66,7 +66,7 @@ func TestTextOfEnums(t *testing.T) {
 			t.Errorf("status %s became %s, %v", s, got, err)
 		}
 	}
-	for k := KindConfigure; int(k) < len(kindWords); k++ {
+	for k := KindConfigure; int(k) < len(kindNames); k++ {
 		var got Kind
 		text, err := k.MarshalText()
 		if err != nil {

@@ -60,7 +60,7 @@ const (
 	KindImpostor            // records that an impostor has confirmed commits as Backend; Token, if set, renames Backend's standby
 )
 
-var kindWords = []string{
+var kindNames = []string{
 	KindUnknown:        "unknown",
 	KindConfigure:      "configure",
 	KindSetStatus:      "set status",
@@ -96,18 +96,18 @@ var kindWords = []string{
 }
 
 // String returns the name under which the kind is stored in the Raft log.
-func (k Kind) String() string { return wordOf(kindWords, k) }
+func (k Kind) String() string { return enumName(kindNames, k) }
 
 // MarshalText encodes the kind as its name. It returns ErrUnknown for an unknown kind.
 func (k Kind) MarshalText() ([]byte, error) {
-	if k == KindUnknown || int(k) >= len(kindWords) {
+	if k == KindUnknown || int(k) >= len(kindNames) {
 		return nil, fmt.Errorf("encode kind %d: %w", k, ErrUnknown)
 	}
 	return []byte(k.String()), nil
 }
 
 // UnmarshalText decodes the name of a kind.
-func (k *Kind) UnmarshalText(text []byte) error { return parseWord(k, kindWords, text, "command kind") }
+func (k *Kind) UnmarshalText(text []byte) error { return parseEnum(k, kindNames, text, "command kind") }
 
 // Command is one change to the State. It is stored as one entry of the Raft log.
 type Command struct {
@@ -154,10 +154,10 @@ type Command struct {
 }
 
 // Known reports whether the format level of s is high enough that all members can decode the command.
-func (c Command) Known(s *State) bool { return c.level() <= s.Format }
+func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 
 // requiredFormat returns the lowest format level at which all members can decode the command.
-func (c Command) level() int {
+func (c Command) requiredFormat() int {
 	switch {
 	case c.Kind >= KindOutage, c.Forced, slices.Contains(fourthReleaseProblems, c.Problem):
 		return FourthRelease
@@ -263,7 +263,7 @@ func (c Command) String() string {
 		fmt.Fprintf(&b, " by %s", c.Chosen)
 	case KindTrouble:
 		if c.Off {
-			return b.String() + ": " + c.Problem.over()
+			return b.String() + ": " + c.Problem.resolvedText()
 		}
 		return b.String() + ": " + c.Problem.text(c.Reason)
 	case KindOutage:

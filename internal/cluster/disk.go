@@ -134,7 +134,7 @@ func (e *edit) configureDisk(old []Backend) {
 		next := e.Disk.Rename(hosts, e.hostNames(old, hosts))
 		e.Disk = &next
 	}
-	e.keepDisk()
+	e.initDiskOwner()
 }
 
 // hostNames maps the old name of each remaining DRBD host to its new name. It matches hosts by their agent,
@@ -159,7 +159,7 @@ func (e *edit) hostNames(old []Backend, hosts []string) map[string]string {
 }
 
 // initDiskOwner makes the host of the last primary the disk owner if the disk has no owner.
-func (e *edit) keepDisk() {
+func (e *edit) initDiskOwner() {
 	if first := e.LastPrimary(); e.OnDisk(first) && e.Disk.Holder == "" {
 		if next, err := e.Disk.Give(first); err == nil {
 			e.Disk = &next
@@ -169,14 +169,14 @@ func (e *edit) keepDisk() {
 
 // transferDisk updates State.Disk for the promotion of b in place of old. If b is a DRBD host, it becomes the
 // disk owner. If b is a streaming standby, the disk is left without an owner.
-func (e *edit) passDisk(old string, b *Backend) error {
+func (e *edit) transferDisk(old string, b *Backend) error {
 	switch {
 	case !e.OnDisk(old) && e.OnDisk(b.Name):
-		return notOnDisk(b.Name, old)
+		return errDiskOutdated(b.Name, old)
 	case !e.OnDisk(old):
 		return nil
 	case !e.OnDisk(b.Name) && e.Disk.Standby != b.Name:
-		return onlyByOrder(b.Name, old)
+		return errStandbyNeedsAcceptLoss(b.Name, old)
 	case !e.OnDisk(b.Name):
 		next := e.Disk.SetAside()
 		e.Disk = &next
@@ -189,21 +189,21 @@ func (e *edit) passDisk(old string, b *Backend) error {
 	return err
 }
 
-func onlyByOrder(standby, host string) error {
+func errStandbyNeedsAcceptLoss(standby, host string) error {
 	return fmt.Errorf("%s has no copy of the disk of %s: it takes over only when that server is lost, by promote --accept-loss", standby, host)
 }
 
-func notOnDisk(host, primary string) error {
+func errDiskOutdated(host, primary string) error {
 	return fmt.Errorf("the disk of %s lacks all that %s has written: docs/storage.md has the way back to it", host, primary)
 }
 
 // acceptDiskLoss allows b to replace the server on the DRBD disk even though b may lack commits. b is either
 // the other DRBD host or a streaming standby.
-func (e *edit) acceptDisk(b *Backend, c Command) (err error) {
+func (e *edit) acceptDiskLoss(b *Backend, c Command) (err error) {
 	next := *e.Disk
 	switch {
 	case !e.OnDisk(e.LastPrimary()):
-		return notOnDisk(b.Name, e.LastPrimary())
+		return errDiskOutdated(b.Name, e.LastPrimary())
 	case next.Standby == b.Name, next.Standby == "" && next.Accepted == b.Name:
 		return nil
 	case e.OnDisk(b.Name):
@@ -222,7 +222,7 @@ func (e *edit) acceptDisk(b *Backend, c Command) (err error) {
 }
 
 // lossAccepted reports whether an operator has allowed next to take over with promote --accept-loss.
-func (s *State) didWithout(next string) bool {
+func (s *State) lossAccepted(next string) bool {
 	for _, e := range slices.Backward(s.Events) {
 		// Ignore a command that precedes the last change of the primary, or the last time both disks were in
 		// sync.
@@ -237,12 +237,12 @@ func (s *State) didWithout(next string) bool {
 // commits. The standbys may have those commits on the same timeline, so neither PostgreSQL nor pg_rewind
 // would notice that the WAL has diverged.
 func (e *edit) markStandbysAhead(next *Backend) {
-	if !e.Shares(e.LastPrimary(), next.Name) || !e.didWithout(next.Name) {
+	if !e.Shares(e.LastPrimary(), next.Name) || !e.lossAccepted(next.Name) {
 		return
 	}
 	for i := range e.Backends {
 		if b := &e.Backends[i]; !e.OnDisk(b.Name) {
-			e.toRebuild(b, "it may have log that the disk of "+next.Name+" lacks")
+			e.setRebuild(b, "it may have log that the disk of "+next.Name+" lacks")
 			if b.Recovery != nil { // restart the rebuild, whose base backup came from the other disk
 				b.Recovery = &Recovery{ID: e.Epoch, InPlace: b.Recovery.InPlace}
 			}
@@ -251,7 +251,7 @@ func (e *edit) markStandbysAhead(next *Backend) {
 }
 
 // recordDiskChange records which DRBD disks have every acknowledged commit.
-func (e *edit) disk(b *Backend, c Command) error {
+func (e *edit) recordDiskChange(b *Backend, c Command) error {
 	if !e.OnDisk(b.Name) || c.Disk == nil {
 		return fmt.Errorf("%s has no disk together with another backend", b.Name)
 	}
@@ -289,7 +289,7 @@ const (
 	CrashedTwice = "it has crashed twice within a minute"
 	// crashMoveInterval is the minimum time between two such moves. If the crashes continue, their cause has
 	// probably moved with the server.
-	crashMoveRest = time.Hour
+	crashMoveInterval = time.Hour
 )
 
 // MovesAfterCrashes reports whether the primary would be moved to the other DRBD host if it crashed twice.
@@ -302,5 +302,5 @@ func (s *State) MovesAfterCrashes(now time.Time) bool {
 		return false
 	}
 	last := s.LastChange()
-	return last == nil || !strings.Contains(last.Reason, CrashedTwice) || now.Sub(last.At) >= crashMoveRest
+	return last == nil || !strings.Contains(last.Reason, CrashedTwice) || now.Sub(last.At) >= crashMoveInterval
 }

@@ -72,7 +72,7 @@ const (
 )
 
 // eventForms holds the name and the text of each kind of event. In a text, %s stands for the detail.
-var eventForms = []struct{ word, text string }{
+var eventForms = []struct{ name, text string }{
 	EventUnknown:          {"unknown", "%s"},
 	EventNodeAdded:        {"node_added", "added"},
 	EventNodeRemoved:      {"node_removed", "removed"},
@@ -122,22 +122,22 @@ var eventForms = []struct{ word, text string }{
 	EventStandbyNames:     {"standby_names", "application names: %s"},
 }
 
-var eventWords = func() (words []string) {
+var eventNames = func() (words []string) {
 	for _, f := range eventForms {
-		words = append(words, f.word)
+		words = append(words, f.name)
 	}
 	return words
 }()
 
 // String returns the stable name of the kind.
-func (k EventKind) String() string { return wordOf(eventWords, k) }
+func (k EventKind) String() string { return enumName(eventNames, k) }
 
 // MarshalText encodes the kind as its name.
 func (k EventKind) MarshalText() ([]byte, error) { return []byte(k.String()), nil }
 
 // UnmarshalText decodes the name of a kind.
 func (k *EventKind) UnmarshalText(text []byte) error {
-	return parseWord(k, eventWords, text, "event kind")
+	return parseEnum(k, eventNames, text, "event kind")
 }
 
 // Text returns the description of the event for operators. It does not include the name of the backend.

@@ -40,7 +40,7 @@ type Interruption struct {
 }
 
 // acceptsWrites reports whether there is a primary for new transactions. It ignores a pause.
-func (s *State) takesWrites() bool {
+func (s *State) acceptsWrites() bool {
 	return s.Primary != "" && (s.Operation == nil || s.Operation.Phase != PhaseDrain)
 }
 
@@ -50,7 +50,7 @@ func (e *edit) recordChange(before *State, c Command) {
 	if e.Format < SecondRelease {
 		return
 	}
-	if was, is := before.takesWrites(), e.takesWrites(); was && !is {
+	if was, is := before.acceptsWrites(), e.acceptsWrites(); was && !is {
 		i := Interruption{Since: e.at.Add(-c.Silent), Reason: c.Reason}
 		if o := e.Operation; o != nil {
 			i.Kind, i.Reason = o.Kind, o.Reason
@@ -59,7 +59,7 @@ func (e *edit) recordChange(before *State, c Command) {
 	} else if !is || was && before.Primary == e.Primary && before.Timeline == e.Timeline {
 		return
 	}
-	if !e.takesWrites() {
+	if !e.acceptsWrites() {
 		return
 	}
 	change := Change{At: e.at, From: before.LastPrimary(), To: e.Primary, Timeline: e.Timeline}
@@ -72,7 +72,7 @@ func (e *edit) recordChange(before *State, c Command) {
 		change.Lost = &Loss{} // the new primary had all WAL when the old one stopped
 	} else if before.OnDisk(change.From) {
 		// the old disk is not mounted, so its WAL cannot be compared
-		if change.Lost = new(Loss); !before.OnDisk(change.To) || before.didWithout(change.To) {
+		if change.Lost = new(Loss); !before.OnDisk(change.To) || before.lossAccepted(change.To) {
 			change.Lost, change.Unknown = nil, "an operator did without what only the disk of "+change.From+" had"
 		}
 	}
@@ -101,7 +101,7 @@ func (e *edit) addChange(change Change) {
 }
 
 // recordLoss records how much WAL the former primary b had that its successor does not have.
-func (e *edit) lose(b *Backend, c Command) error {
+func (e *edit) recordLoss(b *Backend, c Command) error {
 	if c.Lost == nil && c.Reason == "" {
 		return errors.New("it is not said what is lost")
 	}

@@ -199,7 +199,7 @@ func drawStart(t *rapid.T) State {
 // phases would never be reached otherwise.
 func drawCommand(t *rapid.T, s *State) Command {
 	c := Command{
-		Kind:    Kind(rapid.IntRange(int(KindConfigure), len(kindWords)-1).Draw(t, "kind")),
+		Kind:    Kind(rapid.IntRange(int(KindConfigure), len(kindNames)-1).Draw(t, "kind")),
 		Backend: rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "backend"),
 		Reason:  rapid.SampledFrom([]string{"", "because"}).Draw(t, "reason"),
 		Expect:  rapid.SampledFrom([]uint64{0, 0, s.Epoch, s.Epoch, s.Epoch + 1}).Draw(t, "expect"),
@@ -278,7 +278,7 @@ func drawStep(t *rapid.T, s *State, o *Operation, c *Command) {
 	switch c.Kind = rapid.SampledFrom([]Kind{KindAdvance, KindAdvance, KindAdvance, KindAdvance, KindAdvance, KindAdoptPrimary, KindAbandon, KindEnd}).Draw(t, "step"); c.Kind {
 	case KindAdvance:
 		for p := PhaseCheckpoint; p <= PhaseRestart; p++ {
-			if o.follows(p) && (c.Phase == PhaseUnknown || rapid.Bool().Draw(t, "other way")) {
+			if o.canAdvanceTo(p) && (c.Phase == PhaseUnknown || rapid.Bool().Draw(t, "other way")) {
 				c.Phase = p
 			}
 		}

@@ -57,7 +57,7 @@ func (l *legacyState) state() State {
 	for _, b := range l.Backends {
 		s.Backends = append(s.Backends, b.Backend)
 		if b.Trouble != "" {
-			s.Problems = append(s.Problems, parseTrouble(b.Name, b.Trouble, b.Since))
+			s.Problems = append(s.Problems, parseLegacyProblem(b.Name, b.Trouble, b.Since))
 		}
 	}
 	for _, old := range l.Events {
@@ -70,7 +70,7 @@ func (l *legacyState) state() State {
 
 // fileErrors derives the current errors in the members' configuration files from the events. The result is
 // sorted by member.
-func fileFaults(events []Event) (all []Problem) {
+func fileErrors(events []Event) (all []Problem) {
 	faults := make(map[string]Problem)
 	for _, e := range events {
 		switch e.Kind {
@@ -93,7 +93,7 @@ func fileFaults(events []Event) (all []Problem) {
 func (e *edit) leaveLegacy() {
 	old := newLegacyState(e.State)
 	s := old.state()
-	e.Events, e.Problems = s.Events, append(s.Problems, fileFaults(s.Events)...)
+	e.Events, e.Problems = s.Events, append(s.Problems, fileErrors(s.Events)...)
 	for i := range e.Problems {
 		e.Problems[i].Since = e.at
 	}
@@ -101,14 +101,14 @@ func (e *edit) leaveLegacy() {
 
 // setLegacyProblem replaces the single problem of a backend with the one that text describes. An empty text
 // ends the problem.
-func (e *edit) legacyTrouble(b *Backend, text string) {
+func (e *edit) setLegacyProblem(b *Backend, text string) {
 	old := e.Problem(b.Name)
 	switch {
 	case text == "" && old != nil:
 		e.endProblem(*old)
 	case text == "" || old != nil && old.LegacyText() == text:
 	default:
-		p := parseTrouble(b.Name, text, e.at)
+		p := parseLegacyProblem(b.Name, text, e.at)
 		e.dropProblems(func(q Problem) bool { return q.Backend == b.Name && !q.Same(p) })
 		e.setProblem(p)
 	}
@@ -116,7 +116,7 @@ func (e *edit) legacyTrouble(b *Backend, text string) {
 
 // parseLegacyProblem returns the Problem that a text up to SecondRelease describes. An unknown text becomes
 // ProblemSlow.
-func parseTrouble(backend, text string, since time.Time) Problem {
+func parseLegacyProblem(backend, text string, since time.Time) Problem {
 	p := Problem{Kind: ProblemSlow, Backend: backend, Detail: text, Since: since}
 	if kind, detail, ok := legacyWording.parseProblem(text); ok {
 		p.Kind, p.Detail = kind, detail
@@ -155,6 +155,6 @@ func parseLegacyEvent(text string) Event {
 	if e, ok := legacyWording.parseEvent(text); ok {
 		return e
 	}
-	p := parseTrouble("", text, time.Time{})
+	p := parseLegacyProblem("", text, time.Time{})
 	return Event{Kind: EventTrouble, Problem: p.Kind, Detail: p.Detail}
 }

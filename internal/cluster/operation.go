@@ -12,17 +12,17 @@ const (
 	Switchover                     // an operator has requested another primary, and the old primary is shut down cleanly
 )
 
-var operationKindWords = []string{"unknown", "failover", "switchover"}
+var operationKindNames = []string{"unknown", "failover", "switchover"}
 
 // String returns the name of the kind.
-func (k OperationKind) String() string { return wordOf(operationKindWords, k) }
+func (k OperationKind) String() string { return enumName(operationKindNames, k) }
 
 // MarshalText encodes the kind as its name.
 func (k OperationKind) MarshalText() ([]byte, error) { return []byte(k.String()), nil }
 
 // UnmarshalText decodes the name of a kind.
 func (k *OperationKind) UnmarshalText(text []byte) error {
-	return parseWord(k, operationKindWords, text, "operation kind")
+	return parseEnum(k, operationKindNames, text, "operation kind")
 }
 
 // Phase is the current step of an Operation.
@@ -46,16 +46,16 @@ const (
 	PhaseRestart // the switchover has failed, and the old primary is being restarted
 )
 
-var phaseWords = []string{"unknown", "checkpoint", "drain", "barrier", "stop", "detach", "promote", "restart"}
+var phaseNames = []string{"unknown", "checkpoint", "drain", "barrier", "stop", "detach", "promote", "restart"}
 
 // String returns the name of the phase.
-func (p Phase) String() string { return wordOf(phaseWords, p) }
+func (p Phase) String() string { return enumName(phaseNames, p) }
 
 // MarshalText encodes the phase as its name.
 func (p Phase) MarshalText() ([]byte, error) { return []byte(p.String()), nil }
 
 // UnmarshalText decodes the name of a phase.
-func (p *Phase) UnmarshalText(text []byte) error { return parseWord(p, phaseWords, text, "phase") }
+func (p *Phase) UnmarshalText(text []byte) error { return parseEnum(p, phaseNames, text, "phase") }
 
 // Operation is the failover or switchover in progress. There is at most one at a time, and only commands
 // start, advance and end it (S3).
@@ -88,7 +88,7 @@ func (o *Operation) BarrierBegun() bool {
 }
 
 // canAdvanceTo reports whether the operation may move from its current phase to next.
-func (o *Operation) follows(next Phase) bool {
+func (o *Operation) canAdvanceTo(next Phase) bool {
 	switch o.Phase {
 	case PhaseCheckpoint:
 		return next == PhaseDrain

@@ -34,7 +34,7 @@ func (o *Outage) Why() string {
 }
 
 // setOutage records the start of an outage, a change of its cause, or its end.
-func (e *edit) outage(c Command) error {
+func (e *edit) setOutage(c Command) error {
 	was := e.Outage
 	switch {
 	case e.LastPrimary() == "" && !c.Off:

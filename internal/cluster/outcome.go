@@ -115,7 +115,7 @@ func (all Reports) CannotServe(member string, now time.Time) string {
 		return ""
 	case f.LoginRefused():
 		return f.Backend + " refuses its monitor role"
-	case f.Hangs && f.Probed < hangsAfter, !f.Hangs && concernsAll(f.SQLState), !all.othersWrite(member, r.At.Add(-f.Probed), now):
+	case f.Hangs && f.Probed < hangsAfter, !f.Hangs && affectsAllMembers(f.SQLState), !all.othersWrite(member, r.At.Add(-f.Probed), now):
 		return ""
 	}
 	return "its " + string(f.Step) + " on " + f.Backend + " fails, while other members can write"
@@ -123,7 +123,7 @@ func (all Reports) CannotServe(member string, now time.Time) string {
 
 // affectsAllMembers reports whether a SQLSTATE is caused by the server's load, locks or state. It is only
 // chance if one member gets such an error and another member does not.
-func concernsAll(code string) bool {
+func affectsAllMembers(code string) bool {
 	return pgerrcode.IsInsufficientResources(code) || pgerrcode.IsOperatorIntervention(code) ||
 		code == pgerrcode.LockNotAvailable || code == pgerrcode.ReadOnlySQLTransaction
 }

@@ -70,7 +70,7 @@ const (
 // problemForms holds the name and the text of each kind of problem. In a text, %s stands for the detail. If
 // note is true, the problem is only informational.
 var problemForms = []struct {
-	word, text string
+	name, text string
 	note       bool
 }{
 	ProblemUnknown:            {"", "%s", false},
@@ -119,27 +119,27 @@ var fourthReleaseProblems = []ProblemKind{
 	ProblemArchiveHole, ProblemArchiveBacklog, ProblemDurability, ProblemCommandLine,
 }
 
-var problemWords = func() (words []string) {
+var problemNames = func() (words []string) {
 	for _, f := range problemForms {
-		words = append(words, f.word)
+		words = append(words, f.name)
 	}
 	return words
 }()
 
 // String returns the stable name of the kind, or "" for ProblemUnknown.
-func (k ProblemKind) String() string { return wordOf(problemWords, k) }
+func (k ProblemKind) String() string { return enumName(problemNames, k) }
 
 // MarshalText encodes the kind as its name.
 func (k ProblemKind) MarshalText() ([]byte, error) { return []byte(k.String()), nil }
 
 // UnmarshalText decodes the name of a kind.
 func (k *ProblemKind) UnmarshalText(text []byte) error {
-	return parseWord(k, problemWords, text, "kind of problem")
+	return parseEnum(k, problemNames, text, "kind of problem")
 }
 
 // defaultCommandDuration is how long a pause, a detach or "failover off" is expected to last if the operator
 // gave no duration. After that time the operator may have forgotten to undo it.
-const orderExpected = time.Hour
+const defaultCommandDuration = time.Hour
 
 // Note reports whether the problem is only informational and needs no action yet.
 func (p Problem) Note(now time.Time) bool {
@@ -147,7 +147,7 @@ func (p Problem) Note(now time.Time) bool {
 		return problemForms[p.Kind].note
 	}
 	if p.Until.IsZero() {
-		return now.Sub(p.Since) < orderExpected
+		return now.Sub(p.Since) < defaultCommandDuration
 	}
 	return now.Before(p.Until)
 }
@@ -214,7 +214,7 @@ func (l *Local) Known() (all []Problem) {
 }
 
 // resolvedText returns the text of the event that ends a problem of this kind.
-func (k ProblemKind) over() string {
+func (k ProblemKind) resolvedText() string {
 	switch k {
 	case ProblemNotStreaming:
 		return "streams again"
@@ -295,7 +295,7 @@ func (s *State) Problem(backend string) *Problem {
 func (s *State) Fault(member string, kind ProblemKind) string {
 	all := s.Problems
 	if s.Format < ThirdRelease {
-		all = fileFaults(s.Events)
+		all = fileErrors(s.Events)
 	}
 	for _, p := range all {
 		if p.Kind == kind && p.Member == member {

@@ -143,10 +143,10 @@ const (
 	ServerBusy                 // the agent is running Local.Task on the server
 )
 
-var serverStateWords = []string{"unknown", "missing", "stopped", "starting", "primary", "standby", "hung", "busy"}
+var serverStateNames = []string{"unknown", "missing", "stopped", "starting", "primary", "standby", "hung", "busy"}
 
 // String returns the name of the state.
-func (s ServerState) String() string { return wordOf(serverStateWords, s) }
+func (s ServerState) String() string { return enumName(serverStateNames, s) }
 
 // MarshalText encodes the state as its name.
 func (s ServerState) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
@@ -154,7 +154,7 @@ func (s ServerState) MarshalText() ([]byte, error) { return []byte(s.String()), 
 // UnmarshalText decodes the name of a state. An unknown name from a newer version becomes ServerUnknown.
 func (s *ServerState) UnmarshalText(text []byte) error {
 	*s = ServerUnknown
-	_ = parseWord(s, serverStateWords, text, "")
+	_ = parseEnum(s, serverStateNames, text, "")
 	return nil
 }
 
@@ -170,10 +170,10 @@ const (
 	PostmasterKilled                     // the postmaster exited without a shutdown; other processes of the server may remain
 )
 
-var postmasterWords = []string{"unknown", "gone", "running", "stopping", "killed"}
+var postmasterNames = []string{"unknown", "gone", "running", "stopping", "killed"}
 
 // String returns the name of the state.
-func (s Postmaster) String() string { return wordOf(postmasterWords, s) }
+func (s Postmaster) String() string { return enumName(postmasterNames, s) }
 
 // MarshalText encodes the state as its name.
 func (s Postmaster) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
@@ -181,7 +181,7 @@ func (s Postmaster) MarshalText() ([]byte, error) { return []byte(s.String()), n
 // UnmarshalText decodes the name of a state. An unknown name from a newer version becomes PostmasterUnknown.
 func (s *Postmaster) UnmarshalText(text []byte) error {
 	*s = PostmasterUnknown
-	_ = parseWord(s, postmasterWords, text, "")
+	_ = parseEnum(s, postmasterNames, text, "")
 	return nil
 }
 

@@ -87,7 +87,7 @@ func (e *edit) renameStandbys(c Command) error {
 // recordImpostor suspends the Guarantee because an impostor has confirmed commits in the name of b. The
 // Guarantee takes effect again through the usual KindInForce. If c has a Token, b gets a new
 // application_name, so that the impostor can no longer confirm commits.
-func (e *edit) impostor(b *Backend, c Command) error {
+func (e *edit) recordImpostor(b *Backend, c Command) error {
 	if e.Guarantee == nil {
 		return errors.New("failover.synchronous is off")
 	}

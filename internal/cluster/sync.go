@@ -18,17 +18,17 @@ const (
 	SyncAny                     // commits wait for any Num of the listed standbys
 )
 
-var syncMethodWords = []string{"none", "first", "any"}
+var syncMethodNames = []string{"none", "first", "any"}
 
 // String returns the name of the method.
-func (m SyncMethod) String() string { return wordOf(syncMethodWords, m) }
+func (m SyncMethod) String() string { return enumName(syncMethodNames, m) }
 
 // MarshalText encodes the method as its name.
 func (m SyncMethod) MarshalText() ([]byte, error) { return []byte(m.String()), nil }
 
 // UnmarshalText decodes the name of a method.
 func (m *SyncMethod) UnmarshalText(text []byte) error {
-	return parseWord(m, syncMethodWords, text, "synchronous method")
+	return parseEnum(m, syncMethodNames, text, "synchronous method")
 }
 
 // SyncNames is a parsed value of synchronous_standby_names.

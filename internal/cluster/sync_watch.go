@@ -41,22 +41,22 @@ func (w SyncWatch) View() SyncView { return w.view }
 // order: synchronous_standby_names, the end of the WAL, and the standbys.
 func (w SyncWatch) Next(names SyncNames, end LSN, standbys []SyncStandby) SyncWatch {
 	next := SyncWatch{view: SyncView{Sync: Sync{Method: names.Method, Num: names.Num}}}
-	others, strangers := 0, 0
+	receivers, outsideStandbys := 0, 0
 	for _, s := range standbys {
 		switch {
 		case s.Backend == "" && s.Receiver:
-			others++
+			receivers++
 		case s.Backend == "":
-			strangers++
+			outsideStandbys++
 		default:
 			next.view.Standbys = append(next.view.Standbys, s.Backend)
 		}
 	}
 	slices.Sort(next.view.Standbys)
 	if names.Method != SyncNone {
-		next.view.Num = max(1, names.Num-others) // plain WAL receivers may have provided some of the confirmations
-		if strangers > 0 {                       // a standby outside the cluster may be the only survivor that has a commit
-			next.view.Num = max(0, names.Num-others-strangers)
+		next.view.Num = max(1, names.Num-receivers) // plain WAL receivers may have provided some of the confirmations
+		if outsideStandbys > 0 {                    // a standby outside the cluster may be the only survivor that has a commit
+			next.view.Num = max(0, names.Num-receivers-outsideStandbys)
 		}
 		next.view.Listed = len(next.view.Standbys)
 	}

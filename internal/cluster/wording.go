@@ -13,7 +13,7 @@ type wording struct {
 var currentWording = wording{
 	event:    func(k EventKind) string { return eventForms[k].text },
 	problem:  func(k ProblemKind) string { return problemForms[k].text },
-	resolved: ProblemKind.over,
+	resolved: ProblemKind.resolvedText,
 }
 
 // problemText returns the text of a problem with its detail filled in.

@@ -125,7 +125,7 @@ func (d Disk) Withdraw() Disk {
 // without the other host, or the other host if the owner's disk has failed. Rely updates Since even if
 // Current stays the same, which invalidates earlier observations of the disks.
 func (d Disk) Rely(holder string, term uint64, on string, epoch uint64) (Disk, error) {
-	if err := d.holds(holder, term); err != nil {
+	if err := d.checkOwner(holder, term); err != nil {
 		return d, err
 	}
 	if !slices.Contains(d.Current, on) && d.Accepted != on {
@@ -139,7 +139,7 @@ func (d Disk) Rely(holder string, term uint64, on string, epoch uint64) (Disk, e
 // every write before it is acknowledged. seen is the epoch that the owner had applied when it began to
 // inspect the disks.
 func (d Disk) Rejoin(host string, term uint64, peer string, seen uint64) (Disk, error) {
-	if err := d.holds(host, term); err != nil {
+	if err := d.checkOwner(host, term); err != nil {
 		return d, err
 	}
 	switch {
@@ -158,7 +158,7 @@ func (d Disk) Rejoin(host string, term uint64, peer string, seen uint64) (Disk, 
 	return d, nil
 }
 
-func (d Disk) holds(host string, term uint64) error {
+func (d Disk) checkOwner(host string, term uint64) error {
 	if d.Holder != host || d.Term != term {
 		return fmt.Errorf("%s does not hold the disk in term %d: %s does, in term %d", host, term, d.Holder, d.Term)
 	}

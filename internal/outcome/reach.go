@@ -41,12 +41,12 @@ func (r *Reach) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-ticker.C:
-			r.look(ctx)
+			r.check(ctx)
 		}
 	}
 }
 
-func (r *Reach) look(ctx context.Context) {
+func (r *Reach) check(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, reachEvery)
 	defer cancel()
 	began, next := time.Now(), make(map[cluster.Address]time.Time)

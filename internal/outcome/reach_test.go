@@ -33,7 +33,7 @@ func TestReachCountsFailureOnlyAfterSuccessWithSameHolder(t *testing.T) {
 		if holder, err = step.holder, nil; !step.connects {
 			err = errors.New("timeout")
 		}
-		r.look(t.Context())
+		r.check(t.Context())
 		if got := r.Unreached(); (len(got) > 0) != step.unreached {
 			t.Errorf("step %d: %+v", i, got)
 		}

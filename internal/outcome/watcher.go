@@ -27,7 +27,7 @@ const (
 	recheckEvery = 10 * time.Second
 	// loginTimeout is how long a probe's login may take before it counts as failed. Under load the login is
 	// by far the slowest step.
-	loginPatience = 5 * time.Second
+	loginTimeout = 5 * time.Second
 	// abandonAfter is how long a probe may wait before a new one replaces it.
 	abandonAfter = 30 * time.Second
 )
@@ -70,14 +70,14 @@ type Watcher struct {
 	deps Deps
 
 	// Only Run uses these fields.
-	traffic   Traffic
-	looked    time.Time // time of the previous tick
-	suspicion time.Time // last time writes were known to work before the open suspicion; zero if none is open
-	probe     *probe    // running probe, or nil
-	probed    time.Time // when the last probe ended
-	answered  time.Time // when the primary last completed a statement of a client
-	proved    time.Time // when the last successful probe began
-	starting  bool      // the member has not yet had a primary to use
+	traffic          Traffic
+	lastTick         time.Time // time of the previous tick
+	suspicion        time.Time // last time writes were known to work before the open suspicion; zero if none is open
+	probe            *probe    // running probe, or nil
+	lastProbeEnded   time.Time // when the last probe ended
+	lastStatement    time.Time // when the primary last completed a statement of a client
+	lastSuccessBegan time.Time // when the last successful probe began
+	starting         bool      // the member has not yet had a primary to use
 
 	mu struct {
 		sync.Mutex
@@ -108,12 +108,12 @@ type probe struct {
 
 // New returns a Watcher.
 func New(deps Deps) *Watcher {
-	w := &Watcher{deps: deps, starting: true, looked: time.Now()}
+	w := &Watcher{deps: deps, starting: true, lastTick: time.Now()}
 	if !deps.LastWorked.IsZero() {
 		// LastWorked is a file time without a monotonic reading. Convert it once, so that later clock changes
 		// do not affect it.
-		worked := w.looked.Add(-max(time.Since(deps.LastWorked), 0))
-		w.mu.failure = &failure{Failure: cluster.Failure{Step: cluster.StepNoLease}, worked: worked, began: w.looked}
+		worked := w.lastTick.Add(-max(time.Since(deps.LastWorked), 0))
+		w.mu.failure = &failure{Failure: cluster.Failure{Step: cluster.StepNoLease}, worked: worked, began: w.lastTick}
 	}
 	return w
 }
@@ -155,22 +155,22 @@ func (w *Watcher) Run(ctx context.Context) error {
 		case err := <-done:
 			w.probeEnded(err)
 		case <-ticker.C:
-			w.look(ctx)
+			w.check(ctx)
 		}
 	}
 }
 
 // check runs on every tick. It looks for signs that writes are failing, and then starts a probe or checks the
 // running probe for a timeout.
-func (w *Watcher) look(ctx context.Context) {
+func (w *Watcher) check(ctx context.Context) {
 	state, before := w.deps.State(), w.traffic
 	w.traffic = w.deps.Traffic(slowStatement)
-	defer func() { w.looked = time.Now() }()
+	defer func() { w.lastTick = time.Now() }()
 	w.noteTraffic(before)
 	if step := w.blocked(state); step != "" {
 		w.abandon()
 		if state.LastPrimary() != "" && !w.starting { // a cluster that is being set up has no outage
-			w.suspect(w.looked)
+			w.suspect(w.lastTick)
 			w.fail(time.Now(), func(f *failure) { f.block(step) })
 		}
 		return
@@ -183,10 +183,10 @@ func (w *Watcher) look(ctx context.Context) {
 	switch {
 	case state.Paused != nil: // an operator may be working on the server
 		w.abandon()
-		w.judgePause(state.Paused, w.traffic.Refused != before.Refused)
+		w.checkPause(state.Paused, w.traffic.Refused != before.Refused)
 	case w.probe != nil:
-		w.judgeProbe(state)
-	case w.failing() && time.Since(w.probed) >= retryEvery, !w.suspicion.IsZero() && time.Since(w.probed) >= probeEvery:
+		w.checkProbeTimeout(state)
+	case w.failing() && time.Since(w.lastProbeEnded) >= retryEvery, !w.suspicion.IsZero() && time.Since(w.lastProbeEnded) >= probeEvery:
 		w.beginProbe(ctx, state)
 	}
 }
@@ -194,21 +194,21 @@ func (w *Watcher) look(ctx context.Context) {
 // noteTraffic records what clients have completed since the previous tick.
 func (w *Watcher) noteTraffic(before Traffic) {
 	if w.traffic.OnPrimary != before.OnPrimary {
-		w.answered = w.looked
+		w.lastStatement = w.lastTick
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.traffic.Writes != before.Writes {
-		w.mu.wrote = w.looked
+		w.mu.wrote = w.lastTick
 	}
 	if w.traffic.Served != before.Served {
-		w.mu.served = w.looked
+		w.mu.served = w.lastTick
 	}
 }
 
 // checkPause counts a pause as a failure after it has caused the member to refuse a client, unless the
 // operator gave a duration for the pause.
-func (w *Watcher) judgePause(pause *cluster.Pause, refused bool) {
+func (w *Watcher) checkPause(pause *cluster.Pause, refused bool) {
 	if pause.Until.IsZero() && refused {
 		// the client has already waited before it was refused
 		w.fail(time.Now().Add(-cluster.OutageAfter), func(f *failure) { f.block(cluster.StepPaused) })
@@ -233,7 +233,7 @@ func (w *Watcher) blocked(s *cluster.State) cluster.WriteStep {
 
 // gatherSuspicions opens a suspicion if anything since the previous tick suggests that writes may be failing.
 func (w *Watcher) gatherSuspicions(s *cluster.State, before Traffic) {
-	t, committed := w.traffic, w.proved
+	t, committed := w.traffic, w.lastSuccessBegan
 	switch {
 	case t.Oldest.After(committed):
 		w.suspect(t.Oldest)
@@ -241,7 +241,7 @@ func (w *Watcher) gatherSuspicions(s *cluster.State, before Traffic) {
 		w.suspect(committed)
 	case !t.Oldest.IsZero() && time.Since(committed) >= recheckEvery,
 		t.Errors != before.Errors, t.Refused != before.Refused, s.Outage != nil, w.deps.Suspect(s.Primary):
-		w.suspect(w.looked)
+		w.suspect(w.lastTick)
 	}
 }
 
@@ -290,7 +290,7 @@ func (w *Watcher) abandon() {
 // checkProbeTimeout counts the running probe as failed if one of its steps takes too long. The probe normally
 // keeps waiting, because a waiting commit cannot be rolled back, and its completion marks the end of the
 // failure.
-func (w *Watcher) judgeProbe(s *cluster.State) {
+func (w *Watcher) checkProbeTimeout(s *cluster.State) {
 	p := w.probe
 	if p.backend != s.Primary || p.timeline != s.Timeline {
 		w.abandon()
@@ -300,12 +300,12 @@ func (w *Watcher) judgeProbe(s *cluster.State) {
 	step, waited := w.mu.step, time.Since(w.mu.stepBegan)
 	w.mu.Unlock()
 	responds := w.deps.Responds(p.backend)
-	if waited < cluster.OutageAfter || step == cluster.StepLogin && responds && waited < loginPatience {
+	if waited < cluster.OutageAfter || step == cluster.StepLogin && responds && waited < loginTimeout {
 		return
 	}
-	if w.settle(p, context.DeadlineExceeded); !responds || waited >= abandonAfter || !w.failing() {
+	if w.recordResult(p, context.DeadlineExceeded); !responds || waited >= abandonAfter || !w.failing() {
 		w.abandon() // TCP would be slow to notice that a cut link is back
-		w.probed = time.Now()
+		w.lastProbeEnded = time.Now()
 	}
 }
 
@@ -313,15 +313,15 @@ func (w *Watcher) probeEnded(err error) {
 	p := w.probe
 	p.cancel()
 	w.setProbe(nil)
-	w.probed = time.Now()
+	w.lastProbeEnded = time.Now()
 	// otherwise the member closed the connection itself
 	if s := w.deps.State(); err == nil || w.blocked(s) == "" && s.Paused == nil && s.Primary == p.backend {
-		w.settle(p, err)
+		w.recordResult(p, err)
 	}
 }
 
 // recordResult records the success or failure of a probe.
-func (w *Watcher) settle(p *probe, err error) {
+func (w *Watcher) recordResult(p *probe, err error) {
 	w.mu.Lock()
 	step, stepBegan, lsn := w.mu.step, w.mu.stepBegan, w.mu.lsn
 	w.mu.Unlock()
@@ -330,8 +330,8 @@ func (w *Watcher) settle(p *probe, err error) {
 	// A server that is too busy to accept another session has no outage as long as it serves its existing
 	// sessions.
 	busy := step == cluster.StepLogin && (hangs || refused && refusal.Code == pgerrcode.TooManyConnections)
-	if busy && time.Since(w.answered) < cluster.OutageAfter || err == nil || errors.Is(err, cluster.ErrNoVerdict) {
-		w.suspicion, w.proved = time.Time{}, p.began
+	if busy && time.Since(w.lastStatement) < cluster.OutageAfter || err == nil || errors.Is(err, cluster.ErrNoVerdict) {
+		w.suspicion, w.lastSuccessBegan = time.Time{}, p.began
 		w.mu.Lock()
 		w.mu.committed, w.mu.assumed = time.Now(), err != nil
 		w.mu.Unlock()

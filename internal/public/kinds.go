@@ -64,7 +64,7 @@ var problemDetails = map[cluster.ProblemKind]rule{
 	cluster.ProblemCommandLine:        nil, // contains values of settings
 	cluster.ProblemUnprotected:        nil,
 	cluster.ProblemRecoveryWaits:      Text,
-	cluster.ProblemFileFaulty:         faultPlace,
+	cluster.ProblemFileFaulty:         errorLocation,
 	cluster.ProblemLoginRefused:       refusedMembers,
 	cluster.ProblemAgentLockedOut:     nil, // contains the driver's error
 	cluster.ProblemNotStreaming:       oneOf("NAME"),
@@ -102,7 +102,7 @@ var eventTexts = map[cluster.EventKind]eventRules{
 	cluster.EventNodeRemoved:      {reason: Text},
 	cluster.EventNodeChanged:      {listOf(pattern("address ADDRESS -> ADDRESS\nSETTING VALUE -> VALUE")), Text},
 	cluster.EventNodesReordered:   {reason: Text},
-	cluster.EventFileFaulty:       {reason: faultPlace},
+	cluster.EventFileFaulty:       {reason: errorLocation},
 	cluster.EventFileMended:       {},
 	cluster.EventNodeUp:           {reason: Text},
 	cluster.EventNodeWaiting:      {reason: Text},
@@ -153,12 +153,12 @@ const (
 
 // errorPosition matches the file position at the start of a configuration error. The position is in
 // pgproxy.yaml, in a file that pgproxy.yaml refers to, or in both.
-var place = regexp.MustCompile(`^(` + fileName + `:\d+:\d+(?:: ` + ruleFile + `)?|` + ruleFile + `): `)
+var errorPosition = regexp.MustCompile(`^(` + fileName + `:\d+:\d+(?:: ` + ruleFile + `)?|` + ruleFile + `): `)
 
 // errorLocation reduces a configuration error to its file and line. It shows no configuration key except the
 // three in ruleFile, because an unknown key is arbitrary user input.
-func faultPlace(fault string) string {
-	if m := place.FindStringSubmatch(fault); m != nil {
+func errorLocation(fault string) string {
+	if m := errorPosition.FindStringSubmatch(fault); m != nil {
 		return m[1] + " " + Hidden
 	}
 	return Hidden

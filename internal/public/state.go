@@ -12,8 +12,8 @@ func State(s *cluster.State) *cluster.State {
 	p := &cluster.State{
 		Epoch: s.Epoch, Format: s.Format, Primary: s.Primary, Former: s.Former, Timeline: s.Timeline, FailoverOff: s.FailoverOff,
 		Disk:     s.Disk, // it contains no text except backend names
-		Backends: each(s.Backends, backend), Addresses: each(s.Addresses, address),
-		Problems: each(s.Problems, problem), Events: each(s.Events, event), Changes: each(s.Changes, change),
+		Backends: mapSlice(s.Backends, backend), Addresses: mapSlice(s.Addresses, address),
+		Problems: mapSlice(s.Problems, problem), Events: mapSlice(s.Events, event), Changes: mapSlice(s.Changes, change),
 	}
 	if s.Guarantee != nil {
 		g := *s.Guarantee
@@ -36,7 +36,7 @@ func State(s *cluster.State) *cluster.State {
 
 var sqlState = oneOf("CODE")
 
-func each[T any](all []T, public func(T) T) (copied []T) {
+func mapSlice[T any](all []T, public func(T) T) (copied []T) {
 	for _, v := range all {
 		copied = append(copied, public(v))
 	}
@@ -84,7 +84,7 @@ func Reports(reports cluster.Reports) cluster.Reports {
 	for member, r := range reports {
 		all[member] = cluster.Reported{At: r.At, Report: cluster.Report{
 			Member: r.Member, Witness: r.Witness, Version: r.Version, Differs: differs(r.Differs), Fault: Text(r.Fault), LoopStall: r.LoopStall,
-			Local: local(r.Local), Outcome: Outcome(r.Outcome), Links: each(r.Links, link), Unreached: each(r.Unreached, unreached),
+			Local: local(r.Local), Outcome: Outcome(r.Outcome), Links: mapSlice(r.Links, link), Unreached: mapSlice(r.Unreached, unreached),
 		}}
 	}
 	return all
@@ -92,7 +92,7 @@ func Reports(reports cluster.Reports) cluster.Reports {
 
 func differs(text string) string {
 	if fault, found := strings.CutPrefix(text, cluster.DiffersByFault); found {
-		return cluster.DiffersByFault + faultPlace(fault)
+		return cluster.DiffersByFault + errorLocation(fault)
 	}
 	return Text(text)
 }
@@ -102,16 +102,16 @@ func local(l *cluster.Local) *cluster.Local {
 		return nil
 	}
 	p := &cluster.Local{
-		Backend: l.Backend, Server: l.Server, Timeline: l.Timeline, Task: l.Task, Progress: l.Progress, Trouble: trouble(l.Trouble),
+		Backend: l.Backend, Server: l.Server, Timeline: l.Timeline, Task: l.Task, Progress: l.Progress, Trouble: hideAgentError(l.Trouble),
 	}
 	if d := l.Disk; d != nil {
-		p.Disk = &cluster.LocalDisk{State: d.State, Connected: d.Connected, Synced: d.Synced, Trouble: trouble(d.Trouble)}
+		p.Disk = &cluster.LocalDisk{State: d.State, Connected: d.Connected, Synced: d.Synced, Trouble: hideAgentError(d.Trouble)}
 	}
 	return p
 }
 
 // hideAgentError replaces an agent's error, which may include the output of PostgreSQL's programs.
-var trouble = always("its agent reports an error " + Hidden).apply
+var hideAgentError = always("its agent reports an error " + Hidden).apply
 
 func link(l cluster.Link) cluster.Link {
 	return cluster.Link{Address: l.Address, Missing: l.Missing, Foreign: rule(nil).apply(l.Foreign)}

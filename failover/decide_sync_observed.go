@@ -14,21 +14,21 @@ import (
 //     have all earlier commits.
 //  3. For a new primary, no standby is recorded until the same condition holds. Any standby may have its
 //     commits until then.
-func syncChanged(p *pass) {
+func recordObservedSync(p *pass) {
 	if p.state.Operation != nil || p.state.Primary == "" || p.state.Guarantee != nil || len(p.confirmingImpostors()) > 0 {
 		return
 	}
 	var views []cluster.SyncView
 	for _, s := range p.memberProbes(p.state.Backend(p.state.Primary)) {
 		if s.Ready && s.Role == cluster.RolePrimary && s.Timeline == p.state.Timeline && s.Sync != nil {
-			views = append(views, p.ofBackends(*s.Sync))
+			views = append(views, p.withKnownBackends(*s.Sync))
 		}
 	}
 	if len(views) == 0 {
 		return
 	}
 	// a recorded standby may have been removed from the configuration
-	now, next := p.ofBackends(cluster.SyncView{Sync: p.state.Sync}).Sync, views[0].Sync
+	now, next := p.withKnownBackends(cluster.SyncView{Sync: p.state.Sync}).Sync, views[0].Sync
 	agreed := !slices.ContainsFunc(views, func(v cluster.SyncView) bool { return !v.Sync.Equal(next) })
 	complete := !slices.ContainsFunc(views, func(v cluster.SyncView) bool { return !v.Complete })
 	switch {
@@ -36,7 +36,7 @@ func syncChanged(p *pass) {
 	case now.Method != cluster.SyncNone && len(now.Standbys) == 0:
 		return
 	default:
-		next = widened(now, views)
+		next = joinViews(now, views)
 	}
 	p.propose(cluster.Command{Kind: cluster.KindSync, Sync: next})
 }
@@ -44,7 +44,7 @@ func syncChanged(p *pass) {
 // withKnownBackends returns v without the standbys that are not in the State. One member's configuration may
 // list a new server before the others do. Those standbys may have confirmed commits, so Num is reduced
 // accordingly.
-func (p *pass) ofBackends(v cluster.SyncView) cluster.SyncView {
+func (p *pass) withKnownBackends(v cluster.SyncView) cluster.SyncView {
 	known := slices.DeleteFunc(slices.Clone(v.Standbys), func(name string) bool { return p.state.Backend(name) == nil })
 	if others := len(v.Standbys) - len(known); others > 0 {
 		v.Standbys, v.Num, v.Listed, v.Complete = known, max(1, v.Num-others), len(known), false
@@ -53,7 +53,7 @@ func (p *pass) ofBackends(v cluster.SyncView) cluster.SyncView {
 }
 
 // joinViews returns a record that is true no matter whether now or any of the views is correct.
-func widened(now cluster.Sync, views []cluster.SyncView) cluster.Sync {
+func joinViews(now cluster.Sync, views []cluster.SyncView) cluster.Sync {
 	next := now
 	for _, v := range views {
 		next = next.Join(v.Sync)
@@ -71,7 +71,7 @@ func (p *pass) unreported(reported []candidate, old string) []string {
 	if s.Method == cluster.SyncNone || has(old) { // the old primary has every commit that it acknowledged
 		return nil
 	}
-	if s.Num == 0 && !p.givenUp(p.state.Backend(old), nil) && !p.hasSuccessor(p.state.Backend(old)) {
+	if s.Num == 0 && !p.writtenOff(p.state.Backend(old), nil) && !p.standbyHasAllWAL(p.state.Backend(old)) {
 		return []string{"a standby that is not in backends"}
 	}
 	may := s.Standbys
@@ -87,7 +87,7 @@ func (p *pass) unreported(reported []candidate, old string) []string {
 		b := p.state.Backend(name)
 		// removed from the configuration; without a Guarantee the name may never have been a server's
 		gone := b == nil && p.state.Guarantee != nil
-		if gone || b != nil && !has(name) && !p.surpassed(b, reported) && !p.givenUp(b, p.state.Backend(old)) {
+		if gone || b != nil && !has(name) && !p.coveredByCandidate(b, reported) && !p.writtenOff(b, p.state.Backend(old)) {
 			missing = append(missing, name)
 		}
 	}
@@ -100,12 +100,12 @@ func (p *pass) unreported(reported []candidate, old string) []string {
 // writtenOff reports whether an operator has given up the data of b by detaching it. That is the case if b's
 // agent is unreachable, or if b was detached after the primary old went down. A standby that was detached
 // earlier for maintenance may have acknowledged commits, so a failover waits for it.
-func (p *pass) givenUp(b, old *cluster.Backend) bool {
+func (p *pass) writtenOff(b, old *cluster.Backend) bool {
 	if b.Status != cluster.StatusDetached {
 		return false
 	}
 	known := p.in.Known.Status
-	return p.local(b) == nil || old != nil && old.Status == cluster.StatusDown && known[b.Name].After(known[old.Name])
+	return p.agentReport(b) == nil || old != nil && old.Status == cluster.StatusDown && known[b.Name].After(known[old.Name])
 }
 
 // coveredByCandidate reports whether a candidate has every commit that the non-candidate b can have
@@ -113,12 +113,12 @@ func (p *pass) givenUp(b, old *cluster.Backend) bool {
 //   - b is a running standby that was rewound or is being rebuilt. It reports its WAL position after the
 //     failover has begun.
 //   - b stopped before it followed the lost primary, so it has confirmed no commit of that primary.
-func (p *pass) surpassed(b *cluster.Backend, reported []candidate) bool {
-	l, o := p.local(b), p.state.Operation
+func (p *pass) coveredByCandidate(b *cluster.Backend, reported []candidate) bool {
+	l, o := p.agentReport(b), p.state.Operation
 	if l == nil || l.SystemID != p.state.SystemID || b.Status == cluster.StatusDetached || l.Rebuilt {
 		return false // the rebuilt server may have less WAL than its old data had
 	}
-	if o != nil && p.in.Now.Sub(p.in.Reports[b.Agent].At)+l.Age > p.inPhase() {
+	if o != nil && p.in.Now.Sub(p.in.Reports[b.Agent].At)+l.Age > p.timeInPhase() {
 		return false // b may have been started and confirmed commits since its last inspection
 	}
 	has := func(timeline uint32, end cluster.LSN) bool {

@@ -10,7 +10,7 @@ import (
 const (
 	// disconnectedWait is how long a synchronous standby may be disconnected from the primary before commits
 	// stop waiting for it.
-	leftWait = time.Second
+	disconnectedWait = time.Second
 	// unreachedWait is how long a majority may fail to reach a synchronous standby before commits stop
 	// waiting for it. The primary itself needs a minute (wal_sender_timeout) to notice that the standby's
 	// host is lost.
@@ -22,21 +22,21 @@ const (
 // manageSyncStandbys chooses the primary's synchronous standbys according to failover.synchronous. One
 // command records the choice, and a second command records that it is in effect. In between, a failover must
 // also consider the previous standbys (S5).
-func guaranteed(p *pass) {
+func manageSyncStandbys(p *pass) {
 	if p.state.Format < cluster.ThirdRelease || p.state.Operation.BarrierBegun() {
 		return
 	}
-	rule, g, primary := p.rule(), p.state.Guarantee, p.state.Backend(p.state.Primary)
+	rule, g, primary := p.syncRule(), p.state.Guarantee, p.state.Backend(p.state.Primary)
 	if rule == nil {
 		p.propose(cluster.Command{Kind: cluster.KindGuarantee, Reason: "failover.synchronous is off"})
 		return
 	}
-	l := p.local(primary)
+	l := p.agentReport(primary)
 	if l == nil || l.Server != cluster.ServerPrimary || l.Timeline != p.state.Timeline || primary.Status != cluster.StatusUp ||
 		p.in.State.Timeline != p.state.Timeline || g == nil && len(l.Followers) == 0 && p.in.Now.Sub(p.in.Since) < connectWait {
 		return // the primary keeps its previous setting, or its standbys are not known yet
 	}
-	chosen := p.chosen(*rule, l)
+	chosen := p.chooseSyncStandbys(*rule, l)
 	switch {
 	case !chosen.Is(g) && g != nil && g.InForce && p.aboutToBeReplaced(primary):
 	case !chosen.Is(g):
@@ -52,11 +52,11 @@ func guaranteed(p *pass) {
 
 // syncRule returns the failover.synchronous settings in effect, or nil if the feature is off. A change takes
 // effect when all reachable members have it.
-func (p *pass) rule() *cluster.SyncRule {
+func (p *pass) syncRule() *cluster.SyncRule {
 	switch {
 	case !p.managed():
 		return nil
-	case p.allHaveFile():
+	case p.configsAgree():
 		return p.in.Rule
 	case p.state.Guarantee != nil:
 		return &p.state.Guarantee.Rule
@@ -66,25 +66,25 @@ func (p *pass) rule() *cluster.SyncRule {
 
 // chooseSyncStandbys returns the standbys that the primary's commits should wait for. It prefers the current
 // synchronous standbys as long as they are available.
-func (p *pass) chosen(rule cluster.SyncRule, primary *cluster.Local) *cluster.Chosen {
+func (p *pass) chooseSyncStandbys(rule cluster.SyncRule, primary *cluster.Local) *cluster.Chosen {
 	var now, spare []string
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
 		streams := slices.Contains(primary.Followers, b.Name)
 		switch {
 		case !p.mayConfirm(b), p.stalled(b), primary.RemoteApply && p.delayed(b):
-		case p.state.Guarantee.By(b.Name) != nil && p.confirms(b, streams):
+		case p.state.Guarantee.By(b.Name) != nil && p.staysSynchronous(b, streams):
 			now = append(now, b.Name)
 		case streams && p.reached(b):
 			spare = append(spare, b.Name)
 		}
 	}
-	return p.choice(rule, p.state.Primary, append(now, spare...))
+	return p.selectStandbys(rule, p.state.Primary, append(now, spare...))
 }
 
 // stalled reports whether the primary's agent has seen a standby confirm nothing while WAL was waiting for it.
 func (p *pass) stalled(b *cluster.Backend) bool {
-	l := p.local(p.state.Backend(p.state.Primary))
+	l := p.agentReport(p.state.Backend(p.state.Primary))
 	return l != nil && slices.Contains(l.Stalled, b.Name)
 }
 
@@ -98,30 +98,30 @@ func (p *pass) delayed(b *cluster.Backend) bool {
 // selectStandbys selects the synchronous standbys of a primary from the available standbys, which are given
 // in order of preference. It selects a standby last if the standby is delayed or its agent could not take
 // part in a failover.
-func (p *pass) choice(rule cluster.SyncRule, primary string, there []string) *cluster.Chosen {
-	last := func(b *cluster.Backend) bool { return p.delayed(b) || p.faultOf(b.Name) != "" }
+func (p *pass) selectStandbys(rule cluster.SyncRule, primary string, available []string) *cluster.Chosen {
+	last := func(b *cluster.Backend) bool { return p.delayed(b) || p.memberError(b.Name) != "" }
 	delayedLast := func(a, b *cluster.Backend) int { return prefer(last(a), last(b)) }
-	slices.SortStableFunc(there, func(a, b string) int { return delayedLast(p.state.Backend(a), p.state.Backend(b)) })
-	if rule.Method == cluster.SyncFirst && len(there) > rule.Standbys {
-		there = there[:rule.Standbys]
+	slices.SortStableFunc(available, func(a, b string) int { return delayedLast(p.state.Backend(a), p.state.Backend(b)) })
+	if rule.Method == cluster.SyncFirst && len(available) > rule.Standbys {
+		available = available[:rule.Standbys]
 	}
 	// list unavailable standbys too, so that commits wait until enough return
-	if rule.Strict && len(there) < rule.Standbys {
-		for _, b := range slices.SortedStableFunc(slices.Values(p.byGuarantee()), delayedLast) {
-			if len(there) < rule.Standbys && b.Name != primary && b.Agent != "" && !slices.Contains(there, b.Name) {
-				there = append(there, b.Name)
+	if rule.Strict && len(available) < rule.Standbys {
+		for _, b := range slices.SortedStableFunc(slices.Values(p.syncStandbysFirst()), delayedLast) {
+			if len(available) < rule.Standbys && b.Name != primary && b.Agent != "" && !slices.Contains(available, b.Name) {
+				available = append(available, b.Name)
 			}
 		}
 	}
 	order := func(name string) int {
 		return slices.IndexFunc(p.state.Backends, func(b cluster.Backend) bool { return b.Name == name })
 	}
-	slices.SortFunc(there, func(a, b string) int { return order(a) - order(b) })
-	return &cluster.Chosen{Rule: rule, Num: min(rule.Standbys, len(there)), Names: there}
+	slices.SortFunc(available, func(a, b string) int { return order(a) - order(b) })
+	return &cluster.Chosen{Rule: rule, Num: min(rule.Standbys, len(available)), Names: available}
 }
 
 // syncStandbysFirst returns all backends, starting with the current synchronous standbys.
-func (p *pass) byGuarantee() []*cluster.Backend {
+func (p *pass) syncStandbysFirst() []*cluster.Backend {
 	var now, others []*cluster.Backend
 	for i := range p.state.Backends {
 		if b := &p.state.Backends[i]; p.state.Guarantee.By(b.Name) != nil {
@@ -147,14 +147,14 @@ func (p *pass) reached(b *cluster.Backend) bool { return len(p.views[b.Name].fai
 
 // staysSynchronous reports whether a synchronous standby is streaming and reachable, or was until very
 // recently. Time that a new leader or a restarted agent has not observed does not count against the standby.
-func (p *pass) confirms(b *cluster.Backend, streams bool) bool {
+func (p *pass) staysSynchronous(b *cluster.Backend, streams bool) bool {
 	gone, unreached := p.in.Known.Gone[b.Name], p.in.Known.Unreached[b.Name]
 	for _, at := range []time.Time{p.in.Known.Promoted, p.in.Known.Status[p.state.Primary]} {
 		if !gone.IsZero() {
-			gone = later(gone, at.Add(connectWait-leftWait))
+			gone = later(gone, at.Add(connectWait-disconnectedWait))
 		}
 	}
-	return (streams || gone.IsZero() || p.in.Now.Sub(gone) < leftWait) && (p.reached(b) || unreached.IsZero() || p.in.Now.Sub(unreached) < unreachedWait)
+	return (streams || gone.IsZero() || p.in.Now.Sub(gone) < disconnectedWait) && (p.reached(b) || unreached.IsZero() || p.in.Now.Sub(unreached) < unreachedWait)
 }
 
 func later(a, b time.Time) time.Time {
@@ -166,34 +166,34 @@ func later(a, b time.Time) time.Time {
 
 // syncStandbysFor returns the synchronous standbys that a candidate should have from its first commit on. It
 // returns nil if the operator manages synchronous_standby_names.
-func (p *pass) chosenFor(candidate string) *cluster.Chosen {
+func (p *pass) syncStandbysFor(candidate string) *cluster.Chosen {
 	g := p.state.Guarantee
 	if g == nil {
 		return nil
 	}
-	var there []string
+	var available []string
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
-		if l := p.local(b); b.Name != candidate && l != nil && l.Server == cluster.ServerStandby && p.mayConfirm(b) && p.reached(b) &&
+		if l := p.agentReport(b); b.Name != candidate && l != nil && l.Server == cluster.ServerStandby && p.mayConfirm(b) && p.reached(b) &&
 			!(l.Delayed && l.RemoteApply) {
-			there = append(there, b.Name)
+			available = append(available, b.Name)
 		}
 	}
 	if o := p.state.Operation; o != nil && o.Kind == cluster.Switchover {
 		// the old primary will rejoin as a standby shortly
-		if old := p.state.Backend(o.Old); p.local(old) != nil && p.mayConfirm(old) && !slices.Contains(there, o.Old) {
-			there = append(there, o.Old)
+		if old := p.state.Backend(o.Old); p.agentReport(old) != nil && p.mayConfirm(old) && !slices.Contains(available, o.Old) {
+			available = append(available, o.Old)
 		}
 	}
-	return p.choice(g.Rule, candidate, there)
+	return p.selectStandbys(g.Rule, candidate, available)
 }
 
 // commitsAtRisk describes the unreplicated commits that a failover would lose, or returns "" if there are
 // none. No commits are at risk if the old primary is itself a candidate, or if it was shut down cleanly and a
 // standby has all of its WAL.
-func (p *pass) atStake(reported []candidate, old string) string {
+func (p *pass) commitsAtRisk(reported []candidate, old string) string {
 	why := p.state.Guarantee.AtStake(old)
-	if why == "" || slices.ContainsFunc(reported, func(c candidate) bool { return c.name == old }) || p.hasSuccessor(p.state.Backend(old)) {
+	if why == "" || slices.ContainsFunc(reported, func(c candidate) bool { return c.name == old }) || p.standbyHasAllWAL(p.state.Backend(old)) {
 		return ""
 	}
 	return why + "; start that server, or give up what it has by pgproxy promote NODE --accept-loss"
@@ -201,7 +201,7 @@ func (p *pass) atStake(reported []candidate, old string) string {
 
 // acceptedStandby returns the standby that an operator has named in promote --accept-loss, or "" if there is
 // none.
-func (p *pass) accepted() string {
+func (p *pass) acceptedStandby() string {
 	if p.state.Guarantee == nil {
 		return ""
 	}

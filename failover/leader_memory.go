@@ -115,8 +115,8 @@ func (k Known) Decided(d Decision, at time.Time) Known {
 			idle[b] = Idle{at, end}
 		}
 	}
-	k.Idle, k.Gone, k.Unreached = idle, since(k.Gone, d.Gone, at), since(k.Unreached, d.Unreached, at)
-	k.Stalled = since(k.Stalled, d.Stalled, at)
+	k.Idle, k.Gone, k.Unreached = idle, trackSince(k.Gone, d.Gone, at), trackSince(k.Unreached, d.Unreached, at)
+	k.Stalled = trackSince(k.Stalled, d.Stalled, at)
 	if len(d.Troubled) == 0 {
 		return k
 	}
@@ -131,7 +131,7 @@ func (k Known) Decided(d Decision, at time.Time) Known {
 
 // trackSince returns the time since which each of names has been listed. A name that is not in last gets the
 // time at.
-func since(last map[string]time.Time, names []string, at time.Time) map[string]time.Time {
+func trackSince(last map[string]time.Time, names []string, at time.Time) map[string]time.Time {
 	next := make(map[string]time.Time, len(names))
 	for _, name := range names {
 		if next[name] = last[name]; next[name].IsZero() {
@@ -144,7 +144,7 @@ func since(last map[string]time.Time, names []string, at time.Time) map[string]t
 // lastSeenWALEnd returns the highest WAL position that the members saw on the primary before they lost
 // contact with it. A new leader needs this because it may have no report from the primary's agent. It returns
 // 0 if all members reach the primary or none knows a position.
-func lastSeen(s *cluster.State, reports map[string]cluster.Reported) cluster.LSN {
+func lastSeenWALEnd(s *cluster.State, reports map[string]cluster.Reported) cluster.LSN {
 	var end cluster.LSN
 	for _, r := range reports {
 		for i := range r.Probes {
@@ -158,7 +158,7 @@ func lastSeen(s *cluster.State, reports map[string]cluster.Reported) cluster.LSN
 
 // lastWALMessage returns when a standby last received a message from the primary, according to the members'
 // probes of the standbys.
-func heardBy(s *cluster.State, reports map[string]cluster.Reported) (last time.Time) {
+func lastWALMessage(s *cluster.State, reports map[string]cluster.Reported) (last time.Time) {
 	for _, r := range reports {
 		for i := range r.Probes {
 			if p := &r.Probes[i]; p.Backend != s.Primary && p.Evidence != nil && p.Evidence.Heard > 0 && r.At.Add(-p.Evidence.Heard).After(last) {
@@ -180,7 +180,7 @@ func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since
 		k.Since, k.Runs, k.Heard, k.Troubled, k.Idle, k.Gone, k.Unreached = since, nil, time.Time{}, nil, nil, nil, nil
 		k.Fenced, k.Stalled = time.Time{}, nil
 	}
-	k = k.hearFence(s, reports, at)
+	k = k.trackFence(s, reports, at)
 	logs, runs := make(map[string]Log, len(s.Backends)), make(map[string]time.Time, len(s.Backends))
 	for i := range s.Backends {
 		b := &s.Backends[i]
@@ -207,12 +207,12 @@ func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since
 			}
 		}
 		if b.Name == s.LastPrimary() {
-			if end := lastSeen(s, reports); end > logs[b.Name].End {
+			if end := lastSeenWALEnd(s, reports); end > logs[b.Name].End {
 				logs[b.Name] = Log{s.Timeline, end, s.History}
 			}
 		}
 	}
-	if heard := heardBy(s, reports); heard.After(k.Heard) {
+	if heard := lastWALMessage(s, reports); heard.After(k.Heard) {
 		k.Heard = heard
 	}
 	k.Logs, k.Runs = logs, runs
@@ -220,7 +220,7 @@ func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since
 }
 
 // trackFence returns k with Fenced and Resumed updated from the report of the primary's agent.
-func (k Known) hearFence(s *cluster.State, reports map[string]cluster.Reported, at time.Time) Known {
+func (k Known) trackFence(s *cluster.State, reports map[string]cluster.Reported, at time.Time) Known {
 	var l *cluster.Local
 	if b := s.Backend(s.Primary); b != nil {
 		l = reports[b.Agent].Local

@@ -9,9 +9,9 @@ import (
 
 // markBackendsDown sets the status of each backend to down if the evidence shows that it is lost. A server
 // that responds with an error is not down (S4).
-func backendDown(p *pass) {
-	for _, b := range p.backends() {
-		if l := p.views[b.Name]; l.down && !p.lostPrimary(b) && !p.hasNoServer(b) {
+func markBackendsDown(p *pass) {
+	for _, b := range p.activeBackends() {
+		if l := p.views[b.Name]; l.down && !p.failoverImminent(b) && !p.hasNoServer(b) {
 			if p.stoppedForSwitchover(b) {
 				p.propose(cluster.Command{Kind: cluster.KindSetStatus, Backend: b.Name, Status: cluster.StatusDown, Switchover: true})
 			} else {
@@ -24,7 +24,7 @@ func backendDown(p *pass) {
 // stoppedForSwitchover reports whether b is not running because a switchover has stopped it. The members
 // often notice that only after the switchover has ended. b has no role until it returns as a standby.
 func (p *pass) stoppedForSwitchover(b *cluster.Backend) bool {
-	agent := p.local(b)
+	agent := p.agentReport(b)
 	if p.state.Format < cluster.ThirdRelease || agent == nil || agent.Postmaster == cluster.PostmasterKilled || p.views[b.Name].finding.verdict != verdictDead || b.Role != cluster.RoleUnknown {
 		return false
 	}
@@ -46,20 +46,20 @@ func (l *backendView) whyDown() string {
 
 // failoverImminent reports whether beginFailover is about to replace b. That command also marks b as down, so
 // no separate command is needed.
-func (p *pass) lostPrimary(b *cluster.Backend) bool {
+func (p *pass) failoverImminent(b *cluster.Backend) bool {
 	return b.Name == p.state.Primary && p.state.Operation == nil && p.whyNoFailover(b) == ""
 }
 
 // clearDemotedPrimary clears the recorded primary if it has been restarted as a standby. Reads continue.
-func primaryDemoted(p *pass) {
+func clearDemotedPrimary(p *pass) {
 	if p.state.Operation != nil {
 		return
 	}
-	b, o, ok := p.recorded()
-	if !ok || o.Role != cluster.RoleStandby || p.resumes(b) {
+	b, o, ok := p.recordedPrimary()
+	if !ok || o.Role != cluster.RoleStandby || p.resumesFromFence(b) {
 		return
 	}
-	if l := p.local(b); l != nil && l.Server == cluster.ServerPrimary && !p.in.Known.Resumed.IsZero() && o.At.Add(-o.ProbeDuration).Before(p.in.Known.Resumed) {
+	if l := p.agentReport(b); l != nil && l.Server == cluster.ServerPrimary && !p.in.Known.Resumed.IsZero() && o.At.Add(-o.ProbeDuration).Before(p.in.Known.Resumed) {
 		return // the probe is from the time when the server was fenced
 	}
 	p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: "it says that it is a standby"})
@@ -67,13 +67,13 @@ func primaryDemoted(p *pass) {
 
 // clearPrimaryWithOtherData clears the recorded primary if the server at its address has another system
 // identifier or an older timeline, for example after a backup was restored.
-func primaryWentBack(p *pass) {
-	b, o, ok := p.recorded()
+func clearPrimaryWithOtherData(p *pass) {
+	b, o, ok := p.recordedPrimary()
 	if !ok || o.Role != cluster.RolePrimary || p.state.Operation != nil {
 		return
 	}
 	switch {
-	case !p.ours(o):
+	case !p.sameCluster(o):
 		p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: "its system identifier changed"})
 	case o.Timeline < p.state.Timeline:
 		p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: "its timeline went back"})
@@ -85,24 +85,24 @@ func primaryWentBack(p *pass) {
 
 // adoptNewTimeline records the new timeline if the recorded primary was briefly a standby and has been
 // promoted again.
-func primaryOnNewTimeline(p *pass) {
-	if _, o, ok := p.recorded(); ok && o.Role == cluster.RolePrimary && p.ours(o) && o.Timeline > p.state.Timeline {
+func adoptNewTimeline(p *pass) {
+	if _, o, ok := p.recordedPrimary(); ok && o.Role == cluster.RolePrimary && p.sameCluster(o) && o.Timeline > p.state.Timeline {
 		p.adopt(o, "promoted again")
 	}
 }
 
 // adoptFormerPrimary adopts the former primary if it runs as a primary again, on the recorded timeline or a
 // newer one. It waits if another primary is on a newer timeline.
-func formerReturns(p *pass) {
+func adoptFormerPrimary(p *pass) {
 	b := p.state.Backend(p.state.Former)
 	if b == nil || p.state.Operation != nil {
 		return
 	}
-	o, ok := p.ready(b)
-	if !ok || o.Role != cluster.RolePrimary || !p.ours(o) || o.Timeline < p.state.Timeline {
+	o, ok := p.readyObservation(b)
+	if !ok || o.Role != cluster.RolePrimary || !p.sameCluster(o) || o.Timeline < p.state.Timeline {
 		return
 	}
-	if others := p.newer(b.Name); len(others) > 0 {
+	if others := p.newerPrimaries(b.Name); len(others) > 0 {
 		p.wait("%s is a primary again, but not the only one: %s", b.Name, p.describeBackends())
 		return
 	}
@@ -111,9 +111,9 @@ func formerReturns(p *pass) {
 
 // newerPrimaries returns the observed primaries whose timeline is newer than the recorded one. It skips the
 // backend named by except.
-func (p *pass) newer(but string) []cluster.Observation {
+func (p *pass) newerPrimaries(except string) []cluster.Observation {
 	var all []cluster.Observation
-	for _, o := range p.primaries(but) {
+	for _, o := range p.observedPrimaries(except) {
 		if o.Timeline > p.state.Timeline {
 			all = append(all, o)
 		}
@@ -125,7 +125,7 @@ func (p *pass) newer(but string) []cluster.Observation {
 // must be down or demoted, and exactly one other primary must be on a newer timeline. A primary on the same
 // or an older timeline cannot have all acknowledged commits. If pgproxy manages failover itself, it leaves
 // such a server to the operator (S6).
-func roleChanged(p *pass) {
+func adoptExternalPromotion(p *pass) {
 	if p.in.Mode == ModeOff || p.managed() || p.state.Operation != nil || p.state.Primary == "" && p.state.Former == "" {
 		return
 	}
@@ -133,11 +133,11 @@ func roleChanged(p *pass) {
 		return
 	}
 	if former := p.state.Backend(p.state.Former); former != nil {
-		if o, ok := p.ready(former); ok && o.Role == cluster.RolePrimary && p.ours(o) && o.Timeline >= p.state.Timeline {
+		if o, ok := p.readyObservation(former); ok && o.Role == cluster.RolePrimary && p.sameCluster(o) && o.Timeline >= p.state.Timeline {
 			return // adoptFormerPrimary has already given the reason for waiting
 		}
 	}
-	switch promoted := p.newer(p.state.LastPrimary()); len(promoted) {
+	switch promoted := p.newerPrimaries(p.state.LastPrimary()); len(promoted) {
 	case 0:
 		p.wait("no primary on a timeline newer than %d: %s", p.state.Timeline, p.describeBackends())
 	case 1:
@@ -152,22 +152,22 @@ func roleChanged(p *pass) {
 // respond must have the same system identifier. No backend may be on a newer timeline, so that a primary that
 // was replaced long ago is not mistaken for the current one. It waits up to start_wait for a starting server,
 // which may turn out to be a primary.
-func firstStart(p *pass) {
+func adoptFirstPrimary(p *pass) {
 	if p.state.Primary != "" || p.state.Former != "" {
 		return
 	}
-	primaries := p.primaries("")
+	primaries := p.observedPrimaries("")
 	if len(primaries) != 1 {
 		p.wait("%d primaries: %s", len(primaries), p.describeBackends())
 		return
 	}
 	one := primaries[0]
-	for _, b := range p.backends() {
-		o, ok := p.seen(b)
+	for _, b := range p.activeBackends() {
+		o, ok := p.observation(b)
 		switch {
 		case !ok:
 			p.wait("not all backends have been probed: %s", p.describeBackends())
-		case o.Alive && !o.Ready && p.inStatus(b) < p.in.StartWait:
+		case o.Alive && !o.Ready && p.timeInStatus(b) < p.in.StartWait:
 			p.wait("a backend is starting up: %s", p.describeBackends())
 		case !o.Alive && !p.views[b.Name].down:
 			p.wait("a backend may be down: %s", p.describeBackends())
@@ -188,9 +188,9 @@ func firstStart(p *pass) {
 }
 
 // quarantineForeignSystems quarantines each server whose system identifier is not the cluster's.
-func foreignSystem(p *pass) {
-	for _, b := range p.backends() {
-		if o, ok := p.ready(b); ok && !p.ours(o) {
+func quarantineForeignSystems(p *pass) {
+	for _, b := range p.activeBackends() {
+		if o, ok := p.readyObservation(b); ok && !p.sameCluster(o) {
 			p.setStatus(b, cluster.StatusQuarantined, "its system identifier is %d, the cluster's %d", o.SystemID, p.state.SystemID)
 		}
 	}
@@ -199,18 +199,18 @@ func foreignSystem(p *pass) {
 // quarantineFalsePrimaries quarantines each server that runs as a primary but is not the recorded primary. If
 // another server was the primary of its timeline, the server is also marked to be rebuilt, because pg_rewind
 // cannot detect that divergence (S6). A server on a newer timeline is left to the operator.
-func falsePrimary(p *pass) {
+func quarantineFalsePrimaries(p *pass) {
 	if p.state.Primary == "" && p.state.Former == "" {
 		return
 	}
-	for _, b := range p.backends() {
-		o, ok := p.ready(b)
-		if !ok || o.Role != cluster.RolePrimary || b.Name == p.state.Primary || p.mayBePrimary(b) || p.stopped(b) || p.state.Passive(b.Name) {
+	for _, b := range p.activeBackends() {
+		o, ok := p.readyObservation(b)
+		if !ok || o.Role != cluster.RolePrimary || b.Name == p.state.Primary || p.expectedAsPrimary(b) || p.notRunningAsPrimary(b) || p.state.Passive(b.Name) {
 			continue
 		}
 		p.setRole(b, cluster.RoleUnknown)
 		p.setStatus(b, cluster.StatusQuarantined, "it says that it is a primary, on timeline %d; the recorded one is %d", o.Timeline, p.state.Timeline)
-		if p.ours(o) && (o.Timeline == p.state.Timeline && b.Name != p.state.Former || p.state.WasSplitBrain(o.Timeline, b.Name)) {
+		if p.sameCluster(o) && (o.Timeline == p.state.Timeline && b.Name != p.state.Former || p.state.WasSplitBrain(o.Timeline, b.Name)) {
 			p.propose(cluster.Command{Kind: cluster.KindMarkRebuild, Backend: b.Name, Reason: fmt.Sprintf("a primary on timeline %d, whose primary was another", o.Timeline)})
 		}
 	}
@@ -219,12 +219,12 @@ func falsePrimary(p *pass) {
 // markDivergedTimelines marks a server to be rebuilt if its timeline has the recorded number but a different
 // history. That happens if the server was promoted by hand and stopped, and a later promotion chose the same
 // number. If the server were started as a standby, it would mix the WAL of both timelines (S6).
-func divergedTimeline(p *pass) {
+func markDivergedTimelines(p *pass) {
 	if !p.managed() || p.state.Primary == "" {
 		return
 	}
-	for _, b := range p.backends() {
-		l := p.local(b)
+	for _, b := range p.activeBackends() {
+		l := p.agentReport(b)
 		if l == nil || b.Name == p.state.Primary || p.state.Passive(b.Name) || l.SystemID != p.state.SystemID || l.Timeline != p.state.Timeline {
 			continue
 		}
@@ -236,53 +236,53 @@ func divergedTimeline(p *pass) {
 
 // notRunningAsPrimary reports whether b's agent shows that the server is stopped, missing or a standby. A
 // probe that found a primary is then outdated.
-func (p *pass) stopped(b *cluster.Backend) bool {
-	l := p.local(b)
+func (p *pass) notRunningAsPrimary(b *cluster.Backend) bool {
+	l := p.agentReport(b)
 	return l != nil && (l.Server == cluster.ServerStopped || l.Server == cluster.ServerStandby || l.Server == cluster.ServerMissing)
 }
 
 // expectedAsPrimary reports whether the current operation expects b to run as a primary. That is true of its
 // candidate, and of the old primary of a switchover, which is yet to be stopped or has been restarted.
-func (p *pass) mayBePrimary(b *cluster.Backend) bool {
+func (p *pass) expectedAsPrimary(b *cluster.Backend) bool {
 	o := p.state.Operation
 	return o != nil && (o.Candidate == b.Name || o.Kind == cluster.Switchover && o.Old == b.Name)
 }
 
 // quarantineStandbysAhead quarantines each standby whose timeline is newer than the recorded one. Such a
 // standby follows a primary that is not the recorded primary.
-func standbyAhead(p *pass) {
-	for _, b := range p.backends() {
-		if o, ok := p.ready(b); ok && p.ahead(o) && p.state.Operation == nil {
+func quarantineStandbysAhead(p *pass) {
+	for _, b := range p.activeBackends() {
+		if o, ok := p.readyObservation(b); ok && p.onNewerTimeline(o) && p.state.Operation == nil {
 			p.setRole(b, cluster.RoleStandby)
 			p.setStatus(b, cluster.StatusQuarantined, "it follows timeline %d, the recorded one is %d", o.Timeline, p.state.Timeline)
 		}
 	}
 }
 
-func (p *pass) ahead(o cluster.Observation) bool {
+func (p *pass) onNewerTimeline(o cluster.Observation) bool {
 	return o.Role == cluster.RoleStandby && p.state.Timeline != 0 && o.Timeline > p.state.Timeline
 }
 
 // markPrimaryUp sets the status of the recorded primary to up if it responds as a primary.
-func primaryBack(p *pass) {
-	if b, o, ok := p.recorded(); ok && o.Role == cluster.RolePrimary {
+func markPrimaryUp(p *pass) {
+	if b, o, ok := p.recordedPrimary(); ok && o.Role == cluster.RolePrimary {
 		p.setStatus(b, cluster.StatusUp, "it answers")
 	}
 }
 
 // markStandbysUp sets the status of each standby to up if it responds and belongs to this cluster. Until the
 // first primary is recorded, all responding servers must have the same system identifier.
-func standbyBack(p *pass) {
+func markStandbysUp(p *pass) {
 	if p.state.SystemID == 0 && !p.sameSystem() {
 		return
 	}
-	for _, b := range p.backends() {
-		o, ok := p.ready(b)
-		if !ok || o.Role != cluster.RoleStandby || !p.ours(o) || p.ahead(o) {
+	for _, b := range p.activeBackends() {
+		o, ok := p.readyObservation(b)
+		if !ok || o.Role != cluster.RoleStandby || !p.sameCluster(o) || p.onNewerTimeline(o) {
 			continue
 		}
 		p.setRole(b, cluster.RoleStandby)
-		if !b.Rebuild && (b.Status == cluster.StatusUp || p.follows(b, o)) {
+		if !b.Rebuild && (b.Status == cluster.StatusUp || p.followsPrimary(b, o)) {
 			p.setStatus(b, cluster.StatusUp, "it answers")
 		}
 	}
@@ -290,15 +290,15 @@ func standbyBack(p *pass) {
 
 // followsPrimary reports whether a returning standby streams on the recorded timeline. It also returns true
 // if that cannot be required, because no agent manages the standby or there is no primary.
-func (p *pass) follows(b *cluster.Backend, o cluster.Observation) bool {
+func (p *pass) followsPrimary(b *cluster.Backend, o cluster.Observation) bool {
 	return !p.managed() || b.Agent == "" || p.state.Primary == "" || o.Streaming && o.Timeline == p.state.Timeline
 }
 
 // sameSystem reports whether all ready backends have the same system identifier.
 func (p *pass) sameSystem() bool {
 	var id uint64
-	for _, b := range p.backends() {
-		if o, ok := p.ready(b); ok {
+	for _, b := range p.activeBackends() {
+		if o, ok := p.readyObservation(b); ok {
 			if id != 0 && o.SystemID != id {
 				return false
 			}

@@ -69,17 +69,17 @@ func (g *Guarantee) Setting() string {
 
 // Setting returns the value that synchronous_standby_names gets when this choice replaces g, which may be
 // nil.
-func (c *Chosen) Setting(g *Guarantee) string { return c.follow(g, time.Time{}).Setting() }
+func (c *Chosen) Setting(g *Guarantee) string { return c.nextGuarantee(g, time.Time{}).Setting() }
 
 // syncRecord returns the Sync record that is true for the commits acknowledged while only g was in effect.
-func (g *Guarantee) record() Sync {
+func (g *Guarantee) syncRecord() Sync {
 	names := slices.Sorted(slices.Values(g.Names()))
 	return Sync{Method: g.Rule.Method, Num: g.Num, Standbys: names, Listed: len(names)}
 }
 
 // preserves reports whether the record s stays true for commits that are acknowledged under g. That is the
 // case if s names no standby, or if every standby in s must confirm each commit under g.
-func (g *Guarantee) keeps(s Sync) bool {
+func (g *Guarantee) preserves(s Sync) bool {
 	all := g.Num == len(g.Standbys) && !slices.ContainsFunc(s.Standbys, func(name string) bool { return g.By(name) == nil })
 	return s.Method != SyncNone && (all || len(s.Standbys) == 0)
 }
@@ -131,7 +131,7 @@ func (c *Chosen) String() string {
 
 // nextGuarantee returns the Guarantee that results when c replaces g. If synchronous_standby_names stays the
 // same, the new Guarantee inherits ID and InForce from g.
-func (c *Chosen) follow(g *Guarantee, at time.Time) *Guarantee {
+func (c *Chosen) nextGuarantee(g *Guarantee, at time.Time) *Guarantee {
 	next := &Guarantee{Rule: c.Rule, Num: c.Num}
 	for _, name := range c.Names {
 		by := GuaranteedBy{Backend: name}
@@ -170,7 +170,7 @@ func (e *edit) checkChosen(c *Chosen, primary string) error {
 
 // chooseSyncStandbys records a new choice of synchronous standbys. Until the choice is in effect, State.Sync
 // includes both the old and the new standbys, because either may have confirmed a commit.
-func (e *edit) guarantee(c Command) error {
+func (e *edit) chooseSyncStandbys(c Command) error {
 	switch {
 	case e.Operation.BarrierBegun():
 		return fmt.Errorf("a %s is under way", e.Operation.Kind)
@@ -189,12 +189,12 @@ func (e *edit) guarantee(c Command) error {
 	if c.Chosen.Is(e.Guarantee) {
 		return nil
 	}
-	next := c.Chosen.follow(e.Guarantee, e.at)
+	next := c.Chosen.nextGuarantee(e.Guarantee, e.at)
 	if e.Guarantee == nil { // commits made before the choice takes effect may be only on the primary
 		next.Suspended = e.at
 	}
-	if len(next.Standbys) > 0 && !next.InForce && !next.keeps(e.Sync) {
-		e.Sync = e.Sync.Join(next.record())
+	if len(next.Standbys) > 0 && !next.InForce && !next.preserves(e.Sync) {
+		e.Sync = e.Sync.Join(next.syncRecord())
 	}
 	kind := EventSynchronous
 	if len(next.Standbys) == 0 {
@@ -217,11 +217,11 @@ func (e *edit) guarantee(c Command) error {
 
 // confirmSyncStandbys records that commits wait for the chosen standbys, and that those standbys have all
 // earlier commits.
-func (e *edit) inForce(c Command) error {
+func (e *edit) confirmSyncStandbys(c Command) error {
 	g := e.Guarantee
 	switch {
 	case c.Expect == 0:
-		return errExpect
+		return errMissingExpect
 	case e.Operation.BarrierBegun():
 		return fmt.Errorf("a %s is under way", e.Operation.Kind)
 	case g == nil || len(g.Standbys) == 0:
@@ -240,7 +240,7 @@ func (e *edit) inForce(c Command) error {
 			s.Since = e.at
 		}
 	}
-	e.Guarantee, e.Sync = &next, next.record()
+	e.Guarantee, e.Sync = &next, next.syncRecord()
 	e.addEvent(Event{Kind: EventSynchronous, Backend: e.Primary, Detail: e.Sync.String(), Reason: c.Reason})
 	if !g.Suspended.IsZero() {
 		e.addEvent(Event{Kind: EventProtected, Backend: e.Primary, Detail: e.at.Sub(g.Suspended).Round(100 * time.Millisecond).String()})
@@ -251,7 +251,7 @@ func (e *edit) inForce(c Command) error {
 // suspendAfterRebuild suspends the Guarantee if the rebuilt standby b is synchronous, because its new data
 // may lack commits that it confirmed earlier. While a change of the standbys is not in effect yet, this
 // applies to every standby.
-func (e *edit) copied(b *Backend) {
+func (e *edit) suspendAfterRebuild(b *Backend) {
 	if e.Guarantee == nil || e.Guarantee.InForce && e.Guarantee.By(b.Name) == nil {
 		return
 	}
@@ -289,7 +289,7 @@ func (e *edit) acceptLoss(b *Backend, c Command) error {
 	case e.Primary != "" && e.Backend(e.Primary).Status != StatusDown && !slices.ContainsFunc(e.Problems, Problem{Kind: ProblemNotReplaced, Backend: e.Primary}.Same):
 		return fmt.Errorf("%s is the primary, and works", e.Primary)
 	case disk:
-		return e.acceptDisk(b, c)
+		return e.acceptDiskLoss(b, c)
 	case e.Guarantee.Accepted == b.Name:
 		return nil
 	}
@@ -301,7 +301,7 @@ func (e *edit) acceptLoss(b *Backend, c Command) error {
 }
 
 // withdrawAcceptedLoss cancels a pending promote --accept-loss.
-func (e *edit) withdrawLoss() {
+func (e *edit) withdrawAcceptedLoss() {
 	if e.Disk != nil {
 		next := e.Disk.Withdraw()
 		e.Disk = &next
@@ -316,7 +316,7 @@ func (e *edit) withdrawLoss() {
 // resetGuarantee starts the Guarantee of a new timeline. A candidate got its synchronous_standby_names before
 // it was promoted. If the same server was promoted again by hand (again is true), it still has its previous
 // setting. Until the standbys have caught up, only the new primary is known to have the earlier commits.
-func (e *edit) guaranteeNext(again bool) {
+func (e *edit) resetGuarantee(again bool) {
 	old := e.Guarantee
 	if old == nil {
 		return
@@ -327,7 +327,7 @@ func (e *edit) guaranteeNext(again bool) {
 	} else if again {
 		chosen.Num, chosen.Names = old.Num, old.Names()
 	}
-	e.Guarantee = chosen.follow(nil, e.at)
+	e.Guarantee = chosen.nextGuarantee(nil, e.at)
 	e.Guarantee.ID = e.Epoch + 1 // the epoch that the current command produces
 	e.Guarantee.Token, e.Guarantee.Tokens, e.Guarantee.PlainNames = old.Token, old.Tokens, old.PlainNames
 	if again && !old.Suspended.IsZero() {

@@ -25,7 +25,7 @@ const (
 type finding struct {
 	verdict verdict
 	row     string // name of the row in docs/failover.md, S4
-	what    string
+	detail  string
 }
 
 // down reports whether the verdict allows the server to be replaced.
@@ -33,7 +33,7 @@ func (f finding) down() bool {
 	return f.verdict == verdictDead || f.verdict == verdictLost || f.verdict == verdictHung
 }
 
-func (f finding) String() string { return f.row + ": " + f.what }
+func (f finding) String() string { return f.row + ": " + f.detail }
 
 const (
 	// forever is the age of an event that has never occurred.
@@ -45,7 +45,7 @@ const (
 	hostWait = time.Second
 	// noAgentWait is how long a server must be unresponsive before it counts as hung, if no agent can inspect
 	// its processes. The server may merely be slow.
-	blindWait = 30 * time.Second
+	noAgentWait = 30 * time.Second
 	// frozenExtra is added to hung_after if only the kernel of the server's host responds.
 	frozenExtra = time.Second
 	// graceTime is the period after a promotion in which hung_after is multiplied by graceFactor. A new
@@ -57,34 +57,34 @@ const (
 // evidence holds everything that is known about a backend, with times given as ages on the leader's clock.
 // Missing information never counts against the backend. It only makes the leader wait longer.
 type evidence struct {
-	voters    int          // total number of voters, including those that do not report
-	views     []memberView // one view for each voter that reports
-	hungAfter time.Duration
-	retries   int
-	heard     time.Duration // time since a standby last received a message from the backend; forever if unknown
-	told      time.Duration // longest time since a standby responded; a silent standby may still be receiving WAL
-	primary   bool
+	voters               int          // total number of voters, including those that do not report
+	views                []memberView // one view for each voter that reports
+	hungAfter            time.Duration
+	retries              int
+	sinceWALMessage      time.Duration // time since a standby last received a message from the backend; forever if unknown
+	sinceStandbyResponse time.Duration // longest time since a standby responded; a silent standby may still be receiving WAL
+	primary              bool
 
-	agent  string        // name of the member on the backend's host; empty if there is none
-	silent time.Duration // time since that member's last report; 0 if it is reachable
-	unmet  bool          // the leader is so new that this member may not have reported yet
-	local  *cluster.Local
-	looked time.Duration // time since the agent's last inspection
-	runs   time.Duration // how long the agent has been reporting a running postmaster to this leader
+	agent           string        // name of the member on the backend's host; empty if there is none
+	agentSilent     time.Duration // time since that member's last report; 0 if it is reachable
+	agentNotSeenYet bool          // the leader is so new that this member may not have reported yet
+	local           *cluster.Local
+	inspectionAge   time.Duration // time since the agent's last inspection
+	runningFor      time.Duration // how long the agent has been reporting a running postmaster to this leader
 }
 
 // memberView is one voter's evidence about a backend.
 type memberView struct {
-	member string
-	older  bool // the member runs an older release, which reports only the result of its last probe
+	member       string
+	olderRelease bool // the member runs an older release, which reports only the result of its last probe
 
 	answers  bool          // the last probe got a response
 	refused  bool          // the host refused the connection
-	probed   time.Duration // time since the last probe
+	probeAge time.Duration // time since the last probe
 	failures int           // number of consecutive failed probes
 	err      string
 
-	answered       time.Duration // time since the last response; forever if there has been none
+	sinceResponse  time.Duration // time since the last response; forever if there has been none
 	unanswered     time.Duration // age of the pending probe; 0 if none is pending
 	unacknowledged time.Duration // age of the data that the host has not acknowledged over TCP; 0 if there is none
 	noLogin        time.Duration // age of the login to which no server process has responded; 0 if there is none
@@ -94,7 +94,7 @@ type memberView struct {
 // docs/failover.md, S4, in the same order.
 func (e *evidence) find() finding {
 	for _, row := range []func(*evidence) finding{
-		shutDown, noProcess, refusedByTwo, hostLost, postmasterStopped, cutOff, unansweredQuestion, unansweredLogin,
+		shutDown, noProcess, refusedByTwo, hostLost, postmasterStopped, cutOff, unansweredProbe, unansweredLogin,
 	} {
 		if f := row(e); f.verdict != verdictAlive {
 			return f
@@ -114,11 +114,11 @@ func shutDown(e *evidence) finding {
 
 // noProcess matches if the agent finds no postmaster, and the members' probes confirm that.
 func noProcess(e *evidence) finding {
-	if !e.gone() {
+	if !e.postmasterGone() {
 		return finding{}
 	}
 	refused := e.members(func(l *memberView) bool { return l.refused })
-	newer := e.members(func(l *memberView) bool { return l.answers && l.probed < e.looked })
+	newer := e.members(func(l *memberView) bool { return l.answers && l.probeAge < e.inspectionAge })
 	if e.local.Postmaster == cluster.PostmasterKilled {
 		newer = nil // the agent saw the postmaster earlier, so it is able to see the server's processes
 	}
@@ -133,7 +133,7 @@ func noProcess(e *evidence) finding {
 }
 
 // postmasterGone reports whether the agent is reporting and has found no postmaster.
-func (e *evidence) gone() bool {
+func (e *evidence) postmasterGone() bool {
 	l := e.local
 	switch {
 	case l == nil:
@@ -148,7 +148,7 @@ func (e *evidence) gone() bool {
 // repeatedly. It does not match if the agent has seen the server running since then, or is about to report
 // how it stopped, because a server that was shut down cleanly gets time to restart.
 func refusedByTwo(e *evidence) finding {
-	if e.unmet {
+	if e.agentNotSeenYet {
 		return finding{}
 	}
 	refused := e.members(func(l *memberView) bool { return l.refused })
@@ -161,7 +161,7 @@ func refusedByTwo(e *evidence) finding {
 		case cluster.PostmasterStopping:
 			return finding{}
 		case cluster.PostmasterRunning:
-			if e.looked < first || first < agentWait {
+			if e.inspectionAge < first || first < agentWait {
 				return finding{}
 			}
 		case cluster.PostmasterGone, cluster.PostmasterKilled, cluster.PostmasterUnknown:
@@ -176,14 +176,14 @@ func hostLost(e *evidence) finding {
 	wait := hostWait
 	if e.agent == "" {
 		wait *= 2 // there is no member on the host whose silence could confirm the loss
-	} else if e.silent == 0 || e.voters < 3 {
+	} else if e.agentSilent == 0 || e.voters < 3 {
 		return finding{}
 	}
 	cut := e.members(func(l *memberView) bool {
 		// A member of an older release cannot distinguish an unresponsive host from an unresponsive server.
-		return l.unacknowledged >= wait || l.older && !l.answers && !l.refused && l.unanswered >= wait
+		return l.unacknowledged >= wait || l.olderRelease && !l.answers && !l.refused && l.unanswered >= wait
 	})
-	if !e.majority(len(cut)) || e.answeredWithin(wait) || e.heard < wait {
+	if !e.majority(len(cut)) || e.answeredWithin(wait) || e.sinceWALMessage < wait {
 		return finding{}
 	}
 	what := "its host acknowledges nothing to " + strings.Join(cut, ", ")
@@ -206,9 +206,9 @@ func postmasterStopped(e *evidence) finding {
 // firewall or a change of listen_addresses.
 func cutOff(e *evidence) finding {
 	cut := e.members(func(l *memberView) bool {
-		return !l.answers && (l.refused && l.unanswered >= e.hungAfter && l.probed < e.runs || l.unacknowledged >= e.hungAfter)
+		return !l.answers && (l.refused && l.unanswered >= e.hungAfter && l.probeAge < e.runningFor || l.unacknowledged >= e.hungAfter)
 	})
-	if !e.majority(len(cut)) || e.answeredWithin(e.hungAfter) || e.local == nil || e.runs < e.hungAfter {
+	if !e.majority(len(cut)) || e.answeredWithin(e.hungAfter) || e.local == nil || e.runningFor < e.hungAfter {
 		return finding{} // a server that has just started may not have been probed yet
 	}
 	return finding{verdictDead, "cut off", "it runs, and cannot be reached by " + strings.Join(cut, ", ") + e.errors()}
@@ -216,12 +216,12 @@ func cutOff(e *evidence) finding {
 
 // unansweredProbe matches if the server has stopped responding to all members. It distinguishes a hung server
 // from a slow one.
-func unansweredQuestion(e *evidence) finding {
+func unansweredProbe(e *evidence) finding {
 	silence := e.silence()
 	answers := func(after time.Duration) bool {
 		return silence < after || !e.majority(len(e.failed()))
 	}
-	nobody := fmt.Sprintf("it has answered nobody for %v", round(silence))
+	unresponsive := fmt.Sprintf("it has answered nobody for %v", round(silence))
 	l := e.local
 	switch {
 	case l != nil && l.Postmaster == cluster.PostmasterStopping:
@@ -232,22 +232,22 @@ func unansweredQuestion(e *evidence) finding {
 		}
 		// A healthy process wakes up as soon as it receives a query.
 		if l.Processes.Idle >= e.hungAfter {
-			return finding{verdictHung, "hung", nobody + ", and the process that was asked does nothing"}
+			return finding{verdictHung, "hung", unresponsive + ", and the process that was asked does nothing"}
 		}
-		return finding{verdictSlow, "slow", nobody + ", and the process that was asked works or waits for its turn"}
+		return finding{verdictSlow, "slow", unresponsive + ", and the process that was asked works or waits for its turn"}
 	case l != nil && l.Postmaster == cluster.PostmasterUnknown && l.Server != cluster.ServerUnknown:
 		// An agent of an older release does not report what the processes are doing. An agent that could not
 		// inspect the server at all, for example for lack of file descriptors, is treated as absent.
 		if answers(e.hungAfter) || e.failures() <= e.retries {
 			return finding{}
 		}
-		return finding{verdictHung, "hung", nobody}
+		return finding{verdictHung, "hung", unresponsive}
 	case e.hostFrozen(silence):
-		return finding{verdictHung, "host frozen", nobody + ", nor does " + e.agent + "; only the kernel of its host does"}
-	case !answers(blindWait):
-		return finding{verdictHung, "hung", nobody + ", and no agent can tell why"}
+		return finding{verdictHung, "host frozen", unresponsive + ", nor does " + e.agent + "; only the kernel of its host does"}
+	case !answers(noAgentWait):
+		return finding{verdictHung, "hung", unresponsive + ", and no agent can tell why"}
 	case !answers(e.hungAfter):
-		return finding{verdictSlow, "slow", nobody}
+		return finding{verdictSlow, "slow", unresponsive}
 	}
 	return finding{}
 }
@@ -258,8 +258,8 @@ func (e *evidence) hostFrozen(silence time.Duration) bool {
 	wait := e.hungAfter + frozenExtra
 	kernels := e.members(func(l *memberView) bool { return l.unanswered >= e.hungAfter && l.unacknowledged == 0 })
 	// otherwise the server may just be slow while its pgproxy has died
-	unheard := !e.primary || e.heard != forever && e.heard-e.told >= e.hungAfter
-	return silence >= wait && e.silent >= e.hungAfter && unheard && e.majority(len(kernels))
+	unheard := !e.primary || e.sinceWALMessage != forever && e.sinceWALMessage-e.sinceStandbyResponse >= e.hungAfter
+	return silence >= wait && e.agentSilent >= e.hungAfter && unheard && e.majority(len(kernels))
 }
 
 // unansweredLogin matches if existing sessions work but new logins get no response. If the server has an
@@ -271,7 +271,7 @@ func unansweredLogin(e *evidence) finding {
 	if e.local != nil && e.local.Postmaster == cluster.PostmasterStopping {
 		return finding{}
 	}
-	if who := waits(blindWait); e.agent == "" && len(who) >= min(2, e.voters) {
+	if who := waits(noAgentWait); e.agent == "" && len(who) >= min(2, e.voters) {
 		return finding{verdictHung, "no logins", "no new process answers " + strings.Join(who, ", ") + ", and no agent can tell why"}
 	}
 	if who := waits(e.hungAfter); len(who) > 0 {
@@ -285,7 +285,7 @@ func unansweredLogin(e *evidence) finding {
 func (e *evidence) silence() time.Duration {
 	asked, answered := time.Duration(0), forever
 	for i := range e.views {
-		asked, answered = max(asked, e.views[i].unanswered), min(answered, e.views[i].answered)
+		asked, answered = max(asked, e.views[i].unanswered), min(answered, e.views[i].sinceResponse)
 	}
 	if e.local != nil && e.local.Processes != nil {
 		p := e.local.Processes
@@ -301,7 +301,7 @@ func (e *evidence) majority(n int) bool { return n >= e.voters/2+1 }
 
 // answeredWithin reports whether any member has received a response within the last d.
 func (e *evidence) answeredWithin(d time.Duration) bool {
-	return slices.ContainsFunc(e.views, func(l memberView) bool { return l.answered < d })
+	return slices.ContainsFunc(e.views, func(l memberView) bool { return l.sinceResponse < d })
 }
 
 // members returns the names of the members whose view satisfies the predicate.

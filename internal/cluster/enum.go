@@ -6,7 +6,7 @@ import (
 )
 
 // enumName returns the name of an enum value. For an unknown value it returns the name of the zero value.
-func wordOf[T ~uint8](words []string, value T) string {
+func enumName[T ~uint8](words []string, value T) string {
 	if int(value) >= len(words) {
 		return words[0]
 	}
@@ -15,7 +15,7 @@ func wordOf[T ~uint8](words []string, value T) string {
 
 // parseEnum sets value to the enum value whose name is text. For an unknown name it returns ErrUnknown and
 // leaves value unchanged.
-func parseWord[T ~uint8](value *T, words []string, text []byte, what string) error {
+func parseEnum[T ~uint8](value *T, words []string, text []byte, what string) error {
 	i := slices.Index(words, string(text))
 	if i < 0 {
 		return fmt.Errorf("parse %s %q: %w", what, text, ErrUnknown)
