@@ -210,7 +210,7 @@ func scriptCommand(t *testing.T, line string, epoch uint64) Command {
 		c.Off = len(args) > 2 && args[2] == "over"
 	case "lose":
 		c.Kind = KindLoss
-		if args[1] == "" { // the empty name stands for the unknown value
+		if args[1] == "" { // the loss is unknown
 			break
 		}
 		c.Lost = &Loss{Transactions: scriptNumber(t, args[1]), Bytes: scriptNumber(t, args[2])}
