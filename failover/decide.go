@@ -337,7 +337,7 @@ func (p *pass) describeBackends() string {
 		case !ok:
 			parts = append(parts, b.Name+" not probed yet")
 		case !o.Alive:
-			parts = append(parts, b.Name+" does not answer")
+			parts = append(parts, b.Name+" does not respond")
 		case !o.Ready:
 			parts = append(parts, b.Name+" is not ready")
 		default:

@@ -58,10 +58,10 @@ func (p *pass) whyUnfit(member, address string) string {
 // they could. It does not consider whether the member reaches the primary.
 func (p *pass) whyCannotHold(member, address string) string {
 	if member == "" {
-		return "nobody holds it"
+		return "it had no holder"
 	}
 	if !p.available(member) {
-		return member + " is gone"
+		return member + " is unreachable"
 	}
 	r, ok := p.in.Reports[member]
 	if !ok {
@@ -75,13 +75,13 @@ func (p *pass) whyCannotHold(member, address string) string {
 	case l == nil:
 		return member + " has no such address in its configuration"
 	case !l.Carrier:
-		return member + " has no carrier"
+		return member + " has no carrier on its interface"
 	case !l.Gateway && p.anyGatewayReached(address):
 		return member + " does not reach its gateway"
 	case r.Fault != "":
 		return member + " cannot serve: " + r.Fault
 	case l.Failed:
-		return member + " cannot put it on its interface"
+		return member + " cannot add the virtual IP to its interface"
 	}
 	if a := p.state.Address(address); a != nil && a.Holder == member {
 		if since, why := cluster.Reports(p.in.Reports).Unreached(*a, p.in.Now); why != "" && p.in.Now.Sub(since) >= cluster.OutageAfter {

@@ -43,7 +43,7 @@ func (p *pass) choose(reported []candidate, old string) (*candidate, string) {
 	if best != nil && best.rebuilding {
 		// its old data may have been out of date for a long time
 		if lag, _ := p.excessiveLag(*best, reported, nil, false); lag != "" {
-			return nil, lag + ", and it was to be copied anew"
+			return nil, lag + ", and it is waiting for a rebuild"
 		}
 	}
 	return best, why
@@ -52,12 +52,12 @@ func (p *pass) choose(reported []candidate, old string) (*candidate, string) {
 func (p *pass) mostAdvanced(reported []candidate, old string) (*candidate, string) {
 	reported = slices.DeleteFunc(slices.Clone(reported), func(c candidate) bool { return !p.state.Continues(c.timeline, c.end, c.history) })
 	if len(reported) == 0 {
-		return nil, "no standby with the recorded history can be reached"
+		return nil, "no standby on the cluster's timeline history is reachable"
 	}
 	if name := p.acceptedStandby(); name != "" {
 		i := slices.IndexFunc(reported, func(c candidate) bool { return c.name == name })
 		if i < 0 {
-			return nil, name + " is to take over by order of an operator, and cannot be promoted yet"
+			return nil, name + " was chosen by an operator, but cannot be promoted yet"
 		}
 		return &reported[i], ""
 	}
@@ -65,14 +65,14 @@ func (p *pass) mostAdvanced(reported []candidate, old string) (*candidate, strin
 		return nil, why
 	}
 	if missing := p.unreported(reported, old); missing != nil {
-		return nil, fmt.Sprintf("what was acknowledged may be on %s alone", strings.Join(missing, ", "))
+		return nil, fmt.Sprintf("acknowledged commits may exist only on %s", strings.Join(missing, ", "))
 	}
 	best := slices.MaxFunc(reported, func(a, b candidate) int {
 		return cmp.Or(cmp.Compare(a.timeline, b.timeline), cmp.Compare(a.end, b.end), prefer(a.target, b.target), prefer(!a.unfit, !b.unfit),
 			cmp.Compare(b.replayBacklog, a.replayBacklog), cmp.Compare(b.order, a.order))
 	})
 	if lost := p.lostStandbyAhead(best, reported); lost != "" {
-		return nil, fmt.Sprintf("%s had more of the log than %s, and may hold what was acknowledged", lost, best.name)
+		return nil, fmt.Sprintf("%s had more WAL than %s, which may include acknowledged commits", lost, best.name)
 	}
 	return &best, ""
 }
@@ -172,7 +172,7 @@ func (p *pass) excessiveLag(best candidate, reported []candidate, old *cluster.B
 		}
 		exact := canStart && b.Name == old.Name && l.Clean
 		if n := p.missingBytes(best, b, reported); n > most && (n > max(maxLag, maxLagSeconds*p.in.Known.Pace.Second) || exact) {
-			why, most = fmt.Sprintf("%s lacks log that %s has", best.name, b.Name), n
+			why, most = fmt.Sprintf("%s lacks WAL that %s has", best.name, b.Name), n
 		}
 	}
 	return why, most

@@ -44,7 +44,7 @@ func (p *pass) whyCannotOwnDisk(b *cluster.Backend) string {
 	if why := p.whyRuledOut(b); why != "" || p.agentReport(b) != nil {
 		return why
 	}
-	return "the pgproxy of " + b.Name + " does not answer"
+	return "the agent of " + b.Name + " does not report"
 }
 
 // whyNotMoved returns the reason why the other DRBD host should not take over from a lost server now, or ""
@@ -55,9 +55,9 @@ func (p *pass) whyNotMoved(old, other *cluster.Backend) string {
 	hung := p.views[old.Name].finding.verdict == verdictHung && back == lost
 	switch {
 	case p.agentReport(old) != nil && !hung && !p.agentReport(old).CrashedAgain && back < p.in.RestartWait+agentStartWait:
-		return "it is being started again where it was"
+		return "it is being started again on the same host"
 	case p.views[old.Name].seen < p.majority() && p.allStartedRecently() && lost < p.in.StartWait:
-		return fmt.Sprintf("it has not been seen since the start and has %v to come up", p.in.StartWait)
+		return fmt.Sprintf("it has not been seen since the members started, and has %v to come up", p.in.StartWait)
 	}
 	if p.fallbackStandby() != nil {
 		return ""
@@ -88,11 +88,11 @@ func (p *pass) nextDiskOwner() *cluster.Backend {
 func (p *pass) whyNoTakeover(b *cluster.Backend) string {
 	why := p.whyCannotOwnDisk(b)
 	if why != "" && why == p.state.Disk.MayHold(b.Name) {
-		why += ": bring the other host back, or give them up by pgproxy promote " + b.Name + " --accept-loss"
+		why += ": bring the other host back, or give up those commits with pgproxy promote " + b.Name + " --accept-loss"
 	}
 	for _, s := range p.activeBackends() {
 		if why != "" && !p.state.OnDisk(s.Name) && p.mayBecomePrimary(s) {
-			return why + "; standby " + s.Name + " takes over by pgproxy promote " + s.Name + " --accept-loss"
+			return why + "; standby " + s.Name + " can take over with pgproxy promote " + s.Name + " --accept-loss"
 		}
 	}
 	return why
@@ -104,15 +104,15 @@ func (p *pass) whyNoTakeover(b *cluster.Backend) string {
 func (p *pass) chooseDiskOwner(o *cluster.Operation) {
 	if b := p.fallbackStandby(); b != nil {
 		if l := p.agentReport(b); l.Operation == o.ID && l.Detached {
-			p.advance(cluster.PhasePromote, b.Name, fmt.Sprintf("by order of an operator; it has the log up to %v on timeline %d", l.End, l.Timeline))
+			p.advance(cluster.PhasePromote, b.Name, fmt.Sprintf("chosen by an operator; it has WAL up to %v on timeline %d", l.End, l.Timeline))
 		} else {
-			p.wait("%s: %s has not said how far it got", o.Kind, b.Name)
+			p.wait("%s: %s has not reported its WAL position", o.Kind, b.Name)
 		}
 		return
 	}
 	if p.state.Disk.Aside() { // the disk was set aside for a standby that has since been abandoned
 		if next := p.nextDiskOwner(); next != nil {
-			p.advance(cluster.PhasePromote, next.Name, "it has the disk")
+			p.advance(cluster.PhasePromote, next.Name, "it takes over the DRBD disk")
 		} else {
 			p.wait("%s: neither host can take the disk over", o.Kind)
 		}
@@ -120,13 +120,13 @@ func (p *pass) chooseDiskOwner(o *cluster.Operation) {
 	}
 	last := p.state.Backend(p.state.Disk.Holder)
 	if last == nil {
-		p.wait("%s: nobody holds the disk yet", o.Kind)
+		p.wait("%s: the DRBD disk has no owner yet", o.Kind)
 		return
 	}
 	next := p.otherHost(last)
 	why := p.whyNoTakeover(next)
 	if why == "" {
-		p.advance(cluster.PhasePromote, next.Name, "it has the disk")
+		p.advance(cluster.PhasePromote, next.Name, "it takes over the DRBD disk")
 		return
 	}
 	if last.Name == o.Old && p.whyCannotOwnDisk(last) == "" {
@@ -134,7 +134,7 @@ func (p *pass) chooseDiskOwner(o *cluster.Operation) {
 		return
 	}
 	p.wait("%s: %s", o.Kind, why)
-	p.setNotReplaced(p.state.Backend(o.Old), "nobody takes its place: "+why)
+	p.setNotReplaced(p.state.Backend(o.Old), notReplacedPrefix+why)
 }
 
 // whyNoDiskSwitchover returns the reason to abort a switchover between DRBD hosts before the server is
@@ -160,7 +160,7 @@ func (p *pass) finishDiskStopPhase(o *cluster.Operation) {
 	case p.whyRuledOut(p.state.Backend(o.Target)) != "":
 		p.advance(cluster.PhaseRestart, "", p.whyRuledOut(p.state.Backend(o.Target)))
 	case mine && l.Stopped:
-		p.advance(cluster.PhasePromote, o.Target, "it has the disk")
+		p.advance(cluster.PhasePromote, o.Target, "it takes over the DRBD disk")
 	case l == nil && p.views[o.Old].down:
 		p.end("%s is lost", o.Old) // beginFailover handles the lost primary
 	case p.timeInPhase() >= p.in.StopWait:
@@ -195,7 +195,7 @@ func (p *pass) abandonFallbackStandby(b *cluster.Backend, why string, slow bool)
 	switch next := p.fallbackStandby(); {
 	case next != nil && next.Name != b.Name:
 	case slow:
-		p.wait("%s: %s replays its log", kind, b.Name)
+		p.wait("%s: %s is replaying WAL", kind, b.Name)
 		return
 	case p.nextDiskOwner() == nil:
 		p.wait("%s: %s cannot be promoted (%s), and neither host can take the disk over", kind, b.Name, why)
@@ -243,8 +243,8 @@ func (p *pass) splitBrain(b *cluster.Backend) string {
 	case !diskowner.Split(own.Generations, its.Generations):
 		return ""
 	}
-	return fmt.Sprintf("%[1]s and %[2]s have written without each other, up to %[3]s on %[1]s and %[4]s on %[2]s. Look at both. "+
-		"To throw away what %[2]s wrote, run there: drbdadm disconnect %[5]s; drbdadm connect --discard-my-data %[5]s",
+	return fmt.Sprintf("%[1]s and %[2]s have both written while disconnected, up to %[3]s on %[1]s and %[4]s on %[2]s. Examine both. "+
+		"To discard the writes of %[2]s, run on that host: drbdadm disconnect %[5]s; drbdadm connect --discard-my-data %[5]s",
 		b.Name, other.Name, megabytes(own.Ahead), megabytes(its.Ahead), its.Resource)
 }
 

@@ -109,7 +109,7 @@ func shutDown(e *evidence) finding {
 	if l := e.local; l == nil || l.Postmaster != cluster.PostmasterStopping || l.Server != cluster.ServerStopped || !l.Clean {
 		return finding{}
 	}
-	return finding{verdictDead, "shut down", "its postmaster only waits for the archive, or for somebody who receives its log"}
+	return finding{verdictDead, "shut down", "its postmaster is only waiting for the archiver or a WAL receiver"}
 }
 
 // noProcess matches if the agent finds no postmaster, and the members' probes confirm that.
@@ -125,9 +125,9 @@ func noProcess(e *evidence) finding {
 	if len(newer) > 0 || len(refused) == 0 && len(e.failed()) < len(e.views) {
 		return finding{}
 	}
-	what := "its agent sees that it does not run"
+	what := "its agent reports that PostgreSQL is not running"
 	if e.local.Server != cluster.ServerStopped && e.local.Server != cluster.ServerMissing {
-		what = "its agent sees that its postmaster is gone"
+		what = "its agent reports that the postmaster has exited"
 	}
 	return finding{verdictDead, "no process", what + e.errors()}
 }
@@ -167,7 +167,7 @@ func refusedByTwo(e *evidence) finding {
 		case cluster.PostmasterGone, cluster.PostmasterKilled, cluster.PostmasterUnknown:
 		}
 	}
-	return finding{verdictDead, "refused", "nobody listens there for " + strings.Join(refused, ", ") + e.errors()}
+	return finding{verdictDead, "refused", "it refuses connections from " + strings.Join(refused, ", ") + e.errors()}
 }
 
 // hostLost matches if the host acknowledges no TCP packets from a majority, and the member on that host has
@@ -186,9 +186,9 @@ func hostLost(e *evidence) finding {
 	if !e.majority(len(cut)) || e.answeredWithin(wait) || e.sinceWALMessage < wait {
 		return finding{}
 	}
-	what := "its host acknowledges nothing to " + strings.Join(cut, ", ")
+	what := "its host does not acknowledge TCP packets from " + strings.Join(cut, ", ")
 	if e.agent != "" {
-		what += ", and " + e.agent + " is silent"
+		what += ", and member " + e.agent + " does not report"
 	}
 	return finding{verdictLost, "host lost", what}
 }
@@ -199,7 +199,7 @@ func postmasterStopped(e *evidence) finding {
 	if e.local == nil || e.local.Processes == nil || e.local.Processes.Frozen < e.hungAfter {
 		return finding{}
 	}
-	return finding{verdictHung, "stopped", fmt.Sprintf("its postmaster has been stopped for %v", round(e.local.Processes.Frozen))}
+	return finding{verdictHung, "stopped", fmt.Sprintf("its postmaster has been suspended by a signal for %v", round(e.local.Processes.Frozen))}
 }
 
 // cutOff matches if the server is running but a majority cannot connect to it, for example because of a
@@ -211,7 +211,7 @@ func cutOff(e *evidence) finding {
 	if !e.majority(len(cut)) || e.answeredWithin(e.hungAfter) || e.local == nil || e.runningFor < e.hungAfter {
 		return finding{} // a server that has just started may not have been probed yet
 	}
-	return finding{verdictDead, "cut off", "it runs, and cannot be reached by " + strings.Join(cut, ", ") + e.errors()}
+	return finding{verdictDead, "cut off", "it is running, but cannot be reached by " + strings.Join(cut, ", ") + e.errors()}
 }
 
 // unansweredProbe matches if the server has stopped responding to all members. It distinguishes a hung server
@@ -221,7 +221,7 @@ func unansweredProbe(e *evidence) finding {
 	answers := func(after time.Duration) bool {
 		return silence < after || !e.majority(len(e.failed()))
 	}
-	unresponsive := fmt.Sprintf("it has answered nobody for %v", round(silence))
+	unresponsive := fmt.Sprintf("it has not responded to any member for %v", round(silence))
 	l := e.local
 	switch {
 	case l != nil && l.Postmaster == cluster.PostmasterStopping:
@@ -232,9 +232,9 @@ func unansweredProbe(e *evidence) finding {
 		}
 		// A healthy process wakes up as soon as it receives a query.
 		if l.Processes.Idle >= e.hungAfter {
-			return finding{verdictHung, "hung", unresponsive + ", and the process that was asked does nothing"}
+			return finding{verdictHung, "hung", unresponsive + ", and the probed process is stopped or asleep"}
 		}
-		return finding{verdictSlow, "slow", unresponsive + ", and the process that was asked works or waits for its turn"}
+		return finding{verdictSlow, "slow", unresponsive + ", and the probed process is busy or waiting for I/O or CPU"}
 	case l != nil && l.Postmaster == cluster.PostmasterUnknown && l.Server != cluster.ServerUnknown:
 		// An agent of an older release does not report what the processes are doing. An agent that could not
 		// inspect the server at all, for example for lack of file descriptors, is treated as absent.
@@ -243,9 +243,9 @@ func unansweredProbe(e *evidence) finding {
 		}
 		return finding{verdictHung, "hung", unresponsive}
 	case e.hostFrozen(silence):
-		return finding{verdictHung, "host frozen", unresponsive + ", nor does " + e.agent + "; only the kernel of its host does"}
+		return finding{verdictHung, "host frozen", unresponsive + ", and member " + e.agent + " does not report; only the kernel of its host responds"}
 	case !answers(noAgentWait):
-		return finding{verdictHung, "hung", unresponsive + ", and no agent can tell why"}
+		return finding{verdictHung, "hung", unresponsive + ", and no agent can determine why"}
 	case !answers(e.hungAfter):
 		return finding{verdictSlow, "slow", unresponsive}
 	}
@@ -272,10 +272,10 @@ func unansweredLogin(e *evidence) finding {
 		return finding{}
 	}
 	if who := waits(noAgentWait); e.agent == "" && len(who) >= min(2, e.voters) {
-		return finding{verdictHung, "no logins", "no new process answers " + strings.Join(who, ", ") + ", and no agent can tell why"}
+		return finding{verdictHung, "no logins", "it does not respond to new logins from " + strings.Join(who, ", ") + ", and no agent can determine why"}
 	}
 	if who := waits(e.hungAfter); len(who) > 0 {
-		return finding{verdictSlow, "no logins", "no new process answers " + strings.Join(who, ", ")}
+		return finding{verdictSlow, "no logins", "it does not respond to new logins from " + strings.Join(who, ", ")}
 	}
 	return finding{}
 }

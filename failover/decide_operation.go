@@ -163,7 +163,7 @@ func (p *pass) whyLost(old *cluster.Backend, demoted bool) string {
 	if !p.diskHangs(old) {
 		return p.whyUnusable(old)
 	}
-	return fmt.Sprintf("disk hangs: it has not taken a write for %v, nor the rest of the server's log", p.in.DiskWait)
+	return fmt.Sprintf("disk hangs: neither a test write nor the pending WAL has reached the disk for %v", p.in.DiskWait)
 }
 
 // whyNoFailover returns the reason why the lost primary must not be replaced now, or "" if a failover can
@@ -171,7 +171,7 @@ func (p *pass) whyLost(old *cluster.Backend, demoted bool) string {
 func (p *pass) whyNoFailover(old *cluster.Backend) string {
 	switch {
 	case !p.managed():
-		return "it is not pgproxy that promotes"
+		return "pgproxy does not manage failover"
 	case p.state.FailoverOff:
 		return "failover is off"
 	}
@@ -185,7 +185,7 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 			return fmt.Sprintf("it was shut down cleanly and has %v to come back", p.in.RestartWait)
 		}
 		if l.Postmaster == cluster.PostmasterStopping && !p.standbyHasAllWAL(old) && p.timeInStatus(old) < p.in.StartWait {
-			return "no standby has the rest of its log yet, which it still sends"
+			return "it is still sending its last WAL, which no standby has yet"
 		}
 	}
 	if p.resumesFromFence(old) {
@@ -195,7 +195,7 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 		return "it is being started again"
 	}
 	if p.views[old.Name].seen < p.majority() && p.allStartedRecently() && !p.standbyHasAllWAL(old) {
-		return fmt.Sprintf("it has not been seen since the start and has %v to come up", p.in.StartWait)
+		return fmt.Sprintf("it has not been seen since the members started, and has %v to come up", p.in.StartWait)
 	}
 	if o, ok := p.readyObservation(old); ok && o.Role == cluster.RoleStandby && p.mayBecomePrimary(old) {
 		return "" // the demoted primary is itself a candidate
@@ -220,7 +220,7 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 	l := p.agentReport(old)
 	starts := p.canRestart(old) || l != nil && (l.Server == cluster.ServerBusy || l.Server == cluster.ServerStarting)
 	if best.rebuilding && starts && p.lostFor(old) < p.in.StartWait {
-		return "it is being started again, and only " + best.name + " could take its place, which is to be copied anew"
+		return "it is being started again, and the only candidate " + best.name + " is waiting for a rebuild"
 	}
 	_, tried := p.sinceRestartAllowed()
 	runs := l != nil && (l.Server == cluster.ServerPrimary || l.Server == cluster.ServerHung)
@@ -295,11 +295,11 @@ func finishCheckpointPhase(p *pass) {
 	case far:
 		p.wait("%s: %s lags by more than %d MB", o.Kind, o.Target, maxLag>>20)
 	case p.timeInPhase() < restoreCommandWait && p.standbyRestores():
-		p.wait("%s: the standbys suspend their restore_command", o.Kind)
+		p.wait("%s: the standbys are suspending their restore_command", o.Kind)
 	case p.bothAgentsReport(o) && (l.Operation == o.ID && (l.Flushed || l.Failed != "") || p.state.Outage != nil || p.storageFails(o)):
 		p.advance(cluster.PhaseDrain, "", "")
 	default:
-		p.wait("%s: %s writes a checkpoint", o.Kind, o.Old)
+		p.wait("%s: %s is writing a checkpoint", o.Kind, o.Old)
 	}
 }
 
@@ -352,13 +352,13 @@ func (p *pass) whyNoSwitchover(o *cluster.Operation, agents time.Duration) strin
 	case old != nil && old.Server == cluster.ServerStandby:
 		return o.Old + " runs as a standby"
 	case target != nil && target.Server != cluster.ServerStandby || p.views[o.Target].down:
-		return o.Target + " is not a standby that can be reached"
+		return o.Target + " is not a reachable standby"
 	case ready && !seen.Streaming && !p.storageFails(o):
-		return o.Target + " does not stream, and would not get the last of the log"
+		return o.Target + " does not stream, so it would not receive the last WAL"
 	case late && target == nil:
-		return "the agent of " + o.Target + " does not answer"
+		return "the agent of " + o.Target + " does not report"
 	case late && old == nil:
-		return "the agent of " + o.Old + " does not answer"
+		return "the agent of " + o.Old + " does not report"
 	}
 	return ""
 }
@@ -390,7 +390,7 @@ func finishBarrierPhase(p *pass) {
 	}
 	switch {
 	case !p.in.BarrierPassed || p.in.State.Operation == nil || p.in.State.Operation.ID != o.ID:
-		p.wait("%s: barrier", o.Kind)
+		p.wait("%s: the members have not all stopped using the old primary", o.Kind)
 	case o.Kind == cluster.Switchover:
 		p.advance(cluster.PhaseStop, "", "")
 	default:
@@ -421,11 +421,11 @@ func finishStopPhase(p *pass) {
 	case mine && l.Stopped && p.views[o.Target].down:
 		p.advance(cluster.PhaseRestart, "", o.Target+" is lost")
 	case mine && l.Stopped && target != nil && target.Timeline == p.state.Timeline && target.End >= l.End && l.End != 0:
-		p.advance(cluster.PhasePromote, o.Target, "it has received all")
+		p.advance(cluster.PhasePromote, o.Target, "it has received all WAL")
 	case l == nil && p.views[o.Old].down:
 		p.end("%s is lost", o.Old) // beginFailover handles the lost primary
 	case p.timeInPhase() >= p.in.StopWait && mine && l.Stopped:
-		p.advance(cluster.PhaseRestart, "", o.Target+" has not received all in time")
+		p.advance(cluster.PhaseRestart, "", o.Target+" has not received all WAL in time")
 	case p.timeInPhase() >= p.in.StopWait:
 		p.advance(cluster.PhaseRestart, "", o.Old+" did not stop in time")
 	default:
@@ -481,10 +481,10 @@ func finishDetachPhase(p *pass) {
 		switch {
 		case late:
 		case l == nil && p.awaitsAgentReport(b):
-			p.wait("failover: the agent of %s is silent", b.Name)
+			p.wait("failover: the agent of %s does not report", b.Name)
 			return
 		case l != nil && eligible(b, l) && !(l.Operation == o.ID && l.Detached) && p.expectedToReport(b, l):
-			p.wait("failover: %s has not said how far it got", b.Name)
+			p.wait("failover: %s has not reported its WAL position", b.Name)
 			return
 		}
 	}
@@ -500,9 +500,9 @@ func finishDetachPhase(p *pass) {
 			p.end("%s; %s can be started again", lag, o.Old)
 		case lag != "" && lost < p.in.StartWait:
 			p.wait("failover: %s", lag)
-			p.setNotReplaced(old, "nobody takes its place yet: "+lag)
+			p.setNotReplaced(old, notReplacedYetPrefix+lag)
 		default:
-			reason := fmt.Sprintf("it has the log up to %v on timeline %d", best.end, best.timeline)
+			reason := fmt.Sprintf("it has WAL up to %v on timeline %d", best.end, best.timeline)
 			if lag != "" {
 				reason += fmt.Sprintf("; %s, %d bytes", lag, missing)
 			}
@@ -520,7 +520,7 @@ func finishDetachPhase(p *pass) {
 	}
 	p.wait("failover: %s", why)
 	if late {
-		p.setNotReplaced(old, "nobody takes its place: "+why)
+		p.setNotReplaced(old, notReplacedPrefix+why)
 	}
 }
 
@@ -595,7 +595,7 @@ func adoptPromotedCandidate(p *pass) {
 	}
 	// The candidate's agent may have died after the promotion.
 	if seen, ok := p.readyObservation(b); l == nil && ok && seen.Role == cluster.RolePrimary && p.sameCluster(seen) && seen.Timeline > p.state.Timeline {
-		p.adopt(seen, o.Kind.String()+", its agent is gone")
+		p.adopt(seen, o.Kind.String()+", its agent does not report")
 		return
 	}
 	p.wait("%s: %s is being promoted", o.Kind, b.Name)
@@ -642,11 +642,11 @@ func abandonFailedCandidate(p *pass) {
 		return
 	}
 	if slow {
-		p.wait("%s: %s replays its log, and no other server has as much", o.Kind, b.Name)
-		p.setNotReplaced(p.state.Backend(o.Old), b.Name+" takes its place when it has replayed its log; no other server has as much")
+		p.wait("%s: %s is replaying WAL, and no other server has as much WAL", o.Kind, b.Name)
+		p.setNotReplaced(p.state.Backend(o.Old), notReplacedYetPrefix+b.Name+" is still replaying WAL, and no other server has as much WAL")
 		return
 	}
-	p.wait("%s: %s cannot be promoted (%s), nor another", o.Kind, b.Name, why)
+	p.wait("%s: %s cannot be promoted (%s), and no other server can be", o.Kind, b.Name, why)
 }
 
 // canReplaceCandidate reports whether the candidate may be abandoned in favor of other. An abandoned

@@ -100,7 +100,7 @@ func (p *pass) gapAt(a cluster.Address) (g writeGap, found bool) {
 	if a.Address != "" {
 		since, why := cluster.Reports(p.in.Reports).Unavailable(a, p.in.Now)
 		if a.Holder != "" && !p.in.present(a.Holder) {
-			since, why = p.lastReport(a.Holder), a.Holder+" is gone"
+			since, why = p.lastReport(a.Holder), a.Holder+" is unreachable"
 		}
 		// an unassigned virtual IP gets its holder later in this pass
 		if why != "" && (a.Holder != "" || p.fittest(a.Address) == "") {
@@ -143,7 +143,7 @@ func (p *pass) gapWithoutLeader() (g writeGap, found bool) {
 		}
 	}
 	if g.cause = "the members had no majority"; len(p.in.Voters) == 1 {
-		g.cause = "pgproxy did not run"
+		g.cause = "pgproxy was not running"
 	}
 	return g, heard >= p.majority() && p.in.Since.Sub(g.worked) >= cluster.OutageAfter
 }

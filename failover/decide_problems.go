@@ -157,7 +157,7 @@ func reportStuckRebuilds(p *pass) {
 		}
 		why := b.Recovery.Failed
 		if b.Agent != "" && p.in.Now.Sub(p.in.goneAt(b.Agent)) >= detachWait {
-			why = "the pgproxy of its host does not answer"
+			why = "the agent on its host does not report"
 		}
 		now := cluster.Problem{Kind: cluster.ProblemRecoveryWaits, Backend: b.Name, Detail: why}
 		if known := slices.ContainsFunc(p.state.Problems, now.Same); why != "" || known {
@@ -211,9 +211,16 @@ func reportBlockedFailover(p *pass) {
 		return
 	}
 	if why := p.whyNoFailover(old); why != "" {
-		p.setNotReplaced(old, "it is not replaced: "+why)
+		p.setNotReplaced(old, notReplacedPrefix+why)
 	}
 }
+
+// The detail of ProblemNotReplaced begins with one of these prefixes. Both must contain "it is not replaced", by which
+// cluster.Apply recognizes the kind up to SecondRelease.
+const (
+	notReplacedPrefix    = "the primary is unavailable, but it is not replaced: "
+	notReplacedYetPrefix = "the primary is unavailable, but it is not replaced yet: "
+)
 
 // setNotReplaced records why a lost primary is not being replaced. Each change of the reason creates an
 // event.

@@ -107,7 +107,7 @@ func (p *pass) holdReadAddress(a cluster.Address) {
 		if all[i].reads.Late < laggingWait || best == nil || best.standby() && !best.reads.Near || !best.standby() && p.reached(all[i].server) {
 			return
 		}
-		why = fmt.Sprintf("%s has been late for %v", all[i].server.Name, all[i].reads.Late.Truncate(time.Second))
+		why = fmt.Sprintf("%s has exceeded balance.max_lag for %v", all[i].server.Name, all[i].reads.Late.Truncate(time.Second))
 	case best == nil && !all[i].reads.StandbysOnly: // keep the holder until there is a primary
 		return
 	case best != nil && p.readRank(best) == p.readRank(&all[i]):

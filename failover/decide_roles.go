@@ -62,7 +62,7 @@ func clearDemotedPrimary(p *pass) {
 	if l := p.agentReport(b); l != nil && l.Server == cluster.ServerPrimary && !p.in.Known.Resumed.IsZero() && o.At.Add(-o.ProbeDuration).Before(p.in.Known.Resumed) {
 		return // the probe is from the time when the server was fenced
 	}
-	p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: "it says that it is a standby"})
+	p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: "it runs as a standby"})
 }
 
 // clearPrimaryWithOtherData clears the recorded primary if the server at its address has another system
@@ -141,7 +141,7 @@ func adoptExternalPromotion(p *pass) {
 	case 0:
 		p.wait("no primary on a timeline newer than %d: %s", p.state.Timeline, p.describeBackends())
 	case 1:
-		p.adopt(promoted[0], "promoted by another")
+		p.adopt(promoted[0], "promoted outside of pgproxy")
 	default:
 		p.wait("%d primaries on a timeline newer than %d: %s", len(promoted), p.state.Timeline, p.describeBackends())
 	}
@@ -191,7 +191,7 @@ func adoptFirstPrimary(p *pass) {
 func quarantineForeignSystems(p *pass) {
 	for _, b := range p.activeBackends() {
 		if o, ok := p.readyObservation(b); ok && !p.sameCluster(o) {
-			p.setStatus(b, cluster.StatusQuarantined, "its system identifier is %d, the cluster's %d", o.SystemID, p.state.SystemID)
+			p.setStatus(b, cluster.StatusQuarantined, "its system identifier is %d, but the cluster's is %d", o.SystemID, p.state.SystemID)
 		}
 	}
 }
@@ -209,9 +209,9 @@ func quarantineFalsePrimaries(p *pass) {
 			continue
 		}
 		p.setRole(b, cluster.RoleUnknown)
-		p.setStatus(b, cluster.StatusQuarantined, "it says that it is a primary, on timeline %d; the recorded one is %d", o.Timeline, p.state.Timeline)
+		p.setStatus(b, cluster.StatusQuarantined, "it runs as a primary on timeline %d, but is not the recorded primary; the cluster is on timeline %d", o.Timeline, p.state.Timeline)
 		if p.sameCluster(o) && (o.Timeline == p.state.Timeline && b.Name != p.state.Former || p.state.WasSplitBrain(o.Timeline, b.Name)) {
-			p.propose(cluster.Command{Kind: cluster.KindMarkRebuild, Backend: b.Name, Reason: fmt.Sprintf("a primary on timeline %d, whose primary was another", o.Timeline)})
+			p.propose(cluster.Command{Kind: cluster.KindMarkRebuild, Backend: b.Name, Reason: fmt.Sprintf("it ran as a second primary on timeline %d", o.Timeline)})
 		}
 	}
 }
@@ -229,7 +229,7 @@ func markDivergedTimelines(p *pass) {
 			continue
 		}
 		if l.WasPrimary || p.state.Differs(l.History) {
-			p.propose(cluster.Command{Kind: cluster.KindMarkRebuild, Backend: b.Name, Reason: fmt.Sprintf("there was another timeline %d", l.Timeline)})
+			p.propose(cluster.Command{Kind: cluster.KindMarkRebuild, Backend: b.Name, Reason: fmt.Sprintf("its timeline %d has a different history from the cluster's", l.Timeline)})
 		}
 	}
 }
@@ -254,7 +254,7 @@ func quarantineStandbysAhead(p *pass) {
 	for _, b := range p.activeBackends() {
 		if o, ok := p.readyObservation(b); ok && p.onNewerTimeline(o) && p.state.Operation == nil {
 			p.setRole(b, cluster.RoleStandby)
-			p.setStatus(b, cluster.StatusQuarantined, "it follows timeline %d, the recorded one is %d", o.Timeline, p.state.Timeline)
+			p.setStatus(b, cluster.StatusQuarantined, "it follows timeline %d, but the cluster is on timeline %d", o.Timeline, p.state.Timeline)
 		}
 	}
 }
@@ -266,7 +266,7 @@ func (p *pass) onNewerTimeline(o cluster.Observation) bool {
 // markPrimaryUp sets the status of the recorded primary to up if it responds as a primary.
 func markPrimaryUp(p *pass) {
 	if b, o, ok := p.recordedPrimary(); ok && o.Role == cluster.RolePrimary {
-		p.setStatus(b, cluster.StatusUp, "it answers")
+		p.setStatus(b, cluster.StatusUp, "it responds")
 	}
 }
 
@@ -283,7 +283,7 @@ func markStandbysUp(p *pass) {
 		}
 		p.setRole(b, cluster.RoleStandby)
 		if !b.Rebuild && (b.Status == cluster.StatusUp || p.followsPrimary(b, o)) {
-			p.setStatus(b, cluster.StatusUp, "it answers")
+			p.setStatus(b, cluster.StatusUp, "it responds")
 		}
 	}
 }

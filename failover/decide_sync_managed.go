@@ -42,7 +42,7 @@ func manageSyncStandbys(p *pass) {
 	case !chosen.Is(g):
 		reason := ""
 		if len(chosen.Names) == 0 {
-			reason = "no standby can confirm them"
+			reason = "no standby is available to confirm commits"
 		}
 		p.propose(cluster.Command{Kind: cluster.KindGuarantee, Chosen: chosen, Reason: reason})
 	case !g.InForce && len(g.Standbys) > 0 && l.Guaranteed == g.ID && len(p.confirmingImpostors()) == 0:
@@ -196,7 +196,7 @@ func (p *pass) commitsAtRisk(reported []candidate, old string) string {
 	if why == "" || slices.ContainsFunc(reported, func(c candidate) bool { return c.name == old }) || p.standbyHasAllWAL(p.state.Backend(old)) {
 		return ""
 	}
-	return why + "; start that server, or give up what it has by pgproxy promote NODE --accept-loss"
+	return why + "; start that server, or give up those commits with pgproxy promote NODE --accept-loss"
 }
 
 // acceptedStandby returns the standby that an operator has named in promote --accept-loss, or "" if there is

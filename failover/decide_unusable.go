@@ -34,10 +34,10 @@ func (p *pass) whyUnusable(old *cluster.Backend) string {
 		return rowCannotWrite + ": " + why
 	}
 	if p.awaitsStandbyWithoutAgent(old) {
-		return rowCannotWrite + ": its commits wait for a standby, and its agent cannot choose another one"
+		return rowCannotWrite + ": its commits wait for a standby, and its agent is not available to choose another standby"
 	}
 	if cut := p.cutFromClients(old, p.evidence(old, nil).hungAfter); cut != nil {
-		return fmt.Sprintf("%s: it runs, and no member that can serve clients reaches it (%s)", rowUnreachable, strings.Join(cut, ", "))
+		return fmt.Sprintf("%s: it is running, but no member that can serve clients reaches it (%s)", rowUnreachable, strings.Join(cut, ", "))
 	}
 	return ""
 }

@@ -21,10 +21,10 @@ type metrics struct {
 func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 	m := &metrics{failovers: prometheus.NewCounterVec(prometheus.CounterOpts{
 		Namespace: "pgproxy", Name: "failovers_total",
-		Help: "Changes from one primary to another, by who made them.",
+		Help: "Number of changes of the primary, by kind: failover, switchover or external.",
 	}, []string{"kind"}), trouble: prometheus.NewGaugeVec(prometheus.GaugeOpts{
 		Namespace: "pgproxy", Name: "backend_trouble",
-		Help: "1 while the backend is used and not as it should be (it answers late, does not stream, or refuses the monitor), or is a primary that is down and not replaced, else 0.",
+		Help: "1 if the backend has a problem (for example, it is slow, does not stream or refuses the monitor role), or is a primary that is down or has an outage; otherwise 0.",
 	}, []string{"backend"})}
 	if err := errors.Join(reg.Register(m.failovers), reg.Register(m.trouble)); err != nil {
 		return nil, fmt.Errorf("register metrics of failover: %w", err)

@@ -29,7 +29,7 @@ func Apply(s State, c Command) (State, error) {
 		e.Format = FirstRelease
 	}
 	if c.requiredFormat() > e.Format {
-		return s, fmt.Errorf("apply %s: a member runs a version that does not know it", c.Kind)
+		return s, fmt.Errorf("apply %s: not all members run a version that supports this command", c.Kind)
 	}
 	if err := e.apply(c); err != nil {
 		return s, fmt.Errorf("apply %s: %w", c.Kind, err)
@@ -137,7 +137,7 @@ func (e *edit) configure(c Command) error {
 			return fmt.Errorf("backend %d has no name", i)
 		}
 		if seen[s.Name] {
-			return fmt.Errorf("two backends %q", s.Name)
+			return fmt.Errorf("backend name %q is not unique", s.Name)
 		}
 		seen[s.Name] = true
 	}
@@ -199,7 +199,7 @@ func (e *edit) configureAddresses(c Command) error {
 	next := make([]Address, 0, len(c.Addresses))
 	for _, text := range c.Addresses {
 		if text == "" || slices.ContainsFunc(next, func(a Address) bool { return a.Address == text }) {
-			return fmt.Errorf("virtual address %q is empty or not unique", text)
+			return fmt.Errorf("virtual IP %q is empty or not unique", text)
 		}
 		a := Address{Address: text, Since: e.at}
 		if known := e.Address(text); known != nil {
@@ -244,7 +244,7 @@ func (e *edit) setStatus(b *Backend, c Command) error {
 	switch c.Status {
 	case StatusUp, StatusWaiting, StatusDown, StatusQuarantined:
 	case StatusUnknown, StatusDetached, StatusRecovering:
-		return fmt.Errorf("status %s is not set by an observation", c.Status)
+		return fmt.Errorf("status %s cannot be set by this command", c.Status)
 	default:
 		return fmt.Errorf("status %d: %w", c.Status, ErrUnknown)
 	}
@@ -273,7 +273,7 @@ func (e *edit) setMemberProblem(c Command) error {
 	p := Problem{Kind: cmp.Or(c.Problem, ProblemFileFaulty), Member: c.Member, Detail: c.Reason}
 	switch {
 	case c.Member == "":
-		return errors.New("whose file it is, is missing")
+		return errors.New("the command names no member")
 	case e.Format < ThirdRelease: // like the second release, record only an event
 		e.addEvent(p.event(c.Reason == ""))
 	case c.Reason == "" || c.Off:
@@ -309,7 +309,7 @@ func (e *edit) setRole(b *Backend, c Command) error {
 	switch c.Role {
 	case RoleStandby, RoleUnknown:
 	case RolePrimary:
-		return errors.New("a primary is adopted")
+		return errors.New("the primary role can only be set by adopting a primary")
 	default:
 		return fmt.Errorf("role %d: %w", c.Role, ErrUnknown)
 	}
@@ -341,14 +341,14 @@ func (e *edit) adoptPrimary(b *Backend, c Command) error {
 		return fmt.Errorf("%s is %s", b.Name, b.Status)
 	}
 	if e.SystemID != 0 && c.SystemID != e.SystemID {
-		return fmt.Errorf("%s has system identifier %d, the cluster %d", b.Name, c.SystemID, e.SystemID)
+		return fmt.Errorf("%s has system identifier %d, but the cluster has %d", b.Name, c.SystemID, e.SystemID)
 	}
 	if c.Timeline < e.Timeline {
 		return fmt.Errorf("%s is on timeline %d, older than the recorded %d", b.Name, c.Timeline, e.Timeline)
 	}
 	recorded := e.LastPrimary()
 	if e.Passive(b.Name) {
-		return fmt.Errorf("%s has no server: %s", b.Name, e.WhyPassive())
+		return fmt.Errorf("%s must not run the server: %s", b.Name, e.WhyPassive())
 	}
 	if c.Timeline == e.Timeline && recorded != "" && recorded != b.Name && !e.Shares(recorded, b.Name) {
 		return fmt.Errorf("%s is on timeline %d, whose primary was %s", b.Name, c.Timeline, recorded)
@@ -503,7 +503,7 @@ func (e *edit) detach(b *Backend, c Command) error {
 	case e.Operation != nil && (e.Operation.Candidate == b.Name || e.Operation.Target == b.Name):
 		return fmt.Errorf("%s is being promoted", b.Name)
 	case e.Operation != nil && e.Operation.Kind == Switchover && e.Operation.Old == b.Name:
-		return fmt.Errorf("%s may have to be the primary again", b.Name)
+		return fmt.Errorf("%s must stay attached until the switchover ends, in case it fails", b.Name)
 	}
 	b.Recovery = nil // b.Rebuild stays set, so the server is rebuilt after it is attached
 	e.setStatusAndRole(b, StatusDetached, b.Role)

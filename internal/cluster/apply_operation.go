@@ -10,7 +10,7 @@ import (
 
 // errMissingExpect rejects a step of an operation that has no Command.Expect. A step is valid only for the
 // State on which it was decided (S3).
-var errMissingExpect = errors.New("the epoch it was decided on is missing")
+var errMissingExpect = errors.New("the command has no expected epoch")
 
 // begin starts an operation. A failover starts in PhaseBarrier, so the same Raft log entry clears the primary
 // (S2). A switchover starts while the primary is still in use.
@@ -37,7 +37,7 @@ func (e *edit) begin(old *Backend, c Command) error {
 			o.Phase = PhaseDrain
 		}
 	case OperationUnknown:
-		return fmt.Errorf("no kind of operation: %w", ErrUnknown)
+		return fmt.Errorf("the command names no operation: %w", ErrUnknown)
 	default:
 		return fmt.Errorf("operation %d: %w", c.Operation, ErrUnknown)
 	}
@@ -80,7 +80,7 @@ func (e *edit) checkTarget(old *Backend, target string) error {
 	case e.OnDisk(t.Name):
 		return errDiskOutdated(t.Name, old.Name)
 	case t.Status != StatusUp || t.Role != RoleStandby || t.Rebuild:
-		return fmt.Errorf("%s is %s and %s, not a standby that is up", t.Name, t.Status, t.Role)
+		return fmt.Errorf("%s has status %s and role %s, but the target must be a standby that is up", t.Name, t.Status, t.Role)
 	}
 	return nil
 }
@@ -96,7 +96,7 @@ func (e *edit) advance(c Command) error {
 	o := *e.Operation
 	forced := o.Phase == PhaseStop && c.Phase == PhaseDetach
 	if !o.canAdvanceTo(c.Phase) || o.Phase == PhasePromote || forced && e.Format < FourthRelease {
-		return fmt.Errorf("a %s in phase %s does not go to %s", o.Kind, o.Phase, c.Phase)
+		return fmt.Errorf("a %s cannot advance from phase %s to %s", o.Kind, o.Phase, c.Phase)
 	}
 	if forced { // S5 chooses the candidate, and prefers Target among equally advanced standbys
 		o.Kind = Failover
@@ -107,7 +107,7 @@ func (e *edit) advance(c Command) error {
 		case b == nil:
 			return fmt.Errorf("no backend %q", c.Backend)
 		case b.Rebuild || b.Status == StatusDetached || b.Status == StatusRecovering && e.Format < SecondRelease:
-			return fmt.Errorf("%s cannot be promoted: %s, rebuild %t", b.Name, b.Status, b.Rebuild)
+			return fmt.Errorf("%s cannot be promoted (status: %s, needs a rebuild: %t)", b.Name, b.Status, b.Rebuild)
 		case o.Kind == Switchover && b.Name != o.Target:
 			return fmt.Errorf("%s is not the target %s", b.Name, o.Target)
 		}
@@ -187,7 +187,7 @@ func (e *edit) end(c Command) error {
 func (e *edit) assignAddress(c Command) error {
 	i := slices.IndexFunc(e.Addresses, func(a Address) bool { return a.Address == c.Address })
 	if i < 0 {
-		return fmt.Errorf("no virtual address %q", c.Address)
+		return fmt.Errorf("no virtual IP %q", c.Address)
 	}
 	if e.Addresses[i].Holder == c.Member {
 		return nil
@@ -279,7 +279,7 @@ func (e *edit) recover(b *Backend, c Command) error {
 	case b.Agent == "":
 		return fmt.Errorf("%s has no agent", b.Name)
 	case e.OnDisk(b.Name):
-		return fmt.Errorf("%s has its disk from DRBD, which copies what it lacks", b.Name)
+		return fmt.Errorf("%s is on a DRBD disk, which DRBD resynchronizes without a rebuild", b.Name)
 	case e.Operation != nil && (e.Operation.Candidate == b.Name || e.Operation.Target == b.Name):
 		return fmt.Errorf("%s is being promoted", b.Name)
 	case e.Primary == "":

@@ -254,7 +254,7 @@ func (c Command) String() string {
 		KindRecoverFailed, KindRecovered, KindSessionsEnded, KindInForce, KindAcceptLoss, KindUnknown:
 	case KindDisk:
 		if c.Disk != nil && c.Disk.On != "" {
-			fmt.Fprintf(&b, ": only %s gets what is written", c.Disk.On)
+			fmt.Fprintf(&b, ": only the disk of %s receives writes", c.Disk.On)
 		}
 	case KindGuarantee:
 		if c.Chosen == nil {
@@ -367,7 +367,7 @@ func decode(data []byte, into any) error {
 		return err
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return errors.New("bytes after the end")
+		return errors.New("unexpected data after the JSON value")
 	}
 	return nil
 }

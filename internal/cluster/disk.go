@@ -69,9 +69,9 @@ func (s *State) Passive(backend string) bool {
 // WhyPassive returns the reason why a backend is Passive.
 func (s *State) WhyPassive() string {
 	if s.Disk.Aside() {
-		return "a standby has taken its place"
+		return "a standby has replaced the server on the DRBD disk"
 	}
-	return s.Disk.Holder + " holds the disk"
+	return s.Disk.Holder + " owns the DRBD disk"
 }
 
 // Shares reports whether a and b are the two hosts of the DRBD disk.
@@ -190,11 +190,11 @@ func (e *edit) transferDisk(old string, b *Backend) error {
 }
 
 func errStandbyNeedsAcceptLoss(standby, host string) error {
-	return fmt.Errorf("%s has no copy of the disk of %s: it takes over only when that server is lost, by promote --accept-loss", standby, host)
+	return fmt.Errorf("%s has no copy of the disk of %s, so it can take over only after that server is lost, with promote --accept-loss", standby, host)
 }
 
 func errDiskOutdated(host, primary string) error {
-	return fmt.Errorf("the disk of %s lacks all that %s has written: docs/storage.md has the way back to it", host, primary)
+	return fmt.Errorf("the DRBD disk of %s has none of the writes of %s; see docs/drbd.md to move back to it", host, primary)
 }
 
 // acceptDiskLoss allows b to replace the server on the DRBD disk even though b may lack commits. b is either
@@ -253,11 +253,11 @@ func (e *edit) markStandbysAhead(next *Backend) {
 // recordDiskChange records which DRBD disks have every acknowledged commit.
 func (e *edit) recordDiskChange(b *Backend, c Command) error {
 	if !e.OnDisk(b.Name) || c.Disk == nil {
-		return fmt.Errorf("%s has no disk together with another backend", b.Name)
+		return fmt.Errorf("%s does not share a DRBD disk with another backend", b.Name)
 	}
 	peer := e.Disk.Other(b.Name)
 	if peer == "" {
-		return errors.New("the disk has one host")
+		return errors.New("the DRBD disk has only one host")
 	}
 	var next diskowner.Disk
 	var err error

@@ -65,10 +65,10 @@ func TestOneServerOnTwoHosts(t *testing.T) {
 	if s.Disk.Holder != "h2" || s.Disk.Term != 2 {
 		t.Errorf("the disk is %+v, want that of h2", s.Disk)
 	}
-	refused(t, s, Command{Kind: KindAdoptPrimary, Backend: "h1", Timeline: 4, SystemID: 7}, "h1 has no server: h2 holds the disk")
-	refused(t, s, Command{Kind: KindDisk, Backend: "h1", Disk: &DiskChange{Term: 1, On: "h1"}}, "does not hold the disk")
+	refused(t, s, Command{Kind: KindAdoptPrimary, Backend: "h1", Timeline: 4, SystemID: 7}, "h1 must not run the server: h2 owns the DRBD disk")
+	refused(t, s, Command{Kind: KindDisk, Backend: "h1", Disk: &DiskChange{Term: 1, On: "h1"}}, "does not own the disk")
 
-	refused(t, s, Command{Kind: KindRecover, Backend: "h1"}, "has its disk from DRBD")
+	refused(t, s, Command{Kind: KindRecover, Backend: "h1"}, "is on a DRBD disk")
 
 	// The server starts on h2 without a change of the timeline.
 	s = change(t, s, Command{Kind: KindAdoptPrimary, Backend: "h2", Timeline: 4, SystemID: 7})
@@ -116,13 +116,13 @@ func TestStandbyBesideTheDisk(t *testing.T) {
 	s := withStandby(t)
 	order, promote := Command{Kind: KindAcceptLoss, Backend: "h3"}, Command{Kind: KindAdvance, Phase: PhasePromote, Backend: "h3"}
 	refused(t, s, Command{Kind: KindBegin, Operation: Switchover, Backend: "h1", Target: "h3"}, "h3 has no copy of the disk of h1")
-	refused(t, s, order, "h1 is the primary, and works")
+	refused(t, s, order, "h1 is the primary and has not failed")
 	s = change(t, s, Command{Kind: KindSetStatus, Backend: "h1", Status: StatusDown}, order, Command{Kind: KindSetStatus, Backend: "h1", Status: StatusUp})
 	s = change(t, s, Command{Kind: KindBegin, Operation: Failover, Backend: "h1"}, Command{Kind: KindAdvance, Phase: PhaseDetach})
 	refused(t, s, promote, "h3 has no copy of the disk of h1") // the command was withdrawn when h1 returned
 
 	s = change(t, s, order, promote)
-	refused(t, s, Command{Kind: KindDisk, Backend: "h1", Disk: &DiskChange{Term: 1, On: "h1"}}, "h1 does not hold the disk")
+	refused(t, s, Command{Kind: KindDisk, Backend: "h1", Disk: &DiskChange{Term: 1, On: "h1"}}, "h1 does not own the disk")
 	s = change(t, s, Command{Kind: KindAdoptPrimary, Backend: "h3", Timeline: 5, SystemID: 7})
 	if all := s.Standing(); len(all) != 1 || !all[0].Same(Problem{Kind: ProblemDiskAside, Backend: "h1"}) || !s.Passive("h1") || !s.Passive("h2") {
 		t.Errorf("the disk is %+v, and the problems are %+v", *s.Disk, all)
@@ -130,11 +130,11 @@ func TestStandbyBesideTheDisk(t *testing.T) {
 	if last := s.Changes[len(s.Changes)-1]; last.Lost != nil || last.Unknown == "" {
 		t.Errorf("the change is %+v, and nobody knows what h1 had", last)
 	}
-	refused(t, s, Command{Kind: KindAdoptPrimary, Backend: "h1", Timeline: 6, SystemID: 7}, "h1 has no server: a standby has taken its place")
-	refused(t, s, Command{Kind: KindBegin, Operation: Switchover, Backend: "h3", Target: "h1"}, "the disk of h1 lacks all that h3 has written")
+	refused(t, s, Command{Kind: KindAdoptPrimary, Backend: "h1", Timeline: 6, SystemID: 7}, "h1 must not run the server: a standby has replaced the server")
+	refused(t, s, Command{Kind: KindBegin, Operation: Switchover, Backend: "h3", Target: "h1"}, "the DRBD disk of h1 has none of the writes of h3")
 	s = change(t, s, Command{Kind: KindBegin, Operation: Failover, Backend: "h3"}, Command{Kind: KindAdvance, Phase: PhaseDetach})
-	refused(t, s, Command{Kind: KindAcceptLoss, Backend: "h2"}, "the disk of h2 lacks all that h3 has written")
-	refused(t, s, Command{Kind: KindAdvance, Phase: PhasePromote, Backend: "h1"}, "the disk of h1 lacks all that h3 has written")
+	refused(t, s, Command{Kind: KindAcceptLoss, Backend: "h2"}, "the DRBD disk of h2 has none of the writes of h3")
+	refused(t, s, Command{Kind: KindAdvance, Phase: PhasePromote, Backend: "h1"}, "the DRBD disk of h1 has none of the writes of h3")
 }
 
 // TestStandbyMayBeAheadOfTheDisk checks that a standby is marked to be rebuilt when an outdated disk takes
@@ -219,7 +219,7 @@ func TestTheHoldersDiskComesBack(t *testing.T) {
 func TestAcceptedLossOfADisk(t *testing.T) {
 	s := oneServer(t)
 	accept := Command{Kind: KindAcceptLoss, Backend: "h2"}
-	refused(t, s, accept, "h1 is the primary, and works")
+	refused(t, s, accept, "h1 is the primary and has not failed")
 	s = change(t, s, Command{Kind: KindSetStatus, Backend: "h1", Status: StatusDown}, accept)
 	if why := s.Disk.MayHold("h2"); why != "" {
 		t.Errorf("h2 must not take over: %s", why)

@@ -1,6 +1,9 @@
 package cluster
 
-import "time"
+import (
+	"regexp"
+	"time"
+)
 
 // MaxEvents is the maximum length of State.Events.
 const MaxEvents = 100
@@ -77,9 +80,9 @@ var eventForms = []struct{ name, text string }{
 	EventNodeAdded:        {"node_added", "added"},
 	EventNodeRemoved:      {"node_removed", "removed"},
 	EventNodeChanged:      {"node_changed", "configuration changed (%s)"},
-	EventNodesReordered:   {"nodes_reordered", "backends in another order"},
-	EventFileFaulty:       {"file_faulty", "its configuration file has a fault, the old configuration is in force"},
-	EventFileMended:       {"file_mended", "its configuration file has no fault any more"},
+	EventNodesReordered:   {"nodes_reordered", "order of the backends changed"},
+	EventFileFaulty:       {"file_faulty", "the configuration file has an error, so the previous configuration remains in effect"},
+	EventFileMended:       {"file_mended", "the configuration file is valid again"},
 	EventNodeUp:           {"node_up", "up"},
 	EventNodeWaiting:      {"node_waiting", "waiting"},
 	EventNodeStopped:      {"node_stopped", "stopped for the switchover"},
@@ -113,12 +116,12 @@ var eventForms = []struct{ name, text string }{
 	EventDiscarded:        {"discarded", "%s discarded"},
 	EventTrouble:          {"trouble", ""},
 	EventTroubleOver:      {"trouble_over", ""},
-	EventSessionsEnded:    {"sessions_ended", "ended the sessions that its replay waited for"},
-	EventUnprotected:      {"unprotected", "writes go on without a synchronous standby"},
-	EventProtected:        {"protected", "all that was written is on a synchronous standby, after %s without"},
-	EventLossAccepted:     {"loss_accepted", "is to take over, whatever it lacks"},
-	EventDiskBehind:       {"disk_behind", "its disk does not get what is written"},
-	EventDiskCurrent:      {"disk_current", "its disk has everything"},
+	EventSessionsEnded:    {"sessions_ended", "terminated the sessions that blocked WAL replay"},
+	EventUnprotected:      {"unprotected", "writes continue without a synchronous standby"},
+	EventProtected:        {"protected", "all commits are on a synchronous standby, after %s without one"},
+	EventLossAccepted:     {"loss_accepted", "chosen to take over even if it lacks commits"},
+	EventDiskBehind:       {"disk_behind", "its DRBD disk no longer receives writes"},
+	EventDiskCurrent:      {"disk_current", "its DRBD disk is up to date"},
 	EventStandbyNames:     {"standby_names", "application names: %s"},
 }
 
@@ -141,7 +144,29 @@ func (k *EventKind) UnmarshalText(text []byte) error {
 }
 
 // Text returns the description of the event for operators. It does not include the name of the backend.
-func (e Event) Text() string { return currentWording.eventText(e) }
+func (e Event) Text() string {
+	for _, r := range storedTexts {
+		if r.kind == e.Kind {
+			e.Detail, e.Reason = r.stored.ReplaceAllString(e.Detail, r.shown), r.stored.ReplaceAllString(e.Reason, r.shown)
+		}
+	}
+	return currentWording.eventText(e)
+}
+
+// storedTexts rewords details and reasons that Apply writes into the State. Apply must store the same text as the released
+// versions do, so they can be reworded only for display.
+var storedTexts = []struct {
+	kind   EventKind
+	stored *regexp.Regexp
+	shown  string
+}{
+	{EventDiscarded, regexp.MustCompile(`^(\S+) has all that it had$`), "$1 has all of this server's WAL"},
+	{EventNodeToRebuild, regexp.MustCompile(`^it may have log that the disk of (\S+) lacks$`), "it may have WAL that the disk of $1 lacks"},
+	{EventNodeToRebuild, regexp.MustCompile(`^the cluster has the data of (\S+) now$`), "the cluster has adopted the data of $1"},
+	{EventSynchronous, regexp.MustCompile(`^synchronous_standby_names is its operator's$`), "pgproxy no longer manages synchronous_standby_names"},
+	{EventStandbyNames, regexp.MustCompile(`^the standbys change to unique ones$`), "the standbys are changing to unique names"},
+	{EventStandbyNames, regexp.MustCompile(`^only the unique ones confirm commits$`), "only the unique names can confirm commits"},
+}
 
 // operationEvents holds the kinds of events for the start, the steps and the abort of each kind of operation.
 var operationEvents = map[OperationKind]struct{ begins, step, ended EventKind }{

@@ -103,7 +103,7 @@ func (e *edit) addChange(change Change) {
 // recordLoss records how much WAL the former primary b had that its successor does not have.
 func (e *edit) recordLoss(b *Backend, c Command) error {
 	if c.Lost == nil && c.Reason == "" {
-		return errors.New("it is not said what is lost")
+		return errors.New("the command has neither a loss nor a reason")
 	}
 	for i, change := range slices.Backward(e.Changes) {
 		if change.From != b.Name || change.To == b.Name {

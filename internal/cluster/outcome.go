@@ -114,7 +114,7 @@ func (all Reports) CannotServe(member string, now time.Time) string {
 	case f == nil || !f.Step.Probed() || f.Probed < OutageAfter:
 		return ""
 	case f.LoginRefused():
-		return f.Backend + " refuses its monitor role"
+		return f.Backend + " refuses this member's monitor role"
 	case f.Hangs && f.Probed < hangsAfter, !f.Hangs && affectsAllMembers(f.SQLState), !all.othersWrite(member, r.At.Add(-f.Probed), now):
 		return ""
 	}
@@ -152,16 +152,16 @@ func (all Reports) Unavailable(a Address, now time.Time) (since time.Time, why s
 	r, ok := all[a.Holder]
 	switch {
 	case a.Holder == "":
-		return a.Since, "no member is fit to hold it"
+		return a.Since, "no member is able to hold the virtual IP"
 	case !ok:
 		return now, "" // the holder has not reported to a new leader yet
 	case now.Sub(r.At) >= staleReport:
-		return r.At, a.Holder + " is gone"
+		return r.At, a.Holder + " is unreachable"
 	}
 	if l := r.Link(a.Address); l != nil && l.Missing > 0 {
-		why = a.Holder + " cannot put it on its interface"
+		why = a.Holder + " cannot add the virtual IP to its interface"
 		if l.Foreign != "" {
-			why = "a host outside of the cluster uses it"
+			why = "a host outside the cluster uses the virtual IP"
 		}
 		return r.At.Add(-l.Missing), why
 	}

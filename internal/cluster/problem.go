@@ -76,41 +76,41 @@ var problemForms = []struct {
 	ProblemUnknown:            {"", "%s", false},
 	ProblemNotReplaced:        {"not_replaced", "%s", false},
 	ProblemWritesFail:         {"writes_fail", "no client can write: %s", false},
-	ProblemCommitsWait:        {"commits_wait", "commits wait for a synchronous standby of %s, and too few are there", false},
+	ProblemCommitsWait:        {"commits_wait", "commits wait because too few of the synchronous standbys in %s are connected; bring a standby back", false},
 	ProblemAddressUnavailable: {"address_unavailable", "clients cannot connect to %s", false},
-	ProblemCannotServe:        {"cannot_serve", "it cannot serve clients: %s", false},
+	ProblemCannotServe:        {"cannot_serve", "the member cannot serve clients: %s", false},
 	ProblemSplitBrain:         {"split_brain", "split brain: %s", false},
-	ProblemDiskBehind:         {"disk_behind", "its disk lacks what was written, and the server cannot do without the other host", false},
-	ProblemDiskAside:          {"disk_aside", "a standby has taken its place, and its disk is kept as it was: docs/storage.md has the way back", false},
+	ProblemDiskBehind:         {"disk_behind", "its DRBD disk lacks recent commits, so this host cannot take over; check the host, its disk and the DRBD link", false},
+	ProblemDiskAside:          {"disk_aside", "a standby has replaced the server on its DRBD disk, which is kept unchanged; see docs/drbd.md to move back", false},
 	ProblemImpostor:           {"impostor", "%s", false},
 	ProblemGuaranteeVoid:      {"guarantee_void", "a failover can lose acknowledged commits despite failover.synchronous: %s", false},
-	ProblemUnprotected:        {"unprotected", "writes are on no synchronous standby, and a failover waits for this server", false},
+	ProblemUnprotected:        {"unprotected", "recent commits may be on no standby, so a failover would wait for this server to return; make sure that a standby is streaming", false},
 	ProblemSyncNotInEffect:    {"synchronous_not_in_effect", "failover.synchronous is configured, but not in effect: %s", false},
 	ProblemLoopStalled:        {"loop_stalled", "an event loop has kept its clients waiting for more than a second; that is a bug in pgproxy", false},
-	ProblemRecoveryWaits:      {"recovery_waits", "its recovery does not get on: %s", false},
-	ProblemFileFaulty:         {"file_faulty", "its configuration file has a fault, the old configuration is in force: %s", false},
-	ProblemLoginRefused:       {"login_refused", "it refuses pgproxy's monitor on %s", false},
-	ProblemAgentLockedOut:     {"agent_locked_out", "the pgproxy of its host cannot control it: %s", false},
-	ProblemNotStreaming:       {"not_streaming", "it does not stream from %s; its log says why", false},
-	ProblemNotReplaying:       {"not_replaying", "it does not replay its log: %s", false},
-	ProblemReceiverLost:       {"receiver_lost", "since the primary has changed, these receivers do not get its log and may have to be copied again: %s", false},
+	ProblemRecoveryWaits:      {"recovery_waits", "the rebuild of the server is not making progress: %s", false},
+	ProblemFileFaulty:         {"file_faulty", "the configuration file has an error, so the previous configuration remains in effect: %s", false},
+	ProblemLoginRefused:       {"login_refused", "the server refuses the login of the monitor role from %s", false},
+	ProblemAgentLockedOut:     {"agent_locked_out", "the agent cannot query the server, and so cannot manage it: %s", false},
+	ProblemNotStreaming:       {"not_streaming", "the standby does not stream from %s; check its server log", false},
+	ProblemNotReplaying:       {"not_replaying", "the standby is not replaying WAL: %s", false},
+	ProblemReceiverLost:       {"receiver_lost", "these outside receivers get no WAL from the new primary, and may need a new base backup: %s", false},
 	ProblemDiskFilling:        {"disk_filling", "the disk of %s is nearly full", false},
 	ProblemArchiveHole:        {"archive_hole", "the WAL archive may have a hole, so take a new base backup: %s", false},
 	ProblemArchiveBacklog:     {"archive_backlog", "WAL from before the last change of the primary is not archived: %s", false},
-	ProblemArchiveFails:       {"archive_fails", "its log is not archived: %s waits, and the server's log says why", false},
-	ProblemArchiveLate:        {"archive_late", "its archive is too slow: log has waited for more than %s", false},
+	ProblemArchiveFails:       {"archive_fails", "WAL archiving fails for %s; check the server log", false},
+	ProblemArchiveLate:        {"archive_late", "WAL has been waiting to be archived for more than %s; check archive_command", false},
 	ProblemCertificate:        {"certificate_expires", "its certificate is about to expire: %s", false},
-	ProblemUnprepared:         {"unprepared", "missing for a failover: %s", true},
+	ProblemUnprepared:         {"unprepared", "a prerequisite for failover is missing: %s", true},
 	ProblemDurability:         {"durability", "some acknowledged commits are not protected by synchronous replication: %s", true},
-	ProblemCommandLine:        {"command_line", "its command line overrides its configuration files: %s", true},
-	ProblemRestart:            {"needs_restart", "its pgproxy has to be restarted for %s", true},
-	ProblemServerRestart:      {"server_needs_restart", "PostgreSQL has to be restarted for %s", true},
-	ProblemNoReaders:          {"no_readers", "it gets all reads: %s", true},
-	ProblemSyncChanged:        {"synchronous_changed", "synchronous_standby_names was set to %s, and pgproxy puts it back", true},
+	ProblemCommandLine:        {"command_line", "the server's command line overrides its configuration files: %s", true},
+	ProblemRestart:            {"needs_restart", "pgproxy has to be restarted to apply %s", true},
+	ProblemServerRestart:      {"server_needs_restart", "PostgreSQL has to be restarted to apply %s", true},
+	ProblemNoReaders:          {"no_readers", "the primary gets all reads: %s", true},
+	ProblemSyncChanged:        {"synchronous_changed", "synchronous_standby_names was set to %s outside of pgproxy, which restores its own value", true},
 	ProblemSlow:               {"slow", "%s", true},
-	ProblemPaused:             {"paused", "nobody can write, because the primary is paused: pgproxy resume", false},
-	ProblemFailoverOff:        {"failover_off", "nobody takes the place of a lost primary: pgproxy failover on", false},
-	ProblemDetached:           {"detached", "it is not used, and takes no primary's place: pgproxy attach %s", false},
+	ProblemPaused:             {"paused", "no client can write, because the primary is paused: pgproxy resume", false},
+	ProblemFailoverOff:        {"failover_off", "automatic failover is off, so a lost primary is not replaced: pgproxy failover on", false},
+	ProblemDetached:           {"detached", "the server is detached, so it gets no queries and cannot be promoted: pgproxy attach %s", false},
 }
 
 // fourthReleaseProblems are the kinds that releases before FourthRelease cannot decode.
@@ -219,55 +219,55 @@ func (k ProblemKind) resolvedText() string {
 	case ProblemNotStreaming:
 		return "streams again"
 	case ProblemLoginRefused:
-		return "lets pgproxy's monitor in again"
+		return "accepts the login of the monitor role again"
 	case ProblemAgentLockedOut:
-		return "lets the pgproxy of its host in again"
+		return "accepts queries from its agent again"
 	case ProblemNotReplaying:
-		return "replays its log again"
+		return "replays WAL again"
 	case ProblemArchiveLate:
-		return "its archive keeps up again"
+		return "WAL archiving has caught up"
 	case ProblemRecoveryWaits:
-		return "its recovery goes on"
+		return "the rebuild is making progress again"
 	case ProblemNoReaders:
-		return "a standby takes reads again"
+		return "a standby serves reads again"
 	case ProblemWritesFail:
 		return "clients can write again"
 	case ProblemCommitsWait:
-		return "commits wait no longer"
+		return "commits no longer wait for a missing standby"
 	case ProblemReceiverLost:
-		return "no receiver outside of the cluster is missed any more"
+		return "no outside WAL receiver is missing anymore"
 	case ProblemSplitBrain:
-		return "its split brain is over"
+		return "the split brain is resolved"
 	case ProblemDiskFilling:
-		return "its disk has room again"
+		return "the disk has enough free space again"
 	case ProblemArchiveFails:
-		return "its log is archived again"
+		return "WAL archiving works again"
 	case ProblemCertificate:
 		return "its certificate is renewed"
 	case ProblemRestart:
-		return "its pgproxy has all of its file in force"
+		return "pgproxy no longer needs a restart"
 	case ProblemServerRestart:
-		return "PostgreSQL has all of its settings in force"
+		return "PostgreSQL no longer needs a restart"
 	case ProblemSyncChanged:
-		return "synchronous_standby_names is as pgproxy has it again"
+		return "synchronous_standby_names has pgproxy's value again"
 	case ProblemImpostor:
-		return "only its own standbys use their slots and names again"
+		return "no unknown server uses the slot or name of a standby anymore"
 	case ProblemGuaranteeVoid:
 		return "its commits wait for a standby again"
 	case ProblemArchiveHole:
 		return "the hole in the WAL archive is no longer reported"
 	case ProblemArchiveBacklog:
-		return "the WAL that it had kept is archived"
+		return "the WAL from before the last change of the primary is archived"
 	case ProblemDurability:
 		return "no setting weakens synchronous replication any more"
 	case ProblemCommandLine:
-		return "it runs with the settings of its files again"
+		return "the server's command line no longer overrides its configuration files"
 	case ProblemUnprepared:
-		return "nothing is missing for a failover any more"
+		return "all prerequisites for failover are met"
 	case ProblemFileFaulty, ProblemNotReplaced, ProblemSlow, ProblemPaused, ProblemFailoverOff, ProblemDetached, ProblemUnprotected, ProblemDiskBehind,
 		ProblemDiskAside, ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemUnknown:
 	}
-	return "answers in time again"
+	return "responds in time again"
 }
 
 // Text returns the description of the problem for operators. It does not include the name of the backend or

@@ -14,7 +14,7 @@ type Report struct {
 	Epoch   uint64        `json:"epoch"`             // epoch of the last State that the member has applied
 	// how the member's configuration file differs from the State; empty if it does not
 	Differs string `json:"differs,omitempty"`
-	Config  string `json:"config,omitempty"`  // fingerprint of the backends in the member's configuration file
+	Config  string `json:"config,omitempty"`  // fingerprint of the backends and the SyncRule in its configuration file
 	Version string `json:"version,omitempty"` // pgproxy version of the member, for display
 
 	Probes []ProbeResult `json:"sights,omitempty"` // latest probe result for each backend
@@ -49,7 +49,7 @@ type Report struct {
 
 // DiffersByFault is the prefix of Report.Differs if the member's configuration file has an error. The error
 // message follows it.
-const DiffersByFault = "the file has a fault, the old configuration is in force: "
+const DiffersByFault = "the file has an error, so the previous configuration remains in effect: "
 
 // PauseReport describes the progress of a pause on one member.
 type PauseReport struct {

@@ -201,23 +201,23 @@ func (s *State) check() error {
 		}
 		names[b.Name] = true
 		if (b.Role == RolePrimary) != (b.Name == s.Primary) {
-			return fmt.Errorf("backend %s is %s, the primary is %q", b.Name, b.Role, s.Primary)
+			return fmt.Errorf("backend %s has role %s, but the primary is %q", b.Name, b.Role, s.Primary)
 		}
 		if b.Role == RolePrimary && (b.Rebuild || b.Status == StatusDetached || b.Status == StatusRecovering) {
 			return fmt.Errorf("primary %s has status %s, rebuild %t", b.Name, b.Status, b.Rebuild)
 		}
 		if (b.Status == StatusRecovering) != (b.Recovery != nil) {
-			return fmt.Errorf("backend %s is %s, its recovery %+v", b.Name, b.Status, b.Recovery)
+			return fmt.Errorf("backend %s has status %s, but its recovery is %+v", b.Name, b.Status, b.Recovery)
 		}
 	}
 	if s.Primary != "" && !names[s.Primary] {
 		return fmt.Errorf("primary %s is not a backend", s.Primary)
 	}
 	if s.Former != "" && (s.Primary != "" || !names[s.Former]) {
-		return fmt.Errorf("former primary %s is not a backend, or the primary is %q", s.Former, s.Primary)
+		return fmt.Errorf("former primary %s is not a backend, or is set although the primary is %q", s.Former, s.Primary)
 	}
 	if s.Primary != "" && (s.Timeline == 0 || s.SystemID == 0) {
-		return fmt.Errorf("primary %s has timeline %d, system identifier %d", s.Primary, s.Timeline, s.SystemID)
+		return fmt.Errorf("primary %s has timeline %d and system identifier %d, but neither may be 0", s.Primary, s.Timeline, s.SystemID)
 	}
 	if err := s.checkOperation(); err != nil {
 		return err
@@ -230,12 +230,12 @@ func (s *State) check() error {
 		addresses[a.Address] = true
 	}
 	if len(s.Events) > MaxEvents {
-		return fmt.Errorf("%d events", len(s.Events))
+		return fmt.Errorf("%d events are more than the limit", len(s.Events))
 	}
 	var last uint64
 	for _, e := range s.Events {
 		if e.Epoch < last || e.Epoch > s.Epoch {
-			return fmt.Errorf("event of epoch %d after %d, epoch of the state %d", e.Epoch, last, s.Epoch)
+			return fmt.Errorf("event of epoch %d is out of order: the previous event has epoch %d and the state has epoch %d", e.Epoch, last, s.Epoch)
 		}
 		last = e.Epoch
 	}
@@ -249,20 +249,20 @@ func (s *State) checkOperation() error {
 	}
 	switch {
 	case o.ID == 0 || o.ID > s.Epoch:
-		return fmt.Errorf("operation %d, epoch of the state %d", o.ID, s.Epoch)
+		return fmt.Errorf("operation ID %d is invalid for a state of epoch %d", o.ID, s.Epoch)
 	case o.Kind == OperationUnknown || o.Phase == PhaseUnknown:
 		return fmt.Errorf("operation %d is a %s in phase %s", o.ID, o.Kind, o.Phase)
 	case s.Backend(o.Old) == nil:
 		return fmt.Errorf("operation %d: old primary %q is not a backend", o.ID, o.Old)
 	case o.BarrierBegun() != (s.Primary == ""):
-		return fmt.Errorf("operation %d in phase %s, the primary is %q", o.ID, o.Phase, s.Primary)
+		return fmt.Errorf("operation %d is in phase %s, but the primary is %q", o.ID, o.Phase, s.Primary)
 	case o.Old != s.LastPrimary():
-		return fmt.Errorf("operation %d: old primary %s, but %q is or was the last", o.ID, o.Old, s.LastPrimary())
+		return fmt.Errorf("operation %d replaces %s, but the last primary is %q", o.ID, o.Old, s.LastPrimary())
 	case (o.Phase == PhasePromote) != (o.Candidate != ""):
-		return fmt.Errorf("operation %d in phase %s, the candidate is %q", o.ID, o.Phase, o.Candidate)
+		return fmt.Errorf("operation %d is in phase %s, but the candidate is %q", o.ID, o.Phase, o.Candidate)
 	case o.Candidate != "":
 		if c := s.Backend(o.Candidate); c == nil || c.Rebuild {
-			return fmt.Errorf("operation %d: candidate %q cannot be one", o.ID, o.Candidate)
+			return fmt.Errorf("operation %d: candidate %q is not a backend or needs a rebuild", o.ID, o.Candidate)
 		}
 	}
 	return nil

@@ -86,7 +86,7 @@ func syncConfig(tokens []syncToken) (SyncNames, error) {
 	}
 	num, err := strconv.ParseInt(tokens[0].text, 10, 32)
 	if err != nil || num < 1 {
-		return SyncNames{}, fmt.Errorf("number %q", tokens[0].text)
+		return SyncNames{}, fmt.Errorf("invalid number of standbys %q", tokens[0].text)
 	}
 	n.Num = int(num)
 	if tokens[1].kind != '(' {
@@ -109,7 +109,7 @@ func (n *SyncNames) list(tokens []syncToken, end syncKind) error {
 		case next == end && (end == syncEnd || tokens[0].kind == syncEnd):
 			return nil
 		default:
-			return errors.New("something follows the names, or a parenthesis is missing")
+			return errors.New("unexpected text after the names, or a missing parenthesis")
 		}
 	}
 }

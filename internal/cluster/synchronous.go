@@ -158,7 +158,7 @@ func (e *edit) checkChosen(c *Chosen, primary string) error {
 		return fmt.Errorf("method %d: %w", c.Rule.Method, ErrUnknown)
 	}
 	if (c.Num == 0) != (len(c.Names) == 0) {
-		return fmt.Errorf("%d of %d standbys", c.Num, len(c.Names))
+		return fmt.Errorf("commits cannot wait for %d of %d standbys", c.Num, len(c.Names))
 	}
 	for i, name := range c.Names {
 		if e.Backend(name) == nil || name == primary || slices.Contains(c.Names[:i], name) {
@@ -225,7 +225,7 @@ func (e *edit) confirmSyncStandbys(c Command) error {
 	case e.Operation.BarrierBegun():
 		return fmt.Errorf("a %s is under way", e.Operation.Kind)
 	case g == nil || len(g.Standbys) == 0:
-		return errors.New("commits wait for nobody")
+		return errors.New("no synchronous standby is chosen")
 	case g.InForce:
 		return nil
 	}
@@ -279,15 +279,15 @@ func (e *edit) acceptLoss(b *Backend, c Command) error {
 	disk := e.OnDisk(e.LastPrimary()) || e.OnDisk(b.Name)
 	switch {
 	case e.Guarantee == nil && !disk:
-		return errors.New("failover.synchronous is off: detach gives up a lost server")
+		return errors.New("failover.synchronous is off; use pgproxy detach to give up a lost server")
 	case e.FailoverOff:
-		return errors.New("failover is off, and nobody takes the primary's place: pgproxy failover on")
+		return errors.New("failover is off, so the primary cannot be replaced; run pgproxy failover on first")
 	case b.Name == e.LastPrimary():
-		return fmt.Errorf("%s is or was the primary", b.Name)
+		return fmt.Errorf("%s is the current or most recent primary", b.Name)
 	case b.Rebuild || b.Status == StatusDetached:
-		return fmt.Errorf("%s cannot be promoted: %s, rebuild %t", b.Name, b.Status, b.Rebuild)
+		return fmt.Errorf("%s cannot be promoted (status: %s, needs a rebuild: %t)", b.Name, b.Status, b.Rebuild)
 	case e.Primary != "" && e.Backend(e.Primary).Status != StatusDown && !slices.ContainsFunc(e.Problems, Problem{Kind: ProblemNotReplaced, Backend: e.Primary}.Same):
-		return fmt.Errorf("%s is the primary, and works", e.Primary)
+		return fmt.Errorf("%s is the primary and has not failed", e.Primary)
 	case disk:
 		return e.acceptDiskLoss(b, c)
 	case e.Guarantee.Accepted == b.Name:
@@ -360,5 +360,5 @@ func (g *Guarantee) AtStake(primary string) string {
 	if g == nil || g.Suspended.IsZero() {
 		return ""
 	}
-	return fmt.Sprintf("what was committed since %s UTC may be on %s alone", g.Suspended.UTC().Format(time.DateTime), primary)
+	return fmt.Sprintf("commits since %s UTC may exist only on %s", g.Suspended.UTC().Format(time.DateTime), primary)
 }

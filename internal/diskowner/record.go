@@ -78,7 +78,7 @@ func (d Disk) SetAside() Disk {
 func (d Disk) MayHold(host string) string {
 	switch {
 	case !slices.Contains(d.Hosts, host):
-		return host + " does not have the disk"
+		return host + " is not a host of the DRBD disk"
 	case d.Term != 0 && !slices.Contains(d.Current, host) && d.Accepted != host:
 		return "the disk of " + host + " lacks commits that were acknowledged"
 	}
@@ -90,7 +90,7 @@ func (d Disk) MayHold(host string) string {
 // start.
 func (d Disk) Give(host string) (Disk, error) {
 	if why := d.MayHold(host); why != "" {
-		return d, fmt.Errorf("%s cannot hold it: %s", host, why)
+		return d, fmt.Errorf("%s cannot own the DRBD disk: %s", host, why)
 	}
 	if d.Term == 0 {
 		d.Current = []string{host} // the state of the other disks is not known yet
@@ -104,9 +104,9 @@ func (d Disk) Give(host string) (Disk, error) {
 func (d Disk) Accept(host string) (Disk, error) {
 	switch {
 	case !slices.Contains(d.Hosts, host):
-		return d, fmt.Errorf("%s does not have the disk", host)
+		return d, fmt.Errorf("%s is not a host of the DRBD disk", host)
 	case slices.Contains(d.Current, host):
-		return d, fmt.Errorf("the disk of %s has every acknowledged commit: it takes over without an order", host)
+		return d, fmt.Errorf("the disk of %s has every acknowledged commit, so it can take over without --accept-loss", host)
 	}
 	d.Accepted, d.Standby = host, ""
 	return d, nil
@@ -144,9 +144,9 @@ func (d Disk) Rejoin(host string, term uint64, peer string, seen uint64) (Disk, 
 	}
 	switch {
 	case !slices.Contains(d.Hosts, peer):
-		return d, fmt.Errorf("%s does not have the disk", peer)
+		return d, fmt.Errorf("%s is not a host of the DRBD disk", peer)
 	case seen < d.Since:
-		return d, fmt.Errorf("writes have gone to fewer disks since they were seen to be the same")
+		return d, fmt.Errorf("writes have gone to only one disk since the disks were seen in sync")
 	}
 	d.Current = slices.Clone(d.Current)
 	for _, h := range []string{host, peer} {
@@ -160,7 +160,7 @@ func (d Disk) Rejoin(host string, term uint64, peer string, seen uint64) (Disk, 
 
 func (d Disk) checkOwner(host string, term uint64) error {
 	if d.Holder != host || d.Term != term {
-		return fmt.Errorf("%s does not hold the disk in term %d: %s does, in term %d", host, term, d.Holder, d.Term)
+		return fmt.Errorf("%s does not own the disk in term %d: the owner is %q, in term %d", host, term, d.Holder, d.Term)
 	}
 	return nil
 }

@@ -37,7 +37,7 @@ func TestOnlyACurrentDiskIsGiven(t *testing.T) {
 	_, err := d.Give("h2")
 	refused(t, err, "the disk of h2 lacks commits that were acknowledged")
 	_, err = d.Give("h3")
-	refused(t, err, "h3 does not have the disk")
+	refused(t, err, "h3 is not a host of the DRBD disk")
 	if d = must(t)(d.Give("h1")); d.Term != 2 {
 		t.Errorf("term %d, want 2", d.Term)
 	}
@@ -46,7 +46,7 @@ func TestOnlyACurrentDiskIsGiven(t *testing.T) {
 func TestOnlyTheHolderMayRelyOnOneDisk(t *testing.T) {
 	d := must(t)(pair(t).Give("h2"))
 	_, err := d.Rely("h1", 1, "h1", 10)
-	refused(t, err, "h1 does not hold the disk in term 1: h2 does, in term 2")
+	refused(t, err, `h1 does not own the disk in term 1: the owner is "h2", in term 2`)
 	if !slices.Contains(d.Current, "h1") {
 		t.Errorf("current is %v; h1 still has everything", d.Current)
 	}
@@ -64,11 +64,11 @@ func TestOnlyTheHolderMayRelyOnOneDisk(t *testing.T) {
 func TestALateLookDoesNotRejoin(t *testing.T) {
 	d := must(t)(pair(t).Rely("h1", 1, "h1", 10))
 	_, err := d.Rejoin("h1", 1, "h2", 9)
-	refused(t, err, "to fewer disks since")
+	refused(t, err, "to only one disk since")
 	d = must(t)(d.Rejoin("h1", 1, "h2", 10))
 	d = must(t)(d.Rely("h1", 1, "h1", 20)) // the link broke again
 	_, err = d.Rejoin("h1", 1, "h2", 19)
-	refused(t, err, "to fewer disks since")
+	refused(t, err, "to only one disk since")
 }
 
 func TestChangesShareNothing(t *testing.T) {
@@ -96,9 +96,9 @@ func TestAFailedDiskOfTheHolder(t *testing.T) {
 func TestAcceptedHost(t *testing.T) {
 	d := must(t)(pair(t).Rely("h1", 1, "h1", 10))
 	_, err := d.Accept("h3")
-	refused(t, err, "h3 does not have the disk")
+	refused(t, err, "h3 is not a host of the DRBD disk")
 	_, err = d.Accept("h1")
-	refused(t, err, "it takes over without an order")
+	refused(t, err, "it can take over without --accept-loss")
 
 	accepted := must(t)(d.Accept("h2"))
 	if w := accepted.Withdraw(); w.MayHold("h2") == "" {

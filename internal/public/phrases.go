@@ -31,7 +31,7 @@ var slots = []string{
 
 // phrases lists, one per line, the parts of reasons that pgproxy composes itself. A phrase may have a slot
 // only where pgproxy inserts a configured value or a number.
-const phrases = evidencePhrases + operationPhrases + statusPhrases + outagePhrases + configurationPhrases
+const phrases = evidencePhrases + operationPhrases + statusPhrases + outagePhrases + configurationPhrases + earlierPhrases
 
 // evidencePhrases are the row names of the table in docs/failover.md, S4, and the evidence for each row.
 const evidencePhrases = `
@@ -48,59 +48,58 @@ no logins
 disk hangs
 cannot write
 unreachable
-its postmaster only waits for the archive, or for somebody who receives its log
-its agent sees that it does not run
-its agent sees that its postmaster is gone
-nobody listens there for NAMES
-its host acknowledges nothing to NAMES
-NAME is silent
-its postmaster has been stopped for DURATION
-it runs, and cannot be reached by NAMES
-it has answered nobody for DURATION
-it has answered nobody for DURATION, nor does NAME; only the kernel of its host does
-the process that was asked does nothing
-the process that was asked works or waits for its turn
-no agent can tell why
-no new process answers NAMES
+its postmaster is only waiting for the archiver or a WAL receiver
+its agent reports that PostgreSQL is not running
+its agent reports that the postmaster has exited
+it refuses connections from NAMES
+its host does not acknowledge TCP packets from NAMES
+member NAME does not report
+its postmaster has been suspended by a signal for DURATION
+it is running, but cannot be reached by NAMES
+it has not responded to any member for DURATION
+only the kernel of its host responds
+the probed process is stopped or asleep
+the probed process is busy or waiting for I/O or CPU
+no agent can determine why
+it does not respond to new logins from NAMES
 not seen by NAMES
-it has not taken a write for DURATION, nor the rest of the server's log
-it runs, and no member that can serve clients reaches it (NAMES)
+neither a test write nor the pending WAL has reached the disk for DURATION
+it is running, but no member that can serve clients reaches it (NAMES)
 it is a standby now`
 
 // operationPhrases describe the progress of a failover or switchover, or what prevents it.
 const operationPhrases = `
 ordered by OPERATOR
-by order of an operator
+chosen by an operator
 failover
 switchover
-its agent is gone
-it is not replaced
-nobody takes its place
-nobody takes its place yet
-it is not pgproxy that promotes
+its agent does not report
+the primary is unavailable, but it is not replaced
+the primary is unavailable, but it is not replaced yet
+pgproxy does not manage failover
 failover is off
 it was shut down cleanly and has DURATION to come back
-no standby has the rest of its log yet, which it still sends
+it is still sending its last WAL, which no standby has yet
 it was fenced, and is being started as the primary again
 it is being started again
-it is being started again where it was
-only NAME could take its place, which is to be copied anew
-it has not been seen since the start and has DURATION to come up
+it is being started again on the same host
+the only candidate NAME is waiting for a rebuild
+it has not been seen since the members started, and has DURATION to come up
 it has DURATION to come back
 no standby can be promoted
-no standby with the recorded history can be reached
-it was to be copied anew
-NAME is to take over by order of an operator, and cannot be promoted yet
-what was acknowledged may be on NAMES alone
-what was acknowledged may be on a standby that is not in backends alone
-what was committed since TIME may be on NAME alone
-NAME had more of the log than NAME, and may hold what was acknowledged
-NAME lacks log that NAME has
-start that server, or give up what it has by pgproxy promote NODE --accept-loss
+no standby on the cluster's timeline history is reachable
+it is waiting for a rebuild
+NAME was chosen by an operator, but cannot be promoted yet
+acknowledged commits may exist only on NAMES
+acknowledged commits may exist only on a standby that is not in backends
+commits since TIME may exist only on NAME
+NAME had more WAL than NAME, which may include acknowledged commits
+NAME lacks WAL that NAME has
+start that server, or give up those commits with pgproxy promote NODE --accept-loss
 it has just taken over from NAME, which failed in the same way; remove the cause, or use pgproxy promote NODE
 it has just taken over from NAME, which failed in the same way; remove the cause, or use pgproxy detach NAME
 NAME cannot write either, or a majority does not reach it
-NAME takes its place when it has replayed its log; no other server has as much
+NAME is still replaying WAL, and no other server has as much WAL
 NAME is lost
 NAME is back
 NAME is detached
@@ -108,17 +107,16 @@ NAME can be started again
 NAME can come back
 NAME lags by more than NUMBER MB
 NAME runs as a standby
-NAME is not a standby that can be reached
-NAME does not stream, and would not get the last of the log
-the agent of NAME does not answer
-the pgproxy of NAME does not answer
+NAME is not a reachable standby
+NAME does not stream, so it would not receive the last WAL
+the agent of NAME does not report
 member NAME cannot take part
 NAME cannot write its files, and so cannot shut down cleanly
-NAME has not received all in time
+NAME has not received all WAL in time
 NAME did not stop in time
 NAME did not start again
-it has received all
-it has the log up to LSN on timeline NUMBER
+it has received all WAL
+it has WAL up to LSN on timeline NUMBER
 NUMBER bytes
 the switchover failed
 it was a standby for a moment and is the primary again
@@ -126,19 +124,19 @@ it is lost
 not promoted within DURATION
 its promotion was given up
 it is promoted with its old data
-it has the disk
+it takes over the DRBD disk
 it has crashed twice within a minute
 it has not taken over within DURATION
-NAME holds the disk
+NAME owns the DRBD disk
 only NAME gets it
-NAME does not have the disk
+NAME is not a host of the DRBD disk
 the disk of NAME lacks commits that were acknowledged
-bring the other host back, or give them up by pgproxy promote NAME --accept-loss
-standby NAME takes over by pgproxy promote NAME --accept-loss
-a standby has taken its place
+bring the other host back, or give up those commits with pgproxy promote NAME --accept-loss
+standby NAME can take over with pgproxy promote NAME --accept-loss
+a standby has replaced the server on the DRBD disk
 it may have log that the disk of NAME lacks
 an operator did without what only the disk of NAME had
-NAME and NAME have written without each other, up to SIZE on NAME and SIZE on NAME. Look at both. To throw away what NAME wrote, run there
+NAME and NAME have both written while disconnected, up to SIZE on NAME and SIZE on NAME. Examine both. To discard the writes of NAME, run on that host
 drbdadm disconnect NAME; drbdadm connect --discard-my-data NAME
 NAME has all that it had
 NUMBER transaction that NAME did not get
@@ -146,42 +144,42 @@ NUMBER transactions that NAME did not get`
 
 // statusPhrases explain the status or role of a backend, and the assignment of a virtual IP.
 const statusPhrases = `
-it answers
+it responds
 it streams
 the only primary
 promoted again
-promoted by another
+promoted outside of pgproxy
 the former primary is back
-it says that it is a standby
+it runs as a standby
 its system identifier changed
 its timeline went back
-its system identifier is NUMBER, the cluster's NUMBER
-it says that it is a primary, on timeline NUMBER; the recorded one is NUMBER
-it follows timeline NUMBER, the recorded one is NUMBER
-a primary on timeline NUMBER, whose primary was another
-there was another timeline NUMBER
+its system identifier is NUMBER, but the cluster's is NUMBER
+it runs as a primary on timeline NUMBER, but is not the recorded primary; the cluster is on timeline NUMBER
+it follows timeline NUMBER, but the cluster is on timeline NUMBER
+it ran as a second primary on timeline NUMBER
+its timeline NUMBER has a different history from the cluster's
 it is marked to be rebuilt
 the cluster has the data of NAME now
-the pgproxy of its host does not answer
+the agent on its host does not report
 an operator has paused that, and pg_wal_replay_resume() ends it
 its log may say why
 NAME is STATUS
 NAME is no standby that answers
 NAME has other data
 NAME is further behind than balance.max_lag
-no standby can confirm them
+no standby is available to confirm commits
 an unknown server has confirmed commits in the name of NAME
-nobody holds it
+it had no holder
 there is no standby
 NAME is the primary
 NAME is a standby
 NAME is a witness
 NAME is stopping
-NAME is gone
-NAME has been late for DURATION
+NAME is unreachable
+NAME has exceeded balance.max_lag for DURATION
 NAME does not reach the primary
 NAME does not reach its gateway
-NAME has no carrier
+NAME has no carrier on its interface
 NAME has no such address in its configuration
 NAME cannot serve`
 
@@ -191,7 +189,7 @@ cause unknown
 last SQLSTATE CODE
 commits wait for a synchronous standby
 the members had no majority
-pgproxy did not run
+pgproxy was not running
 an operator has paused the primary
 a failover is under way
 a switchover is under way
@@ -199,13 +197,13 @@ there is no primary
 NAME was fenced because its member had no majority
 NAME has no lease
 NAME refuses the monitor role of NAME
-NAME refuses its monitor role
+NAME refuses this member's monitor role
 NAME does not respond to member NAME
 NAME cannot write
 default_transaction_read_only is on
 its WAL does not reach the disk
 its disk does not respond
-its commits wait for a standby, and its agent cannot choose another one
+its commits wait for a standby, and its agent is not available to choose another standby
 a write fails with SQLSTATE CODE
 a write to PATH fails
 the disk of PATH is full
@@ -223,9 +221,9 @@ its login on NAME fails, while other members can write
 its write on NAME fails, while other members can write
 its commit on NAME fails, while other members can write
 clients cannot connect to ADDRESS
-no member is fit to hold it
-NAME cannot put it on its interface
-a host outside of the cluster uses it
+no member is able to hold the virtual IP
+NAME cannot add the virtual IP to its interface
+a host outside the cluster uses the virtual IP
 NAMES cannot connect to it on NAME`
 
 // configurationPhrases describe how a member's configuration file differs from the State or has changed it.

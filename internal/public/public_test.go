@@ -43,6 +43,15 @@ func TestText(t *testing.T) {
 	}
 }
 
+// TestDiffers checks that the position of a configuration error is shown for members of this release and of earlier ones.
+func TestDiffers(t *testing.T) {
+	for _, prefix := range []string{cluster.DiffersByFault, "the file has a fault, the old configuration is in force: "} {
+		if got, want := differs(prefix+"p.yaml:3:1: alice: unknown key"), prefix+"p.yaml:3:1 "+Hidden; got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
 func TestProblemDetails(t *testing.T) {
 	for _, tt := range []struct {
 		kind         cluster.ProblemKind
@@ -78,7 +87,7 @@ func TestDecisionsArePublic(t *testing.T) {
 	// command matches the output of a script for a command, and captures its reason.
 	command := regexp.MustCompile(`^[a-z][^:=]*: (.*)`)
 	// noReason matches lines that are not commands, and problems whose text is fixed by their kind.
-	noReason := regexp.MustCompile(`^(ask|waiting):|^trouble \S+ (it gets|it does not stream|it refuses|its recovery|its split|split brain|the pgproxy|lets|.* again$)`)
+	noReason := regexp.MustCompile(`^(ask|waiting):|^trouble \S+ (the primary gets|the standby does not stream|the server refuses|the rebuild|the split|split brain|the agent cannot|.* again$)`)
 	// foreign matches the error messages that the scripts invent for agents and servers.
 	foreign := regexp.MustCompile(`it did not work|its disk is full|its data_dir takes|too little space|connection refused$`)
 	scripts, _ := filepath.Glob("../../failover/testdata/*")

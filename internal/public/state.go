@@ -91,8 +91,10 @@ func Reports(reports cluster.Reports) cluster.Reports {
 }
 
 func differs(text string) string {
-	if fault, found := strings.CutPrefix(text, cluster.DiffersByFault); found {
-		return cluster.DiffersByFault + errorLocation(fault)
+	for _, prefix := range []string{cluster.DiffersByFault, earlierDiffersByFault} {
+		if fault, found := strings.CutPrefix(text, prefix); found {
+			return prefix + errorLocation(fault)
+		}
 	}
 	return Text(text)
 }

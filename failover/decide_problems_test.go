@@ -1,0 +1,25 @@
+package failover
+
+import (
+	"testing"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// TestProblemsKeepTheirKindAsText checks that Apply recognizes the kind of each problem that the leader proposes at
+// SecondRelease, where a command carries only the problem's text.
+func TestProblemsKeepTheirKindAsText(t *testing.T) {
+	for _, want := range []cluster.Problem{
+		{Kind: cluster.ProblemNotReplaced, Backend: "h1", Detail: notReplacedPrefix + "why"},
+		{Kind: cluster.ProblemNotReplaced, Backend: "h1", Detail: notReplacedYetPrefix + "why"},
+		{Kind: cluster.ProblemNotStreaming, Backend: "h1", Detail: "h2"},
+		{Kind: cluster.ProblemLoginRefused, Backend: "h1", Detail: "m1: why"},
+		{Kind: cluster.ProblemSlow, Backend: "h1", Detail: "slow: why"},
+	} {
+		p := &pass{state: cluster.State{Format: cluster.SecondRelease, Backends: []cluster.Backend{{Name: "h1"}}}}
+		p.proposeProblem(want, false)
+		if got := p.state.Problem("h1"); got == nil || *got != want {
+			t.Errorf("got %+v, want %+v", got, want)
+		}
+	}
+}
