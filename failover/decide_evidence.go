@@ -66,8 +66,8 @@ type evidence struct {
 	primary              bool
 
 	agent           string        // name of the member on the backend's host; empty if there is none
-	agentSilent     time.Duration // time since that member's last report; 0 if it is reachable
-	agentNotSeenYet bool          // the leader is so new that this member may not have reported yet
+	agentSilent     time.Duration // time since the agent's last report; 0 if it is reachable
+	agentNotSeenYet bool          // the leader is so new that the agent may not have reported to it yet
 	local           *cluster.Local
 	inspectionAge   time.Duration // time since the agent's last inspection
 	runningFor      time.Duration // how long the agent has been reporting a running postmaster to this leader
