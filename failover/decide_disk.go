@@ -9,7 +9,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
-// otherHost returns the backend that has the disk of b, too; nil: b has its disk to itself.
+// otherHost returns the other host of b's DRBD disk, or nil if b is not on a DRBD disk.
 func (p *pass) otherHost(b *cluster.Backend) *cluster.Backend {
 	if b == nil || !p.state.OnDisk(b.Name) {
 		return nil
@@ -17,8 +17,9 @@ func (p *pass) otherHost(b *cluster.Backend) *cluster.Backend {
 	return p.state.Backend(p.state.Disk.Other(b.Name))
 }
 
-// specs returns the backends of the leader's file, as far as all members can read them.
-func (p *pass) specs() []cluster.Spec {
+// backendSpecs returns the backends in the leader's configuration. It omits the storage setting until all
+// members can decode it.
+func (p *pass) backendSpecs() []cluster.Spec {
 	if p.state.Format >= cluster.ThirdRelease {
 		return p.in.Backends
 	}
@@ -29,85 +30,89 @@ func (p *pass) specs() []cluster.Spec {
 	return all
 }
 
-// ruledOut returns why the State does not let a host take over the disk, or "".
-func (p *pass) ruledOut(b *cluster.Backend) string {
+// whyRuledOut returns the reason why the State forbids a host to take over the DRBD disk, or "" if it does
+// not.
+func (p *pass) whyRuledOut(b *cluster.Backend) string {
 	if b.Status == cluster.StatusDetached {
 		return b.Name + " is detached"
 	}
 	return p.state.Disk.MayHold(b.Name)
 }
 
-// whyNotHold returns why a host cannot take over the disk now, or "".
-func (p *pass) whyNotHold(b *cluster.Backend) string {
-	if why := p.ruledOut(b); why != "" || p.local(b) != nil {
+// whyCannotOwnDisk returns the reason why a host cannot take over the DRBD disk now, or "" if it can.
+func (p *pass) whyCannotOwnDisk(b *cluster.Backend) string {
+	if why := p.whyRuledOut(b); why != "" || p.agentReport(b) != nil {
 		return why
 	}
-	return "the pgproxy of " + b.Name + " does not answer"
+	return "the agent of " + b.Name + " does not report"
 }
 
-// whyNotMoved returns what stands against having the other host take over the disk of a server that is lost.
+// whyNotMoved returns the reason why the other DRBD host should not take over from a lost server now, or ""
+// if it should.
 func (p *pass) whyNotMoved(old, other *cluster.Backend) string {
 	lost := p.lostFor(old)
-	back := min(lost, p.in.Reports[old.Agent].Up) // one whose host was away has its time from then on, and is silent since before
+	back := min(lost, p.in.Reports[old.Agent].Up) // if the host was restarted, count from the start of its member
 	hung := p.views[old.Name].finding.verdict == verdictHung && back == lost
 	switch {
-	case p.local(old) != nil && !hung && !p.local(old).CrashedAgain && back < p.in.RestartWait+agentStartWait:
-		return "it is being started again where it was"
-	case p.views[old.Name].seen < p.majority() && p.allStartedLately() && lost < p.in.StartWait:
-		return fmt.Sprintf("it has not been seen since the start and has %v to come up", p.in.StartWait)
+	case p.agentReport(old) != nil && !hung && !p.agentReport(old).CrashedAgain && back < p.in.RestartWait+agentStartWait:
+		return "it is being started again on the same host"
+	case p.views[old.Name].seen < p.majority() && p.allStartedRecently() && lost < p.in.StartWait:
+		return fmt.Sprintf("it has not been seen since the members started, and has %v to come up", p.in.StartWait)
 	}
-	if p.secondLine() != nil {
+	if p.fallbackStandby() != nil {
 		return ""
 	}
-	return p.whyNotReplacedBy(other)
+	return p.whyNoTakeover(other)
 }
 
-// secondLine returns the standby that an operator has ordered to take the place of the server on two hosts, if it could; else nil.
-func (p *pass) secondLine() *cluster.Backend {
+// fallbackStandby returns the standby that an operator has chosen to replace the server on the DRBD disk. It
+// returns nil if there is none or it cannot be promoted.
+func (p *pass) fallbackStandby() *cluster.Backend {
 	if b := p.state.Backend(p.state.Disk.Standby); b != nil && p.mayBecomePrimary(b) {
 		return b
 	}
 	return nil
 }
 
-// nextHolder returns a host that can take over a disk that was set aside, or nil.
-func (p *pass) nextHolder() *cluster.Backend {
+// nextDiskOwner returns a host that can take over a DRBD disk that has no owner, or nil if there is none.
+func (p *pass) nextDiskOwner() *cluster.Backend {
 	for _, host := range p.state.Disk.Hosts {
-		if b := p.state.Backend(host); p.whyNotHold(b) == "" {
+		if b := p.state.Backend(host); p.whyCannotOwnDisk(b) == "" {
 			return b
 		}
 	}
 	return nil
 }
 
-// whyNotReplacedBy is whyNotHold of the host that is to take the place of a lost one, with the way out.
-func (p *pass) whyNotReplacedBy(b *cluster.Backend) string {
-	why := p.whyNotHold(b)
+// whyNoTakeover is like whyCannotOwnDisk, but appends the commands with which an operator can proceed.
+func (p *pass) whyNoTakeover(b *cluster.Backend) string {
+	why := p.whyCannotOwnDisk(b)
 	if why != "" && why == p.state.Disk.MayHold(b.Name) {
-		why += ": bring the other host back, or give them up by pgproxy promote " + b.Name + " --accept-loss"
+		why += ": bring the other host back, or give up those commits with pgproxy promote " + b.Name + " --accept-loss"
 	}
-	for _, s := range p.backends() {
+	for _, s := range p.activeBackends() {
 		if why != "" && !p.state.OnDisk(s.Name) && p.mayBecomePrimary(s) {
-			return why + "; standby " + s.Name + " takes over by pgproxy promote " + s.Name + " --accept-loss"
+			return why + "; standby " + s.Name + " can take over with pgproxy promote " + s.Name + " --accept-loss"
 		}
 	}
 	return why
 }
 
-// diskGiven: nobody uses the old server any more, and the disk goes to the host that did not have it last. An operator's order for a
-// standby comes first: the hosts may answer, and have nothing on their disks that starts.
-func (p *pass) diskGiven(o *cluster.Operation) {
-	if b := p.secondLine(); b != nil {
-		if l := p.local(b); l.Operation == o.ID && l.Detached {
-			p.advance(cluster.PhasePromote, b.Name, fmt.Sprintf("by order of an operator; it has the log up to %v on timeline %d", l.End, l.Timeline))
+// chooseDiskOwner handles PhaseDetach for a DRBD disk by giving the disk to the host that did not own it
+// last. A standby that an operator has chosen takes precedence, because the hosts may be reachable and still
+// be unable to start the server.
+func (p *pass) chooseDiskOwner(o *cluster.Operation) {
+	if b := p.fallbackStandby(); b != nil {
+		if l := p.agentReport(b); l.Operation == o.ID && l.Detached {
+			p.advance(cluster.PhasePromote, b.Name, fmt.Sprintf("chosen by an operator; it has WAL up to %v on timeline %d", l.End, l.Timeline))
 		} else {
-			p.wait("%s: %s has not said how far it got", o.Kind, b.Name)
+			p.wait("%s: %s has not reported its WAL position", o.Kind, b.Name)
 		}
 		return
 	}
-	if p.state.Disk.Aside() { // for a standby that was given up
-		if next := p.nextHolder(); next != nil {
-			p.advance(cluster.PhasePromote, next.Name, "it has the disk")
+	if p.state.Disk.Aside() { // the disk was set aside for a standby that has since been abandoned
+		if next := p.nextDiskOwner(); next != nil {
+			p.advance(cluster.PhasePromote, next.Name, "it takes over the DRBD disk")
 		} else {
 			p.wait("%s: neither host can take the disk over", o.Kind)
 		}
@@ -115,99 +120,106 @@ func (p *pass) diskGiven(o *cluster.Operation) {
 	}
 	last := p.state.Backend(p.state.Disk.Holder)
 	if last == nil {
-		p.wait("%s: nobody holds the disk yet", o.Kind)
+		p.wait("%s: the DRBD disk has no owner yet", o.Kind)
 		return
 	}
 	next := p.otherHost(last)
-	why := p.whyNotReplacedBy(next)
+	why := p.whyNoTakeover(next)
 	if why == "" {
-		p.advance(cluster.PhasePromote, next.Name, "it has the disk")
+		p.advance(cluster.PhasePromote, next.Name, "it takes over the DRBD disk")
 		return
 	}
-	if last.Name == o.Old && p.whyNotHold(last) == "" {
+	if last.Name == o.Old && p.whyCannotOwnDisk(last) == "" {
 		p.end("%s; %s can be started again", why, last.Name)
 		return
 	}
 	p.wait("%s: %s", o.Kind, why)
-	p.setTrouble(p.state.Backend(o.Old), "nobody takes its place: "+why)
+	p.setNotReplaced(p.state.Backend(o.Old), notReplacedPrefix+why)
 }
 
-// cannotMove returns why a move by order ends before anything was stopped; "" it goes on.
-func (p *pass) cannotMove(o *cluster.Operation, agents time.Duration) string {
+// whyNoDiskSwitchover returns the reason to abort a switchover between DRBD hosts before the server is
+// stopped, or "" if it can continue.
+func (p *pass) whyNoDiskSwitchover(o *cluster.Operation, agents time.Duration) string {
 	if p.views[o.Old].down {
 		return o.Old + " is lost"
 	}
-	if why := p.ruledOut(p.state.Backend(o.Target)); why != "" || p.inPhase() < agents {
+	if why := p.whyRuledOut(p.state.Backend(o.Target)); why != "" || p.timeInPhase() < agents {
 		return why
 	}
-	return p.whyNotHold(p.state.Backend(o.Target))
+	return p.whyCannotOwnDisk(p.state.Backend(o.Target))
 }
 
-// diskReleased: the old server of a move has stopped, and its disk has all that it wrote.
-func (p *pass) diskReleased(o *cluster.Operation) {
-	l := p.local(p.state.Backend(o.Old))
+// finishDiskStopPhase gives the DRBD disk to the target of a switchover when the old server has stopped. If
+// that fails, it has the old server restarted.
+func (p *pass) finishDiskStopPhase(o *cluster.Operation) {
+	l := p.agentReport(p.state.Backend(o.Old))
 	mine := l != nil && l.Operation == o.ID
 	switch {
 	case mine && l.Failed != "":
 		p.advance(cluster.PhaseRestart, "", l.Failed)
-	case p.ruledOut(p.state.Backend(o.Target)) != "":
-		p.advance(cluster.PhaseRestart, "", p.ruledOut(p.state.Backend(o.Target)))
+	case p.whyRuledOut(p.state.Backend(o.Target)) != "":
+		p.advance(cluster.PhaseRestart, "", p.whyRuledOut(p.state.Backend(o.Target)))
 	case mine && l.Stopped:
-		p.advance(cluster.PhasePromote, o.Target, "it has the disk")
+		p.advance(cluster.PhasePromote, o.Target, "it takes over the DRBD disk")
 	case l == nil && p.views[o.Old].down:
-		p.end("%s is lost", o.Old) // and then fail over
-	case p.inPhase() >= p.in.StopWait:
+		p.end("%s is lost", o.Old) // beginFailover handles the lost primary
+	case p.timeInPhase() >= p.in.StopWait:
 		p.advance(cluster.PhaseRestart, "", o.Old+" did not stop in time")
 	default:
 		p.wait("%s: %s is being stopped", o.Kind, o.Old)
 	}
 }
 
-// diskNotTaken: a host does not manage to take over, and the other one could. Recovery takes what it takes.
-func (p *pass) diskNotTaken(o *cluster.Operation) {
+// abandonDiskCandidate gives up a DRBD host that has not taken over within promote_wait, if another server
+// can take over. It sets no time limit on crash recovery.
+func (p *pass) abandonDiskCandidate(o *cluster.Operation) {
 	b := p.state.Backend(o.Candidate)
-	l := p.local(b)
-	if p.inPhase() < p.in.PromoteWait || l != nil && l.Server == cluster.ServerStarting || l != nil && l.Promoted {
+	l := p.agentReport(b)
+	if p.timeInPhase() < p.in.PromoteWait || l != nil && l.Server == cluster.ServerStarting || l != nil && l.Promoted {
 		return
 	}
-	if why := p.whyNotHold(p.otherHost(b)); why != "" && p.secondLine() == nil {
+	if why := p.whyCannotOwnDisk(p.otherHost(b)); why != "" && p.fallbackStandby() == nil {
 		p.wait("%s: %s does not take over, and %s", o.Kind, b.Name, why)
 		return
 	}
 	p.propose(cluster.Command{Kind: cluster.KindAbandon, Backend: b.Name, Reason: fmt.Sprintf("it has not taken over within %v", p.in.PromoteWait)})
 }
 
-// secondLineLost: the standby that was to take the place of the server on two hosts cannot be promoted. To give it up costs its data,
-// which may be the only good copy: a host that answers may have nothing that starts. So that is done when an operator has chosen another
-// standby, or for a host when the standby neither replays its log nor has come back in its time to start.
-func (p *pass) secondLineLost(b *cluster.Backend, why string, slow bool) {
+// abandonFallbackStandby handles a standby that should replace the server on the DRBD disk but cannot be
+// promoted. Abandoning it discards its data, which may be the only good copy, because a reachable DRBD host
+// may be unable to start the server. It is therefore abandoned only if an operator has chosen another
+// standby, or if a DRBD host can take over and the standby is neither replaying WAL nor within its
+// start_wait.
+func (p *pass) abandonFallbackStandby(b *cluster.Backend, why string, slow bool) {
 	kind := p.state.Operation.Kind
-	switch next := p.secondLine(); {
+	switch next := p.fallbackStandby(); {
 	case next != nil && next.Name != b.Name:
 	case slow:
-		p.wait("%s: %s replays its log", kind, b.Name)
+		p.wait("%s: %s is replaying WAL", kind, b.Name)
 		return
-	case p.nextHolder() == nil:
+	case p.nextDiskOwner() == nil:
 		p.wait("%s: %s cannot be promoted (%s), and neither host can take the disk over", kind, b.Name, why)
 		return
-	case p.views[b.Name].down && p.inStatus(b) < p.in.StartWait:
+	case p.views[b.Name].down && p.timeInStatus(b) < p.in.StartWait:
 		p.wait("%s: %s is lost, and has %v to come back", kind, b.Name, p.in.StartWait)
 		return
 	}
 	p.propose(cluster.Command{Kind: cluster.KindAbandon, Backend: b.Name, Reason: why})
 }
 
-// hasNoServer: the other host has it, or this one is about to start it.
+// hasNoServer reports whether b is a DRBD host on which no server is expected, because the other host runs it
+// or b has yet to start it.
 func (p *pass) hasNoServer(b *cluster.Backend) bool {
 	return p.state.OnDisk(b.Name) && b.Name != p.state.LastPrimary()
 }
 
-// passive: a host that does not hold the disk has no server to look at.
-func passive(p *pass) {
+// markPassiveHosts sets the status of a DRBD host that does not own the disk to waiting, because it has no
+// server to probe.
+func markPassiveHosts(p *pass) {
 	if p.state.Operation != nil || p.state.Disk == nil {
 		return
 	}
-	for _, b := range p.backends() {
+	for _, b := range p.activeBackends() {
 		if p.state.Passive(b.Name) {
 			p.setRole(b, cluster.RoleUnknown)
 			p.setStatus(b, cluster.StatusWaiting, "%s", p.state.WhyPassive())
@@ -215,30 +227,30 @@ func passive(p *pass) {
 	}
 }
 
-// splitBrain says what the two copies of the primary's disk have that the other one lacks, and how to end that; "" they can be made the
-// same.
+// splitBrain describes a split brain of the primary's DRBD disk and how to resolve it. It returns "" if DRBD
+// can resynchronize the disks.
 func (p *pass) splitBrain(b *cluster.Backend) string {
 	other := p.otherHost(b)
 	if other == nil || b.Name != p.state.Primary {
 		return ""
 	}
 	known := slices.IndexFunc(p.state.Problems, cluster.Problem{Kind: cluster.ProblemSplitBrain, Backend: b.Name}.Same)
-	own, its := p.disk(b), p.disk(other)
+	own, its := p.diskReport(b), p.diskReport(other)
 	unseen := func(d *cluster.LocalDisk) bool { return !d.Connected && len(d.Generations) == 0 }
 	switch {
 	case (unseen(own) || unseen(its)) && known >= 0:
-		return p.state.Problems[known].Detail // until both are seen again
+		return p.state.Problems[known].Detail // keep the problem until both hosts report their disks again
 	case !diskowner.Split(own.Generations, its.Generations):
 		return ""
 	}
-	return fmt.Sprintf("%[1]s and %[2]s have written without each other, up to %[3]s on %[1]s and %[4]s on %[2]s. Look at both. "+
-		"To throw away what %[2]s wrote, run there: drbdadm disconnect %[5]s; drbdadm connect --discard-my-data %[5]s",
+	return fmt.Sprintf("%[1]s and %[2]s have both written while disconnected, up to %[3]s on %[1]s and %[4]s on %[2]s. Examine both. "+
+		"To discard the writes of %[2]s, run on that host: drbdadm disconnect %[5]s; drbdadm connect --discard-my-data %[5]s",
 		b.Name, other.Name, megabytes(own.Ahead), megabytes(its.Ahead), its.Resource)
 }
 
-// disk returns what a host says of its copy, which may be nothing.
-func (p *pass) disk(b *cluster.Backend) *cluster.LocalDisk {
-	if l := p.local(b); l != nil && l.Disk != nil {
+// diskReport returns the state of b's DRBD disk, or an empty LocalDisk if its agent reports none.
+func (p *pass) diskReport(b *cluster.Backend) *cluster.LocalDisk {
+	if l := p.agentReport(b); l != nil && l.Disk != nil {
 		return l.Disk
 	}
 	return new(cluster.LocalDisk)

@@ -8,77 +8,83 @@ import (
 )
 
 const (
-	// restateEvery limits how often the cause of an outage changes, because each change is an event.
-	restateEvery = 5 * time.Second
-	// proofAge is how recent a commit must be to end an outage. During an outage every member probes more often than that.
-	proofAge = 3 * time.Second
-	// hindsight is how long a new leader looks for an outage that ended with its election.
-	hindsight = 10 * time.Second
+	// causeUpdateInterval is the minimum time between updates of an outage's cause, because each update
+	// creates an event.
+	causeUpdateInterval = 5 * time.Second
+	// maxCommitAge is how recent a commit must be to end an outage. During an outage every member probes more
+	// often than that.
+	maxCommitAge = 3 * time.Second
+	// lookbackWindow is how long after its election a leader checks for an outage that ended with the
+	// election.
+	lookbackWindow = 10 * time.Second
 )
 
-// gap describes why, and since when, clients cannot write through one virtual IP or one member.
-type gap struct {
-	worked   time.Time // the last sign that they could
+// writeGap describes why and since when clients cannot write through one virtual IP or one member.
+type writeGap struct {
+	worked   time.Time // last time at which writes were known to work
 	began    time.Time // when the failure was first seen
-	cause    string    // "" if it is not known
+	cause    string    // empty if unknown
 	sqlState string
 }
 
-// outageBegins records in the State that clients cannot write. It goes by the outcome that the members report, and looks for a
-// cause only afterwards. It comes first in a pass, because what ends the outage also removes the evidence.
-func outageBegins(p *pass) {
+// recordOutageStart records in the State that clients cannot write. It relies on the results of the members'
+// writes, even if the cause is unknown. It runs early in a pass, because a step that ends the outage also
+// removes the evidence of its cause.
+func recordOutageStart(p *pass) {
 	if p.state.Format < cluster.FourthRelease || p.state.LastPrimary() == "" || p.state.Outage != nil {
 		return
 	}
 	if g, found := p.gapWithoutLeader(); found {
 		p.proposeOutage(g)
-	} else if g, failing, _ := p.service(); failing && p.in.Now.Sub(g.began) >= cluster.OutageAfter {
+	} else if g, failing, _ := p.writeStatus(); failing && p.in.Now.Sub(g.began) >= cluster.OutageAfter {
 		p.proposeOutage(g)
 	}
 }
 
-// outageGoesOn keeps the cause of an outage up to date, and ends the outage at the first commit.
-func outageGoesOn(p *pass) {
+// updateOutage keeps the cause of an outage up to date, and ends the outage at the first successful commit.
+func updateOutage(p *pass) {
 	open := p.state.Outage
 	if open == nil {
 		return
 	}
-	switch g, failing, proven := p.service(); {
-	case failing && p.in.Now.Sub(open.Stated).Abs() >= restateEvery:
+	switch g, failing, proven := p.writeStatus(); {
+	case failing && p.in.Now.Sub(open.Stated).Abs() >= causeUpdateInterval:
 		p.proposeOutage(g)
 	case proven:
 		p.propose(cluster.Command{Kind: cluster.KindOutage, Off: true})
 	}
 }
 
-func (p *pass) proposeOutage(g gap) {
+func (p *pass) proposeOutage(g writeGap) {
 	p.propose(cluster.Command{Kind: cluster.KindOutage, Silent: p.in.Now.Sub(g.worked).Round(time.Millisecond), Reason: g.cause, SQLState: g.sqlState})
 }
 
-// service looks at every way by which clients write: the virtual IPs for writes or, without one, the members. failing says that
-// none of them works, and g describes the one that worked last. proven says that a commit has just succeeded on one of them.
-func (p *pass) service() (g gap, failing, proven bool) {
-	var gaps []gap
-	ways := p.writeAddresses()
-	if len(ways) == 0 {
+// writeStatus checks every path through which clients write: the virtual IPs for writes, or the members if
+// there is no such virtual IP. failing is true if no path works, and g then describes the path that failed
+// last. proven is true if a commit has just succeeded on a path.
+func (p *pass) writeStatus() (g writeGap, failing, proven bool) {
+	var gaps []writeGap
+	paths := p.writeAddresses()
+	if len(paths) == 0 {
 		for _, m := range p.members() {
 			if p.available(m) && !p.in.Reports[m].Witness {
-				ways = append(ways, cluster.Address{Holder: m})
+				paths = append(paths, cluster.Address{Holder: m})
 			}
 		}
 	}
-	for _, a := range ways {
+	for _, a := range paths {
 		if g, found := p.gapAt(a); found {
 			gaps = append(gaps, g)
 		} else if r, ok := p.in.Reports[a.Holder]; ok && p.in.present(a.Holder) {
-			committed := r.CommittedAfter(p.in.Now.Add(-proofAge)) && r.Outcome.Probing < tick // else its next probe may be hanging
-			proven = proven || committed || p.state.Paused != nil                              // nobody probes during a pause
+			// a probe that has run for longer than a tick may be hanging
+			committed := r.CommittedAfter(p.in.Now.Add(-maxCommitAge)) && r.Outcome.Probing < tick
+			proven = proven || committed || p.state.Paused != nil // members do not probe during a pause
 		}
 	}
-	if len(gaps) == 0 || len(gaps) < len(ways) {
-		return gap{}, false, proven
+	if len(gaps) == 0 || len(gaps) < len(paths) {
+		return writeGap{}, false, proven
 	}
-	return slices.MaxFunc(gaps, func(a, b gap) int { return a.began.Compare(b.began) }), true, false
+	return slices.MaxFunc(gaps, func(a, b writeGap) int { return a.began.Compare(b.began) }), true, false
 }
 
 // writeAddresses returns the virtual IPs through which clients write.
@@ -88,61 +94,65 @@ func (p *pass) writeAddresses() []cluster.Address {
 	})
 }
 
-// gapAt returns the gap at a virtual IP, or at a member if a.Address is empty. It returns false if there is none.
-func (p *pass) gapAt(a cluster.Address) (g gap, found bool) {
+// gapAt describes why writes fail through a virtual IP, or through the member a.Holder if a.Address is empty.
+// It returns false if they do not fail.
+func (p *pass) gapAt(a cluster.Address) (g writeGap, found bool) {
 	if a.Address != "" {
 		since, why := cluster.Reports(p.in.Reports).Unavailable(a, p.in.Now)
 		if a.Holder != "" && !p.in.present(a.Holder) {
-			since, why = p.lastReport(a.Holder), a.Holder+" is gone"
+			since, why = p.lastReport(a.Holder), a.Holder+" is unreachable"
 		}
-		if why != "" && (a.Holder != "" || p.fittest(a.Address) == "") { // a new address gets its holder in this pass
+		// an unassigned virtual IP gets its holder later in this pass
+		if why != "" && (a.Holder != "" || p.fittest(a.Address) == "") {
 			since = later(since, p.in.Since)
-			return gap{worked: since, began: since, cause: "clients cannot connect to " + a.Address + ": " + why}, true
+			return writeGap{worked: since, began: since, cause: "clients cannot connect to " + a.Address + ": " + why}, true
 		}
 	}
 	r := p.in.Reports[a.Holder]
 	f := r.Outcome.Failing()
 	if f == nil {
-		return gap{}, false
+		return writeGap{}, false
 	}
-	g = gap{worked: r.At.Add(-f.Worked), began: r.At.Add(-f.Began), cause: p.causeOf(a.Holder, f), sqlState: f.SQLState}
-	if got := a.Since.Add(-cluster.OutageAfter); got.After(g.began) && !a.Since.After(p.in.Now) { // it failed before it got the address
+	g = writeGap{worked: r.At.Add(-f.Worked), began: r.At.Add(-f.Began), cause: p.causeOf(a.Holder, f), sqlState: f.SQLState}
+	// the member was already failing before it got the virtual IP
+	if got := a.Since.Add(-cluster.OutageAfter); got.After(g.began) && !a.Since.After(p.in.Now) {
 		g.worked, g.began = got, got
 	}
 	return g, true
 }
 
-// gapWithoutLeader returns the time before this leadership in which no member had a lease, if the history lacks it. Nobody
-// could record that outage while it lasted. It needs the reports of a majority without witnesses, because any majority
-// includes a member of the previous one, and a witness observes nothing.
-func (p *pass) gapWithoutLeader() (g gap, found bool) {
+// gapWithoutLeader returns the period before this leadership in which no member had a lease, unless the
+// history already has it. That outage could not be recorded while it lasted. The function needs reports from
+// a majority, because any majority includes a member of the previous one. Witnesses do not count, because
+// they do not observe writes.
+func (p *pass) gapWithoutLeader() (g writeGap, found bool) {
 	n := len(p.state.Changes)
 	recorded := n > 0 && p.state.Changes[n-1].Outage && !p.state.Changes[n-1].At.Before(p.in.Since) && !p.state.Changes[n-1].At.After(p.in.Now)
-	if recorded || p.in.Now.Sub(p.in.Since) >= hindsight {
-		return gap{}, false
+	if recorded || p.in.Now.Sub(p.in.Since) >= lookbackWindow {
+		return writeGap{}, false
 	}
 	heard := 0
 	for _, r := range p.in.Reports {
 		switch o := r.Outcome; {
 		case r.Witness:
 		case o == nil || o.Failure == nil || o.Failure.Ended > 0 && r.At.Add(-o.Failure.Ended).Before(p.in.Since):
-			return gap{}, false
+			return writeGap{}, false
 		default:
 			heard++
 			g.worked = later(g.worked, r.At.Add(-o.Failure.Worked))
 		}
 	}
 	if g.cause = "the members had no majority"; len(p.in.Voters) == 1 {
-		g.cause = "pgproxy did not run"
+		g.cause = "pgproxy was not running"
 	}
 	return g, heard >= p.majority() && p.in.Since.Sub(g.worked) >= cluster.OutageAfter
 }
 
-// causeOf returns the cause of a member's failure, or "" if no evidence explains it. The result is shown on the open status
-// port, so it never contains the text of an error.
+// causeOf returns the cause of a member's write failure, or "" if no evidence explains it. The result is
+// shown on the unauthenticated status port, so it never contains an error message.
 func (p *pass) causeOf(member string, f *cluster.Failure) string {
 	primary := p.state.Backend(p.state.Primary)
-	l := p.local(primary)
+	l := p.agentReport(primary)
 	switch o := p.state.Operation; {
 	case f.Step == cluster.StepPaused:
 		return "an operator has paused the primary"

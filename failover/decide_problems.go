@@ -9,25 +9,26 @@ import (
 )
 
 const (
-	// calmWait is for how long a server must be without trouble until it has none any more. One that has too much to do answers
-	// in time now and then, and would fill the events.
-	calmWait = 30 * time.Second
-	// streamWait is for how long a standby may get no log. Its agent waits as long for one that it has rewound, and has changed by
-	// then what it can.
+	// problemClearDelay is how long a problem must be absent before it is ended. An overloaded server
+	// responds in time now and then, and would otherwise flood the events.
+	problemClearDelay = 30 * time.Second
+	// streamWait is how long a standby may receive no WAL before that is a problem. Its agent waits equally
+	// long for a rewound standby to stream, and has made the corrections that it can by then.
 	streamWait = 2 * time.Minute
-	// stalledWait is how long a standby's stream may stall before that is a problem. Commits cease to wait for it much earlier.
+	// stalledWait is how long a standby's stream may stall before that is a problem. Commits stop waiting for
+	// the standby much earlier.
 	stalledWait = 10 * time.Second
 )
 
-// troubled: something is wrong with a server that goes on being used, or is not any more. What keeps a former primary from
-// being replaced stays although it answers.
-func troubled(p *pass) {
+// updateProblems records and ends the problems of servers that remain in use. It skips the former primary,
+// whose ProblemNotReplaced must stay even if the server responds.
+func updateProblems(p *pass) {
 	if p.state.Format < cluster.SecondRelease {
 		return
 	}
-	for _, b := range p.backends() {
+	for _, b := range p.activeBackends() {
 		found := p.problems(b)
-		if p.state.Format < cluster.ThirdRelease { // earlier releases know one at a time
+		if p.state.Format < cluster.ThirdRelease { // earlier releases store only one problem for each backend
 			found = found[:min(1, len(found))]
 		}
 		if b.Name == p.state.Former {
@@ -36,50 +37,51 @@ func troubled(p *pass) {
 		for _, f := range found {
 			known := slices.IndexFunc(p.state.Problems, f.Same)
 			seen := b.Status == cluster.StatusUp || b.Status == cluster.StatusWaiting && f.Kind == cluster.ProblemLoginRefused
-			if seen && (known < 0 || p.restated(f, p.state.Problems[known])) {
-				p.report(f, false)
+			if seen && (known < 0 || p.detailChanged(f, p.state.Problems[known])) {
+				p.proposeProblem(f, false)
 			}
 		}
-		if v := p.views[b.Name]; !v.ok || v.finding.verdict != verdictAlive && v.finding.verdict != verdictSlow || b.Status == cluster.StatusDown || p.diskHangs(b) || p.unusable(b) != "" {
+		if v := p.views[b.Name]; !v.probed || v.finding.verdict != verdictAlive && v.finding.verdict != verdictSlow || b.Status == cluster.StatusDown || p.diskHangs(b) || p.whyUnusable(b) != "" {
 			continue
 		}
 		for _, known := range p.state.Problems {
-			if known.Backend == b.Name && !slices.ContainsFunc(found, known.Same) && p.calm(known) >= calmFor(known.Kind) {
-				p.report(known, true)
+			if known.Backend == b.Name && !slices.ContainsFunc(found, known.Same) && p.absentFor(known) >= clearDelayFor(known.Kind) {
+				p.proposeProblem(known, true)
 			}
 		}
 	}
 }
 
-// restated reports whether the agent says something else of a problem than before, or the standbys get no reads for another reason.
-// What the members see otherwise changes all the time.
-func (p *pass) restated(now, before cluster.Problem) bool {
-	l := p.local(p.state.Backend(now.Backend))
+// detailChanged reports whether a problem has a new detail that should be recorded. That applies only to
+// problems that the agent reports and to ProblemNoReaders. The details of other problems change constantly.
+func (p *pass) detailChanged(now, before cluster.Problem) bool {
+	l := p.agentReport(p.state.Backend(now.Backend))
 	lasts := now.Kind == cluster.ProblemNoReaders || l != nil && slices.Contains(l.Known(), now)
 	return p.state.Format >= cluster.ThirdRelease && lasts && now.Detail != before.Detail
 }
 
-// calmFor returns how long a problem must have been absent before it is over. That writes fail must not be said for longer than
-// it takes the agent to look again, and a problem that an operator ends by a command does not come back by itself.
-func calmFor(kind cluster.ProblemKind) time.Duration {
+// clearDelayFor returns how long a problem must be absent before it is ended. The delay is short for
+// ProblemWritesFail, which must not outlast the agent's next inspection. It is also short for problems that
+// an operator fixes with a command, because those do not recur by themselves.
+func clearDelayFor(kind cluster.ProblemKind) time.Duration {
 	if slices.Contains([]cluster.ProblemKind{
 		cluster.ProblemWritesFail, cluster.ProblemGuaranteeVoid, cluster.ProblemDurability, cluster.ProblemCommandLine, cluster.ProblemArchiveHole,
 	}, kind) {
 		return time.Second
 	}
-	return calmWait
+	return problemClearDelay
 }
 
-// calm returns for how long a problem has not been there, as far as this leader knows.
-func (p *pass) calm(known cluster.Problem) time.Duration {
+// absentFor returns how long this leader has not observed a recorded problem.
+func (p *pass) absentFor(known cluster.Problem) time.Duration {
 	return min(p.in.Now.Sub(p.in.Known.Troubled[known.Key()]), p.in.Now.Sub(p.in.Since))
 }
 
-// report proposes to note a problem, or that it is over.
-func (p *pass) report(problem cluster.Problem, over bool) {
+// proposeProblem proposes to record a problem, or to end it if over is true.
+func (p *pass) proposeProblem(problem cluster.Problem, over bool) {
 	c := cluster.Command{Kind: cluster.KindTrouble, Backend: problem.Backend, Problem: problem.Kind, Reason: problem.Detail, Off: over}
 	if p.state.Format < cluster.ThirdRelease {
-		c.Problem, c.Reason, c.Off = cluster.ProblemUnknown, problem.Text(), false
+		c.Problem, c.Reason, c.Off = cluster.ProblemUnknown, problem.LegacyText(), false
 		if over {
 			c.Reason = ""
 		}
@@ -87,13 +89,14 @@ func (p *pass) report(problem cluster.Problem, over bool) {
 	p.propose(c)
 }
 
-// problems returns what is wrong with a server that is no reason to replace it, what lasts longest first.
+// problems returns the observed problems of a server that are no reason to replace it. Those that tend to
+// last longest come first.
 func (p *pass) problems(b *cluster.Backend) (all []cluster.Problem) {
 	add := func(kind cluster.ProblemKind, detail string) {
 		all = append(all, cluster.Problem{Kind: kind, Backend: b.Name, Detail: detail})
 	}
 	v := p.views[b.Name]
-	var refused []string // members may have different passwords
+	var refused []string // members whose login is refused; they may have different passwords
 	why := ""
 	for _, m := range v.probes {
 		if m.LoginRefused != "" {
@@ -106,8 +109,8 @@ func (p *pass) problems(b *cluster.Backend) (all []cluster.Problem) {
 	if p.notStreaming(b) || p.stalledFor(b) >= stalledWait {
 		add(cluster.ProblemNotStreaming, p.state.Primary)
 	}
-	if p.state.Format >= cluster.ThirdRelease { // earlier releases have no such kinds
-		if l := p.local(b); l != nil {
+	if p.state.Format >= cluster.ThirdRelease { // earlier releases do not know the following kinds
+		if l := p.agentReport(b); l != nil {
 			all = append(all, slices.DeleteFunc(l.Known(), func(f cluster.Problem) bool { return !cluster.Command{Problem: f.Kind}.Known(&p.state) })...)
 			if l.Server == cluster.ServerUnknown && l.Postmaster == cluster.PostmasterRunning && l.Trouble != "" {
 				add(cluster.ProblemAgentLockedOut, l.Trouble)
@@ -126,7 +129,7 @@ func (p *pass) problems(b *cluster.Backend) (all []cluster.Problem) {
 	return all
 }
 
-// noReaders returns why no member sends reads to a standby; "" one does.
+// noReaders returns the reason why no member sends reads to a standby, or "" if at least one member does.
 func (p *pass) noReaders() (why string) {
 	for _, member := range p.members() {
 		r := p.in.Reports[member]
@@ -141,8 +144,9 @@ func (p *pass) noReaders() (why string) {
 	return why
 }
 
-// recoveryWaits: an order to copy a server anew stays in force until it is done.
-func recoveryWaits(p *pass) {
+// reportStuckRebuilds records a problem for each rebuild that has failed or whose agent is unreachable. The
+// rebuild stays pending until it succeeds.
+func reportStuckRebuilds(p *pass) {
 	if p.state.Format < cluster.ThirdRelease || p.state.Operation != nil {
 		return
 	}
@@ -153,11 +157,11 @@ func recoveryWaits(p *pass) {
 		}
 		why := b.Recovery.Failed
 		if b.Agent != "" && p.in.Now.Sub(p.in.goneAt(b.Agent)) >= detachWait {
-			why = "the pgproxy of its host does not answer"
+			why = "the agent on its host does not report"
 		}
 		now := cluster.Problem{Kind: cluster.ProblemRecoveryWaits, Backend: b.Name, Detail: why}
 		if known := slices.ContainsFunc(p.state.Problems, now.Same); why != "" || known {
-			p.report(now, why == "")
+			p.proposeProblem(now, why == "")
 		}
 	}
 }
@@ -170,48 +174,59 @@ func (p *pass) stalledFor(b *cluster.Backend) time.Duration {
 	return 0
 }
 
-// notStreaming reports whether a standby has got no log for streamWait, or gets none yet.
+// notStreaming reports whether a standby has received no WAL for streamWait. If the problem is already
+// recorded, it reports whether the standby still receives none.
 func (p *pass) notStreaming(b *cluster.Backend) bool {
 	known := p.in.Known.Idle[b.Name]
-	end, idle := p.idle(b)
+	end, idle := p.idleStandby(b)
 	if slices.ContainsFunc(p.state.Problems, cluster.Problem{Kind: cluster.ProblemNotStreaming, Backend: b.Name}.Same) {
-		return idle && (known.Since.IsZero() || end == known.End) // a new leader does not know since when
+		// a new leader does not know since when the standby has been idle
+		return idle && (known.Since.IsZero() || end == known.End)
 	}
 	return idle && !known.Since.IsZero() && end == known.End && p.in.Now.Sub(known.Since) >= streamWait
 }
 
-// idle reports whether b is up and does not stream from the primary, though there is one, and where its log ends. One that
-// follows an old timeline streams from another server.
-func (p *pass) idle(b *cluster.Backend) (end cluster.LSN, idle bool) {
+// idleStandby reports whether b is a standby that is up but does not stream from a working primary, and
+// returns the end of its WAL. A standby that streams on an old timeline counts as idle, because its source is
+// another server.
+func (p *pass) idleStandby(b *cluster.Backend) (end cluster.LSN, idle bool) {
 	primary := p.state.Backend(p.state.Primary)
 	if primary == nil || primary.Status != cluster.StatusUp || p.state.Operation != nil || b.Status != cluster.StatusUp {
 		return 0, false
 	}
-	o, ok := p.ready(b)
+	o, ok := p.readyObservation(b)
 	switch {
 	case !ok || o.Role != cluster.RoleStandby || o.Streaming && o.Timeline == p.state.Timeline:
 		return 0, false
 	case o.Streaming:
 		return 0, true
 	}
-	return o.LSN, p.managed() && b.Agent != "" // else it may have its log from an archive
+	return o.LSN, p.managed() && b.Agent != "" // a standby without an agent may be meant to restore WAL from an archive
 }
 
-// notReplaced: the primary is lost, and stays the primary. Operators find the reason in the events.
-func notReplaced(p *pass) {
+// reportBlockedFailover records a problem that explains why a lost primary is not being replaced.
+func reportBlockedFailover(p *pass) {
 	old := p.state.Backend(p.state.Primary)
-	if old == nil || p.state.Operation != nil || !p.managed() || old.Status != cluster.StatusDown && !p.diskHangs(old) && p.unusable(old) == "" || p.inStatus(old) < detachWait {
+	if old == nil || p.state.Operation != nil || !p.managed() || old.Status != cluster.StatusDown && !p.diskHangs(old) && p.whyUnusable(old) == "" || p.timeInStatus(old) < detachWait {
 		return
 	}
 	if why := p.whyNoFailover(old); why != "" {
-		p.setTrouble(old, "it is not replaced: "+why)
+		p.setNotReplaced(old, notReplacedPrefix+why)
 	}
 }
 
-// setTrouble records what keeps a lost primary from being replaced. Each change of that is an event.
-func (p *pass) setTrouble(old *cluster.Backend, why string) {
+// The detail of ProblemNotReplaced begins with one of these prefixes. Both must contain "it is not replaced", by which
+// cluster.Apply recognizes the kind up to SecondRelease.
+const (
+	notReplacedPrefix    = "the primary is unavailable, but it is not replaced: "
+	notReplacedYetPrefix = "the primary is unavailable, but it is not replaced yet: "
+)
+
+// setNotReplaced records why a lost primary is not being replaced. Each change of the reason creates an
+// event.
+func (p *pass) setNotReplaced(old *cluster.Backend, why string) {
 	problem := cluster.Problem{Kind: cluster.ProblemNotReplaced, Backend: old.Name, Detail: why}
 	if p.state.Format >= cluster.SecondRelease && !slices.ContainsFunc(p.state.Problems, func(q cluster.Problem) bool { return q.Same(problem) && q.Detail == why }) {
-		p.report(problem, false)
+		p.proposeProblem(problem, false)
 	}
 }

@@ -2,25 +2,24 @@ package failover
 
 import "github.com/pgproxy/pgproxy/internal/cluster"
 
-// rebuildMarked: a server that comes back only by a base backup, and whose agent
-// is there, gets one.
-func rebuildMarked(p *pass) {
+// beginRebuilds starts a rebuild of each server that is marked with Rebuild and whose agent is reporting.
+func beginRebuilds(p *pass) {
 	primary := p.state.Backend(p.state.Primary)
 	if !p.managed() || p.state.Operation != nil || primary == nil || primary.Status != cluster.StatusUp {
 		return
 	}
-	for _, b := range p.backends() {
-		if b.Rebuild && b.Name != p.state.Primary && p.local(b) != nil {
+	for _, b := range p.activeBackends() {
+		if b.Rebuild && b.Name != p.state.Primary && p.agentReport(b) != nil {
 			p.propose(cluster.Command{Kind: cluster.KindRecover, Backend: b.Name, Reason: "it is marked to be rebuilt"})
 		}
 	}
 }
 
-// historyKnown: the primary was adopted by what it was seen to be, and its agent can
-// tell the history of its timeline.
-func historyKnown(p *pass) {
+// recordTimelineHistory records the timeline history from the report of the primary's agent. The history is
+// missing if the primary was adopted on the basis of probes alone.
+func recordTimelineHistory(p *pass) {
 	b := p.state.Backend(p.state.Primary)
-	l := p.local(b)
+	l := p.agentReport(b)
 	if l == nil || len(p.state.History) > 0 || len(l.History) == 0 || p.state.Operation != nil ||
 		l.Server != cluster.ServerPrimary || l.Timeline != p.state.Timeline || b.Status != cluster.StatusUp {
 		return
@@ -30,17 +29,17 @@ func historyKnown(p *pass) {
 	})
 }
 
-// rebuilt: a recovery has ended.
-func rebuilt(p *pass) {
+// finishRebuilds records the success or failure of each rebuild that has ended.
+func finishRebuilds(p *pass) {
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
-		l := p.local(b)
+		l := p.agentReport(b)
 		if b.Status != cluster.StatusRecovering || l == nil || l.Recovery != b.Recovery.ID {
 			continue
 		}
-		o, ok := p.ready(b)
+		o, ok := p.readyObservation(b)
 		switch {
-		case l.Rebuilt && ok && o.Role == cluster.RoleStandby && o.Streaming && p.ours(o):
+		case l.Rebuilt && ok && o.Role == cluster.RoleStandby && o.Streaming && p.sameCluster(o):
 			p.propose(cluster.Command{Kind: cluster.KindRecovered, Backend: b.Name, Reason: "it streams"})
 		case !l.Rebuilt && l.Task == "" && l.Trouble != "":
 			p.propose(cluster.Command{Kind: cluster.KindRecoverFailed, Backend: b.Name, Reason: l.Trouble})
@@ -48,8 +47,8 @@ func rebuilt(p *pass) {
 	}
 }
 
-// formatRaised: every member's program reads a higher level.
-func formatRaised(p *pass) {
+// raiseFormat raises the format level of the State to the highest level that every voter can read.
+func raiseFormat(p *pass) {
 	level := cluster.Format
 	for _, v := range p.in.Voters {
 		r, ok := p.in.Reports[v]

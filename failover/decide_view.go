@@ -8,44 +8,42 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// backendView is what all members together report of one backend.
+// backendView merges the reports of all members on one backend.
 type backendView struct {
 	obs     cluster.Observation
-	ok      bool     // a member has probed it lately
-	down    bool     // another may take its place (S4)
-	finding finding  // why, where pgproxy itself decides
-	failed  []string // voting members whose last probe found it dead
-	reached int      // voting members whose last probe found it alive
-	seen    int      // voting members that saw it alive since their processes started
+	probed  bool     // obs is valid, because a member has probed the backend recently
+	down    bool     // the server counts as lost and may be replaced (S4)
+	finding finding  // verdict and evidence; set only if pgproxy manages failover
+	failed  []string // voters whose last probe got no response
+	reached int      // number of voters whose last probe got a response
+	seen    int      // number of voters that have had a response since they started
 	probes  []*memberProbe
 }
 
-// fresh is how old a probe may be to say something: the next one must have ended
-// by then.
-func (in *Input) fresh() time.Duration { return in.Interval + 2*in.Timeout + time.Second/2 }
+// maxProbeAge returns the age at which a probe result is outdated. The next probe must have ended by then.
+func (in *Input) maxProbeAge() time.Duration { return in.Interval + 2*in.Timeout + time.Second/2 }
 
-// present reports whether a member has reported so lately that it is not gone.
+// present reports whether a member's last report is recent enough to consider the member reachable.
 func (in *Input) present(member string) bool { return in.Now.Before(in.goneAt(member)) }
 
-// goneAt returns when a member counts as gone that does not report any more. A new
-// leader waits a moment for the first reports: every member sends one as soon as it
-// knows the leader.
+// goneAt returns the time at which a member counts as unreachable unless it reports again. A new leader waits
+// only briefly for first reports, because every member sends one as soon as it learns of the leader.
 func (in *Input) goneAt(member string) time.Time {
 	if r, ok := in.Reports[member]; ok {
 		return r.At.Add(max(goneAfter, in.Lease*7/10))
 	}
-	return in.Since.Add(firstReport)
+	return in.Since.Add(firstReportWait)
 }
 
 const (
-	// goneAfter is for how long a member may be silent with a lease of a second: it
-	// reports four times in a lease, so two were lost.
+	// goneAfter is the minimum time without a report after which a member counts as unreachable. With the
+	// default lease of one second, a member has missed two reports by then.
 	goneAfter = 700 * time.Millisecond
-	// firstReport is what a member has for its first report to a new leader.
-	firstReport = 150 * time.Millisecond
+	// firstReportWait is how long a new leader waits for a member's first report.
+	firstReportWait = 150 * time.Millisecond
 )
 
-// mergeReports merges what all members report.
+// mergeReports returns the merged view of each backend, by backend name.
 func (p *pass) mergeReports() map[string]*backendView {
 	all := make(map[string]*backendView, len(p.state.Backends))
 	for i := range p.state.Backends {
@@ -54,14 +52,14 @@ func (p *pass) mergeReports() map[string]*backendView {
 	return all
 }
 
-// mergeProbes merges what the members see of b. The newest answer in full counts; what
-// only some cannot reach is not down.
+// mergeProbes merges the members' probes of b. Unless b is down, the newest successful probe becomes the
+// observation. A backend is not down just because some members cannot reach it.
 func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 	l := &backendView{probes: p.memberProbes(b)}
 	failures, refused := 0, 0
 	var worst, alive, ready *memberProbe
 	for _, s := range l.probes {
-		l.ok = true
+		l.probed = true
 		switch {
 		case s.Alive && s.Ready:
 			ready = newer(ready, s)
@@ -89,7 +87,7 @@ func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 		l.finding = p.evidence(b, l.probes).find()
 		l.down = l.finding.down()
 	} else {
-		// Others replace it, and may well have done so.
+		// Another tool handles the failover and may already have performed it, so failed probes are enough.
 		l.down = len(l.failed) >= p.majority() && (failures > p.in.Retries || refused >= 2)
 	}
 	switch {
@@ -97,7 +95,7 @@ func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 		if worst != nil {
 			l.obs = worst.observation()
 		} else {
-			l.ok = false
+			l.probed = false
 		}
 	case ready != nil:
 		l.obs = ready.observation()
@@ -107,25 +105,25 @@ func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 	return l
 }
 
-// evidence returns what is known of b, as the table wants it.
+// evidence collects the data about b that the table of S4 needs.
 func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence {
 	e := &evidence{
 		voters: len(p.in.Voters), hungAfter: p.in.HungAfter, retries: p.in.Retries,
-		heard: p.heard(b), told: p.told(b), primary: b.Name == p.in.State.Primary, agent: b.Agent, local: p.local(b),
+		sinceWALMessage: p.sinceLastWALMessage(b), sinceStandbyResponse: p.sinceStandbysResponded(b), primary: b.Name == p.in.State.Primary, agent: b.Agent, local: p.agentReport(b),
 	}
 	if p.voter(b.Agent) && !p.in.present(b.Agent) {
-		e.silent = p.in.Now.Sub(p.lastReport(b.Agent))
+		e.agentSilent = p.in.Now.Sub(p.lastReport(b.Agent))
 	}
 	_, met := p.in.Reports[b.Agent]
-	e.unmet = !met && p.voter(b.Agent) && p.in.Now.Sub(p.in.Since) < goneAfter
+	e.agentNotSeenYet = !met && p.voter(b.Agent) && p.in.Now.Sub(p.in.Since) < goneAfter
 	if b.Name == p.in.State.Primary && !p.in.Known.Promoted.IsZero() && p.in.Now.Sub(p.in.Known.Promoted) < graceTime {
 		e.hungAfter *= graceFactor
 	}
 	if e.local != nil {
-		e.looked = p.in.Now.Sub(p.in.Reports[b.Agent].At) + e.local.Age
+		e.inspectionAge = p.in.Now.Sub(p.in.Reports[b.Agent].At) + e.local.Age
 		if since := p.in.Known.Runs[b.Name]; !since.IsZero() {
-			r := p.in.Reports[b.Agent] // its host may have been off meanwhile
-			e.runs = min(p.in.Now.Sub(since), r.Up+p.in.Now.Sub(r.At))
+			r := p.in.Reports[b.Agent] // limit the time to the agent's uptime, because its host may have been off
+			e.runningFor = min(p.in.Now.Sub(since), r.Up+p.in.Now.Sub(r.At))
 		}
 	}
 	for _, s := range probes {
@@ -136,43 +134,45 @@ func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence {
 	return e
 }
 
-// view returns what a member's probe says, with ages as of now.
+// view converts a member's probe to a memberView whose ages are relative to now.
 func (s *memberProbe) view(now time.Time, timeout time.Duration) memberView {
 	l := memberView{
-		member: s.member, answers: s.Alive, refused: s.Refused, probed: now.Sub(s.at), failures: s.Failures, err: s.Error,
-		answered: forever,
+		member: s.member, answers: s.Alive, refused: s.Refused, probeAge: now.Sub(s.at), failures: s.Failures, err: s.Error,
+		sinceResponse: forever,
 	}
 	e := s.Evidence
 	if e == nil {
-		l.older = true
+		l.olderRelease = true
 		if s.Alive {
-			l.answered = l.probed
+			l.sinceResponse = l.probeAge
 		} else {
-			l.unanswered = l.probed + s.Took + time.Duration(max(s.Failures-1, 0))*timeout
+			l.unanswered = l.probeAge + s.Took + time.Duration(max(s.Failures-1, 0))*timeout
 		}
 		return l
 	}
-	// What waited when the report was made may have been answered since. What was answered is as
-	// much older now as the report.
+	// The age of the last response has grown since the report. The ages of pending requests are not
+	// increased, because the server may have responded in the meantime.
 	if e.Answered > 0 {
-		l.answered = e.Answered + l.probed - s.Age
+		l.sinceResponse = e.Answered + l.probeAge - s.Age
 	}
 	if l.unanswered, l.unacknowledged, l.noLogin = e.Unanswered, e.Unacknowledged, e.NoLogin; s.Refused {
-		l.unanswered += l.probed - s.Age // there is no answer that may have come since
+		l.unanswered += l.probeAge - s.Age // a refused connection cannot get a response later
 	}
 	return l
 }
 
-// heard returns how long ago a standby last got something from its primary b.
-func (p *pass) heard(b *cluster.Backend) time.Duration {
+// sinceLastWALMessage returns the time since any standby last received a message from the primary b, or
+// forever if that is unknown.
+func (p *pass) sinceLastWALMessage(b *cluster.Backend) time.Duration {
 	if b.Name != p.in.State.Primary || p.in.Known.Heard.IsZero() {
 		return forever
 	}
 	return p.in.Now.Sub(p.in.Known.Heard)
 }
 
-// told returns since when each standby of b has told a member what it got.
-func (p *pass) told(b *cluster.Backend) (longest time.Duration) {
+// sinceStandbysResponded returns the longest time for which a standby that is up has not responded to any
+// member. It ignores b.
+func (p *pass) sinceStandbysResponded(b *cluster.Backend) (longest time.Duration) {
 	for i := range p.in.State.Backends {
 		standby, since := &p.in.State.Backends[i], forever
 		if standby.Name == b.Name || standby.Status != cluster.StatusUp {
@@ -190,8 +190,8 @@ func (p *pass) told(b *cluster.Backend) (longest time.Duration) {
 	return longest
 }
 
-// lastReport returns when a member last reported; before its first report to a new leader, when that
-// became one.
+// lastReport returns the time of a member's last report. If the member has not reported to this leader, it
+// returns the start of the leadership.
 func (p *pass) lastReport(member string) time.Time {
 	if r, ok := p.in.Reports[member]; ok {
 		return r.At
@@ -199,9 +199,9 @@ func (p *pass) lastReport(member string) time.Time {
 	return p.in.Since
 }
 
-// hostGone reports whether the member on the backend's host has fallen silent, and
-// since when: all that are there look then (S4).
-func (p *pass) hostGone(b *cluster.Backend) (since time.Time, gone bool) {
+// agentGone reports whether the member on b's host has stopped reporting, and since when. All remaining
+// members then probe b immediately (S4).
+func (p *pass) agentGone(b *cluster.Backend) (since time.Time, gone bool) {
 	if b.Agent == "" || len(p.in.Voters) < 3 || p.in.present(b.Agent) {
 		return time.Time{}, false
 	}
@@ -211,12 +211,12 @@ func (p *pass) hostGone(b *cluster.Backend) (since time.Time, gone bool) {
 	return p.in.Since, true
 }
 
-// memberProbe is one member's view of one backend.
+// memberProbe is one member's latest probe of one backend.
 type memberProbe struct {
 	cluster.ProbeResult
 	member string
 	voter  bool
-	at     time.Time // when the probe ended, by the leader's clock
+	at     time.Time // when the probe ended, on the leader's clock
 }
 
 func newer(a, b *memberProbe) *memberProbe {
@@ -226,9 +226,9 @@ func newer(a, b *memberProbe) *memberProbe {
 	return a
 }
 
-// memberProbes returns the views of b that are fresh and of its present address. A
-// member that is gone has no view, nor of the primary one that did not know yet that
-// it is the primary; a member that knows leaves out what it saw before.
+// memberProbes returns the recent probes of b's current address by reachable members. If b is the primary, it
+// skips members that did not know that when they reported. A member that does know omits its earlier probes
+// from the report.
 func (p *pass) memberProbes(b *cluster.Backend) []*memberProbe {
 	var all []*memberProbe
 	for _, member := range p.members() {
@@ -242,7 +242,7 @@ func (p *pass) memberProbes(b *cluster.Backend) []*memberProbe {
 		for i := range r.Probes {
 			s := &r.Probes[i]
 			at := r.At.Add(-s.Age)
-			if s.Backend == b.Name && s.Address == b.Address && p.in.Now.Sub(at) < p.in.fresh() {
+			if s.Backend == b.Name && s.Address == b.Address && p.in.Now.Sub(at) < p.in.maxProbeAge() {
 				all = append(all, &memberProbe{ProbeResult: *s, member: member, voter: p.voter(member), at: at})
 			}
 		}
@@ -263,8 +263,9 @@ func (s *memberProbe) observation() cluster.Observation {
 	return o
 }
 
-// local returns what the agent of b sees of its server, if that member is there.
-func (p *pass) local(b *cluster.Backend) *cluster.Local {
+// agentReport returns the report of b's agent. It returns nil if b has no agent or the agent is not
+// reporting.
+func (p *pass) agentReport(b *cluster.Backend) *cluster.Local {
 	if b == nil || b.Agent == "" || !p.in.present(b.Agent) {
 		return nil
 	}
@@ -274,16 +275,18 @@ func (p *pass) local(b *cluster.Backend) *cluster.Local {
 	return nil
 }
 
-// suspects returns the backends that are to be looked at now by all: those that a
-// member could not reach while the others have not agreed, the primary when the
-// member on its host is silent, when it is lost and its standbys may have more than they have told, or when it
-// comes up, and the standby of a switchover that has yet to receive the last of the log.
-func (p *pass) suspects() []string {
+// backendsToProbe returns the backends that all members should probe immediately:
+//   - a backend that some member cannot reach and that is not down yet
+//   - the primary, if the member on its host has just stopped reporting
+//   - a lost primary, if its standbys may have more WAL than they have reported
+//   - a primary that is down but responds to some members again
+//   - the target of a switchover, while it receives the last WAL
+func (p *pass) backendsToProbe() []string {
 	var names []string
-	for _, b := range p.backends() {
+	for _, b := range p.activeBackends() {
 		l := p.views[b.Name]
 		comesUp := b.Name == p.state.Primary && b.Status == cluster.StatusDown && l.reached > 0 && len(l.failed) > 0
-		if comesUp || p.mayHaveMore(b) || b.Status != cluster.StatusDown && !l.down && (len(l.failed) > 0 || b.Name == p.state.Primary && p.fallenSilent(b)) {
+		if comesUp || p.standbyReportsStale(b) || b.Status != cluster.StatusDown && !l.down && (len(l.failed) > 0 || b.Name == p.state.Primary && p.agentJustSilent(b)) {
 			names = append(names, b.Name)
 		}
 	}
@@ -293,27 +296,27 @@ func (p *pass) suspects() []string {
 	return names
 }
 
-// mayHaveMore reports that the primary b was just lost, and that the agent of a standby last looked before that. Under load the
-// standby may have received much since, which counts in lagOf.
-func (p *pass) mayHaveMore(b *cluster.Backend) bool {
-	if b.Name != p.state.Primary || b.Status != cluster.StatusDown || p.inStatus(b) >= p.in.fresh() {
+// standbyReportsStale reports whether the primary b has just gone down and a standby was last inspected
+// before that. Under load the standby may have received much more WAL since, which matters for excessiveLag.
+func (p *pass) standbyReportsStale(b *cluster.Backend) bool {
+	if b.Name != p.state.Primary || b.Status != cluster.StatusDown || p.timeInStatus(b) >= p.in.maxProbeAge() {
 		return false
 	}
-	return slices.ContainsFunc(p.backends(), func(s *cluster.Backend) bool {
-		l := p.local(s)
-		return l != nil && l.Server == cluster.ServerStandby && p.in.Now.Sub(p.in.Reports[s.Agent].At)+l.Age > p.inStatus(b)
+	return slices.ContainsFunc(p.activeBackends(), func(s *cluster.Backend) bool {
+		l := p.agentReport(s)
+		return l != nil && l.Server == cluster.ServerStandby && p.in.Now.Sub(p.in.Reports[s.Agent].At)+l.Age > p.timeInStatus(b)
 	})
 }
 
-// fallenSilent reports whether the member on the host of b has just fallen silent,
-// or has not reported to a new leader.
-func (p *pass) fallenSilent(b *cluster.Backend) bool {
+// agentJustSilent reports whether the member on b's host has recently stopped reporting, or has not reported
+// to a new leader yet.
+func (p *pass) agentJustSilent(b *cluster.Backend) bool {
 	if b.Agent == "" {
 		return false
 	}
-	since, gone := p.hostGone(b)
+	since, gone := p.agentGone(b)
 	if _, ok := p.in.Reports[b.Agent]; !ok {
 		since, gone = p.in.Since, true
 	}
-	return gone && p.in.Now.Sub(since) < p.in.fresh()
+	return gone && p.in.Now.Sub(since) < p.in.maxProbeAge()
 }

@@ -9,10 +9,10 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// kindExternal labels a primary that was promoted by others and followed.
+// kindExternal is the label value for a primary that was promoted outside of pgproxy.
 const kindExternal = "external"
 
-// metrics are the instruments of this package.
+// metrics holds the Prometheus metrics of this package.
 type metrics struct {
 	failovers *prometheus.CounterVec
 	trouble   *prometheus.GaugeVec
@@ -21,21 +21,21 @@ type metrics struct {
 func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 	m := &metrics{failovers: prometheus.NewCounterVec(prometheus.CounterOpts{
 		Namespace: "pgproxy", Name: "failovers_total",
-		Help: "Changes from one primary to another, by who made them.",
+		Help: "Number of changes of the primary, by kind: failover, switchover or external.",
 	}, []string{"kind"}), trouble: prometheus.NewGaugeVec(prometheus.GaugeOpts{
 		Namespace: "pgproxy", Name: "backend_trouble",
-		Help: "1 while the backend is used and not as it should be (it answers late, does not stream, or refuses the monitor), or is a primary that is down and not replaced, else 0.",
+		Help: "1 if the backend has a problem (for example, it is slow, does not stream or refuses the monitor role), or is a primary that is down or has an outage; otherwise 0.",
 	}, []string{"backend"})}
 	if err := errors.Join(reg.Register(m.failovers), reg.Register(m.trouble)); err != nil {
 		return nil, fmt.Errorf("register metrics of failover: %w", err)
 	}
 	for _, kind := range []string{kindExternal, cluster.Failover.String(), cluster.Switchover.String()} {
-		m.failovers.WithLabelValues(kind) // shown as 0
+		m.failovers.WithLabelValues(kind) // export the counter with the value 0
 	}
 	return m, nil
 }
 
-// observe shows what the State says of the backends.
+// observe updates the backend_trouble gauge from the State.
 func (m *metrics) observe(s *cluster.State) {
 	m.trouble.Reset()
 	for i := range s.Backends {
@@ -47,7 +47,7 @@ func (m *metrics) observe(s *cluster.State) {
 	}
 }
 
-// count counts an accepted command that made another backend the primary.
+// count increments failovers_total if the applied command c made another backend the primary.
 func (m *metrics) count(before *cluster.State, c cluster.Command) {
 	was := before.LastPrimary()
 	if c.Kind != cluster.KindAdoptPrimary || was == "" || was == c.Backend {

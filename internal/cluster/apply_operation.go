@@ -8,12 +8,12 @@ import (
 	"strings"
 )
 
-// errExpect guards the steps of an operation: each is decided on one State (S3).
-var errExpect = errors.New("the epoch it was decided on is missing")
+// errMissingExpect rejects a step of an operation that has no Command.Expect. A step is valid only for the
+// State on which it was decided (S3).
+var errMissingExpect = errors.New("the command has no expected epoch")
 
-// begin starts an operation. A failover starts with the barrier, so that from the
-// same entry on there is no primary (S2); a switchover with a primary that still
-// works.
+// begin starts an operation. A failover starts in PhaseBarrier, so the same Raft log entry clears the primary
+// (S2). A switchover starts while the primary is still in use.
 func (e *edit) begin(old *Backend, c Command) error {
 	if e.Operation != nil {
 		return fmt.Errorf("a %s is under way", e.Operation.Kind)
@@ -30,26 +30,26 @@ func (e *edit) begin(old *Backend, c Command) error {
 			e.setStatusAndRole(old, StatusDown, RoleUnknown)
 		}
 	case Switchover:
-		if err := e.mayTarget(old, c.Target); err != nil {
+		if err := e.checkTarget(old, c.Target); err != nil {
 			return err
 		}
 		if o.Phase = PhaseCheckpoint; e.Format < SecondRelease {
 			o.Phase = PhaseDrain
 		}
 	case OperationUnknown:
-		return fmt.Errorf("no kind of operation: %w", ErrUnknown)
+		return fmt.Errorf("the command names no operation: %w", ErrUnknown)
 	default:
 		return fmt.Errorf("operation %d: %w", c.Operation, ErrUnknown)
 	}
 	e.addEvent(Event{Kind: operationEvents[c.Operation].begins, Backend: old.Name, Reason: c.Reason})
 	o.ID = e.Epoch
 	e.Operation = &o
-	e.rememberLogs(c)
+	e.recordWALEnds(c)
 	return nil
 }
 
-// rememberLogs keeps the most that was known of each log.
-func (e *edit) rememberLogs(c Command) {
+// recordWALEnds merges c.Logs into the State, keeping the highest WAL position of each backend.
+func (e *edit) recordWALEnds(c Command) {
 	e.Logs = slices.Clone(e.Logs)
 	for _, l := range c.Logs {
 		if i := slices.IndexFunc(e.Logs, func(k KnownLog) bool { return k.Backend == l.Backend }); i < 0 {
@@ -60,7 +60,7 @@ func (e *edit) rememberLogs(c Command) {
 	}
 }
 
-func (e *edit) mayTarget(old *Backend, target string) error {
+func (e *edit) checkTarget(old *Backend, target string) error {
 	t := e.Backend(target)
 	switch {
 	case old.Name != e.Primary:
@@ -73,30 +73,32 @@ func (e *edit) mayTarget(old *Backend, target string) error {
 		if why := e.Disk.MayHold(t.Name); why != "" {
 			return errors.New(why)
 		}
-	case e.OnDisk(old.Name): // it could not come back as a standby: DRBD would bring its disk to the other host, too
-		return onlyByOrder(t.Name, old.Name)
+	case e.OnDisk(old.Name):
+		// The old primary could not rejoin as a standby, because DRBD would replicate its disk to the other
+		// host as well.
+		return errStandbyNeedsAcceptLoss(t.Name, old.Name)
 	case e.OnDisk(t.Name):
-		return notOnDisk(t.Name, old.Name)
+		return errDiskOutdated(t.Name, old.Name)
 	case t.Status != StatusUp || t.Role != RoleStandby || t.Rebuild:
-		return fmt.Errorf("%s is %s and %s, not a standby that is up", t.Name, t.Status, t.Role)
+		return fmt.Errorf("%s has status %s and role %s, but the target must be a standby that is up", t.Name, t.Status, t.Role)
 	}
 	return nil
 }
 
-// advance goes to the next phase.
+// advance moves the operation to its next phase.
 func (e *edit) advance(c Command) error {
 	if c.Expect == 0 {
-		return errExpect
+		return errMissingExpect
 	}
 	if e.Operation == nil {
 		return errors.New("no operation is under way")
 	}
 	o := *e.Operation
 	forced := o.Phase == PhaseStop && c.Phase == PhaseDetach
-	if !o.follows(c.Phase) || o.Phase == PhasePromote || forced && e.Format < FourthRelease {
-		return fmt.Errorf("a %s in phase %s does not go to %s", o.Kind, o.Phase, c.Phase)
+	if !o.canAdvanceTo(c.Phase) || o.Phase == PhasePromote || forced && e.Format < FourthRelease {
+		return fmt.Errorf("a %s cannot advance from phase %s to %s", o.Kind, o.Phase, c.Phase)
 	}
-	if forced { // S5 chooses the candidate, and prefers Target among equals
+	if forced { // S5 chooses the candidate, and prefers Target among equally advanced standbys
 		o.Kind = Failover
 	}
 	if c.Phase == PhasePromote {
@@ -105,11 +107,11 @@ func (e *edit) advance(c Command) error {
 		case b == nil:
 			return fmt.Errorf("no backend %q", c.Backend)
 		case b.Rebuild || b.Status == StatusDetached || b.Status == StatusRecovering && e.Format < SecondRelease:
-			return fmt.Errorf("%s cannot be promoted: %s, rebuild %t", b.Name, b.Status, b.Rebuild)
+			return fmt.Errorf("%s cannot be promoted (status: %s, needs a rebuild: %t)", b.Name, b.Status, b.Rebuild)
 		case o.Kind == Switchover && b.Name != o.Target:
 			return fmt.Errorf("%s is not the target %s", b.Name, o.Target)
 		}
-		if err := e.passDisk(o.Old, b); err != nil {
+		if err := e.transferDisk(o.Old, b); err != nil {
 			return err
 		}
 		if c.Chosen != nil {
@@ -129,17 +131,17 @@ func (e *edit) advance(c Command) error {
 	}
 	o.Phase, o.Since, o.Forced = c.Phase, e.at, o.Forced || c.Forced
 	e.Operation = &o
-	e.rememberLogs(c)
+	e.recordWALEnds(c)
 	e.addEvent(Event{Kind: operationEvents[o.Kind].step, Backend: c.Backend, Detail: c.Phase.String(), Reason: c.Reason})
 	return nil
 }
 
-// abandon gives a candidate up that was told to promote itself: it may do so yet,
-// on a timeline that another candidate will take too, and so comes back only by a
-// base backup (S6).
+// abandon gives up a candidate that was ordered to promote itself. The promotion may still complete, on the
+// same timeline number that the next candidate gets. The server therefore needs a new base backup before it
+// can rejoin (S6).
 func (e *edit) abandon(b *Backend, c Command) error {
 	if c.Expect == 0 {
-		return errExpect
+		return errMissingExpect
 	}
 	if e.Operation == nil || e.Operation.Phase != PhasePromote || e.Operation.Candidate != b.Name {
 		return fmt.Errorf("%s is not being promoted", b.Name)
@@ -147,12 +149,11 @@ func (e *edit) abandon(b *Backend, c Command) error {
 	o := *e.Operation
 	o.Phase, o.Candidate, o.Chosen, o.Since = PhaseDetach, "", nil, e.at
 	if o.Kind == Switchover {
-		// The old primary was stopped and others may have less: from here on it is as if
-		// it had been lost.
+		// The old primary is stopped and the other standbys may have less WAL, so continue as a failover.
 		o.Kind, o.Target = Failover, ""
 	}
 	e.Operation = &o
-	if e.OnDisk(b.Name) { // it has no data of its own
+	if e.OnDisk(b.Name) { // a DRBD host has no separate data to rebuild
 		e.addEvent(Event{Kind: EventFailoverStep, Backend: b.Name, Detail: o.Phase.String(), Reason: c.Reason})
 		return nil
 	}
@@ -164,11 +165,11 @@ func (e *edit) abandon(b *Backend, c Command) error {
 	return nil
 }
 
-// end gives the operation up. While a candidate may be promoting itself it cannot
-// be: nobody would know whose timeline is the next one.
+// end aborts the operation. That is not allowed while a candidate is being promoted, because it would be
+// unknown which server has the next timeline.
 func (e *edit) end(c Command) error {
 	if c.Expect == 0 {
-		return errExpect
+		return errMissingExpect
 	}
 	o := e.Operation
 	if o == nil {
@@ -182,11 +183,11 @@ func (e *edit) end(c Command) error {
 	return nil
 }
 
-// hold gives a virtual address to a member.
-func (e *edit) hold(c Command) error {
+// assignAddress assigns a virtual IP to a member.
+func (e *edit) assignAddress(c Command) error {
 	i := slices.IndexFunc(e.Addresses, func(a Address) bool { return a.Address == c.Address })
 	if i < 0 {
-		return fmt.Errorf("no virtual address %q", c.Address)
+		return fmt.Errorf("no virtual IP %q", c.Address)
 	}
 	if e.Addresses[i].Holder == c.Member {
 		return nil
@@ -197,7 +198,7 @@ func (e *edit) hold(c Command) error {
 	return nil
 }
 
-func (e *edit) sync(c Command) error {
+func (e *edit) recordSync(c Command) error {
 	for _, name := range c.Sync.Standbys {
 		if e.Backend(name) == nil {
 			return fmt.Errorf("no backend %q", name)
@@ -227,13 +228,13 @@ func (e *edit) setFailover(c Command) error {
 	kind := EventFailoverOn
 	if c.Off {
 		kind = EventFailoverOff
-		e.withdrawLoss()
+		e.withdrawAcceptedLoss()
 	}
 	e.addEvent(Event{Kind: kind, Reason: c.Reason})
 	return nil
 }
 
-// pause has nothing new begin on the primary, or lets it begin again.
+// pause pauses or resumes the primary. No new statement starts on a paused primary.
 func (e *edit) pause(c Command) error {
 	switch {
 	case !c.Off && e.Paused != nil && !c.Until.IsZero():
@@ -251,8 +252,8 @@ func (e *edit) pause(c Command) error {
 	return nil
 }
 
-// raiseFormat raises the level at which the State is written. It never goes back:
-// a member that cannot read it stops.
+// raiseFormat raises the format level of the State. The level never decreases, and a member that cannot read
+// it stops.
 func (e *edit) raiseFormat(c Command) error {
 	if c.Format > Format {
 		return fmt.Errorf("format %d: %w", c.Format, ErrUnknown)
@@ -268,8 +269,9 @@ func (e *edit) raiseFormat(c Command) error {
 	return nil
 }
 
-// recover has a backend rebuilt. What a standby has may still be needed until its copy takes its place: it is not marked, unless
-// that is removed first.
+// recover starts the rebuild of a backend. A failover may still need the data of a standby until the new base
+// backup replaces it. A standby is therefore not marked with Rebuild, unless the rebuild is in place and
+// removes the data first.
 func (e *edit) recover(b *Backend, c Command) error {
 	switch {
 	case b.Name == e.Primary:
@@ -277,7 +279,7 @@ func (e *edit) recover(b *Backend, c Command) error {
 	case b.Agent == "":
 		return fmt.Errorf("%s has no agent", b.Name)
 	case e.OnDisk(b.Name):
-		return fmt.Errorf("%s has its disk from DRBD, which copies what it lacks", b.Name)
+		return fmt.Errorf("%s is on a DRBD disk, which DRBD resynchronizes without a rebuild", b.Name)
 	case e.Operation != nil && (e.Operation.Candidate == b.Name || e.Operation.Target == b.Name):
 		return fmt.Errorf("%s is being promoted", b.Name)
 	case e.Primary == "":
@@ -304,7 +306,7 @@ func (e *edit) recoverFailed(b *Backend, c Command) error {
 	return nil
 }
 
-// recovered takes the mark back: the server was made anew and streams.
+// recovered clears the Rebuild mark of a server that has been rebuilt and is streaming.
 func (e *edit) recovered(b *Backend, c Command) error {
 	if b.Status != StatusRecovering {
 		return fmt.Errorf("%s is %s", b.Name, b.Status)
@@ -312,6 +314,6 @@ func (e *edit) recovered(b *Backend, c Command) error {
 	b.Rebuild, b.Recovery = false, nil
 	e.setStatusAndRole(b, StatusWaiting, RoleUnknown)
 	e.addEvent(Event{Kind: EventNodeRecovered, Backend: b.Name, Reason: c.Reason})
-	e.copied(b)
+	e.suspendAfterRebuild(b)
 	return nil
 }

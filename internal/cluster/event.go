@@ -1,25 +1,26 @@
 package cluster
 
 import (
-	"strings"
+	"regexp"
 	"time"
 )
 
-// MaxEvents bounds State.Events.
+// MaxEvents is the maximum length of State.Events.
 const MaxEvents = 100
 
-// Event is one thing that has happened to the cluster.
+// Event records one change of the cluster state for operators.
 type Event struct {
-	At      time.Time   `json:"at"`
-	Epoch   uint64      `json:"epoch"`
-	Kind    EventKind   `json:"kind"`
-	Backend string      `json:"backend,omitempty"` // that it is about; or a member, where its files are
-	Detail  string      `json:"detail,omitempty"`  // what stands for %s in the text of its kind
-	Problem ProblemKind `json:"problem,omitempty"` // of EventTrouble and EventTroubleOver; Detail is the problem's
+	At      time.Time `json:"at"`
+	Epoch   uint64    `json:"epoch"`
+	Kind    EventKind `json:"kind"`
+	Backend string    `json:"backend,omitempty"` // affected backend, or the member for a problem of a member
+	Detail  string    `json:"detail,omitempty"`  // replaces %s in the text of the kind
+	// set for EventTrouble and EventTroubleOver; Detail is then the problem's detail
+	Problem ProblemKind `json:"problem,omitempty"`
 	Reason  string      `json:"reason,omitempty"`
 }
 
-// EventKind says what has happened. Programs read its word.
+// EventKind identifies the type of an Event. Its name is stable, so scripts can rely on it.
 type EventKind uint8
 
 // The kinds of events.
@@ -45,7 +46,7 @@ const (
 	EventRecoveryFailed
 	EventFailoverBegins
 	EventFailoverStep
-	EventFailoverEnded // without a new primary
+	EventFailoverEnded // the failover was aborted without a new primary
 	EventSwitchoverBegins
 	EventSwitchoverStep
 	EventSwitchoverEnded
@@ -59,29 +60,29 @@ const (
 	EventResumed
 	EventAddressAdded
 	EventAddressRemoved
-	EventAddressHeld // Detail: the address and its holder
+	EventAddressHeld // a virtual IP has a new holder; Detail names both
 	EventFormat
 	EventDiscarded
 	EventTrouble
 	EventTroubleOver
 	EventSessionsEnded
-	EventUnprotected  // commits wait for nobody, by pgproxy's own doing
-	EventProtected    // all that was acknowledged is on a standby; Detail: for how long it was not
-	EventLossAccepted // an operator has the backend take over that may lack what was acknowledged
-	EventDiskBehind   // the backend's disk does not get what is written
-	EventDiskCurrent  // it has everything again
-	EventStandbyNames // the standbys' application_names change; from FourthRelease on
+	EventUnprotected  // pgproxy has suspended the guarantee that commits are on a standby
+	EventProtected    // all commits are on a standby again; Detail is how long they were not
+	EventLossAccepted // an operator allows the backend to take over even if it lacks commits
+	EventDiskBehind   // the backend's DRBD disk no longer receives writes
+	EventDiskCurrent  // the backend's DRBD disk is up to date again
+	EventStandbyNames // the standbys' application_names change; requires FourthRelease
 )
 
-// eventForms are the word of each kind, and the text that people read.
-var eventForms = []struct{ word, text string }{
+// eventForms holds the name and the text of each kind of event. In a text, %s stands for the detail.
+var eventForms = []struct{ name, text string }{
 	EventUnknown:          {"unknown", "%s"},
 	EventNodeAdded:        {"node_added", "added"},
 	EventNodeRemoved:      {"node_removed", "removed"},
 	EventNodeChanged:      {"node_changed", "configuration changed (%s)"},
-	EventNodesReordered:   {"nodes_reordered", "backends in another order"},
-	EventFileFaulty:       {"file_faulty", "its configuration file has a fault, the old configuration is in force"},
-	EventFileMended:       {"file_mended", "its configuration file has no fault any more"},
+	EventNodesReordered:   {"nodes_reordered", "order of the backends changed"},
+	EventFileFaulty:       {"file_faulty", "the configuration file has an error, so the previous configuration remains in effect"},
+	EventFileMended:       {"file_mended", "the configuration file is valid again"},
 	EventNodeUp:           {"node_up", "up"},
 	EventNodeWaiting:      {"node_waiting", "waiting"},
 	EventNodeStopped:      {"node_stopped", "stopped for the switchover"},
@@ -115,56 +116,65 @@ var eventForms = []struct{ word, text string }{
 	EventDiscarded:        {"discarded", "%s discarded"},
 	EventTrouble:          {"trouble", ""},
 	EventTroubleOver:      {"trouble_over", ""},
-	EventSessionsEnded:    {"sessions_ended", "ended the sessions that its replay waited for"},
-	EventUnprotected:      {"unprotected", "writes go on without a synchronous standby"},
-	EventProtected:        {"protected", "all that was written is on a synchronous standby, after %s without"},
-	EventLossAccepted:     {"loss_accepted", "is to take over, whatever it lacks"},
-	EventDiskBehind:       {"disk_behind", "its disk does not get what is written"},
-	EventDiskCurrent:      {"disk_current", "its disk has everything"},
+	EventSessionsEnded:    {"sessions_ended", "terminated the sessions that blocked WAL replay"},
+	EventUnprotected:      {"unprotected", "writes continue without a synchronous standby"},
+	EventProtected:        {"protected", "all commits are on a synchronous standby, after %s without one"},
+	EventLossAccepted:     {"loss_accepted", "chosen to take over even if it lacks commits"},
+	EventDiskBehind:       {"disk_behind", "its DRBD disk no longer receives writes"},
+	EventDiskCurrent:      {"disk_current", "its DRBD disk is up to date"},
 	EventStandbyNames:     {"standby_names", "application names: %s"},
 }
 
-var eventWords = func() (words []string) {
+var eventNames = func() (words []string) {
 	for _, f := range eventForms {
-		words = append(words, f.word)
+		words = append(words, f.name)
 	}
 	return words
 }()
 
-// String returns the word that programs read.
-func (k EventKind) String() string { return wordOf(eventWords, k) }
+// String returns the stable name of the kind.
+func (k EventKind) String() string { return enumName(eventNames, k) }
 
-// MarshalText writes the word of String.
+// MarshalText encodes the kind as its name.
 func (k EventKind) MarshalText() ([]byte, error) { return []byte(k.String()), nil }
 
-// UnmarshalText reads the word of String.
+// UnmarshalText decodes the name of a kind.
 func (k *EventKind) UnmarshalText(text []byte) error {
-	return parseWord(k, eventWords, text, "event kind")
+	return parseEnum(k, eventNames, text, "event kind")
 }
 
-// Text returns the event as people read it, without its backend.
+// Text returns the description of the event for operators. It does not include the name of the backend.
 func (e Event) Text() string {
-	text := strings.Replace(eventForms[e.Kind].text, "%s", e.Detail, 1)
-	switch e.Kind {
-	case EventTrouble:
-		text = e.Problem.text(e.Detail)
-	case EventTroubleOver:
-		text = e.Problem.over()
-	default:
+	for _, r := range storedTexts {
+		if r.kind == e.Kind {
+			e.Detail, e.Reason = r.stored.ReplaceAllString(e.Detail, r.shown), r.stored.ReplaceAllString(e.Reason, r.shown)
+		}
 	}
-	if e.Reason != "" {
-		text += ": " + e.Reason
-	}
-	return text
+	return currentWording.eventText(e)
 }
 
-// operationEvents are the kinds of what happens to an operation.
+// storedTexts rewords details and reasons that Apply writes into the State. Apply must store the same text as the released
+// versions do, so they can be reworded only for display.
+var storedTexts = []struct {
+	kind   EventKind
+	stored *regexp.Regexp
+	shown  string
+}{
+	{EventDiscarded, regexp.MustCompile(`^(\S+) has all that it had$`), "$1 has all of this server's WAL"},
+	{EventNodeToRebuild, regexp.MustCompile(`^it may have log that the disk of (\S+) lacks$`), "it may have WAL that the disk of $1 lacks"},
+	{EventNodeToRebuild, regexp.MustCompile(`^the cluster has the data of (\S+) now$`), "the cluster has adopted the data of $1"},
+	{EventSynchronous, regexp.MustCompile(`^synchronous_standby_names is its operator's$`), "pgproxy no longer manages synchronous_standby_names"},
+	{EventStandbyNames, regexp.MustCompile(`^the standbys change to unique ones$`), "the standbys are changing to unique names"},
+	{EventStandbyNames, regexp.MustCompile(`^only the unique ones confirm commits$`), "only the unique names can confirm commits"},
+}
+
+// operationEvents holds the kinds of events for the start, the steps and the abort of each kind of operation.
 var operationEvents = map[OperationKind]struct{ begins, step, ended EventKind }{
 	Failover:   {EventFailoverBegins, EventFailoverStep, EventFailoverEnded},
 	Switchover: {EventSwitchoverBegins, EventSwitchoverStep, EventSwitchoverEnded},
 }
 
-// statusEvents are the kinds of what observations say.
+// statusEvents maps each status that KindSetStatus can set to its kind of event.
 var statusEvents = map[Status]EventKind{
 	StatusUp: EventNodeUp, StatusWaiting: EventNodeWaiting, StatusDown: EventNodeDown, StatusQuarantined: EventNodeQuarantined,
 }

@@ -9,10 +9,11 @@ import (
 	"time"
 )
 
-// Up to SecondRelease a State has its events as texts, and one text for what is wrong with a backend. It is read and
-// written like that until all members know better.
+// Up to SecondRelease, a State stores each event as text, and at most one problem for each backend, also as
+// text. This file reads and writes that encoding, which is used until all members support ThirdRelease.
 
-// legacyState is such a State in JSON. Its fields hide those of the same name.
+// legacyState is the JSON form of a State up to SecondRelease. Its fields shadow the fields of State that
+// have the same name.
 type legacyState struct {
 	State
 	Backends []legacyBackend `json:"backends"`
@@ -32,18 +33,21 @@ type legacyEvent struct {
 	Text    string    `json:"text"`
 }
 
+// LegacyText returns the text that stands for the problem in a State or Command up to SecondRelease.
+func (p Problem) LegacyText() string { return legacyWording.problemText(p.Kind, p.Detail) }
+
 func newLegacyState(s State) legacyState {
 	l := legacyState{State: s}
-	l.State.Backends, l.State.Events, l.State.Problems = nil, nil, nil // they are in its own fields
+	l.State.Backends, l.State.Events, l.State.Problems = nil, nil, nil // the shadowing fields replace them
 	for _, b := range s.Backends {
 		old := legacyBackend{Backend: b}
 		if p := s.Problem(b.Name); p != nil {
-			old.Trouble = p.Text()
+			old.Trouble = p.LegacyText()
 		}
 		l.Backends = append(l.Backends, old)
 	}
 	for _, e := range s.Events {
-		l.Events = append(l.Events, legacyEvent{e.At, e.Epoch, e.Backend, e.Text()})
+		l.Events = append(l.Events, legacyEvent{e.At, e.Epoch, e.Backend, legacyWording.eventText(e)})
 	}
 	return l
 }
@@ -53,19 +57,20 @@ func (l *legacyState) state() State {
 	for _, b := range l.Backends {
 		s.Backends = append(s.Backends, b.Backend)
 		if b.Trouble != "" {
-			s.Problems = append(s.Problems, parseTrouble(b.Name, b.Trouble, b.Since))
+			s.Problems = append(s.Problems, parseLegacyProblem(b.Name, b.Trouble, b.Since))
 		}
 	}
 	for _, old := range l.Events {
-		e := ParseEvent(old.Text)
+		e := parseLegacyEvent(old.Text)
 		e.At, e.Epoch, e.Backend = old.At, old.Epoch, old.Backend
 		s.Events = append(s.Events, e)
 	}
 	return s
 }
 
-// fileFaults returns the faults of configuration files that the events tell of, by member.
-func fileFaults(events []Event) (all []Problem) {
+// fileErrors derives the current errors in the members' configuration files from the events. The result is
+// sorted by member.
+func fileErrors(events []Event) (all []Problem) {
 	faults := make(map[string]Problem)
 	for _, e := range events {
 		switch e.Kind {
@@ -82,40 +87,40 @@ func fileFaults(events []Event) (all []Problem) {
 	return all
 }
 
-// leaveLegacy has events and problems be data from now on. A member that has read them from a snapshot and one that has not come to the
-// same: what a text does not tell is forgotten.
+// leaveLegacy prepares the events and problems for ThirdRelease, which stores them in structured form. It
+// converts them to text and back, so that a member that applied the commands and a member that restored a
+// snapshot get the same State.
 func (e *edit) leaveLegacy() {
 	old := newLegacyState(e.State)
 	s := old.state()
-	e.Events, e.Problems = s.Events, append(s.Problems, fileFaults(s.Events)...)
+	e.Events, e.Problems = s.Events, append(s.Problems, fileErrors(s.Events)...)
 	for i := range e.Problems {
 		e.Problems[i].Since = e.at
 	}
 }
 
-// legacyTrouble takes the one trouble of a backend over, or ends it.
-func (e *edit) legacyTrouble(b *Backend, text string) {
+// setLegacyProblem replaces the single problem of a backend with the one that text describes. An empty text
+// ends the problem.
+func (e *edit) setLegacyProblem(b *Backend, text string) {
 	old := e.Problem(b.Name)
 	switch {
 	case text == "" && old != nil:
 		e.endProblem(*old)
-	case text == "" || old != nil && old.Text() == text:
+	case text == "" || old != nil && old.LegacyText() == text:
 	default:
-		p := parseTrouble(b.Name, text, e.at)
+		p := parseLegacyProblem(b.Name, text, e.at)
 		e.dropProblems(func(q Problem) bool { return q.Backend == b.Name && !q.Same(p) })
 		e.setProblem(p)
 	}
 }
 
-// parseTrouble reads what is wrong with a backend out of its text.
-func parseTrouble(backend, text string, since time.Time) Problem {
+// parseLegacyProblem returns the Problem that a text up to SecondRelease describes. An unknown text becomes
+// ProblemSlow.
+func parseLegacyProblem(backend, text string, since time.Time) Problem {
 	p := Problem{Kind: ProblemSlow, Backend: backend, Detail: text, Since: since}
-	for _, kind := range []ProblemKind{ProblemLoginRefused, ProblemNotStreaming} {
-		before, after, _ := strings.Cut(problemForms[kind].text, "%s")
-		if detail, ok := strings.CutPrefix(text, before); ok {
-			p.Kind, p.Detail = kind, strings.TrimSuffix(detail, after)
-			return p
-		}
+	if kind, detail, ok := legacyWording.parseProblem(text); ok {
+		p.Kind, p.Detail = kind, detail
+		return p
 	}
 	for _, part := range []string{"it is not replaced", "nobody takes its place", " takes its place when "} {
 		if strings.Contains(text, part) {
@@ -125,11 +130,12 @@ func parseTrouble(backend, text string, since time.Time) Problem {
 	return p
 }
 
-// legacyForms are texts of earlier releases that are put otherwise now, or begin with their detail.
+// legacyForms match the event texts of the first two releases that are not in legacyEventTexts or that begin
+// with their detail.
 var legacyForms = []struct {
 	kind           EventKind
-	text           *regexp.Regexp // its group is the detail
-	detail, reason string         // that stand for it
+	text           *regexp.Regexp // the first group captures the detail
+	detail, reason string         // default detail, and prefix of the reason
 }{
 	{kind: EventNodeChanged, text: regexp.MustCompile(`^(address \S+ instead of \S+[^:])(?:: |$)`)},
 	{kind: EventNodeChanged, text: regexp.MustCompile(`^configuration changed()(?:: |$)`), detail: "its settings"},
@@ -138,48 +144,17 @@ var legacyForms = []struct {
 	{kind: EventDiscarded, text: regexp.MustCompile(`^(\d+ bytes are|nothing is) discarded(?:: |$)`)},
 }
 
-// ParseEvent reads the text of an event, which is all that earlier releases have of it.
-func ParseEvent(text string) Event {
+// parseLegacyEvent returns the Event that a text of the first two releases describes.
+func parseLegacyEvent(text string) Event {
 	for _, f := range legacyForms {
 		if m := f.text.FindStringSubmatch(text); m != nil {
 			reason := strings.TrimSuffix(f.reason+": "+text[len(m[0]):], ": ")
 			return Event{Kind: f.kind, Detail: cmp.Or(m[1], f.detail), Reason: strings.TrimPrefix(reason, ": ")}
 		}
 	}
-	for kind, f := range eventForms {
-		before, after, hasDetail := strings.Cut(f.text, "%s")
-		rest, ok := strings.CutPrefix(text, before)
-		if !ok || before == "" {
-			continue
-		}
-		detail := ""
-		if hasDetail {
-			if detail, rest, ok = cutDetail(rest, after); !ok {
-				continue
-			}
-		}
-		if reason, has := strings.CutPrefix(rest, ": "); has || rest == "" {
-			return Event{Kind: EventKind(kind), Detail: detail, Reason: reason}
-		}
+	if e, ok := legacyWording.parseEvent(text); ok {
+		return e
 	}
-	for _, kind := range []ProblemKind{
-		ProblemLoginRefused, ProblemNotStreaming, ProblemWritesFail, ProblemCommitsWait, ProblemDiskFilling, ProblemArchiveFails,
-		ProblemUnprepared, ProblemSlow,
-	} {
-		if text == kind.over() {
-			return Event{Kind: EventTroubleOver, Problem: kind}
-		}
-	}
-	p := parseTrouble("", text, time.Time{})
+	p := parseLegacyProblem("", text, time.Time{})
 	return Event{Kind: EventTrouble, Problem: p.Kind, Detail: p.Detail}
-}
-
-// cutDetail returns what stands before after, where the reason or nothing follows.
-func cutDetail(s, after string) (detail, rest string, ok bool) {
-	for i := 1; i <= len(s); i++ {
-		if rest, ok = strings.CutPrefix(s[i:], after); ok && (rest == "" || strings.HasPrefix(rest, ": ")) {
-			return s[:i], rest, true
-		}
-	}
-	return "", s, false
 }

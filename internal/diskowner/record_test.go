@@ -25,7 +25,7 @@ func refused(t *testing.T, err error, want string) {
 	}
 }
 
-// pair is a disk on h1 and h2 that h1 holds, and that both have.
+// pair returns a disk that h1 owns and that is up to date on both h1 and h2.
 func pair(t *testing.T) diskowner.Disk {
 	t.Helper()
 	d := must(t)(diskowner.Disk{Hosts: []string{"h1", "h2"}}.Give("h1"))
@@ -37,7 +37,7 @@ func TestOnlyACurrentDiskIsGiven(t *testing.T) {
 	_, err := d.Give("h2")
 	refused(t, err, "the disk of h2 lacks commits that were acknowledged")
 	_, err = d.Give("h3")
-	refused(t, err, "h3 does not have the disk")
+	refused(t, err, "h3 is not a host of the DRBD disk")
 	if d = must(t)(d.Give("h1")); d.Term != 2 {
 		t.Errorf("term %d, want 2", d.Term)
 	}
@@ -46,11 +46,11 @@ func TestOnlyACurrentDiskIsGiven(t *testing.T) {
 func TestOnlyTheHolderMayRelyOnOneDisk(t *testing.T) {
 	d := must(t)(pair(t).Give("h2"))
 	_, err := d.Rely("h1", 1, "h1", 10)
-	refused(t, err, "h1 does not hold the disk in term 1: h2 does, in term 2")
+	refused(t, err, `h1 does not own the disk in term 1: the owner is "h2", in term 2`)
 	if !slices.Contains(d.Current, "h1") {
 		t.Errorf("current is %v; h1 still has everything", d.Current)
 	}
-	// Given back to h1, what h1 asked for in its first term is as void as before.
+	// After the disk returns to h1, a request from h1's first term is still rejected.
 	d = must(t)(d.Give("h1"))
 	_, err = d.Rely("h1", 1, "h1", 11)
 	refused(t, err, "in term 3")
@@ -59,15 +59,16 @@ func TestOnlyTheHolderMayRelyOnOneDisk(t *testing.T) {
 	}
 }
 
-// What was seen before the holder went on alone, and comes in late, must not make the other disk count again.
+// TestALateLookDoesNotRejoin checks that a delayed observation from before the owner continued alone does not
+// mark the other disk as up to date.
 func TestALateLookDoesNotRejoin(t *testing.T) {
 	d := must(t)(pair(t).Rely("h1", 1, "h1", 10))
 	_, err := d.Rejoin("h1", 1, "h2", 9)
-	refused(t, err, "to fewer disks since")
+	refused(t, err, "to only one disk since")
 	d = must(t)(d.Rejoin("h1", 1, "h2", 10))
 	d = must(t)(d.Rely("h1", 1, "h1", 20)) // the link broke again
 	_, err = d.Rejoin("h1", 1, "h2", 19)
-	refused(t, err, "to fewer disks since")
+	refused(t, err, "to only one disk since")
 }
 
 func TestChangesShareNothing(t *testing.T) {
@@ -79,7 +80,8 @@ func TestChangesShareNothing(t *testing.T) {
 	}
 }
 
-// The holder's disk has failed and it works on that of h2: only that one may be given.
+// TestAFailedDiskOfTheHolder checks that only h2 can take over after the owner's disk has failed and writes
+// go only to h2.
 func TestAFailedDiskOfTheHolder(t *testing.T) {
 	d := must(t)(pair(t).Rely("h1", 1, "h2", 10))
 	_, err := d.Give("h1")
@@ -89,13 +91,14 @@ func TestAFailedDiskOfTheHolder(t *testing.T) {
 	must(t)(d.Give("h2"))
 }
 
-// An operator gives up what only the lost host has. What the record says of the disks stays true all the time.
+// TestAcceptedHost checks that an operator can let an outdated host take over, and that Current stays
+// accurate throughout.
 func TestAcceptedHost(t *testing.T) {
 	d := must(t)(pair(t).Rely("h1", 1, "h1", 10))
 	_, err := d.Accept("h3")
-	refused(t, err, "h3 does not have the disk")
+	refused(t, err, "h3 is not a host of the DRBD disk")
 	_, err = d.Accept("h1")
-	refused(t, err, "it takes over without an order")
+	refused(t, err, "it can take over without --accept-loss")
 
 	accepted := must(t)(d.Accept("h2"))
 	if w := accepted.Withdraw(); w.MayHold("h2") == "" {

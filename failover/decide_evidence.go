@@ -1,0 +1,357 @@
+package failover
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// verdict is the conclusion drawn from the evidence about a backend.
+type verdict uint8
+
+const (
+	verdictAlive verdict = iota // there is no evidence of a failure
+	verdictSlow                 // the server works but responds slowly; this never causes a failover
+	verdictDead                 // the server is not running, or members cannot connect to it
+	verdictLost                 // the server's host is unreachable
+	verdictHung                 // the server is running but makes no progress
+)
+
+// finding is a verdict together with its evidence and the row of the S4 table that it follows from.
+type finding struct {
+	verdict verdict
+	row     string // name of the row in docs/failover.md, S4
+	detail  string
+}
+
+// down reports whether the verdict allows the server to be replaced.
+func (f finding) down() bool {
+	return f.verdict == verdictDead || f.verdict == verdictLost || f.verdict == verdictHung
+}
+
+func (f finding) String() string { return f.row + ": " + f.detail }
+
+const (
+	// forever is the age of an event that has never occurred.
+	forever = time.Duration(math.MaxInt64)
+	// agentWait is how long to wait for an agent to report how its server stopped, after the server has begun
+	// to refuse connections. The agent does not notice the stop earlier than the members do.
+	agentWait = 300 * time.Millisecond
+	// hostWait is how long TCP packets must remain unacknowledged before a host counts as lost.
+	hostWait = time.Second
+	// noAgentWait is how long a server must be unresponsive before it counts as hung, if no agent can inspect
+	// its processes. The server may merely be slow.
+	noAgentWait = 30 * time.Second
+	// frozenExtra is added to hung_after if only the kernel of the server's host responds.
+	frozenExtra = time.Second
+	// graceTime is the period after a promotion in which hung_after is multiplied by graceFactor. A new
+	// primary has cold caches and gets all clients at once.
+	graceTime   = time.Minute
+	graceFactor = 3
+)
+
+// evidence holds everything that is known about a backend, with times given as ages on the leader's clock.
+// Missing information never counts against the backend. It only makes the leader wait longer.
+type evidence struct {
+	voters               int          // total number of voters, including those that do not report
+	views                []memberView // one view for each voter that reports
+	hungAfter            time.Duration
+	retries              int
+	sinceWALMessage      time.Duration // time since a standby last received a message from the backend; forever if unknown
+	sinceStandbyResponse time.Duration // longest time since a standby responded; a silent standby may still be receiving WAL
+	primary              bool
+
+	agent           string        // name of the member on the backend's host; empty if there is none
+	agentSilent     time.Duration // time since the agent's last report; 0 if it is reachable
+	agentNotSeenYet bool          // the leader is so new that the agent may not have reported to it yet
+	local           *cluster.Local
+	inspectionAge   time.Duration // time since the agent's last inspection
+	runningFor      time.Duration // how long the agent has been reporting a running postmaster to this leader
+}
+
+// memberView is one voter's evidence about a backend.
+type memberView struct {
+	member       string
+	olderRelease bool // the member runs an older release, which reports only the result of its last probe
+
+	answers  bool          // the last probe got a response
+	refused  bool          // the host refused the connection
+	probeAge time.Duration // time since the last probe
+	failures int           // number of consecutive failed probes
+	err      string
+
+	sinceResponse  time.Duration // time since the last response; forever if there has been none
+	unanswered     time.Duration // age of the pending probe; 0 if none is pending
+	unacknowledged time.Duration // age of the data that the host has not acknowledged over TCP; 0 if there is none
+	noLogin        time.Duration // age of the login to which no server process has responded; 0 if there is none
+}
+
+// find returns the finding of the first row that matches. The rows are those of the table in
+// docs/failover.md, S4, in the same order.
+func (e *evidence) find() finding {
+	for _, row := range []func(*evidence) finding{
+		shutDown, noProcess, refusedByTwo, hostLost, postmasterStopped, cutOff, unansweredProbe, unansweredLogin,
+	} {
+		if f := row(e); f.verdict != verdictAlive {
+			return f
+		}
+	}
+	return finding{}
+}
+
+// shutDown matches a server that has written its shutdown checkpoint. It accepts no more writes, even though
+// its postmaster has not exited yet.
+func shutDown(e *evidence) finding {
+	if l := e.local; l == nil || l.Postmaster != cluster.PostmasterStopping || l.Server != cluster.ServerStopped || !l.Clean {
+		return finding{}
+	}
+	return finding{verdictDead, "shut down", "its postmaster is only waiting for the archiver or a WAL receiver"}
+}
+
+// noProcess matches if the agent finds no postmaster, and the members' probes confirm that.
+func noProcess(e *evidence) finding {
+	if !e.postmasterGone() {
+		return finding{}
+	}
+	refused := e.members(func(l *memberView) bool { return l.refused })
+	newer := e.members(func(l *memberView) bool { return l.answers && l.probeAge < e.inspectionAge })
+	if e.local.Postmaster == cluster.PostmasterKilled {
+		newer = nil // the agent saw the postmaster earlier, so it is able to see the server's processes
+	}
+	if len(newer) > 0 || len(refused) == 0 && len(e.failed()) < len(e.views) {
+		return finding{}
+	}
+	what := "its agent reports that PostgreSQL is not running"
+	if e.local.Server != cluster.ServerStopped && e.local.Server != cluster.ServerMissing {
+		what = "its agent reports that the postmaster has exited"
+	}
+	return finding{verdictDead, "no process", what + e.errors()}
+}
+
+// postmasterGone reports whether the agent is reporting and has found no postmaster.
+func (e *evidence) postmasterGone() bool {
+	l := e.local
+	switch {
+	case l == nil:
+		return false
+	case l.Postmaster == cluster.PostmasterUnknown: // the agent runs an older release
+		return l.Server == cluster.ServerStopped || l.Server == cluster.ServerMissing
+	}
+	return l.Postmaster == cluster.PostmasterKilled || l.Postmaster == cluster.PostmasterGone && l.Server != cluster.ServerBusy && l.Server != cluster.ServerUnknown
+}
+
+// refusedByTwo matches if a majority gets no response, and the host has refused two members or has refused
+// repeatedly. It does not match if the agent has seen the server running since then, or is about to report
+// how it stopped, because a server that was shut down cleanly gets time to restart.
+func refusedByTwo(e *evidence) finding {
+	if e.agentNotSeenYet {
+		return finding{}
+	}
+	refused := e.members(func(l *memberView) bool { return l.refused })
+	if len(refused) == 0 || !e.majority(len(e.failed())) || len(refused) < 2 && e.failures() <= e.retries {
+		return finding{}
+	}
+	if e.local != nil {
+		first := e.firstRefusal()
+		switch e.local.Postmaster {
+		case cluster.PostmasterStopping:
+			return finding{}
+		case cluster.PostmasterRunning:
+			if e.inspectionAge < first || first < agentWait {
+				return finding{}
+			}
+		case cluster.PostmasterGone, cluster.PostmasterKilled, cluster.PostmasterUnknown:
+		}
+	}
+	return finding{verdictDead, "refused", "it refuses connections from " + strings.Join(refused, ", ") + e.errors()}
+}
+
+// hostLost matches if the host acknowledges no TCP packets from a majority, and the member on that host has
+// stopped reporting.
+func hostLost(e *evidence) finding {
+	wait := hostWait
+	if e.agent == "" {
+		wait *= 2 // there is no member on the host whose silence could confirm the loss
+	} else if e.agentSilent == 0 || e.voters < 3 {
+		return finding{}
+	}
+	cut := e.members(func(l *memberView) bool {
+		// A member of an older release cannot distinguish an unresponsive host from an unresponsive server.
+		return l.unacknowledged >= wait || l.olderRelease && !l.answers && !l.refused && l.unanswered >= wait
+	})
+	if !e.majority(len(cut)) || e.answeredWithin(wait) || e.sinceWALMessage < wait {
+		return finding{}
+	}
+	what := "its host does not acknowledge TCP packets from " + strings.Join(cut, ", ")
+	if e.agent != "" {
+		what += ", and member " + e.agent + " does not report"
+	}
+	return finding{verdictLost, "host lost", what}
+}
+
+// postmasterStopped matches if the postmaster has been stopped by a signal for hung_after. No login can
+// succeed, even if existing sessions still work.
+func postmasterStopped(e *evidence) finding {
+	if e.local == nil || e.local.Processes == nil || e.local.Processes.Frozen < e.hungAfter {
+		return finding{}
+	}
+	return finding{verdictHung, "stopped", fmt.Sprintf("its postmaster has been suspended by a signal for %v", round(e.local.Processes.Frozen))}
+}
+
+// cutOff matches if the server is running but a majority cannot connect to it, for example because of a
+// firewall or a change of listen_addresses.
+func cutOff(e *evidence) finding {
+	cut := e.members(func(l *memberView) bool {
+		return !l.answers && (l.refused && l.unanswered >= e.hungAfter && l.probeAge < e.runningFor || l.unacknowledged >= e.hungAfter)
+	})
+	if !e.majority(len(cut)) || e.answeredWithin(e.hungAfter) || e.local == nil || e.runningFor < e.hungAfter {
+		return finding{} // a server that has just started may not have been probed yet
+	}
+	return finding{verdictDead, "cut off", "it is running, but cannot be reached by " + strings.Join(cut, ", ") + e.errors()}
+}
+
+// unansweredProbe matches if the server has stopped responding to all members. It distinguishes a hung server
+// from a slow one.
+func unansweredProbe(e *evidence) finding {
+	silence := e.silence()
+	answers := func(after time.Duration) bool {
+		return silence < after || !e.majority(len(e.failed()))
+	}
+	unresponsive := fmt.Sprintf("it has not responded to any member for %v", round(silence))
+	l := e.local
+	switch {
+	case l != nil && l.Postmaster == cluster.PostmasterStopping:
+		return finding{}
+	case l != nil && l.Processes != nil:
+		if answers(e.hungAfter) {
+			return finding{}
+		}
+		// A healthy process wakes up as soon as it receives a query.
+		if l.Processes.Idle >= e.hungAfter {
+			return finding{verdictHung, "hung", unresponsive + ", and the probed process is stopped or asleep"}
+		}
+		return finding{verdictSlow, "slow", unresponsive + ", and the probed process is busy or waiting for I/O or CPU"}
+	case l != nil && l.Postmaster == cluster.PostmasterUnknown && l.Server != cluster.ServerUnknown:
+		// An agent of an older release does not report what the processes are doing. An agent that could not
+		// inspect the server at all, for example for lack of file descriptors, is treated as absent.
+		if answers(e.hungAfter) || e.failures() <= e.retries {
+			return finding{}
+		}
+		return finding{verdictHung, "hung", unresponsive}
+	case e.hostFrozen(silence):
+		return finding{verdictHung, "host frozen", unresponsive + ", and member " + e.agent + " does not report; only the kernel of its host responds"}
+	case !answers(noAgentWait):
+		return finding{verdictHung, "hung", unresponsive + ", and no agent can determine why"}
+	case !answers(e.hungAfter):
+		return finding{verdictSlow, "slow", unresponsive}
+	}
+	return finding{}
+}
+
+// hostFrozen reports whether only the kernel of the host still responds to a majority. The member on that
+// host must be silent too, and the standbys must receive nothing from the server.
+func (e *evidence) hostFrozen(silence time.Duration) bool {
+	wait := e.hungAfter + frozenExtra
+	kernels := e.members(func(l *memberView) bool { return l.unanswered >= e.hungAfter && l.unacknowledged == 0 })
+	// otherwise the server may just be slow while its pgproxy has died
+	unheard := !e.primary || e.sinceWALMessage != forever && e.sinceWALMessage-e.sinceStandbyResponse >= e.hungAfter
+	return silence >= wait && e.agentSilent >= e.hungAfter && unheard && e.majority(len(kernels))
+}
+
+// unansweredLogin matches if existing sessions work but new logins get no response. If the server has an
+// agent, it only counts as slow, because the cause is then load or a lock.
+func unansweredLogin(e *evidence) finding {
+	waits := func(after time.Duration) []string {
+		return e.members(func(l *memberView) bool { return l.noLogin >= after })
+	}
+	if e.local != nil && e.local.Postmaster == cluster.PostmasterStopping {
+		return finding{}
+	}
+	if who := waits(noAgentWait); e.agent == "" && len(who) >= min(2, e.voters) {
+		return finding{verdictHung, "no logins", "it does not respond to new logins from " + strings.Join(who, ", ") + ", and no agent can determine why"}
+	}
+	if who := waits(e.hungAfter); len(who) > 0 {
+		return finding{verdictSlow, "no logins", "it does not respond to new logins from " + strings.Join(who, ", ")}
+	}
+	return finding{}
+}
+
+// silence returns how long the server has not responded to any member or to its agent. The time counts only
+// from the oldest pending query, because a server that is not queried has no reason to respond.
+func (e *evidence) silence() time.Duration {
+	asked, answered := time.Duration(0), forever
+	for i := range e.views {
+		asked, answered = max(asked, e.views[i].unanswered), min(answered, e.views[i].sinceResponse)
+	}
+	if e.local != nil && e.local.Processes != nil {
+		p := e.local.Processes
+		asked = max(asked, p.Unanswered)
+		if p.Answered > 0 {
+			answered = min(answered, p.Answered)
+		}
+	}
+	return min(asked, answered)
+}
+
+func (e *evidence) majority(n int) bool { return n >= e.voters/2+1 }
+
+// answeredWithin reports whether any member has received a response within the last d.
+func (e *evidence) answeredWithin(d time.Duration) bool {
+	return slices.ContainsFunc(e.views, func(l memberView) bool { return l.sinceResponse < d })
+}
+
+// members returns the names of the members whose view satisfies the predicate.
+func (e *evidence) members(is func(*memberView) bool) []string {
+	var names []string
+	for i := range e.views {
+		if is(&e.views[i]) {
+			names = append(names, e.views[i].member)
+		}
+	}
+	return names
+}
+
+func (e *evidence) failed() []string {
+	return e.members(func(l *memberView) bool { return !l.answers })
+}
+
+// failures returns the highest number of consecutive failed probes of any member.
+func (e *evidence) failures() int {
+	most := 0
+	for i := range e.views {
+		most = max(most, e.views[i].failures)
+	}
+	return most
+}
+
+// firstRefusal returns the time since the host first refused a member's connection.
+func (e *evidence) firstRefusal() time.Duration {
+	first := time.Duration(0)
+	for i := range e.views {
+		if l := &e.views[i]; l.refused {
+			first = max(first, l.unanswered)
+		}
+	}
+	return first
+}
+
+// errors returns the distinct errors of the failed probes in parentheses, or "" if there are none.
+func (e *evidence) errors() string {
+	var all []string
+	for i := range e.views {
+		if l := &e.views[i]; !l.answers && l.err != "" && !slices.Contains(all, l.err) {
+			all = append(all, l.err)
+		}
+	}
+	if len(all) == 0 {
+		return ""
+	}
+	return " (" + strings.Join(all, "; ") + ")"
+}
+
+// round rounds a duration to 100 ms for display.
+func round(d time.Duration) time.Duration { return d.Round(100 * time.Millisecond) }

@@ -1,0 +1,209 @@
+package failover
+
+import (
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+const (
+	// disconnectedWait is how long a synchronous standby may be disconnected from the primary before commits
+	// stop waiting for it.
+	disconnectedWait = time.Second
+	// unreachedWait is how long a majority may fail to reach a synchronous standby before commits stop
+	// waiting for it. The primary itself needs a minute (wal_sender_timeout) to notice that the standby's
+	// host is lost.
+	unreachedWait = 3 * time.Second
+	// connectWait is how long standbys get to connect to a primary that was promoted or restarted.
+	connectWait = 3 * time.Second
+)
+
+// manageSyncStandbys chooses the primary's synchronous standbys according to failover.synchronous. One
+// command records the choice, and a second command records that it is in effect. In between, a failover must
+// also consider the previous standbys (S5).
+func manageSyncStandbys(p *pass) {
+	if p.state.Format < cluster.ThirdRelease || p.state.Operation.BarrierBegun() {
+		return
+	}
+	rule, g, primary := p.syncRule(), p.state.Guarantee, p.state.Backend(p.state.Primary)
+	if rule == nil {
+		p.propose(cluster.Command{Kind: cluster.KindGuarantee, Reason: "failover.synchronous is off"})
+		return
+	}
+	l := p.agentReport(primary)
+	if l == nil || l.Server != cluster.ServerPrimary || l.Timeline != p.state.Timeline || primary.Status != cluster.StatusUp ||
+		p.in.State.Timeline != p.state.Timeline || g == nil && len(l.Followers) == 0 && p.in.Now.Sub(p.in.Since) < connectWait {
+		return // the primary keeps its previous setting, or its standbys are not known yet
+	}
+	chosen := p.chooseSyncStandbys(*rule, l)
+	switch {
+	case !chosen.Is(g) && g != nil && g.InForce && p.aboutToBeReplaced(primary):
+	case !chosen.Is(g):
+		reason := ""
+		if len(chosen.Names) == 0 {
+			reason = "no standby is available to confirm commits"
+		}
+		p.propose(cluster.Command{Kind: cluster.KindGuarantee, Chosen: chosen, Reason: reason})
+	case !g.InForce && len(g.Standbys) > 0 && l.Guaranteed == g.ID && len(p.confirmingImpostors()) == 0:
+		p.propose(cluster.Command{Kind: cluster.KindInForce})
+	}
+}
+
+// syncRule returns the failover.synchronous settings in effect, or nil if the feature is off. A change takes
+// effect when all reachable members have it.
+func (p *pass) syncRule() *cluster.SyncRule {
+	switch {
+	case !p.managed():
+		return nil
+	case p.configsAgree():
+		return p.in.Rule
+	case p.state.Guarantee != nil:
+		return &p.state.Guarantee.Rule
+	}
+	return nil
+}
+
+// chooseSyncStandbys returns the standbys that the primary's commits should wait for. It prefers the current
+// synchronous standbys as long as they are available.
+func (p *pass) chooseSyncStandbys(rule cluster.SyncRule, primary *cluster.Local) *cluster.Chosen {
+	var now, spare []string
+	for i := range p.state.Backends {
+		b := &p.state.Backends[i]
+		streams := slices.Contains(primary.Followers, b.Name)
+		switch {
+		case !p.mayConfirm(b), p.stalled(b), primary.RemoteApply && p.delayed(b):
+		case p.state.Guarantee.By(b.Name) != nil && p.staysSynchronous(b, streams):
+			now = append(now, b.Name)
+		case streams && p.reached(b):
+			spare = append(spare, b.Name)
+		}
+	}
+	return p.selectStandbys(rule, p.state.Primary, append(now, spare...))
+}
+
+// stalled reports whether the primary's agent has seen a standby confirm nothing while WAL was waiting for it.
+func (p *pass) stalled(b *cluster.Backend) bool {
+	l := p.agentReport(p.state.Backend(p.state.Primary))
+	return l != nil && slices.Contains(l.Stalled, b.Name)
+}
+
+// delayed reports whether a standby has recovery_min_apply_delay set, according to its agent's last report of
+// any age.
+func (p *pass) delayed(b *cluster.Backend) bool {
+	l := p.in.Reports[b.Agent].Local
+	return l != nil && l.Backend == b.Name && l.Delayed
+}
+
+// selectStandbys selects the synchronous standbys of a primary from the available standbys, which are given
+// in order of preference. It selects a standby last if the standby is delayed or its agent could not take
+// part in a failover.
+func (p *pass) selectStandbys(rule cluster.SyncRule, primary string, available []string) *cluster.Chosen {
+	last := func(b *cluster.Backend) bool { return p.delayed(b) || p.memberError(b.Name) != "" }
+	delayedLast := func(a, b *cluster.Backend) int { return prefer(last(a), last(b)) }
+	slices.SortStableFunc(available, func(a, b string) int { return delayedLast(p.state.Backend(a), p.state.Backend(b)) })
+	if rule.Method == cluster.SyncFirst && len(available) > rule.Standbys {
+		available = available[:rule.Standbys]
+	}
+	// list unavailable standbys too, so that commits wait until enough return
+	if rule.Strict && len(available) < rule.Standbys {
+		for _, b := range slices.SortedStableFunc(slices.Values(p.syncStandbysFirst()), delayedLast) {
+			if len(available) < rule.Standbys && b.Name != primary && b.Agent != "" && !slices.Contains(available, b.Name) {
+				available = append(available, b.Name)
+			}
+		}
+	}
+	order := func(name string) int {
+		return slices.IndexFunc(p.state.Backends, func(b cluster.Backend) bool { return b.Name == name })
+	}
+	slices.SortFunc(available, func(a, b string) int { return order(a) - order(b) })
+	return &cluster.Chosen{Rule: rule, Num: min(rule.Standbys, len(available)), Names: available}
+}
+
+// syncStandbysFirst returns all backends, starting with the current synchronous standbys.
+func (p *pass) syncStandbysFirst() []*cluster.Backend {
+	var now, others []*cluster.Backend
+	for i := range p.state.Backends {
+		if b := &p.state.Backends[i]; p.state.Guarantee.By(b.Name) != nil {
+			now = append(now, b)
+		} else {
+			others = append(others, b)
+		}
+	}
+	return append(now, others...)
+}
+
+// mayConfirm reports whether a server may be a synchronous standby. That requires that a failover could
+// promote it.
+func (p *pass) mayConfirm(b *cluster.Backend) bool {
+	if l := p.in.Reports[b.Agent].Local; l != nil && l.Backend == b.Name && l.NoHotStandby {
+		return false
+	}
+	return b.Agent != "" && b.Name != p.state.Primary && !b.Rebuild && b.Status != cluster.StatusDetached && b.Status != cluster.StatusRecovering
+}
+
+// reached reports whether fewer than a majority of the voters fail to reach a standby.
+func (p *pass) reached(b *cluster.Backend) bool { return len(p.views[b.Name].failed) < p.majority() }
+
+// staysSynchronous reports whether a synchronous standby is streaming and reachable, or was until very
+// recently. Time that a new leader or a restarted agent has not observed does not count against the standby.
+func (p *pass) staysSynchronous(b *cluster.Backend, streams bool) bool {
+	gone, unreached := p.in.Known.Gone[b.Name], p.in.Known.Unreached[b.Name]
+	for _, at := range []time.Time{p.in.Known.Promoted, p.in.Known.Status[p.state.Primary]} {
+		if !gone.IsZero() {
+			gone = later(gone, at.Add(connectWait-disconnectedWait))
+		}
+	}
+	return (streams || gone.IsZero() || p.in.Now.Sub(gone) < disconnectedWait) && (p.reached(b) || unreached.IsZero() || p.in.Now.Sub(unreached) < unreachedWait)
+}
+
+func later(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}
+
+// syncStandbysFor returns the synchronous standbys that a candidate should have from its first commit on. It
+// returns nil if the operator manages synchronous_standby_names.
+func (p *pass) syncStandbysFor(candidate string) *cluster.Chosen {
+	g := p.state.Guarantee
+	if g == nil {
+		return nil
+	}
+	var available []string
+	for i := range p.state.Backends {
+		b := &p.state.Backends[i]
+		if l := p.agentReport(b); b.Name != candidate && l != nil && l.Server == cluster.ServerStandby && p.mayConfirm(b) && p.reached(b) &&
+			!(l.Delayed && l.RemoteApply) {
+			available = append(available, b.Name)
+		}
+	}
+	if o := p.state.Operation; o != nil && o.Kind == cluster.Switchover {
+		// the old primary will rejoin as a standby shortly
+		if old := p.state.Backend(o.Old); p.agentReport(old) != nil && p.mayConfirm(old) && !slices.Contains(available, o.Old) {
+			available = append(available, o.Old)
+		}
+	}
+	return p.selectStandbys(g.Rule, candidate, available)
+}
+
+// commitsAtRisk describes the unreplicated commits that a failover would lose, or returns "" if there are
+// none. No commits are at risk if the old primary is itself a candidate, or if it was shut down cleanly and a
+// standby has all of its WAL.
+func (p *pass) commitsAtRisk(reported []candidate, old string) string {
+	why := p.state.Guarantee.AtStake(old)
+	if why == "" || slices.ContainsFunc(reported, func(c candidate) bool { return c.name == old }) || p.standbyHasAllWAL(p.state.Backend(old)) {
+		return ""
+	}
+	return why + "; start that server, or give up those commits with pgproxy promote NODE --accept-loss"
+}
+
+// acceptedStandby returns the standby that an operator has named in promote --accept-loss, or "" if there is
+// none.
+func (p *pass) acceptedStandby() string {
+	if p.state.Guarantee == nil {
+		return ""
+	}
+	return p.state.Guarantee.Accepted
+}

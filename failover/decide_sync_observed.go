@@ -1,0 +1,134 @@
+package failover
+
+import (
+	"slices"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// recordObservedSync records which standbys have the acknowledged commits when the operator manages
+// synchronous_standby_names (S5). It uses the standbys that the members observe and not the names in the
+// setting, because operators often use one list for all servers and keep the names of removed servers.
+//  1. A standby that can confirm commits is added as soon as one member observes that.
+//  2. A standby is removed when all members agree, and each has seen that enough of the remaining standbys
+//     have all earlier commits.
+//  3. For a new primary, no standby is recorded until the same condition holds. Any standby may have its
+//     commits until then.
+func recordObservedSync(p *pass) {
+	if p.state.Operation != nil || p.state.Primary == "" || p.state.Guarantee != nil || len(p.confirmingImpostors()) > 0 {
+		return
+	}
+	var views []cluster.SyncView
+	for _, s := range p.memberProbes(p.state.Backend(p.state.Primary)) {
+		if s.Ready && s.Role == cluster.RolePrimary && s.Timeline == p.state.Timeline && s.Sync != nil {
+			views = append(views, p.withKnownBackends(*s.Sync))
+		}
+	}
+	if len(views) == 0 {
+		return
+	}
+	// a recorded standby may have been removed from the configuration
+	now, next := p.withKnownBackends(cluster.SyncView{Sync: p.state.Sync}).Sync, views[0].Sync
+	agreed := !slices.ContainsFunc(views, func(v cluster.SyncView) bool { return !v.Sync.Equal(next) })
+	complete := !slices.ContainsFunc(views, func(v cluster.SyncView) bool { return !v.Complete })
+	switch {
+	case agreed && (next.Method == cluster.SyncNone || now.Method == cluster.SyncNone || complete):
+	case now.Method != cluster.SyncNone && len(now.Standbys) == 0:
+		return
+	default:
+		next = joinViews(now, views)
+	}
+	p.propose(cluster.Command{Kind: cluster.KindSync, Sync: next})
+}
+
+// withKnownBackends returns v without the standbys that are not in the State. One member's configuration may
+// list a new server before the others do. Those standbys may have confirmed commits, so Num is reduced
+// accordingly.
+func (p *pass) withKnownBackends(v cluster.SyncView) cluster.SyncView {
+	known := slices.DeleteFunc(slices.Clone(v.Standbys), func(name string) bool { return p.state.Backend(name) == nil })
+	if others := len(v.Standbys) - len(known); others > 0 {
+		v.Standbys, v.Num, v.Listed, v.Complete = known, max(1, v.Num-others), len(known), false
+	}
+	return v
+}
+
+// joinViews returns a record that is true no matter whether now or any of the views is correct.
+func joinViews(now cluster.Sync, views []cluster.SyncView) cluster.Sync {
+	next := now
+	for _, v := range views {
+		next = next.Join(v.Sync)
+	}
+	return next
+}
+
+// unreported returns the missing standbys that may have an acknowledged commit that no candidate has. It
+// returns nil if the candidates are certain to have all acknowledged commits.
+func (p *pass) unreported(reported []candidate, old string) []string {
+	s := p.state.Sync
+	has := func(name string) bool {
+		return slices.ContainsFunc(reported, func(c candidate) bool { return c.name == name })
+	}
+	if s.Method == cluster.SyncNone || has(old) { // the old primary has every commit that it acknowledged
+		return nil
+	}
+	if s.Num == 0 && !p.writtenOff(p.state.Backend(old), nil) && !p.standbyHasAllWAL(p.state.Backend(old)) {
+		return []string{"a standby that is not in backends"}
+	}
+	may := s.Standbys
+	if len(may) == 0 { // the primary was new, so any other server may have confirmed its commits
+		for i := range p.state.Backends {
+			if b := &p.state.Backends[i]; b.Name != old {
+				may = append(may, b.Name)
+			}
+		}
+	}
+	var missing []string
+	for _, name := range may {
+		b := p.state.Backend(name)
+		// removed from the configuration; without a Guarantee the name may never have been a server's
+		gone := b == nil && p.state.Guarantee != nil
+		if gone || b != nil && !has(name) && !p.coveredByCandidate(b, reported) && !p.writtenOff(b, p.state.Backend(old)) {
+			missing = append(missing, name)
+		}
+	}
+	if len(s.Standbys) > 0 && len(missing) < min(s.Num, len(may)) {
+		return nil
+	}
+	return missing
+}
+
+// writtenOff reports whether an operator has given up the data of b by detaching it. That is the case if b's
+// agent is unreachable, or if b was detached after the primary old went down. A standby that was detached
+// earlier for maintenance may have acknowledged commits, so a failover waits for it.
+func (p *pass) writtenOff(b, old *cluster.Backend) bool {
+	if b.Status != cluster.StatusDetached {
+		return false
+	}
+	known := p.in.Known.Status
+	return p.agentReport(b) == nil || old != nil && old.Status == cluster.StatusDown && known[b.Name].After(known[old.Name])
+}
+
+// coveredByCandidate reports whether a candidate has every commit that the non-candidate b can have
+// confirmed. This can be shown in two cases:
+//   - b is a running standby that was rewound or is being rebuilt. It reports its WAL position after the
+//     failover has begun.
+//   - b stopped before it followed the lost primary, so it has confirmed no commit of that primary.
+func (p *pass) coveredByCandidate(b *cluster.Backend, reported []candidate) bool {
+	l, o := p.agentReport(b), p.state.Operation
+	if l == nil || l.SystemID != p.state.SystemID || b.Status == cluster.StatusDetached || l.Rebuilt {
+		return false // the rebuilt server may have less WAL than its old data had
+	}
+	if o != nil && p.in.Now.Sub(p.in.Reports[b.Agent].At)+l.Age > p.timeInPhase() {
+		return false // b may have been started and confirmed commits since its last inspection
+	}
+	has := func(timeline uint32, end cluster.LSN) bool {
+		return slices.ContainsFunc(reported, func(c candidate) bool { return c.timeline >= timeline && c.end >= end })
+	}
+	continues := p.state.Continues(l.Timeline, l.End, l.History)
+	if l.Server == cluster.ServerStopped && l.Timeline < p.state.Timeline && len(p.state.History) > 0 {
+		left := p.state.History[len(p.state.History)-1]
+		return (l.WasPrimary || !continues) && has(left.Timeline, left.End)
+	}
+	return l.Server == cluster.ServerStandby && !eligible(b, l) && continues &&
+		(o == nil || l.Operation == o.ID && l.Detached && has(l.Timeline, l.End))
+}
