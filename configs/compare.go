@@ -11,35 +11,35 @@ import (
 	"github.com/pgproxy/pgproxy/proxy"
 )
 
-// restarts are the keys, and the sections as a whole, that count only after a restart. A reload puts all
-// others in force.
+// restarts lists the keys and sections whose changes take effect only after a restart. A reload applies all
+// others.
 var restarts = []string{
 	"name", "data_dir", "listen.address", "listen.read_only", "listen.unix_socket_dir", "listen.driver", "listen.loops", "pool.mode", "failover.mode",
 	"agent", "watchdog", "vip", "pcp", "metrics", "log.format",
 }
 
-// needsRestart tells whether what stands at that path counts only after a restart: of
-// a section or a list, whether anything in it does.
+// needsRestart reports whether a change at path takes effect only after a restart. For a section or list, it
+// reports whether that is true of any key in it.
 func needsRestart(path string) bool {
 	return slices.ContainsFunc(restarts, func(key string) bool { return covers(key, path) || covers(path, key) })
 }
 
-// covers tells whether a path is that of a key, or of something in it.
+// covers reports whether path is key itself or lies inside key.
 func covers(key, path string) bool {
 	rest, ok := strings.CutPrefix(path, key)
 	return ok && (rest == "" || strings.ContainsAny(rest[:1], ".["))
 }
 
-// Keys stands for a configuration: a digest of the value of each key, by path, of a
-// list also of the number of its items, of a section that may be left out whether it
-// is there. Two configurations are the same where their Keys are.
+// Keys maps each key path of a configuration to a digest of its value. It also has a digest for the length of
+// each list and for the presence of each optional section. Two configurations can be compared by their Keys
+// alone.
 type Keys map[string]string
 
 // KeysOf returns the Keys of a configuration.
 func KeysOf(c *Config) Keys {
 	k := make(Keys)
 	eachValue("", reflect.ValueOf(c).Elem(), k.put)
-	// The agent is one of the backend that names this member.
+	// Include the name of the agent's backend in the agent section, so that changing it needs a restart.
 	i := slices.IndexFunc(c.Backends, func(b proxy.BackendConfig) bool { return b.Agent == c.Name })
 	if c.Agent != nil && i >= 0 {
 		k.put("agent", c.Backends[i].Name)
@@ -52,9 +52,9 @@ func (k Keys) put(path string, value any) {
 	k[path] = hex.EncodeToString(sum[:8])
 }
 
-// Differ returns the paths at which two configurations differ, and those of them that
-// count only after a restart. Of a list with more or fewer items, and of a section
-// that only one has, it is the path of the whole.
+// Differ returns the paths at which two configurations differ, and the subset that needs a restart. If a
+// list's length differs, or only one configuration has a section, it returns the path of the list or section
+// instead of the keys inside.
 func Differ(old, next Keys) (changed, restart []string) {
 	differs := make(map[string]bool)
 	for path, digest := range old {
@@ -77,7 +77,7 @@ func Differ(old, next Keys) (changed, restart []string) {
 	return changed, restart
 }
 
-// within tells whether something around the path differs as a whole.
+// ancestorDiffers reports whether a section or list that contains path differs as a whole.
 func within(differs map[string]bool, path string) bool {
 	for path = parent(path); path != ""; path = parent(path) {
 		if differs[path] {
@@ -87,15 +87,16 @@ func within(differs map[string]bool, path string) bool {
 	return false
 }
 
-// AfterReload returns what holds after next was loaded while old is in force: next, but
-// old where a restart is needed.
+// AfterReload returns the configuration that is in effect after reloading from old to next. It equals next,
+// except that keys that need a restart keep their old values.
 func AfterReload(old, next *Config) *Config {
 	c := *next
 	keep("", reflect.ValueOf(&c).Elem(), reflect.ValueOf(old).Elem())
 	return &c
 }
 
-// keep writes to v what of old needs a restart. A list is kept as a whole or not at all.
+// keepRestartValues copies the values that need a restart from old to v. A list is copied entirely or not at
+// all.
 func keep(path string, v, old reflect.Value) {
 	if v.Kind() == reflect.Struct {
 		for key, i := range fieldsOf(v.Type()) {

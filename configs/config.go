@@ -15,11 +15,11 @@ import (
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 
-// Config is the whole of pgproxy.yaml. What the keys mean, their units and ranges
-// stand in the reference file.
+// Config is the content of pgproxy.yaml. The reference file configs/pgproxy.yaml documents the meaning, unit
+// and range of each key.
 type Config struct {
-	Name       string                `yaml:"name"`     // of this member; default: the host name
-	DataDir    string                `yaml:"data_dir"` // raft log and last known state
+	Name       string                `yaml:"name"`     // name of this member; defaults to the host name
+	DataDir    string                `yaml:"data_dir"` // directory for the Raft log and the last known cluster state
 	Listen     proxy.ListenConfig    `yaml:"listen"`
 	Auth       proxy.AuthConfig      `yaml:"auth"`
 	Backends   []proxy.BackendConfig `yaml:"backends"`
@@ -31,23 +31,23 @@ type Config struct {
 	Failover   failover.Config       `yaml:"failover"`
 	Hold       pool.HoldConfig       `yaml:"hold"`
 	Limits     []proxy.LimitConfig   `yaml:"limits"`
-	Agent      *agent.Config         `yaml:"agent"`    // nil: no server on this host
-	Watchdog   *watchdog.Config      `yaml:"watchdog"` // nil: a lone proxy
+	Agent      *agent.Config         `yaml:"agent"`    // nil if this host has no PostgreSQL server
+	Watchdog   *watchdog.Config      `yaml:"watchdog"` // nil for a standalone pgproxy
 	VIP        []vip.Config          `yaml:"vip"`
 	PCP        pcp.Config            `yaml:"pcp"`
 	Metrics    MetricsConfig         `yaml:"metrics"`
 	Log        LogConfig             `yaml:"log"`
 }
 
-// MetricsConfig is the section `metrics`.
+// MetricsConfig is the `metrics` section.
 type MetricsConfig struct {
-	Listen string `yaml:"listen"` // host:port; empty: none
+	Listen string `yaml:"listen"` // host:port; empty disables the status port
 }
 
-// LogLevel is the least severity that is logged.
+// LogLevel is the minimum severity that is logged.
 type LogLevel string
 
-// The values of log.level.
+// These are the values of log.level.
 const (
 	LogDebug LogLevel = "debug"
 	LogInfo  LogLevel = "info"
@@ -55,25 +55,24 @@ const (
 	LogError LogLevel = "error"
 )
 
-// LogFormat is the form of a log line.
+// LogFormat is the format of the pgproxy log.
 type LogFormat string
 
-// The values of log.format.
+// These are the values of log.format.
 const (
-	LogText LogFormat = "text" // key=value
+	LogText LogFormat = "text" // key=value pairs
 	LogJSON LogFormat = "json"
 )
 
-// LogConfig is the section `log`.
+// LogConfig is the `log` section.
 type LogConfig struct {
 	Level  LogLevel  `yaml:"level"`
 	Format LogFormat `yaml:"format"`
-	// Connections: a line for each login of a client and for its end.
+	// Connections enables a log line for each client login and disconnection.
 	Connections bool `yaml:"connections"`
 }
 
-// Default returns the values that hold where the file is silent. Only backends has
-// none: a file must name them.
+// Default returns the default configuration. It has no backends, which every file must list.
 func Default() *Config {
 	return &Config{
 		Name:       hostName(),
@@ -93,7 +92,7 @@ func Default() *Config {
 	}
 }
 
-// defaultBackend is what an entry of backends starts from.
+// defaultBackend returns the defaults for an entry of backends.
 func defaultBackend() proxy.BackendConfig { return proxy.BackendConfig{Weight: 1} }
 
 // Member returns the entry of this member in watchdog.members, or nil.
@@ -109,13 +108,13 @@ func (c *Config) Member() *watchdog.Member {
 	return nil
 }
 
-// Witness reports whether this member only votes and probes.
+// Witness reports whether this member is a witness, which only votes and probes the servers.
 func (c *Config) Witness() bool {
 	m := c.Member()
 	return m != nil && m.Witness
 }
 
-// hostName returns "" when the system does not tell; validation reports it then.
+// hostName returns the host name, or "" if it is unavailable. Validation then reports the empty name.
 func hostName() string {
 	name, err := os.Hostname()
 	if err != nil {
@@ -124,7 +123,7 @@ func hostName() string {
 	return name
 }
 
-// files returns every field that is the path of a file or directory here.
+// files returns pointers to all fields that hold the path of a local file or directory.
 func (c *Config) files() []*string {
 	fields := []*string{
 		&c.DataDir,

@@ -20,22 +20,23 @@ var (
 	plainKey     = regexp.MustCompile(`^[A-Za-z0-9_-]+$`)
 )
 
-// decoder fills a Config from the syntax tree. It walks the tree itself because the
-// library's decoder stops at the first fault.
+// decoder fills a Config from the YAML syntax tree. It walks the tree itself because the library's decoder
+// stops at the first error.
 //
-// A value that does not fit leaves the default in place and its path in faulty.
+// If a value is invalid, the field keeps its default and the path is added to faulty.
 type decoder struct {
 	file   *File
 	faulty map[string]bool
 }
 
-// fault reports a fault at the place of path, which must have been recorded.
+// fault reports an error for path and marks the path as invalid. The position of path must have been
+// recorded.
 func (d *decoder) fault(path, format string, args ...any) {
 	d.faulty[path] = true
 	d.file.AddFault(path, format, args...)
 }
 
-// unread tells whether the value of path, or of something around it, did not fit.
+// failed reports whether decoding failed at path or at one of its ancestors.
 func (d *decoder) unread(path string) bool {
 	for ; path != ""; path = parent(path) {
 		if d.faulty[path] {
@@ -45,7 +46,8 @@ func (d *decoder) unread(path string) bool {
 	return d.faulty[""]
 }
 
-// faultHere is fault for a key that is none of ours, or the second of its name.
+// faultAtPosition reports an error at an explicit position. It is used if no position is recorded for the
+// path, as for an unknown or duplicate key.
 func (d *decoder) faultHere(p position, path, format string, args ...any) {
 	d.file.Faults.add(Fault{File: d.file.Name, Line: p.line, Column: p.column, Path: path, Message: fmt.Sprintf(format, args...)})
 }
@@ -65,7 +67,7 @@ func (d *decoder) document(doc *ast.File, c *Config) {
 	d.value(doc.Docs[0].Body, "", reflect.ValueOf(c).Elem())
 }
 
-// value decodes n into v. The position of path has been recorded.
+// value decodes n into v. The position of path must have been recorded.
 func (d *decoder) value(n ast.Node, path string, v reflect.Value) {
 	if _, scalar := n.(ast.ScalarNode); scalar {
 		d.file.secrets.note(path, positionOf(n), n.GetToken().Value)
@@ -80,7 +82,7 @@ func (d *decoder) value(n ast.Node, path string, v reflect.Value) {
 	case *ast.NullNode:
 		switch v.Kind() {
 		case reflect.Struct, reflect.Pointer, reflect.Slice, reflect.Map:
-			// A section whose keys are all commented out.
+			// Accept a section whose keys are all commented out.
 		default:
 			d.fault(path, `has no value; remove the key, or write ""`)
 		}
@@ -113,7 +115,7 @@ func (d *decoder) value(n ast.Node, path string, v reflect.Value) {
 	}
 }
 
-// fresh returns a settable value with the defaults of its type.
+// newDefault returns a settable value of type t that holds the type's defaults.
 func fresh(t reflect.Type) reflect.Value {
 	v := reflect.New(t).Elem()
 	switch p := v.Addr().Interface().(type) {
@@ -174,7 +176,7 @@ func (d *decoder) sequence(n ast.Node, path string, v reflect.Value) {
 			return
 		}
 	}
-	v.SetZero() // an empty list is none
+	v.SetZero() // replace the default; an empty list becomes nil
 	for i, item := range s.Values {
 		if d.file.Faults.full() {
 			break
@@ -187,7 +189,7 @@ func (d *decoder) sequence(n ast.Node, path string, v reflect.Value) {
 		} else {
 			d.value(item, itemPath, elem)
 		}
-		// An item that does not fit stays in the list, so that the others keep their index.
+		// Keep an invalid item in the list, so that later items keep their indexes.
 		v.Set(reflect.Append(v, elem))
 	}
 }
@@ -204,7 +206,7 @@ func (d *decoder) string(n ast.Node, path string, v reflect.Value) {
 		v.SetString(n.Value)
 	case *ast.IntegerNode, *ast.FloatNode, *ast.BoolNode, *ast.InfinityNode, *ast.NanNode:
 		if strings.HasSuffix(path, "address") || strings.HasSuffix(path, "listen") {
-			v.SetString(n.GetToken().Value) // a port alone: what an address looks like is said later
+			v.SetString(n.GetToken().Value) // probably a bare port; validation explains the address format
 			return
 		}
 		d.fault(path, "want a text, got %s; put it in quotes", kindOf(n))
@@ -213,7 +215,8 @@ func (d *decoder) string(n ast.Node, path string, v reflect.Value) {
 	}
 }
 
-// int takes decimal numbers only: what 010 means depends on the YAML version.
+// int decodes an integer. It accepts only decimal notation, because the meaning of 010 depends on the YAML
+// version. Byte sizes may have a unit.
 func (d *decoder) int(n ast.Node, path string, v reflect.Value) {
 	if s, ok := n.(*ast.StringNode); ok && inBytes[path] {
 		size, ok := parseSize(s.Value)
@@ -247,7 +250,7 @@ func (d *decoder) bool(n ast.Node, path string, v reflect.Value) {
 	v.SetBool(value)
 }
 
-// texts reads a mapping whose keys are the file's own.
+// stringMap decodes a mapping with arbitrary keys and string values.
 func (d *decoder) texts(n ast.Node, path string, v reflect.Value) {
 	m, ok := n.(*ast.MappingNode)
 	if !ok {
@@ -287,7 +290,7 @@ func (d *decoder) duration(n ast.Node, path string, v reflect.Value) {
 	case *ast.StringNode:
 		text = n.Value
 	case *ast.IntegerNode:
-		text = n.Token.Value // 0 is one; the others lack a unit
+		text = n.Token.Value // 0 is a valid duration; other bare numbers fail for lack of a unit
 	default:
 		d.fault(path, want+", got %s", kindOf(n))
 		return
@@ -300,7 +303,7 @@ func (d *decoder) duration(n ast.Node, path string, v reflect.Value) {
 	v.SetInt(int64(value))
 }
 
-// kindOf names a node as the writer of the file sees it.
+// kindOf describes a node for an error message, for example as "a list".
 func kindOf(n ast.Node) string {
 	switch n := n.(type) {
 	case *ast.MappingNode:
@@ -318,7 +321,7 @@ func kindOf(n ast.Node) string {
 	}
 }
 
-// keyName returns the text of a key.
+// keyName returns the text of a mapping key, or false if the key is not a string.
 func keyName(k ast.MapKeyNode) (string, bool) {
 	s, ok := k.(*ast.StringNode)
 	if !ok {
@@ -327,7 +330,8 @@ func keyName(k ast.MapKeyNode) (string, bool) {
 	return s.Value, true
 }
 
-// positionOf returns where a node begins. A mapping's own token is its first colon.
+// positionOf returns the position at which a node begins. For a block mapping it uses the first key, because
+// the mapping's own token is the first colon.
 func positionOf(n ast.Node) position {
 	if m, ok := n.(*ast.MappingNode); ok && !m.IsFlowStyle && len(m.Values) > 0 {
 		n = m.Values[0].Key

@@ -1,17 +1,15 @@
-// Package configs is the configuration tree of pgproxy: the file pgproxy.yaml.
+// Package configs parses and validates pgproxy's configuration file, pgproxy.yaml.
 //
-// It does four things: it reads the file strictly, fills in the defaults, checks
-// every value, and has the commented reference file pgproxy.yaml, which is the
-// documentation of all keys. All faults of a file are reported at once, each with
-// line, column and YAML path; sections whose function this version does not have
-// are accepted with a warning.
+// It parses the file strictly, fills in defaults and checks every value. It reports all errors of a file at
+// once, each with its line, column and YAML path. In this package's names, such an error is a Fault. Settings
+// that this version does not implement are accepted with a warning. The directory also contains the reference
+// file pgproxy.yaml, which documents every key.
 //
-// It opens none of the files that a configuration names. Secrets never stand in the
-// configuration itself.
+// The package does not open the files that a configuration refers to; cmd/pgproxy does that. Secrets are
+// never part of the configuration itself.
 //
-// The sections' types belong to the packages that use them (proxy, lb, health);
-// what has no package yet is declared here. Relative paths in the file are relative
-// to the directory of the file.
+// The type of each section is declared in the package that uses it, such as proxy, lb or health. The
+// remaining sections are declared here. Relative paths in the file are resolved against the file's directory.
 //
-// cmd/pgproxy drives it. The file is YAML 1.2 without anchors, aliases and tags.
+// The syntax is YAML 1.2 without anchors, aliases and tags.
 package configs

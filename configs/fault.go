@@ -9,12 +9,12 @@ import (
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
 )
 
-// Fault is one thing that is wrong, or worth a warning, at one place of a file.
+// Fault is an error or warning at one position in a configuration file.
 type Fault struct {
 	File    string
-	Line    int    // from 1; 0: the fault is of the file as a whole
-	Column  int    // from 1, in characters
-	Path    string // "backends[1].weight"; "" is the whole document
+	Line    int    // starts at 1; 0 if the error concerns the whole file
+	Column  int    // starts at 1; counted in characters
+	Path    string // key path such as "backends[1].weight"; empty for the whole document
 	Message string
 }
 
@@ -34,10 +34,10 @@ func (f Fault) Error() string {
 	return b.String()
 }
 
-// Faults is all that is wrong with a file, in the order of the file.
+// Faults is a list of errors or warnings, sorted by position.
 type Faults []Fault
 
-// Error returns one line per fault.
+// Error returns one line for each entry.
 func (fs Faults) Error() string {
 	lines := make([]string, len(fs))
 	for i, f := range fs {
@@ -46,11 +46,11 @@ func (fs Faults) Error() string {
 	return strings.Join(lines, "\n")
 }
 
-// full reports whether add takes no more faults.
+// full reports whether the list has reached its limit, so that add ignores further entries.
 func (fs Faults) full() bool { return len(fs) > inputlimit.MaxFaults }
 
-// add inserts a fault by its position, behind others of the same place. The first fault beyond the limit becomes a note
-// that the list is incomplete.
+// add inserts f by position, after existing entries at the same position. The first entry beyond the limit is
+// replaced with a note that the list is incomplete.
 func (fs *Faults) add(f Fault) {
 	if fs.full() {
 		return

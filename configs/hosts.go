@@ -6,12 +6,13 @@ import (
 	"github.com/pgproxy/pgproxy/proxy"
 )
 
-// origins says for each backend where the file has it: in an entry of `backends`, or in one of that entry's hosts.
+// origins records where each backend is defined in the file: in an entry of `backends`, or in one of that
+// entry's hosts.
 type origins []origin
 
-type origin struct{ entry, host string } // paths; host is "" for an entry without hosts
+type origin struct{ entry, host string } // key paths; host is empty for an entry without hosts
 
-// path returns where a key of backend i is written.
+// path returns the key path at which the file sets key for backend i.
 func (o origins) path(i int, key string) string {
 	switch {
 	case o[i].host == "" || key != "name" && key != "agent" && key != "address":
@@ -22,8 +23,8 @@ func (o origins) path(i int, key string) string {
 	return join(o[i].host, key)
 }
 
-// expandHosts replaces an entry that has hosts by one backend for each host, which is named after its agent. Nothing but this
-// function sees the key hosts.
+// expandHosts replaces each entry that has hosts with one backend per host, named after the host's agent.
+// Code that runs later never sees the hosts key.
 func (v validator) expandHosts() (from origins) {
 	var all []proxy.BackendConfig
 	for i, b := range v.Backends {

@@ -9,24 +9,27 @@ import (
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
 )
 
-// Limits on the YAML text. The parser needs several hundred bytes for each token, stores the whole path in each node, and
-// takes quadratic time for the keys of one mapping, so they are checked before it runs.
+// These limits on the YAML text are checked before the parser runs. The parser needs several hundred bytes
+// for each token, stores the whole path in each node, and takes quadratic time in the number of keys of one
+// mapping.
 const (
 	maxMarks   = 150_000 // characters that can begin a token
-	maxGap     = 1000    // empty lines in a row; the lexer takes quadratic time to trim them from a value
+	maxGap     = 1000    // consecutive empty lines; the lexer trims them in quadratic time
 	maxNesting = 16
-	maxPath    = 256  // bytes of the keys that lead to a value
-	maxKeys    = 1000 // of one mapping
-	// maxEmpty counts keys without a value between braces. The parser moves all later tokens for each.
+	maxPath    = 256  // total length of the keys in one path, in bytes
+	maxKeys    = 1000 // keys in one mapping
+	// maxEmpty limits the keys without a value inside braces. For each one, the parser moves all later
+	// tokens.
 	maxEmpty = inputlimit.MaxFaults
-	// maxUnsupported counts anchors, aliases, tags, directives and document markers, which the decoder reports one by one.
+	// maxUnsupported limits the anchors, aliases, tags, directives and document markers, which the decoder
+	// reports one by one.
 	maxUnsupported = inputlimit.MaxFaults
 )
 
 // maxHosts limits the lists of servers, members and virtual IPs, whose items are compared with each other.
 const maxHosts = 1000
 
-// tokenize returns the tokens of the text, or the fault for a limit that it exceeds.
+// tokenize returns the tokens of the text, or an error if the text exceeds a limit.
 func tokenize(name string, data []byte) (token.Tokens, *Fault) {
 	switch marks, gap := countMarks(data); {
 	case gap > maxGap:
@@ -72,22 +75,22 @@ func countMarks(data []byte) (marks, gap int) {
 	return marks, gap
 }
 
-// shape follows the nesting of a YAML text through its tokens.
+// shape tracks the nesting of a YAML text token by token.
 type shape struct {
-	open               []collection // outermost first
+	open               []collection // open collections, outermost first
 	empty, unsupported int
 }
 
 // collection is a mapping or a list that has not ended yet.
 type collection struct {
-	column int // of its keys or dashes; 0 if it is in brackets
+	column int // column of the keys or dashes; 0 inside brackets or braces
 	braces bool
-	valued bool // in braces: the current entry has a colon
+	valued bool // inside braces, true if the current entry has a colon
 	keys   int
 	key    int // length of the current key
 }
 
-// add takes the next token, and returns a message if that exceeds a limit.
+// add processes the next token. It returns an error message if a limit is exceeded, and "" otherwise.
 func (s *shape) add(tk *token.Token) string {
 	switch tk.Type {
 	case token.SequenceStartType, token.MappingStartType:
@@ -127,7 +130,7 @@ func (s *shape) add(tk *token.Token) string {
 	return ""
 }
 
-// key counts the key in front of a colon.
+// key records the mapping key that precedes colon.
 func (s *shape) key(colon *token.Token) {
 	key := previous(colon)
 	var c *collection
@@ -168,7 +171,7 @@ func (s *shape) closeBlocks(column int) {
 	}
 }
 
-// previous returns the nearest token in front of tk that is not a comment, or the first token.
+// previous returns the nearest token before tk that is not a comment, or the first token.
 func previous(tk *token.Token) *token.Token {
 	for tk.Prev != nil {
 		if tk = tk.Prev; tk.Type != token.CommentType {

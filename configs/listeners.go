@@ -2,16 +2,17 @@ package configs
 
 import "net"
 
-// Listener is an address on which pgproxy listens by TCP.
+// Listener is a TCP address on which pgproxy listens.
 type Listener struct {
-	Key     string // of the configuration
+	Key     string // configuration key that sets the address
 	Address string // host:port
 }
 
-// pcpListen is the only one without which pgproxy runs: it tries again.
+// pcpListen is the key of the only listener in Listeners whose port conflict is a warning. pgproxy runs
+// without that listener and keeps trying to open it.
 const pcpListen = "pcp.listen"
 
-// Listeners returns those that this member opens.
+// Listeners returns the TCP listeners that this member opens.
 func (c *Config) Listeners() []Listener {
 	var all []Listener
 	add := func(key, address string) {
@@ -34,10 +35,10 @@ func (c *Config) Listeners() []Listener {
 	return all
 }
 
-// opensPCP reports whether there is a secret that operators can show.
+// hasPCPSecret reports whether a secret or token is configured, without which pcp.listen is not opened.
 func (c *Config) opensPCP() bool { return c.Watchdog != nil || c.PCP.TokenFile != "" }
 
-// eachClash calls report for each listener whose port an earlier one takes.
+// eachPortConflict calls report for each listener whose port is already used by an earlier listener.
 func (c *Config) eachClash(report func(l, other Listener)) {
 	all := c.Listeners()
 	for i, l := range all {
@@ -50,10 +51,11 @@ func (c *Config) eachClash(report func(l, other Listener)) {
 	}
 }
 
-// samePort reports that nobody can listen on both addresses. Names of hosts are not looked up.
+// samePort reports whether listening on both addresses would conflict. It does not resolve host names.
 func samePort(a, b string) bool {
 	hostA, portA, errA := net.SplitHostPort(a)
 	hostB, portB, errB := net.SplitHostPort(b)
-	all := func(host string) bool { return host == "*" || host == "0.0.0.0" || host == "::" } // each is both families to package net
+	// Package net binds each of these to both IPv4 and IPv6.
+	all := func(host string) bool { return host == "*" || host == "0.0.0.0" || host == "::" }
 	return errA == nil && errB == nil && portA == portB && portA != "0" && (hostA == hostB || all(hostA) || all(hostB))
 }

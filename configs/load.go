@@ -20,22 +20,24 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/backend"
 )
 
-// File is a configuration file that was read, with the places of its keys.
+// File is a parsed configuration file, with its errors and the positions of its keys.
 type File struct {
-	Name     string
-	Config   *Config // nil when the text is not YAML; where Faults is not empty, not to be used but for finding more
+	Name string
+	// Config is nil if the text could not be parsed as YAML. If Faults is not empty, use it only to find
+	// further errors.
+	Config   *Config
 	Faults   Faults
 	Warnings Faults
 
-	at      map[string]position // of the keys and items that were written, by path
+	at      map[string]position // position of each key and list item in the file, by path
 	secrets secrets
 }
 
-// position is a place in the file, both from 1.
+// position is a line and column in the file. Both start at 1.
 type position struct{ line, column int }
 
-// Parse completes and checks the text of a file. name is its path: the start of every message, and where
-// relative paths begin.
+// Parse parses and validates a configuration and fills in the defaults. name is the path of the file. It
+// prefixes every message, and relative paths are resolved against its directory.
 func Parse(name string, data []byte) *File {
 	f := &File{Name: name, at: make(map[string]position)}
 	if len(data) > inputlimit.MaxFile {
@@ -65,8 +67,8 @@ func Parse(name string, data []byte) *File {
 	f.resolvePaths()
 
 	v := validator{Config: f.Config, patterns: new(inputlimit.Patterns), warning: f.AddWarning, fault: func(path, format string, args ...any) {
-		// What could not be read was reported already, and its value is only the default.
-		// The hosts of one entry have the same faults in the keys that they share.
+		// Skip values that failed to decode, because they were already reported and hold only the default.
+		// Also skip duplicates, which occur because the hosts of one backend entry share keys.
 		if !f.Faults.full() && !d.unread(path) && !slices.Contains(f.Faults, f.faultAt(path, format, args...)) {
 			f.AddFault(path, format, args...)
 		}
@@ -77,15 +79,15 @@ func Parse(name string, data []byte) *File {
 	return f
 }
 
-// AddFault reports a fault of the key at path, or where the file does not have that
-// key, of the nearest one around it.
+// AddFault records an error for the key at path. If the file does not contain that key, the error gets the
+// position of the nearest enclosing key.
 func (f *File) AddFault(path, format string, args ...any) {
 	if !f.Faults.full() {
 		f.Faults.add(f.faultAt(path, format, args...))
 	}
 }
 
-// AddWarning is AddFault for what may be wrong but need not.
+// AddWarning is like AddFault, but records a warning.
 func (f *File) AddWarning(path, format string, args ...any) {
 	if !f.Warnings.full() {
 		f.Warnings.add(f.faultAt(path, format, args...))
@@ -106,14 +108,16 @@ func (f *File) position(path string) position {
 	return position{1, 1}
 }
 
-// parent returns the path of what is around: backends[1].name, backends[1], backends, "".
+// parent removes the last element of path. For example, the parent of "backends[1].name" is "backends[1]",
+// whose parent is "backends".
 func parent(path string) string { return path[:max(strings.LastIndexAny(path, ".["), 0)] }
 
-// resolvePaths makes the paths in the file absolute, from the directory of the file.
+// resolvePaths makes the relative paths in the configuration absolute, based on the directory of the file.
 func (f *File) resolvePaths() {
 	base, err := filepath.Abs(filepath.Dir(f.Name))
 	if err != nil {
-		// The working directory is gone; what is relative stays so and fails when opened.
+		// The working directory no longer exists. Relative paths stay as they are and fail when they are
+		// opened.
 		return
 	}
 	for _, p := range f.Config.files() {
@@ -123,7 +127,7 @@ func (f *File) resolvePaths() {
 	}
 }
 
-// warn tells what the file asks for and this version does not do.
+// addWarnings adds warnings for settings that are valid but have no effect or are risky.
 func (f *File) warn(from origins) {
 	c := f.Config
 	if c.Witness() && len(c.VIP) > 0 {
@@ -154,7 +158,7 @@ func (f *File) warn(from origins) {
 	if own >= 0 && c.Agent == nil && c.Failover.Mode == failover.ModeManaged {
 		f.AddWarning(from.path(own, "agent"), "this member, %q, has no section agent: nobody looks after that server", c.Name)
 	}
-	for i, b := range c.Backends { // a new host's server comes into the file before the host is a member
+	for i, b := range c.Backends { // only a warning, because a new host's server is listed before the host joins
 		if b.Agent != "" && c.Watchdog != nil && len(c.Watchdog.Members) > 0 && !isMember(c.Watchdog.Members, b.Agent) {
 			f.AddWarning(from.path(i, "agent"), "%q is not in watchdog.members: until it is a member, nobody looks after that server", b.Agent)
 		}
@@ -167,7 +171,8 @@ func (f *File) warn(from origins) {
 // quotedText matches the part of a parser's message that repeats text of the file.
 var quotedText = regexp.MustCompile(`:? ?"(?:[^"\\]|\\.)*"`)
 
-// syntaxFault turns the parser's error, whose text is made for a terminal and shows lines of the file, into a fault.
+// syntaxFault converts a parser error to a Fault. It does not use the parser's full text, which is formatted
+// for a terminal and quotes lines of the file.
 func (f *File) syntaxFault(err error) Fault {
 	fault := Fault{File: f.Name, Line: 1, Column: 1, Message: "invalid YAML"}
 	var e yaml.Error
@@ -177,7 +182,8 @@ func (f *File) syntaxFault(err error) Fault {
 	fault.Message = quotedText.ReplaceAllString(e.GetMessage(), "")
 	if tk := e.GetToken(); tk != nil && tk.Position != nil {
 		fault.Line, fault.Column = tk.Position.Line, tk.Position.Column
-		if _, ok := f.secrets.from[fault.Line]; ok { // some messages quote one character
+		// Some parser messages quote a character, which could be part of a secret.
+		if _, ok := f.secrets.from[fault.Line]; ok {
 			fault.Message = "invalid YAML in a line that may have a secret; secrets are files, and none belongs here"
 		}
 		if strings.Contains(tk.Value, "\u00a0") {

@@ -19,7 +19,7 @@ import (
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 
-// TestBadFiles has every *.bad.yaml with all of its faults, in their order.
+// TestBadFiles checks the complete, ordered list of errors for every *.bad.yaml file.
 func TestBadFiles(t *testing.T) {
 	tests := map[string][]string{
 		"agent": {
@@ -316,7 +316,7 @@ func TestBadFiles(t *testing.T) {
 	}
 }
 
-// TestGoodFiles has, for every *.good.yaml, how it differs from the defaults.
+// TestGoodFiles checks how every *.good.yaml file differs from the defaults.
 func TestGoodFiles(t *testing.T) {
 	testdata, err := filepath.Abs("testdata")
 	if err != nil {
@@ -510,8 +510,8 @@ func parseFile(t *testing.T, name string) *File {
 	return Parse(name, data)
 }
 
-// TestAddFault shows where a fault goes that was found after loading: to its key, or
-// where the file does not have the key, to what is around it.
+// TestAddFault checks that an error added after parsing gets the position of its key, or of the enclosing key
+// if the file omits it.
 func TestAddFault(t *testing.T) {
 	f := Parse("f.yaml", []byte("monitor:\n  user: m\nbackends: [{name: h1, address: \"h1:5432\"}]\n"))
 	f.AddFault("auth.hba_file", "no rules")
@@ -554,7 +554,7 @@ func TestUnknownKeySuggestions(t *testing.T) {
 	}
 }
 
-// FuzzParse: no text makes Parse panic, and what it accepts is complete.
+// FuzzParse checks that Parse never panics and that every accepted configuration is complete.
 func FuzzParse(f *testing.F) {
 	files, err := filepath.Glob("testdata/*.yaml")
 	if err != nil {
@@ -581,7 +581,8 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// One entry with two hosts is the two backends that are named after them: members may have either form.
+// TestHostsAreBackends checks that one entry with two hosts equals two backends named after the hosts, so
+// members can use either form.
 func TestHostsAreBackends(t *testing.T) {
 	const rest = `  - {name: h3, address: "10.77.0.13:5432", agent: h3}
 name: h1

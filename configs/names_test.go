@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// TestStandbyNames checks the pairs of backend names that PostgreSQL would take for one application_name.
+// TestStandbyNames checks the pairs of backend names that PostgreSQL would treat as the same
+// application_name.
 func TestStandbyNames(t *testing.T) {
 	const (
 		byCase  = `backends[1].name: "h2" and "H2" differ only in case`

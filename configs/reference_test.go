@@ -32,13 +32,13 @@ func TestReferenceEqualsDefault(t *testing.T) {
 	}
 }
 
-// uncommented returns the reference with the settings in it that are commented out.
+// uncommented returns the reference file with its commented-out settings enabled.
 func uncommented() string {
 	return regexp.MustCompile(`(?m)^( *)#(\S)`).ReplaceAllString(reference, "$1$2")
 }
 
-// TestReferenceIsComplete reads the reference with everything in it switched on: it
-// has every key, and where a commented line shows a default, it is the default.
+// TestReferenceIsComplete checks that the reference file has every key, and that the defaults in its
+// commented-out lines are correct.
 func TestReferenceIsComplete(t *testing.T) {
 	f := Parse("/etc/pgproxy/pgproxy.yaml", []byte(uncommented()))
 	if len(f.Faults) > 0 {
@@ -84,7 +84,7 @@ func TestReferenceIsComplete(t *testing.T) {
 	}
 }
 
-// keys returns the paths of all keys of a section and the sections in it.
+// keys returns the paths of all keys in a section, including nested sections.
 func keys(t reflect.Type, path string) []string {
 	switch t.Kind() {
 	case reflect.Pointer:
@@ -103,7 +103,7 @@ func keys(t reflect.Type, path string) []string {
 	}
 }
 
-// TestEveryFieldHasAKey guards against a field that the file could not set.
+// TestEveryFieldHasAKey checks that the file can set every field of Config.
 func TestEveryFieldHasAKey(t *testing.T) {
 	var check func(typ reflect.Type, path string)
 	check = func(typ reflect.Type, path string) {

@@ -11,11 +11,11 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgaddr"
 )
 
-// maxSocketPath is the longest path of a Unix socket, in bytes: sun_path of Linux
-// without its final zero (unix(7)).
+// maxSocketPath is the maximum length of a Unix socket path in bytes: the size of Linux's sun_path without
+// the terminating zero (unix(7)).
 const maxSocketPath = 107
 
-// oneOf checks an enumeration.
+// oneOf reports an error unless got is one of the allowed values.
 func oneOf[T ~string](v validator, path string, got T, allowed ...T) {
 	words := make([]string, len(allowed))
 	for i, a := range allowed {
@@ -39,7 +39,7 @@ func (v validator) duration(path string, got, least, most time.Duration) {
 	}
 }
 
-// short writes 1h where Duration.String writes 1h0m0s.
+// short formats a duration without trailing zero units, for example as 1h instead of 1h0m0s.
 func short(d time.Duration) string {
 	if d == 0 {
 		return "0"
@@ -54,7 +54,8 @@ func short(d time.Duration) string {
 	return s
 }
 
-// unique reports that an earlier item has this value. seen holds the items' paths.
+// unique reports an error if an earlier item has the same value. seen maps each value to the path of its
+// first item.
 func (v validator) unique(path, value string, seen map[string]string) {
 	if value == "" {
 		return
@@ -115,8 +116,8 @@ func (v validator) requiredListener(path, address string) {
 	v.optionalListener(path, address)
 }
 
-// optionalListener takes the host * (all addresses of this host) and port 0 (the
-// system chooses one).
+// optionalListener validates a listen address, which may be empty. It accepts the host * (all local
+// addresses) and port 0 (the system chooses a port).
 func (v validator) optionalListener(path, address string) {
 	if address == "" {
 		return
@@ -137,8 +138,8 @@ func (v validator) optionalListener(path, address string) {
 	}
 }
 
-// checkServer checks the address of a PostgreSQL server: host:port, or a directory
-// with its Unix socket followed by :port.
+// checkServer validates the address of a PostgreSQL server: host:port, or a Unix socket directory followed by
+// :port.
 func checkServer(address string) error {
 	if !strings.HasPrefix(address, "/") {
 		return checkHostPort(address, 1)

@@ -12,23 +12,26 @@ import (
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
 )
 
-// No secret belongs into the file, but people write them there, and a typing error can turn any part of one into a key or
-// into another value. So faults hide text by its position: nothing is quoted that follows, on the same line or in the same
-// value, something that announces a secret. File.faultAt is the only function that formats a value.
+// Secrets do not belong in the configuration file, but people put them there, and a typo can turn any part of
+// one into a key or another value. Error messages therefore hide text by position: they never quote text that
+// follows a marker such as "password:" on the same line or in the same value. File.faultAt is the only
+// function that formats a value.
 
 // hidden replaces text that may be part of a secret.
 var hidden inputlimit.Hidden
 
-// announcesSecret matches "password: ", "PGPASSWORD=", "--token x", "secret_file=" and the like, and a URL with a password.
-// It does not match a well-formed key such as "password_file: ", or a path that ends in such a word.
+// secretMarker matches text that introduces a secret, such as "password: ", "PGPASSWORD=", "--token x",
+// "secret_file=" or a URL with a password. It does not match a well-formed key such as "password_file: ", or
+// a path that ends in such a word.
 var announcesSecret = regexp.MustCompile(`(?i)(?:^|[^/.\w])\w*(?:passw(?:or)?d|pwd|secrets?|token|bearer)` +
 	`(?:["']?\s*[:=]|[ \t]+[^\s#,}\]]|_file(?::[^\s]|\s*=|[ \t]+[^\s:]))|\w:[^\s/@]+@`)
 
-// secrets knows which parts of a file may be secret.
+// secrets records which parts of a file may be secret.
 type secrets struct {
-	from   map[int]int       // by line, the column at which a secret is announced
-	values map[string]string // by path, the values that may contain one
-	// files are the paths of keys for secret files whose value is not an absolute path. It may be the secret itself.
+	from   map[int]int       // for each line with a secretMarker, the column at which it ends
+	values map[string]string // values that may contain a secret, by path
+	// files holds the paths of secret file keys whose value does not look like an absolute path, and so may
+	// be the secret itself.
 	files map[string]bool
 }
 
@@ -47,7 +50,7 @@ func findSecrets(text string) secrets {
 	return s
 }
 
-// mentionsSecret is a fast test that is true for every text that announcesSecret matches.
+// mentionsSecret is a fast prefilter. It reports true for every text that secretMarker matches.
 func mentionsSecret(text string) bool {
 	text = strings.ToLower(text)
 	for _, part := range []string{"passw", "pwd", "secret", "token", "bearer", "@"} {
@@ -64,13 +67,13 @@ func (s secrets) covers(p position, text string) bool {
 	return ok && p.column >= column || mentionsSecret(text) && announcesSecret.MatchString(text)
 }
 
-// note records the value of the key at path.
+// record remembers the value at path if it may be a secret.
 func (s secrets) note(path string, p position, value string) {
-	// A document that is one value may be a secret file that was named by mistake.
+	// A document that consists of a single value may be a secret file that was passed by mistake.
 	if path == "" || s.covers(p, value) {
 		s.values[path] = value
 	}
-	// A secret in base64 can begin with a slash, but one of pgproxy keygen ends with "=".
+	// A base64 secret can begin with a slash, but secrets from pgproxy keygen always end with "=".
 	if secretFileKey.MatchString(path) && (!strings.HasPrefix(value, "/") || strings.HasSuffix(value, "=")) {
 		s.files[path] = true
 	}
@@ -78,8 +81,8 @@ func (s secrets) note(path string, p position, value string) {
 
 var secretFileKey = regexp.MustCompile(`\.(password|secret|token)_file$`)
 
-// sprintf formats the message of a fault at path. It hides the arguments if the value at path may be secret, and otherwise
-// those that repeat such a value.
+// sprintf formats an error message for path. It hides all arguments if the value at path may be secret.
+// Otherwise it hides only arguments that equal such a value.
 func (s secrets) sprintf(path, format string, args ...any) string {
 	_, all := s.values[path]
 	shown := make([]any, len(args))

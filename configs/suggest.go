@@ -7,10 +7,12 @@ import (
 	"strings"
 )
 
-// unknownKey is the message about a key that a section of this type does not have.
+// unknownKey returns the error message for a key that the section does not have, with a suggestion if
+// possible.
 func unknownKey(key string, section reflect.Type) string {
 	fields := fieldsOf(section)
-	// Whoever writes a secret here must not be led to a key that would take it as text.
+	// Never suggest a similar key for "password" or "secret", because that key would accept the secret as an
+	// ordinary value.
 	for _, secret := range []string{"password", "secret"} {
 		if _, ok := fields[secret+"_file"]; ok && strings.EqualFold(key, secret) {
 			return fmt.Sprintf("secrets are files: use %s_file", secret)
@@ -27,14 +29,14 @@ func unknownKey(key string, section reflect.Type) string {
 	best, bestDistance := "", 3
 	for _, name := range names {
 		a, b := fold(key), fold(name)
-		// Of two short words nearly every pair is two edits apart.
+		// Scale the allowed distance with the length, because almost any two short words are two edits apart.
 		if dist := distance(a, b); dist < bestDistance && dist*3 <= max(len(a), len(b)) {
 			best, bestDistance = name, dist
 		}
 	}
 	if best == "" {
 		for _, name := range names {
-			// pool_mode, as other products have it, is the key mode of the section pool.
+			// Recognize names from other products, such as pool_mode for pool.mode.
 			if inner := section.Field(fields[name]).Type; inner.Kind() == reflect.Struct {
 				for innerKey := range fieldsOf(inner) {
 					if fold(name+innerKey) == fold(key) {
@@ -48,16 +50,16 @@ func unknownKey(key string, section reflect.Type) string {
 	return fmt.Sprintf("unknown key; did you mean %s?", best)
 }
 
-// fold makes maxClients, max-clients and max_clients equal.
+// normalizeKey removes case and separators, so that maxClients, max-clients and max_clients are equal.
 func fold(key string) string {
 	return strings.ToLower(strings.NewReplacer("_", "", "-", "").Replace(key))
 }
 
-// distance is the number of single bytes to insert, delete or replace, or of
-// neighbours to swap, that make b of a (optimal string alignment).
+// distance returns the edit distance between a and b: the number of byte insertions, deletions, replacements
+// and adjacent swaps (optimal string alignment).
 func distance(a, b string) int {
 	if len(a) > 64 || len(b) > 64 {
-		return max(len(a), len(b)) // no key of ours is that long
+		return max(len(a), len(b)) // no valid key is this long
 	}
 	rows := make([][]int, len(a)+1)
 	for i := range rows {

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// inBytes are the keys that are a number of bytes.
+// byteSizeKeys are the keys whose values are sizes in bytes and may have a unit.
 var inBytes = map[string]bool{"balance.cache_size": true, "balance.catalog_memory": true, "failover.slot_keep": true}
 
 var (
@@ -16,7 +16,8 @@ var (
 	postgresSize = regexp.MustCompile(`^(\d{1,9}) ?(B|kB|MB|GB|TB)$`)
 )
 
-// parseDuration reads what time.ParseDuration does, and a number with a unit as in postgresql.conf: 5min, 1d.
+// parseDuration accepts the syntax of time.ParseDuration, and also postgresql.conf durations such as 5min or
+// 1d.
 func parseDuration(text string) (time.Duration, error) {
 	m := postgresTime.FindStringSubmatch(text)
 	if m == nil {
@@ -28,7 +29,7 @@ func parseDuration(text string) (time.Duration, error) {
 	}[m[2]], err
 }
 
-// parseSize reads a size as in postgresql.conf, where a kB is 1024 bytes.
+// parseSize parses a size in the syntax of postgresql.conf, where 1kB is 1024 bytes.
 func parseSize(text string) (int64, bool) {
 	m := postgresSize.FindStringSubmatch(text)
 	if m == nil {
@@ -39,7 +40,7 @@ func parseSize(text string) (int64, bool) {
 	return n << shift, err == nil && n <= math.MaxInt64>>shift
 }
 
-// parseBool reads a Boolean as in postgresql.conf, without its abbreviations.
+// parseBool parses a Boolean in the syntax of postgresql.conf, but without abbreviations.
 func parseBool(text string) (value, ok bool) {
 	switch strings.ToLower(text) {
 	case "true", "on", "yes", "1":
@@ -50,8 +51,8 @@ func parseBool(text string) (value, ok bool) {
 	return false, false
 }
 
-// onOrOff reads a Boolean as on or off, for a key that has that word among others. Programs that write YAML 1.1, as Ansible
-// does, make true and false of these two words.
+// onOrOff maps a Boolean to "on" or "off" for the keys that have those words among their values. YAML 1.1
+// tools such as Ansible rewrite the two words as true and false.
 func onOrOff(path, text string) (word string, ok bool) {
 	switch value, ok := parseBool(text); {
 	case ok && value && path == "failover.synchronous":

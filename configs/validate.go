@@ -22,14 +22,14 @@ import (
 
 const day = 24 * time.Hour
 
-// nameRule is what members and backends may be called: the names stand in metric
-// labels, in the operator's commands and in file names.
+// nameRule matches valid names of members and backends. The names are restricted because they appear in
+// metric labels, commands and file names.
 var nameRule = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
-// inlinePassword finds libpq's keyword; spaces may stand around the equals sign.
+// inlinePassword matches a password in a libpq connection string, either as a keyword or in a URI.
 var inlinePassword = regexp.MustCompile(`\bpassword\s*=|://[^@/]*:[^@/]*@`)
 
-// validator checks a Config and reports what is wrong, each by its path.
+// validator checks a Config and reports each error with its key path.
 type validator struct {
 	*Config
 	origins  origins
@@ -82,7 +82,7 @@ func (v validator) validate() {
 	oneOf(v, "pcp.pgpool.version", v.PCP.Pgpool.Version, pcp.Pgpool43, pcp.Pgpool44)
 	v.optionalListener("metrics.listen", v.Metrics.Listen)
 	v.eachClash(func(l, other Listener) {
-		if l.Key != pcpListen { // for which pgproxy only waits
+		if l.Key != pcpListen { // a conflict on pcp.listen is only a warning
 			v.fault(l.Key, "%s has that port already: %s", other.Key, other.Address)
 		}
 	})
@@ -113,7 +113,7 @@ func (v validator) listen() {
 	v.duration("listen.startup.timeout", l.Startup.Timeout, 100*time.Millisecond, 10*time.Minute)
 	v.between("listen.loops", l.Loops, 0, 64)
 	v.between("listen.startup.max_half_open", l.Startup.MaxHalfOpen, 1, 1_000_000)
-	// The kernel counts whole seconds; its own bound is 32767 s (tcp(7)).
+	// The kernel uses whole seconds and allows at most 32767 (tcp(7)).
 	v.duration("listen.keepalive.idle", l.Keepalive.Idle, time.Second, 9*time.Hour)
 	v.duration("listen.keepalive.interval", l.Keepalive.Interval, time.Second, 9*time.Hour)
 	v.between("listen.keepalive.count", l.Keepalive.Count, 1, 127)
@@ -137,7 +137,7 @@ func (v validator) backends() {
 	for i, b := range v.Backends {
 		path := func(key string) string { return v.origins.path(i, key) }
 		v.uniqueName(path("name"), b.Name, names)
-		// A redirect rule could not tell them apart.
+		// In balance.redirects, these names would be ambiguous with the roles.
 		if b.Name == "primary" || b.Name == "standby" {
 			v.fault(path("name"), "%q is a role and cannot be a name", b.Name)
 		}
@@ -148,17 +148,17 @@ func (v validator) backends() {
 			v.fault(path("address"), "%v", err)
 		}
 		v.between(path("weight"), b.Weight, 0, 1_000_000)
-		v.between(path("max_connections"), b.MaxConnections, 0, 262_143) // the largest that PostgreSQL takes
+		v.between(path("max_connections"), b.MaxConnections, 0, 262_143) // PostgreSQL's upper limit for max_connections
 		if b.Agent != "" {
 			v.unique(path("agent"), b.Agent, agents)
 		}
 	}
 }
 
-// standbyNames reports backend names that differ only in case. A standby streams with its name as application_name, which
-// PostgreSQL compares with synchronous_standby_names without regard to case. Without failover.synchronous such names work,
-// and earlier releases accepted them, so they only get a warning. nameRule excludes the names that PostgreSQL would
-// truncate or rewrite.
+// standbyNames reports backend names that differ only in case. A standby streams with its name as
+// application_name, which PostgreSQL matches against synchronous_standby_names case-insensitively. Without
+// failover.synchronous such names work, and earlier releases accepted them, so they cause only a warning.
+// nameRule excludes the names that PostgreSQL would truncate or rewrite.
 func (v validator) standbyNames() {
 	report := v.warning
 	if v.Failover.Synchronous != failover.SynchronousOff {
@@ -176,7 +176,7 @@ func (v validator) standbyNames() {
 	}
 }
 
-// storage checks the backends that are one server on two hosts.
+// storage validates the backends that share a DRBD disk.
 func (v validator) storage() {
 	hosts, last := 0, ""
 	for i, b := range v.Backends {
@@ -188,7 +188,7 @@ func (v validator) storage() {
 		if b.Storage != "drbd" {
 			v.fault(path("storage"), "want drbd, or nothing for a server that has its data directory to itself, got %q", b.Storage)
 		}
-		if b.Agent == "" && v.origins[i].host == "" { // of a host it is reported as missing
+		if b.Agent == "" && v.origins[i].host == "" { // for an entry of hosts, the missing agent is reported elsewhere
 			v.fault(path("storage"), "needs agent: somebody has to mount the disk")
 		}
 	}
@@ -220,7 +220,7 @@ func (v validator) monitor() {
 	if v.Monitor.Database == "" {
 		v.fault("monitor.database", "must not be empty")
 	}
-	if v.Monitor.RequireAuth != "" { // it depends on who has set up the member
+	if v.Monitor.RequireAuth != "" { // the default is chosen later, by the release that set up the member
 		oneOf(v, "monitor.require_auth", v.Monitor.RequireAuth, backend.RequireSCRAM, backend.RequireMD5, backend.RequirePassword)
 	}
 }
@@ -384,7 +384,7 @@ func (v validator) watchdog() {
 	}
 }
 
-// addresses reports virtual addresses that are written twice.
+// addresses reports duplicate virtual IPs, and a virtual IP for replication if no backend has an agent.
 func (v validator) addresses() {
 	seen := make(map[string]string)
 	for i, a := range v.VIP {

@@ -7,14 +7,14 @@ import (
 	"time"
 )
 
-// What eachValue tells of a list or a section as a whole.
+// These are the values that eachValue passes for a list and for an optional section.
 type (
 	itemCount int
 	leftOut   bool
 )
 
-// eachValue calls visit with the value of each key below path, of a list also with the number of its
-// items, and of a section that may be left out with whether it is.
+// eachValue calls visit with the value of each key below path. It also calls visit with an itemCount for each
+// list of sections, and with an omitted value for each optional section.
 func eachValue(path string, v reflect.Value, visit func(path string, value any)) {
 	switch {
 	case v.Kind() == reflect.Pointer:
@@ -42,12 +42,13 @@ func eachValue(path string, v reflect.Value, visit func(path string, value any))
 	}
 }
 
-// longestValue is what Explain shows of a value, in bytes: an SQL text says nothing in a sentence.
+// maxExplainedValue is the longest value that Explain shows, in bytes. Longer values, such as SQL, would not
+// be readable in a one-line message.
 const longestValue = 60
 
-// Explain puts the old and the new value behind each path at which two configurations differ:
-// "pool.size 50 -> 3". A list or a section that is another one as a whole stays a path, and so does what may
-// have a secret in it: commands and options of the agent and of virtual addresses.
+// Explain appends the old and new value to each changed path, as in "pool.size 50 -> 3". It returns only the
+// path for a whole list or section, and for the settings of the agent and the virtual IPs, whose commands and
+// options may contain secrets.
 func Explain(old, next *Config, changed []string) []string {
 	before, after := textsOf(old), textsOf(next)
 	all := make([]string, len(changed))
@@ -60,7 +61,7 @@ func Explain(old, next *Config, changed []string) []string {
 	return all
 }
 
-// textsOf returns the short values of a configuration as people write them.
+// valueStrings returns the short, single-line values of a configuration as strings, by path.
 func textsOf(c *Config) map[string]string {
 	all := make(map[string]string)
 	eachValue("", reflect.ValueOf(c).Elem(), func(path string, value any) {

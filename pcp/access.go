@@ -18,17 +18,19 @@ import (
 	"github.com/pgproxy/pgproxy/internal/osuser"
 )
 
-// The protocols that a client names in its TLS handshake (RFC 7301): who it is
-// stands in its certificate, or it shows the token.
+// These are the ALPN protocols (RFC 7301) that select the authentication method. With Protocol the client
+// presents a certificate. With tokenProtocol it sends the operator token.
 const (
 	Protocol      = "pgproxy-pcp/1"
 	tokenProtocol = "pgproxy-pcp-token/1"
 )
 
-// operatorHeader names the person behind sudo. It is for the event log, and proves nothing.
+// operatorHeader carries the name of the user who ran sudo. The name is only recorded in events and is not
+// authenticated.
 const operatorHeader = "Pgproxy-Operator"
 
-// person adds to who asks the name of the person that the client has told. Root is whoever became it.
+// withSudoUser combines the authenticated name by with the sudo user from operatorHeader, as in "anna as
+// postgres". If by is "root", it returns the sudo user alone.
 func person(by string, h http.Header) string {
 	name := h.Get(operatorHeader)
 	switch {
@@ -42,16 +44,19 @@ func person(by string, h http.Header) string {
 
 type peerKey struct{}
 
-// peer is who is at the other end of a connection.
+// peer describes the client at the other end of a connection.
 type peer struct {
-	admit func() bool // counts the connection as an operator's; false if there are too many
-	uid   int         // on a Unix socket
+	// admit counts the connection as authenticated. It returns false if maxOperators such connections are
+	// already open.
+	admit func() bool
+	uid   int // user ID of a Unix socket client; valid if known is true
 	known bool
-	tls   *tlsConn // on TCP
-	name  string   // of who asks through Local; "" nobody does
+	tls   *tlsConn // TLS connection of a TCP client; nil on the Unix socket
+	name  string   // operator name passed to Server.Local; empty for network clients
 }
 
-// withPeer asks the kernel once for each connection.
+// withPeer stores the peer of conn in ctx. It runs once per connection, and reads the user ID of a Unix
+// socket client from the kernel.
 func withPeer(ctx context.Context, conn net.Conn) context.Context {
 	var p peer
 	switch c := conn.(type) {
@@ -65,7 +70,7 @@ func withPeer(ctx context.Context, conn net.Conn) context.Context {
 	return context.WithValue(ctx, peerKey{}, p)
 }
 
-// operator returns who asks, for the event log, or why he may not.
+// authenticate returns the operator name to record in events, or an error if the request is not authorized.
 func (s *Server) operator(r *http.Request) (by string, err error) {
 	p, _ := r.Context().Value(peerKey{}).(peer)
 	switch {
@@ -88,7 +93,7 @@ func (s *Server) operator(r *http.Request) (by string, err error) {
 	return by, nil
 }
 
-// remoteOperator returns who asks over TLS.
+// authenticateTLS authenticates a TLS client by its certificate or by the token, and returns its name.
 func (s *Server) remoteOperator(r *http.Request, state tls.ConnectionState) (string, error) {
 	if state.NegotiatedProtocol == Protocol {
 		if name := identity.Peer(state); name != "" {
@@ -102,26 +107,28 @@ func (s *Server) remoteOperator(r *http.Request, state tls.ConnectionState) (str
 	return "the token", nil
 }
 
-// HasToken reports whether there is a token that an operator can show.
+// HasToken reports whether an operator token is configured.
 func (s *Server) HasToken() bool { return s.token.Load() != "" }
 
-// ShowsToken reports whether a request, which must have come over TLS, has the operators' token. It delays the result for
-// an address that keeps sending wrong tokens. The correct token is never delayed: it is too long to guess, and a delay
-// would let other users of that address lock the operator out.
+// ShowsToken reports whether a request carries the operator token. The request must have arrived over TLS.
+// The result is delayed for an address that keeps sending wrong tokens. The correct token is never delayed:
+// it is too long to guess, and a delay would let other users of that address lock the operator out.
 func (s *Server) ShowsToken(r *http.Request) bool {
 	token, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	if !ok || sameToken(token, s.token.Load().(string)) {
 		return ok
 	}
-	from, _ := netip.ParseAddrPort(r.RemoteAddr)                                 // peers without an address share one allowance
-	_, _ = s.guesses.Try(r.Context(), from.Addr(), func() bool { return false }) // the request is refused either way
+	from, _ := netip.ParseAddrPort(r.RemoteAddr) // peers without an IP address share one rate limit
+	// Try only adds the delay; the request is refused either way.
+	_, _ = s.guesses.Try(r.Context(), from.Addr(), func() bool { return false })
 	return false
 }
 
-// CountRefusedLogin counts, in the metric of requests, a login that another protocol's port has refused.
+// CountRefusedLogin adds a failed login on another listener, such as the pgpool-II port, to the request
+// metric.
 func (s *Server) CountRefusedLogin() { s.metrics.count("login", http.StatusUnauthorized) }
 
-// sameToken takes the same time for every token of the peer's.
+// sameToken compares two tokens in constant time. It returns false if want is empty.
 func sameToken(got, want string) bool {
 	g, w := sha256.Sum256([]byte(got)), sha256.Sum256([]byte(want))
 	return want != "" && subtle.ConstantTimeCompare(g[:], w[:]) == 1

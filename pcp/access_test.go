@@ -17,11 +17,11 @@ import (
 	"github.com/pgproxy/pgproxy/internal/identity"
 )
 
-// nobody is a user that every system has and that owns nothing.
+// nobody is the ID of an unprivileged user that exists on every system.
 const nobody = 65534
 
-// TestOtherUsersAreRefused: another user does not get through the socket's mode,
-// and where the mode lets him, the kernel tells who he is.
+// TestOtherUsersAreRefused checks that the socket's mode blocks other users, and that they are rejected by
+// user ID even if the mode allows them.
 func TestOtherUsersAreRefused(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Fatal("this test starts a program as another user, and needs root for that")
@@ -65,7 +65,7 @@ func TestOtherUsersAreRefused(t *testing.T) {
 	}
 }
 
-// TestPeerUnknown: where the kernel does not say who it is, it is nobody who may.
+// TestPeerUnknown checks that a client is rejected if the kernel does not provide its user ID.
 func TestPeerUnknown(t *testing.T) {
 	s := &Server{}
 	r := (&http.Request{}).WithContext(context.WithValue(t.Context(), peerKey{}, peer{uid: 0, known: false}))
@@ -76,7 +76,7 @@ func TestPeerUnknown(t *testing.T) {
 	}
 }
 
-// remoteFixture listens on TCP too.
+// remoteFixture returns a fixture that also listens on TCP.
 func remoteFixture(t *testing.T, secret, token string) *fixture {
 	f := newFixture(t)
 	f.cfg.Listen = "127.0.0.1:0"
@@ -96,9 +96,9 @@ func TestRemote(t *testing.T) {
 	other := strings.Repeat("x", 32)
 	for _, tt := range []struct {
 		name                      string
-		secret, token             string // of the server
+		secret, token             string // credentials of the server
 		clientSecret, clientToken string
-		want                      string // in the error; "" it works
+		want                      string // expected part of the error; empty for success
 	}{
 		{"secret", testSecret, "", testSecret, "", ""},
 		{"secret beside a token", testSecret, testToken, testSecret, "", ""},
@@ -128,7 +128,7 @@ func TestRemote(t *testing.T) {
 	}
 }
 
-// TestRemoteWhoIsTold: the event log says who ordered it.
+// TestRemoteWhoIsTold checks that events record the remote operator's name.
 func TestRemoteWhoIsTold(t *testing.T) {
 	f := remoteFixture(t, testSecret, testToken)
 	for want, c := range map[string]*Client{
@@ -145,7 +145,7 @@ func TestRemoteWhoIsTold(t *testing.T) {
 	}
 }
 
-// exchange makes a request without the client, over a handshake of the test's own.
+// exchange sends a raw request over a TLS connection with the given configuration, without using Client.
 func (f *fixture) exchange(config *tls.Config, header string) (string, error) {
 	f.Helper()
 	conn, err := (&tls.Dialer{Config: config}).DialContext(f.Context(), "tcp", f.address("tcp").String())
@@ -161,7 +161,7 @@ func (f *fixture) exchange(config *tls.Config, header string) (string, error) {
 	return string(data), err
 }
 
-// TestStrangers come with handshakes and headers that the client never makes.
+// TestStrangers checks handshakes and headers that Client never sends.
 func TestStrangers(t *testing.T) {
 	f := remoteFixture(t, testSecret, testToken)
 	member, err := identity.New([]byte(testSecret), "stranger")
@@ -190,7 +190,7 @@ func TestStrangers(t *testing.T) {
 			t.Errorf("%q: %q, %v; want %s", header, got, err, want)
 		}
 	}
-	// An HTTP client that names its own protocol or none, and looks at no certificate.
+	// Test an HTTP client that offers its own ALPN protocols, or none, and does not verify the certificate.
 	for _, protocols := range [][]string{{"h2", "http/1.1"}, nil} {
 		config := &tls.Config{InsecureSkipVerify: true, NextProtos: protocols}
 		if got, err := f.exchange(config, ""); err != nil || !strings.HasPrefix(got, "HTTP/1.1 401 ") {
@@ -217,7 +217,7 @@ func TestStrangers(t *testing.T) {
 	}
 }
 
-// TestPgpoolPrograms: one of pgpool-II's programs on the wrong port learns which is right, or how there is one.
+// TestPgpoolPrograms checks that a pcp_* tool on the wrong port is told the right port, or how to enable it.
 func TestPgpoolPrograms(t *testing.T) {
 	for listen, want := range map[string]string{"": "set pcp.pgpool in pgproxy.yaml", "127.0.0.1:9899": "it is 9899 (pcp.pgpool.listen)"} {
 		f := newFixture(t)
@@ -238,7 +238,7 @@ func TestPgpoolPrograms(t *testing.T) {
 	}
 }
 
-// TestNoWayIn: without a secret and without a token the port is not opened.
+// TestNoWayIn checks that the TCP port is not opened without a secret or token.
 func TestNoWayIn(t *testing.T) {
 	f := newFixture(t)
 	f.cfg.Listen = "127.0.0.1:0"
@@ -264,8 +264,8 @@ func TestShortTokenIsRefused(t *testing.T) {
 	}
 }
 
-// TestSocketIsTakenOver: what a dead process left is removed; what another one has
-// is awaited; and nothing of the kind ends the server.
+// TestSocketIsTakenOver checks that the server removes a stale socket, waits for one that is in use, and
+// keeps running in both cases.
 func TestSocketIsTakenOver(t *testing.T) {
 	first := newFixture(t)
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: first.cfg.UnixSocket, Net: "unix"})
@@ -302,7 +302,7 @@ func TestSocketIsTakenOver(t *testing.T) {
 	}
 }
 
-// TestExplained: what an operator reads when nobody answers.
+// TestExplained checks the messages that an operator sees if the connection fails.
 func TestExplained(t *testing.T) {
 	dir := t.TempDir()
 	for _, tt := range []struct {
@@ -323,7 +323,8 @@ func TestExplained(t *testing.T) {
 	}
 }
 
-// TestConnectionsAreBounded: those that say nothing keep no operator out for long.
+// TestConnectionsAreBounded checks that idle unauthenticated connections cannot lock out an operator for
+// long.
 func TestConnectionsAreBounded(t *testing.T) {
 	f := newFixture(t)
 	f.start()
@@ -350,7 +351,7 @@ func TestConnectionsAreBounded(t *testing.T) {
 	}
 }
 
-// TestPerson: the event log names who is behind sudo.
+// TestPerson checks that events record the user who ran sudo.
 func TestPerson(t *testing.T) {
 	for _, tt := range []struct{ by, told, want string }{
 		{"root", "", "root"},

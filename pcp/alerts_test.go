@@ -11,7 +11,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestAlerts: there is an alert for each kind of problem, and Prometheus takes and raises them.
+// TestAlerts checks that every kind of problem has an alert, and that Prometheus accepts and fires the
+// alerts.
 func TestAlerts(t *testing.T) {
 	const dir = "../deploy/prometheus/"
 	text, err := os.ReadFile(dir + "pgproxy.rules.yml")

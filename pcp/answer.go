@@ -8,30 +8,31 @@ import (
 	"time"
 )
 
-// line is one line of a stream, or a whole answer to an order.
+// responseLine is one line of a stream, or the entire response to a command.
 type line struct {
 	Item  json.RawMessage `json:"item,omitempty"`
 	Done  string          `json:"done,omitempty"`
 	Error string          `json:"error,omitempty"`
 }
 
-// response writes what one request is answered with.
+// response writes the response to one request.
 type response struct {
 	w       http.ResponseWriter
 	control *http.ResponseController
-	status  int // 0 until something is written
+	status  int // HTTP status that was sent; 0 before the first write
 	done    string
-	by      string // who asked
+	by      string // name of the operator, for the pgproxy log
 }
 
 func newAnswer(w http.ResponseWriter) *response {
 	return &response{w: w, control: http.NewResponseController(w)}
 }
 
-// readDeadline bounds what comes next; a test's recorder has no deadlines.
+// readDeadline sets the deadline for reading the request. It ignores errors, because not every ResponseWriter
+// supports deadlines.
 func (a *response) readDeadline(t time.Time) { _ = a.control.SetReadDeadline(t) }
 
-// write sends one value and a newline at once.
+// write sends v as one line of JSON and flushes it. Only the first call sends the status.
 func (a *response) write(status int, v any) error {
 	data, err := json.Marshal(v)
 	if err != nil {
@@ -53,10 +54,10 @@ func (a *response) write(status int, v any) error {
 	return nil
 }
 
-// value answers a question.
+// value sends v as the result of a query.
 func (a *response) value(v any) error { return a.write(http.StatusOK, v) }
 
-// item sends one line of a stream.
+// item sends v as the next item of a stream.
 func (a *response) item(v any) error {
 	data, err := json.Marshal(v)
 	if err != nil {
@@ -65,17 +66,17 @@ func (a *response) item(v any) error {
 	return a.write(http.StatusOK, line{Item: data})
 }
 
-// alive sends an empty line of a stream.
+// keepAlive sends the line {} to show the client that a stream is still open.
 func (a *response) alive() error { return a.write(http.StatusOK, line{}) }
 
-// end answers an order, or ends its stream.
+// end sends the message that reports the success of a command. It is the last line of a stream.
 func (a *response) end(format string, args ...any) error {
 	a.done = fmt.Sprintf(format, args...)
 	return a.write(http.StatusOK, line{Done: a.done})
 }
 
-// fail answers with an error, or ends a stream with it.
+// fail sends err as the response, or as the last line of a stream.
 func (a *response) fail(err error) {
-	// The peer may be gone, which is then the error that is being reported.
+	// A write error is ignored: the client may have disconnected, and err then already describes that.
 	_ = a.write(statusOf(err), line{Error: oneLine(err.Error())})
 }

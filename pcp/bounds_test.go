@@ -17,7 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/identity"
 )
 
-// pipes is a listener whose connections live in the bubble of a test.
+// pipes is an in-memory listener for use in a synctest bubble.
 type pipes struct {
 	conns  chan net.Conn
 	closed chan struct{}
@@ -43,7 +43,7 @@ func (p *pipes) dial() net.Conn {
 	return ours
 }
 
-// bubble serves on pipes with synthetic time.
+// bubble runs test against a server on in-memory connections, with synthetic time.
 func bubble(t *testing.T, test func(t *testing.T, f *fixture, p *pipes)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
@@ -64,7 +64,7 @@ func bubble(t *testing.T, test func(t *testing.T, f *fixture, p *pipes)) {
 	})
 }
 
-// handshake makes the TLS of one who has the token.
+// handshake performs the TLS handshake of a client that uses the token.
 func handshake(t *testing.T, conn net.Conn) net.Conn {
 	t.Helper()
 	id, err := identity.New([]byte(testToken), "test")
@@ -87,7 +87,7 @@ func send(t *testing.T, conn net.Conn, text string) {
 
 const headers = " HTTP/1.1\r\nHost: h1\r\nAuthorization: Bearer " + testToken + "\r\n"
 
-// TestSilenceIsBounded: who says nothing is disconnected, wherever he stops.
+// TestSilenceIsBounded checks that a client is disconnected if it stalls at any stage.
 func TestSilenceIsBounded(t *testing.T) {
 	for name, begin := range map[string]func(t *testing.T, conn net.Conn) net.Conn{
 		"before the handshake": func(_ *testing.T, conn net.Conn) net.Conn { return conn },
@@ -120,7 +120,7 @@ func TestSilenceIsBounded(t *testing.T) {
 	}
 }
 
-// TestReaderIsBounded: who does not read his stream is disconnected.
+// TestReaderIsBounded checks that a client that does not read its stream is disconnected.
 func TestReaderIsBounded(t *testing.T) {
 	bubble(t, func(t *testing.T, _ *fixture, p *pipes) {
 		raw := p.dial()
@@ -128,7 +128,7 @@ func TestReaderIsBounded(t *testing.T) {
 		conn := handshake(t, raw)
 		send(t, conn, "GET /v1/nodes?watch=1"+headers+"\r\n")
 		lines := bufio.NewReader(conn)
-		for range 12 { // the header, and the first items
+		for range 12 { // read the header and the first items
 			if _, err := lines.ReadString('\n'); err != nil {
 				t.Fatal(err)
 			}
@@ -136,7 +136,7 @@ func TestReaderIsBounded(t *testing.T) {
 				break
 			}
 		}
-		// The write, and crypto/tls's own to say goodbye.
+		// Wait for the write timeout, and for that of the TLS close alert.
 		<-time.After(aliveInterval + writeTimeout + 10*time.Second)
 		_ = raw.SetWriteDeadline(time.Now().Add(time.Minute))
 		if _, err := raw.Write([]byte("x")); !errors.Is(err, io.ErrClosedPipe) {
@@ -145,7 +145,7 @@ func TestReaderIsBounded(t *testing.T) {
 	})
 }
 
-// TestServerIsBounded: a client does not wait for ever for a server that is frozen.
+// TestServerIsBounded checks that a client times out if the server is frozen.
 func TestServerIsBounded(t *testing.T) {
 	for name, answer := range map[string]string{
 		"no answer":    "",

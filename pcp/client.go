@@ -14,23 +14,23 @@ import (
 	"time"
 )
 
-// Bounds of what a server may take. Both are above what a server that works needs.
+// These constants limit the time and size of a response. A working server stays below them.
 const (
 	answerTimeout = 30 * time.Second
-	silence       = 3 * aliveInterval // of a stream
+	silence       = 3 * aliveInterval // longest wait for the next line of a stream
 	maxAnswer     = 64 << 20
 )
 
-// ErrInterrupted is a stream that ended without having said how. What was ordered
-// goes on.
+// ErrInterrupted is returned if the connection ends before the result of a request arrives. An operation that
+// has already started continues in the cluster.
 var ErrInterrupted = errors.New("the connection to pgproxy has ended")
 
-// Client asks one member. It may be used by several goroutines. A question to one that is cut off
-// returns what that member knows, and a *CutOff as the error.
+// Client calls the operator API of one member. It is safe for concurrent use. If the member has lost its
+// majority, a query returns the member's possibly stale data together with a *CutOff error.
 type Client struct {
 	http   *http.Client
 	base   string
-	server string // for messages
+	server string // socket path, address or member name to show in error messages
 	token  string
 }
 
@@ -39,49 +39,51 @@ func (c *Client) Nodes(ctx context.Context) (nodes []Node, err error) {
 	return nodes, c.get(ctx, "nodes", &nodes)
 }
 
-// WatchNodes calls see with the backends, now and when they have changed, until
-// ctx ends, see fails or the server stops.
+// WatchNodes calls fn with the current backends, and again whenever they change. It returns when ctx is
+// canceled, fn fails or the server stops.
 func (c *Client) WatchNodes(ctx context.Context, see func([]Node) error) error {
 	_, err := stream(ctx, c, http.MethodGet, "nodes?watch=1", nil, see)
 	return err
 }
 
-// Watchdog returns the members.
+// Watchdog returns the members, the leader and the current problems of the cluster.
 func (c *Client) Watchdog(ctx context.Context) (w Watchdog, err error) {
 	return w, c.get(ctx, "watchdog", &w)
 }
 
-// Health returns what is known about each backend.
+// Health returns the health check results and the agent's report for each backend.
 func (c *Client) Health(ctx context.Context) (all []Health, err error) {
 	return all, c.get(ctx, "health", &all)
 }
 
-// Attach takes a detached backend into use again. Like all orders it returns a
-// sentence that says what has happened.
+// Attach puts a detached backend back into service. Like all commands, it returns a message that describes
+// the result.
 func (c *Client) Attach(ctx context.Context, node string) (string, error) {
 	return c.order(ctx, "attach", nodeOrder{Node: node})
 }
 
-// Adopt makes the data of a running primary the cluster's, although it has another system identifier, as after a major upgrade. All
-// other servers are copied from it.
+// Adopt makes a running primary the source of the cluster's data even though its system identifier differs,
+// for example after a major upgrade. All other servers are rebuilt from it.
 func (c *Client) Adopt(ctx context.Context, node string) (string, error) {
 	return c.order(ctx, "adopt", nodeOrder{Node: node})
 }
 
-// Detach takes a backend that is not the primary out of use. That is expected to stay that long; 0: nobody has said.
+// Detach takes a standby, or a primary that is down, out of service. expected is how long the backend is
+// planned to stay detached, or 0 if unspecified.
 func (c *Client) Detach(ctx context.Context, node string, expected time.Duration) (string, error) {
 	return c.order(ctx, "detach", nodeOrder{Node: node, For: expected.Seconds()})
 }
 
-// Recover has a backend rebuilt and waits until it is. Once it has begun it goes
-// on whatever becomes of ctx or the connection.
+// Recover rebuilds a backend from a new base backup, passes progress to fn, and waits for the result. A
+// rebuild that has started continues even if ctx is canceled or the connection is lost.
 func (c *Client) Recover(ctx context.Context, node string, inPlace bool, see func(Progress) error) (string, error) {
 	return stream(ctx, c, http.MethodPost, "recover", nodeOrder{Node: node, InPlace: inPlace}, see)
 }
 
-// Promote has a standby and the primary change places and waits until that has ended and the others
-// follow. It begins when no transaction runs any more that has taken longer than a second, after wait at
-// the latest. Once it has begun it goes on whatever becomes of ctx or the connection.
+// Promote performs a switchover to node, passes its events to fn, and waits until the other servers stream
+// from the new primary. If wait is positive, it first waits for transactions that have run for a second or
+// more, and fails if some remain after that time. A switchover that has started continues even if ctx is
+// canceled or the connection is lost.
 func (c *Client) Promote(ctx context.Context, node string, wait time.Duration, see func(Event) error) (string, error) {
 	done, err := stream(ctx, c, http.MethodPost, "promote", nodeOrder{Node: node, Wait: wait.Seconds()}, see)
 	if isUnknownField(err) {
@@ -90,32 +92,33 @@ func (c *Client) Promote(ctx context.Context, node string, wait time.Duration, s
 	return done, err
 }
 
-// AcceptLoss has a standby take the place of a lost primary although it may lack what was acknowledged.
+// AcceptLoss promotes a standby after the primary was lost, even though the standby may be missing
+// acknowledged commits.
 func (c *Client) AcceptLoss(ctx context.Context, node string, see func(Event) error) (string, error) {
 	return stream(ctx, c, http.MethodPost, "promote", nodeOrder{Node: node, AcceptLoss: true}, see)
 }
 
-// SetFailover switches failover on or off.
+// SetFailover enables or disables automatic failover.
 func (c *Client) SetFailover(ctx context.Context, on bool) (string, error) {
 	return c.order(ctx, "failover", failoverOrder{On: &on})
 }
 
-// AddMember adds a voter to the watchdog.
+// AddMember adds a voting member to the cluster.
 func (c *Client) AddMember(ctx context.Context, name, address string, witness bool) (string, error) {
 	return c.order(ctx, "watchdog/add", memberOrder{Name: name, Address: address, Witness: witness})
 }
 
-// RemoveMember removes a member from the watchdog.
+// RemoveMember removes a member from the cluster.
 func (c *Client) RemoveMember(ctx context.Context, name string) (string, error) {
 	return c.order(ctx, "watchdog/remove", memberOrder{Name: name})
 }
 
-// MoveAddress gives a virtual address to a member.
+// MoveAddress assigns a virtual IP to a member.
 func (c *Client) MoveAddress(ctx context.Context, address, member string) (string, error) {
 	return c.order(ctx, "vip/move", addressOrder{Address: address, Member: member})
 }
 
-// Stop stops the asked member in good order.
+// Stop gracefully stops the member that the client is connected to.
 func (c *Client) Stop(ctx context.Context) (string, error) {
 	return c.order(ctx, "stop", struct{}{})
 }
@@ -136,7 +139,8 @@ func (c *Client) order(ctx context.Context, verb string, order any) (string, err
 	return l.Done, nil
 }
 
-// fetch is a request with one answer. It returns what stands beside that, too.
+// fetch sends a request, decodes its single JSON response, and returns the response header. If the member has
+// lost its majority, fetch decodes the response and also returns a *CutOff error.
 func (c *Client) fetch(ctx context.Context, method, path string, order, into any) (http.Header, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, answerTimeout, fmt.Errorf("%s has not answered within %v", c.server, answerTimeout))
 	defer cancel()
@@ -158,7 +162,8 @@ func (c *Client) fetch(ctx context.Context, method, path string, order, into any
 	return res.Header, nil
 }
 
-// send returns an answer that is no error.
+// send sends a request and returns the response if its status is 200. It converts any other status to an
+// error.
 func (c *Client) send(ctx context.Context, method, path string, order any) (*http.Response, error) {
 	var body io.Reader
 	if order != nil {
@@ -197,7 +202,8 @@ func (c *Client) send(ctx context.Context, method, path string, order any) (*htt
 	return nil, errors.New(oneLine(l.Error))
 }
 
-// unknownError is what a member of an earlier release answers to what it does not know.
+// unknownRequestError is the error for HTTP status 404, which a member of an earlier release returns for an
+// endpoint that it does not have.
 type unknownError struct{ error }
 
 func (e unknownError) Unwrap() error { return e.error }
@@ -207,12 +213,13 @@ func isUnknown(err error) bool {
 	return unknown
 }
 
-// isUnknownField reports whether a member of an earlier release has refused an order for what it does not know.
+// isUnknownField reports whether a member rejected a request because of an unknown JSON field, as members of
+// earlier releases do.
 func isUnknownField(err error) bool {
 	return err != nil && strings.HasPrefix(err.Error(), "the request is malformed: json: unknown field")
 }
 
-// stream reads a stream to its end and returns what it ended with.
+// stream sends a request, calls fn for each item of the streamed response, and returns the final message.
 func stream[T any](ctx context.Context, c *Client, method, path string, order any, see func(T) error) (string, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -254,7 +261,7 @@ func stream[T any](ctx context.Context, c *Client, method, path string, order an
 	}
 }
 
-// readLine reads a line of bounded length.
+// readLine reads one line. It fails if the line grows beyond maxResponse bytes.
 func readLine(r *bufio.Reader) ([]byte, error) {
 	var all []byte
 	for {

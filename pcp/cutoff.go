@@ -10,22 +10,26 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// CutOffAfter is for how long a member may have had no lease before it says so: a change of the
-// leader takes less.
+// CutOffAfter is how long a member must have been without a lease before it reports that it has lost its
+// majority. A leader election takes less time than this.
 const CutOffAfter = 2 * time.Second
 
-// cutOffHeader carries a CutOff in JSON beside the answer to a question.
+// cutOffHeader is the response header that carries a CutOff as JSON.
 const cutOffHeader = "Pgproxy-Cut-Off"
 
-// CutOff tells that a member is not connected with a majority of the members. What it knows of the
-// cluster may be old: the others may have another primary.
+// CutOff reports that a member is not connected to a majority of the members. Its cluster state may be stale,
+// and the other members may have promoted a different primary.
 type CutOff struct {
 	Member  string    `json:"member"`
 	Since   time.Time `json:"since"`
-	Primary string    `json:"primary"`         // that it has last heard of; "" none
-	Others  []string  `json:"others"`          // members that may know more; where New is set, those that are missing
-	New     bool      `json:"new,omitempty"`   // it has never been connected with them, as before a new cluster begins
-	Fault   string    `json:"fault,omitempty"` // a fault of its own that costs it its lease, such as a full data_dir
+	Primary string    `json:"primary"` // last primary that the member knew; empty if there was none
+	// Others lists the other members, which may have a newer state. If New is true, these are the members
+	// that it is waiting for.
+	Others []string `json:"others"`
+	// New is true if the member has never joined a majority, for example while a new cluster is forming.
+	New bool `json:"new,omitempty"`
+	// Fault is a local error that prevents the member from holding a lease, such as a full data_dir.
+	Fault string `json:"fault,omitempty"`
 }
 
 func (c *CutOff) Error() string {
@@ -49,7 +53,7 @@ func (c *CutOff) Error() string {
 	return text
 }
 
-// cutOff returns nil while the member of deps is connected with a majority, or was a moment ago.
+// cutOff returns a CutOff if this member's lease expired at least CutOffAfter ago, and nil otherwise.
 func (d *Deps) cutOff() *CutOff {
 	since := d.LeaseEnd()
 	if time.Since(since) < CutOffAfter {
@@ -64,7 +68,7 @@ func (d *Deps) cutOff() *CutOff {
 	return c
 }
 
-// tell puts it beside the answer to a question.
+// setHeader stores c in the header of a response.
 func (c *CutOff) tell(h http.Header) error {
 	data, err := json.Marshal(c)
 	if err != nil {
@@ -74,7 +78,7 @@ func (c *CutOff) tell(h http.Header) error {
 	return nil
 }
 
-// cutOffOf reads what tell has written; nil: nothing.
+// parseCutOff returns the CutOff in a response header, or nil if there is none.
 func cutOffOf(h http.Header) *CutOff {
 	c := new(CutOff)
 	if json.Unmarshal([]byte(h.Get(cutOffHeader)), c) != nil {
@@ -83,8 +87,8 @@ func cutOffOf(h http.Header) *CutOff {
 	return c
 }
 
-// nodes returns the backends as far as this member knows them. When it is cut off it tells nobody's role,
-// and no status of a server that it does not reach.
+// nodes returns the backends as this member sees them. If the member has lost its majority (cut is not nil),
+// all roles are reported as unknown, and so is the status of every server that the member cannot reach.
 func (d *Deps) nodes(cut *CutOff) []Node {
 	observed := d.Observations()
 	rows := Nodes(d.Cluster.State(), observed)
@@ -104,5 +108,5 @@ func (d *Deps) nodes(cut *CutOff) []Node {
 	return rows
 }
 
-// statusNotReached is the status of a server about which a member that is cut off knows nothing.
+// statusNotReached is the status that a member without a majority reports for a server that it cannot reach.
 const statusNotReached = "unknown"

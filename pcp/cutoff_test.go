@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// TestCutOff: a member without a majority says so with each answer, claims no role for any server,
-// and takes no orders.
+// TestCutOff checks that a member without a majority marks every response, reports no roles, and rejects
+// commands.
 func TestCutOff(t *testing.T) {
 	f := newFixture(t)
 	f.start()
@@ -25,7 +25,7 @@ func TestCutOff(t *testing.T) {
 	if text := cut.Error(); !strings.HasPrefix(text, "h1 HAS NO MAJORITY since ") || !strings.HasSuffix(text, " Ask h2 or h3 or w.") {
 		t.Errorf("it says %q", text)
 	}
-	for i, want := range []string{"up", "up", "unknown", "unknown"} { // h1 reaches itself and h2
+	for i, want := range []string{"up", "up", "unknown", "unknown"} { // h1 can reach its own server and h2
 		if n := nodes[i]; n.Status != want || n.Role != "unknown" || n.LagBytes != nil {
 			t.Errorf("%s is %s, %s, lag %v; want %s, unknown, nothing", n.Name, n.Status, n.Role, n.LagBytes, want)
 		}
@@ -43,7 +43,7 @@ func TestCutOff(t *testing.T) {
 	if _, err := c.SetFailover(t.Context(), false); err == nil || !strings.HasPrefix(err.Error(), "nothing was changed: h1 HAS NO MAJORITY") {
 		t.Errorf("an order: %v", err)
 	}
-	if done, err := c.Resume(t.Context()); err == nil { // it cannot know whether there is a pause
+	if done, err := c.Resume(t.Context()); err == nil { // the member cannot know whether the cluster is paused
 		t.Errorf("resume: %q", done)
 	}
 	if _, err := c.Kill(t.Context(), "", 9); err == nil || !strings.HasPrefix(err.Error(), "no session 9 goes through h1, and it cannot ask the others: h1 HAS NO MAJORITY") {

@@ -8,8 +8,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// IsLasting reports whether a Node.Why describes a server that is up and needs an operator: it does not stream, or it
-// refuses the monitor's login.
+// IsLasting reports whether a Node.Why describes a server that is up but needs an operator, because it does
+// not stream or it refuses the monitor role's login.
 //
 // Deprecated: Use Node.Problem or Node.OnlySlow.
 func IsLasting(why string) bool {
@@ -38,6 +38,6 @@ func StatusPage(deps Deps) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
 		w.Header().Set("Cache-Control", "no-store")
-		_ = page.Execute(w, deps.nodes(deps.cutOff())) // the browser may have disconnected
+		_ = page.Execute(w, deps.nodes(deps.cutOff())) // a write error only means that the browser has disconnected
 	})
 }

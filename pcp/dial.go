@@ -21,24 +21,24 @@ import (
 	"github.com/pgproxy/pgproxy/internal/secretfile"
 )
 
-// connectTimeout bounds connect and handshake.
+// connectTimeout is the timeout for connecting, including the TLS handshake.
 const connectTimeout = 5 * time.Second
 
-// DefaultSecretFile is the file of the reference configuration.
+// DefaultSecretFile is the path of the members' secret in the reference configuration.
 const DefaultSecretFile = "/etc/pgproxy/secret"
 
-// Target says which member a client asks, and as who: on the Unix socket of this
-// host, or on TCP with one of the two files.
+// Target specifies the member that a Client connects to and how it authenticates: either through the local
+// Unix socket, or over TCP with SecretFile or TokenFile.
 type Target struct {
-	Socket string // Host is not used when it is given
+	Socket string // path of the Unix socket; takes precedence over Host
 
 	Host       string
 	Port       int
-	SecretFile string // watchdog.secret_file of the members
-	TokenFile  string // pcp.token_file; SecretFile is not used when it is given
+	SecretFile string // file with the members' secret (watchdog.secret_file)
+	TokenFile  string // file with the operator token (pcp.token_file); takes precedence over SecretFile
 }
 
-// NewClient makes a client. It opens no connection.
+// NewClient returns a client for t. It does not open a connection.
 func NewClient(t Target) (*Client, error) {
 	dialer := &net.Dialer{Timeout: connectTimeout}
 	transport := &http.Transport{
@@ -67,7 +67,7 @@ func NewClient(t Target) (*Client, error) {
 	return c, nil
 }
 
-// clientTLS trusts only a server that has the same secret or token.
+// clientTLS returns a TLS configuration that trusts only a server with the same secret or token.
 func (c *Client) clientTLS(t Target) (*tls.Config, error) {
 	file, protocol := t.SecretFile, Protocol
 	if t.TokenFile != "" {
@@ -85,12 +85,12 @@ func (c *Client) clientTLS(t Target) (*tls.Config, error) {
 	config := id.ClientTLS(protocol)
 	if t.TokenFile != "" {
 		c.token = secret
-		config.Certificates = nil // the token says who asks
+		config.Certificates = nil // the token authenticates the client, so it sends no certificate
 	}
 	return config, nil
 }
 
-// operatorName is what the event log will say: user@host.
+// operatorName returns user@host, the name under which events record this client's commands.
 func operatorName() string {
 	name := "operator"
 	if u, err := user.Current(); err == nil && u.Username != "" {
@@ -99,10 +99,11 @@ func operatorName() string {
 	if host, err := os.Hostname(); err == nil {
 		name += "@" + host
 	}
-	return strings.ToValidUTF8(name[:min(len(name), 64)], "") // as much as a certificate's name may have (RFC 5280)
+	// RFC 5280 limits a certificate's common name to 64 characters.
+	return strings.ToValidUTF8(name[:min(len(name), 64)], "")
 }
 
-// readSecrets reads a secret file of the operator's own, whatever its mode is.
+// readSecrets reads the operator's secret or token file. It does not check the file's permissions.
 func readSecrets(path string) ([]string, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -112,7 +113,7 @@ func readSecrets(path string) ([]string, error) {
 	return secretfile.ParseKeys(f, path)
 }
 
-// explain says in an operator's words why a request has no answer.
+// explainError converts a connection error to a message that tells the operator the likely cause.
 func (c *Client) explain(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); cause != nil {
 		return cause
@@ -131,14 +132,15 @@ func (c *Client) explain(ctx context.Context, err error) error {
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 		return fmt.Errorf("%s is not a member with the same secret or token", c.server)
 	}
-	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" { // of crypto/tls
+	// crypto/tls reports an alert from the peer with this Op.
+	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
 		return fmt.Errorf("%s refuses this secret or token: %w", c.server, alert.Err)
 	}
 	return fmt.Errorf("ask %s: %w", c.server, err)
 }
 
-// innermost returns the innermost error: "connection refused" without the address that
-// stands before it already.
+// innermost returns the innermost wrapped error, such as "connection refused", so that a message does not
+// repeat the address.
 func innermost(err error) error {
 	for {
 		inner := errors.Unwrap(err)

@@ -7,7 +7,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// oneServer makes h1 and h2 one server on two hosts. h1 holds the disk.
+// oneServer makes h1 and h2 share a DRBD disk, with h1 as the disk owner.
 func (f *fixture) oneServer() {
 	specs := make([]cluster.Spec, 0, 4)
 	for i := range f.log.State().Backends {
@@ -30,14 +30,15 @@ func TestNodesShowTheOtherDisk(t *testing.T) {
 	if err != nil || nodes[0].ReplicationState != "" || nodes[1].ReplicationState != "syncing 42 %" {
 		t.Errorf("got %+v, %v", nodes, err)
 	}
-	f.report("h2", func(r *cluster.Reported) { r.Local = nil }) // its pgproxy is silent
+	f.report("h2", func(r *cluster.Reported) { r.Local = nil }) // the pgproxy on h2 stops reporting
 	f.local("h1", cluster.Local{Server: cluster.ServerPrimary, Disk: &cluster.LocalDisk{State: "UpToDate"}})
 	if nodes, err = f.client().Nodes(t.Context()); err != nil || nodes[1].ReplicationState != "not connected" {
 		t.Errorf("got %+v, %v", nodes, err)
 	}
 }
 
-// Who gives up a lost host's commits learns at once what DRBD leaves to him.
+// TestAcceptedLossNamesWhatKeepsTheDisk checks that promote --accept-loss immediately reports a DRBD problem
+// that the operator must resolve.
 func TestAcceptedLossNamesWhatKeepsTheDisk(t *testing.T) {
 	f := newFixture(t)
 	f.oneServer()

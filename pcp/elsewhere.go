@@ -14,14 +14,14 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// absentHeader carries, beside an answer that is about all members, why some have none in it: a
-// JSON object of reasons by member. A member of the first release never sends it.
+// absentHeader is the response header that lists the members missing from an ?all=1 response. Its value is a
+// JSON object that maps each member to the reason. Members of the first release never send it.
 const absentHeader = "Pgproxy-Absent"
 
-// Partial tells that some members are missing from an answer that should be about all.
+// Partial is the error that accompanies a cluster-wide result from which some members are missing.
 type Partial struct {
-	Absent map[string]string // why, by member
-	Alone  bool              // the asked member is of an earlier release, and tells of itself only
+	Absent map[string]string // reason why each missing member is missing
+	Alone  bool              // true if the member runs an earlier release and returned only its own data
 }
 
 func (p *Partial) Error() string {
@@ -35,7 +35,8 @@ func (p *Partial) Error() string {
 	return "what goes through these members is not here: " + strings.Join(all, ", ")
 }
 
-// partialOf reads the header of an answer that should be about all members; nil: it is.
+// parsePartial returns the Partial for the header of an ?all=1 response, or nil if the response covers all
+// members.
 func partialOf(h http.Header) *Partial {
 	p := &Partial{}
 	switch {
@@ -47,11 +48,11 @@ func partialOf(h http.Header) *Partial {
 	return p
 }
 
-// errEarlier is why a member is not asked.
+// errOldRelease is the reason for skipping a member whose release cannot handle forwarded requests.
 var errEarlier = errors.New("it runs an earlier release")
 
-// others returns the other members that have clients, each with the reason why it cannot be
-// asked, or nil.
+// otherMembers returns the other members that serve clients. Each maps to nil if it can be queried, or to the
+// reason why it cannot.
 func (s *Server) others(ctx context.Context) map[string]error {
 	reports, reportsErr := s.reports(ctx)
 	all := make(map[string]error)
@@ -72,7 +73,8 @@ func (s *Server) others(ctx context.Context) map[string]error {
 	return all
 }
 
-// gather asks the other members for what they have, too. absent says who has not answered, and why.
+// gather sends the query verb to all other members concurrently. found has the results by member, and absent
+// has the reason for each member that returned none.
 func gather[T any](ctx context.Context, s *Server, verb string) (found map[string][]T, absent map[string]string) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
@@ -96,7 +98,7 @@ func gather[T any](ctx context.Context, s *Server, verb string) (found map[strin
 	return found, absent
 }
 
-// ask has another member answer.
+// callMember forwards a request to another member and decodes the response into result.
 func (s *Server) ask(ctx context.Context, member, verb string, order, answer any) error {
 	data, err := json.Marshal(order)
 	if err != nil {
@@ -111,7 +113,7 @@ func (s *Server) ask(ctx context.Context, member, verb string, order, answer any
 	return nil
 }
 
-// tellAbsent names in a header the members that are missing from an answer.
+// setAbsentHeader lists the members that are missing from the response in absentHeader.
 func (a *response) tellAbsent(absent map[string]string) error {
 	data, err := json.Marshal(absent)
 	if err != nil {
@@ -121,7 +123,7 @@ func (a *response) tellAbsent(absent map[string]string) error {
 	return nil
 }
 
-// Answer answers an operator whom another member has passed on, about this one.
+// Answer handles an operator request that another member has forwarded. The result covers only this member.
 func Answer(deps *Deps, verb string, order json.RawMessage) (json.RawMessage, error) {
 	var answer any
 	switch verb {

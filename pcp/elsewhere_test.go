@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestClientsOfAllMembers: an operator need not know through whom his clients come.
+// TestClientsOfAllMembers checks that any member can list and terminate the sessions of the other members.
 func TestClientsOfAllMembers(t *testing.T) {
 	f := newFixture(t)
 	f.start()
@@ -25,7 +25,7 @@ func TestClientsOfAllMembers(t *testing.T) {
 	if _, ok := errors.AsType[*Partial](err); !ok || len(pools) != 2 || pools[0].Member != "h1" || pools[1].Member != "h2" {
 		t.Errorf("%+v, %v", pools, err)
 	}
-	for _, member := range []string{"h2", ""} { // a script may have the ID alone
+	for _, member := range []string{"h2", ""} { // a script may pass the ID without the member
 		if done, err := c.Kill(t.Context(), member, 8); err != nil || done != "session h2/8 of bob@app from  is ended" {
 			t.Errorf("kill %q: %q, %v", member, done, err)
 		}
@@ -39,8 +39,8 @@ func TestClientsOfAllMembers(t *testing.T) {
 	}
 }
 
-// TestClientsInAMixedCluster: a member of the first release is asked nothing, and one that is
-// asked tells of itself.
+// TestClientsInAMixedCluster checks that no request is forwarded to a member of the first release, and that
+// such a member returns only its own sessions.
 func TestClientsInAMixedCluster(t *testing.T) {
 	f := newFixture(t)
 	f.mu.earlier = "h2"

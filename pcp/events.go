@@ -11,23 +11,28 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Event is one thing that has happened to the cluster, as a sentence and in fields for programs.
+// Event is an entry of the cluster's event list. Text describes it for people, and the other fields are for
+// programs.
 type Event struct {
 	At      time.Time `json:"at"`
 	Epoch   uint64    `json:"epoch"`
 	Backend string    `json:"backend,omitempty"`
 	Text    string    `json:"text"`
-	Kind    string    `json:"kind"`              // of cluster.EventKind, or one of promote
-	Problem string    `json:"problem,omitempty"` // of the kinds trouble and trouble_over: what is or was wrong
-	Node    string    `json:"node,omitempty"`    // the server that it is about; "" all
-	Reason  string    `json:"reason,omitempty"`  // why
-	By      string    `json:"by,omitempty"`      // who ordered it; "" nobody did
+	// Kind is the name of a cluster.EventKind, or a kind that only the promote stream uses, such as
+	// "transactions_awaited".
+	Kind    string `json:"kind"`
+	Problem string `json:"problem,omitempty"` // kind of the problem, if Kind is "trouble" or "trouble_over"
+	Node    string `json:"node,omitempty"`    // affected server; empty if the event concerns the whole cluster
+	Reason  string `json:"reason,omitempty"`  // cause of the event
+	By      string `json:"by,omitempty"`      // operator whose command caused the event, if any
 }
 
-// attempt is what a driver says before the reason why it could not connect. It may have tried more than once, with TLS and without.
+// connectPrefix matches the text that pgx puts before the cause of a failed connection attempt. One error can
+// contain several attempts, for example with and without TLS.
 var attempt = regexp.MustCompile("(?:failed to connect to `[^`]*`:\\s*|\n\\s*)?\\S+ \\([^\\s()]+\\): (?:server error: |tls error: |failed SASL auth: |dial error: (?:timeout: )?(?:dial \\w+ \\S+: )?)")
 
-// Brief leaves out what stands in a reason three times, which address was dialled, and a reason that it has twice.
+// Brief shortens the connection errors in text. It removes the dialed address, which pgx repeats up to three
+// times, and reports a cause only once if consecutive attempts share it.
 func Brief(text string) string {
 	parts := attempt.Split(text, -1)
 	brief := parts[0]
@@ -42,7 +47,7 @@ func Brief(text string) string {
 	return brief
 }
 
-// newEvent shows what the cluster has noted.
+// newEvent converts an event of the cluster state to its API form.
 func newEvent(e cluster.Event) Event {
 	v := Event{
 		At: e.At, Epoch: e.Epoch, Backend: e.Backend, Node: e.Backend, Text: Brief(e.Text()),
@@ -55,7 +60,8 @@ func newEvent(e cluster.Event) Event {
 	return v
 }
 
-// completed returns an event with the fields that a member of the first release does not tell.
+// completed returns e with its structured fields set. Members of the first release send only the text, so the
+// fields are parsed from it.
 func (e Event) completed() Event {
 	if e.Kind != "" {
 		return e
@@ -65,7 +71,8 @@ func (e Event) completed() Event {
 	return newEvent(known)
 }
 
-// orderedBy returns the operator who is the reason of something; "" there is none.
+// operatorOf returns the operator's name from a reason of the form "ordered by NAME", or "" for any other
+// reason.
 func orderedBy(reason string) string {
 	by, _ := strings.CutPrefix(reason, "ordered by ")
 	if by == reason {
@@ -89,20 +96,21 @@ func (s *Server) events(ctx context.Context, r *request) error {
 	return r.out.value(newEvents(s.deps.Cluster.State().Events))
 }
 
-// Loss is what a former primary had and the new one has not.
+// Loss describes the transactions and WAL of a former primary that the new primary did not receive.
 type Loss = cluster.Loss
 
-// Change is a change of the primary, or an outage without one. From and To are the same if the primary stayed or came back.
+// Change is an entry of the history: a change of primary, or an outage without one. From and To are equal if
+// the same server remained or again became the primary.
 type Change struct {
-	At       time.Time `json:"at"`   // since then To takes writes
-	From     string    `json:"from"` // "" there was none
+	At       time.Time `json:"at"`   // time at which To began to accept writes
+	From     string    `json:"from"` // previous primary; empty if there was none
 	To       string    `json:"to"`
 	Timeline uint32    `json:"timeline"`
-	Kind     string    `json:"kind"` // failover, switchover, outage, or unknown: no operation led to it
+	Kind     string    `json:"kind"` // "failover", "switchover", "outage", or "unknown" if no operation caused the change
 	Reason   string    `json:"reason"`
-	By       string    `json:"by"`                // who ordered it; "" nobody did
-	NoWrites float64   `json:"no_writes_seconds"` // for how long nobody took writes
-	Lost     *Loss     `json:"lost"`              // null: Unknown says why
+	By       string    `json:"by"`                // operator who requested the change, if any
+	NoWrites float64   `json:"no_writes_seconds"` // duration of the write outage in seconds
+	Lost     *Loss     `json:"lost"`              // null if the loss is not known; Unknown then has the reason
 	Unknown  string    `json:"unknown,omitempty"`
 }
 
@@ -120,7 +128,7 @@ func newChange(s *cluster.State, c cluster.Change) Change {
 	}
 }
 
-// unknownLoss says why nobody can tell what a change has cost; "" it is known.
+// unknownLoss returns the reason why the data loss of a change is not known, or "" if it is known.
 func unknownLoss(s *cluster.State, c cluster.Change) string {
 	b := s.Backend(c.From)
 	switch {
@@ -140,7 +148,7 @@ func unknownLoss(s *cluster.State, c cluster.Change) string {
 	return c.From + " is not back yet"
 }
 
-// history shows how the primary has changed, oldest first.
+// history responds with the changes of primary and the outages, oldest first.
 func (s *Server) history(_ context.Context, r *request) error {
 	all := []Change{}
 	state := s.deps.Cluster.State()
@@ -150,7 +158,7 @@ func (s *Server) history(_ context.Context, r *request) error {
 	return r.out.value(all)
 }
 
-// Events returns the last events, oldest first.
+// Events returns the most recent events, oldest first.
 func (c *Client) Events(ctx context.Context) (all []Event, err error) {
 	err = c.get(ctx, "events", &all)
 	for i := range all {
@@ -159,14 +167,14 @@ func (c *Client) Events(ctx context.Context) (all []Event, err error) {
 	return all, err
 }
 
-// FollowEvents calls see with the last events and then with each new one, until
-// ctx ends, see fails or the server stops.
+// FollowEvents calls fn with the most recent events and then with each new one. It returns when ctx is
+// canceled, fn fails or the server stops.
 func (c *Client) FollowEvents(ctx context.Context, see func(Event) error) error {
 	_, err := stream(ctx, c, http.MethodGet, "events?follow=1", nil, func(e Event) error { return see(e.completed()) })
 	return err
 }
 
-// History returns how the primary has changed, oldest first.
+// History returns the changes of primary and the outages, oldest first.
 func (c *Client) History(ctx context.Context) (all []Change, err error) {
 	err = c.get(ctx, "history", &all)
 	if isUnknown(err) {

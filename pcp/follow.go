@@ -12,15 +12,15 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Of streams: how often what is not the State is looked at, and how long a stream
-// is silent at most.
+// followInterval is how often a stream polls data outside the cluster state. keepAliveInterval is the time
+// between two keepalive lines of a stream.
 const (
 	followInterval = time.Second
 	aliveInterval  = 5 * time.Second
 )
 
-// follow calls look now, whenever the State has changed, and every followInterval, until
-// look returns over.
+// follow calls check immediately, after each change of the cluster state, and every followInterval, until
+// check returns true or an error. It sends keepalive lines meanwhile.
 func (s *Server) follow(ctx context.Context, r *request, look func(*cluster.State) (over bool, err error)) error {
 	tick := time.NewTicker(followInterval)
 	defer tick.Stop()
@@ -45,7 +45,8 @@ func (s *Server) follow(ctx context.Context, r *request, look func(*cluster.Stat
 	}
 }
 
-// streamEnd says why a stream ends before what it follows.
+// streamEnd returns the error for a stream whose context was canceled, either because the client disconnected
+// or because this member is stopping.
 func (s *Server) streamEnd(ctx context.Context, r *request) error {
 	switch {
 	case !errors.Is(context.Cause(ctx), errStopping):
@@ -56,7 +57,7 @@ func (s *Server) streamEnd(ctx context.Context, r *request) error {
 	return fmt.Errorf("%s stops", s.deps.Member)
 }
 
-// watchNodes sends the rows when they are others.
+// watchNodes streams the list of backends, sending it whenever it changes.
 func (s *Server) watchNodes(ctx context.Context, r *request) error {
 	var last []byte
 	return s.follow(ctx, r, func(*cluster.State) (bool, error) {
@@ -70,13 +71,13 @@ func (s *Server) watchNodes(ctx context.Context, r *request) error {
 	})
 }
 
-// followEvents sends what happened, and then what happens.
+// followEvents streams the stored events and then each new one.
 func (s *Server) followEvents(ctx context.Context, r *request) error {
 	return s.follow(ctx, r, s.sendEvents(r, 0))
 }
 
-// sendEvents returns a look that sends the events after that epoch. All events of
-// one epoch come into the State together.
+// eventSender returns a callback for follow that sends each event later than the epoch after exactly once.
+// Tracking the epoch is enough because all events of one epoch enter the cluster state together.
 func (s *Server) sendEvents(r *request, after uint64) func(*cluster.State) (bool, error) {
 	return func(state *cluster.State) (bool, error) {
 		for _, e := range since(state, after) {
@@ -89,7 +90,7 @@ func (s *Server) sendEvents(r *request, after uint64) func(*cluster.State) (bool
 	}
 }
 
-// since returns the events after that epoch.
+// eventsAfter returns the events of s that are later than epoch.
 func since(s *cluster.State, epoch uint64) []cluster.Event {
 	for i, e := range s.Events {
 		if e.Epoch > epoch {

@@ -11,7 +11,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// await waits until the State is as wanted.
+// await waits until the cluster state satisfies is, and returns that state.
 func (f *fixture) await(is func(*cluster.State) bool) *cluster.State {
 	f.Helper()
 	late := time.After(time.Minute)
@@ -28,14 +28,14 @@ func (f *fixture) await(is func(*cluster.State) bool) *cluster.State {
 	}
 }
 
-// outcome is how an order ended.
+// outcome is the result of a command.
 type outcome struct {
 	sentence string
 	err      error
 	items    []string
 }
 
-// inBackground gives a long order and returns the channel of its end.
+// inBackground starts a streaming command and returns a channel that receives its result.
 func inBackground[T any](ctx context.Context, give func(context.Context, func(T) error) (string, error), show func(T) string, seen chan<- string) <-chan outcome {
 	ended := make(chan outcome, 1)
 	go func() {
@@ -105,7 +105,7 @@ func TestPromote(t *testing.T) {
 			f := newFixture(t)
 			f.deps.Observations = func() map[string]cluster.Observation {
 				seen := testObservations()
-				if o, s := seen["h1"], f.log.State(); s.Primary == "h2" { // it has come back
+				if o, s := seen["h1"], f.log.State(); s.Primary == "h2" { // the old primary has rejoined as a standby
 					o.Role, o.Timeline, o.Streaming = cluster.RoleStandby, s.Timeline, true
 					seen["h1"] = o
 				}
@@ -133,7 +133,7 @@ func TestPromote(t *testing.T) {
 	}
 }
 
-// TestPromoteWaits: a transaction that goes on is not ended, and nothing changes.
+// TestPromoteWaits checks that promote --wait fails without changing anything if a transaction keeps running.
 func TestPromoteWaits(t *testing.T) {
 	f := newFixture(t)
 	f.start()
@@ -148,7 +148,7 @@ func TestPromoteWaits(t *testing.T) {
 	}
 }
 
-// TestRecover follows a recovery through its progress to its end.
+// TestRecover follows the progress of a rebuild until it ends.
 func TestRecover(t *testing.T) {
 	show := func(p Progress) string {
 		if p.Progress == nil {
@@ -180,7 +180,7 @@ func TestRecover(t *testing.T) {
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			t.Parallel() // some wait for a second or two
+			t.Parallel() // some cases wait for a second or two
 			f := newFixture(t)
 			f.start()
 			c := f.client()
@@ -212,7 +212,8 @@ func TestRecover(t *testing.T) {
 	}
 }
 
-// TestRecoverIsGivenUp: the primary that is copied is lost, and an operator detaches the copy's server.
+// TestRecoverIsGivenUp checks the result if the source primary is lost and an operator detaches the server
+// that is being rebuilt.
 func TestRecoverIsGivenUp(t *testing.T) {
 	f := newFixture(t)
 	f.start()
@@ -230,8 +231,8 @@ func TestRecoverIsGivenUp(t *testing.T) {
 	}
 }
 
-// TestRecoverIsLeft: the recovery goes on without the one who ordered it, and
-// without the member that was asked.
+// TestRecoverIsLeft checks that a rebuild continues after the client disconnects or the member that received
+// the command stops.
 func TestRecoverIsLeft(t *testing.T) {
 	f := newFixture(t)
 	stop := f.start()

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// httpError is an error with the HTTP status that it is answered with.
+// httpError is an error with the HTTP status to respond with.
 type httpError struct {
 	status int
 	text   string
@@ -23,12 +23,12 @@ func refuse(status int, format string, args ...any) error {
 	return &httpError{status, fmt.Sprintf(format, args...)}
 }
 
-// conflict is an order that cannot be as things are.
+// conflict returns an error with status 409, for a command that is not possible in the current state.
 func conflict(format string, args ...any) error {
 	return refuse(http.StatusConflict, format, args...)
 }
 
-// statusOf returns what an error is answered with.
+// statusOf returns the HTTP status for err.
 func statusOf(err error) int {
 	if r, ok := errors.AsType[*httpError](err); ok {
 		return r.status
@@ -39,24 +39,24 @@ func statusOf(err error) int {
 	return http.StatusServiceUnavailable
 }
 
-// request is one request of an operator who may make it.
+// request is an authenticated request.
 type request struct {
 	*http.Request
-	by   string // who asks
+	by   string // name of the operator
 	verb string
 	body []byte
 	out  *response
-	cut  *CutOff // nil: this member knows what it says
+	cut  *CutOff // non-nil if this member has lost its majority
 }
 
-// flag reports whether the request has ?name=1.
+// flag reports whether the query parameter name is "1" or "true".
 func (r *request) flag(name string) bool {
 	v := r.URL.Query().Get(name)
 	return v == "1" || v == "true"
 }
 
-// decode reads the order. A field that is not known is an error: it might be what
-// the operator cared for.
+// decode parses the JSON body of a command. It rejects unknown fields, because ignoring an option could make
+// the command do something that the operator did not intend.
 func (r *request) decode(into any) error {
 	d := json.NewDecoder(strings.NewReader(string(r.body)))
 	d.DisallowUnknownFields()
@@ -69,7 +69,7 @@ func (r *request) decode(into any) error {
 	return nil
 }
 
-// verb is one request that the server knows.
+// verb is the handler of one endpoint.
 type verb func(ctx context.Context, r *request) error
 
 func (s *Server) verbs() map[string]verb {
@@ -101,8 +101,9 @@ func (s *Server) verbs() map[string]verb {
 	}
 }
 
-// awaitState makes an order wait for the State to be known: a member that has just been
-// started reads its log first, and would refuse by what was long ago. So would one that is cut off.
+// awaitState wraps a command so that it waits up to reportWait for a current cluster state. A member that is
+// still replaying its Raft log after a start, or that has lost its majority, would otherwise validate the
+// command against a stale state.
 func (s *Server) awaitState(run verb) verb {
 	return func(ctx context.Context, r *request) error {
 		late := time.NewTimer(reportWait)
@@ -121,7 +122,8 @@ func (s *Server) awaitState(run verb) verb {
 	}
 }
 
-// awaitMajority gives a member that is cut off until late to be connected again, if it was cut off just now.
+// awaitMajority returns nil if this member has a majority. If the member lost it within the last
+// commandTimeout, awaitMajority waits for it to return until late fires. Otherwise it fails immediately.
 func (s *Server) awaitMajority(ctx context.Context, late <-chan time.Time) error {
 	again := time.NewTicker(reportWait / 20)
 	defer again.Stop()
@@ -145,7 +147,7 @@ func (s *Server) awaitMajority(ctx context.Context, late <-chan time.Time) error
 	}
 }
 
-// handler answers all requests of a listener.
+// handler returns the HTTP handler for all endpoints.
 func (s *Server) handler() http.Handler {
 	verbs := s.verbs()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -166,11 +168,11 @@ func (s *Server) handler() http.Handler {
 	})
 }
 
-// answer runs one request.
+// handleRequest authenticates a request, reads its body and calls run.
 func (s *Server) answer(r *http.Request, name string, run verb, out *response) error {
 	by, err := s.operator(r)
 	if err != nil {
-		out.w.Header().Set("Connection", "close") // a stranger's takes a slot
+		out.w.Header().Set("Connection", "close") // free the connection slot that an unauthenticated client occupies
 		return err
 	}
 	by = person(by, r.Header)
@@ -191,7 +193,7 @@ func (s *Server) answer(r *http.Request, name string, run verb, out *response) e
 	return run(r.Context(), &request{Request: r, by: by, verb: name, body: body, out: out, cut: cut})
 }
 
-// readBody reads a body of bounded size in bounded time.
+// readBody reads the request body, subject to maxBody and readTimeout.
 func readBody(out *response, r *http.Request) ([]byte, error) {
 	out.readDeadline(time.Now().Add(readTimeout))
 	body, err := io.ReadAll(http.MaxBytesReader(out.w, r.Body, maxBody))
@@ -201,12 +203,12 @@ func readBody(out *response, r *http.Request) ([]byte, error) {
 	if err != nil {
 		return nil, refuse(http.StatusBadRequest, "read the request: %v", err)
 	}
-	out.readDeadline(time.Time{}) // net/http notices from now on when the client leaves
+	out.readDeadline(time.Time{}) // without a deadline, net/http keeps reading and detects a client disconnect
 	return body, nil
 }
 
-// report logs an order and what came of it, and what was refused at most once a
-// minute.
+// logRequest logs the result of a command or of a failed request. Rejected authentication is logged at most
+// once a minute.
 func (s *Server) report(r *http.Request, name string, out *response, err error) {
 	if out.status == http.StatusForbidden || out.status == http.StatusUnauthorized || out.status == http.StatusTooManyRequests {
 		if s.refused.Count("") > 0 {

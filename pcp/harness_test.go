@@ -24,7 +24,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/identity"
 )
 
-// dialEnv makes the test's program a client of that socket and nothing else.
+// dialEnv makes the test binary act only as a client of the socket that the variable names.
 const dialEnv = "PGPROXY_PCP_TEST_DIAL"
 
 func TestMain(m *testing.M) {
@@ -36,11 +36,11 @@ func TestMain(m *testing.M) {
 		fmt.Println(err)
 		return
 	}
-	if err := os.Unsetenv("SUDO_USER"); err != nil { // else each order is that person's
+	if err := os.Unsetenv("SUDO_USER"); err != nil { // otherwise every command would be attributed to that user
 		panic(err)
 	}
 	flag.Parse()
-	if err := flag.Set("test.parallel", "8"); err != nil { // they mostly wait
+	if err := flag.Set("test.parallel", "8"); err != nil { // the tests spend most of their time waiting
 		panic(err)
 	}
 	goleak.VerifyTestMain(m)
@@ -53,8 +53,8 @@ const (
 
 var testTime = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
-// fixture is a server of member h1 with everything it stands on. h1 is the primary
-// of three, h4 has no agent; h1 holds the address, w is a witness.
+// fixture is the server of member h1 with fake dependencies. h1 is the primary and holds the virtual IP, h2
+// and h3 are standbys, h4 has no agent, and w is a witness.
 type fixture struct {
 	*testing.T
 	log    *clustertest.Log
@@ -66,18 +66,18 @@ type fixture struct {
 	mu struct {
 		sync.Mutex
 		reports map[string]cluster.Reported
-		ages    map[string]time.Duration // of the reports
-		// unpaused is a member that does not say that a pause is in force.
+		ages    map[string]time.Duration // age of each member's report
+		// unpaused names a member that does not confirm a pause.
 		unpaused string
-		earlier  string // a member of the first release
+		earlier  string // name of a member that runs the first release
 		status   WatchdogStatus
 	}
 	stopped atomic.Bool
 	killed  atomic.Uint64
-	running atomic.Int64 // transactions on the primary while it is paused
-	// elsewhere are those that go through h2.
+	running atomic.Int64 // transactions on the primary during a pause
+	// elsewhere is the number of such transactions through h2.
 	elsewhere atomic.Int64
-	cutOff    atomic.Int64 // a Duration: for how long there has been no lease
+	cutOff    atomic.Int64 // time since the lease expired, as a time.Duration
 }
 
 func newFixture(t *testing.T) *fixture {
@@ -108,7 +108,7 @@ func newFixture(t *testing.T) *fixture {
 		r.Probes = []cluster.ProbeResult{{Backend: "h2", Streaming: true}, {Backend: "h3", Streaming: true}, {Backend: "h4", Streaming: true}}
 	})
 	f.report("w", func(r *cluster.Reported) { r.Witness = true })
-	dir, err := os.MkdirTemp("", "pcp") // a path of t.TempDir may be too long for a socket
+	dir, err := os.MkdirTemp("", "pcp") // a path from t.TempDir may be too long for a socket
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -223,7 +223,7 @@ func testObservations() map[string]cluster.Observation {
 	}
 }
 
-// apply changes the cluster as the leader would.
+// apply applies a command to the cluster state, as the leader would.
 func (f *fixture) apply(c cluster.Command) *cluster.State {
 	f.Helper()
 	c.At = testTime
@@ -234,14 +234,14 @@ func (f *fixture) apply(c cluster.Command) *cluster.State {
 	return &next
 }
 
-// advance makes the next step of the operation under way.
+// advance applies the next step of the current operation.
 func (f *fixture) advance(c cluster.Command) {
 	f.Helper()
 	c.Expect = f.log.State().Epoch
 	f.apply(c)
 }
 
-// report changes the leader's table.
+// report modifies a member's report.
 func (f *fixture) report(member string, change func(*cluster.Reported)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -251,7 +251,7 @@ func (f *fixture) report(member string, change func(*cluster.Reported)) {
 	f.mu.reports[member] = r
 }
 
-// age lets a member's last report be older than that.
+// age sets the age of a member's last report.
 func (f *fixture) age(member string, age time.Duration) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -283,7 +283,7 @@ func (f *fixture) start() (stop func()) {
 	return stop
 }
 
-// address waits until the listener is open.
+// address waits until the listener is open and returns its address.
 func (f *fixture) address(network string) net.Addr {
 	f.Helper()
 	late := time.After(time.Minute)
@@ -302,13 +302,13 @@ func (f *fixture) address(network string) net.Addr {
 	}
 }
 
-// client connects to the socket.
+// client returns a client for the Unix socket.
 func (f *fixture) client() *Client {
 	f.Helper()
 	return f.clientOf(Target{Socket: f.address("unix").String()})
 }
 
-// remote connects over TCP with the content of a file as secret or as token.
+// remote returns a TCP client that authenticates with the given secret or token.
 func (f *fixture) remote(secret, token string) *Client {
 	f.Helper()
 	address := f.address("tcp").(*net.TCPAddr)
@@ -350,7 +350,7 @@ func memberTLS(t *testing.T, secret string) *tls.Config {
 	return id.ServerTLS(Protocol)
 }
 
-// records is a log that can be read.
+// records is a slog.Handler that stores its records for inspection.
 type records struct {
 	mu    sync.Mutex
 	lines []string

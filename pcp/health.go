@@ -7,35 +7,37 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Health is what the asked member's probes, and the agent wherever it is, say
-// about one backend.
+// Health combines the responding member's health checks of one backend with the report of that backend's
+// agent.
 type Health struct {
-	Name     string     `json:"name"`
-	Address  string     `json:"address"`
-	Status   string     `json:"status"` // as Node.Status
-	Alive    bool       `json:"alive"`  // it answered the last probe, be it with an error
-	Ready    bool       `json:"ready"`  // it answered in full
-	Error    string     `json:"error"`  // why it is not ready, or what it says to the monitor's role, which it does not let in
-	Role     string     `json:"role"`   // that it says it has
-	Timeline *uint32    `json:"timeline"`
-	LSN      *string    `json:"lsn"`
-	Warning  string     `json:"warning"`  // why its answers could differ from the primary's: it gets no reads
-	Failures int        `json:"failures"` // probes in a row without an answer
-	At       *time.Time `json:"at"`       // when the last probe ended; null: never
-	Took     *float64   `json:"took"`     // seconds of the last probe
+	Name     string  `json:"name"`
+	Address  string  `json:"address"`
+	Status   string  `json:"status"` // same as Node.Status
+	Alive    bool    `json:"alive"`  // the server responded to the last probe, even if with an error
+	Ready    bool    `json:"ready"`  // the last probe succeeded completely
+	Error    string  `json:"error"`  // error of the last probe, or the server's reason for refusing the monitor role
+	Role     string  `json:"role"`   // role that the server itself reports
+	Timeline *uint32 `json:"timeline"`
+	LSN      *string `json:"lsn"`
+	// Warning explains why query results on this server could differ from the primary's. Such a server
+	// receives no reads.
+	Warning  string     `json:"warning"`
+	Failures int        `json:"failures"` // consecutive probes without a response
+	At       *time.Time `json:"at"`       // end of the last probe; null before the first one
+	Took     *float64   `json:"took"`     // duration of the last probe in seconds
 	Checks   Checks     `json:"checks"`
-	Agent    *Agent     `json:"agent"` // null: it has none, or none that reports
+	Agent    *Agent     `json:"agent"` // null if the backend has no agent or the agent does not report
 }
 
-// Checks counts the health checks of one backend by this member, each a probe and
-// its retries. Durations are in seconds.
+// Checks holds one member's health check statistics for one backend. A check consists of a probe and its
+// retries. Durations are in seconds.
 type Checks struct {
 	Total           uint64     `json:"total"`
 	Success         uint64     `json:"success"`
 	Fail            uint64     `json:"fail"`
-	Skip            uint64     `json:"skip"` // could not be made for a reason of our own
+	Skip            uint64     `json:"skip"` // checks that could not run because of an error in pgproxy itself
 	Retry           uint64     `json:"retry"`
-	MaxRetry        uint64     `json:"max_retry,omitempty"` // of one check
+	MaxRetry        uint64     `json:"max_retry,omitempty"` // highest number of retries in one check
 	MaxDuration     float64    `json:"max_duration"`
 	MinDuration     float64    `json:"min_duration"`
 	AverageDuration float64    `json:"average_duration"`
@@ -44,19 +46,19 @@ type Checks struct {
 	LastSkip        *time.Time `json:"last_skip,omitempty"`
 }
 
-// Agent is what the agent of a backend's host reports.
+// Agent is the report of the agent that manages a backend's server.
 type Agent struct {
 	Member   string   `json:"member"`
-	Server   string   `json:"server"` // missing, stopped, starting, primary, standby, hung, busy
+	Server   string   `json:"server"` // server state: missing, stopped, starting, primary, standby, hung or busy
 	Timeline *uint32  `json:"timeline"`
-	Task     string   `json:"task"`     // "" none
-	Progress *float64 `json:"progress"` // of Task, 0 to 1
+	Task     string   `json:"task"`     // task that the agent is running; empty if idle
+	Progress *float64 `json:"progress"` // progress of Task, from 0 to 1
 	Detail   string   `json:"detail"`
-	Trouble  string   `json:"trouble"`   // why the last task failed, or what is refused
-	DiskSlow bool     `json:"disk_slow"` // a small write does not end in time
+	Trouble  string   `json:"trouble"`   // why the last task failed, or why the agent refuses to run one
+	DiskSlow bool     `json:"disk_slow"` // a small test write to the disk has timed out
 }
 
-// healthOf joins what is known about one backend.
+// healthOf combines the probe results and the agent's report for one backend.
 func healthOf(n Node, o cluster.Observation, checks Checks, local *cluster.Local, member string) Health {
 	h := Health{
 		Name: n.Name, Address: n.Address, Status: n.Status, Role: cluster.RoleUnknown.String(), Checks: checks,
@@ -94,7 +96,7 @@ func healthOf(n Node, o cluster.Observation, checks Checks, local *cluster.Local
 	return h
 }
 
-// timelineOrNil returns nil for a timeline that nobody has told.
+// timelineOrNil returns a pointer to timeline, or nil if it is 0, which means unknown.
 func timelineOrNil(timeline uint32) *uint32 {
 	if timeline == 0 {
 		return nil

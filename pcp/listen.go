@@ -12,10 +12,10 @@ import (
 	"github.com/pgproxy/pgproxy/internal/unixsocket"
 )
 
-// openUnix listens on the socket. Its mode is for the server's user alone, and who
-// connects is looked at too.
+// openUnix listens on the Unix socket with mode 0600. In addition, authenticate checks the user ID of each
+// client.
 func (s *Server) openUnix(ctx context.Context) (net.Listener, error) {
-	// systemd makes the directory (RuntimeDirectory=); elsewhere nobody may have.
+	// systemd creates the directory (RuntimeDirectory=). Without systemd it may not exist yet.
 	if err := os.MkdirAll(filepath.Dir(s.cfg.UnixSocket), 0o755); err != nil {
 		return nil, fmt.Errorf("make the socket's directory: %w", err)
 	}
@@ -26,15 +26,15 @@ func (s *Server) openTCP(ctx context.Context) (net.Listener, error) {
 	return (&net.ListenConfig{}).Listen(ctx, "tcp", strings.Replace(s.cfg.Listen, "*:", ":", 1))
 }
 
-// tlsListener puts TLS on what it accepts. The handshake is made with the first
-// read, under the same deadline as the header of the first request.
+// tlsListener wraps accepted connections in TLS. The handshake runs during the first read, so it shares the
+// deadline of the first request's header.
 type tlsListener struct {
 	net.Listener
-	config func() *tls.Config // for the next connection
-	pgpool string             // pcp.pgpool.listen
+	config func() *tls.Config // returns the current TLS configuration
+	pgpool string             // value of pcp.pgpool.listen, for pgpoolHint
 }
 
-// Accept returns a *tlsConn.
+// Accept implements net.Listener. It returns a *tlsConn.
 func (l *tlsListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
 	if err != nil {
@@ -43,9 +43,9 @@ func (l *tlsListener) Accept() (net.Conn, error) {
 	return &tlsConn{tls.Server(conn, l.config()), l.pgpool}, nil
 }
 
-// tlsConn is a type that net/http does not know: a *tls.Conn with a protocol
-// that is not one of HTTP's it would close.
+// tlsConn hides a *tls.Conn from net/http, which would close a TLS connection that negotiated an ALPN
+// protocol other than HTTP.
 type tlsConn struct {
 	*tls.Conn
-	pgpool string // of the listener
+	pgpool string // value of pcp.pgpool.listen, for pgpoolHint
 }

@@ -7,22 +7,23 @@ import (
 	"sync"
 )
 
-// Local returns a client of this member for an operator whom another protocol has let in. by is the name that
-// events have.
+// Local returns an in-process client of this server, for an operator whom the caller has already
+// authenticated. by is the operator name to record in events.
 func (s *Server) Local(by string) *Client {
 	return &Client{http: &http.Client{Transport: local{s.handler(), by}}, base: "http://pgproxy", server: s.deps.Member}
 }
 
-// local is a transport that needs no connection.
+// localTransport is an http.RoundTripper that calls the handler directly, without a connection.
 type local struct {
 	handler http.Handler
 	by      string
 }
 
-// RoundTrip implements http.RoundTripper. The handler's goroutine ends with the request, or when its answer is closed.
+// RoundTrip implements http.RoundTripper. The handler runs in a goroutine that ends when the request is
+// finished or the response body is closed.
 func (l local) RoundTrip(r *http.Request) (*http.Response, error) {
 	asked := r.Clone(context.WithValue(r.Context(), peerKey{}, peer{name: l.by}))
-	asked.Header.Del(operatorHeader) // of whoever has started this process
+	asked.Header.Del(operatorHeader) // the header would name the user who started pgproxy with sudo
 	if asked.Body == nil {
 		asked.Body = http.NoBody
 	}
@@ -31,7 +32,7 @@ func (l local) RoundTrip(r *http.Request) (*http.Response, error) {
 	go func() {
 		defer to.Close()
 		l.handler.ServeHTTP(w, asked)
-		w.WriteHeader(http.StatusOK) // if it has answered nothing
+		w.WriteHeader(http.StatusOK) // unblock RoundTrip if the handler wrote nothing
 	}()
 	select {
 	case status := <-w.began:
@@ -42,12 +43,12 @@ func (l local) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 }
 
-// localWriter hands what a handler answers to the one who has asked.
+// localWriter is an http.ResponseWriter that pipes the response to the caller of RoundTrip.
 type localWriter struct {
 	*io.PipeWriter
 	header http.Header
 	once   sync.Once
-	began  chan int // the status
+	began  chan int // receives the HTTP status when the response begins
 }
 
 // Header implements http.ResponseWriter.

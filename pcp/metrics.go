@@ -7,9 +7,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// metrics are the instruments of this package.
+// metrics holds the Prometheus metrics of this package.
 type metrics struct {
-	requests *prometheus.CounterVec // by verb and HTTP status
+	requests *prometheus.CounterVec // labeled by endpoint (verb) and HTTP status
 }
 
 func newMetrics(reg prometheus.Registerer) (*metrics, error) {
@@ -23,7 +23,7 @@ func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 	return m, nil
 }
 
-// count counts a request. The verb is one of the server's own, "" another.
+// count counts one request. Callers pass "" as the verb of an unknown endpoint.
 func (m *metrics) count(verb string, status int) {
 	m.requests.WithLabelValues(verb, strconv.Itoa(status)).Inc()
 }

@@ -7,25 +7,28 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Node is one backend as operators see it: what the cluster has agreed on, and
-// what this member observed last.
+// Node describes one backend for operators. It combines the cluster state with this member's latest probe.
 type Node struct {
-	Name             string     `json:"name"`
-	Address          string     `json:"address"`
-	Status           string     `json:"status"` // of the State; quarantine also where this member alone does not reach it
-	Role             string     `json:"role"`
-	Weight           int        `json:"weight"`
-	Timeline         *uint32    `json:"timeline"`             // null: not known
-	LagBytes         *uint64    `json:"lag_bytes"`            // null: not known, or on another timeline; 0 of the primary
-	LagSeconds       *float64   `json:"lag_seconds"`          // as LagBytes; an upper bound of the age of what is read there
-	ReplicationState string     `json:"replication_state"`    // pg_stat_replication.state, or how its copy of the primary's disk stands; "" none
-	SyncState        string     `json:"sync_state"`           // pg_stat_replication.sync_state; "" none
-	SyncSince        *time.Time `json:"sync_since,omitempty"` // of SyncState, with failover.synchronous
-	Since            time.Time  `json:"since"`                // when status or role last changed in the State
-	Why              string     `json:"why,omitempty"`        // why it is not up, or answers late
-	Reason           string     `json:"reason,omitempty"`     // Why, without what Status says already
-	Problem          string     `json:"problem,omitempty"`    // kind of what is wrong although it is up
-	Was              string     `json:"was,omitempty"`        // the role that it had when the asked member was cut off
+	Name    string `json:"name"`
+	Address string `json:"address"`
+	// Status is the status in the cluster state. It is "quarantine" if the backend is up there but this
+	// member cannot reach it.
+	Status     string   `json:"status"`
+	Role       string   `json:"role"`
+	Weight     int      `json:"weight"`
+	Timeline   *uint32  `json:"timeline"`    // null if unknown
+	LagBytes   *uint64  `json:"lag_bytes"`   // 0 for the primary; null if unknown or on another timeline
+	LagSeconds *float64 `json:"lag_seconds"` // upper bound on the age of the standby's data; null if LagBytes is
+	// ReplicationState is pg_stat_replication.state. For the passive host of a DRBD disk it is the state of
+	// that host's copy. It is empty if neither applies.
+	ReplicationState string     `json:"replication_state"`
+	SyncState        string     `json:"sync_state"`           // pg_stat_replication.sync_state; empty if not replicating
+	SyncSince        *time.Time `json:"sync_since,omitempty"` // when SyncState began; only set with failover.synchronous
+	Since            time.Time  `json:"since"`                // when the status or role last changed in the cluster state
+	Why              string     `json:"why,omitempty"`        // why the backend is not up, or which problem it has
+	Reason           string     `json:"reason,omitempty"`     // same as Why, without the part that repeats Status
+	Problem          string     `json:"problem,omitempty"`    // kind of the backend's current problem, if any
+	Was              string     `json:"was,omitempty"`        // last known role, if the responding member has lost its majority
 }
 
 // Nodes returns the backends in the order of the configuration.
@@ -54,7 +57,7 @@ func Nodes(s *cluster.State, observed map[string]cluster.Observation) []Node {
 	return nodes
 }
 
-// reasonKinds are the events that say why a backend has a status.
+// reasonKinds maps each backend status to the kinds of events that can explain it.
 var reasonKinds = map[cluster.Status][]cluster.EventKind{
 	cluster.StatusWaiting:     {cluster.EventNodeWaiting, cluster.EventNodeAdded, cluster.EventNodeChanged, cluster.EventNodeAttached, cluster.EventNodeRecovered},
 	cluster.StatusDown:        {cluster.EventNodeDown, cluster.EventNodeStopped, cluster.EventFailoverBegins},
@@ -63,16 +66,19 @@ var reasonKinds = map[cluster.Status][]cluster.EventKind{
 	cluster.StatusRecovering:  {cluster.EventRecoveryBegins, cluster.EventRecoveryFailed},
 }
 
-// explain says why a backend is not as it should be, unless all is well or nobody knows any more. o is what is seen of it now.
+// setReason sets Why, Reason and Problem. They stay empty if the backend is healthy or the event that
+// explains its status is no longer stored. o is the latest observation of the backend.
 func (n *Node) explain(s *cluster.State, b *cluster.Backend, o cluster.Observation) {
-	if p := s.Problem(b.Name); b.Status == cluster.StatusUp || p != nil && b.Name == s.LastPrimary() { // why nobody takes its place
+	// For a lost primary, the problem explains why there is no failover.
+	if p := s.Problem(b.Name); b.Status == cluster.StatusUp || p != nil && b.Name == s.LastPrimary() {
 		if p != nil {
 			n.Why, n.Reason, n.Problem = p.Text(), p.Text(), p.Kind.String()
 		}
 		return
 	}
 	if b.Status == cluster.StatusDown && o.Ready && o.Role == cluster.RoleStandby && s.Primary != "" && !b.Rebuild {
-		n.Why = "it runs again, and does not stream from " + s.Primary // else it would be up
+		// A standby that streamed would have the status up.
+		n.Why = "it runs again, and does not stream from " + s.Primary
 		n.Reason = n.Why
 		return
 	}
@@ -84,10 +90,11 @@ func (n *Node) explain(s *cluster.State, b *cluster.Backend, o cluster.Observati
 	}
 }
 
-// OnlySlow reports whether the node is up and answers late, which ends by itself.
+// OnlySlow reports whether the backend's problem is only that it responds slowly, which resolves without an
+// operator.
 func (n *Node) OnlySlow() bool { return n.Problem == cluster.ProblemSlow.String() }
 
-// observe fills in what a server that answers says.
+// applyObservation fills in the timeline, lag and replication state from a successful probe.
 func (n *Node) observe(s *cluster.State, b *cluster.Backend, o cluster.Observation) {
 	if o.Timeline != 0 {
 		n.Timeline = &o.Timeline
@@ -106,10 +113,11 @@ func (n *Node) observe(s *cluster.State, b *cluster.Backend, o cluster.Observati
 	}
 }
 
-// guarantee says how a standby takes part where synchronous_standby_names is pgproxy's. PostgreSQL calls one synchronous as soon as it
-// is in the list, while it may lack what was acknowledged before.
+// setSyncState sets SyncSince and corrects SyncState while pgproxy manages synchronous_standby_names.
+// PostgreSQL reports a standby as synchronous as soon as it is listed there, even though it may still be
+// missing commits that were acknowledged earlier.
 func (n *Node) guarantee(s *cluster.State, b *cluster.Backend) {
-	primary := s.Backend(s.LastPrimary()) // a new one begins with a new list
+	primary := s.Backend(s.LastPrimary()) // a new primary starts with a new list of synchronous standbys
 	if n.SyncState == "" || primary == nil {
 		return
 	}

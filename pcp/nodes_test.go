@@ -9,7 +9,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestNodesShowWhoConfirms: each standby has its part in synchronous replication, and the second in which that began.
+// TestNodesShowWhoConfirms checks each standby's synchronous state and the time at which it began.
 func TestNodesShowWhoConfirms(t *testing.T) {
 	start := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	s := cluster.State{Format: cluster.Format, Epoch: 1, Primary: "h1", Timeline: 1, Backends: []cluster.Backend{
@@ -24,7 +24,7 @@ func TestNodesShowWhoConfirms(t *testing.T) {
 	inForce := cluster.Command{Kind: cluster.KindInForce}
 	for i, step := range []struct {
 		command cluster.Command
-		h2, h3  string // as the primary shows them
+		h2, h3  string // sync_state as the primary reports it
 		want    string
 	}{
 		{choose(cluster.SyncFirst, "h2"), "sync", "async", "potential 1, async 0"},

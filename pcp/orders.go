@@ -15,23 +15,24 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// maxWait bounds for how long an order waits for transactions.
+// maxWait is the longest time that promote can be asked to wait for transactions.
 const maxWait = 24 * time.Hour
 
-// maxExpected bounds for how long an order may be expected to stay.
+// maxExpected is the longest planned duration that detach and pause accept.
 const maxExpected = 366 * 24 * time.Hour
 
-// maxName bounds the names and addresses of orders, in bytes.
+// maxName is the maximum length of a name or address in a request, in bytes.
 const maxName = 255
 
 type nodeOrder struct {
 	Node    string `json:"node"`
 	InPlace bool   `json:"in_place,omitempty"`
-	// Wait is for how long promote waits for the transactions that run on the primary.
+	// Wait is how many seconds promote waits for long transactions on the primary.
 	Wait float64 `json:"wait_seconds,omitempty"`
-	// AcceptLoss has promote take a standby that may lack what was acknowledged, where the primary is lost.
+	// AcceptLoss allows promote to replace a lost primary with a standby that may be missing acknowledged
+	// commits.
 	AcceptLoss bool `json:"accept_loss,omitempty"`
-	// For is how long detach is expected to stay.
+	// For is the planned duration of a detach, in seconds.
 	For float64 `json:"for_seconds,omitempty"`
 }
 
@@ -50,7 +51,8 @@ type addressOrder struct {
 	Member  string `json:"member"`
 }
 
-// node reads an order about one backend, which must be there. Only recover has more to say.
+// decodeNodeRequest decodes and validates a command for one backend. It fails if the backend does not exist
+// or an option does not apply to the command.
 func (s *Server) node(r *request) (nodeOrder, error) {
 	var o nodeOrder
 	if err := r.decode(&o); err != nil {
@@ -82,7 +84,8 @@ func (s *Server) node(r *request) (nodeOrder, error) {
 	return o, conflict("no server %q; there are %s", o.Node, strings.Join(names, ", "))
 }
 
-// until returns when an order of now that is expected to stay that long should have ended; zero: nobody has said.
+// expectedEnd returns the time at which a detach or pause with the given planned duration should end. It
+// returns the zero time if seconds is 0.
 func until(seconds float64) (time.Time, error) {
 	if seconds == 0 {
 		return time.Time{}, nil
@@ -93,7 +96,8 @@ func until(seconds float64) (time.Time, error) {
 	return time.Now().Add(time.Duration(seconds * float64(time.Second))).UTC().Round(0), nil
 }
 
-// text checks a name or an address of an order: it goes to logs and terminals.
+// checkName validates a name or address from a request. The value must be short and printable because it
+// appears in logs and on terminals.
 func text(field, value string) error {
 	if value == "" || len(value) > maxName {
 		return refuse(http.StatusBadRequest, "%s of %d bytes, want 1 to %d", field, len(value), maxName)
@@ -104,9 +108,9 @@ func text(field, value string) error {
 	return nil
 }
 
-// propose has a command applied that this member's State allows; so what cannot be
-// is refused with its reason before anybody else is asked. changed tells whether
-// it makes a difference.
+// propose submits c to the Raft log. It first applies c to this member's cluster state, so an invalid command
+// is rejected with its reason without contacting the leader. changed is false if c would have no effect, in
+// which case nothing is submitted.
 func (s *Server) propose(ctx context.Context, r *request, c cluster.Command) (next cluster.State, changed bool, err error) {
 	c.At = time.Now()
 	c.Reason = "ordered by " + r.by
@@ -114,7 +118,7 @@ func (s *Server) propose(ctx context.Context, r *request, c cluster.Command) (ne
 	tried, err := cluster.Apply(*state, c)
 	if err != nil {
 		if inner := errors.Unwrap(err); inner != nil {
-			err = inner // without the command's name
+			err = inner // drop the prefix that names the command
 		}
 		return cluster.State{}, false, conflict("%v", err)
 	}
@@ -137,7 +141,8 @@ func (s *Server) propose(ctx context.Context, r *request, c cluster.Command) (ne
 	return next, true, nil
 }
 
-// quorum refuses at once what would only wait.
+// requireQuorum returns an error if there is no quorum or no leader, so that a command fails immediately
+// instead of timing out.
 func (s *Server) quorum() error {
 	w := s.deps.Watchdog()
 	switch {
@@ -163,7 +168,7 @@ func (s *Server) attach(ctx context.Context, r *request) error {
 	return r.out.end("%s is attached; it is used as soon as it is seen to work", o.Node)
 }
 
-// adopt accepts a new system identifier.
+// adopt makes the system identifier of a running primary the cluster's system identifier.
 func (s *Server) adopt(ctx context.Context, r *request) error {
 	o, err := s.node(r)
 	if err != nil {
@@ -198,7 +203,8 @@ func (s *Server) detach(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
-	// A candidate that cannot be promoted may hold what was acknowledged, and is waited for. An operator may know better.
+	// An operation keeps waiting for a candidate that cannot be promoted, because the candidate may hold
+	// acknowledged commits. By detaching it, the operator abandons that candidate.
 	if state := s.deps.Cluster.State(); state.Operation != nil && state.Operation.Candidate == o.Node && s.cannotBePromoted(ctx, state) {
 		if _, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindAbandon, Backend: o.Node, Expect: state.Epoch}); err != nil {
 			return err
@@ -214,7 +220,8 @@ func (s *Server) detach(ctx context.Context, r *request) error {
 	return r.out.end("%s is detached", o.Node)
 }
 
-// cannotBePromoted reports whether the candidate is lost, or its agent has tried in vain.
+// cannotBePromoted reports whether the candidate of the current operation is down, or its agent has reported
+// a failure in this operation.
 func (s *Server) cannotBePromoted(ctx context.Context, state *cluster.State) bool {
 	b := state.Backend(state.Operation.Candidate)
 	if b.Status == cluster.StatusDown {
@@ -294,7 +301,7 @@ func (s *Server) removeMember(ctx context.Context, r *request) error {
 		return err
 	}
 	for _, p := range s.deps.Cluster.State().Problems {
-		if p.Member != o.Name { // who has them does not come back to say that they are over
+		if p.Member != o.Name { // a removed member cannot clear its own problems, so clear them here
 			continue
 		}
 		if _, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindFault, Member: p.Member, Problem: p.Kind, Off: true}); err != nil {
@@ -304,7 +311,7 @@ func (s *Server) removeMember(ctx context.Context, r *request) error {
 	return r.out.end("%s is no member any more", o.Name)
 }
 
-// member changes the membership.
+// changeMembership calls change with a timeout, after checking that there is a quorum.
 func (s *Server) member(ctx context.Context, change func(context.Context) error) error {
 	if err := s.quorum(); err != nil {
 		return err
@@ -317,12 +324,12 @@ func (s *Server) member(ctx context.Context, change func(context.Context) error)
 	return nil
 }
 
-// members returns those who are, without those who only stand in a file.
+// members returns the members of the cluster, excluding those that are only listed in a configuration file.
 func (s *Server) members() []MemberStatus {
 	return slices.DeleteFunc(slices.Clone(s.deps.Watchdog().Members), func(m MemberStatus) bool { return m.State == stateNone })
 }
 
-// noMember names those that are.
+// unknownMember returns the error for an unknown member name. It lists the existing members.
 func noMember(members []MemberStatus, name string) error {
 	var names []string
 	for _, m := range members {
@@ -362,8 +369,8 @@ func (s *Server) moveAddress(ctx context.Context, r *request) error {
 	return r.out.end("%s moves to %s", address, o.Member)
 }
 
-// mayMove returns the address as the State has it, which an operator may name
-// without the length of its prefix, when that member can hold it (S8).
+// checkMove checks that the member can hold the virtual IP (rule S8 in docs/failover.md). It returns the
+// address with its prefix length, which the operator may omit.
 func (s *Server) mayMove(ctx context.Context, o addressOrder) (string, error) {
 	address := ""
 	var addresses []string
@@ -407,7 +414,7 @@ func (s *Server) mayMove(ctx context.Context, o addressOrder) (string, error) {
 	return "", conflict("the configuration of %s does not have %s", o.Member, address)
 }
 
-// reports asks the leader, and leaves out who has not reported of late.
+// reports fetches the members' reports from the leader and drops those older than staleAfter.
 func (s *Server) reports(ctx context.Context) (map[string]cluster.Reported, error) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()

@@ -11,7 +11,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster/clustertest"
 )
 
-// give is one order through the client.
+// commandFunc runs one command through a client.
 type give func(context.Context, *Client) (string, error)
 
 func attach(node string) give {
@@ -50,7 +50,7 @@ func remove(name string) give {
 	return func(ctx context.Context, c *Client) (string, error) { return c.RemoveMember(ctx, name) }
 }
 
-// expected reports whether the only order in force counts as a problem after that time, and not before.
+// expected reports whether the only pause or detach becomes a problem after the given time, and not before.
 func expected(s *cluster.State, after time.Duration) bool {
 	all := s.Standing()
 	return len(all) == 1 && all[0].Note(time.Now().Add(after-time.Minute)) && !all[0].Note(time.Now().Add(after))
@@ -95,7 +95,8 @@ func TestOrders(t *testing.T) {
 		},
 		{add("h5", "10.77.0.16:9000"), "h5 is a witness", nil},
 		{
-			func(ctx context.Context, c *Client) (string, error) { // it lost its disk, and waits to be added
+			// h3 has lost its disk and is waiting to be added again.
+			func(ctx context.Context, c *Client) (string, error) {
 				return c.AddMember(ctx, "h3", "10.77.0.13:9000", false)
 			},
 			"h3 is a member", nil,
@@ -124,7 +125,7 @@ func TestOrders(t *testing.T) {
 	}
 }
 
-// TestRemovedMember: it does not come back to say that what was wrong with it is over.
+// TestRemovedMember checks that removing a member clears its problems.
 func TestRemovedMember(t *testing.T) {
 	f := newFixture(t)
 	for _, member := range []string{"w", "h1"} {
@@ -140,7 +141,8 @@ func TestRemovedMember(t *testing.T) {
 	}
 }
 
-// TestFailoverElsewhere: where another tool replaces a lost primary, nobody is told that pgproxy does.
+// TestFailoverElsewhere checks that pgproxy does not claim to perform failovers if failover.mode is not
+// managed.
 func TestFailoverElsewhere(t *testing.T) {
 	f := newFixture(t)
 	f.deps.Managed = false
@@ -158,7 +160,8 @@ func TestFailoverElsewhere(t *testing.T) {
 	}
 }
 
-// TestDetachLostCandidate: what it has is given up by an operator only, and not while it can be promoted.
+// TestDetachLostCandidate checks that only an operator can abandon a failover candidate, and only if it
+// cannot be promoted.
 func TestDetachLostCandidate(t *testing.T) {
 	for what, lose := range map[string]func(*fixture){
 		"lost": func(f *fixture) {
@@ -191,8 +194,8 @@ func testDetachLostCandidate(t *testing.T, lose func(*fixture)) {
 	}
 }
 
-// TestDetachLostTarget: the old primary of a switchover was stopped and its host is gone, and so is the target's data. An operator gives
-// the target up, so that another server can take over.
+// TestDetachLostTarget checks that an operator can abandon the target of a switchover so that another server
+// can take over. The old primary's host and the target's data are both lost.
 func TestDetachLostTarget(t *testing.T) {
 	f := newFixture(t)
 	f.start()
@@ -210,7 +213,7 @@ func TestDetachLostTarget(t *testing.T) {
 	}
 }
 
-// TestRefused: an order that cannot be says why and changes nothing.
+// TestRefused checks that an invalid command reports the reason and changes nothing.
 func TestRefused(t *testing.T) {
 	lost := func(f *fixture) { f.mu.status.Quorum = false }
 	recovering := func(f *fixture) { f.apply(cluster.Command{Kind: cluster.KindRecover, Backend: "h2"}) }
@@ -304,7 +307,7 @@ func TestRefused(t *testing.T) {
 		{"kill nobody", nil, func(ctx context.Context, c *Client) (string, error) { return c.Kill(ctx, "", 9) }, "no session 9; sessions shows those that are there"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			t.Parallel() // some wait for a second or two
+			t.Parallel() // some cases wait for a second or two
 			f := newFixture(t)
 			if tt.setup != nil {
 				tt.setup(f)
@@ -322,7 +325,7 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-// lateCluster is a log whose leader does not answer, or refuses.
+// lateCluster is a Cluster whose proposals time out or are rejected.
 type lateCluster struct {
 	*clustertest.Log
 	err error
@@ -332,7 +335,8 @@ func (l *lateCluster) Propose(context.Context, cluster.Command) (cluster.State, 
 	return cluster.State{}, l.err
 }
 
-// TestNotTaken: what the log refuses is told, and a timeout says that nobody knows.
+// TestNotTaken checks that a rejected proposal is reported, and that a timeout reports the outcome as
+// unknown.
 func TestNotTaken(t *testing.T) {
 	for err, want := range map[error]string{
 		cluster.ErrEpoch:         "the order has failed: the cluster state has changed",
@@ -347,8 +351,8 @@ func TestNotTaken(t *testing.T) {
 	}
 }
 
-// TestNotSettled: a member that has just been started takes no order by an old State,
-// and takes it once the State is known.
+// TestNotSettled checks that a member that has just started runs a command only after it has caught up with
+// the cluster state.
 func TestNotSettled(t *testing.T) {
 	known := make(chan struct{})
 	f := newFixture(t)

@@ -10,19 +10,19 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Outage says since when, and why, clients cannot write.
+// Outage describes since when and why clients cannot write.
 type Outage struct {
 	Since    time.Time `json:"since"`
-	Cause    string    `json:"cause"`              // "" if pgproxy does not know it
-	SQLState string    `json:"sqlstate,omitempty"` // of the last error that a write probe got
+	Cause    string    `json:"cause"`              // empty if the cause is unknown
+	SQLState string    `json:"sqlstate,omitempty"` // SQLSTATE of the last failed write probe
 	Text     string    `json:"text"`               // the cause, or "cause unknown" and the SQLSTATE
 }
 
 // CommitsWait reports whether the cause is that commits wait for a synchronous standby.
 func (o *Outage) CommitsWait() bool { return o.Cause == cluster.CauseCommitsWait }
 
-// withOutage returns the State with this member's own failure as its outage while the cluster cannot record one, which is until
-// all members have been upgraded.
+// withOutage returns s with this member's own write failure as its Outage. This is needed only until all
+// members have been upgraded, because older formats of the cluster state cannot record an outage.
 func (d *Deps) withOutage(s *cluster.State, now time.Time) *cluster.State {
 	f := d.failure()
 	if s.Format >= cluster.FourthRelease || f == nil {
@@ -33,7 +33,7 @@ func (d *Deps) withOutage(s *cluster.State, now time.Time) *cluster.State {
 	return &own
 }
 
-// failure returns this member's failure to write if it has lasted long enough to be reported, or nil.
+// failure returns this member's write failure if it has lasted long enough to be reported, or nil.
 func (d *Deps) failure() *cluster.Failure {
 	if d.Outcome == nil {
 		return nil
@@ -52,14 +52,15 @@ func (d *Deps) WritesAvailable() bool {
 	return b != nil && b.Status == cluster.StatusUp && !fail && s.Paused == nil && d.failure() == nil && time.Since(d.LeaseEnd()) < CutOffAfter
 }
 
-// OwnFault returns an error if this member cannot serve clients while the others might.
+// OwnFault returns an error if this member cannot serve clients for a reason that may not affect the other
+// members.
 func (d *Deps) OwnFault(ctx context.Context) error {
 	why := d.fault()
 	if why == "" && d.refusedByAll() {
 		why = "the servers refuse its monitor role"
 	}
 	if why == "" && d.failure() != nil {
-		reports, _ := d.Reports(ctx) // without a leader the member has no lease, and says that instead
+		reports, _ := d.Reports(ctx) // without a leader this member has no lease, which is reported separately
 		why = cluster.Reports(reports).CannotServe(d.Member, time.Now())
 	}
 	if why == "" {
@@ -68,7 +69,8 @@ func (d *Deps) OwnFault(ctx context.Context) error {
 	return errors.New("this member cannot serve: " + why)
 }
 
-// refusedByAll reports whether no server lets this member look up roles, and one refuses it. That needs no write probe.
+// refusedByAll reports whether no server is ready and at least one refuses the monitor role's login. This
+// member then cannot look up roles, which is known without a write probe.
 func (d *Deps) refusedByAll() (refused bool) {
 	for _, o := range d.Observations() {
 		if o.Ready {
@@ -86,11 +88,13 @@ func (d *Deps) fault() string {
 	return d.Fault()
 }
 
-// stallShown is how long a stalled event loop stays a problem, so that a scrape sees it.
+// stallReportedFor is how long an event loop stall remains listed as a problem, so that a Prometheus scrape
+// can see it.
 const stallShown = time.Minute
 
-// observed returns the problems that follow from the members' reports and from this member's configuration. The State does not
-// record them, so they show even where the Raft log cannot.
+// derivedProblems returns the problems that follow from the members' reports and from this member's
+// configuration. They are not stored in the cluster state, so they are visible even if the Raft log cannot
+// record them.
 func (d *Deps) observed(s *cluster.State, reports cluster.Reports, now time.Time) (all []cluster.Problem) {
 	for _, member := range slices.Sorted(maps.Keys(reports)) {
 		if why := reports.CannotServe(member, now); why != "" {

@@ -6,7 +6,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestOwnFaultOfRefusedMonitor: /readyz uses the public Deps, which must still tell that all servers refuse the monitor role.
+// TestOwnFaultOfRefusedMonitor checks that the public Deps, which /readyz uses, still detects that all
+// servers refuse the monitor role.
 func TestOwnFaultOfRefusedMonitor(t *testing.T) {
 	refused := cluster.Observation{Alive: true, LoginRefused: "password authentication failed"}
 	for _, second := range []cluster.Observation{refused, {Alive: true, Ready: true}} {

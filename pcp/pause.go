@@ -12,21 +12,22 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// pauseOrder is the order of pause.
+// pauseRequest is the body of the pause command.
 type pauseOrder struct {
-	Wait float64 `json:"wait_seconds,omitempty"` // for what runs on the primary; 0: not at all
-	For  float64 `json:"for_seconds,omitempty"`  // how long the pause is expected to stay
+	Wait float64 `json:"wait_seconds,omitempty"` // seconds to wait for transactions on the primary; 0 does not wait
+	For  float64 `json:"for_seconds,omitempty"`  // planned duration of the pause in seconds
 }
 
 const (
-	// pauseInterval is how often it is looked whether anything still runs through this member.
+	// pauseInterval is how often pause checks for transactions that still run through this member.
 	pauseInterval = 20 * time.Millisecond
-	// pauseReports is how often the leader is asked about the others, who report four times a second.
+	// pauseReportInterval is how often pause fetches the other members' reports from the leader. Members
+	// report four times a second.
 	pauseReports = 200 * time.Millisecond
 )
 
-// pause has nothing new begin on the primary, on any member. It answers when that is
-// so on all of them.
+// pause stops new transactions from starting on the primary. It responds when the pause is in effect on all
+// members.
 func (s *Server) pause(ctx context.Context, r *request) error {
 	var o pauseOrder
 	if err := r.decode(&o); err != nil {
@@ -60,18 +61,18 @@ func (s *Server) pause(ctx context.Context, r *request) error {
 		return r.out.end("%s; nothing runs on the primary", word)
 	case wait > 0 && running.total() > 0:
 		return conflict("%s, but after %v %s", word, wait, running)
-	case wait > 0: // who waits must not begin because nobody has told
+	case wait > 0: // a member could not report its transactions, so --wait must not signal success
 		return conflict("%s, but %s", word, running)
 	}
 	return r.out.end("%s; %s", word, running)
 }
 
-// pausing is what the stream of a pause tells while it waits, and before it ends.
+// pauseProgress is the stream item of the pause command. It lists the sessions that still run on the primary.
 type pausing struct {
 	Running []Session `json:"running"`
 }
 
-// tellRunning says whose transactions still run on the primary.
+// sendRunning streams the list of sessions that still have a transaction or statement running on the primary.
 func (s *Server) tellRunning(ctx context.Context, r *request) error {
 	primary := s.deps.Cluster.State().Primary
 	all, _ := s.allSessions(ctx)
@@ -80,13 +81,14 @@ func (s *Server) tellRunning(ctx context.Context, r *request) error {
 	return r.out.item(pausing{all})
 }
 
-// stillRunning counts the transactions on the primary by the member that they go through.
+// stillRunning maps each member to the number of its transactions on the primary.
 type stillRunning map[string]int
 
-// unknownRunning stands for a member of an earlier release: it pauses, and does not tell what runs.
+// unknownRunning is the count for a member of an earlier release, which pauses but does not report its
+// transactions.
 const unknownRunning = -1
 
-// total leaves out members that do not tell.
+// total returns the sum of the known counts.
 func (r stillRunning) total() (n int) {
 	for _, running := range r {
 		n += max(running, 0)
@@ -114,14 +116,14 @@ func (r stillRunning) String() string {
 	return what + " on the primary: " + strings.Join(through, ", ")
 }
 
-// awaitPause waits until the pause, which is of that epoch, is in force on all members, and
-// then until nothing runs on the primary any more, for wait at most.
+// awaitPause waits until the pause recorded at epoch is in effect on all members. It then waits until no
+// transaction runs on the primary or wait has elapsed, and returns the remaining transactions.
 func (s *Server) awaitPause(ctx context.Context, r *request, epoch uint64, wait time.Duration) (stillRunning, error) {
 	tick := time.NewTicker(pauseInterval)
 	defer tick.Stop()
 	began := time.Now()
 	var others stillRunning
-	var late []string // others on which it may not be in force yet
+	var late []string // members that have not confirmed the pause yet
 	told := false
 	for alive, asked := began, (time.Time{}); ; {
 		state := s.deps.Cluster.State()
@@ -170,8 +172,8 @@ func (s *Server) awaitPause(ctx context.Context, r *request, epoch uint64, wait 
 	}
 }
 
-// pausedElsewhere returns what the other members say of a pause, and those that do not say yet that
-// it is in force. One that reports no more has no lease, so that nothing goes through it.
+// otherMembersPause returns the transaction counts of the other members, and the members that have not
+// confirmed the pause yet. Lost members are skipped: they have no lease, so they cannot use the primary.
 func (s *Server) pausedElsewhere(ctx context.Context, epoch uint64) (running stillRunning, late []string) {
 	reports, err := s.reports(ctx)
 	if err != nil {
@@ -182,7 +184,7 @@ func (s *Server) pausedElsewhere(ctx context.Context, epoch uint64) (running sti
 		r, reported := reports[m.Name]
 		switch {
 		case m.Name == s.deps.Member || m.Witness || m.State != stateLeader && m.State != stateFollower:
-		case !reported: // to a leader that has just been elected
+		case !reported: // a newly elected leader may have no report from this member yet
 			late = append(late, m.Name)
 		case r.Format < cluster.SecondRelease:
 			running[m.Name] = unknownRunning
@@ -195,7 +197,7 @@ func (s *Server) pausedElsewhere(ctx context.Context, epoch uint64) (running sti
 	return running, late
 }
 
-// resume ends the pause: what clients wait for begins.
+// resume ends the pause, which releases the queued statements.
 func (s *Server) resume(ctx context.Context, r *request) error {
 	if err := r.decode(&struct{}{}); err != nil {
 		return err
@@ -211,9 +213,10 @@ func (s *Server) resume(ctx context.Context, r *request) error {
 	return r.out.end("resumed after %v", time.Since(paused.Since).Round(time.Second))
 }
 
-// Pause has nothing new begin on the primary and waits that long for what runs there.
-// The pause goes on whatever becomes of ctx or the connection. see is called with the sessions that it waits for;
-// a member of an earlier release does not tell of them. It is expected to stay that long; 0: nobody has said.
+// Pause stops new transactions from starting on the primary, and waits up to wait for running ones. The pause
+// stays in effect even if ctx is canceled or the connection is lost. fn is called with the sessions that are
+// still running, except by members of an earlier release. expected is the planned duration of the pause, or 0
+// if unspecified.
 func (c *Client) Pause(ctx context.Context, wait, expected time.Duration, see func([]Session) error) (string, error) {
 	return stream(ctx, c, http.MethodPost, "pause", pauseOrder{Wait: wait.Seconds(), For: expected.Seconds()}, func(p pausing) error { return see(p.Running) })
 }

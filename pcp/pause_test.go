@@ -15,17 +15,17 @@ func pause(wait time.Duration) give {
 
 func resume(ctx context.Context, c *Client) (string, error) { return c.Resume(ctx) }
 
-// TestPause: it says what still runs, waits for it where it is told to, and is in force
-// also when the wait was in vain.
+// TestPause checks that pause reports running transactions, waits for them on request, and stays in effect
+// even if the wait times out.
 func TestPause(t *testing.T) {
 	f := newFixture(t)
 	f.start()
 	c := f.client()
 	for _, tt := range []struct {
-		running   int64 // through h1
-		elsewhere int64 // through h2
+		running   int64 // transactions through h1
+		elsewhere int64 // transactions through h2
 		give      give
-		want      string // of the answer or the error
+		want      string // expected text of the result or error
 		paused    bool
 	}{
 		{0, 0, resume, "nothing was paused", false},
@@ -51,7 +51,7 @@ func TestPause(t *testing.T) {
 	}
 }
 
-// TestPauseWaits: until nothing runs, or somebody else has resumed.
+// TestPauseWaits checks that pause waits until no transaction runs or another operator resumes.
 func TestPauseWaits(t *testing.T) {
 	for _, tt := range []struct {
 		end  func(*fixture)
@@ -85,10 +85,10 @@ func TestPauseWaits(t *testing.T) {
 	}
 }
 
-// unseen is for who does not care whom a pause waits for.
+// ignoreSessions is a callback for Pause that ignores the running sessions.
 func unseen([]Session) error { return nil }
 
-// TestPauseAfterItsEnd: somebody else resumes before anybody has looked at the pause.
+// TestPauseAfterItsEnd checks the result if another operator resumes before the pause is confirmed.
 func TestPauseAfterItsEnd(t *testing.T) {
 	f := newFixture(t)
 	epoch := f.apply(cluster.Command{Kind: cluster.KindPause}).Epoch
@@ -99,7 +99,8 @@ func TestPauseAfterItsEnd(t *testing.T) {
 	}
 }
 
-// TestPauseNotInForce: a member that does not say that it has paused may still begin something.
+// TestPauseNotInForce checks that pause does not succeed while a member has not confirmed it, because that
+// member could still start transactions.
 func TestPauseNotInForce(t *testing.T) {
 	f := newFixture(t)
 	f.mu.unpaused = "h2"
@@ -110,8 +111,7 @@ func TestPauseNotInForce(t *testing.T) {
 	}
 }
 
-// TestPauseBehindAnElection: a new leader has not heard of all members yet, and something may run
-// through those.
+// TestPauseBehindAnElection checks that pause waits for members that have not yet reported to a new leader.
 func TestPauseBehindAnElection(t *testing.T) {
 	f := newFixture(t)
 	f.mu.Lock()
@@ -131,8 +131,8 @@ func TestPauseBehindAnElection(t *testing.T) {
 	}
 }
 
-// TestPauseBesideAnEarlierRelease: a member that does not tell what runs is named, and not waited for. Who waits until nothing
-// runs is not told that this is so.
+// TestPauseBesideAnEarlierRelease checks that pause names a member that cannot report its transactions and
+// does not wait for it, and that --wait then fails.
 func TestPauseBesideAnEarlierRelease(t *testing.T) {
 	f := newFixture(t)
 	f.mu.earlier = "h2"

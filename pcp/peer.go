@@ -6,8 +6,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// peerUID returns the user at the other end of a Unix socket as it connected
-// (unix(7), SO_PEERCRED).
+// peerUID returns the user ID that the client of a Unix socket had when it connected (unix(7), SO_PEERCRED).
 func peerUID(conn net.Conn) (uid int, ok bool) {
 	uc, ok := conn.(*net.UnixConn)
 	if !ok {

@@ -9,14 +9,15 @@ import (
 	"time"
 )
 
-// pgpoolHello is how pgpool-II's programs begin: they ask for a salt.
+// pgpoolHello is the first message that pgpool-II's pcp_* tools send. It requests a salt.
 const pgpoolHello = "M\x00\x00\x00\x04"
 
-// maxPgpoolError bounds the text of an error: the programs have room for so much.
+// maxPgpoolError is the longest error text that fits the buffer of the pcp_* tools, in bytes.
 const maxPgpoolError = 255
 
-// PgpoolError returns an error as pgpool-II's programs read it. They look for the next field in the text of the last one, so
-// that this must not begin with the letter of a field.
+// PgpoolError encodes an error message for pgpool-II's pcp_* tools. The tools look for the next field code
+// inside the text of the previous field, so the text must not start with such a code. The prefix "pgproxy: "
+// ensures that.
 func PgpoolError(severity, text string) []byte {
 	text = "pgproxy: " + text
 	text = strings.ToValidUTF8(text[:min(len(text), maxPgpoolError)], "")
@@ -24,7 +25,8 @@ func PgpoolError(severity, text string) []byte {
 	return append(binary.BigEndian.AppendUint32([]byte{'E'}, uint32(4+len(payload))), payload...)
 }
 
-// Read tells one of pgpool-II's programs where it has to ask: 9898 is the port of both.
+// Read implements net.Conn. If the client is one of pgpool-II's pcp_* tools, Read sends it an error that
+// names the correct port. This mistake is likely because both protocols default to port 9898.
 func (c *tlsConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if other, ok := errors.AsType[tls.RecordHeaderError](err); ok && other.Conn != nil && string(other.RecordHeader[:]) == pgpoolHello {
@@ -34,7 +36,8 @@ func (c *tlsConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// pgpoolHint says where pgpool-II's programs are answered; "": nowhere yet.
+// pgpoolHint returns the message that directs a pcp_* tool to the right port. address is pcp.pgpool.listen,
+// which may be empty.
 func pgpoolHint(address string) string {
 	if _, port, err := net.SplitHostPort(address); err == nil {
 		return "this is the port of pgproxy-pcp; for the pcp_ programs it is " + port + " (pcp.pgpool.listen)"

@@ -8,14 +8,14 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Problem is something that is wrong and lasts, or a note of what only may be.
+// Problem is a lasting condition that needs an operator, or a note about one that does not.
 type Problem struct {
-	Kind   string    `json:"kind"`             // of cluster.ProblemKind
-	Node   string    `json:"node,omitempty"`   // the server that has it
-	Member string    `json:"member,omitempty"` // or the member
+	Kind   string    `json:"kind"`             // name of a cluster.ProblemKind
+	Node   string    `json:"node,omitempty"`   // affected server, if any
+	Member string    `json:"member,omitempty"` // affected member, if any
 	Since  time.Time `json:"since"`
 	Text   string    `json:"text"`
-	Note   bool      `json:"note,omitempty"` // it needs nobody, or not yet
+	Note   bool      `json:"note,omitempty"` // true if no operator action is needed yet
 }
 
 func problems(found []cluster.Problem, now time.Time) []Problem {
@@ -26,7 +26,8 @@ func problems(found []cluster.Problem, now time.Time) []Problem {
 	return all
 }
 
-// Summary says in one line how the cluster is: for whom the member waits, else what is wrong first of all, else who is the primary.
+// Summary describes the cluster in one line: the primary, a running operation, and the most severe problem.
+// If this member has no majority, it describes that instead.
 func (d *Deps) Summary(now time.Time) string {
 	if cut := d.cutOff(); cut != nil {
 		return cut.Error()

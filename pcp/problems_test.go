@@ -7,7 +7,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestSummary: one line has the worst of what is wrong, and no note.
+// TestSummary checks that the summary has the most severe problem and omits notes.
 func TestSummary(t *testing.T) {
 	f := newFixture(t)
 	for _, step := range []struct {

@@ -8,16 +8,16 @@ import (
 	"time"
 )
 
-// profileOrder is the order of profile.
+// profileRequest is the body of the profile command.
 type profileOrder struct {
-	Seconds float64 `json:"seconds"` // how long to look
+	Seconds float64 `json:"seconds"` // duration of the profile
 }
 
-// maxProfile bounds a profile: it costs a few percent of the processor time.
+// maxProfile is the longest allowed profile. Profiling costs a few percent of CPU time.
 const maxProfile = 10 * time.Minute
 
-// profile sends what this member's processor time goes into. The process has one
-// profiler, so that there is one profile at a time.
+// profile records a CPU profile of this member and sends it. Only one profile can run at a time, because the
+// process has a single profiler.
 func (s *Server) profile(ctx context.Context, r *request) error {
 	var o profileOrder
 	if err := r.decode(&o); err != nil {
@@ -61,8 +61,8 @@ func (s *Server) awaitProfile(ctx context.Context, r *request, length time.Durat
 	}
 }
 
-// Profile calls see with a profile of the asked member's processor time over that
-// long, as `go tool pprof` reads it. The member stops looking when ctx ends.
+// Profile records a CPU profile of the member for the given duration and passes it to fn, in the format of
+// `go tool pprof`. The member stops profiling if ctx is canceled.
 func (c *Client) Profile(ctx context.Context, length time.Duration, see func(profile []byte) error) (string, error) {
 	return stream(ctx, c, http.MethodPost, "profile", profileOrder{Seconds: length.Seconds()}, see)
 }

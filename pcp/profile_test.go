@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// TestProfile: the profile that comes is one of the processor, and there is one at a
-// time, which ends with its client.
+// TestProfile checks that the result is a CPU profile, that only one runs at a time, and that it stops when
+// its client disconnects.
 func TestProfile(t *testing.T) {
 	f := newFixture(t)
 	f.start()
@@ -34,7 +34,7 @@ func TestProfile(t *testing.T) {
 	ctx, leave := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() {
-		for { // until it finds none of the other's
+		for { // retry while the other goroutine's profile is running
 			_, err := c.Profile(ctx, time.Minute, func([]byte) error { return nil })
 			if err == nil || err.Error() != taken {
 				ended <- err
@@ -42,7 +42,7 @@ func TestProfile(t *testing.T) {
 			}
 		}
 	}()
-	for { // until the other one has begun
+	for { // retry until the long profile has started
 		_, err := take(t.Context(), time.Millisecond)
 		if err != nil {
 			if err.Error() != taken {
@@ -53,7 +53,7 @@ func TestProfile(t *testing.T) {
 	}
 	leave()
 	<-ended
-	for { // until the server has seen that its client has left
+	for { // retry until the server notices that the client has disconnected
 		if _, err := take(t.Context(), time.Millisecond); err == nil {
 			break
 		}

@@ -12,7 +12,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// promote is a switchover. It waits until the operation has ended and the other servers follow.
+// promote performs a switchover. It waits until the operation has finished and the other servers stream from
+// the new primary.
 func (s *Server) promote(ctx context.Context, r *request) error {
 	o, err := s.node(r)
 	if err != nil {
@@ -62,13 +63,15 @@ func (s *Server) promote(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
-	if !state.Shares(state.Primary, o.Node) { // else the old one has no server now
+	// With a shared DRBD disk, the old host runs no server after the switchover.
+	if !state.Shares(state.Primary, o.Node) {
 		before = append(before, state.Primary)
 	}
 	return s.awaitFollowers(ctx, r, o.Node, before, send)
 }
 
-// acceptLoss has a standby take the place of a lost primary although it may lack what was acknowledged, and waits until it has.
+// acceptLoss promotes a standby after the primary was lost, even though the standby may be missing
+// acknowledged commits. It waits until the standby is the primary.
 func (s *Server) acceptLoss(ctx context.Context, r *request, node string) error {
 	if !s.deps.Managed {
 		return conflict("pgproxy promotes only with failover.mode: managed")
@@ -101,7 +104,8 @@ func (s *Server) acceptLoss(ctx context.Context, r *request, node string) error 
 	})
 }
 
-// diskTrouble returns what keeps a host from using the disk that another one has, too; "" nothing that anybody knows of.
+// diskProblem returns the reported reason why the host of node cannot use its DRBD disk, or "" if there is
+// none.
 func (s *Server) diskTrouble(ctx context.Context, state *cluster.State, node string) string {
 	if !state.OnDisk(node) {
 		return ""
@@ -114,16 +118,18 @@ func (s *Server) diskTrouble(ctx context.Context, state *cluster.State, node str
 }
 
 const (
-	// longTransaction is what a transaction may take that nobody waits for: so much hold.drain gives it.
+	// longTransaction is the age from which promote reports a transaction or waits for it. It equals the
+	// default of hold.drain.
 	longTransaction = time.Second
-	// transactionsInterval is how often the members are asked what runs.
+	// transactionsInterval is how often promote polls the members for long transactions.
 	transactionsInterval = 500 * time.Millisecond
-	// followWait is how long a server has to follow a new primary until the order ends without it.
+	// followWait is how long promote and recover wait for a standby to start streaming before they return
+	// anyway.
 	followWait = time.Minute
 )
 
-// awaitTransactions names the long transactions on the primary, which a switchover ends, and waits for
-// them.
+// awaitTransactions reports the long transactions on the primary, which a switchover would abort. If wait is
+// positive, it waits for them and fails if some remain after that time.
 func (s *Server) awaitTransactions(ctx context.Context, r *request, wait time.Duration) error {
 	tick := time.NewTicker(transactionsInterval)
 	defer tick.Stop()
@@ -166,16 +172,18 @@ func (s *Server) awaitTransactions(ctx context.Context, r *request, wait time.Du
 	}
 }
 
-// tellBlockers names the sessions on the new primary that its replay waits for: they are ended.
+// sendBlockers streams an event that lists the sessions blocking WAL replay on node. The switchover
+// terminates these sessions.
 func (s *Server) tellBlockers(ctx context.Context, r *request, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	state, names := s.deps.Cluster.State(), ""
-	if b := state.Backend(node); b == nil { // it was removed while transactions were waited for
+	if b := state.Backend(node); b == nil { // the backend was removed during the wait for transactions
 		return nil
 	} else if b.Agent == s.deps.Member {
 		names = s.deps.Blockers(ctx)
-	} else if s.ask(ctx, b.Agent, "blockers", nil, &names) != nil { // an earlier release cannot tell
+	} else if s.ask(ctx, b.Agent, "blockers", nil, &names) != nil {
+		// Members of an earlier release do not support this request.
 		return nil
 	}
 	if names == "" {
@@ -187,7 +195,8 @@ func (s *Server) tellBlockers(ctx context.Context, r *request, node string) erro
 	})
 }
 
-// longTransactions names what has run on the primary for long.
+// longTransactions returns a description of each session whose transaction or statement has run on the
+// primary for at least longTransaction.
 func (s *Server) longTransactions(ctx context.Context) []string {
 	primary := s.deps.Cluster.State().Primary
 	all, _ := s.allSessions(ctx)
@@ -201,7 +210,7 @@ func (s *Server) longTransactions(ctx context.Context) []string {
 	return long
 }
 
-// following returns the standbys that stream from the primary.
+// streamingStandbys returns the standbys that stream from the primary.
 func (s *Server) following(state *cluster.State) []string {
 	var all []string
 	observed := s.deps.Observations()
@@ -215,7 +224,8 @@ func (s *Server) following(state *cluster.State) []string {
 	return all
 }
 
-// awaitFollowers ends the order when those servers follow the new primary.
+// awaitFollowers waits up to followWait for servers to stream from the new primary, and then sends the result
+// of the command.
 func (s *Server) awaitFollowers(ctx context.Context, r *request, primary string, servers []string, send func(*cluster.State) (bool, error)) error {
 	servers = slices.DeleteFunc(servers, func(name string) bool { return name == primary })
 	late := time.Now().Add(followWait)
@@ -232,7 +242,7 @@ func (s *Server) awaitFollowers(ctx context.Context, r *request, primary string,
 		if c := state.LastChange(); c != nil && c.To == primary {
 			sentence += fmt.Sprintf("; writes waited %.1fs", c.NoWrites.Seconds())
 		}
-		if len(servers) == 0 { // the other host has the disk, and no server
+		if len(servers) == 0 { // no standby is expected, as with two hosts that share a DRBD disk
 			return true, r.out.end("%s", sentence)
 		}
 		if len(missing) == 0 {
@@ -242,7 +252,7 @@ func (s *Server) awaitFollowers(ctx context.Context, r *request, primary string,
 	})
 }
 
-// followers says who follows.
+// describeFollowers returns the message that lists the servers streaming from the new primary.
 func followers(servers []string) string {
 	if len(servers) == 1 {
 		return servers[0] + " follows"
@@ -250,8 +260,8 @@ func followers(servers []string) string {
 	return strings.Join(servers, " and ") + " follow"
 }
 
-// mayPromote refuses what nobody could carry out. What the State allows is left to
-// cluster.Apply.
+// checkPromote rejects a switchover that cannot be carried out, for example because an agent is missing.
+// cluster.Apply performs the remaining checks on the cluster state.
 func (s *Server) mayPromote(ctx context.Context, node string) error {
 	if !s.deps.Managed {
 		return conflict("pgproxy promotes only with failover.mode: managed")
@@ -268,21 +278,23 @@ func (s *Server) mayPromote(ctx context.Context, node string) error {
 	case old == target:
 		return conflict("%s is the primary already", node)
 	}
-	if err := s.agents(ctx, old, target); err != nil || state.OnDisk(old.Name) { // the other host has no server, and a standby is refused
+	// With a DRBD disk the target runs no server, so there is no streaming to check.
+	if err := s.agents(ctx, old, target); err != nil || state.OnDisk(old.Name) {
 		return err
 	}
 	return s.streams(ctx, node)
 }
 
-// streams refuses a target that gets no log: the primary would be stopped, the rest of its log not
-// fetched, and all writes would wait for nothing.
+// requireStreaming rejects a switchover target that is not receiving WAL. Otherwise the primary would be
+// stopped, the target would never get its remaining WAL, and writes would be blocked for nothing.
 func (s *Server) streams(ctx context.Context, node string) error {
 	reports, err := s.reports(ctx)
 	if err != nil {
 		return err
 	}
 	for _, r := range reports {
-		if f := r.Outcome.Failing(); f != nil && f.Storage { // no standby may be able to stream, and S5 decides in the end
+		// Failing storage can stop all streaming; rule S5 of docs/failover.md still applies.
+		if f := r.Outcome.Failing(); f != nil && f.Storage {
 			return nil
 		}
 		if slices.ContainsFunc(r.Probes, func(p cluster.ProbeResult) bool { return p.Backend == node && p.Streaming }) {
@@ -292,7 +304,8 @@ func (s *Server) streams(ctx context.Context, node string) error {
 	return conflict("%s does not stream from the primary and would not get the last of its log: health says more", node)
 }
 
-// agents refuses when one of the backends has no agent that answers.
+// awaitAgents returns an error if one of the backends has no agent, or its agent does not report within
+// reportWait.
 func (s *Server) agents(ctx context.Context, backends ...*cluster.Backend) error {
 	for _, b := range backends {
 		if b.Agent == "" {
@@ -322,11 +335,12 @@ func (s *Server) agents(ctx context.Context, backends ...*cluster.Backend) error
 	}
 }
 
-// reportWait is how long the agents are awaited: a leader that has just been elected
-// has not heard of all members yet.
+// reportWait is how long a command waits for an agent's report, a majority or the cluster state. For example,
+// a newly elected leader does not have all reports yet.
 const reportWait = 2 * time.Second
 
-// switched reports whether a switchover has ended, and why not well.
+// switchoverResult reports whether the switchover with the given ID has ended, and returns an error if it
+// failed.
 func switched(s *cluster.State, id uint64, target string) (over bool, err error) {
 	if s.Epoch < id || s.Operation != nil && s.Operation.ID == id {
 		return false, nil

@@ -9,8 +9,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/public"
 )
 
-// Public returns the Deps for readers who have shown no secret. They hold no error text and no name of a client, so nothing
-// that is computed from them does. They have no sessions, pools or orders. A new field of Deps is absent from them.
+// Public returns a Deps for unauthenticated readers. It exposes no error texts and no client names, so
+// nothing computed from it can contain them. It supports no sessions, pools or commands. Fields are copied
+// explicitly, so a new field of Deps is private by default.
 func (d *Deps) Public() Deps {
 	p := Deps{
 		Member: d.Member, Managed: d.Managed, Cluster: &publicCluster{full: d.Cluster}, Ready: d.Ready,
@@ -32,7 +33,8 @@ func (d *Deps) Public() Deps {
 	return p
 }
 
-// publicCluster is a read-only Cluster with the public part of the State, which it computes once for each State.
+// publicCluster is a read-only Cluster that exposes only the public part of the cluster state. It caches that
+// part until the state changes.
 type publicCluster struct {
 	full Cluster
 	last atomic.Pointer[publicState]

@@ -14,14 +14,14 @@ func (s *Server) nodes(ctx context.Context, r *request) error {
 	return r.out.value(s.nodesNow(ctx, r.cut))
 }
 
-// nodesNow returns the backends as this member knows them, and how a disk without a server stands, which only the hosts that have it
-// can tell.
+// currentNodes returns the backends as this member sees them. For the passive host of a DRBD disk it adds the
+// state of the disk, which is only available from the agents' reports.
 func (s *Server) nodesNow(ctx context.Context, cut *CutOff) []Node {
 	rows, state := s.deps.nodes(cut), s.deps.Cluster.State()
 	if state.Disk == nil || cut != nil {
 		return rows
 	}
-	reports, _ := s.reports(ctx) // as for watchdog
+	reports, _ := s.reports(ctx) // without reports, the disk state is omitted
 	holder := diskOf(reports, state.Backend(state.Disk.Holder))
 	for i := range rows {
 		if !state.Passive(rows[i].Name) {
@@ -36,7 +36,7 @@ func (s *Server) nodesNow(ctx context.Context, cut *CutOff) []Node {
 	return rows
 }
 
-// diskOf returns what a host reports of the disk that another one has, too; nil: nothing.
+// diskReport returns the DRBD disk state that the agent of b reports, or nil if there is none.
 func diskOf(reports map[string]cluster.Reported, b *cluster.Backend) *cluster.LocalDisk {
 	if b == nil {
 		return nil
@@ -47,15 +47,15 @@ func diskOf(reports map[string]cluster.Reported, b *cluster.Backend) *cluster.Lo
 	return nil
 }
 
-// watchdog shows the members. What the leader would have to tell is left out when
-// it does not answer.
+// watchdog responds with the members and problems. If the leader does not respond, the information from the
+// members' reports is omitted.
 func (s *Server) watchdog(ctx context.Context, r *request) error {
 	reports, _ := s.reports(ctx)
 	return r.out.value(s.deps.newWatchdog(s.deps.Cluster.State(), reports))
 }
 
 func (s *Server) health(ctx context.Context, r *request) error {
-	reports, _ := s.reports(ctx) // as for watchdog
+	reports, _ := s.reports(ctx) // without reports, the agents' details are omitted
 	observed := s.deps.Observations()
 	state := s.deps.Cluster.State()
 	all := make([]Health, 0, len(state.Backends))
@@ -66,7 +66,7 @@ func (s *Server) health(ctx context.Context, r *request) error {
 	return r.out.value(all)
 }
 
-// localOf returns what the agent reports about its server, or nil.
+// agentReport returns the report of the given agent about backend, or nil if there is none.
 func localOf(reports map[string]cluster.Reported, agent, backend string) *cluster.Local {
 	r, ok := reports[agent]
 	if !ok || r.Local == nil || r.Local.Backend != backend {
@@ -75,5 +75,5 @@ func localOf(reports map[string]cluster.Reported, agent, backend string) *cluste
 	return r.Local
 }
 
-// oneLine keeps an error, which a peer may have made, on its line.
+// oneLine collapses all white space in s, so that text from a peer cannot span several lines.
 func oneLine(s string) string { return strings.Join(strings.Fields(s), " ") }

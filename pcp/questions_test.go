@@ -21,7 +21,7 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
 
-// golden compares with a file of testdata.
+// golden compares got with a file in testdata.
 func golden(t *testing.T, name, got string) {
 	t.Helper()
 	path := filepath.Join("testdata", name)
@@ -39,7 +39,7 @@ func golden(t *testing.T, name, got string) {
 	}
 }
 
-// raw asks without the client.
+// raw sends a request without using Client's methods.
 func (f *fixture) raw(method, path, body string) (status int, answer string) {
 	f.Helper()
 	socket := f.address("unix").String()
@@ -63,7 +63,8 @@ func (f *fixture) raw(method, path, body string) (status int, answer string) {
 	return res.StatusCode, string(data)
 }
 
-// TestAnswers holds the names of the contract: tools read them.
+// TestAnswers compares the JSON responses with golden files, because external tools depend on the field
+// names.
 func TestAnswers(t *testing.T) {
 	f := newFixture(t)
 	f.apply(cluster.Command{Kind: cluster.KindRecover, Backend: "h2", Reason: "ordered by root"})
@@ -82,7 +83,8 @@ func TestAnswers(t *testing.T) {
 	}
 }
 
-// TestAnswersOfALoneMember: nobody observes, reports or holds anything yet.
+// TestAnswersOfALoneMember checks the responses of a standalone member that has no observations, reports or
+// virtual IPs yet.
 func TestAnswersOfALoneMember(t *testing.T) {
 	f := newFixture(t)
 	f.deps.Cluster = clustertest.NewLog(cluster.State{Format: cluster.Format})
@@ -103,8 +105,8 @@ func TestAnswersOfALoneMember(t *testing.T) {
 	}
 }
 
-// TestWhy: the reason of a status is what has led to it, and not what has happened since. A server that runs again is not said to
-// be gone.
+// TestWhy checks that a backend's reason is the event that caused its status and not a later one, and that a
+// restarted server is not described as lost.
 func TestWhy(t *testing.T) {
 	down := func(f *fixture) {
 		f.apply(cluster.Command{Kind: cluster.KindSetStatus, Backend: "h2", Status: cluster.StatusDown, Reason: "no process: it does not run"})
@@ -153,8 +155,7 @@ func TestWhy(t *testing.T) {
 	}
 }
 
-// TestNodesOfAnotherServer: an observation of an address that the backend has not
-// any more says nothing about it.
+// TestNodesOfAnotherServer checks that an observation of a backend's previous address is ignored.
 func TestNodesOfAnotherServer(t *testing.T) {
 	f := newFixture(t)
 	observed := testObservations()
@@ -165,7 +166,7 @@ func TestNodesOfAnotherServer(t *testing.T) {
 	if n.Timeline != nil || n.LagBytes != nil || n.ReplicationState != "" || n.Status != "up" {
 		t.Errorf("%+v", n)
 	}
-	// On another timeline a distance in bytes means nothing.
+	// Lag in bytes is meaningless on another timeline.
 	o.Address, o.Timeline = "10.77.0.12:5432", 2
 	observed["h2"] = o
 	if n := Nodes(f.log.State(), observed)[1]; n.LagBytes != nil || n.LagSeconds != nil || n.Timeline == nil || *n.Timeline != 2 {
@@ -221,8 +222,7 @@ func TestBadRequests(t *testing.T) {
 	}
 }
 
-// FuzzRequest: whatever comes is answered with JSON, and what is not an order of
-// the contract changes nothing.
+// FuzzRequest checks that every request gets a JSON response, and that only valid commands change anything.
 func FuzzRequest(f *testing.F) {
 	f.Add("attach", []byte(`{"node":"h2"}`))
 	f.Add("detach", []byte(`{"node":"h2"}`))
@@ -235,7 +235,7 @@ func FuzzRequest(f *testing.F) {
 	f.Add("recover", []byte(`{"node":"h1","in_place":true}`))
 	f.Fuzz(func(t *testing.T, verb string, body []byte) {
 		if strings.ContainsFunc(verb, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune("%?#", r) }) {
-			return // no path of a request
+			return // not a valid request path
 		}
 		fx := newFixture(t)
 		fx.deps.Reports = func(context.Context) (map[string]cluster.Reported, error) { return nil, context.DeadlineExceeded }
@@ -244,7 +244,7 @@ func FuzzRequest(f *testing.F) {
 			t.Fatal(err)
 		}
 		before := *fx.log.State()
-		// Streams end at once: their client is gone.
+		// Cancel the context, so that streams end immediately.
 		ctx, cancel := context.WithCancel(context.WithValue(t.Context(), peerKey{}, peer{uid: 0, known: true, admit: func() bool { return true }}))
 		cancel()
 		r := httptest.NewRequestWithContext(ctx, "POST", "/v1/"+verb, bytes.NewReader(body))

@@ -11,14 +11,14 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Progress is how far a recovery has come.
+// Progress describes the progress of a rebuild.
 type Progress struct {
-	Task     string   `json:"task"`     // what the agent does; "" it has not begun
-	Progress *float64 `json:"progress"` // 0 to 1; null: not known
+	Task     string   `json:"task"`     // current task of the agent; empty until it starts
+	Progress *float64 `json:"progress"` // from 0 to 1; null if unknown
 	Detail   string   `json:"detail"`
 }
 
-// recover has a backend rebuilt, and follows until that is done or has failed.
+// recover starts the rebuild of a backend and streams its progress until it succeeds or fails.
 func (s *Server) recover(ctx context.Context, r *request) error {
 	o, err := s.node(r)
 	if err != nil {
@@ -51,7 +51,7 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 		case over && (err == nil && usable(reports, o.Node) || time.Since(done) > followWait):
 			return true, r.out.end("%s is recovered", o.Node)
 		case err != nil || over:
-			return false, nil // a change of the leader; the State will tell
+			return false, nil // keep waiting: the leader may be changing, or the server does not stream yet
 		}
 		p := progressOf(localOf(reports, agent, o.Node), id)
 		data, err := json.Marshal(p)
@@ -65,7 +65,8 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 
 func (s *Server) proposeRecovery(ctx context.Context, r *request, o nodeOrder) (cluster.State, bool, error) {
 	c := cluster.Command{Kind: cluster.KindRecover, Backend: o.Node, InPlace: o.InPlace}
-	// The State's objections come first: they are the better reasons.
+	// Check the agent only if the cluster state allows the command, because errors from cluster.Apply are
+	// more helpful.
 	state := s.deps.Cluster.State()
 	if _, err := cluster.Apply(*state, c); err == nil {
 		if err := s.agents(ctx, state.Backend(o.Node)); err != nil {
@@ -75,7 +76,8 @@ func (s *Server) proposeRecovery(ctx context.Context, r *request, o nodeOrder) (
 	return s.propose(ctx, r, c)
 }
 
-// usable reports whether all members see that a server works again: the next order may be to promote it.
+// streamsAgain reports whether some member sees node streaming and no member's probe of it fails. recover
+// waits for this because the operator may promote the server next.
 func usable(reports map[string]cluster.Reported, node string) bool {
 	streams := false
 	for _, r := range reports {
@@ -89,8 +91,8 @@ func usable(reports map[string]cluster.Reported, node string) bool {
 	return streams
 }
 
-// progressOf says what an agent does of a recovery. An agent that has not taken it
-// up yet may report an earlier task.
+// progressOf returns the progress of the rebuild with the given ID from an agent's report. An agent that has
+// not started the rebuild yet may still report an earlier task.
 func progressOf(l *cluster.Local, id uint64) Progress {
 	switch {
 	case l == nil:
@@ -103,7 +105,7 @@ func progressOf(l *cluster.Local, id uint64) Progress {
 	return Progress{Task: l.Task, Progress: &l.Progress, Detail: l.Detail}
 }
 
-// recovered reports whether a recovery has ended, and why not well.
+// recoveryResult reports whether the rebuild with the given ID has ended, and returns an error if it failed.
 func recovered(s *cluster.State, id uint64, node string) (over bool, err error) {
 	if s.Epoch < id {
 		return false, nil

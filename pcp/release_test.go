@@ -14,7 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestAnswersOfTheFirstRelease: testdata/release has what its members answer. Whatever reads those reads these.
+// TestAnswersOfTheFirstRelease checks that the responses are compatible with those of the first release,
+// which are recorded in testdata/release.
 func TestAnswersOfTheFirstRelease(t *testing.T) {
 	f := newFixture(t)
 	f.apply(cluster.Command{Kind: cluster.KindPause, Reason: "ordered by anna"})
@@ -51,7 +52,7 @@ func TestAnswersOfTheFirstRelease(t *testing.T) {
 	}
 }
 
-// lacks returns what now has not that before has: keys, and kinds of values where both have one.
+// missingFields returns the JSON keys of before that now lacks, and those whose value has a different type.
 func lacks(path string, before, now any) (all []string) {
 	switch b := before.(type) {
 	case map[string]any:
@@ -77,7 +78,8 @@ func lacks(path string, before, now any) (all []string) {
 	return all
 }
 
-// merged has the keys of all objects of a list: some leave out what is empty.
+// merged returns an object with the keys of all objects in list, because empty fields may be omitted from
+// each one.
 func merged(list []any) map[string]any {
 	all := make(map[string]any)
 	for _, item := range list {

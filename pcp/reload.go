@@ -9,34 +9,38 @@ import (
 	"time"
 )
 
-// Reloaded is what a reload of the configuration file has found.
+// Reloaded is the result of reloading the configuration file.
 type Reloaded struct {
-	Changed []string // keys that differ from what was in force: "pool.size 50 -> 3"; those whose files have another content
-	Restart []string // paths of those that count only after a restart
-	// Differs is how the backends of the file differ from those in force; "" they do not. They count
-	// when the files of all members have them.
+	// Changed lists the changed keys, such as "pool.size 50 -> 3", and the keys that name a file whose
+	// content has changed.
+	Changed []string
+	// Restart lists the changed keys that take effect only after a restart.
+	Restart []string
+	// Differs describes how the backends in the file differ from those in the cluster state, or is empty if
+	// they are the same. Such a change takes effect when the files of all members agree.
 	Differs string
-	Config  string // stands for those backends, as cluster.Report.Config
-	// Before is what the last change of the file was that was taken without an order; At when.
+	Config  string // fingerprint of the file's backends, as in cluster.Report.Config
+	// Before lists the changes of the last automatic reload, and At is the time of that reload.
 	Before []string
 	At     time.Time
 }
 
-// Running is what stands for the configuration that is in force on a member.
+// Running identifies the configuration in effect on a member, without revealing its values.
 type Running struct {
 	Member string            `json:"member"`
 	File   string            `json:"file"`
-	Keys   map[string]string `json:"keys"` // digests by path
-	// Notices say what an administrator can do for the databases in use.
+	Keys   map[string]string `json:"keys"` // digest of each value, by key path
+	// Notices are warnings for pgproxy check: current problems, and missing setup on the servers and
+	// databases in use.
 	Notices []string `json:"notices,omitempty"`
 }
 
-// config tells by which configuration this member runs; no value of it.
+// config responds with the digests of this member's active configuration. It does not reveal any values.
 func (s *Server) config(_ context.Context, r *request) error {
 	return r.out.value(s.deps.Running())
 }
 
-// reload has this member read its configuration file again.
+// reload reloads this member's configuration file and describes the changes.
 func (s *Server) reload(ctx context.Context, r *request) error {
 	if err := r.decode(&struct{}{}); err != nil {
 		return err
@@ -49,7 +53,7 @@ func (s *Server) reload(ctx context.Context, r *request) error {
 	}
 	sentence := fmt.Sprintf("%s has read its configuration; ", s.deps.Member)
 	changed, before := done.Changed, done.Before
-	if done.Differs != "" { // which says more of the backends
+	if done.Differs != "" { // Differs describes the backend changes in more detail, so omit them here
 		isBackend := func(key string) bool { return strings.HasPrefix(key, "backends") }
 		changed, before = slices.DeleteFunc(slices.Clone(changed), isBackend), slices.DeleteFunc(slices.Clone(before), isBackend)
 	}
@@ -72,7 +76,8 @@ func (s *Server) reload(ctx context.Context, r *request) error {
 	return r.out.end("%s", sentence)
 }
 
-// waitsFor says for whose files the backends of this one wait.
+// describePendingBackends describes a change of the backends that is not in effect yet, and names the members
+// whose files do not contain it.
 func (s *Server) waitsFor(ctx context.Context, done Reloaded) string {
 	reports, err := s.reports(ctx)
 	var other []string
@@ -87,12 +92,12 @@ func (s *Server) waitsFor(ctx context.Context, done Reloaded) string {
 	return fmt.Sprintf("%s: that waits for the files of %s, which do not say so", done.Differs, strings.Join(other, " and "))
 }
 
-// Reload has the asked member read its configuration file again.
+// Reload makes the member reload its configuration file.
 func (c *Client) Reload(ctx context.Context) (string, error) {
 	return c.order(ctx, "reload", struct{}{})
 }
 
-// Running returns what stands for the configuration of the asked member.
+// Running returns the digests of the member's active configuration.
 func (c *Client) Running(ctx context.Context) (r Running, err error) {
 	return r, c.get(ctx, "config", &r)
 }

@@ -7,7 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestReloadSaysWhatItWaitsFor: backends count when all files have them.
+// TestReloadSaysWhatItWaitsFor checks that reload names the members whose files do not have a backend change
+// yet.
 func TestReloadSaysWhatItWaitsFor(t *testing.T) {
 	f := newFixture(t)
 	f.deps.Reload = func(context.Context) (Reloaded, error) {

@@ -22,118 +22,122 @@ import (
 	"github.com/pgproxy/pgproxy/internal/notify"
 )
 
-// Bounds of what a peer may take.
+// These constants limit the resources that a client can use.
 const (
 	maxBody        = 64 << 10
 	maxHeader      = 16 << 10
-	maxConnections = 64               // of strangers on each listener, so that TCP cannot shut out the socket
-	maxOperators   = 256              // authenticated connections on each listener
-	readTimeout    = 5 * time.Second  // of a handshake, of a header, of a body
-	writeTimeout   = 10 * time.Second // of each write
+	maxConnections = 64               // unauthenticated connections; per listener, so TCP cannot block the Unix socket
+	maxOperators   = 256              // authenticated connections per listener
+	readTimeout    = 5 * time.Second  // timeout for reading a TLS handshake, a header or a body
+	writeTimeout   = 10 * time.Second // timeout for each write
 	idleTimeout    = 2 * time.Minute
 )
 
-// Bounds of what a request may wait for.
+// These constants limit how long a request waits for the cluster.
 const (
-	orderTimeout  = 10 * time.Second // for the log, or the watchdog
-	reportTimeout = 2 * time.Second  // for the leader's table
-	promoteWait   = 10 * time.Minute // for a switchover to end, in one of its ways
-	staleAfter    = 5 * time.Second  // the age of a report that tells nothing any more; they come four times a second
+	orderTimeout  = 10 * time.Second // timeout for a Raft command, a membership change or a reload
+	reportTimeout = 2 * time.Second  // timeout for fetching reports or querying other members
+	promoteWait   = 10 * time.Minute // how long promote waits for the operation to succeed or fail
+	staleAfter    = 5 * time.Second  // age at which a report is ignored; members report four times a second
 )
 
-// reopenPause is between two attempts to open a listener. An operator's interface
-// that cannot be opened is no reason not to serve clients.
+// reopenDelay is the delay between attempts to open a listener. A failure is not fatal, because pgproxy can
+// serve clients without the operator API.
 const reopenPause = 5 * time.Second
 
-// errStopping ends the streams of a member that stops.
+// errStopping is the cause with which request contexts are canceled when the member stops.
 var errStopping = errors.New("this member stops")
 
-// errLeft is a stream whose client has gone.
+// errClientGone ends a stream whose client has disconnected.
 var errLeft = errors.New("the client has left")
 
-// Cluster is the truth about the cluster and the way to change it, on every member.
+// Cluster gives access to the replicated cluster state and proposes changes to it.
 type Cluster interface {
 	State() *cluster.State
 	Changed() <-chan struct{}
 	Propose(ctx context.Context, c cluster.Command) (cluster.State, error)
 }
 
-// Deps is what the server shows and what it hands orders to.
+// Deps provides the data that the server reports and the functions that carry out commands.
 type Deps struct {
-	Member string // name of this one
-	// Managed: pgproxy promotes and rebuilds (failover.mode). Without it promote and
-	// recover are refused.
+	Member string // name of this member
+	// Managed is true if failover.mode is managed. Otherwise promote and recover are rejected.
 	Managed bool
 
 	Cluster Cluster
-	// Ready is closed when the State of Cluster is known: orders are judged by it.
+	// Ready is closed when Cluster has caught up with the leader. Commands wait for it because they are
+	// validated against the cluster state.
 	Ready <-chan struct{}
-	// Reports returns the leader's table, by member, At by this member's clock. The map
-	// is the server's. An error is shown as not known.
+	// Reports returns the latest report of each member, as collected by the leader, with At converted to this
+	// member's clock. The server may modify the map. After an error, queries show the affected data as
+	// unknown.
 	Reports func(ctx context.Context) (map[string]cluster.Reported, error)
 
-	// Watchdog returns what the leader's watchdog says, or this member's when nobody
-	// leads; of a lone proxy too.
+	// Watchdog returns the leader's view of the membership, or this member's view if there is no leader. It
+	// also works for a standalone pgproxy.
 	Watchdog func() WatchdogStatus
-	// LeaseEnd returns when this member's lease ends or ended. Without a connection to a majority of the
-	// members it gets no new one.
+	// LeaseEnd returns when this member's lease expires or expired. The lease is renewed only while the
+	// member is connected to a majority.
 	LeaseEnd     func() time.Time
 	AddMember    func(ctx context.Context, name, address string, witness bool) error
 	RemoveMember func(ctx context.Context, name string) error
 
-	// Outcome, Fault and Synchronous may be nil. They return this member's observation of writes, what keeps the member
-	// itself from working, and whether its configuration has failover.synchronous.
+	// Outcome returns this member's observation of whether writes succeed. Fault returns a local error that
+	// keeps the member from working, or "". Synchronous reports whether the member's configuration enables
+	// failover.synchronous. All three may be nil.
 	Outcome     func() *cluster.Outcome
 	Fault       func() string
 	Synchronous func() bool
 
-	// Of this member.
+	// The next five functions cover only this member.
 	Observations func() map[string]cluster.Observation
 	Checks       func(backend string) Checks
 	Pools        func() []Pool
 	Sessions     func() []Session
 	Kill         func(session uint64) error
-	// Operate has another member Answer an operator.
+	// Operate forwards a request to another member, which handles it with Answer.
 	Operate func(ctx context.Context, member, verb string, order json.RawMessage) (json.RawMessage, error)
-	// Activity asks a backend what those of its processes do.
+	// Activity queries pg_stat_activity on a backend for the given process IDs.
 	Activity func(ctx context.Context, backend string, pids []uint32) (map[uint32]Activity, error)
-	// Blockers names the sessions that hold up the replay of this host's server; "" none.
+	// Blockers describes the sessions that block WAL replay on this host's server. It returns "" if there are
+	// none.
 	Blockers func(ctx context.Context) string
-	// Paused reports whether a pause is in force here, and in how many sessions something
-	// still runs on the primary.
+	// Paused reports whether a pause is in effect on this member, and how many of its sessions are still
+	// running on the primary.
 	Paused  func() (active bool, running int)
 	Reload  func(ctx context.Context) (Reloaded, error)
 	Running func() Running
-	Stop    func() // begins the orderly stop of the process
+	Stop    func() // starts a graceful shutdown of the process
 
-	// TLS is of a member's identity, ServerTLS(Protocol); nil: there is no secret.
+	// TLS is the member identity's ServerTLS(Protocol) configuration. It is nil if watchdog.secret_file is
+	// not set.
 	TLS *tls.Config
-	// Token is the content of Config.TokenFile without its end of line; "" none.
+	// Token is the content of Config.TokenFile without the trailing newline, or empty if there is no token.
 	Token string
 
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer
 }
 
-// Server is the operator's API of one member.
+// Server serves the operator API of one member.
 type Server struct {
 	cfg     Config
 	deps    Deps
 	log     *slog.Logger
 	metrics *metrics
-	token   atomic.Value               // a string
-	tls     atomic.Pointer[tls.Config] // nil: no listener on TCP
+	token   atomic.Value               // the operator token, as a string
+	tls     atomic.Pointer[tls.Config] // nil if there is neither secret nor token, which disables TCP
 	refused logthrottle.Throttle
 	guesses halfopen.Guesses
 
 	mu struct {
 		sync.Mutex
-		addresses map[string]net.Addr // of the open listeners, by network
+		addresses map[string]net.Addr // address of each opened listener, by network
 	}
-	listening notify.Notifier // when addresses has one more
+	listening notify.Notifier // notified when a listener has been opened
 }
 
-// New makes a server. It opens nothing.
+// New returns a server. It does not open any listener.
 func New(cfg Config, deps Deps) (*Server, error) {
 	s := &Server{cfg: cfg, deps: deps, log: deps.Logger.With("part", "pcp")}
 	s.mu.addresses = make(map[string]net.Addr)
@@ -150,8 +154,9 @@ func New(cfg Config, deps Deps) (*Server, error) {
 	return s, err
 }
 
-// PrepareToken returns what replaces the token, which cannot fail. The old one counts no more then, on connections that
-// are there either. There must have been a token, or a secret of the members.
+// PrepareToken prepares a new operator token and returns a function that activates it. That function cannot
+// fail. After it is called, the old token is rejected even on existing connections. The server must have been
+// created with a token or with the members' secret.
 func (s *Server) PrepareToken(token string) (use func(), err error) {
 	config, err := serverTLS(s.deps.TLS, token, s.deps.Member)
 	return func() {
@@ -160,7 +165,8 @@ func (s *Server) PrepareToken(token string) (use func(), err error) {
 	}, err
 }
 
-// serverTLS gives each client the certificate of the way that it wants to go.
+// serverTLS returns a TLS configuration that selects the certificate by the client's ALPN protocol: the
+// member certificate for Protocol, and otherwise the certificate derived from the token.
 func serverTLS(members *tls.Config, token, member string) (*tls.Config, error) {
 	var byToken *tls.Config
 	if token != "" {
@@ -170,7 +176,7 @@ func serverTLS(members *tls.Config, token, member string) (*tls.Config, error) {
 		}
 		byToken = id.ServerTLS(tokenProtocol, "http/1.1")
 		byToken.ClientAuth = tls.NoClientCert
-		byToken.VerifyConnection = nil // a client that names no protocol shows the token too
+		byToken.VerifyConnection = nil // accept clients without ALPN too; the token authenticates them
 	}
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
@@ -191,7 +197,7 @@ func serverTLS(members *tls.Config, token, member string) (*tls.Config, error) {
 	}, nil
 }
 
-// Run serves until ctx ends.
+// Run serves the API until ctx is canceled.
 func (s *Server) Run(ctx context.Context) error {
 	var listeners sync.WaitGroup
 	defer listeners.Wait()
@@ -202,7 +208,7 @@ func (s *Server) Run(ctx context.Context) error {
 	case s.cfg.Listen == "":
 	case s.tls.Load() == nil:
 		level := slog.LevelWarn
-		if s.cfg.Listen == Default().Listen { // nobody has asked for it
+		if s.cfg.Listen == Default().Listen { // the operator did not configure this address, so do not warn
 			level = slog.LevelDebug
 		}
 		s.log.Log(ctx, level, "pcp.listen is not opened: it needs watchdog.secret_file or pcp.token_file", "address", s.cfg.Listen)
@@ -213,7 +219,7 @@ func (s *Server) Run(ctx context.Context) error {
 	return nil
 }
 
-// listen keeps one listener open and served until ctx ends.
+// listen opens one listener and serves it until ctx is canceled. It reopens the listener after an error.
 func (s *Server) listen(ctx context.Context, network string, open func(context.Context) (net.Listener, error)) {
 	last := ""
 	for ctx.Err() == nil {
@@ -245,7 +251,7 @@ func (s *Server) opened(network string, address net.Addr) {
 	s.listening.Notify()
 }
 
-// serve answers on one listener and closes it.
+// serve handles requests on l until l fails or ctx is canceled, and then closes l.
 func (s *Server) serve(ctx context.Context, l net.Listener) error {
 	requests, stop := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer stop(nil)
@@ -258,7 +264,7 @@ func (s *Server) serve(ctx context.Context, l net.Listener) error {
 		ConnContext:       withPeer,
 		ErrorLog:          slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
 	}
-	// Streams end at once; what was ordered a moment ago is still answered.
+	// At shutdown, streams end immediately, and other requests get one second to finish.
 	ended := make(chan struct{})
 	defer context.AfterFunc(ctx, func() {
 		defer close(ended)

@@ -13,67 +13,68 @@ import (
 	"time"
 )
 
-// Pool is the connections of one member to one backend for one database and user.
+// Pool describes one member's server connections for one backend, database and user.
 type Pool struct {
 	Backend  string `json:"backend"`
 	Database string `json:"database"`
 	User     string `json:"user"`
 	Idle     int    `json:"idle"`
-	Used     int    `json:"used"`             // by a session
-	Waiting  int    `json:"waiting"`          // clients that wait for one
-	Size     int    `json:"size"`             // how many there may be; 0: as many as are asked for
-	Member   string `json:"member,omitempty"` // whose connections they are; "" the asked one's
+	Used     int    `json:"used"`             // connections in use by a session
+	Waiting  int    `json:"waiting"`          // clients waiting for a connection
+	Size     int    `json:"size"`             // maximum number of connections; 0 means unlimited
+	Member   string `json:"member,omitempty"` // member that owns the pool; empty means the responding member
 }
 
-// Session is one client of one member.
+// Session describes one client session on one member.
 type Session struct {
-	ID          uint64    `json:"id"` // unique among all members, but for those of the first release
+	ID          uint64    `json:"id"` // unique in the cluster, except on members of the first release
 	User        string    `json:"user"`
 	Database    string    `json:"database"`
-	Client      string    `json:"client"` // its address
+	Client      string    `json:"client"` // network address of the client
 	Application string    `json:"application_name"`
-	State       string    `json:"state"`   // idle, active, idle in transaction, held
-	Backend     string    `json:"backend"` // of the server connections that it has now; "" none
+	State       string    `json:"state"`   // idle, active, idle in transaction, or held
+	Backend     string    `json:"backend"` // space-separated backends to which the session currently has a server connection
 	Began       time.Time `json:"began"`
-	Pinned      []Pin     `json:"pinned"` // why it keeps its connection to the primary between transactions
+	Pinned      []Pin     `json:"pinned"` // reasons why the session keeps its primary connection between transactions
 
-	// Members of the first release do not tell of these.
-	Member       string   `json:"member,omitempty"`        // whose client it is; "" the asked one's
-	StateSeconds *float64 `json:"state_seconds,omitempty"` // since State began, or the statement that runs
-	// TransactionSeconds is since its transaction block began; 0: it is in none.
+	// Members of the first release do not send the remaining fields.
+	Member       string   `json:"member,omitempty"`        // member that serves the session; empty means the responding member
+	StateSeconds *float64 `json:"state_seconds,omitempty"` // time spent in State, or in the running statement
+	// TransactionSeconds is the age of the session's transaction block, or 0 outside of one.
 	TransactionSeconds float64 `json:"transaction_seconds,omitempty"`
 
-	ServerPIDs []uint32 `json:"server_pids,omitempty"` // processes of the servers, in the order of Backend
-	WaitsFor   string   `json:"waits_for,omitempty"`   // what the statement waits for: client, lock, or PostgreSQL's wait event
-	Statement  string   `json:"statement,omitempty"`   // that runs, or ran last in the transaction; its beginning
+	ServerPIDs []uint32 `json:"server_pids,omitempty"` // PostgreSQL process IDs, in the order of Backend
+	WaitsFor   string   `json:"waits_for,omitempty"`   // "client", "lock", or the PostgreSQL wait event of the statement
+	Statement  string   `json:"statement,omitempty"`   // start of the running statement, or of the transaction's last one
 }
 
-// Pin is one reason why a session keeps its connection.
+// Pin is one reason why a session keeps its server connection between transactions.
 type Pin struct {
 	Reason string `json:"reason"`
-	End    string `json:"end"` // what the client can do to end it
+	End    string `json:"end"` // client action that removes the pin
 }
 
-// Activity is what a server says of one of its processes.
+// Activity is the pg_stat_activity information for one server process.
 type Activity struct {
 	WaitType, Wait string // pg_stat_activity.wait_event_type and wait_event
 	Statement      string
 }
 
-// waitsFor is a word for who has to do something.
+// waitsFor returns the value for Session.WaitsFor: "client", "lock", another wait event, or "" if the process
+// is not blocked.
 func (a Activity) waitsFor() string {
 	switch {
 	case a.Wait == "ClientWrite":
 		return "client"
 	case a.WaitType == "Lock":
 		return "lock"
-	case a.Wait == "ClientRead": // between two statements
+	case a.Wait == "ClientRead": // the process is idle between two statements
 		return ""
 	}
 	return a.Wait
 }
 
-// sessions shows the clients of this member, or with ?all=1 of all members.
+// sessions responds with this member's sessions, or with those of all members if ?all=1 is set.
 func (s *Server) sessions(ctx context.Context, r *request) error {
 	if !r.flag("all") {
 		return r.out.value(append([]Session{}, s.deps.Sessions()...))
@@ -86,7 +87,7 @@ func (s *Server) sessions(ctx context.Context, r *request) error {
 	return r.out.value(all)
 }
 
-// allSessions returns the clients of all members, and why some have not told of theirs.
+// allSessions returns the sessions of all members, and the reason for each member whose sessions are missing.
 func (s *Server) allSessions(ctx context.Context) (all []Session, absent map[string]string) {
 	all = append([]Session{}, s.deps.Sessions()...)
 	for i := range all {
@@ -103,7 +104,8 @@ func (s *Server) allSessions(ctx context.Context) (all []Session, absent map[str
 	return all, absent
 }
 
-// OnPrimary returns for how long something has run for the session on the primary; 0: nothing does.
+// OnPrimary returns how long the session's current transaction or statement has been running on primary, or 0
+// if none is.
 func (c Session) OnPrimary(primary string) time.Duration {
 	longest := c.TransactionSeconds
 	if c.State == "active" && c.StateSeconds != nil {
@@ -115,7 +117,7 @@ func (c Session) OnPrimary(primary string) time.Duration {
 	return time.Duration(longest * float64(time.Second))
 }
 
-// Name is the session as kill takes it.
+// Name returns the session ID in the form that pgproxy kill accepts, such as "h3/47".
 func (c Session) Name() string {
 	if c.Member == "" {
 		return strconv.FormatUint(c.ID, 10)
@@ -123,7 +125,8 @@ func (c Session) Name() string {
 	return c.Member + "/" + strconv.FormatUint(c.ID, 10)
 }
 
-// longestFirst orders sessions by what an operator looks for: who does something, the longest first.
+// longestFirst sorts busy sessions before idle ones, and within each group by the time in their state,
+// longest first.
 func longestFirst(a, b Session) int {
 	idle := func(s Session) int {
 		if s.State == "idle" {
@@ -140,7 +143,8 @@ func longestFirst(a, b Session) int {
 	return cmp.Or(idle(a)-idle(b), cmp.Compare(length(b), length(a)), strings.Compare(a.Member, b.Member), cmp.Compare(a.ID, b.ID))
 }
 
-// describe asks the servers what they do for the sessions. What a server does not tell stays out.
+// addActivity fills in WaitsFor and Statement of the busy sessions from pg_stat_activity. The fields stay
+// empty if a server does not respond.
 func (s *Server) describe(ctx context.Context, all []Session) {
 	processes := make(map[string][]uint32)
 	each := func(do func(c *Session, server string, pid uint32)) {
@@ -178,7 +182,7 @@ func (s *Server) describe(ctx context.Context, all []Session) {
 	})
 }
 
-// pools shows the connections of this member to the servers, or with ?all=1 of all members.
+// pools responds with this member's pools, or with those of all members if ?all=1 is set.
 func (s *Server) pools(ctx context.Context, r *request) error {
 	all := append([]Pool{}, s.deps.Pools()...)
 	if !r.flag("all") {
@@ -200,14 +204,14 @@ func (s *Server) pools(ctx context.Context, r *request) error {
 	return r.out.value(all)
 }
 
-// killOrder is the order of kill.
+// killRequest is the body of the kill command.
 type killOrder struct {
 	Session uint64 `json:"session"`
-	Member  string `json:"member,omitempty"` // whose client it is; "": that is looked for
-	By      string `json:"by,omitempty"`     // who ordered it, where another member was asked
+	Member  string `json:"member,omitempty"` // member that serves the session; if empty, all members are searched
+	By      string `json:"by,omitempty"`     // operator name; set when one member forwards the command to another
 }
 
-// kill ends a session.
+// kill terminates a session on any member.
 func (s *Server) kill(ctx context.Context, r *request) error {
 	var o killOrder
 	if err := r.decode(&o); err != nil {
@@ -242,7 +246,7 @@ func (s *Server) kill(ctx context.Context, r *request) error {
 	return r.out.end("%s is ended", who)
 }
 
-// whose returns the member that has a session; "" nobody knows it.
+// findSessionMember returns the member that serves the session, or "" if no reachable member does.
 func (s *Server) whose(ctx context.Context, id uint64) string {
 	has := func(all []Session) bool { return slices.ContainsFunc(all, func(c Session) bool { return c.ID == id }) }
 	if has(s.deps.Sessions()) {
@@ -257,7 +261,7 @@ func (s *Server) whose(ctx context.Context, id uint64) string {
 	return ""
 }
 
-// kill ends a session of this member and returns whose it was.
+// kill terminates a session of this member and returns a description of it.
 func (d *Deps) kill(id uint64) (string, error) {
 	who := fmt.Sprintf("session %d", id)
 	for _, c := range d.Sessions() {
@@ -271,23 +275,26 @@ func (d *Deps) kill(id uint64) (string, error) {
 	return who, d.Kill(id)
 }
 
-// Sessions returns the clients of all members; a *Partial names those that are missing.
+// Sessions returns the sessions of all members. If some members are missing from the result, it also returns
+// a *Partial error.
 func (c *Client) Sessions(ctx context.Context) (all []Session, err error) {
 	return all, c.getAll(ctx, "sessions", &all)
 }
 
-// Pools returns the pools of all members; a *Partial names those that are missing.
+// Pools returns the pools of all members. If some members are missing from the result, it also returns a
+// *Partial error.
 func (c *Client) Pools(ctx context.Context) (all []Pool, err error) {
 	return all, c.getAll(ctx, "pools", &all)
 }
 
-// Kill ends a session of that member; "": of whoever has it.
+// Kill terminates a session on the given member. If member is empty, the server searches all members for the
+// session.
 func (c *Client) Kill(ctx context.Context, member string, session uint64) (string, error) {
 	done, err := c.order(ctx, "kill", killOrder{Session: session, Member: member})
 	if member == "" || !isUnknownField(err) {
 		return done, err
 	}
-	asked, runningErr := c.Running(ctx) // an earlier release knows its own sessions only
+	asked, runningErr := c.Running(ctx) // a member of an earlier release can terminate only its own sessions
 	switch {
 	case runningErr != nil:
 		return "", runningErr
@@ -297,7 +304,7 @@ func (c *Client) Kill(ctx context.Context, member string, session uint64) (strin
 	return c.order(ctx, "kill", killOrder{Session: session})
 }
 
-// getAll asks for what all members have.
+// getAll runs a query with ?all=1. It returns a *Partial error if members are missing from the result.
 func (c *Client) getAll(ctx context.Context, what string, into any) error {
 	header, err := c.fetch(ctx, http.MethodGet, what+"?all=1", nil, into)
 	if err != nil {

@@ -8,24 +8,25 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Watchdog is the group of members as operators see it.
+// Watchdog describes the members and the overall condition of the cluster for operators.
 type Watchdog struct {
-	Leader   string `json:"leader"` // name of a member; "" none is known
+	Leader   string `json:"leader"` // name of the leader; empty if unknown
 	Term     uint64 `json:"term"`
-	Quorum   bool   `json:"quorum"`   // a majority of the voters is connected with the leader
-	Failover bool   `json:"failover"` // false: an operator has switched it off
-	// External: failover.mode is not managed. Another tool replaces a lost primary, or nobody does.
+	Quorum   bool   `json:"quorum"`   // true if a majority of the members is connected to the leader
+	Failover bool   `json:"failover"` // false if an operator has disabled automatic failover
+	// External is true if failover.mode is not managed, so pgproxy itself never replaces a lost primary.
 	External bool     `json:"external,omitempty"`
-	Paused   *Pause   `json:"paused"` // null: nothing is
+	Paused   *Pause   `json:"paused"` // null unless the cluster is paused
 	Members  []Member `json:"members"`
 
-	// Operation is the failover or switchover under way; null: none, or the member is of the first release.
+	// Operation is the failover or switchover in progress. It is absent if there is none or the member runs
+	// the first release.
 	Operation *Operation `json:"operation,omitempty"`
-	Problems  []Problem  `json:"problems"`         // null: the member is of an earlier release
+	Problems  []Problem  `json:"problems"`         // null if the member runs an earlier release
 	Outage    *Outage    `json:"outage,omitempty"` // nil while clients can write
 }
 
-// FailoverText says whether pgproxy replaces a lost primary.
+// FailoverText describes whether automatic failover is enabled, for display.
 func (w *Watchdog) FailoverText() string {
 	switch {
 	case !w.Failover:
@@ -37,22 +38,22 @@ func (w *Watchdog) FailoverText() string {
 	}
 }
 
-// Pause is since when the primary rests, and by whose order.
+// Pause describes when the cluster was paused, and by which operator.
 type Pause struct {
 	Since  time.Time `json:"since"`
 	Reason string    `json:"reason,omitempty"`
 	By     string    `json:"by,omitempty"`
 }
 
-// Operation is a change of the primary that is under way.
+// Operation is a failover or switchover in progress.
 type Operation struct {
-	Kind   string    `json:"kind"`         // failover or switchover
-	From   string    `json:"from"`         // the primary that is replaced
-	To     string    `json:"to,omitempty"` // "": not chosen yet
+	Kind   string    `json:"kind"`         // "failover" or "switchover"
+	From   string    `json:"from"`         // primary that is being replaced
+	To     string    `json:"to,omitempty"` // server to be promoted; empty until one is chosen
 	Step   string    `json:"step"`
-	Since  time.Time `json:"since"` // when it began
+	Since  time.Time `json:"since"` // start of the operation
 	Reason string    `json:"reason"`
-	By     string    `json:"by,omitempty"` // who ordered it; "" nobody did
+	By     string    `json:"by,omitempty"` // operator who requested the operation, if any
 }
 
 func newOperation(o *cluster.Operation) *Operation {
@@ -65,25 +66,26 @@ func newOperation(o *cluster.Operation) *Operation {
 	}
 }
 
-// Member is one pgproxy of the watchdog.
+// Member describes one pgproxy process of the cluster.
 type Member struct {
 	Name    string   `json:"name"`
 	Address string   `json:"address"`
-	State   string   `json:"state"` // leader, follower, joining, lost, not a member; unknown without a leader
-	VIP     []string `json:"vip"`   // virtual addresses that the State gives it
+	State   string   `json:"state"` // "leader", "follower", "joining", "lost" or "not a member"; "unknown" without a leader
+	VIP     []string `json:"vip"`   // virtual IPs that the cluster state assigns to the member
 	Witness bool     `json:"witness"`
-	Differs string   `json:"differs"`           // how its configuration file differs from the State; "" it does not
-	Version string   `json:"version,omitempty"` // of its program; "" not known
+	// Differs describes how the member's configuration file differs from the cluster state, if it does.
+	Differs string `json:"differs"`
+	Version string `json:"version,omitempty"` // pgproxy version of the member; empty if unknown
 }
 
-// The states of members that orders depend on.
+// These are the values of Member.State that commands check.
 const (
 	stateLeader   = "leader"
 	stateFollower = "follower"
-	stateNone     = "not a member" // it only stands in a configuration file
+	stateNone     = "not a member" // listed in a configuration file, but not part of the Raft cluster
 )
 
-// WatchdogStatus is what the watchdog knows.
+// WatchdogStatus is the Raft membership as the watchdog reports it.
 type WatchdogStatus struct {
 	Leader  string
 	Term    uint64
@@ -91,15 +93,15 @@ type WatchdogStatus struct {
 	Members []MemberStatus
 }
 
-// MemberStatus is one member, or one that only stands in a configuration file.
+// MemberStatus describes a member, or a prospective member that is only listed in a configuration file.
 type MemberStatus struct {
 	Name    string
 	Address string
 	Witness bool
-	State   string // as Member.State
+	State   string // same values as Member.State
 }
 
-// newWatchdog joins what is known about the members.
+// newWatchdog builds a Watchdog from the membership, the cluster state and the members' reports.
 func (d *Deps) newWatchdog(s *cluster.State, reports map[string]cluster.Reported) Watchdog {
 	status, now := d.Watchdog(), time.Now()
 	s = d.withOutage(s, now)
@@ -111,7 +113,8 @@ func (d *Deps) newWatchdog(s *cluster.State, reports map[string]cluster.Reported
 	if o := s.Outage; o != nil {
 		w.Outage = &Outage{Since: o.Since, Cause: o.Cause, SQLState: o.SQLState, Text: o.Why()}
 	} else if i := slices.IndexFunc(s.Problems, func(p cluster.Problem) bool { return p.Kind == cluster.ProblemWritesFail }); i >= 0 {
-		w.Outage = &Outage{Since: s.Problems[i].Since, Cause: s.Problems[i].Detail, Text: s.Problems[i].Detail} // only the agent sees it
+		// Only the primary's agent has detected this outage.
+		w.Outage = &Outage{Since: s.Problems[i].Since, Cause: s.Problems[i].Detail, Text: s.Problems[i].Detail}
 	}
 	if s.Paused != nil {
 		w.Paused = &Pause{Since: s.Paused.Since, Reason: s.Paused.Reason, By: orderedBy(s.Paused.Reason)}

@@ -15,12 +15,12 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// demoAction is something that another terminal does to a running demo. It returns
-// what was done and what is to be seen.
+// demoAction is a subcommand that acts on a running demo from another terminal. Its do function prints what
+// it did and what to expect.
 type demoAction struct {
 	use   string
 	short string
-	host  bool // it takes the name of a host
+	host  bool // true if the subcommand takes a host name
 	do    func(ctx context.Context, c *rig.Cluster, h *rig.Host, out io.Writer) error
 }
 
@@ -83,10 +83,10 @@ func hostNames(c *rig.Cluster) string {
 	return strings.Join(names, ", ")
 }
 
-// demoAskTimeout bounds a question to a host that may be frozen.
+// demoRequestTimeout is the timeout for a request to a host, which may be frozen.
 const demoAskTimeout = time.Second
 
-// onPrimary does something to the primary's host.
+// onPrimary returns an action that applies f to the primary's host and prints what.
 func onPrimary(f func(*rig.Host) error, what string) func(context.Context, *rig.Cluster, *rig.Host, io.Writer) error {
 	return func(ctx context.Context, c *rig.Cluster, _ *rig.Host, out io.Writer) error {
 		ctx, cancel := context.WithTimeout(ctx, demoAskTimeout)
@@ -99,7 +99,7 @@ func onPrimary(f func(*rig.Host) error, what string) func(context.Context, *rig.
 	}
 }
 
-// onLeader does something to the leader's host.
+// onLeader returns an action that applies f to the leader's host and prints what.
 func onLeader(f func(*rig.Host) error, what string) func(context.Context, *rig.Cluster, *rig.Host, io.Writer) error {
 	return func(ctx context.Context, c *rig.Cluster, _ *rig.Host, out io.Writer) error {
 		leader := c.Leader(ctx)
@@ -140,9 +140,9 @@ func demoWipe(_ context.Context, _ *rig.Cluster, h *rig.Host, out io.Writer) err
 	return announce(out, h, h.DeleteData(), "its data directory is gone; build it anew by: pgproxy demo recover "+h.Name)
 }
 
-// demoAsk gives an operator's order to the first member that answers.
+// sendCommand runs an operator command on the first member that responds.
 func demoAsk(ctx context.Context, c *rig.Cluster, order func(*pcp.Client) (string, error)) (said string, err error) {
-	// The leader first: it does what the others would only pass on.
+	// Try the leader first, because the other members would only forward the command to it.
 	hosts := slices.Clone(c.Hosts)
 	if leader := c.Leader(ctx); leader != nil {
 		hosts = append([]*rig.Host{leader}, hosts...)

@@ -20,36 +20,35 @@ import (
 )
 
 const (
-	// demoReadyTimeout bounds the start, on a loaded machine.
+	// demoReadyTimeout is the timeout for starting the cluster. It allows for a loaded machine.
 	demoReadyTimeout = 3 * time.Minute
-	// demoCommandGrace is what --exec's command gets to end after SIGTERM.
+	// demoCommandGrace is how long the --exec command has to exit after SIGTERM.
 	demoCommandGrace = 5 * time.Second
-	// demoRestart is when a pgproxy that has ended is started again: late enough to see
-	// what happens without it. (RestartSec of systemd.service is 100ms by default.)
+	// demoRestartDelay is the delay before an exited pgproxy is restarted. It is much longer than systemd's
+	// default of 100ms, so that the user can see how the cluster behaves without the member.
 	demoRestart = 5 * time.Second
 )
 
-// demoCommand runs three hosts in network namespaces, each with a PostgreSQL server
-// and a pgproxy, with one virtual address, until it is interrupted or Exec has ended,
-// and leaves nothing behind.
+// demoCommand runs three hosts in network namespaces, each with PostgreSQL and pgproxy, and one virtual IP.
+// It runs until it is interrupted or Exec has finished, and then removes everything.
 type demoCommand struct {
-	Exec   string // for sh -c, when the cluster is ready; "": wait for a signal
+	Exec   string // shell command to run when the cluster is ready; if empty, run until a signal
 	Stdin  io.Reader
 	Stdout io.Writer
 	Stderr io.Writer
 }
 
-// demo is a running one.
+// demo is the state of a running demo.
 type demo struct {
 	demoCommand
-	dir     string // holds everything; removed at the end
-	state   string // the file by which the other commands find it
-	bin     string // the directory of pgproxy, which may not be in PATH
+	dir     string // temporary directory for all files; removed at exit
+	state   string // path of the state file through which the subcommands find the demo
+	bin     string // directory of the pgproxy binary, which may not be in PATH
 	cluster *rig.Cluster
 }
 
-// Run takes everything down before it returns, whatever has happened. Signals that
-// arrive while it does are ignored: they could only leave something behind.
+// Run runs the demo and always cleans up before it returns. It ignores signals during the cleanup, because an
+// interruption would leave resources behind.
 func (c *demoCommand) Run(ctx context.Context) (err error) {
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
@@ -67,7 +66,7 @@ func (c *demoCommand) Run(ctx context.Context) (err error) {
 	}()
 	err = d.run(ctx)
 	if c.Exec == "" && ctx.Err() != nil && errors.Is(err, context.Canceled) {
-		return nil // the way a demo without a command ends
+		return nil // a signal is the normal way to end an interactive demo
 	}
 	return err
 }
@@ -113,7 +112,8 @@ func (d *demo) run(ctx context.Context) (err error) {
 	return nil
 }
 
-// make makes the hosts, in the first of 256 subnets that this machine does not know.
+// createHosts creates the hosts in the first subnet of 10.77.0.0/24 to 10.77.255.0/24 that is not in use on
+// this machine.
 func (d *demo) make(ctx context.Context) error {
 	unlock, err := lockDemos()
 	if err != nil {
@@ -148,7 +148,7 @@ func (d *demo) make(ctx context.Context) error {
 	return errors.New("start hosts: this machine knows all networks from 10.77.0.0/24 to 10.77.255.0/24")
 }
 
-// close takes everything down.
+// close stops the hosts and removes the state file.
 func (d *demo) close() error {
 	err := d.cluster.Close()
 	if removeErr := os.Remove(d.state); removeErr != nil && !errors.Is(removeErr, os.ErrNotExist) {
@@ -157,7 +157,7 @@ func (d *demo) close() error {
 	return err
 }
 
-// supervise starts a pgproxy again that has ended, as systemd would.
+// supervise restarts the pgproxy of h whenever it exits, as systemd would.
 func (d *demo) supervise(ctx context.Context, h *rig.Host) {
 	for {
 		select {
@@ -180,8 +180,8 @@ func (d *demo) supervise(ctx context.Context, h *rig.Host) {
 	}
 }
 
-// execute runs the command with the way to the cluster in its environment; its exit
-// status becomes ours.
+// execute runs the --exec command with the connection settings in its environment. The command's exit status
+// becomes the demo's.
 func (d *demo) execute(ctx context.Context) error {
 	cmd := exec.CommandContext(ctx, "sh", "-c", d.Exec)
 	cmd.Env = append(os.Environ(), d.cluster.Environment()...)
@@ -199,7 +199,7 @@ func (d *demo) execute(ctx context.Context) error {
 	return nil
 }
 
-// shellStatus is the exit status as a shell would report it (POSIX, 2.8.2).
+// shellStatus returns the exit status as a shell would report it (POSIX, 2.8.2).
 func shellStatus(exit *exec.ExitError) int {
 	if status, ok := exit.Sys().(syscall.WaitStatus); ok && status.Signaled() {
 		return 128 + int(status.Signal())
@@ -207,8 +207,8 @@ func shellStatus(exit *exec.ExitError) int {
 	return exit.ExitCode()
 }
 
-// lockDemos keeps two demos from choosing the same network, and removes what dead ones
-// have left.
+// lockDemos takes a lock that keeps two demos from choosing the same subnet. It also cleans up after demos
+// that were killed.
 func lockDemos() (unlock func(), err error) {
 	if err := os.MkdirAll(demoStateDir, 0o700); err != nil {
 		return nil, fmt.Errorf("make directory: %w", err)

@@ -15,9 +15,10 @@ import (
 	"time"
 )
 
-// The demo runs copies of pgproxy as another user, and pgproxy starts the demo: so these tests run the built programs.
+// These tests run the built binaries, because pgproxy starts the demo and the demo runs copies of pgproxy as
+// another user.
 
-// demoProgram is the pgproxy next to a demo, built once, by the first test that needs them.
+// demoProgram holds the pgproxy and pgproxy-demo binaries. The first test that needs them builds them.
 var demoProgram struct {
 	sync.Once
 	dir, path string
@@ -29,7 +30,7 @@ func TestMain(m *testing.M) {
 		os.Exit(actHour())
 	}
 	status := m.Run()
-	_ = os.RemoveAll(demoProgram.dir) // "": nothing was built
+	_ = os.RemoveAll(demoProgram.dir) // dir is empty if nothing was built
 	os.Exit(status)
 }
 
@@ -46,12 +47,12 @@ func buildDemo(ctx context.Context) (err error) {
 	if demoProgram.dir, err = os.MkdirTemp("", "demo-program-"); err != nil {
 		return err
 	}
-	if err := os.Chmod(demoProgram.dir, 0o755); err != nil { // for the user nobody, too
+	if err := os.Chmod(demoProgram.dir, 0o755); err != nil { // the user "nobody" must be able to run the binaries
 		return err
 	}
 	demoProgram.path = filepath.Join(demoProgram.dir, "pgproxy")
 	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-o", demoProgram.dir, ".", "../pgproxy")
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0") // as it is released, and make has compiled it
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0") // match the release build, which make has already cached
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("build pgproxy and its demo: %w\n%s", err, out)
@@ -59,15 +60,15 @@ func buildDemo(ctx context.Context) (err error) {
 	return nil
 }
 
-// demoTest is a demo that a test runs.
+// demoTest is a demo process that a test runs.
 type demoTest struct {
 	cmd *exec.Cmd
 	out *demoOutput
 	tmp string
 }
 
-// demoOutput collects what a process prints, and calls seen once when it has printed
-// a text.
+// demoOutput collects the output of a process. It calls seen once, when the output first contains a given
+// text.
 type demoOutput struct {
 	mu   sync.Mutex
 	buf  bytes.Buffer
@@ -92,15 +93,15 @@ func (o *demoOutput) String() string {
 	return o.buf.String()
 }
 
-// newDemoTest prepares a demo in a temporary directory of its own, and checks at the
-// end that it has left nothing.
+// newDemoTest prepares a demo in its own temporary directory. At the end of the test it checks that the demo
+// left nothing behind.
 func newDemoTest(t *testing.T, args ...string) *demoTest {
 	t.Helper()
-	tmp, err := os.MkdirTemp("", "demo-") // short, for the paths of Unix sockets
+	tmp, err := os.MkdirTemp("", "demo-") // a short path, because Unix socket paths are limited
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Chmod(tmp, 0o711); err != nil { // for the servers' user
+	if err := os.Chmod(tmp, 0o711); err != nil { // the user that runs the servers must be able to enter it
 		t.Fatal(err)
 	}
 	d := &demoTest{out: &demoOutput{}, tmp: tmp}
@@ -116,7 +117,7 @@ func newDemoTest(t *testing.T, args ...string) *demoTest {
 	return d
 }
 
-// run waits for the end and returns the exit status.
+// run waits for the demo to exit and returns its exit status.
 func (d *demoTest) run(t *testing.T) int {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
@@ -161,10 +162,10 @@ func (d *demoTest) checkNothingLeft(t *testing.T) {
 	}
 }
 
-// Everything goes through the virtual address, also after the primary was killed from
-// the outside, and the command's status is the demo's. On a busy machine there may be no
-// leader for a moment, and the standbys get the row late: it is lost with a primary that is
-// killed before.
+// TestDemoRunsCommandAndSurvives checks that clients can use the virtual IP before and after the primary is
+// killed, and that the demo exits with the status of the --exec command. On a busy machine there may briefly
+// be no leader, and the standbys may receive the row late. The row would be lost if the primary were killed
+// before that.
 func TestDemoRunsCommandAndSurvives(t *testing.T) {
 	const command = `
 case $PGHOST in 10.77.*.100) ;; *) exit 4 ;; esac
@@ -189,7 +190,7 @@ exit 3`
 	}
 }
 
-// The status of a command that a signal has ended is the shell's.
+// TestShellStatus checks that a command killed by a signal yields the exit status that a shell would report.
 func TestShellStatus(t *testing.T) {
 	for command, want := range map[string]int{"exit 3": 3, "kill -TERM $$": 128 + 15} {
 		err := exec.Command("sh", "-c", command).Run()
@@ -222,7 +223,7 @@ func TestDemoLeavesNothingWhenInterrupted(t *testing.T) {
 	}
 }
 
-// Without root it says so, and its actions too.
+// TestDemoNeedsRoot checks that the demo and its subcommands report that they need root.
 func TestDemoNeedsRoot(t *testing.T) {
 	for _, args := range [][]string{{"demo"}, {"demo", "kill-primary"}} {
 		cmd := exec.Command(demoBinary(t), args...)
@@ -237,7 +238,7 @@ func TestDemoNeedsRoot(t *testing.T) {
 	}
 }
 
-// demoHere runs the demo's command line in this process.
+// demoHere runs the demo's command line in the test process.
 func demoHere(t *testing.T, args ...string) (status int, stdout, stderr string) {
 	t.Helper()
 	var out, errOut bytes.Buffer
@@ -245,7 +246,8 @@ func demoHere(t *testing.T, args ...string) (status int, stdout, stderr string) 
 	return status, out.String(), errOut.String()
 }
 
-// TestDemoIsACommandOfPgproxy: help, faults, what Tab offers and the status are those of before.
+// TestDemoIsACommandOfPgproxy checks that help, errors, completion and the exit status work through `pgproxy
+// demo`.
 func TestDemoIsACommandOfPgproxy(t *testing.T) {
 	for _, tt := range []struct {
 		args   []string

@@ -16,14 +16,15 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// hourEnv makes the test's program the operator of testdata/hour.txt: the command of the demo.
+// hourEnv makes the test binary replay testdata/hour.txt. The demo runs it as the --exec command.
 const hourEnv = "PGPROXY_TEST_HOUR"
 
-// hourPatience is for each answer, on a machine that has other things to do.
+// hourStepTimeout is the timeout for each step of the transcript. It allows for a loaded machine.
 const hourPatience = 2 * time.Minute
 
-// TestHour asks in the demo what an operator asks who is woken at three, and reads testdata/hour.txt. Everything
-// goes through the virtual address, also after the primary was killed, and the command's status is the demo's.
+// TestHour replays the operator session in testdata/hour.txt against the demo and compares the output. It
+// also checks that the virtual IP works after the primary is killed, and that the demo exits with the
+// command's status.
 func TestHour(t *testing.T) {
 	pgtest.Long(t)
 	self, err := os.Executable()
@@ -35,20 +36,21 @@ func TestHour(t *testing.T) {
 	if status := d.run(t); status != 3 {
 		t.Errorf("status %d, want the command's 3\n%s", status, d.out)
 	}
-	t.Log(d.out) // how long each answer has taken
+	t.Log(d.out) // the output shows how long each step took
 }
 
-// question is a command and its answer, which is the same on each of the hosts.
+// transcriptStep is a shell command and the output that it must produce on each of the hosts.
 type question struct {
-	hosts   []string
-	once    bool // $: it must be the first answer. After > it is asked again until it is the answer
+	hosts []string
+	// once is true for a "$" step, whose first output must match. A ">" step is repeated until it matches.
+	once    bool
 	command string
 	answer  string
 }
 
 var prompt = regexp.MustCompile(`^(h\d(?: h\d)*)([>$]) (.+)$`)
 
-// readHour reads the questions of a transcript. A line that begins with # says what happens.
+// readHour parses the steps of a transcript. Lines that begin with # are comments.
 func readHour(text string) (all []question) {
 	said := false
 	for line := range strings.Lines(text) {
@@ -65,7 +67,7 @@ func readHour(text string) (all []question) {
 	return all
 }
 
-// actHour is the process of the operator; it returns 3 when all answers are those of the transcript.
+// replayHour runs all steps of the transcript. It returns 3 if every output matches.
 func actHour() int {
 	text, err := os.ReadFile("testdata/hour.txt")
 	if err != nil {
@@ -85,7 +87,7 @@ func actHour() int {
 	return 3
 }
 
-// ask returns nil when the host has given the answer.
+// check returns nil if the command produces the expected output on host.
 func (q question) ask(host string) error {
 	once := func(context.Context) error {
 		if got := askHour(host, q.command); plainHour(got) != plainHour(q.answer) {
@@ -101,7 +103,7 @@ func (q question) ask(host string) error {
 	return rig.Poll(ctx, "the answer is right", once)
 }
 
-// askHour runs a shell's command on a host.
+// runOnHost runs a shell command against the member on host and returns its output.
 func askHour(host, command string) string {
 	cmd := exec.Command("sh", "-c", command)
 	demo := filepath.Dir(filepath.Dir(filepath.Dir(os.Getenv("PGPROXY_SOCKET"))))
@@ -119,13 +121,13 @@ var varying = []struct {
 }{
 	{regexp.MustCompile(`\b[\d.]+ k?B\b`), "0 B"},
 	{regexp.MustCompile(`\b[\d.]+[sm]\b`), "0s"},
-	{regexp.MustCompile(`/24 on h\d`), "/24 on hN"}, // chance decides who holds the address
-	{regexp.MustCompile(`(^|[^h\d])\d+`), "${1}0"},  // times, ports, timelines, but not names
+	{regexp.MustCompile(`/24 on h\d`), "/24 on hN"}, // any member may hold the virtual IP
+	{regexp.MustCompile(`(^|[^h\d])\d+`), "${1}0"},  // numbers such as times, ports and timelines, but not host names
 	{regexp.MustCompile(`/tmp/\S+/`), ""},
-	{regexp.MustCompile(` +`), " "}, // columns are as wide as what stands in them
+	{regexp.MustCompile(` +`), " "}, // column widths depend on their content
 }
 
-// plainHour leaves out what is another one each time. A number that stands alone is an answer.
+// normalizeOutput masks the parts of an output that vary between runs. A line that is only a number is kept.
 func plainHour(text string) string {
 	lines := strings.Split(strings.TrimSpace(text), "\n")
 	for i, line := range lines {

@@ -1,5 +1,5 @@
-// Command pgproxy-demo runs three hosts with PostgreSQL and pgproxy on one machine, and breaks them. `pgproxy demo`
-// starts it.
+// Command pgproxy-demo runs a three-host cluster of PostgreSQL and pgproxy on one machine and injects
+// failures into it. `pgproxy demo` starts it.
 package main
 
 import (
@@ -20,25 +20,25 @@ import (
 	buildversion "github.com/pgproxy/pgproxy/internal/version"
 )
 
-// Exit statuses.
+// These are the exit statuses of the process.
 const (
 	exitOK      = 0
 	exitFailure = 1
 	exitUsage   = 2
 )
 
-// version is set by the linker (Makefile); empty in other builds.
+// version is set by the linker in Makefile builds. It is empty otherwise.
 var version string
 
 func main() {
 	libpq.ForgetEnvironment()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	// The first signal ends orderly; the second one at once.
+	// The first signal starts a graceful shutdown. A second signal is no longer handled here.
 	context.AfterFunc(ctx, stop)
 	os.Exit(run(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
 }
 
-// run is the whole program but for the process: tests call it.
+// run executes one command line and returns the exit status. Tests call it directly.
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	root := newDemoCommand()
 	root.SetArgs(args)
@@ -48,7 +48,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	return report(root.ExecuteContext(ctx), stderr)
 }
 
-// report tells the user what has gone wrong and returns the exit status.
+// report prints err and returns the corresponding exit status.
 func report(err error, stderr io.Writer) int {
 	if err == nil {
 		return exitOK
@@ -63,13 +63,12 @@ func report(err error, stderr io.Writer) int {
 	return exitFailure
 }
 
-// usageError is a command line that cannot be understood.
+// usageError wraps an error in the command line. It results in exitUsage.
 type usageError struct{ error }
 
 func (e usageError) Unwrap() error { return e.error }
 
-// exitStatus ends the program with a status that is not its own; whoever returns it
-// has said everything.
+// exitStatus is an error that makes the process exit with the given status without printing a message.
 type exitStatus int
 
 func (s exitStatus) Error() string { return fmt.Sprintf("exit status %d", int(s)) }
@@ -78,7 +77,7 @@ func newDemoCommand() *cobra.Command {
 	var c demoCommand
 	root := &cobra.Command{
 		Use: "pgproxy-demo",
-		// What people type, and what the manual has.
+		// Show the command as users type it and as the manual documents it.
 		Annotations: map[string]string{cobra.CommandDisplayNameAnnotation: "pgproxy demo"},
 		Short:       "Run three hosts with PostgreSQL and pgproxy on this machine, and break them",
 		Long: `Run three hosts in network namespaces on this machine, each with PostgreSQL and pgproxy, and
@@ -86,7 +85,7 @@ one virtual address that clients connect to, until it is interrupted. It needs r
 
 The other commands are for another terminal: they break the running demo, or look at it.`,
 		Version:       buildversion.Text(version),
-		SilenceErrors: true, // report writes them
+		SilenceErrors: true, // report prints errors
 		SilenceUsage:  true,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
@@ -99,7 +98,7 @@ The other commands are for another terminal: they break the running demo, or loo
 			return c.Run(cmd.Context())
 		},
 	}
-	root.CompletionOptions.HiddenDefaultCmd = true // pgproxy has it
+	root.CompletionOptions.HiddenDefaultCmd = true // pgproxy completion also covers the demo
 	root.SetVersionTemplate("{{.Version}}\n")
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		return usageError{fmt.Errorf("%w; see %s --help", err, cmd.CommandPath())}
@@ -107,13 +106,13 @@ The other commands are for another terminal: they break the running demo, or loo
 	root.Flags().StringVar(&c.Exec, "exec", "", "run this shell command with PGHOST, PGPORT, PGUSER, PGPASSWORD, PGDATABASE and PGPROXY_SOCKET set, then take everything down and exit with its status")
 	root.AddCommand(demoActions()...)
 	man := manpage.Command()
-	man.Hidden = true // for the package
+	man.Hidden = true // only used to build the package's manual page
 	root.AddCommand(man)
 	return root
 }
 
-// proxyProgram is the pgproxy that the hosts run: the one that has started the demo, else the one next to this
-// program, else that of PATH.
+// proxyProgram returns the pgproxy binary for the hosts. It prefers the binary that started the demo, then
+// one in the directory of this binary, then one in PATH.
 func proxyProgram() (string, error) {
 	if program := os.Getenv("PGPROXY_DEMO_RUNS"); program != "" {
 		return program, nil

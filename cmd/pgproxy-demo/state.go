@@ -13,19 +13,19 @@ import (
 )
 
 const (
-	// demoStateDir has a file for each running demo, that only root reads.
+	// demoStateDir contains a state file for each running demo. Only root can read it.
 	demoStateDir = "/run/pgproxy-demo"
-	// demoStateVariable is set for the command of --exec: its own demo comes first.
+	// demoStateVariable is the environment variable that selects a demo by its state file. It is set for the
+	// --exec command.
 	demoStateVariable = "PGPROXY_DEMO"
 )
 
-// demoStateFile is the state of the demo that this process runs.
+// demoStateFile returns the path of the state file of the demo with the given process ID.
 func demoStateFile(pid int) string {
 	return filepath.Join(demoStateDir, strconv.Itoa(pid)+".json")
 }
 
-// runningDemos returns the states of the demos whose process lives, and of those
-// whose process is gone.
+// runningDemos returns the state files of running demos, and those of demos whose process no longer exists.
 func runningDemos() (alive, dead []string, err error) {
 	found, err := filepath.Glob(filepath.Join(demoStateDir, "*.json"))
 	if err != nil {
@@ -44,8 +44,8 @@ func runningDemos() (alive, dead []string, err error) {
 	return alive, dead, nil
 }
 
-// sweepDemos removes the files of demos that were killed. Their hosts go with the
-// next lab that is made.
+// removeDeadDemos removes the files of demos that were killed. Any leftover hosts are removed when the next
+// netlab network is created.
 func sweepDemos() error {
 	_, dead, err := runningDemos()
 	if err != nil {
@@ -69,7 +69,7 @@ func sweepDemos() error {
 	return nil
 }
 
-// openDemo opens the running demo.
+// openDemo returns the cluster of the running demo.
 func openDemo() (*rig.Cluster, error) {
 	if err := needRoot("the hosts' network namespaces"); err != nil {
 		return nil, err

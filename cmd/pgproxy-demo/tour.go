@@ -15,15 +15,15 @@ import (
 )
 
 const (
-	// demoPace is the time between two rows of the writer.
+	// demoWriteInterval is the time between two test writes.
 	demoPace = 50 * time.Millisecond
-	// demoGap is how long a write may take before it is worth a line.
+	// demoGapThreshold is the time between two acknowledged writes above which the gap is reported.
 	demoGap = 300 * time.Millisecond
-	// demoLook is the time between two looks at who is who.
+	// demoPollInterval is how often the hosts are checked for changes of role.
 	demoLook = 200 * time.Millisecond
 )
 
-// welcome tells how to connect and what to try.
+// welcome prints the hosts, how to connect, and commands to try.
 func (d *demo) welcome(ctx context.Context) error {
 	if err := demoStatus(ctx, d.cluster, nil, d.Stdout); err != nil {
 		return err
@@ -50,7 +50,7 @@ Ctrl-C takes everything down.
 	return nil
 }
 
-// demoStatus shows each host. What is frozen or cut off says nothing, and is shown so.
+// demoStatus prints a table with the state of each host.
 func demoStatus(ctx context.Context, c *rig.Cluster, _ *rig.Host, out io.Writer) error {
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "HOST\tADDRESS\tPOSTGRESQL\tPGPROXY\tVIRTUAL ADDRESS\tLINK")
@@ -73,10 +73,10 @@ func demoStatus(ctx context.Context, c *rig.Cluster, _ *rig.Host, out io.Writer)
 	return nil
 }
 
-// demoHost is what a host looks like.
+// hostStatus is the observed state of one host.
 type demoHost struct {
-	server string // primary, standby, frozen, gone, silent
-	member string // leads, follows, frozen, gone
+	server string // state of PostgreSQL, such as "primary", "standby" or "frozen"
+	member string // state of pgproxy, such as leader, follower or frozen
 	holds  bool
 }
 
@@ -91,7 +91,7 @@ func demoLookAt(ctx context.Context, c *rig.Cluster, h *rig.Host) demoHost {
 		s.server = "frozen"
 	default:
 		switch standby, err := h.Query(ctx, "SELECT pg_is_in_recovery()"); {
-		case err != nil: // it starts or stops
+		case err != nil: // the server is probably starting or stopping
 		case standby == "t":
 			s.server = "standby"
 		default:
@@ -108,11 +108,11 @@ func demoLookAt(ctx context.Context, c *rig.Cluster, h *rig.Host) demoHost {
 			s.member = "leads"
 		}
 	}
-	s.holds, _ = h.Holds() // a host that is being taken down holds nothing
+	s.holds, _ = h.Holds() // an error, as during teardown, counts as not holding the virtual IP
 	return s
 }
 
-// demoPrinter writes lines with the time before them.
+// demoPrinter prints timestamped lines. It is safe for concurrent use.
 type demoPrinter struct {
 	out io.Writer
 	mu  sync.Mutex
@@ -124,7 +124,7 @@ func (p *demoPrinter) print(format string, args ...any) {
 	fmt.Fprintf(p.out, "%s  %s\n", time.Now().Format("15:04:05.000"), fmt.Sprintf(format, args...))
 }
 
-// demoWatch writes rows through the address and tells what happens, until ctx ends.
+// demoWatch writes rows through the virtual IP and prints write gaps and host changes until ctx is canceled.
 func demoWatch(ctx context.Context, c *rig.Cluster, _ *rig.Host, out io.Writer) error {
 	p := &demoPrinter{out: out}
 	var both sync.WaitGroup
@@ -134,7 +134,7 @@ func demoWatch(ctx context.Context, c *rig.Cluster, _ *rig.Host, out io.Writer) 
 	return nil
 }
 
-// demoWatchHosts tells each change of who is who.
+// demoWatchHosts prints a line whenever the state of a host changes.
 func demoWatchHosts(ctx context.Context, c *rig.Cluster, p *demoPrinter) {
 	before := map[string]demoHost{}
 	tick := time.NewTicker(demoLook)
@@ -170,7 +170,7 @@ func demoWatchHosts(ctx context.Context, c *rig.Cluster, p *demoPrinter) {
 	}
 }
 
-// demoWrite writes a row each demoPace, on one connection as long as that lasts.
+// demoWrite inserts a row every demoWriteInterval. It reconnects only if the connection is lost.
 func demoWrite(ctx context.Context, c *rig.Cluster, p *demoPrinter) {
 	var conn *pgx.Conn
 	defer func() { demoClose(conn) }()
@@ -222,12 +222,12 @@ func demoConnect(ctx context.Context, c *rig.Cluster) (*pgx.Conn, error) {
 	return conn, nil
 }
 
-// demoClose ends a session without waiting for who does not answer.
+// demoClose closes conn, waiting at most one second for a peer that does not respond.
 func demoClose(conn *pgx.Conn) {
 	if conn == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	_ = conn.Close(ctx) // its rows have been answered
+	_ = conn.Close(ctx) // no write is pending, so an error does not matter
 }

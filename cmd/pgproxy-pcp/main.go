@@ -1,5 +1,4 @@
-// Command pgproxy-pcp is the operator's command line: it shows what a running pgproxy knows and gives
-// it orders. pgproxy itself takes the same commands.
+// Command pgproxy-pcp queries and controls a running pgproxy. The pgproxy binary accepts the same commands.
 package main
 
 import (
@@ -8,7 +7,7 @@ import (
 	"github.com/pgproxy/pgproxy/pcp/console"
 )
 
-// version is set by the linker (Makefile); empty in other builds.
+// version is set by the linker in Makefile builds. It is empty otherwise.
 var version string
 
 func main() { os.Exit(console.Main("pgproxy-pcp", version)) }

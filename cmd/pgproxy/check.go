@@ -27,14 +27,14 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/backend"
 )
 
-// serviceConfigFile is the one that the unit and the image run with.
+// serviceConfigFile is the configuration file that the systemd unit and the container image use.
 const serviceConfigFile = "/etc/pgproxy/pgproxy.yaml"
 
-// checkCommand tells everything that is wrong with a configuration file and with the
-// files that it names, and on request what the servers lack for a failover.
+// checkCommand implements pgproxy check. It reports all errors in a configuration file and in the files that
+// it refers to, and optionally checks the servers' prerequisites for a failover.
 type checkCommand struct {
 	ConfigFile string
-	Servers    bool // ask the servers, too
+	Servers    bool // also connect to the servers and check them
 	Stdout     io.Writer
 	Stderr     io.Writer
 }
@@ -65,10 +65,9 @@ failover, where pgproxy manages them.`,
 	return cmd
 }
 
-// Run prints the warnings to Stderr and "FILE: ok" to Stdout, or returns the faults.
-// Where a pgproxy runs on this host it prints how the file differs from what that one
-// has in force, too. The unit runs it before each start: without Servers it waits for no
-// other host.
+// Run prints warnings to Stderr and "FILE: ok" to Stdout, or returns the configuration errors. If pgproxy is
+// running on this host, Run also prints how the file differs from the active configuration. The systemd unit
+// runs this check before each start, so it contacts the servers itself only if Servers is set.
 func (c *checkCommand) Run(ctx context.Context) error {
 	f, err := readConfig(c.ConfigFile)
 	if err != nil {
@@ -109,16 +108,17 @@ func (c *checkCommand) Run(ctx context.Context) error {
 	return nil
 }
 
-// askTimeout bounds the question to a pgproxy that runs.
+// requestTimeout is the timeout for short requests to a running pgproxy, to the servers and to the Raft
+// leader.
 const askTimeout = 5 * time.Second
 
-// askRunning asks the pgproxy that has the operator's interface which the file names;
-// nil: none runs.
+// queryRunning fetches the active configuration from the pgproxy that listens on the operator API address in
+// cfg. It returns nil, nil if no pgproxy listens there.
 func askRunning(ctx context.Context, cfg *configs.Config) (*pcp.Running, error) {
 	target := pcp.Target{Socket: cfg.PCP.UnixSocket}
 	if target.Socket == "" {
 		host, port, err := net.SplitHostPort(cfg.PCP.Listen)
-		n, _ := strconv.Atoi(port) // 0, which nobody listens on, where there is none
+		n, _ := strconv.Atoi(port) // n is 0 if there is no port, which is handled below
 		if target.TokenFile = cfg.PCP.TokenFile; cfg.Watchdog != nil {
 			target.TokenFile, target.SecretFile = "", cfg.Watchdog.SecretFile
 		}
@@ -143,7 +143,8 @@ func askRunning(ctx context.Context, cfg *configs.Config) (*pcp.Running, error) 
 	return &running, err
 }
 
-// comparison says how a file differs from what a pgproxy has in force.
+// describeDifferences lists the keys in which cfg differs from the active configuration, and whether each
+// needs a reload or a restart.
 func comparison(running *pcp.Running, cfg *configs.Config) string {
 	changed, restart := configs.Differ(running.Keys, configs.KeysOf(cfg))
 	if len(changed) == 0 {
@@ -161,14 +162,14 @@ func comparison(running *pcp.Running, cfg *configs.Config) string {
 	return b.String()
 }
 
-// loaded is a configuration file with its content.
+// loadedConfig is a parsed configuration file together with its raw content.
 type loaded struct {
 	*configs.File
 	data []byte
 }
 
-// readConfig reads and checks a configuration file and the files that it names. The
-// error is about the file as such; what is wrong in it stands in the result.
+// readConfig reads and validates a configuration file and the files that it refers to. It returns an error
+// only if the file cannot be read. Validation errors are in the result's Faults.
 func readConfig(path string) (*loaded, error) {
 	if path == "" {
 		return nil, usageError{errors.New("which file? use -c FILE")}
@@ -184,7 +185,8 @@ func readConfig(path string) (*loaded, error) {
 	return f, nil
 }
 
-// readConfigText reads a configuration file. It returns the beginning of one that is too long, which configs.Parse refuses.
+// readConfigText reads a configuration file. If the file is too long, it returns the beginning without an
+// error, so that configs.Parse reports the limit.
 func readConfigText(path string) ([]byte, error) {
 	data, err := inputlimit.ReadFile(path, inputlimit.MaxFile)
 	if errors.Is(err, inputlimit.ErrTooLong) {
@@ -193,8 +195,7 @@ func readConfigText(path string) ([]byte, error) {
 	return data, err
 }
 
-// checkFiles opens the files that the configuration names and adds what is wrong with
-// them to f.Faults.
+// checkFiles reads the files that the configuration refers to, and adds their errors and warnings to f.
 func checkFiles(f *configs.File) {
 	c := f.Config
 	secret := func(path, file string) {
@@ -286,13 +287,13 @@ func checkFiles(f *configs.File) {
 			f.AddWarning("auth.hba_file", "%v", lack)
 		}
 	}
-	// No fault: the backends may trust this host.
+	// A missing password is only a warning, because the servers may use trust authentication for this host.
 	for _, lack := range hba.LackPasswords(passwords, backends) {
 		f.AddWarning("auth.hba_file", "%v", lack)
 	}
 }
 
-// openRules reads a file of rules for clients; nil: none is named.
+// openRules parses an HBA or ident file. It returns nil, nil if path is empty.
 func openRules[T any](path string, parse func(io.Reader, string) (*T, error)) (*T, error) {
 	if path == "" {
 		return nil, nil
@@ -307,7 +308,7 @@ func openRules[T any](path string, parse func(io.Reader, string) (*T, error)) (*
 
 func checkKeyPair(f *configs.File, section, cert, key string) {
 	if cert == "" || key == "" {
-		return // where only one is missing, validation has said so
+		return // validation has already reported a certificate without a key, or the reverse
 	}
 	file, err := secretfile.Open(key)
 	if err != nil {
@@ -334,7 +335,7 @@ func checkAuthorities(f *configs.File, path, file string) {
 	}
 }
 
-// addEach adds one fault per joined error.
+// addEach adds err to f.Faults. It adds each part of a joined error separately.
 func addEach(f *configs.File, path string, err error) {
 	if joined, ok := err.(interface{ Unwrap() []error }); ok {
 		for _, e := range joined.Unwrap() {

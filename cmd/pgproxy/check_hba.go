@@ -8,12 +8,12 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// checkOtherHosts warns when pgproxy listens for other hosts and its HBA file has no line for them, as a copy of the
-// pg_hba.conf that PostgreSQL comes with has none.
+// checkOtherHosts warns if pgproxy listens on a non-loopback address but its HBA file has no rule for remote
+// clients. This happens with a copy of PostgreSQL's default pg_hba.conf.
 func checkOtherHosts(f *configs.File, hba *auth.HBA) {
 	c := f.Config
 	host, _, err := net.SplitHostPort(c.Listen.Address)
-	address, _ := netip.ParseAddr(host) // a name is none
+	address, _ := netip.ParseAddr(host) // a host name yields the zero Addr, which is not a loopback address
 	if err != nil || host == "localhost" || address.IsLoopback() || c.Witness() || hba.NamesOtherHosts() {
 		return
 	}

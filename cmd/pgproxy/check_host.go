@@ -14,7 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 
-// checkHost warns of what pgproxy would miss on this host. None of it is a fault: the file may be for another one.
+// checkHost warns about addresses, directories and interfaces that the configuration needs but this host does
+// not have. These are not errors, because the file may be meant for another host.
 func checkHost(f *configs.File) {
 	c := f.Config
 	for _, l := range c.Listeners() {
@@ -28,7 +29,7 @@ func checkHost(f *configs.File) {
 	if c.Witness() {
 		return
 	}
-	// systemd makes the directory of the operator's socket when it starts pgproxy.
+	// Skip the directory of the operator socket, which systemd creates when it starts pgproxy.
 	if dir := c.Listen.UnixSocketDir; dir != "" && dir != filepath.Dir(pcp.DefaultSocket) {
 		if info, err := os.Stat(dir); errors.Is(err, os.ErrNotExist) || err == nil && !info.IsDir() {
 			f.AddWarning("listen.unix_socket_dir", "there is no directory %s: pgproxy cannot listen there", dir)
@@ -41,8 +42,9 @@ func checkHost(f *configs.File) {
 	}
 }
 
-// isForeign reports that nobody can listen on that address here. The kernel is asked, for it can be told to allow
-// addresses that the host does not have. Names are not looked up.
+// isNonLocal reports whether host is an IP address that this machine cannot bind to. It tries a bind instead
+// of listing the interfaces, because the kernel can be configured to allow non-local addresses. It returns
+// false for a host name.
 func isForeign(host string) bool {
 	if _, err := netip.ParseAddr(host); err != nil {
 		return false

@@ -19,8 +19,9 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/backend"
 )
 
-// askServers asks the servers whether they let the monitor in, and for what the agent of this host would miss in a failover. A pgproxy
-// that runs does so itself.
+// checkServers checks that the servers accept the monitor role and that this host's server meets the
+// prerequisites for a failover. It returns the warnings. It is used only if pgproxy is not running, because a
+// running pgproxy reports the same.
 func askServers(ctx context.Context, cfg *configs.Config) []string {
 	var refusals []string
 	var asking sync.WaitGroup
@@ -30,7 +31,7 @@ func askServers(ctx context.Context, cfg *configs.Config) []string {
 	return append(refusals, lacks...)
 }
 
-// monitorRefusals says which servers do not let the monitor in.
+// monitorRefusals returns a warning for each server that refuses the monitor role's login.
 func monitorRefusals(ctx context.Context, cfg *configs.Config) []string {
 	password, err := readSecret("monitor.password_file", cfg.Monitor.PasswordFile)
 	if err != nil {

@@ -23,7 +23,7 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// writeFiles makes files in a new directory; a name may end in its mode: "secret 0644".
+// writeFiles creates files in a new directory. A name may end with a file mode, as in "secret 0644".
 func writeFiles(t *testing.T, files map[string]string) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
@@ -40,7 +40,7 @@ func writeFiles(t *testing.T, files map[string]string) (dir string) {
 		if err := os.WriteFile(path, []byte(content), mode); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.Chmod(path, mode); err != nil { // the mode of WriteFile is under the umask
+		if err := os.Chmod(path, mode); err != nil { // the umask restricts the mode that WriteFile sets
 			t.Fatal(err)
 		}
 	}
@@ -70,7 +70,7 @@ func selfSigned(t *testing.T) (cert, key string) {
 
 const inUTF16 = "the file is in UTF-16 (Notepad calls it \"Unicode\"): save it as UTF-8, or convert it with iconv -f UTF-16 -t UTF-8\n"
 
-// utf16LE returns an ASCII text as Notepad saves it.
+// utf16LE encodes an ASCII text as UTF-16, as Notepad saves it.
 func utf16LE(text string) string {
 	return "\xff\xfe" + strings.Join(strings.Split(text, ""), "\x00") + "\x00"
 }
@@ -83,8 +83,8 @@ func TestCheck(t *testing.T) {
 	_, otherKey := selfSigned(t)
 	tests := []struct {
 		name   string
-		files  map[string]string // pgproxy.yaml is the configuration
-		stdout string            // with DIR for the directory
+		files  map[string]string // files to create; pgproxy.yaml is the configuration
+		stdout string            // expected output, with DIR in place of the directory
 		stderr string
 		status int
 	}{
@@ -178,7 +178,7 @@ func TestCheck(t *testing.T) {
 					"watchdog: {listen: \"*:9000\", secret_file: secret, members: [{name: h1, address: \"10.0.0.1:9000\"}]}\n",
 				"short":        "hunter2\n",
 				"secret":       clusterSecret + "hunter2\n",
-				"data/raft.db": "", // of the first release, which took weak ones
+				"data/raft.db": "", // marks a member of the first release, which accepted weak secrets
 			},
 			stderr: "warning: DIR/pgproxy.yaml:1:1: auth.hba_file: is not set, and this member was set up by the first release: superusers and replication get in from everywhere; a file with the lines of docs/security.md keeps them out\n" +
 				"warning: DIR/pgproxy.yaml:8:30: watchdog.secret_file: has two secrets: members that show either are trusted; take the old one out when all show the new one\n" +
@@ -353,12 +353,13 @@ func TestCheck(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			if text := tt.files["pgproxy.yaml"]; tt.status == exitOK && !strings.Contains(text, "pcp: ") {
-				tt.files["pgproxy.yaml"] = text + "pcp: {unix_socket: pcp.sock}\n" // not that of a pgproxy of this machine
+				// Avoid the socket of a real pgproxy on this machine.
+				tt.files["pgproxy.yaml"] = text + "pcp: {unix_socket: pcp.sock}\n"
 			}
 			dir := writeFiles(t, tt.files)
 			status, stdout, stderr := pgproxy(t, "check", "-c", filepath.Join(dir, "pgproxy.yaml"))
 			plain := strings.NewReplacer(dir, "DIR",
-				// What is allowed depends on who runs the test.
+				// The allowed modes depend on the user who runs the test.
 				"it must be 0640 or less", "MODE", "it must be 0600 or less, or 0640 and owned by root", "MODE")
 			if got := plain.Replace(stdout); got != tt.stdout {
 				t.Errorf("stdout: got\n%s\nwant\n%s", got, tt.stdout)
@@ -390,7 +391,7 @@ func TestCheckTakesTheReference(t *testing.T) {
 	}
 }
 
-// reference returns a copy of the reference file that names no pgproxy of this machine.
+// reference returns a copy of the reference file that does not point to a real pgproxy on this machine.
 func reference(t *testing.T) string {
 	t.Helper()
 	text, err := os.ReadFile("../../configs/pgproxy.yaml")
@@ -404,10 +405,10 @@ func reference(t *testing.T) string {
 	return filepath.Join(writeFiles(t, map[string]string{"pgproxy.yaml": own}), "pgproxy.yaml")
 }
 
-// TestCheckServers: only --servers connects to servers, and to all of them at the same time. Here each answers when
-// all logins are there.
+// TestCheckServers checks that only --servers connects to the servers, and that it connects to all of them
+// concurrently. The fake servers respond only after all logins have arrived.
 func TestCheckServers(t *testing.T) {
-	const logins = 7 // two to each of the others, and the monitor's
+	const logins = 7 // two for each of the other servers, plus the monitor role's logins
 	var there atomic.Int32
 	all := make(chan struct{})
 	var addresses []any

@@ -6,7 +6,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/manpage"
 )
 
-// commands returns what pgproxy can do, in the order of its help.
+// commands returns the subcommands that this package provides. The operator commands come from package
+// console.
 func commands() []*cobra.Command {
 	return []*cobra.Command{
 		newRunCobraCommand(),

@@ -12,11 +12,12 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// The demo is a program of its own, and a package: database hosts need neither its network namespaces nor what makes
-// servers there.
+// demoProgram is the name of the demo binary and of its package. It is separate so that database hosts do not
+// carry the code that creates network namespaces and test servers.
 const demoProgram = "pgproxy-demo"
 
-// demoRunsVariable tells the demo which pgproxy its hosts run: the one that was asked for a demo.
+// demoRunsVariable is the environment variable that passes the path of this binary to the demo, which runs it
+// on its hosts.
 const demoRunsVariable = "PGPROXY_DEMO_RUNS"
 
 func newDemoCommand() *cobra.Command {
@@ -27,13 +28,14 @@ func newDemoCommand() *cobra.Command {
 virtual address. pgproxy demo --help lists what can be done to them. This starts ` + demoProgram + `, which the package
 of that name has.`,
 		Args:               cobra.ArbitraryArgs,
-		DisableFlagParsing: true, // they are the demo's
+		DisableFlagParsing: true, // pass all flags through to pgproxy-demo
 		ValidArgsFunction:  completeDemo,
 		RunE:               func(_ *cobra.Command, args []string) error { return becomeDemo(args) },
 	}
 }
 
-// becomeDemo replaces this process, so that signals and the exit status are the demo's own.
+// execDemo replaces this process with the demo binary, so that the demo receives signals directly and sets
+// the exit status.
 func becomeDemo(args []string) error {
 	program, err := findDemo()
 	if err != nil {
@@ -49,7 +51,8 @@ func becomeDemo(args []string) error {
 	return nil
 }
 
-// findDemo looks next to this program, where make and the packages put it, and in PATH.
+// findDemo returns the path of the demo binary. It looks in the directory of this binary, where make and the
+// packages install it, and then in PATH.
 func findDemo() (string, error) {
 	if self, err := os.Executable(); err == nil {
 		if program, err := exec.LookPath(filepath.Join(filepath.Dir(self), demoProgram)); err == nil {
@@ -63,7 +66,7 @@ func findDemo() (string, error) {
 	return program, nil
 }
 
-// completeDemo asks the demo what a shell can offer after `pgproxy demo`.
+// completeDemo runs the demo binary to get the shell completions for `pgproxy demo`.
 func completeDemo(cmd *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
 	program, err := findDemo()
 	if err != nil {
@@ -74,7 +77,7 @@ func completeDemo(cmd *cobra.Command, args []string, word string) ([]string, cob
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
-	// The last line is a colon and the directive.
+	// The last line of cobra's output is a colon followed by the completion directive.
 	offers := strings.Split(strings.TrimSpace(string(out)), "\n")
 	last := len(offers) - 1
 	directive, err := strconv.Atoi(strings.TrimPrefix(offers[last], ":"))

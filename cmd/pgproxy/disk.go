@@ -14,7 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/unixsocket"
 )
 
-// diskCommand carries out, as root, what the pgproxy of this host may not do itself.
+// diskCommand implements pgproxy disk, the service that performs the DRBD and mount operations that need root
+// on behalf of this host's pgproxy.
 type diskCommand struct {
 	ConfigFile string
 }
@@ -32,7 +33,8 @@ It has to run as root, beside pgproxy run, and does nothing by itself.`,
 	return cmd
 }
 
-// Run serves until ctx ends. It refuses a resource on which no commit would be safe.
+// Run serves requests until ctx is canceled. It refuses to start if the DRBD configuration could lose
+// commits.
 func (c *diskCommand) Run(ctx context.Context) error {
 	if c.ConfigFile != "" {
 		if err := onlyRootWrites(c.ConfigFile); err != nil {
@@ -53,7 +55,8 @@ func (c *diskCommand) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Wrong options in the kernel are no reason to refuse: only a Service that runs can have them recorded.
+	// Check only the configuration files. Unsafe options in the kernel must not prevent the start, because
+	// only a running Service can report them to the cluster.
 	if lacks := storage.LacksInFiles(ctx, drbd.Execute); len(lacks) > 0 {
 		return fmt.Errorf("the disk is not safe yet:\n  %s", strings.Join(lacks, "\n  "))
 	}
@@ -62,7 +65,7 @@ func (c *diskCommand) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// The user that pgproxy runs as owns its directory.
+	// The owner of data_dir is the user that pgproxy runs as. Give the socket to that user.
 	info, err := os.Stat(f.Config.DataDir)
 	if err != nil {
 		return fmt.Errorf("find the user of pgproxy: %w", err)

@@ -63,7 +63,7 @@ func resolveAsRoot(path string) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		path = cwd + "/" + path // filepath.Join would remove "link/.."
+		path = cwd + "/" + path // filepath.Join would wrongly simplify "link/.."
 	}
 	at, links := "/", 0
 	for rest := path; rest != ""; {
@@ -76,14 +76,14 @@ func resolveAsRoot(path string) (string, error) {
 		}
 		next := filepath.Join(at, name)
 		target, err := os.Readlink(next)
-		if err != nil { // not a link, or missing: the next check reports that
+		if err != nil { // next is not a link, or is missing; a later check reports a missing directory
 			at = next
 			continue
 		}
 		if links++; links > maxLinks {
 			return "", &fs.PathError{Op: "resolve", Path: path, Err: syscall.ELOOP}
 		}
-		// The owner of a link can replace it only where he may write the directory.
+		// The owner of a symbolic link can replace it only if that user can also write to the directory.
 		if err := checkOwned(next, false); err != nil && checkOwned(at, false) != nil {
 			return "", err
 		}
@@ -94,8 +94,9 @@ func resolveAsRoot(path string) (string, error) {
 	return at, nil
 }
 
-// checkOwned returns an error unless root, or the user of this process, owns path and nobody else may write it. With
-// stickyOK it accepts a directory such as /tmp, where others can replace only their own entries.
+// checkOwned returns an error unless root or the user of this process owns path and no other user can write
+// to it. With stickyOK it accepts a directory such as /tmp, where other users can replace only their own
+// entries.
 func checkOwned(path string, stickyOK bool) error {
 	info, err := os.Lstat(path)
 	if err != nil {

@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// pgproxy disk runs as root: it goes by no file that somebody else could change.
+// TestOnlyRootWrites checks that pgproxy disk, which runs as root, rejects files that another user could
+// change.
 func TestOnlyRootWrites(t *testing.T) {
 	dir := t.TempDir()
 	file, open, link := filepath.Join(dir, "pgproxy.yaml"), filepath.Join(dir, "open"), filepath.Join(dir, "link")
@@ -39,8 +40,8 @@ func TestMountPointIsCheckedBeforeEachMount(t *testing.T) {
 	const nobody = 65534
 	for _, tt := range []struct {
 		name, mount string
-		change      func() error // after the service has started
-		want        string       // in the error; "" if the mount runs
+		change      func() error // runs after the service has started
+		want        string       // expected part of the error; empty if the mount succeeds
 	}{
 		{name: "directory", mount: "srv/data"},
 		{name: "link", mount: "link/"},

@@ -9,7 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/failover/drbd"
 )
 
-// newFencePeerCommand is what DRBD calls, as root, before a host goes on without the other one.
+// newFencePeerCommand returns the fence-peer handler. DRBD runs it as root before this host continues to
+// write without its peer.
 func newFencePeerCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "fence-peer",
@@ -25,14 +26,15 @@ frozen until pgproxy lets them go on.`,
 			}
 			alone, err := drbd.Client{Socket: drbd.Socket}.MayGoAlone(cmd.Context(), resource)
 			if err != nil {
-				return err // DRBD takes the exit status of an error for no answer
+				return err // DRBD treats exit status 1 as no decision and keeps I/O frozen
 			}
 			return exitStatus(drbd.FenceCode(alone))
 		},
 	}
 }
 
-// newUnfencePeerCommand is what DRBD calls, as root, when it has brought the other disk up to date.
+// newUnfencePeerCommand returns the unfence-peer handler. DRBD runs it as root after it has resynchronized
+// the peer's disk.
 func newUnfencePeerCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "unfence-peer",
@@ -51,7 +53,7 @@ other host may take over again.`,
 	}
 }
 
-// handlerResource returns the resource for which DRBD calls a handler (drbd.conf(5), handlers).
+// handlerResource returns the name of the resource for which DRBD has run a handler (drbd.conf(5), handlers).
 func handlerResource() (string, error) {
 	if resource := os.Getenv("DRBD_RESOURCE"); resource != "" {
 		return resource, nil

@@ -8,14 +8,15 @@ import (
 	"path/filepath"
 )
 
-// The first release took secrets that somebody had typed, and showed the monitor's password by md5 to whoever
-// answered at a server's address. A member that was set up so goes on, with warnings: an upgrade must not
-// keep it from its servers, nor from starting. Newer ones are told apart by a file in data_dir.
+// The first release accepted weak, hand-typed secrets, and sent the monitor password with md5 authentication
+// to any server that requested it. A member that the first release set up keeps this behavior, with warnings,
+// because an upgrade must not prevent it from starting or from reaching its servers. A marker file in
+// data_dir identifies members that later releases set up.
 
-// releaseFile is what a newer release leaves in the data_dir that it makes.
+// releaseFile is the marker file that releases after the first one write into a new data_dir.
 const releaseFile = "release"
 
-// fromFirstRelease reports whether a data_dir was made by the first release.
+// fromFirstRelease reports whether dataDir was created by the first release.
 func fromFirstRelease(dataDir string) bool {
 	exists := func(name string) bool {
 		_, err := os.Stat(filepath.Join(dataDir, name))
@@ -24,7 +25,8 @@ func fromFirstRelease(dataDir string) bool {
 	return exists("raft.db") && !exists(releaseFile)
 }
 
-// noteRelease is called before anything else is written to data_dir.
+// writeReleaseFile creates releaseFile if dataDir has no Raft log yet. It must be called before anything else
+// is written to dataDir.
 func noteRelease(dataDir string) error {
 	if _, err := os.Stat(filepath.Join(dataDir, "raft.db")); !errors.Is(err, fs.ErrNotExist) {
 		return nil

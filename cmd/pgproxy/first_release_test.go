@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// TestFromFirstRelease: a data_dir is the first release's if it was there before this one.
+// TestFromFirstRelease checks that a data_dir counts as the first release's only if it existed before this
+// release started.
 func TestFromFirstRelease(t *testing.T) {
 	old, fresh := t.TempDir(), filepath.Join(t.TempDir(), "pgproxy")
 	raft := func(dir string) {
@@ -16,7 +17,7 @@ func TestFromFirstRelease(t *testing.T) {
 		}
 	}
 	raft(old)
-	for range 2 { // starts
+	for range 2 { // simulate two starts
 		for _, dir := range []string{old, fresh} {
 			if err := noteRelease(dir); err != nil {
 				t.Fatal(err)

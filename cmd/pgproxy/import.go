@@ -21,12 +21,12 @@ import (
 // maxImportFile is the size limit of each imported file, in bytes. A userlist.txt with 50,000 SCRAM verifiers fits.
 const maxImportFile = 8 << 20
 
-// importCommand writes pgproxy's configuration from that of pgpool-II or PgBouncer.
+// importCommand implements pgproxy import, which converts a pgpool-II or PgBouncer configuration.
 type importCommand struct {
-	Source string            // pgpool.conf or pgbouncer.ini
-	Others map[string]string // files that belong to it, by their last name
-	Output string            // directory
-	Force  bool              // replace files, but for secrets
+	Source string            // path of pgpool.conf or pgbouncer.ini
+	Others map[string]string // paths of companion files, by base name
+	Output string            // output directory
+	Force  bool              // overwrite existing files, but keep the existing secrets
 	Stdout io.Writer
 }
 
@@ -55,10 +55,11 @@ made. Comments and the summary say what has become of every setting that was not
 	return cmd
 }
 
-// companions are files that belong to a pgpool.conf or pgbouncer.ini. They are found beside it, and may be named, too.
+// companions are the names of files that accompany a pgpool.conf or pgbouncer.ini. The importer finds them in
+// the same directory, or they can be given on the command line.
 var companions = []string{"pool_hba.conf", "pool_passwd", "pcp.conf", "pgpool_node_id", "userlist.txt", "pg_hba.conf", "hba.conf"}
 
-// take finds the main one of the files on the command line.
+// parseArgs splits the command line's files into the main configuration file and its companions.
 func (c *importCommand) take(files []string) error {
 	c.Source, c.Others = "", make(map[string]string)
 	for _, file := range files {
@@ -77,7 +78,8 @@ func (c *importCommand) take(files []string) error {
 	return nil
 }
 
-// Run writes the files and prints the summary. Where one of them is there already it writes none.
+// Run writes the files and prints a summary. Unless Force is set, it writes nothing if any of the files
+// exists.
 func (c *importCommand) Run() error {
 	read := func(path string) ([]byte, error) { return inputlimit.ReadFile(path, maxImportFile) }
 	result, err := importer.Import(c.Source, importer.Options{ReadFile: read, Secret: c.secret, Others: c.Others})
@@ -106,9 +108,11 @@ func (c *importCommand) Run() error {
 	return nil
 }
 
-// secret returns a new secret, or the one that an earlier import has made: members and roles may have it already.
+// secret returns the secret with this name from an earlier import, or a new one. An existing secret is reused
+// because members and roles may already use it.
 func (c *importCommand) secret(name string) string {
-	earlier, _ := filepath.Glob(filepath.Join(c.Output, "*", name)) // the pattern is well-formed, but for a strange directory
+	// Glob fails only if the directory name contains pattern syntax.
+	earlier, _ := filepath.Glob(filepath.Join(c.Output, "*", name))
 	for _, path := range append(earlier, filepath.Join(c.Output, name)) {
 		if text, err := secretfile.Read(path); err == nil {
 			return text
@@ -117,7 +121,8 @@ func (c *importCommand) secret(name string) string {
 	return newSecret()
 }
 
-// writeImported writes a file anew, so that it has its mode from the start.
+// writeImported removes and recreates a file, so that it has the right permissions before any data is
+// written.
 func writeImported(path string, file importer.File) error {
 	mode := fs.FileMode(0o644)
 	if file.Secret {
@@ -132,7 +137,7 @@ func writeImported(path string, file importer.File) error {
 	return os.WriteFile(path, file.Data, mode)
 }
 
-// summary says what was written, what has become of the settings, and how to go on.
+// summary describes how the settings were converted, which files were written, and what to do next.
 func (c *importCommand) summary(r *importer.Result) string {
 	var b strings.Builder
 	taken := 0

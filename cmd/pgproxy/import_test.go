@@ -26,7 +26,8 @@ memory_cache_enabled = on
 	return dir, config
 }
 
-// TestImportIsAccepted: pgproxy check takes what import has written, with its secrets, as it is.
+// TestImportIsAccepted checks that pgproxy check accepts the unmodified output of import, including its
+// secrets.
 func TestImportIsAccepted(t *testing.T) {
 	dir, config := oldFiles(t)
 	out := filepath.Join(dir, "new")
@@ -49,7 +50,8 @@ func TestImportIsAccepted(t *testing.T) {
 	}
 }
 
-// TestImportKeepsFiles: a second import replaces nothing unasked, and never a secret, which members and roles have.
+// TestImportKeepsFiles checks that a second import overwrites files only with --force, and never changes a
+// secret.
 func TestImportKeepsFiles(t *testing.T) {
 	dir, config := oldFiles(t)
 	out := filepath.Join(dir, "new")

@@ -9,11 +9,11 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// secretLength is the length of a new secret in bytes: as long as the keys that are
-// derived from it.
+// secretLength is the length of a new secret in bytes. It matches the length of the keys that are derived
+// from it.
 const secretLength = 32
 
-// keygenCommand prints a new secret, on one line as secret files have it.
+// keygenCommand implements pgproxy keygen, which prints a new secret in the one-line format of secret files.
 type keygenCommand struct {
 	Stdout io.Writer
 }
@@ -37,9 +37,9 @@ func (c *keygenCommand) Run() error {
 	return nil
 }
 
-// newSecret returns a secret as one line of text.
+// newSecret returns a random secret in base64.
 func newSecret() string {
 	var secret [secretLength]byte
-	rand.Read(secret[:]) // never fails; it ends the program instead (crypto/rand)
+	rand.Read(secret[:]) // crypto/rand.Read crashes the process instead of returning an error
 	return base64.StdEncoding.EncodeToString(secret[:])
 }

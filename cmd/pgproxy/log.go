@@ -7,8 +7,7 @@ import (
 	"github.com/pgproxy/pgproxy/configs"
 )
 
-// newLogger returns the program's logger and its level. The configuration has been
-// validated.
+// newLogger returns the logger and the variable that controls its level. cfg must have been validated.
 func newLogger(cfg configs.LogConfig, w io.Writer) (*slog.Logger, *slog.LevelVar) {
 	level := new(slog.LevelVar)
 	level.Set(slogLevel(cfg.Level))

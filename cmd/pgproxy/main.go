@@ -1,6 +1,5 @@
-// Command pgproxy is a PostgreSQL proxy that knows the cluster behind it: clients
-// connect to one address, writes go to the primary, reads are spread over the
-// standbys.
+// Command pgproxy is a PostgreSQL proxy with connection pooling, load balancing and failover. Clients connect
+// to one address. Writes go to the primary, and reads are balanced across the standbys.
 package main
 
 import (
@@ -19,7 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/pcp/console"
 )
 
-// Exit statuses.
+// These are the exit statuses of the process.
 const (
 	exitOK      = 0
 	exitFailure = 1
@@ -32,12 +31,12 @@ func main() {
 		os.Exit(console.Main("pgproxy", version))
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	// The first signal ends orderly; the second one at once.
+	// The first signal starts a graceful shutdown. A second signal terminates the process immediately.
 	context.AfterFunc(ctx, stop)
 	os.Exit(run(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
 }
 
-// run is the whole program but for the process: tests call it, also several at once.
+// run executes one command line and returns the exit status. Tests may call it concurrently.
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	root := newRootCommand()
 	root.SetArgs(args)
@@ -47,7 +46,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	return report(root.ExecuteContext(ctx), stderr)
 }
 
-// report tells the user what has gone wrong and returns the exit status.
+// report prints err and returns the corresponding exit status.
 func report(err error, stderr io.Writer) int {
 	if err == nil {
 		return exitOK
@@ -66,12 +65,12 @@ func report(err error, stderr io.Writer) int {
 	return exitFailure
 }
 
-// usageError is a command line that cannot be understood.
+// usageError wraps an error in the command line. It results in exitUsage.
 type usageError struct{ error }
 
 func (e usageError) Unwrap() error { return e.error }
 
-// exitStatus ends the program with that status, and nothing is printed: whoever has called it knows what it means.
+// exitStatus is an error that makes the process exit with the given status without printing a message.
 type exitStatus int
 
 // Error implements error.
@@ -81,7 +80,7 @@ func newRootCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:           "pgproxy",
 		Short:         "A PostgreSQL proxy that knows the cluster behind it",
-		SilenceErrors: true, // report writes them
+		SilenceErrors: true, // report prints errors
 		SilenceUsage:  true,
 		Args:          cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -121,7 +120,7 @@ func newRootCommand() *cobra.Command {
 	return root
 }
 
-// noArgs is for commands that need flags only.
+// noArgs is the argument validator for commands that accept only flags.
 func noArgs(cmd *cobra.Command, args []string) error {
 	if len(args) > 0 {
 		return usageError{fmt.Errorf("unexpected argument %q; see %s --help", args[0], cmd.CommandPath())}

@@ -16,7 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/configs"
 )
 
-// pgproxy runs the program in this process.
+// pgproxy runs a command line in the test process.
 func pgproxy(t *testing.T, args ...string) (status int, stdout, stderr string) {
 	t.Helper()
 	var out, errOut bytes.Buffer
@@ -48,7 +48,7 @@ func TestUsage(t *testing.T) {
 	}
 }
 
-// TestNoCommand: who types the name alone gets the help.
+// TestNoCommand checks that pgproxy without arguments prints the help.
 func TestNoCommand(t *testing.T) {
 	status, stdout, stderr := pgproxy(t)
 	if status != exitUsage || !strings.Contains(stdout, "Print the version") || stderr != "pgproxy: no command; pgproxy --help lists them\n" {
@@ -56,7 +56,8 @@ func TestNoCommand(t *testing.T) {
 	}
 }
 
-// TestManPage: all commands are there, those of operators too, and no line is a request by accident.
+// TestManPage checks that the manual page includes the operator commands, and that no help line is mistaken
+// for a roff request.
 func TestManPage(t *testing.T) {
 	status, stdout, stderr := pgproxy(t, "man")
 	if status != exitOK || stderr != "" {
@@ -79,7 +80,7 @@ func TestManPage(t *testing.T) {
 	}
 }
 
-// TestDemoIsNotInstalled: the answer names what is missing.
+// TestDemoIsNotInstalled checks that the error names the missing package.
 func TestDemoIsNotInstalled(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	const want = "pgproxy: the demo is a program of its own: install the package pgproxy-demo, or put pgproxy-demo next to pgproxy\n"
@@ -154,7 +155,7 @@ func TestVersion(t *testing.T) {
 	}
 }
 
-// failingWriter is a full disk or a closed pipe.
+// failingWriter simulates a full disk or a closed pipe.
 type failingWriter struct{}
 
 func (failingWriter) Write([]byte) (int, error) { return 0, io.ErrClosedPipe }
@@ -169,7 +170,7 @@ func TestOutputThatCannotBeWritten(t *testing.T) {
 	}
 }
 
-// TestRunConcurrently shows that nothing of a run is shared with another.
+// TestRunConcurrently checks that concurrent calls of run share no state.
 func TestRunConcurrently(t *testing.T) {
 	var wg sync.WaitGroup
 	for i := range 3 {

@@ -20,7 +20,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy"
 )
 
-// newOperator makes the operator's interface; nil where none is asked for.
+// newOperator returns the operator API server, or nil if the configuration has no pcp listener.
 func (m *member) newOperator(registry prometheus.Registerer) (*pcp.Server, error) {
 	if m.cfg.PCP.Listen == "" && m.cfg.PCP.UnixSocket == "" && m.cfg.PCP.Pgpool.Listen == "" {
 		return nil, nil
@@ -32,12 +32,12 @@ func (m *member) newOperator(registry prometheus.Registerer) (*pcp.Server, error
 	return pcp.New(m.cfg.PCP, m.operatorDeps(members, m.secrets.token, registry))
 }
 
-// newPgpool makes the interface for pgpool-II's programs; nil where none is asked for.
+// newPgpool returns the server for pgpool-II's pcp_* tools, or nil if pcp.pgpool.listen is not set.
 func (m *member) newPgpool() *pgpool.Server {
 	if m.cfg.PCP.Pgpool.Listen == "" {
 		return nil
 	}
-	_, port, _ := net.SplitHostPort(m.cfg.Listen.Address) // "" where there is none
+	_, port, _ := net.SplitHostPort(m.cfg.Listen.Address) // port is empty if listen.address is not set
 	return pgpool.New(m.cfg.PCP.Pgpool, pgpool.Deps{Member: m.cfg.Name, Port: port, Operator: m.operator.Local, Refused: m.operator.CountRefusedLogin, Logger: m.log})
 }
 
@@ -97,7 +97,7 @@ func (m *member) activity(ctx context.Context, backend string, pids []uint32) (m
 	return all, err
 }
 
-// blockers names the sessions that hold up the replay of this host's server.
+// blockers describes the sessions that block WAL replay on this host's server.
 func (m *member) blockers(ctx context.Context) string {
 	if m.agent == nil {
 		return ""
@@ -105,7 +105,7 @@ func (m *member) blockers(ctx context.Context) string {
 	return m.agent.Blockers(ctx)
 }
 
-// operate answers an operator who has asked another member.
+// operate handles a request that another member has forwarded, for an operator or for its status page.
 func (m *member) operate(_ context.Context, verb string, order json.RawMessage) (json.RawMessage, error) {
 	if verb == page.LoadVerb && m.page != nil {
 		return m.page.Answer()
@@ -114,7 +114,8 @@ func (m *member) operate(_ context.Context, verb string, order json.RawMessage) 
 	return pcp.Answer(&deps, verb, order)
 }
 
-// paused is about the sessions of this member; a witness has none.
+// paused reports whether a pause is in effect on this member, and how many of its sessions still run on the
+// primary. A witness has no sessions.
 func (m *member) paused() (active bool, running int) {
 	if m.server == nil {
 		return m.watchdog.State().Paused != nil, 0
@@ -129,7 +130,8 @@ func (m *member) kill(id uint64) error {
 	return m.server.Kill(id)
 }
 
-// leaseEnd returns when this member's lease ends or ended; the member's start if it never had one.
+// leaseEnd returns when this member's lease expires or expired. It returns the start time of the member if it
+// never had a lease.
 func (m *member) leaseEnd() time.Time {
 	if end := m.watchdog.LeaseEnd(); !end.IsZero() {
 		return end
@@ -148,7 +150,7 @@ func (m *member) watchdogStatus() pcp.WatchdogStatus {
 	return out
 }
 
-// problems returns the lines of /readyz about problems that need an operator.
+// problems returns the lines that /readyz prints for problems that need an operator.
 func (m *member) problems() []string { return problemLines(m.public.Cluster.State()) }
 
 // problemLines returns a line for each problem that needs an operator.
@@ -176,7 +178,7 @@ func (m *member) checks(backend string) pcp.Checks {
 	return c
 }
 
-// tellLoss has all members know what this one's server discards, or why that is unknown.
+// reportLoss records in the cluster state which WAL this host's server is discarding, or why that is unknown.
 func (m *member) tellLoss(lost *cluster.Loss, unknown string) {
 	c := cluster.Command{Kind: cluster.KindLoss, Backend: m.ownBackend(), Lost: lost, Reason: unknown}
 	if !c.Known(m.watchdog.State()) {
@@ -187,16 +189,17 @@ func (m *member) tellLoss(lost *cluster.Loss, unknown string) {
 	}
 }
 
-// tellEnded has all members know which sessions this one's server has ended to become the primary.
+// reportEndedSessions records in the cluster state which sessions this host's server terminated in order to
+// be promoted.
 func (m *member) tellEnded(sessions string) {
 	c := cluster.Command{Kind: cluster.KindSessionsEnded, Backend: m.ownBackend(), Reason: sessions}
 	if c.Known(m.watchdog.State()) {
-		_ = m.propose(context.Background(), c) // the log has them, too
+		_ = m.propose(context.Background(), c) // a failure is harmless, because the pgproxy log also lists the sessions
 	}
 }
 
-// ownBackend returns the server of this host, which has an agent.
+// ownBackend returns the name of the backend that this member's agent manages. The member must have an agent.
 func (m *member) ownBackend() string {
 	i := slices.IndexFunc(m.cfg.Backends, func(b proxy.BackendConfig) bool { return b.Agent == m.cfg.Name })
-	return m.cfg.Backends[i].Name // validation has seen that there is one
+	return m.cfg.Backends[i].Name // validation guarantees that such a backend exists
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/outcome"
 )
 
-// newOutcome makes the parts that observe whether clients can connect and write.
+// newOutcome creates the components that observe whether clients can connect and write.
 func (m *member) newOutcome() {
 	m.reach = &outcome.Reach{Member: m.cfg.Name, State: m.watchdog.State, Connect: m.connectTo}
 	if m.server == nil {
@@ -60,10 +60,12 @@ func (m *member) connectTo(ctx context.Context, address string) error {
 	return conn.Close()
 }
 
-// failedFor is how long a member that could not put a virtual IP on its interface is passed over for it.
+// addressFailurePenalty is how long a member is skipped for a virtual IP after it failed to add that IP to
+// its interface.
 const failedFor = time.Minute
 
-// missingAddresses remembers which virtual IPs were given to this member and have not appeared on its interface.
+// missingAddresses tracks the virtual IPs that are assigned to this member but have not appeared on its
+// interface.
 type missingAddresses struct {
 	mu struct {
 		sync.Mutex
@@ -71,7 +73,8 @@ type missingAddresses struct {
 	}
 }
 
-// complete fills in Missing and Failed. A member without a lease is not meant to hold anything.
+// complete sets Missing and Failed in each link. An address counts as missing only until the time that wanted
+// returns, because a member without a lease must not hold any address.
 func (a *missingAddresses) complete(links []cluster.Link, wanted func(address string) time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -88,7 +91,8 @@ func (a *missingAddresses) complete(links []cluster.Link, wanted func(address st
 			delete(a.mu.since, l.Address)
 		} else if since, ok := a.mu.since[l.Address]; !ok {
 			a.mu.since[l.Address] = now
-		} else if l.Missing = now.Sub(since); l.Missing >= cluster.OutageAfter && l.Foreign == "" { // a stranger is no fault of this member
+		} else if l.Missing = now.Sub(since); l.Missing >= cluster.OutageAfter && l.Foreign == "" {
+			// A host outside the cluster that uses the address is not this member's failure.
 			a.mu.failed[l.Address] = now
 		}
 		l.Failed = now.Sub(a.mu.failed[l.Address]) < failedFor

@@ -12,7 +12,7 @@ import (
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 
-// readAddresses returns the virtual addresses for read-only sessions.
+// readAddresses returns the configured virtual IPs for reads.
 func readAddresses(c *configs.Config) (all []proxy.ReadAddress) {
 	for i := range c.VIP {
 		if p, err := netip.ParsePrefix(c.VIP[i].Address); err == nil && c.VIP[i].Role == vip.RoleStandby {
@@ -22,16 +22,17 @@ func readAddresses(c *configs.Config) (all []proxy.ReadAddress) {
 	return all
 }
 
-// lateness knows since when the standby of this host has been too late for read-only sessions.
+// lagTracker tracks whether this host's standby lags too much to hold a virtual IP for reads, and for how
+// long.
 type lateness struct {
 	mu struct {
 		sync.Mutex
-		since   time.Time // zero: it is not
-		standby time.Time // when the State last had it as a standby
+		since   time.Time // when the lag began to exceed the limit; zero if it does not
+		standby time.Time // last time that the cluster state listed the server as a standby
 	}
 }
 
-// of returns what is to be reported of a standby that is seen so.
+// reads compares the observed lag with maxLag and returns the result for the member's report.
 func (l *lateness) of(o cluster.Observation, maxLag time.Duration) cluster.Reads {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -45,8 +46,9 @@ func (l *lateness) of(o cluster.Observation, maxLag time.Duration) cluster.Reads
 	return cluster.Reads{Late: max(time.Since(l.mu.since), 1)}
 }
 
-// standbyUntil returns when the backend was last a standby, if it is the primary now or may become it. Otherwise it returns
-// the zero time. Any operation counts, because the leader decides about the address in the pass that records the new primary.
+// standbyUntil returns when the backend was last a standby, if it is the primary or may become the primary.
+// Otherwise it returns the zero time. Any running operation counts, because the leader reassigns the virtual
+// IP in the same pass that records the new primary.
 func (l *lateness) standbyUntil(s *cluster.State, backend string) time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -60,14 +62,14 @@ func (l *lateness) standbyUntil(s *cluster.State, backend string) time.Time {
 	return time.Time{}
 }
 
-// addLateness completes the links of the addresses for read-only sessions.
+// addReadStatus sets Link.Reads for each virtual IP for reads.
 func (m *member) addLateness(links []cluster.Link) {
 	if !slices.ContainsFunc(m.cfg.VIP, func(c vip.Config) bool { return c.Role == vip.RoleStandby }) {
 		return
 	}
 	reads := m.late.of(m.monitor.Observations()[m.running.Load().managed()], m.running.Load().Balance.MaxLag)
 	standbyUntil := m.late.standbyUntil(m.watchdog.State(), m.running.Load().managed())
-	for i := range links { // in the order of the configuration
+	for i := range links { // links and cfg.VIP have the same order
 		if m.cfg.VIP[i].Role == vip.RoleStandby {
 			own := reads
 			own.StandbysOnly = m.cfg.VIP[i].Fallback == vip.FallbackNone

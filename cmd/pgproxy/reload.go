@@ -23,24 +23,25 @@ import (
 	"github.com/pgproxy/pgproxy/proxy"
 )
 
-// fileLook is how often it is looked whether the configuration file was changed. A
-// changed one is taken when it has not changed any more between two looks: whoever
-// writes it may not be done.
+// filePollInterval is how often the configuration file is checked for changes. A changed file is loaded only
+// after it has stayed the same for two checks, because the writer may not have finished.
 const fileLook = time.Second
 
-// maxFault bounds what the other members are told of a faulty file, in bytes. The log has all of it.
+// maxErrorText limits the configuration error that is reported to other members, in bytes. The pgproxy log
+// has the full text.
 const maxFault = 1000
 
-// activeConfig is a configuration by which a member runs. It is immutable.
+// activeConfig is a configuration that is in effect on a member, with values derived from it. It is
+// immutable.
 type activeConfig struct {
 	*configs.Config
-	specs []cluster.Spec // the backends
-	file  string         // stands for specs in reports
+	specs []cluster.Spec // backends in the form that the cluster state uses
+	file  string         // text form of specs and the synchronous settings, for comparison between members
 	keys  configs.Keys
-	read  map[string]readFile // what a reload reads again, by key
+	read  map[string]readFile // referenced files that a reload rereads, by configuration key
 }
 
-// readFile stands for a file as it was when the configuration was loaded.
+// fileDigest records the path and content hash of a file at the time the configuration was loaded.
 type readFile struct {
 	path    string
 	content [sha256.Size]byte
@@ -51,7 +52,8 @@ func newActiveConfig(cfg *configs.Config) *activeConfig {
 	for _, b := range cfg.Backends {
 		f.specs = append(f.specs, cluster.Spec{Name: b.Name, Address: b.Address, Weight: b.Weight, Agent: b.Agent, MaxConnections: b.MaxConnections, Storage: b.Storage})
 	}
-	// Members of the last release, which know no storage, have to report the same.
+	// Omit an empty Storage field, so that the fingerprint matches that of members of the previous release,
+	// which do not have the field.
 	f.file = strings.ReplaceAll(fmt.Sprintf("%+v", f.specs), " Storage:}", "}")
 	if rule := cfg.Failover.Rule(); rule != nil {
 		f.file += fmt.Sprintf(" %+v", *rule)
@@ -59,8 +61,8 @@ func newActiveConfig(cfg *configs.Config) *activeConfig {
 	return f
 }
 
-// readAgain returns the files that a reload reads whether their names have changed or not. One that cannot be read
-// is for those who need it.
+// digestFiles hashes the files that every reload rereads, even if their paths are unchanged. It skips
+// unreadable files, because the code that uses them reports the error.
 func readAgain(c *configs.Config) map[string]readFile {
 	paths := map[string]string{
 		"auth.hba_file": c.Auth.HBAFile, "auth.ident_file": c.Auth.IdentFile, "auth.password_file": c.Auth.PasswordFile,
@@ -83,7 +85,8 @@ func readAgain(c *configs.Config) map[string]readFile {
 	return read
 }
 
-// managed returns the server of this host, which its agent controls under that name until pgproxy is restarted; "" none.
+// managedBackend returns the name of the backend that this member's agent manages, or "" if there is none.
+// The agent keeps that name until pgproxy restarts.
 func (f *activeConfig) managed() string {
 	i := slices.IndexFunc(f.specs, func(s cluster.Spec) bool { return s.Agent == f.Name })
 	if f.Agent == nil || i < 0 {
@@ -92,7 +95,7 @@ func (f *activeConfig) managed() string {
 	return f.specs[i].Name
 }
 
-// rewritten returns the keys whose files have the same name as before and another content.
+// rewritten returns the keys whose files have the same path as in old but different content.
 func (f *activeConfig) rewritten(old *activeConfig) []string {
 	var keys []string
 	for key, file := range f.read {
@@ -104,11 +107,12 @@ func (f *activeConfig) rewritten(old *activeConfig) []string {
 	return keys
 }
 
-// after returns what is in force when next was loaded.
+// afterReload returns the configuration that is in effect after next is loaded. Keys that need a restart keep
+// their values from f.
 func (f *activeConfig) after(next *configs.Config) *activeConfig {
 	n := newActiveConfig(configs.AfterReload(f.Config, next))
 	if agent, ok := f.keys["agent"]; ok {
-		n.keys["agent"] = agent // it goes on with the backend that it was started for
+		n.keys["agent"] = agent // the agent keeps managing the backend that it was started with
 	}
 	return n
 }
@@ -149,7 +153,8 @@ func (f *activeConfig) agent() agent.Bounds {
 	}
 }
 
-// configure puts a configuration in force that was checked, or none of it: all that can fail comes first.
+// configure activates a validated configuration. It applies either all of it or nothing, by running every
+// step that can fail first.
 func (m *member) configure(next *configs.Config) (pcp.Reloaded, error) {
 	old := m.running.Load()
 	if was, is := old.managed(), newActiveConfig(next).managed(); was != is && was != "" && is != "" {
@@ -187,8 +192,7 @@ func (m *member) configure(next *configs.Config) (pcp.Reloaded, error) {
 	}, nil
 }
 
-// watchTargets keeps the monitor in step with the configuration and the State: what only
-// one of them has is probed, too.
+// watchTargets updates the health monitor's targets whenever the configuration or the cluster state changes.
 func (m *member) watchTargets(ctx context.Context) error {
 	var last *activeConfig
 	var watched []health.Target
@@ -211,7 +215,8 @@ func (m *member) watchTargets(ctx context.Context) error {
 	}
 }
 
-// targets are the backends of the file, and those of the State that it does not have.
+// targets returns the backends to probe: those in the configuration file, plus those that are only in the
+// cluster state.
 func (m *member) targets(now *activeConfig) []health.Target {
 	var all []health.Target
 	for _, s := range now.specs {
@@ -225,7 +230,7 @@ func (m *member) targets(now *activeConfig) []health.Target {
 	return all
 }
 
-// addressOf returns where the monitor finds a backend.
+// addressOf returns the address at which the health monitor probes a backend.
 func (m *member) addressOf(backend string) (string, error) {
 	for _, t := range m.targets(m.running.Load()) {
 		if t.Name == backend {
@@ -235,8 +240,7 @@ func (m *member) addressOf(backend string) (string, error) {
 	return "", fmt.Errorf("no backend %q", backend)
 }
 
-// reloader keeps a member in step with its configuration file: on SIGHUP, by an
-// operator's order, and when the file has changed.
+// reloader reloads a member's configuration file on SIGHUP, on pgproxy reload, and when the file changes.
 type reloader struct {
 	member  *member
 	path    string
@@ -245,25 +249,25 @@ type reloader struct {
 	success prometheus.Gauge
 	log     *slog.Logger
 
-	// The goroutine of Run owns the rest.
-	taken pcp.Reloaded      // Before and At, for the next order
-	seen  fileStamp         // at the last look
-	tried [sha256.Size]byte // of the content that was read last, whatever came of it
+	// Only the goroutine that calls Run uses the remaining fields.
+	taken pcp.Reloaded      // Before and At of the last automatic reload, for pgproxy reload to show
+	seen  fileStamp         // modification time and size at the last poll
+	tried [sha256.Size]byte // hash of the content that was last read, whether or not it was valid
 }
 
-// reloadResult is how a reload ended.
+// reloadResult is the result of one reload.
 type reloadResult struct {
 	done pcp.Reloaded
 	err  error
 }
 
-// fileStamp tells whether a file was written.
+// fileStamp holds the file attributes that reveal a write.
 type fileStamp struct {
 	mtime time.Time
 	size  int64
 }
 
-// newReloader returns the reloader of a member that was made of f.
+// newReloader returns a reloader for m, which was created from f.
 func newReloader(m *member, f *loaded, hangup <-chan os.Signal) *reloader {
 	return &reloader{
 		member: m, path: f.Name, hangup: hangup, orders: make(chan chan<- reloadResult), success: m.reloadSuccess, log: m.log,
@@ -271,7 +275,7 @@ func newReloader(m *member, f *loaded, hangup <-chan os.Signal) *reloader {
 	}
 }
 
-// Run reloads until ctx ends.
+// Run handles reloads until ctx is canceled.
 func (r *reloader) Run(ctx context.Context) error {
 	look := time.NewTicker(fileLook)
 	defer look.Stop()
@@ -280,7 +284,7 @@ func (r *reloader) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-r.hangup:
-			if done, _ := r.reload(); len(done.Changed) > 0 { // what came of it is in the log
+			if done, _ := r.reload(); len(done.Changed) > 0 { // reload has already logged any error
 				r.taken = pcp.Reloaded{}
 			}
 		case reply := <-r.orders:
@@ -300,7 +304,7 @@ func (r *reloader) Run(ctx context.Context) error {
 	}
 }
 
-// order has the file read now.
+// request triggers a reload and waits for its result.
 func (r *reloader) order(ctx context.Context) (pcp.Reloaded, error) {
 	reply := make(chan reloadResult, 1)
 	select {
@@ -316,12 +320,12 @@ func (r *reloader) order(ctx context.Context) (pcp.Reloaded, error) {
 	}
 }
 
-// changed tells whether the file has another content than when it was read last, and
-// is not being written.
+// changed reports whether the file's content differs from what was last read and the file has not been
+// written to since the previous poll.
 func (r *reloader) changed() bool {
 	info, err := os.Stat(r.path)
 	if err != nil {
-		return false // while it is being replaced it may be missing
+		return false // the file may be briefly missing while it is replaced
 	}
 	now := fileStamp{info.ModTime(), info.Size()}
 	if now != r.seen {
@@ -332,7 +336,7 @@ func (r *reloader) changed() bool {
 	return err == nil && sha256.Sum256(data) != r.tried
 }
 
-// reload reads and checks the file, puts it in force, and logs what came of it.
+// reload reads, validates and activates the configuration file, and logs the result.
 func (r *reloader) reload() (pcp.Reloaded, error) {
 	done, err := r.readAndConfigure()
 	if err != nil {
@@ -359,7 +363,7 @@ func (r *reloader) reload() (pcp.Reloaded, error) {
 	return done, nil
 }
 
-// readAndConfigure puts what the file says in force, unless it has faults.
+// readAndConfigure reads the configuration file and activates it if it has no errors.
 func (r *reloader) readAndConfigure() (pcp.Reloaded, error) {
 	f, err := readConfig(r.path)
 	if err != nil {
@@ -375,7 +379,7 @@ func (r *reloader) readAndConfigure() (pcp.Reloaded, error) {
 	return r.member.configure(f.Config)
 }
 
-// reload is for operators.
+// reload implements the reload command of the operator API.
 func (m *member) reload(ctx context.Context) (pcp.Reloaded, error) {
 	if m.reloader == nil {
 		return pcp.Reloaded{}, errors.New("this member has no configuration file")
@@ -383,7 +387,7 @@ func (m *member) reload(ctx context.Context) (pcp.Reloaded, error) {
 	return m.reloader.order(ctx)
 }
 
-// runs is for operators.
+// runningConfig returns the digests of the active configuration and the current warnings, for pgproxy check.
 func (m *member) runs() pcp.Running {
 	r := pcp.Running{Member: m.cfg.Name, Keys: m.running.Load().keys}
 	if m.reloader != nil {

@@ -13,10 +13,10 @@ import (
 	"github.com/pgproxy/pgproxy/proxy"
 )
 
-// clusterSecret is like one of pgproxy keygen.
+// clusterSecret has the format of a secret from pgproxy keygen.
 const clusterSecret = "b2xkIHRva2VuIG9mIHRoaXJ0eS10d28gYnl0ZXMhISE=\n"
 
-// newTestMember makes a member of the files, that runs nothing, and returns what has it read them again.
+// newTestMember creates a member from files without running it, and returns a function that reloads them.
 func newTestMember(t *testing.T, files map[string]string) (m *member, dir string, reload func() (pcp.Reloaded, error)) {
 	t.Helper()
 	dir = writeFiles(t, files)
@@ -31,7 +31,7 @@ func newTestMember(t *testing.T, files map[string]string) (m *member, dir string
 	return m, dir, r.reload
 }
 
-// TestRefusedReload: a secret that cannot be used keeps all of the configuration from being put in force.
+// TestRefusedReload checks that an unusable secret prevents the entire reload.
 func TestRefusedReload(t *testing.T) {
 	const config = `name: h1
 data_dir: data
@@ -68,7 +68,8 @@ monitor: {user: `
 	monitor("after")
 }
 
-// TestReloadNamesRewrittenFiles: what files hold has changed, and no key.
+// TestReloadNamesRewrittenFiles checks that a reload reports referenced files whose content changed, even if
+// no key did.
 func TestReloadNamesRewrittenFiles(t *testing.T) {
 	_, dir, reload := newTestMember(t, map[string]string{
 		"pgproxy.yaml": "data_dir: data\nbackends: [{name: h1, address: \"127.0.0.1:1\"}]\n" +
@@ -94,7 +95,8 @@ func TestReloadNamesRewrittenFiles(t *testing.T) {
 	}
 }
 
-// TestChangedFile: a file is taken when it is another one and nobody writes to it.
+// TestChangedFile checks that a file is reloaded only if its content changed and it is no longer being
+// written.
 func TestChangedFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "f")
 	write := func(text string) {
@@ -120,7 +122,7 @@ func TestChangedFile(t *testing.T) {
 	looks(false, true, true)
 	r.tried = sha256.Sum256([]byte("half of the second"))
 	looks(false)
-	write("half of the second") // with another time, and the same content
+	write("half of the second") // same content with a new modification time
 	looks(false, false)
 	if err := os.Remove(path); err != nil {
 		t.Fatal(err)
@@ -130,7 +132,8 @@ func TestChangedFile(t *testing.T) {
 	looks(false, true)
 }
 
-// Members of the last release compare what they report of their files with this.
+// TestFingerprintOfTheLastRelease checks that the backend fingerprint equals the one that members of the
+// previous release report.
 func TestFingerprintOfTheLastRelease(t *testing.T) {
 	cfg := configs.Default()
 	cfg.Backends = []proxy.BackendConfig{{Name: "h1", Address: "h1:5432", Weight: 1, Agent: "h1"}, {Name: "h2", Address: "h2:5432", MaxConnections: 9}}

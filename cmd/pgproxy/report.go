@@ -17,7 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/watchdog"
 )
 
-// report is what this member tells the leader.
+// report returns this member's periodic report for the leader.
 func (m *member) report() cluster.Report {
 	r := cluster.Report{
 		Up: time.Since(m.began), Leaving: m.leaving.Load(), Differs: m.differs(), Config: m.running.Load().file,
@@ -35,7 +35,7 @@ func (m *member) report() cluster.Report {
 		}
 		r.NoReaders = m.readers.missing(lb.WhyNoReaders(m.watchdog.State(), m.monitor.Observations(), &m.running.Load().Balance))
 	} else if o := m.watchdog.State().Operation; o.BarrierBegun() {
-		r.Drained, r.BarrierAcknowledged = o.ID, o.ID // a witness has no connections
+		r.Drained, r.BarrierAcknowledged = o.ID, o.ID // a witness has no server connections to drain or close
 	}
 	if m.addresses != nil {
 		r.Links = m.addresses.Links()
@@ -48,16 +48,18 @@ func (m *member) report() cluster.Report {
 	return r
 }
 
-// readersWait is for how long no standby must have taken reads until that is told: one that restarts is back by then.
+// noReadersDelay is how long no standby must have been able to serve reads before that is reported. It is
+// long enough for a standby to restart.
 const readersWait = 10 * time.Second
 
-// readers knows since when no standby has taken reads.
+// noReadersTracker tracks how long no standby has been able to serve reads.
 type readers struct {
 	sync.Mutex
-	gone time.Time // zero: one does
+	gone time.Time // zero while some standby serves reads
 }
 
-// missing returns why when there has been a reason for long.
+// reason takes the current reason why no standby serves reads, or "" if one does. It returns why only after
+// the condition has lasted for noReadersDelay.
 func (r *readers) missing(why string) string {
 	r.Lock()
 	defer r.Unlock()
@@ -73,8 +75,8 @@ func (r *readers) missing(why string) string {
 	return why
 }
 
-// probeResults returns what the probes saw, but of the primary only what they saw of it since
-// this member has known that it is the primary.
+// probeResults returns the latest probe results. It omits the result for the primary if that probe began
+// before this member learned of the current primary and timeline.
 func (m *member) probeResults() []cluster.ProbeResult {
 	m.primary.Lock()
 	defer m.primary.Unlock()
@@ -87,8 +89,8 @@ func (m *member) probeResults() []cluster.ProbeResult {
 	})
 }
 
-// differs says what is wrong with the configuration file, or how it differs from what the
-// cluster has agreed on; "" nothing.
+// configDifference returns the error in the configuration file, or else how its backends differ from the
+// cluster state. It returns "" if the file is valid and matches.
 func (m *member) differs() string {
 	if fault := m.fileFault.Load(); fault != nil {
 		return cluster.DiffersByFault + *fault
@@ -96,10 +98,12 @@ func (m *member) differs() string {
 	return m.backendsDiffer()
 }
 
-// dataDirRoom is the free space below which the disk of data_dir is nearly full. The Raft log grows in steps of up to 2 MB.
+// minDataDirSpace is the free space below which the disk of data_dir is reported as nearly full. The Raft log
+// grows in steps of up to 2 MB.
 const dataDirRoom = 4 << 20
 
-// faults returns what is wrong with the files of this member, by kind of problem; "" nothing.
+// fileProblems returns the detail text for each kind of problem with this member's files. An empty text means
+// that the problem is absent.
 func (m *member) faults() map[cluster.ProblemKind]string {
 	all := map[cluster.ProblemKind]string{cluster.ProblemFileFaulty: "", cluster.ProblemCertificate: "", cluster.ProblemRestart: "", cluster.ProblemDiskFilling: ""}
 	var disk unix.Statfs_t
@@ -121,9 +125,10 @@ func (m *member) faults() map[cluster.ProblemKind]string {
 	return all
 }
 
-// tellFaults has the cluster know when something is wrong with the files of this member, and when nothing is any more.
+// reportFileProblems records the results of fileProblems in the cluster state, and clears them when they are
+// resolved. It runs until ctx is canceled.
 func (m *member) tellFaults(ctx context.Context) error {
-	select { // before that it does not know what it told before its start
+	select { // wait for the cluster state, which holds the problems reported before a restart
 	case <-m.watchdog.Ready():
 	case <-ctx.Done():
 		return nil
@@ -134,23 +139,24 @@ func (m *member) tellFaults(ctx context.Context) error {
 		changed := m.faultChanged.Next()
 		for kind, now := range m.faults() {
 			c := cluster.Command{Kind: cluster.KindFault, Member: m.cfg.Name, Reason: now}
-			if kind != cluster.ProblemFileFaulty { // the only one up to SecondRelease, where it is not named
+			// Up to SecondRelease this is the only kind, and the command does not name it.
+			if kind != cluster.ProblemFileFaulty {
 				c.Problem = kind
 			}
 			if s := m.watchdog.State(); c.Known(s) && s.Fault(m.cfg.Name, kind) != now {
-				_ = m.propose(ctx, c) // else again
+				_ = m.propose(ctx, c) // a failed proposal is retried in a later iteration
 			}
 		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-changed:
-		case <-retry.C: // there was no leader, or a member of an earlier release
+		case <-retry.C: // retry in case there was no leader or a member still ran an earlier release
 		}
 	}
 }
 
-// propose adds a command to the log of all members, in bounded time.
+// propose submits a command to the Raft log and waits up to requestTimeout for the result.
 func (m *member) propose(ctx context.Context, c cluster.Command) error {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
@@ -159,7 +165,8 @@ func (m *member) propose(ctx context.Context, c cluster.Command) error {
 	return err
 }
 
-// backendsDiffer says how the backends in force here differ from those of the State.
+// backendsDiffer describes how the backends in the active configuration differ from those in the cluster
+// state. It returns "" if they match.
 func (m *member) backendsDiffer() string {
 	s := m.watchdog.State()
 	if len(s.Backends) == 0 {
@@ -189,7 +196,8 @@ func (m *member) backendsDiffer() string {
 	return strings.Join(all, "; ")
 }
 
-// probe looks at a backend and at the local server afresh; login: by a new session.
+// probe probes a backend and inspects the local server immediately. If login is true, the probe opens a new
+// connection.
 func (m *member) probe(ctx context.Context, backend string, login bool) {
 	var both sync.WaitGroup
 	if m.agent != nil {
@@ -199,11 +207,12 @@ func (m *member) probe(ctx context.Context, backend string, login bool) {
 	if login {
 		look = m.monitor.ProbeLogin
 	}
-	_, _ = look(ctx, backend) // what it saw is in the next report
+	_, _ = look(ctx, backend) // the result reaches the leader in the next report
 	both.Wait()
 }
 
-// tellChanges has the leader told at once what a probe has seen to be different.
+// nudgeOnProbeChange sends a report to the leader immediately whenever the probe results change in a way that
+// could affect its decisions.
 func (m *member) tellChanges(ctx context.Context) error {
 	var before string
 	for {
@@ -220,7 +229,7 @@ func (m *member) tellChanges(ctx context.Context) error {
 	}
 }
 
-// decisionKey changes when the leader could decide differently by these results.
+// decisionKey summarizes the parts of the probe results that can affect the leader's decisions.
 func decisionKey(results []cluster.ProbeResult) string {
 	var b strings.Builder
 	for _, s := range results {
@@ -229,7 +238,7 @@ func decisionKey(results []cluster.ProbeResult) string {
 	return b.String()
 }
 
-// tellLinks has the leader told at once when an interface changed.
+// nudgeOnLinkChange sends a report to the leader immediately whenever a network interface changes.
 func (m *member) tellLinks(ctx context.Context) error {
 	for {
 		changed := m.addresses.LinkChanged()
@@ -242,7 +251,8 @@ func (m *member) tellLinks(ctx context.Context) error {
 	}
 }
 
-// wanted returns until when this member holds a virtual address (S8).
+// holdUntil returns the time until which this member may hold a virtual IP, or the zero time if the IP is not
+// assigned to it (rule S8 in docs/failover.md).
 func (m *member) wanted(address string) time.Time {
 	a := m.watchdog.State().Address(address)
 	if a == nil || a.Holder != m.cfg.Name {
@@ -251,16 +261,16 @@ func (m *member) wanted(address string) time.Time {
 	return m.watchdog.LeaseEnd()
 }
 
-// givenBefore reports whether a member was given a virtual address before this process began.
+// assignedBeforeStart reports whether the virtual IP was assigned to any member before this process started.
 func (m *member) givenBefore(address string) bool {
 	a := m.watchdog.State().Address(address)
 	return a != nil && a.Holder != "" && a.Since.Before(m.began)
 }
 
-// wantedChanged is closed when wanted may have changed.
+// holdChanged returns a channel that is closed when the result of holdUntil may have changed.
 func (m *member) wantedChanged() <-chan struct{} { return m.changes.Next() }
 
-// joinChanges notifies changes of every change of the State or of the lease.
+// forwardChanges notifies m.changes whenever the cluster state or the lease changes.
 func (m *member) joinChanges(ctx context.Context) error {
 	for {
 		state, lease := m.watchdog.Changed(), m.watchdog.LeaseChanged()
@@ -274,8 +284,8 @@ func (m *member) joinChanges(ctx context.Context) error {
 	}
 }
 
-// confirm asks the leader whether what this member has applied about its own server
-// still stands (S3).
+// confirm verifies with the leader that the operation, primary and rebuild in this member's cluster state are
+// still current. The agent calls it before it acts on its server (rule S3 in docs/failover.md).
 func (m *member) confirm(ctx context.Context, backend string) error {
 	s := m.watchdog.State()
 	var c watchdog.Check
@@ -292,16 +302,16 @@ func (m *member) confirm(ctx context.Context, backend string) error {
 	return m.watchdog.Confirm(ctx, c)
 }
 
-// lease is the watchdog's, as the proxy asks for it.
+// lease adapts the watchdog to the lease interface of package proxy.
 type lease struct{ *watchdog.Watchdog }
 
 func (l lease) Changed() <-chan struct{} { return l.LeaseChanged() }
 
-// leader is the watchdog's view of the leader, as failover asks for it.
+// leader adapts the watchdog to the leader interface of package failover.
 type leader struct{ *watchdog.Watchdog }
 
-// Propose is for decisions of this leadership only. When it has ended they were made on
-// what is no longer so.
+// Propose submits c only while this member is the leader. Otherwise it returns cluster.ErrEpoch, because the
+// decision was based on a state that may be outdated.
 func (l leader) Propose(ctx context.Context, c cluster.Command) (cluster.State, error) {
 	s, err := l.ProposeLeading(ctx, c)
 	if errors.Is(err, watchdog.ErrNotLeader) {
@@ -310,10 +320,12 @@ func (l leader) Propose(ctx context.Context, c cluster.Command) (cluster.State, 
 	return s, err
 }
 
-// ProbeAll is bounded by ctx. Members that have not answered are missing from the reports.
+// ProbeAll requests a probe of backend from all members and waits at most until ctx ends. It ignores errors:
+// a member that does not respond simply contributes no new report.
 func (l leader) ProbeAll(ctx context.Context, backend string) { _ = l.Watchdog.ProbeAll(ctx, backend) }
 
-// ProbeLogin is bounded by ctx. Its outcome, if there is one, is in the reports.
+// ProbeLogin requests a login probe of backend from one member and waits at most until ctx ends. Any result
+// appears in that member's report.
 func (l leader) ProbeLogin(ctx context.Context, member, backend string) {
 	_ = l.Watchdog.ProbeLogin(ctx, member, backend)
 }

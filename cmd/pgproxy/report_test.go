@@ -11,12 +11,13 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
 
-// TestCertificateInForce: the warning is about the certificate that clients get, also after a reload and when its file is gone.
+// TestCertificateInForce checks that the expiry warning refers to the certificate that clients receive, even
+// after a reload or after its file is deleted.
 func TestCertificateInForce(t *testing.T) {
 	dir := t.TempDir()
 	first, second := filepath.Join(dir, "first.crt"), filepath.Join(dir, "second.crt")
 	for _, path := range []string{first, second} {
-		fake.NewAuthority(t).Issue("pgproxy", path, path+".key") // for an hour
+		fake.NewAuthority(t).Issue("pgproxy", path, path+".key") // valid for one hour
 	}
 	naming := func(path string) *configs.Config {
 		cfg := &configs.Config{}

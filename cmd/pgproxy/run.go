@@ -9,14 +9,13 @@ import (
 	"syscall"
 
 	"github.com/spf13/cobra"
-
 )
 
-// runCommand runs one member until its context ends.
+// runCommand implements pgproxy run, which runs one member until it is stopped.
 type runCommand struct {
 	ConfigFile string
-	Stderr     io.Writer        // of the log
-	Hangup     <-chan os.Signal // has the file read again
+	Stderr     io.Writer        // destination of the pgproxy log
+	Hangup     <-chan os.Signal // each signal triggers a reload
 }
 
 func newRunCobraCommand() *cobra.Command {
@@ -26,12 +25,12 @@ func newRunCobraCommand() *cobra.Command {
 		Short: "Run the proxy",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c.Stderr = cmd.ErrOrStderr()
-			hangup := make(chan os.Signal, 1) // one that waits stands for all
+			hangup := make(chan os.Signal, 1) // one pending signal is enough to trigger a reload
 			signal.Notify(hangup, syscall.SIGHUP)
 			defer signal.Stop(hangup)
 			c.Hangup = hangup
 			err := c.Run(cmd.Context())
-			if err != nil { // systemctl status may lack the last lines of a process that has ended at once
+			if err != nil { // systemctl status can miss the last log lines of a process that exits immediately
 				first, _, _ := strings.Cut(err.Error(), "\n")
 				notifySystemd("STATUS=" + first)
 			}
@@ -42,8 +41,8 @@ func newRunCobraCommand() *cobra.Command {
 	return cmd
 }
 
-// Run reads and checks the configuration before it opens anything, and returns
-// nil after an orderly stop.
+// Run validates the configuration before it opens any port or connection, and then runs the member. It
+// returns nil after a graceful shutdown.
 func (c *runCommand) Run(ctx context.Context) error {
 	f, err := readConfig(c.ConfigFile)
 	if err != nil {

@@ -13,18 +13,21 @@ import (
 	"github.com/pgproxy/pgproxy/internal/textfile"
 )
 
-// secrets are what the secret files of a configuration hold, but for the monitor's password, which the proxy
-// keeps.
+// secrets holds the contents of the configuration's secret files, except the monitor password, which package
+// proxy keeps.
 type secrets struct {
-	members     []string // of watchdog.secret_file: what this member shows, and another one that it trusts; nil: none
+	// members holds the secrets from watchdog.secret_file, or nil without a watchdog. This member
+	// authenticates with the first one, and also accepts the second.
+	members     []string
 	token       string
 	replication string
 }
 
-// errWeak is what a typed secret is refused with: whoever connects can check guesses at it on his own machine.
+// errWeakSecret rejects a guessable secret. Any client that can connect could test guesses against it
+// offline.
 var errWeak = errors.New("too easy to guess: only a secret that pgproxy keygen has made is taken")
 
-// readSecrets reads the files that a configuration names.
+// readSecrets reads the secret files of a configuration.
 func readSecrets(c *configs.Config) (s secrets, err error) {
 	weakToo := fromFirstRelease(c.DataDir)
 	if c.Watchdog != nil {
@@ -42,8 +45,8 @@ func readSecrets(c *configs.Config) (s secrets, err error) {
 	return s, err
 }
 
-// readPassword reads a password that somebody has typed, in an editor that may have put a byte order mark in front.
-// The secrets that members share are bytes.
+// readPassword reads a password file. Passwords are typed in editors, so it handles a byte order mark. The
+// members' shared secret, in contrast, is read as raw bytes.
 func readPassword(path string) (string, error) {
 	f, err := secretfile.Open(path)
 	if err != nil {
@@ -60,8 +63,8 @@ func readPassword(path string) (string, error) {
 	return secretfile.Parse(bytes.NewReader(data), path)
 }
 
-// readMemberKeys reads the members' secret. With errWeak it returns it, too. A weak one is taken while a strong one
-// on the second line is to replace it.
+// readMemberKeys reads the one or two secrets in watchdog.secret_file. It returns them even if the error is
+// errWeakSecret. A weak secret is accepted if the file also has a strong one, so that it can be rotated.
 func readMemberKeys(file string) ([]string, error) {
 	keys, err := secretfile.ReadKeys(file)
 	if err == nil {
@@ -73,7 +76,8 @@ func readMemberKeys(file string) ([]string, error) {
 	return keys, err
 }
 
-// readToken returns "" where there is no file. With errWeak it returns the token, too.
+// readToken reads the operator token, or returns "" if file is empty. It returns the token even if the error
+// is errWeakSecret.
 func readToken(file string) (string, error) {
 	if file == "" {
 		return "", nil
@@ -85,7 +89,8 @@ func readToken(file string) (string, error) {
 	return token, err
 }
 
-// checkKeys refuses secrets of which no identity can be made, and with errWeak those of which none is strong.
+// checkKeys returns an error if a secret is too short to derive an identity from, and errWeakSecret if none
+// of the secrets is strong.
 func checkKeys(file string, keys ...string) error {
 	for _, key := range keys {
 		if err := identity.CheckLength([]byte(key)); err != nil {
@@ -98,7 +103,7 @@ func checkKeys(file string, keys ...string) error {
 	return nil
 }
 
-// others returns the secrets that members may show beside this one's.
+// alsoTrusted returns the secrets, other than its own, that this member accepts from other members.
 func (s *secrets) others() [][]byte {
 	var all [][]byte
 	for _, other := range s.members[1:] {
@@ -107,7 +112,8 @@ func (s *secrets) others() [][]byte {
 	return all
 }
 
-// prepareSecrets returns what puts in force what the secret files hold now. That cannot fail.
+// prepareSecrets prepares the switch to next and returns a function that completes it. That function cannot
+// fail.
 func (m *member) prepareSecrets(next secrets) (use func(), err error) {
 	old := m.secrets
 	useMembers, useToken, usePageToken := func() {}, func() {}, func() {}
@@ -126,7 +132,8 @@ func (m *member) prepareSecrets(next secrets) (use func(), err error) {
 			return nil, err
 		}
 	}
-	// Last: it writes the file from which the servers read the password.
+	// This step comes last because it takes effect immediately: it writes the password file that PostgreSQL
+	// reads.
 	if old.replication != next.replication && m.agent != nil && old.replication != "" && next.replication != "" {
 		if err := m.agent.UsePassword(next.replication); err != nil {
 			return nil, fmt.Errorf("use agent.replication.password_file: %w", err)

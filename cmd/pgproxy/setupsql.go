@@ -14,16 +14,16 @@ import (
 	"github.com/pgproxy/pgproxy/proxy"
 )
 
-// maxRoleName is the longest name of a role, in bytes; PostgreSQL cuts what is longer
-// (NAMEDATALEN - 1).
+// maxRoleName is the maximum length of a role name in bytes (NAMEDATALEN - 1). PostgreSQL truncates longer
+// names.
 const maxRoleName = 63
 
-// setupSQLCommand prints what a superuser runs once on the primary, in the database
-// that monitor.database names.
+// setupSQLCommand implements pgproxy setup-sql. It prints SQL that a superuser runs once on the primary, in
+// the database monitor.database.
 type setupSQLCommand struct {
-	User        string // monitor.user
-	Replication string // agent.replication.user; "": this host's servers have no agents
-	TriggerOnly bool   // for a further database
+	User        string // name of the monitor role (monitor.user)
+	Replication string // name of the replication role (agent.replication.user); empty to omit it
+	TriggerOnly bool   // print only the SQL for an additional database
 	Stdout      io.Writer
 }
 
@@ -87,11 +87,10 @@ func (c *setupSQLCommand) Run() error {
 	return nil
 }
 
-// setupSQL returns the SQL for that monitor role. It runs on PostgreSQL 13 to 18, any
-// number of times.
+// setupSQL returns the SQL that sets up the monitor role. It is idempotent and works on PostgreSQL 13 to 18.
 //
-// The function is made anew each time, so that it belongs to the superuser who runs
-// this and nobody but the monitor role may call it, whatever was there before.
+// The lookup function is dropped and recreated each time. This guarantees that the superuser who runs the SQL
+// owns it and that it is granted only to the monitor role.
 func setupSQL(role string) string {
 	return fmt.Sprintf(`-- The rights of pgproxy's monitor role, the function that looks up password verifiers, and the
 -- event trigger that tells of schema changes.
@@ -123,7 +122,8 @@ GRANT EXECUTE ON FUNCTION pgproxy.user_lookup(text) TO %[2]s;
 `, beginSQL(role), pgx.Identifier{role}.Sanitize(), proxy.DDLTriggerSQL, quietSQL(role))
 }
 
-// quietSQL keeps what the monitor role asks out of the servers' logs, unless people use that role, too.
+// quietSQL returns SQL that keeps the monitor role's statements out of the server log. It leaves a superuser
+// unchanged, because people are likely to use that role too.
 func quietSQL(role string) string {
 	name := pgx.Identifier{role}.Sanitize()
 	return "DO " + dollarQuote(fmt.Sprintf(`
@@ -138,7 +138,7 @@ END
 `, sqlquote.Literal(role), name)) + ";\n"
 }
 
-// triggerSQL returns the part of setupSQL that each database needs which clients use.
+// triggerSQL returns the part of setupSQL that is needed in every database that clients use.
 func triggerSQL(role string) string {
 	return fmt.Sprintf(`-- The right of pgproxy's monitor role to connect to this database, and the event trigger that tells
 -- of schema changes in it. To be run by a superuser on the primary. It may be run again.
@@ -147,7 +147,8 @@ func triggerSQL(role string) string {
 `, beginSQL(role), proxy.DDLTriggerSQL)
 }
 
-// beginSQL begins a transaction of a superuser, and makes the role where there is none.
+// beginSQL returns SQL that begins a transaction, verifies that a superuser runs it, creates the role if
+// necessary and grants it CONNECT.
 func beginSQL(role string) string {
 	check := fmt.Sprintf(`
 BEGIN
@@ -168,9 +169,9 @@ DO %s;
 `, dollarQuote(check))
 }
 
-// replicationSQL returns the SQL for the role that standbys and agents connect as to
-// another server, for PostgreSQL 13 to 18 and any number of times. It is run after
-// setupSQL, which has seen that a superuser runs it.
+// replicationSQL returns the SQL that sets up the role with which standbys and agents connect to other
+// servers. It is idempotent and works on PostgreSQL 13 to 18. It must follow setupSQL, which checks for a
+// superuser.
 func replicationSQL(role string) string {
 	do := fmt.Sprintf(`
 BEGIN
@@ -191,8 +192,7 @@ DO %s;
 `, dollarQuote(do), agent.SetupSQL(pgx.Identifier{role}.Sanitize()))
 }
 
-// dollarQuote quotes a text by a tag that does not occur in it (PostgreSQL manual,
-// 4.1.2.4).
+// dollarQuote dollar-quotes text with a tag that does not occur in it (PostgreSQL manual, 4.1.2.4).
 func dollarQuote(text string) string {
 	tag := "$do$"
 	for i := 0; strings.Contains(text, tag); i++ {

@@ -9,8 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestTriggerIsRestored: a superuser dumps and restores a database with the event trigger, which
-// then tells of changes in the copy; and it can be dropped like any other.
+// TestTriggerIsRestored checks that the event trigger survives a dump and restore by a superuser, reports
+// changes in the restored database, and can be dropped.
 func TestTriggerIsRestored(t *testing.T) {
 	ctx := t.Context()
 	server := pgtest.StartCluster(t, pgtest.Options{}).Primary()
@@ -21,7 +21,8 @@ func TestTriggerIsRestored(t *testing.T) {
 		}
 	}
 	exec(pgtest.AppDatabase, triggerSQL(pgtest.MonitorUser))
-	exec(pgtest.AppDatabase, "ALTER FUNCTION pgproxy.notify_ddl() OWNER TO app") // as who restores a dump has it
+	// Simulate the ownership after a restore by another user.
+	exec(pgtest.AppDatabase, "ALTER FUNCTION pgproxy.notify_ddl() OWNER TO app")
 	exec(pgtest.AppDatabase, triggerSQL(pgtest.MonitorUser))
 	const owner = "SELECT proowner::regrole FROM pg_proc WHERE proname = 'notify_ddl'"
 	if got, err := server.QueryValue(ctx, pgtest.AppDatabase, owner); err != nil || got != pgtest.Superuser {

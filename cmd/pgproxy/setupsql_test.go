@@ -30,7 +30,7 @@ func TestSetupSQL(t *testing.T) {
 			t.Fatalf("%v\n%s", err, sql)
 		}
 	}
-	// value runs a query of one text.
+	// value runs a query that returns a single text value.
 	value := func(conn *pgx.Conn, sql string, args ...any) string {
 		t.Helper()
 		var got string
@@ -40,7 +40,7 @@ func TestSetupSQL(t *testing.T) {
 		return got
 	}
 
-	// What a former run for another role, or somebody else, may have left behind.
+	// Create leftovers, as from an earlier run for another role or from another user.
 	exec(`create role intruder login;
 		create schema pgproxy authorization intruder;
 		create function pgproxy.user_lookup(text) returns int language sql as 'select 1';
@@ -83,7 +83,7 @@ func TestSetupSQL(t *testing.T) {
 	})
 
 	t.Run("search path", func(t *testing.T) {
-		// Neither a temporary table nor the caller's search_path may stand for the catalog.
+		// Neither a temporary table nor the caller's search_path may shadow the system catalog.
 		if _, err := monitor.PgConn().Exec(ctx, `create temporary table pg_authid as
 			select 'nobody'::name rolname, 'forged'::text rolpassword, true rolcanlogin, now() rolvaliduntil;
 			set search_path = pg_temp, pg_catalog`).ReadAll(); err != nil {
@@ -147,8 +147,8 @@ func TestSetupSQL(t *testing.T) {
 	})
 }
 
-// TestReplicationSQL: the role can do what an agent does with it, on this server what
-// pg_rewind's manual page and a checkpoint ask for, and is no superuser.
+// TestReplicationSQL checks that the replication role has the privileges for pg_rewind and for a checkpoint,
+// and is not a superuser.
 func TestReplicationSQL(t *testing.T) {
 	ctx := t.Context()
 	server := pgtest.StartCluster(t, pgtest.Options{}).Primary()

@@ -16,12 +16,12 @@ import (
 	"github.com/pgproxy/pgproxy/internal/halfopen"
 )
 
-// maxStatusConnections bounds what the status port costs, where nobody shows a secret. With more, the address that has
-// the most loses its oldest ones.
+// maxStatusConnections limits the connections to the status port, which needs no authentication. Beyond the
+// limit, the client address with the most connections loses its oldest one.
 const maxStatusConnections = 256
 
-// statusServer answers /metrics, /healthz (the process works), /readyz (clients can be
-// served) and a page for people, over HTTP and HTTPS.
+// statusServer serves /metrics, /healthz (the process is alive), /readyz (it can serve clients) and the
+// status page, over both HTTP and HTTPS.
 type statusServer struct {
 	address string
 	tls     *tls.Config
@@ -38,7 +38,8 @@ func newStatusServer(address string, metrics prometheus.Gatherer, usable func() 
 			http.Error(w, err.Error(), http.StatusServiceUnavailable)
 			return
 		}
-		fmt.Fprintln(w, strings.Join(append([]string{"ok"}, problems()...), "\n")) // it serves clients, whatever is wrong elsewhere
+		// Problems elsewhere in the cluster are listed, but this member is still ready.
+		fmt.Fprintln(w, strings.Join(append([]string{"ok"}, problems()...), "\n"))
 	})
 	return &statusServer{address: address, tls: pageTLS(certificate), http: http.Server{
 		Handler:        withTLS(mux),
@@ -50,7 +51,7 @@ func newStatusServer(address string, metrics prometheus.Gatherer, usable func() 
 	}}
 }
 
-// Run serves until ctx ends.
+// Run serves the status port until ctx is canceled.
 func (s *statusServer) Run(ctx context.Context) error {
 	listener, err := (&net.ListenConfig{}).Listen(ctx, "tcp", strings.Replace(s.address, "*:", ":", 1))
 	if err != nil {

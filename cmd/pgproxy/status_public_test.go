@@ -23,10 +23,12 @@ import (
 	"github.com/pgproxy/pgproxy/pcp/page"
 )
 
-// mark stands for a password or a client's name. It is also a valid name of a role, a database and a standby.
+// mark represents a password or client name that must not leak. It is also a valid name for a role, a
+// database and a standby.
 const mark = "s3cret_alice"
 
-// markedTexts has the mark where errors and names stand in real reasons: alone, and behind pgproxy's own phrases.
+// markedTexts contains mark wherever real reasons contain errors and names: alone, and after pgproxy's own
+// phrases.
 var markedTexts = []string{
 	`FATAL: role "` + mark + `" does not exist`,
 	"refused: nobody listens there for h2 (failed to connect to `user=" + mark + "`)",
@@ -71,7 +73,8 @@ func everyKind() (problems []cluster.Problem, events []cluster.Event) {
 	return problems, events
 }
 
-// markedDeps returns a member whose State, reports and health checks have the text in every field that is not a name.
+// markedDeps returns a member whose cluster state, reports and health checks contain text in every field that
+// is not a name.
 func markedDeps(text string, problems []cluster.Problem, events []cluster.Event, cutOff bool) pcp.Deps {
 	now := time.Now()
 	state := cluster.State{
@@ -95,7 +98,7 @@ func markedDeps(text string, problems []cluster.Problem, events []cluster.Event,
 	for _, v := range []any{&state, &report, &observation} {
 		plant(reflect.ValueOf(v), text)
 	}
-	report.Local.Task = "" // a word of the agent's; while there is one, status does not show Trouble
+	report.Local.Task = "" // status hides Trouble while the agent has a task
 	deps := pcp.Deps{
 		Member: "h1", Managed: true, Cluster: clustertest.NewLog(state), Token: strings.TrimSpace(clusterSecret), Logger: slog.New(slog.DiscardHandler),
 		Reports: func(context.Context) (map[string]cluster.Reported, error) {
@@ -117,7 +120,8 @@ func markedDeps(text string, problems []cluster.Problem, events []cluster.Event,
 	return deps
 }
 
-// statusOutputs returns what each route of the status port responds, and the line for systemd. Only /clients gets the token.
+// statusOutputs returns the response of each route of the status port, and the status line for systemd. Only
+// the request for /clients has the token.
 func statusOutputs(t *testing.T, deps pcp.Deps) map[string]string {
 	t.Helper()
 	p, err := page.New(page.Deps{Operator: deps, Metrics: prometheus.NewRegistry()})
@@ -161,15 +165,15 @@ func statusOutputs(t *testing.T, deps pcp.Deps) map[string]string {
 	return outputs
 }
 
-// TestStatusPortShowsNoText injects every kind of problem and event with marked texts, and searches everything that is shown
-// without a token. TestNothingLeaks in test/operations does the same with the real program and its inputs.
+// TestStatusPortShowsNoText injects every kind of problem and event with marked texts, and checks that no
+// mark is visible without the token. TestNothingLeaks in test/operations does the same with the real binary.
 func TestStatusPortShowsNoText(t *testing.T) {
 	const eventsShown = 50
 	_, all := everyKind()
 	for _, text := range markedTexts {
 		for from := 0; from < len(all)+eventsShown; from += eventsShown {
 			problems, events := everyKind()
-			cutOff := from >= len(all) // the last round
+			cutOff := from >= len(all) // the last round simulates a member without a majority
 			events = events[min(from, len(all)):min(from+eventsShown, len(all))]
 			outputs := statusOutputs(t, markedDeps(text, problems, events, cutOff))
 			for name, output := range outputs {

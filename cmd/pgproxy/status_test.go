@@ -16,15 +16,15 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// TestStatusPortIsBounded: whoever opens connections to the status port and keeps them loses the oldest ones to the
-// next who asks.
+// TestStatusPortIsBounded checks that a client that holds many connections loses its oldest ones to new
+// requests.
 func TestStatusPortIsBounded(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	s := newStatusServer("", prometheus.NewRegistry(), func() error { return nil }, func() []string { return []string{"h1: slow"} }, func(*http.ServeMux) {}, nil)
-	s.http.ReadTimeout = 0 // which closes them, too
+	s.http.ReadTimeout = 0 // the timeout would also close the connections
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- s.serve(ctx, listener) }()
@@ -58,7 +58,8 @@ func TestStatusPortIsBounded(t *testing.T) {
 	}
 }
 
-// TestReadyz: a member that serves clients is ready whatever is wrong elsewhere, and says that.
+// TestReadyz checks that a member that can serve clients is ready despite problems elsewhere, and lists those
+// problems.
 func TestReadyz(t *testing.T) {
 	var unusable error
 	s := newStatusServer("", prometheus.NewRegistry(), func() error { return unusable }, func() []string { return []string{"h1: slow"} }, func(*http.ServeMux) {}, nil)
@@ -75,7 +76,7 @@ func TestReadyz(t *testing.T) {
 	}
 }
 
-// TestStatusPortTakesBoth: HTTP and HTTPS come to one port, and the page knows which of them.
+// TestStatusPortTakesBoth checks that one port serves HTTP and HTTPS, and that the page can tell them apart.
 func TestStatusPortTakesBoth(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -19,16 +19,16 @@ import (
 	"github.com/pgproxy/pgproxy/internal/certfile"
 )
 
-// tlsHandshake is the first byte of a client that speaks TLS (RFC 8446, 5.1). No HTTP request begins with it.
+// tlsHandshake is the first byte that a TLS client sends (RFC 8446, 5.1). No HTTP request begins with it.
 const tlsHandshake = 22
 
-// eitherListener takes HTTP and HTTPS on one port.
+// dualListener accepts both HTTP and HTTPS on one port.
 type eitherListener struct {
 	net.Listener
 	tls *tls.Config
 }
 
-// Accept returns an *eitherConn.
+// Accept implements net.Listener. It returns a *dualConn.
 func (l *eitherListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
 	if err != nil {
@@ -37,17 +37,18 @@ func (l *eitherListener) Accept() (net.Conn, error) {
 	return &eitherConn{Conn: conn, tls: l.tls}, nil
 }
 
-// eitherConn speaks TLS when its client does. That is found out by the first Read, under the deadline of the first request.
+// dualConn is a connection that uses TLS if the client starts a handshake. The first Read detects this, under
+// the deadline of the first request.
 type eitherConn struct {
 	net.Conn
 	tls   *tls.Config
 	begun sync.Once
-	talk  net.Conn // once begun: what both sides say goes through it
+	talk  net.Conn // plain or TLS connection that carries the data; set by detectTLS
 }
 
 func (c *eitherConn) begin() {
 	first := make([]byte, 1)
-	n, _ := c.Conn.Read(first) // the next one has the same error
+	n, _ := c.Conn.Read(first) // a read error recurs on the next Read
 	c.talk = &begunConn{c.Conn, first[:n]}
 	if n > 0 && first[0] == tlsHandshake {
 		c.talk = tls.Server(c.talk, c.tls)
@@ -66,7 +67,7 @@ func (c *eitherConn) Write(b []byte) (int, error) {
 	return c.talk.Write(b)
 }
 
-// begunConn returns first what was read already.
+// prefixConn is a net.Conn that first returns bytes that were already read from it.
 type begunConn struct {
 	net.Conn
 	first []byte
@@ -88,7 +89,7 @@ func withConn(ctx context.Context, conn net.Conn) context.Context {
 	return context.WithValue(ctx, connKey{}, conn)
 }
 
-// withTLS sets Request.TLS, which net/http does for its own connections only.
+// withTLS sets Request.TLS for a dualConn that uses TLS. net/http sets it only for a *tls.Conn.
 func withTLS(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if c, ok := r.Context().Value(connKey{}).(*eitherConn); ok {
@@ -101,7 +102,8 @@ func withTLS(next http.Handler) http.Handler {
 	})
 }
 
-// pageTLS asks for the certificate at each handshake: a new one counts at once.
+// pageTLS returns a TLS configuration that fetches the certificate for each handshake, so a renewed
+// certificate takes effect immediately.
 func pageTLS(certificate func() (*tls.Certificate, error)) *tls.Config {
 	return &tls.Config{
 		MinVersion:     tls.VersionTLS12,
@@ -110,7 +112,8 @@ func pageTLS(certificate func() (*tls.Certificate, error)) *tls.Config {
 	}
 }
 
-// pageCertificate returns the certificate of listen.tls, or where there is none one that nobody vouches for.
+// pageCertificate returns a function that provides the certificate of listen.tls, or a self-signed one if
+// none is configured.
 func (m *member) pageCertificate() func() (*tls.Certificate, error) {
 	own := sync.OnceValues(func() (*tls.Certificate, error) { return ownCertificate(m.cfg.Name) })
 	var current certfile.Current[*tls.Certificate]
@@ -129,7 +132,8 @@ func (m *member) pageCertificate() func() (*tls.Certificate, error) {
 	}
 }
 
-// ownCertificate makes a key that nobody else has, not even after the next start. Browsers know no Ed25519.
+// selfSignedCertificate creates a certificate with a new key that is never stored. It uses ECDSA because
+// browsers do not support Ed25519.
 func ownCertificate(name string) (*tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

@@ -9,13 +9,12 @@ import (
 	"github.com/pgproxy/pgproxy/watchdog"
 )
 
-// moveWait bounds how long a stop waits for the virtual addresses to be elsewhere, and
-// for another leader.
+// moveWait is how long a shutdown waits for the virtual IPs to move, and then for the leadership transfer.
 const moveWait = 3 * time.Second
 
-// leave has the virtual addresses move before this member stops, when what runs in the
-// sessions that came to them has ended, or hold.drain is over. It reports whether all
-// are elsewhere; without another member they stay.
+// releaseAddresses lets the leader move this member's virtual IPs before a shutdown. It first waits up to
+// hold.drain for work in the sessions on those IPs to finish. It reports whether the member no longer holds
+// any. If no other member is available, the IPs stay.
 func (m *member) leave(ctx context.Context) bool {
 	held := m.heldAddresses()
 	moves := len(held) > 0 && m.othersThere(ctx)
@@ -45,11 +44,11 @@ func (m *member) leave(ctx context.Context) bool {
 	return len(held) == 0
 }
 
-// heldAddresses are the virtual addresses that the State gives to this member.
+// heldAddresses returns the virtual IPs that the cluster state assigns to this member.
 func (m *member) heldAddresses() (all []netip.Addr) {
 	for _, a := range m.watchdog.State().Addresses {
 		if a.Holder == m.cfg.Name {
-			if p, err := netip.ParsePrefix(a.Address); err == nil { // validation has seen to it
+			if p, err := netip.ParsePrefix(a.Address); err == nil { // the address was validated with the configuration
 				all = append(all, p.Addr().Unmap())
 			}
 		}
@@ -57,14 +56,15 @@ func (m *member) heldAddresses() (all []netip.Addr) {
 	return all
 }
 
-// othersThere tells whether another member could take an address over.
+// anotherMemberAvailable reports whether another connected member, other than a witness, could take over a
+// virtual IP.
 func (m *member) othersThere(ctx context.Context) bool {
 	return slices.ContainsFunc(m.watchdog.Status(ctx).Members, func(o watchdog.MemberStatus) bool {
 		return o.Name != m.cfg.Name && !o.Witness && (o.State == watchdog.StateLeader || o.State == watchdog.StateFollower)
 	})
 }
 
-// addressLeaves tells the clients of an address that has been given to another member.
+// onAddressMoved ends the sessions on a virtual IP that is no longer assigned to this member.
 func (m *member) addressLeaves(address string) {
 	a := m.watchdog.State().Address(address)
 	if p, err := netip.ParsePrefix(address); err == nil && m.server != nil && a != nil && a.Holder != m.cfg.Name {
@@ -72,7 +72,8 @@ func (m *member) addressLeaves(address string) {
 	}
 }
 
-// handOver gives leadership away, where there is somebody to take it.
+// transferLeadership hands leadership to another member, if this member is the leader and another voter
+// exists.
 func (m *member) handOver(ctx context.Context) {
 	if _, _, leads := m.watchdog.Leading(); !leads || len(m.watchdog.Voters()) < 2 {
 		return

@@ -14,22 +14,26 @@ import (
 )
 
 const (
-	// shutdownMoveLimit bounds how long the move of the server delays the shutdown of its host.
+	// shutdownMoveLimit is the longest time for which moving the server may delay the host's shutdown.
 	shutdownMoveLimit = 2 * time.Minute
-	// shutdownQuorumWait bounds the wait for a majority, which does not return when all hosts shut down together.
+	// shutdownQuorumWait is how long to wait for a majority. If all hosts shut down together, the majority
+	// never returns.
 	shutdownQuorumWait = 10 * time.Second
-	// afterMoveLimit is for the rest of the stop. It equals the unit's TimeoutStopSec.
+	// afterMoveLimit is the time allowed for the rest of the shutdown. It equals the systemd unit's
+	// TimeoutStopSec.
 	afterMoveLimit = 30 * time.Second
 )
 
-// moveServerAtShutdown moves a server on a DRBD disk to the other host if this host is shutting down. Otherwise DRBD's own units would
-// disconnect it as the primary, which marks the other disk Outdated and so prevents a failover. A stop of pgproxy alone moves nothing.
+// moveServerAtShutdown moves a server on a DRBD disk to the other host if this host is shutting down.
+// Otherwise DRBD's own units would disconnect the disk while it is primary, which marks the other disk
+// Outdated and prevents a failover. If only pgproxy is stopping, the server stays.
 func (m *member) moveServerAtShutdown(ctx context.Context) {
 	if m.keeper == nil || m.running.Load().Failover.Mode != failover.ModeManaged {
 		return
 	}
 	self, s := m.ownBackend(), m.caughtUp()
-	if !s.OnDisk(self) || s.Disk.Holder != self && s.Operation == nil { // an operation may yet make this host the holder
+	// A running operation may still make this host the disk owner.
+	if !s.OnDisk(self) || s.Disk.Holder != self && s.Operation == nil {
 		return
 	}
 	shutdown, err := diskService().ShuttingDown(ctx)
@@ -48,8 +52,8 @@ func (m *member) moveServerAtShutdown(ctx context.Context) {
 	}
 }
 
-// moveServer waits for an operation that is under way, orders one switchover if this host still has the server, and returns nil when
-// this host has given up the disk.
+// moveServer waits for any running operation, and then requests one switchover if this host still owns the
+// disk. It returns nil when this host has released the disk.
 func (m *member) moveServer(ctx context.Context, self string) error {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
@@ -79,7 +83,7 @@ func (m *member) moveServer(ctx context.Context, self string) error {
 			proposing, cancel := context.WithTimeout(ctx, askTimeout)
 			_, err = m.watchdog.Propose(proposing, c)
 			cancel()
-			ordered = err == nil // otherwise the leader is changing: try again
+			ordered = err == nil // an error usually means a leader change, so retry
 		}
 		select {
 		case <-tick.C:
@@ -89,7 +93,8 @@ func (m *member) moveServer(ctx context.Context, self string) error {
 	}
 }
 
-// shutdownSwitchover returns the command that moves the server away from this host, or why the other host cannot or may not take it.
+// shutdownSwitchover returns the command that moves the server to the other host, or an error if that host
+// cannot or may not take over.
 func shutdownSwitchover(s *cluster.State, self string, members watchdog.Status) (cluster.Command, error) {
 	other := s.Backend(s.Disk.Other(self))
 	switch {

@@ -11,15 +11,16 @@ import (
 	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
-// diskSocket names another socket than that of this host's pgproxy disk. It is for tests, whose hosts share their files.
+// diskSocketVariable is the environment variable that overrides the socket of pgproxy disk. Tests need it
+// because their hosts share one file system.
 const diskSocket = "PGPROXY_TEST_DISK_SOCKET"
 
-// diskService returns the client of this host's pgproxy disk.
+// diskService returns a client for this host's pgproxy disk service.
 func diskService() drbd.Client {
 	return drbd.Client{Socket: cmp.Or(os.Getenv(diskSocket), drbd.Socket)}
 }
 
-// newKeeper makes what keeps the disk that the server of this host has together with another host; nil: it has it to itself.
+// newKeeper returns the manager of this host's DRBD disk, or nil if the server does not use one.
 func (m *member) newKeeper() *drbd.Keeper {
 	if m.cfg.Agent == nil || m.cfg.Agent.Storage == nil {
 		return nil
@@ -33,7 +34,8 @@ func (m *member) newKeeper() *drbd.Keeper {
 		Self: self,
 		Record: func() (diskowner.Disk, uint64) {
 			s := m.caughtUp()
-			if !s.OnDisk(self) || s.Backend(self).Agent != name { // the leader's file has other names than this one
+			// The cluster state does not list this member as a host of the disk.
+			if !s.OnDisk(self) || s.Backend(self).Agent != name {
 				return diskowner.Disk{}, s.Epoch
 			}
 			return *s.Disk, s.Epoch
@@ -52,7 +54,8 @@ func (m *member) newKeeper() *drbd.Keeper {
 	})
 }
 
-// localDisk returns what the leader is told of the disk that this host has together with another one; nil: there is none.
+// localDisk returns the state of this host's DRBD disk for the member's report, or nil if there is no such
+// disk.
 func (m *member) localDisk() *cluster.LocalDisk {
 	if m.keeper == nil {
 		return nil

@@ -7,17 +7,19 @@ import (
 	"time"
 )
 
-// notifySystemd sends a variable of sd_notify(3), where systemd has started this process.
+// notifySystemd sends a variable assignment to systemd, as sd_notify(3) does. It does nothing if systemd did
+// not start the process.
 func notifySystemd(variable string) {
 	conn, err := net.Dial("unixgram", os.Getenv("NOTIFY_SOCKET"))
-	if err != nil { // there is none
+	if err != nil { // there is no notification socket outside of systemd
 		return
 	}
 	defer conn.Close()
 	_, _ = conn.Write([]byte(variable))
 }
 
-// tellSystemd has `systemctl status` say how the cluster is, until ctx ends. Every user of the host can read that.
+// updateSystemdStatus keeps a summary of the cluster in the output of `systemctl status` until ctx is
+// canceled. It uses only public data, because every user on the host can read it.
 func (m *member) tellSystemd(ctx context.Context) error {
 	if os.Getenv("NOTIFY_SOCKET") == "" {
 		return nil

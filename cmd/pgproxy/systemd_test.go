@@ -12,7 +12,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestSystemd: `systemctl status` names the members that a new cluster waits for.
+// TestSystemd checks that `systemctl status` names the members that a new cluster is waiting for.
 func TestSystemd(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "notify")
 	systemd, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})

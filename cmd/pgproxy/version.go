@@ -10,10 +10,10 @@ import (
 	"github.com/pgproxy/pgproxy/proxy"
 )
 
-// version is set by the linker (Makefile); empty in other builds.
+// version is set by the linker in Makefile builds. It is empty otherwise.
 var version string
 
-// versionCommand prints which pgproxy this is.
+// versionCommand implements pgproxy version.
 type versionCommand struct {
 	Stdout io.Writer
 }
@@ -29,7 +29,7 @@ func newVersionCommand() *cobra.Command {
 	}
 }
 
-// Run prints one line, which ends with what `listen.driver: auto` means here.
+// Run prints the version, followed by the I/O driver that `listen.driver: auto` selects on this host.
 func (c *versionCommand) Run() error {
 	if _, err := fmt.Fprintf(c.Stdout, "%s, %s\n", versionText(), proxy.AutoDriver()); err != nil {
 		return fmt.Errorf("print version: %w", err)
@@ -37,5 +37,5 @@ func (c *versionCommand) Run() error {
 	return nil
 }
 
-// versionText is what SHOW pool_version answers.
+// versionText returns the version string, which SHOW pool_version also returns.
 func versionText() string { return buildversion.Text(version) }

@@ -32,34 +32,35 @@ import (
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 
-// member is one running pgproxy: every part, and the wires between them.
+// member is one running pgproxy. It owns all components and connects them to each other.
 type member struct {
-	cfg     *configs.Config // that it was started with
+	cfg     *configs.Config // configuration at startup; running has the current one
 	running atomic.Pointer[activeConfig]
 	log     *slog.Logger
-	level   *slog.LevelVar // of log
+	level   *slog.LevelVar // current level of log
 	began   time.Time
 
 	watchdog   *watchdog.Watchdog
 	monitor    *health.Monitor
 	reconciler *failover.Reconciler
-	data       *proxy.Server    // a witness has one, too, which lends the monitor its login
-	server     *proxy.Server    // the same as data, or nil on a witness, which has no clients
+	data       *proxy.Server    // exists even on a witness, whose health checks need its login settings
+	server     *proxy.Server    // same as proxyServer, or nil on a witness, which has no clients
 	agent      *agent.Agent     // nil if this host has no PostgreSQL server
 	keeper     *drbd.Keeper     // nil unless the server uses a DRBD disk
 	writes     *outcome.Watcher // nil on a witness
 	reach      *outcome.Reach
-	addresses  *vip.Holder        // nil: none to hold
-	operator   *pcp.Server        // nil: no interface
-	public     pcp.Deps           // the only source for /readyz and systemctl status
-	pgpool     *pgpool.Server     // nil: no interface for pgpool-II's programs
-	status     *statusServer      // nil: none
-	page       *page.Page         // of status
-	reloader   *reloader          // nil: no file to read again
-	secrets    secrets            // in force; of the goroutine that reloads
-	identity   *identity.Identity // nil: alone
+	addresses  *vip.Holder        // nil on a witness or if no virtual IP is configured
+	operator   *pcp.Server        // nil if the operator API is disabled
+	public     pcp.Deps           // public data; the only source for /readyz and systemctl status
+	pgpool     *pgpool.Server     // nil unless pcp.pgpool.listen is set
+	status     *statusServer      // nil unless metrics.listen is set
+	page       *page.Page         // status page; nil if status is nil
+	reloader   *reloader          // nil if the member has no configuration file
+	secrets    secrets            // active secrets; after startup, only the reloader uses them
+	identity   *identity.Identity // nil without a watchdog section
 
-	// primary is what the State named when it was last looked at, and since when.
+	// primary is the primary and timeline that probeResults last saw in the cluster state, and when it first
+	// saw them.
 	primary struct {
 		sync.Mutex
 		name     string
@@ -70,17 +71,17 @@ type member struct {
 	leaving       atomic.Bool
 	late          lateness
 	missing       missingAddresses
-	changes       notify.Notifier // of the State and the lease
-	configured    notify.Notifier // of running
+	changes       notify.Notifier // notified when the cluster state or the lease changes
+	configured    notify.Notifier // notified when running changes
 	reloadSuccess prometheus.Gauge
-	fileFault     atomic.Pointer[string] // why the configuration file was not taken; nil: it was
-	restartKeys   atomic.Pointer[string] // what of the file counts after a restart only
-	faultChanged  notify.Notifier        // of fileFault or restartKeys
-	certificates  [2]certfile.Expiry     // of backend_tls and listen.tls; of the goroutine that tells faults
+	fileFault     atomic.Pointer[string] // error of the last reload; nil if it succeeded
+	restartKeys   atomic.Pointer[string] // changed keys that need a restart, comma-separated
+	faultChanged  notify.Notifier        // notified when fileError or restartKeys changes
+	certificates  [2]certfile.Expiry     // expiry of the backend_tls and listen.tls certificates
 	stop          context.CancelFunc
 }
 
-// newMember constructs all parts. None of them has opened a connection or a port.
+// newMember constructs all components. It opens no connections and no ports.
 func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar) (*member, error) {
 	m := &member{cfg: cfg, log: log, level: level, began: time.Now(), stop: func() {}, reloadSuccess: newReloadSuccess()}
 	m.running.Store(newActiveConfig(cfg))
@@ -142,7 +143,7 @@ func newReloadSuccess() prometheus.Gauge {
 	return g
 }
 
-// readSecret returns the password in a secret file, "" where none is named.
+// readSecret returns the password in file, or "" if file is empty. key names the setting in errors.
 func readSecret(key, file string) (string, error) {
 	if file == "" {
 		return "", nil
@@ -154,8 +155,8 @@ func readSecret(key, file string) (string, error) {
 	return password, nil
 }
 
-// newWatchdog makes the watchdog, of a lone member too, and the identity that the secret
-// gives.
+// newWatchdog creates the watchdog, which a standalone member also has. If the configuration has a watchdog
+// section, it derives the member's TLS identity from the secret.
 func (m *member) newWatchdog(registry prometheus.Registerer) (err error) {
 	cfg := watchdog.Default()
 	if m.cfg.Watchdog != nil {
@@ -175,7 +176,7 @@ func (m *member) newReconciler(registry prometheus.Registerer) (*failover.Reconc
 	return failover.New(m.cfg.Failover, m.running.Load().failover(), leader{m.watchdog}, m.log, registry)
 }
 
-// newAgent makes the agent where this host has a server.
+// newAgent creates the agent if this host has a PostgreSQL server.
 func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 	if m.cfg.Agent == nil {
 		return nil
@@ -199,8 +200,8 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 	return err
 }
 
-// caughtUp returns the State, and an empty one until this member has all of what its
-// leader had when they met: the agent must not carry out what is long over.
+// caughtUpState returns the cluster state, or an empty state until this member has caught up with the leader.
+// This keeps the agent from acting on old Raft log entries while they are replayed.
 func (m *member) caughtUp() *cluster.State {
 	select {
 	case <-m.watchdog.Ready():
@@ -272,14 +273,13 @@ func (m *member) newServer(registry prometheus.Registerer) (*proxy.Server, error
 	})
 }
 
-// cancel is what other members ask for whose clients have sent them a cancel key of
-// this one's sessions.
+// cancel handles a cancel request for one of this member's sessions that a client sent to another member.
 func (m *member) cancel(ctx context.Context, pid uint32, secret []byte) bool {
 	return m.server != nil && m.server.CancelHere(ctx, pid, secret)
 }
 
-// goesOn tells whether a server that has ended a connection goes on: it takes clients,
-// and is not another run of it.
+// serverStillRunning reports whether a server accepts logins and has not restarted. began is the postmaster
+// start time to compare with, in Unix microseconds, or 0 for the last observed one.
 func (m *member) goesOn(ctx context.Context, backend string, began uint64) bool {
 	ctx, done := context.WithTimeout(ctx, 2*m.running.Load().Health.Timeout)
 	defer done()
@@ -301,7 +301,8 @@ func (m *member) healthStats(backend string) proxy.HealthStats {
 	}
 }
 
-// usable returns an error if this member cannot serve clients. /readyz shows its text without authentication.
+// checkReady returns an error if this member cannot serve clients. /readyz shows the error without
+// authentication.
 func (m *member) usable() error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
@@ -328,10 +329,9 @@ func (m *member) usable() error {
 	return errors.New("no backend is up")
 }
 
-// run runs all parts until ctx ends, or an operator stops this member: first the
-// addresses go elsewhere, then the clients' side stops, then leadership is handed
-// over, and last goes what all of that stands on. The first part that fails takes all
-// others along.
+// run runs all components until ctx is canceled or an operator stops the member. A shutdown first moves the
+// virtual IPs, then stops serving clients, then transfers leadership, and finally stops the remaining
+// components. If one component fails, all others are stopped.
 func (m *member) run(ctx context.Context) error {
 	ctx, m.stop = context.WithCancel(ctx)
 	defer m.stop()
@@ -348,7 +348,7 @@ func (m *member) run(ctx context.Context) error {
 	}
 	holding, release := context.WithCancel(under)
 	released := make(chan struct{})
-	parts.Go(func() error { // first, for it takes leftover addresses away
+	parts.Go(func() error { // start this first, because it removes virtual IPs left by an earlier process
 		defer close(released)
 		return m.hold(holding)
 	})
@@ -421,7 +421,7 @@ func (m *member) run(ctx context.Context) error {
 	return parts.Wait()
 }
 
-// hold holds the virtual addresses until ctx ends.
+// holdAddresses manages the virtual IPs until ctx is canceled.
 func (m *member) hold(ctx context.Context) error {
 	if m.addresses == nil {
 		return nil
@@ -432,7 +432,7 @@ func (m *member) hold(ctx context.Context) error {
 	return nil
 }
 
-// serve serves clients until ctx ends; a witness only waits.
+// serve serves clients until ctx is canceled. On a witness it only waits.
 func (m *member) serve(ctx context.Context) error {
 	if m.server == nil {
 		<-ctx.Done()
@@ -442,7 +442,7 @@ func (m *member) serve(ctx context.Context) error {
 	defer known.Stop()
 	select {
 	case <-m.watchdog.Ready():
-	case <-known.C: // there is no leader; who comes is queued
+	case <-known.C: // there is no leader yet, so accept clients and queue their statements
 	case <-ctx.Done():
 		return nil
 	}
@@ -452,7 +452,8 @@ func (m *member) serve(ctx context.Context) error {
 	return nil
 }
 
-// serving is closed when this member does its work.
+// serving returns a channel that is closed when the member accepts clients or, on a witness, knows the
+// cluster state.
 func (m *member) serving() <-chan struct{} {
 	if m.server == nil {
 		return m.watchdog.Ready()
@@ -460,6 +461,6 @@ func (m *member) serving() <-chan struct{} {
 	return m.server.Ready()
 }
 
-// firstState bounds how long clients are not let in because the State is not known:
-// before it no server is, and they would be refused.
+// firstStateWait is how long a starting member waits for the cluster state before it accepts clients. Without
+// the state it knows no servers and would refuse them.
 const firstState = 2 * time.Second

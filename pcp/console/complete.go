@@ -7,10 +7,10 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// completeTimeout is what a person waits for after Tab.
+// completeTimeout is the longest delay after the user presses Tab.
 const completeTimeout = time.Second
 
-// completeNode gives shells the names of the servers for the first argument.
+// completeNode offers the server names as shell completions for the first argument.
 func (c *console) completeNode(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
 	if len(args) > 0 || c.check(cmd.Flags().Changed) != nil {
 		return nil, cobra.ShellCompDirectiveNoFileComp
@@ -22,7 +22,7 @@ func (c *console) completeNode(cmd *cobra.Command, args []string, _ string) ([]s
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), completeTimeout)
 	defer cancel()
-	nodes, _ := client.Nodes(ctx) // those that are known
+	nodes, _ := client.Nodes(ctx) // after an error, offer whatever was returned
 	var names []string
 	for _, n := range nodes {
 		names = append(names, n.Name+"\t"+n.Role)

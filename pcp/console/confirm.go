@@ -16,32 +16,33 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// asker asks before what cannot be taken back, and only a person: a script goes on.
+// confirmer prompts for confirmation before an irreversible command. It prompts only on a terminal, so
+// scripts are never blocked.
 type asker struct {
 	in     io.Reader
 	out    io.Writer
-	person bool // both are a terminal
-	yes    bool // --yes: the answer is given
+	person bool // true if both in and out are terminals
+	yes    bool // true if --yes was given
 }
 
-// errNotConfirmed ends an order that its operator did not mean.
+// errNotConfirmed is returned if the operator declines the prompt.
 var errNotConfirmed = errors.New("nothing was changed")
 
-// confirmable gives a command the flag that answers its question.
+// confirmable adds the --yes flag to cmd and returns cmd.
 func (c *console) confirmable(cmd *cobra.Command) *cobra.Command {
 	cmd.Flags().BoolVarP(&c.ask.yes, "yes", "y", false, "do not ask; nobody is asked without a terminal")
 	return cmd
 }
 
-// newAsker is about the process's own terminal.
+// newConfirmer returns a confirmer that is interactive if both in and out are terminals.
 func newAsker(in io.Reader, out io.Writer, yes bool) asker {
 	i, _ := in.(*os.File)
 	o, _ := out.(*os.File)
 	return asker{in: in, out: out, person: terminalWidth(i) > 0 && terminalWidth(o) > 0, yes: yes}
 }
 
-// confirm asks what question returns. Where that is "", there is nothing to ask: the order itself
-// will say what is wrong.
+// confirm shows the prompt that question returns, and returns errNotConfirmed unless the operator agrees. It
+// skips an empty prompt, which means that the command itself will report an error.
 func (a *asker) confirm(question func() string) error {
 	if a.yes || !a.person {
 		return nil
@@ -51,7 +52,7 @@ func (a *asker) confirm(question func() string) error {
 		return nil
 	}
 	fmt.Fprint(a.out, text+" [y/N] ")
-	answer, _ := bufio.NewReader(a.in).ReadString('\n') // no answer is no
+	answer, _ := bufio.NewReader(a.in).ReadString('\n') // a read error leaves an empty reply, which means no
 	switch strings.ToLower(strings.TrimSpace(answer)) {
 	case "y", "yes":
 		return nil
@@ -59,7 +60,8 @@ func (a *asker) confirm(question func() string) error {
 	return errNotConfirmed
 }
 
-// recoverQuestion says what a recovery removes.
+// recoverPrompt returns the confirmation prompt for rebuilding node. It returns "" if node is unknown or the
+// primary, or if the query fails.
 func recoverQuestion(ctx context.Context, client *pcp.Client, node string) string {
 	nodes, err := client.Nodes(ctx)
 	if err != nil {
@@ -85,7 +87,8 @@ func recoverQuestion(ctx context.Context, client *pcp.Client, node string) strin
 	return printable(fmt.Sprintf("%s is %s. Replace its data by a new copy of %s?", node, is, primary))
 }
 
-// promoteQuestion names what a switchover ends.
+// promotePrompt returns the confirmation prompt for a switchover to node. Unless waits is true, the prompt
+// lists the long transactions that the switchover would abort.
 func promoteQuestion(ctx context.Context, client *pcp.Client, node string, waits bool) string {
 	nodes, err := client.Nodes(ctx)
 	if err != nil {
@@ -101,7 +104,7 @@ func promoteQuestion(ctx context.Context, client *pcp.Client, node string, waits
 		return ""
 	}
 	text := ""
-	sessions, _ := client.Sessions(ctx) // those that are known
+	sessions, _ := client.Sessions(ctx) // a partial list is good enough for the prompt
 	long := slices.DeleteFunc(sessions, func(s pcp.Session) bool { return s.OnPrimary(primary) < time.Second })
 	if len(long) > 0 && !waits {
 		text = "These transactions end unless they are done in time; --wait 5m waits for them:\n" + runningLines(long)

@@ -9,7 +9,7 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// TestConfirm: a person is asked, a script goes on.
+// TestConfirm checks that a user on a terminal is prompted and a script is not.
 func TestConfirm(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
@@ -33,7 +33,7 @@ func TestConfirm(t *testing.T) {
 	}
 }
 
-// TestQuestions: what would be lost stands in the question.
+// TestQuestions checks that the prompts describe what would be lost.
 func TestQuestions(t *testing.T) {
 	socket := answers{
 		"GET /v1/nodes": says(`[{"name":"h1","status":"up","role":"primary"},{"name":"h2","status":"up","role":"standby","lag_bytes":0},

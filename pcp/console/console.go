@@ -12,17 +12,17 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// console is what all commands share: whom they ask and how they answer.
+// console holds the state that all commands share: the member to connect to and the output settings.
 type console struct {
 	program string
 	out     io.Writer
-	notes   io.Writer // standard error, for what is no part of the answer
+	notes   io.Writer // standard error, for messages that are not part of the result
 	ask     asker
 	target  pcp.Target
 	format  string
 }
 
-// The output formats.
+// These are the values of --output.
 const (
 	formatTable = "table"
 	formatJSON  = "json"
@@ -43,7 +43,7 @@ func (c *console) flags(root *cobra.Command) {
 	}
 }
 
-// check refuses flags that do not go together, and makes the target whole.
+// checkFlags rejects conflicting flags and completes c.target from the environment and the defaults.
 func (c *console) check(given func(flag string) bool) error {
 	remote := given("host") || given("port")
 	if socket, host := os.Getenv("PGPROXY_SOCKET"), os.Getenv("PGPROXY_HOST"); !given("socket") && !given("host") {
@@ -79,12 +79,12 @@ func (c *console) check(given func(flag string) bool) error {
 	return nil
 }
 
-// client makes the client that the flags describe.
+// client returns a client for the member that the flags select.
 func (c *console) client() (*pcp.Client, error) { return pcp.NewClient(c.target) }
 
 func (c *console) json() bool { return c.format == formatJSON }
 
-// print writes lines.
+// print writes text to standard output.
 func (c *console) print(text string) error {
 	if _, err := io.WriteString(c.out, text); err != nil {
 		return fmt.Errorf("write output: %w", err)
@@ -92,12 +92,13 @@ func (c *console) print(text string) error {
 	return nil
 }
 
-// note says something about an answer beside it.
+// note writes a warning about the result to standard error.
 func (c *console) note(text string) {
 	fmt.Fprintf(c.notes, "%s: %s\n", c.program, printable(text))
 }
 
-// view is how tables are shown here: never shortened into a pipe.
+// view returns the table layout for standard output. Tables are shortened only on a terminal, and never below
+// 80 columns.
 func (c *console) view() view {
 	v := view{now: time.Now()}
 	if width := terminalWidth(c.file()); width > 0 {
@@ -106,7 +107,7 @@ func (c *console) view() view {
 	return v
 }
 
-// value writes one JSON value, readable unless it is one line of many.
+// printJSON writes v as JSON. With an empty indent it writes a single line.
 func (c *console) value(v any, indent string) error {
 	e := json.NewEncoder(c.out)
 	e.SetEscapeHTML(false)
@@ -117,7 +118,7 @@ func (c *console) value(v any, indent string) error {
 	return nil
 }
 
-// done writes the sentence that an order ended with.
+// printResult writes the result message of a command in the selected format.
 func (c *console) done(sentence string) error {
 	if c.json() {
 		return c.value(map[string]string{"done": sentence}, "")
@@ -125,7 +126,7 @@ func (c *console) done(sentence string) error {
 	return c.print(printable(sentence) + "\n")
 }
 
-// file returns standard output when it is a file, or nil.
+// outputFile returns standard output if it is an *os.File, or nil.
 func (c *console) file() *os.File {
 	f, _ := c.out.(*os.File)
 	return f

@@ -13,14 +13,14 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// eventFilter is which events are shown.
+// eventFilter selects the events to show.
 type eventFilter struct {
-	node  string        // "" all
-	since time.Duration // 0: all
-	last  int           // 0: all
+	node  string        // server name; empty selects all servers
+	since time.Duration // maximum age; 0 means no limit
+	last  int           // maximum number of events; 0 means no limit
 }
 
-// takes reports whether an event is shown that has just happened, or is listed.
+// matches reports whether e satisfies the node and since conditions of the filter.
 func (f eventFilter) takes(e pcp.Event, now time.Time) bool {
 	return (f.node == "" || e.Backend == f.node) && (f.since == 0 || now.Sub(e.At) <= f.since)
 }
@@ -38,13 +38,13 @@ func (f eventFilter) choose(all []pcp.Event, now time.Time) []pcp.Event {
 	return chosen
 }
 
-// checkNode refuses the name of a server that there is not, and that no event is about. One that was removed has events, and so has
-// a member whose file had a fault.
+// checkNode returns an error if f.node is neither an existing server nor the subject of an event. Events can
+// also name a removed server, or a member whose configuration file had an error.
 func (f eventFilter) checkNode(ctx context.Context, client *pcp.Client, all []pcp.Event) error {
 	if f.node == "" || slices.ContainsFunc(all, func(e pcp.Event) bool { return e.Backend == f.node }) {
 		return nil
 	}
-	nodes, _ := client.Nodes(ctx) // who is cut off knows them, too
+	nodes, _ := client.Nodes(ctx) // a member without a majority returns the names along with an error
 	names := make([]string, len(nodes))
 	for i, n := range nodes {
 		names[i] = n.Name
@@ -116,7 +116,7 @@ func (c *console) followEvents(ctx context.Context, f eventFilter) error {
 	})
 }
 
-// eventLine is one event.
+// eventLine formats an event as one line with its timestamp.
 func eventLine(e pcp.Event) string {
 	subject := e.Backend
 	if subject != "" {
@@ -151,7 +151,7 @@ interruption.`,
 	}
 }
 
-// whyChanged says in short what led to a change of the primary.
+// changeReason returns a short description of the cause of a history entry.
 func whyChanged(c pcp.Change) string {
 	switch {
 	case c.By != "":
@@ -183,7 +183,8 @@ func historyTable(changes []pcp.Change, v view) string {
 		} else if l != nil {
 			lost = fmt.Sprintf("%d (%s)", l.Transactions, size(l.Bytes))
 		}
-		if c.From != "" && (c.Kind != "unknown" || c.NoWrites > 0) { // else nobody saw when the old one stopped
+		// Otherwise pgproxy did not observe when writes stopped.
+		if c.From != "" && (c.Kind != "unknown" || c.NoWrites > 0) {
 			pause = seconds(c.NoWrites)
 		}
 		rows[i] = []string{stamp(c.At), cmp.Or(c.From, "none"), c.To, decimal(c.Timeline), pause, lost, whyChanged(c)}

@@ -14,7 +14,7 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// orders are the commands that change something.
+// controlCommands returns the commands that act on the cluster or on a member.
 func (c *console) orders() []*cobra.Command {
 	return []*cobra.Command{
 		{
@@ -89,7 +89,7 @@ its host runs on.`,
 	}
 }
 
-// sessionID reads h3/47, or 47 of whichever member.
+// sessionID parses a session ID such as "h3/47". The member is optional, as in "47".
 func sessionID(text string) (member string, id uint64, err error) {
 	number := text
 	if i := strings.LastIndexByte(text, '/'); i >= 0 {
@@ -101,7 +101,7 @@ func sessionID(text string) (member string, id uint64, err error) {
 	return member, id, nil
 }
 
-// order returns a RunE that gives an order and says what it led to.
+// runCommand returns a cobra RunE function that creates a client, calls send and prints the result message.
 func (c *console) order(give func(context.Context, *pcp.Client, []string) (string, error)) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		client, err := c.client()
@@ -285,7 +285,7 @@ and promote still works. The setting holds for all members, until it is changed 
 	}
 }
 
-// expectation adds the flag that says for how long an order is expected to stay.
+// addForFlag adds the --for flag, which sets the planned duration of a detach or pause.
 func expectation(cmd *cobra.Command, expected *time.Duration) {
 	cmd.Flags().DurationVar(expected, "for", 0, "how long it should last, such as 2h: it ends by an order only, and later status counts it as a problem (default 1h)")
 }
@@ -339,7 +339,7 @@ still run on the primary, and through whom; with --wait it returns when none doe
 	return cmd
 }
 
-// runningLines names sessions of which something runs on the primary.
+// runningLines formats one line for each session that is still running on the primary.
 func runningLines(running []pcp.Session) string {
 	text := ""
 	for _, s := range running {
@@ -405,8 +405,8 @@ the end; Ctrl-C ends only the waiting.`,
 	return c.confirmable(cmd)
 }
 
-// left says that what was ordered goes on, when it was only the waiting that
-// ended.
+// explainInterruption returns err, unless the wait was interrupted by a signal or a lost connection. In that
+// case it returns an error that explains that the operation continues.
 func left(ctx context.Context, err error, what string) error {
 	switch {
 	case err == nil:

@@ -9,26 +9,26 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// Status is what the command status writes, for the status page.
+// Status is the result of the status command. It is exported for the status page.
 type Status = clusterStatus
 
-// ReadStatus asks as status does.
+// ReadStatus runs the same queries as the status command.
 func ReadStatus(ctx context.Context, client *pcp.Client) (Status, error) {
 	return readStatus(ctx, client)
 }
 
-// Text is what status prints.
+// Text returns the output of the status command.
 func (s clusterStatus) Text(now time.Time) string { return statusText(s, view{now: now}) }
 
-// Problem is a line of status about something that is wrong.
+// Problem is one problem or note line of the status output.
 type Problem struct {
 	Kind  string     `json:"kind"`
 	Text  string     `json:"text"`
 	Node  string     `json:"node,omitempty"`
-	Since *time.Time `json:"since"` // null: status does not know
+	Since *time.Time `json:"since"` // null if the start time is unknown
 }
 
-// Problems returns the lines of status about what is wrong, and those about what needs nobody.
+// Problems returns the problem lines and the note lines of the status output. Notes need no operator action.
 func (s clusterStatus) Problems() (problems, notes []Problem) {
 	since := make(map[[2]string]*time.Time)
 	for i := range s.Watchdog.Problems {
@@ -54,7 +54,7 @@ func (s clusterStatus) Problems() (problems, notes []Problem) {
 	return lines(s.Trouble), lines(s.Notes)
 }
 
-// Kinds returns each problem and note of status with the kind that pgproxy_problem gives it.
+// Kinds returns all problems and notes, each with its kind label for the pgproxy_problem metric.
 func (s clusterStatus) Kinds() (all []pcp.Problem) {
 	for i, t := range slices.Concat(s.Trouble, s.Notes) {
 		all = append(all, pcp.Problem{Kind: cmp.Or(t.problem, t.Kind), Node: t.Node, Member: t.Member, Note: i >= len(s.Trouble)})

@@ -9,17 +9,17 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// pgpoolPrefix begins the names of pgpool-II's programs.
+// pgpoolPrefix is the common prefix of the names of pgpool-II's pcp_* tools.
 const pgpoolPrefix = "pcp_"
 
-// pgpoolWords are pgpool-II's programs that do the same as a command here, by the name of that.
+// pgpoolAliases maps a command to the name of the equivalent pgpool-II tool, without pgpoolPrefix.
 var pgpoolWords = map[string]string{
 	"nodes": "node_info", "health": "health_check_stats", "sessions": "proc_info", "watchdog": "watchdog_info",
 	"attach": "attach_node", "detach": "detach_node", "promote": "promote_node", "recover": "recovery_node",
 	"reload": "reload_config", "stop": "stop_pgpool",
 }
 
-// isPgpools reports that a command was called by pgpool-II's word.
+// isPgpoolAlias reports whether word is one of pgpoolAliases, with or without pgpoolPrefix.
 func isPgpools(word string) bool {
 	word = strings.TrimPrefix(word, pgpoolPrefix)
 	for _, theirs := range pgpoolWords {
@@ -30,7 +30,8 @@ func isPgpools(word string) bool {
 	return false
 }
 
-// fromPgpool takes the flag for a node's number out of a command line for one of pgpool-II's programs: here it is an argument.
+// stripNodeFlag removes -n and --node-id from a command line that uses a pgpool-II alias, so that the node
+// number becomes a positional argument.
 func fromPgpool(args []string) []string {
 	if !slices.ContainsFunc(args, isPgpools) {
 		return args
@@ -42,7 +43,7 @@ func fromPgpool(args []string) []string {
 	return args
 }
 
-// nodeOf returns a node by its name or, as pgpool-II has it, by its number.
+// findNode returns the backend with the given name or, as in pgpool-II, with the given index.
 func nodeOf(ctx context.Context, client *pcp.Client, id string) (pcp.Node, error) {
 	nodes, err := client.Nodes(ctx)
 	if err != nil {

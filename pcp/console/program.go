@@ -1,5 +1,5 @@
-// Package console is the operator's command line: pgproxy-pcp, and pgproxy with the same words. It is a
-// client of package pcp like any other.
+// Package console implements the operator commands of pgproxy and pgproxy-pcp. It is an ordinary client of
+// package pcp.
 package console
 
 import (
@@ -17,31 +17,31 @@ import (
 	buildversion "github.com/pgproxy/pgproxy/internal/version"
 )
 
-// Exit statuses.
+// These are the exit statuses of the process.
 const (
 	exitOK      = 0
 	exitFailure = 1
 	exitUsage   = 2
 )
 
-// Main is the process of a program of that name; it returns the exit status. version is as
-// buildversion.Text takes it.
+// Main runs the command line under the given program name and returns the exit status. version is passed to
+// buildversion.Text.
 func Main(program, version string) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	// The first signal ends orderly; the second one at once.
+	// The first signal cancels ctx. A second signal terminates the process immediately.
 	context.AfterFunc(ctx, stop)
-	signal.Ignore(syscall.SIGPIPE) // the write fails then, which is no failure of ours
+	signal.Ignore(syscall.SIGPIPE) // writes to a closed pipe then return EPIPE, which reportError treats as success
 	return run(ctx, program, version, os.Args[1:], os.Stdout, os.Stderr)
 }
 
-// Takes reports whether these arguments of pgproxy are an operator's.
+// Takes reports whether the arguments of pgproxy select one of this package's commands.
 func Takes(args []string) bool {
 	root := newRootCommand("pgproxy", "", io.Discard)
 	cmd, _, err := root.Find(args)
 	return err == nil && cmd != root
 }
 
-// Commands returns the operator's commands for the help of pgproxy. Main runs them.
+// Commands returns the operator commands so that pgproxy can list them in its help. Use Main to run them.
 func Commands() []*cobra.Command {
 	root := newRootCommand("pgproxy", "", io.Discard)
 	all := root.Commands()
@@ -49,7 +49,8 @@ func Commands() []*cobra.Command {
 	return all
 }
 
-// run is the whole program but for the process: tests call it.
+// run executes one command line and returns the exit status. Unlike Main, it does not handle signals, so
+// tests can call it.
 func run(ctx context.Context, program, version string, args []string, stdout, stderr io.Writer) int {
 	root := newRootCommand(program, version, stdout)
 	root.SetArgs(fromPgpool(args))
@@ -58,10 +59,9 @@ func run(ctx context.Context, program, version string, args []string, stdout, st
 	return report(program, root.ExecuteContext(ctx), stderr)
 }
 
-// report tells the operator in one line what has gone wrong and returns the exit
-// status.
+// reportError prints err on one line, unless it was already printed, and returns the exit status.
 func report(program string, err error, stderr io.Writer) int {
-	if err == nil || errors.Is(err, syscall.EPIPE) { // whoever read has had enough
+	if err == nil || errors.Is(err, syscall.EPIPE) { // EPIPE means that the reader, such as head, has finished
 		return exitOK
 	}
 	if _, said := errors.AsType[saidError](err); !said {
@@ -76,12 +76,13 @@ func report(program string, err error, stderr io.Writer) int {
 	return exitFailure
 }
 
-// saidError is one that the operator has read already.
+// printedError wraps an error that is already part of the output, so that reportError does not print it
+// again.
 type saidError struct{ error }
 
 func (e saidError) Unwrap() error { return e.error }
 
-// usageError is a command line that cannot be understood.
+// usageError wraps an error in the command line. It results in exitUsage.
 type usageError struct{ error }
 
 func (e usageError) Unwrap() error { return e.error }
@@ -106,7 +107,7 @@ const rootExample = `  pgproxy nodes --watch
   pgproxy promote h2
   pgproxy --host h1 -o json watchdog`
 
-// newRootCommand makes the command line. Its members share one connection.
+// newRootCommand returns the root command with all subcommands, which share one console.
 func newRootCommand(program, version string, stdout io.Writer) *cobra.Command {
 	c := &console{out: stdout}
 	root := &cobra.Command{
@@ -115,7 +116,7 @@ func newRootCommand(program, version string, stdout io.Writer) *cobra.Command {
 		Short:         "The operator's command line of pgproxy",
 		Long:          rootHelp,
 		Example:       rootExample,
-		SilenceErrors: true, // report writes them
+		SilenceErrors: true, // reportError prints errors
 		SilenceUsage:  true,
 		Args:          cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -137,7 +138,8 @@ func newRootCommand(program, version string, stdout io.Writer) *cobra.Command {
 	root.SetVersionTemplate("{{.Version}}\n")
 	root.SuggestionsMinimumDistance = 2
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		if strings.Contains(err.Error(), "'p'") || strings.Contains(err.Error(), "'U'") { // those of pgpool-II's programs and psql
+		// Users of pgpool-II's tools and psql type -p and -U out of habit.
+		if strings.Contains(err.Error(), "'p'") || strings.Contains(err.Error(), "'U'") {
 			return usage("%w; --host and --port say whom to ask, and there is no user", err)
 		}
 		return usage("%w; see %s --help", err, cmd.CommandPath())
@@ -152,12 +154,12 @@ func newRootCommand(program, version string, stdout io.Writer) *cobra.Command {
 		switch cmd.Name() {
 		case "adopt", "attach", "detach", "promote", "recover", "events":
 			cmd.ValidArgsFunction = c.completeNode
-		case "failover", "profile": // on and off, and a file
+		case "failover", "profile": // keep the default completion: on or off, and a file name
 		default:
 			cmd.ValidArgsFunction = cobra.NoFileCompletions
 		}
 	}
-	if program != "pgproxy" { // which has its own
+	if program != "pgproxy" { // pgproxy has its own version command
 		root.AddCommand(&cobra.Command{
 			Use:   "version",
 			Short: "Print the version, the commit and the Go version",
@@ -168,7 +170,7 @@ func newRootCommand(program, version string, stdout io.Writer) *cobra.Command {
 	return root
 }
 
-// otherWords are what operators of PgBouncer, pgpool-II and Patroni type.
+// foreignCommands maps commands of PgBouncer, pgpool-II and Patroni to a hint about the pgproxy equivalent.
 var otherWords = map[string]string{
 	"show": "a command of its own, such as pools or sessions", "clients": "sessions", "servers": "nodes", "databases": "pools",
 	"stats": "pools", "lists": "pools", "wait": "pause --wait 30s", "enable": "failover on", "disable": "failover off",
@@ -177,12 +179,14 @@ var otherWords = map[string]string{
 	"invalidate_query_cache": "not needed: there is no cache of results", "log_rotate": "not needed: the journal has the log",
 }
 
-// OurWord returns what a command of PgBouncer, pgpool-II or Patroni is called here; "" not known.
+// OurWord returns a hint about the pgproxy equivalent of a PgBouncer, pgpool-II or Patroni command, or "" if
+// there is no hint.
 func OurWord(theirs string) string {
 	return otherWords[strings.TrimPrefix(strings.ToLower(theirs), pgpoolPrefix)]
 }
 
-// arguments is cobra's count of arguments as an error of usage.
+// exactArgs returns a validator that requires one argument for each name. It reports a mismatch as a
+// usageError.
 func arguments(names ...string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		switch {

@@ -19,7 +19,7 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
 
-// mainEnv makes the test's program pgproxy-pcp itself.
+// mainEnv makes the test binary run as pgproxy-pcp.
 const mainEnv = "PGPROXY_PCP_TEST_MAIN"
 
 func TestMain(m *testing.M) {
@@ -30,10 +30,10 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// answers is a server of the API that says what a test wants, by method and path.
+// fakeAPI is an operator API server with fixed handlers, keyed by method and path.
 type answers map[string]http.HandlerFunc
 
-// serve answers on a Unix socket until the test ends.
+// serve serves the API on a Unix socket until the test ends.
 func (a answers) serve(t *testing.T) (socket string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "pcp")
@@ -67,7 +67,7 @@ func (a answers) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	http.Error(w, `{"error":"unknown request `+r.Method+" "+r.URL.RequestURI()+`"}`, http.StatusNotFound)
 }
 
-// says answers with that text.
+// respondWith returns a handler that writes and flushes the given lines.
 func says(lines ...string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		for _, l := range lines {
@@ -77,14 +77,14 @@ func says(lines ...string) http.HandlerFunc {
 	}
 }
 
-// fails answers with an error.
+// respondError returns a handler that responds with an error.
 func fails(text string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		http.Error(w, `{"error":"`+text+`"}`, http.StatusConflict)
 	}
 }
 
-// wants answers with done to a request with that body.
+// expectBody returns a handler that responds with done if the request has the given body.
 func wants(body, done string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		got, err := io.ReadAll(r.Body)
@@ -96,7 +96,7 @@ func wants(body, done string) http.HandlerFunc {
 	}
 }
 
-// operate runs the program in this process.
+// operate runs a command line in the test process.
 func operate(ctx context.Context, args ...string) (status int, stdout, stderr string) {
 	var out, errOut bytes.Buffer
 	status = run(ctx, "pgproxy-pcp", "", args, &out, &errOut)
@@ -161,7 +161,7 @@ func TestUsage(t *testing.T) {
 	}
 }
 
-// TestHelp: every command explains itself, within 100 columns.
+// TestHelp checks that every command has a help text that fits 100 columns.
 func TestHelp(t *testing.T) {
 	root := newRootCommand("pgproxy-pcp", "", io.Discard)
 	all := append(root.Commands(), root)
@@ -221,7 +221,8 @@ func TestOrders(t *testing.T) {
 	}
 }
 
-// TestPgpoolWords: the names of pgpool-II's programs and its numbers of nodes do what they do there.
+// TestPgpoolWords checks that the names of pgpool-II's tools and its node numbers work as they do in
+// pgpool-II.
 func TestPgpoolWords(t *testing.T) {
 	socket := answers{
 		"GET /v1/nodes":   says(`[{"name":"h1"},{"name":"h2"}]`),
@@ -242,7 +243,7 @@ func TestPgpoolWords(t *testing.T) {
 	}
 }
 
-// TestProfile: the profile goes into the file, and what was done to standard output.
+// TestProfile checks that the profile is written to the file and the result message to standard output.
 func TestProfile(t *testing.T) {
 	socket := answers{"POST /v1/profile": func(w http.ResponseWriter, r *http.Request) {
 		if body, _ := io.ReadAll(r.Body); string(body) == `{"seconds":2.5}` {
@@ -262,7 +263,8 @@ func TestProfile(t *testing.T) {
 	}
 }
 
-// TestFailures: one line on standard error, nothing on standard output, status 1.
+// TestFailures checks that a failure prints one line on standard error, nothing on standard output, and exits
+// with 1.
 func TestFailures(t *testing.T) {
 	socket := answers{
 		"POST /v1/detach":     fails(`h1 is the primary`),
@@ -301,7 +303,8 @@ func TestFailures(t *testing.T) {
 	}
 }
 
-// TestCutOff: a member without a majority says so first, and the exit status is 1.
+// TestCutOff checks that the output of a member without a majority begins with a warning, and that the exit
+// status is not 0.
 func TestCutOff(t *testing.T) {
 	socket := answers{"GET /v1/nodes": func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Pgproxy-Cut-Off", `{"member":"h1","since":"2026-03-01T12:00:00Z","primary":"h1","others":["h2","h3"]}`)
@@ -322,7 +325,8 @@ func TestCutOff(t *testing.T) {
 	}
 }
 
-// TestNodesInAPipe: the table alone is on standard output, and what matters beside it.
+// TestNodesInAPipe checks that in a pipe, standard output has only the table and problems go to standard
+// error.
 func TestNodesInAPipe(t *testing.T) {
 	const primary = `{"name":"h1","address":"h1:5432","status":"up","role":"primary","since":"2026-03-01T12:00:00Z"}`
 	socket := answers{
@@ -336,7 +340,7 @@ func TestNodesInAPipe(t *testing.T) {
 	}
 }
 
-// TestStatus: 0 all is well, 1 a person is needed, 2 nobody can tell.
+// TestStatus checks the exit status: 0 if healthy, 1 if an operator is needed, and 2 if the state is unknown.
 func TestStatus(t *testing.T) {
 	answer := func(name string) http.HandlerFunc {
 		data, err := os.ReadFile(filepath.Join("..", "testdata", name))
@@ -378,7 +382,7 @@ func TestStatus(t *testing.T) {
 	}
 }
 
-// TestOtherWords: what people type who come from patronictl.
+// TestOtherWords checks the aliases for users of patronictl.
 func TestOtherWords(t *testing.T) {
 	t.Setenv("PGPROXY_SOCKET", answers{
 		"GET /v1/nodes":    says(`[{"name":"h2","role":"standby"}]`),

@@ -9,15 +9,15 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// step is how far a recovery goes between two plain lines.
+// progressStep is the minimum progress between two lines if the output is not a terminal.
 const step = 0.05
 
-// bar shows how far a recovery is: one line that is drawn again on a terminal,
-// plain lines elsewhere, objects with -o json.
+// progressBar shows the progress of a rebuild. On a terminal it redraws one line. Otherwise it prints
+// separate lines, or JSON objects with -o json.
 type bar struct {
 	console *console
 	node    string
-	width   int // of the terminal in columns; 0: it is none
+	width   int // terminal width in columns; 0 if the output is not a terminal
 	drawn   bool
 	last    pcp.Progress
 	lines   int
@@ -27,7 +27,7 @@ func (c *console) newBar(node string) *bar {
 	return &bar{console: c, node: node, width: terminalWidth(c.file())}
 }
 
-// show draws it again.
+// show displays p.
 func (b *bar) show(p pcp.Progress) error {
 	switch {
 	case b.console.json():
@@ -43,7 +43,7 @@ func (b *bar) show(p pcp.Progress) error {
 	return b.console.print(plain(b.node, p) + "\n")
 }
 
-// worth reports whether there is enough news for a plain line.
+// worthPrinting reports whether p differs enough from the last printed progress to justify another line.
 func (b *bar) worth(p pcp.Progress) bool {
 	if p.Task != b.last.Task || (p.Progress == nil) != (b.last.Progress == nil) {
 		return true
@@ -54,7 +54,7 @@ func (b *bar) worth(p pcp.Progress) bool {
 	return math.Abs(*p.Progress-*b.last.Progress) >= step || *p.Progress >= 1 && *b.last.Progress < 1
 }
 
-// end leaves the cursor on a line of its own.
+// end moves the cursor to a new line if a bar was drawn.
 func (b *bar) end() error {
 	if !b.drawn {
 		return nil
@@ -62,7 +62,7 @@ func (b *bar) end() error {
 	return b.console.print("\n")
 }
 
-// line is the bar in that many columns.
+// line formats the bar for p in at most width columns.
 func (b *bar) line(p pcp.Progress, width int) string {
 	text := plain(b.node, p)
 	if p.Progress != nil {
@@ -78,7 +78,7 @@ func (b *bar) line(p pcp.Progress, width int) string {
 	return text
 }
 
-// plain says it without a bar.
+// plainProgress formats p as text without a bar.
 func plain(node string, p pcp.Progress) string {
 	parts := []string{node + ":"}
 	for _, part := range []string{p.Task, optional(p.Progress, percent), p.Detail} {

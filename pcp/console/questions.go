@@ -10,7 +10,7 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// questions are the commands that change nothing.
+// queryCommands returns the commands that only show information.
 func (c *console) questions() []*cobra.Command {
 	watch := false
 	nodes := &cobra.Command{
@@ -88,7 +88,8 @@ primary between transactions. kill takes the ID. In a pipe nothing is shortened.
 	}
 }
 
-// ask asks a question and shows the answer.
+// runQuery runs query and prints the result as JSON or with show. If the member has lost its majority,
+// runQuery prints the possibly stale result with a warning and returns an error.
 func ask[T any](ctx context.Context, c *console, question func(*pcp.Client, context.Context) (T, error), show func(T, view) string) error {
 	client, err := c.client()
 	if err != nil {
@@ -120,8 +121,8 @@ func ask[T any](ctx context.Context, c *console, question func(*pcp.Client, cont
 	return saidError{cut}
 }
 
-// nodesOrStatus shows people all that matters. Programs that read standard output get the table that
-// they know, and the rest is on standard error.
+// nodesOrStatus returns the full status output on a terminal. Otherwise it returns only the table, so that
+// scripts can parse it, and writes any problems to standard error.
 func (c *console) nodesOrStatus(ctx context.Context, nodes []pcp.Node, v view) string {
 	client, err := c.client()
 	if err != nil {
@@ -130,18 +131,19 @@ func (c *console) nodesOrStatus(ctx context.Context, nodes []pcp.Node, v view) s
 	defer client.Close()
 	s, err := statusFor(ctx, client, nodes)
 	switch {
-	case err != nil: // it is cut off
+	case err != nil: // for example, the member has lost its majority
 		return nodesTable(nodes, v)
 	case v.width > 0:
 		return statusText(s, v)
 	}
-	if trouble := troubleLines(s); trouble != "" { // cron sends a mail for each word there
+	// Stay silent if there are no problems, because cron mails any output.
+	if trouble := troubleLines(s); trouble != "" {
 		fmt.Fprint(c.notes, headline(s, v)+"\n"+trouble)
 	}
 	return nodesTable(nodes, v)
 }
 
-// watchNodes shows the nodes until ctx ends or nobody reads any more.
+// watchNodes shows the servers after each change, until ctx is canceled or the output pipe is closed.
 func (c *console) watchNodes(ctx context.Context) error {
 	screen := c.newScreen()
 	return c.stream(ctx, func(ctx context.Context, client *pcp.Client) error {
@@ -154,7 +156,8 @@ func (c *console) watchNodes(ctx context.Context) error {
 	})
 }
 
-// stream shows what a member goes on to tell, until ctx ends or nobody reads any more.
+// stream runs a streaming query until ctx is canceled or the output pipe is closed. Neither counts as an
+// error.
 func (c *console) stream(ctx context.Context, show func(ctx context.Context, client *pcp.Client) error) error {
 	client, err := c.client()
 	if err != nil {

@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// TestMemberOfTheFirstRelease asks one, whose answers are recorded. What it does not know is said so, and changes nothing.
+// TestMemberOfTheFirstRelease runs commands against recorded responses of the first release. Unsupported
+// commands must report that and change nothing.
 func TestMemberOfTheFirstRelease(t *testing.T) {
 	recorded := func(name string) http.HandlerFunc {
 		data, err := os.ReadFile(filepath.Join("..", "testdata", "release", name+".json"))
@@ -18,7 +19,7 @@ func TestMemberOfTheFirstRelease(t *testing.T) {
 		}
 		return says(string(data))
 	}
-	strict := func(known, done string) http.HandlerFunc { // it refuses fields that it does not know
+	strict := func(known, done string) http.HandlerFunc { // the first release rejects unknown fields
 		return func(w http.ResponseWriter, r *http.Request) {
 			body := new(strings.Builder)
 			if _, err := io.Copy(body, r.Body); err != nil || body.String() != known {

@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// unreadEvery is how often it is looked whether anybody still reads the output.
+// readerCheckInterval is how often a stream checks whether its output pipe still has a reader.
 const unreadEvery = time.Second
 
-// screen shows a table again and again: in place on a terminal, else one after the
-// other with an empty line between them.
+// screen displays successive versions of a table. On a terminal each version replaces the previous one.
+// Otherwise they are separated by empty lines.
 type screen struct {
 	console  *console
 	terminal bool
@@ -21,8 +21,8 @@ func (c *console) newScreen() *screen {
 	return &screen{console: c, terminal: terminalWidth(c.file()) > 0}
 }
 
-// draw shows a table. Lines are overwritten one by one, so that nothing flickers
-// (ECMA-48: CUP, EL, ED).
+// draw displays a table. On a terminal it overwrites the lines one by one to avoid flicker (ECMA-48: CUP, EL,
+// ED).
 func (s *screen) draw(table string) error {
 	first := !s.drawn
 	s.drawn = true
@@ -39,9 +39,8 @@ func (s *screen) draw(table string) error {
 	return s.console.print("\n" + table)
 }
 
-// untilUnread returns a context that ends with ctx, and when the other end of a
-// pipe that the output is written to is closed: without news nothing is written,
-// and nobody would notice.
+// untilReaderGone returns a child of ctx that is also canceled when the reader of the output pipe exits. An
+// idle stream writes nothing, so it would not notice the closed pipe otherwise.
 func (c *console) untilUnread(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	f := c.file()

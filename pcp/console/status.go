@@ -14,34 +14,38 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// exitUnknown is the exit status of status when nobody can tell how the cluster is.
+// exitUnknown is the exit status of the status command if it cannot determine the state of the cluster.
 const exitUnknown = 2
 
-// clusterStatus is what status shows, and with -o json writes.
+// clusterStatus is the result of the status command, and its JSON output.
 type clusterStatus struct {
-	Primary  string       `json:"primary"` // "" none
-	Since    *time.Time   `json:"since"`   // when it became the primary
+	Primary  string       `json:"primary"` // empty if there is no primary
+	Since    *time.Time   `json:"since"`   // when the primary's status or role last changed
 	Watchdog pcp.Watchdog `json:"watchdog"`
 	Nodes    []pcp.Node   `json:"nodes"`
-	// Change is how the primary became it; null: not known.
+	// Change is the history entry that made Primary the primary, or null if there is none.
 	Change *pcp.Change `json:"change"`
-	// Tasks is what agents do to the servers, such as "rewind 60%", by server.
+	// Tasks maps a server to the task that its agent is running, such as "rewind 60%".
 	Tasks map[string]string `json:"tasks"`
-	// Trouble is what needs a person, Notes what only may.
+	// Trouble lists the problems that need an operator. Notes lists conditions that do not need one yet.
 	Trouble []trouble `json:"trouble"`
 	Notes   []trouble `json:"notes"`
-	// CutOff tells that the asked member cannot know; null: it does.
+	// CutOff is set if the responding member has lost its majority, so the other fields may be stale.
 	CutOff *pcp.CutOff `json:"cut_off"`
 }
 
-// trouble is one thing that does not mend itself.
+// statusProblem is one problem or note in the status output.
 type trouble struct {
-	Kind   string `json:"kind"` // no_primary, operation_late, node_down, node_quarantined, node_slow, node_trouble, agent, member_lost, configuration
+	// Kind is no_primary, operation_late, node_down, node_quarantined, node_slow, node_trouble, agent,
+	// member_lost, configuration, or the Kind of a pcp.Problem.
+	Kind   string `json:"kind"`
 	Node   string `json:"node,omitempty"`
 	Member string `json:"member,omitempty"`
 	Reason string `json:"reason"`
 
-	problem string // the kind in pgproxy_problem where it differs from Kind, which earlier releases have fixed
+	// problem is the kind label for the pgproxy_problem metric, or empty to use Kind. The two can differ
+	// because Kind keeps the values of earlier releases.
+	problem string
 }
 
 func (t trouble) String() string {
@@ -93,17 +97,18 @@ Exit status: 0 all is well, or pgproxy is at work on it; 1 writes fail, or a per
 	}
 }
 
-// statusError is why status cannot tell.
+// unknownStatusError wraps an error that prevents status from determining the state of the cluster. It
+// results in exitUnknown.
 type statusError struct{ error }
 
 func (e statusError) Unwrap() error { return e.error }
 
-// readStatus asks for all of it.
+// readStatus queries the member for everything that the status command shows.
 func readStatus(ctx context.Context, client *pcp.Client) (s clusterStatus, err error) {
 	nodes, err := client.Nodes(ctx)
 	if cut, ok := errors.AsType[*pcp.CutOff](err); ok {
 		s = clusterStatus{Nodes: nodes, Tasks: map[string]string{}, Trouble: []trouble{}, Notes: []trouble{}, CutOff: cut}
-		s.Watchdog, _ = client.Watchdog(ctx) // what it still knows of the members
+		s.Watchdog, _ = client.Watchdog(ctx) // use the member's last known membership, even though it may be stale
 		return s, nil
 	}
 	if err != nil {
@@ -112,7 +117,7 @@ func readStatus(ctx context.Context, client *pcp.Client) (s clusterStatus, err e
 	return statusFor(ctx, client, nodes)
 }
 
-// statusFor adds to the servers what else matters.
+// statusFor builds the status for nodes by querying the members, the health checks and the history.
 func statusFor(ctx context.Context, client *pcp.Client, nodes []pcp.Node) (s clusterStatus, err error) {
 	s.Nodes, s.Tasks = nodes, make(map[string]string)
 	if s.Watchdog, err = client.Watchdog(ctx); err != nil {
@@ -136,7 +141,7 @@ func statusFor(ctx context.Context, client *pcp.Client, nodes []pcp.Node) (s clu
 			s.Tasks[h.Name] = task
 		}
 	}
-	changes, _ := client.History(ctx) // an earlier release keeps none
+	changes, _ := client.History(ctx) // members of an earlier release have no history
 	changes = slices.DeleteFunc(changes, func(c pcp.Change) bool { return c.Kind == pcp.KindOutage })
 	if n := len(changes); n > 0 && changes[n-1].To == s.Primary {
 		s.Change = &changes[n-1]
@@ -145,10 +150,12 @@ func statusFor(ctx context.Context, client *pcp.Client, nodes []pcp.Node) (s clu
 	return s, nil
 }
 
-// startingFor is how long a server that runs again may take until it is used.
+// startingGrace is how long after it was marked down a server that is running again is shown as "starting"
+// instead of as a problem.
 const startingFor = 30 * time.Second
 
-// taskAndProgress names what an agent does, and how far it is. Most tasks never tell that.
+// taskAndProgress returns the agent's task, followed by a percentage if the task reports progress. Most tasks
+// do not.
 func taskAndProgress(a *pcp.Agent) string {
 	if a.Progress == nil || *a.Progress == 0 {
 		return a.Task
@@ -156,7 +163,8 @@ func taskAndProgress(a *pcp.Agent) string {
 	return a.Task + " " + percent(*a.Progress)
 }
 
-// taskOf says what happens to a server that is not up, by itself; "" nothing does.
+// taskOf returns the automatic activity on a server, such as an agent task or "starting", or "" if there is
+// none. since is the time of the server's last status change.
 func taskOf(h pcp.Health, since time.Time) string {
 	a := h.Agent
 	switch {
@@ -172,13 +180,15 @@ func taskOf(h pcp.Health, since time.Time) string {
 	return ""
 }
 
-// operationFor is how long a failover or switchover takes at most when nothing is wrong.
+// operationGrace is how long a failover or switchover may take before status reports it as a problem.
 const operationFor = time.Minute
 
-// told are the kinds of problems that are known by other ways, too: why a server is down, and how a file differs.
+// reportedElsewhere lists the problem kinds that findProblems skips because the same information appears as a
+// server's reason for being down or as a member's configuration difference.
 var told = []string{"not_replaced", "file_faulty"}
 
-// kindOf returns the kind of trouble that a problem has had since before there was a list of them.
+// legacyKind returns the kind that status reports for p. Three kinds map to the names that earlier releases
+// used.
 func kindOf(p pcp.Problem) string {
 	switch p.Kind {
 	case "slow":
@@ -189,17 +199,17 @@ func kindOf(p pcp.Problem) string {
 	return p.Kind
 }
 
-// troubles names what does not mend itself, and what may be worth to know.
+// findProblems returns the problems that need an operator, and the notes that do not.
 func troubles(s clusterStatus, health []pcp.Health) (all, notes []trouble) {
 	all, notes = []trouble{}, []trouble{}
-	said := make(map[string]bool) // by the list, of what their agents say, too
+	said := make(map[string]bool) // servers whose agent error is already covered by a listed problem
 	for _, p := range s.Watchdog.Problems {
 		t := trouble{Kind: kindOf(p), Node: p.Node, Member: p.Member, Reason: p.Text, problem: p.Kind}
 		if p.Kind == "recovery_waits" || p.Kind == "agent_locked_out" {
 			said[p.Node] = true
 		}
 		switch {
-		case p.Kind == "recovery_waits" && s.Tasks[p.Node] != "": // it is tried again
+		case p.Kind == "recovery_waits" && s.Tasks[p.Node] != "": // the agent is retrying the rebuild
 		case slices.Contains(told, p.Kind):
 		case p.Note:
 			notes = append(notes, t)
@@ -220,15 +230,15 @@ func troubles(s clusterStatus, health []pcp.Health) (all, notes []trouble) {
 	}
 	why, slow := make(map[string]string), make(map[string]bool)
 	for _, n := range s.Nodes {
-		why[n.Name] = cmp.Or(n.Reason, n.Why) // an earlier release has no reason
+		why[n.Name] = cmp.Or(n.Reason, n.Why) // members of an earlier release send only Why
 		slow[n.Name] = n.OnlySlow()
 	}
 	for _, h := range health {
 		if s.Tasks[h.Name] != "" || operation != nil && operation.From == h.Name {
-			continue // it is being worked on
+			continue // an agent task or the current operation is handling this server
 		}
 		if operation != nil && operation.To == h.Name && h.Status == "waiting" && time.Since(operation.Since) <= operationFor {
-			continue // it takes over the disk of the other host
+			continue // this host is taking over the DRBD disk
 		}
 		t := trouble{Node: h.Name, Reason: why[h.Name]}
 		switch a := h.Agent; {
@@ -244,7 +254,8 @@ func troubles(s clusterStatus, health []pcp.Health) (all, notes []trouble) {
 			t.Kind = "node_down"
 		case h.Status == "down":
 			t.Kind, t.Reason = "node_down", strings.TrimSuffix("it is down: "+cmp.Or(t.Reason, pcp.Brief(h.Error)), ": ")
-		case h.Status == "up" && t.Reason != "" && s.Watchdog.Problems == nil: // an earlier release
+		case h.Status == "up" && t.Reason != "" && s.Watchdog.Problems == nil:
+			// Members of an earlier release send no list of problems.
 			if t.Kind = "node_trouble"; slow[h.Name] {
 				t.Kind = "node_slow"
 			}
@@ -264,13 +275,13 @@ func troubles(s clusterStatus, health []pcp.Health) (all, notes []trouble) {
 	return all, notes
 }
 
-// headline says in one line who is the primary, and what is out of the ordinary.
+// headline returns the summary above the table: the primary, the virtual IPs and anything unusual.
 func headline(s clusterStatus, v view) string {
 	parts := []string{"NO PRIMARY"}
 	switch c, down := s.Change, slices.ContainsFunc(s.Nodes, func(n pcp.Node) bool { return n.Name == s.Primary && n.Status == "down" }); {
 	case down:
 		parts[0] += fmt.Sprintf(": %s is down since %s", s.Primary, when(*s.Since, v.now))
-	case c != nil && c.From != "": // a server that was started again in its place is the primary for longer than it is up
+	case c != nil && c.From != "": // use the time of the promotion, which a restart in place does not change
 		parts[0] = fmt.Sprintf("primary %s since %s (%s)", s.Primary, when(c.At, v.now), whyChanged(withoutErrors(*c)))
 	case s.Primary != "":
 		parts[0] = fmt.Sprintf("primary %s since %s", s.Primary, when(*s.Since, v.now))
@@ -314,21 +325,21 @@ func headline(s clusterStatus, v view) string {
 	return printable(strings.Join(parts, "; "))
 }
 
-// withoutErrors removes the drivers' errors from the reason of a change, and keeps the row of the table and its evidence.
-// The history has the errors.
+// withoutErrors removes driver errors from the reason of a change. It keeps the failure type (a row of the
+// table in docs/failover.md) and its evidence. The history command shows the full reason.
 func withoutErrors(c pcp.Change) pcp.Change {
 	separator := " ("
 	switch {
 	case strings.HasPrefix(c.Reason, "not seen by "):
 		separator = ": "
-	case strings.HasPrefix(c.Reason, "unreachable: "): // its parentheses hold members
+	case strings.HasPrefix(c.Reason, "unreachable: "): // the parentheses in this reason list members, not errors
 		return c
 	}
 	c.Reason, _, _ = strings.Cut(c.Reason, separator)
 	return c
 }
 
-// statusText shows a status: a line above the servers, and what is wrong below.
+// statusText formats the status: the summary, the table of servers, and then the problems and notes.
 func statusText(s clusterStatus, v view) string {
 	if s.CutOff != nil {
 		return s.CutOff.Error() + " No client can write through it.\n\n" + nodesTable(s.Nodes, v)

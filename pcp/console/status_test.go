@@ -21,7 +21,8 @@ func TestTaskWithoutProgress(t *testing.T) {
 	}
 }
 
-// TestHeadlineOmitsErrors checks that the first line has the row and the evidence of the last failover, and no error of a driver.
+// TestHeadlineOmitsErrors checks that the summary has the type and evidence of the last failover, but no
+// driver errors.
 func TestHeadlineOmitsErrors(t *testing.T) {
 	const driver = "failed to connect to `user=pgproxy database=postgres`: read: connection reset by peer"
 	for reason, want := range map[string]string{

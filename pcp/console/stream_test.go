@@ -25,8 +25,8 @@ var recoveryLines = []string{
 	`{"done":"h2 is recovered"}`,
 }
 
-// TestRecoverPlain: without a terminal there is a line for each step, and not for
-// each report.
+// TestRecoverPlain checks that without a terminal, recover prints a line for each step of progress and not
+// for each report.
 func TestRecoverPlain(t *testing.T) {
 	socket := answers{"POST /v1/recover": says(recoveryLines...)}.serve(t)
 	status, stdout, stderr := operate(t.Context(), "--socket", socket, "recover", "h2")
@@ -41,8 +41,8 @@ func TestRecoverPlain(t *testing.T) {
 	golden(t, "recover.json", stdout)
 }
 
-// terminal returns a pseudo terminal of 72 columns, and what is written to it
-// after it was closed (pty(7)).
+// terminal returns a pseudoterminal of 72 columns, and a function that closes it and returns its output
+// (pty(7)).
 func terminal(t *testing.T) (tty *os.File, shown func() string) {
 	t.Helper()
 	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
@@ -71,7 +71,7 @@ func terminal(t *testing.T) (tty *os.File, shown func() string) {
 	}
 	text := make(chan string, 1)
 	go func() {
-		data, _ := io.ReadAll(master) // ends with EIO when the last one has closed the terminal
+		data, _ := io.ReadAll(master) // the read ends with EIO when the terminal is closed
 		_ = master.Close()
 		text <- string(data)
 	}()
@@ -81,7 +81,7 @@ func terminal(t *testing.T) (tty *os.File, shown func() string) {
 	}
 }
 
-// TestRecoverOnATerminal: one line that is drawn again.
+// TestRecoverOnATerminal checks that on a terminal, recover redraws a single line.
 func TestRecoverOnATerminal(t *testing.T) {
 	socket := answers{"POST /v1/recover": says(recoveryLines...)}.serve(t)
 	tty, shown := terminal(t)
@@ -97,7 +97,7 @@ func TestRecoverOnATerminal(t *testing.T) {
 	}
 }
 
-// waits sends lines and then nothing until the client leaves.
+// respondAndHang returns a handler that sends lines and then blocks until the client disconnects.
 func waits(asked chan<- struct{}, lines ...string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		says(lines...)(w, r)
@@ -106,8 +106,8 @@ func waits(asked chan<- struct{}, lines ...string) http.HandlerFunc {
 	}
 }
 
-// TestInterrupted: Ctrl-C ends the waiting and says what goes on, and is the way to
-// end what only shows.
+// TestInterrupted checks that Ctrl-C stops waiting for a command and reports that it continues, and that
+// Ctrl-C ends a streaming query normally.
 func TestInterrupted(t *testing.T) {
 	asked := make(chan struct{})
 	socket := answers{
@@ -137,8 +137,7 @@ func TestInterrupted(t *testing.T) {
 			<-asked
 			interrupt()
 		}()
-		// What was sent before is read before the interrupt is seen only where it was
-		// flushed; says does.
+		// The client reads the lines before it sees the interrupt only because respondWith flushes them.
 		status, stdout, stderr := operate(ctx, append([]string{"--socket", socket}, strings.Fields(tt.args)...)...)
 		if status != tt.status || stdout != tt.stdout && stdout != "" || stderr != tt.stderr {
 			t.Errorf("%s: status %d, %q, %q; want %d, %q, %q", tt.args, status, stdout, stderr, tt.status, tt.stdout, tt.stderr)
@@ -146,7 +145,7 @@ func TestInterrupted(t *testing.T) {
 	}
 }
 
-// TestWatch: tables one after the other in a file, in place on a terminal.
+// TestWatch checks that tables are appended in a file and redrawn on a terminal.
 func TestWatch(t *testing.T) {
 	row := func(status string) string {
 		return `{"item":[{"name":"h1","address":"h1:5432","status":"` + status + `","role":"primary","weight":1,"timeline":1,` +
@@ -165,8 +164,8 @@ func TestWatch(t *testing.T) {
 	golden(t, "watch-terminal.txt", strings.ReplaceAll(shown(), "\x1b", "<ESC>"))
 }
 
-// TestProcess runs the program as a process: its exit status, a signal, and a pipe
-// that nobody reads any more.
+// TestProcess runs the binary as a process, to check its exit status and its handling of a signal and a
+// closed pipe.
 func TestProcess(t *testing.T) {
 	asked := make(chan struct{})
 	socket := answers{

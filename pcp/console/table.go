@@ -11,26 +11,26 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// view is how an answer is shown.
+// view holds the parameters for formatting a result.
 type view struct {
 	now   time.Time
-	width int // of a table, in characters; 0: as wide as it is, for a pipe or a file
+	width int // maximum table width in characters; 0 means unlimited, for a pipe or file
 }
 
-// gap is between two columns.
+// columnGap is the number of spaces between two columns.
 const gap = 2
 
-// column is one column of a table.
+// column describes one column of a table.
 type column struct {
 	name  string
 	right bool
-	least int  // width below which it is not cut; 0: never cut
-	text  bool // it is cut at its end
-	drop  int  // left out where there is no room, 1 first; 0: never
+	least int  // width below which values are not shortened; 0 means never shorten
+	text  bool // shorten values at the end instead of in the middle
+	drop  int  // order in which columns are omitted if space is short, 1 first; 0 means never
 }
 
-// table lays rows out in as many characters as v has: what is too wide is cut in the
-// middle of its widest columns, where names and addresses tell least.
+// table formats rows to fit v.width. It shortens the widest columns first, by default in the middle, where
+// names and addresses carry the least information.
 func (v view) table(columns []column, rows [][]string) string {
 	columns, rows, widths := v.fitting(columns, rows)
 	for v.width > 0 && total(widths) > v.width {
@@ -69,7 +69,7 @@ func (v view) table(columns []column, rows [][]string) string {
 	return b.String()
 }
 
-// fitting leaves out columns for which there is no room, and measures the others.
+// fitColumns omits the optional columns that do not fit, and returns the remaining columns, rows and widths.
 func (v view) fitting(columns []column, rows [][]string) ([]column, [][]string, []int) {
 	columns, rows = slices.Clone(columns), slices.Clone(rows)
 	widths, least := make([]int, len(columns)), make([]int, len(columns))
@@ -109,7 +109,7 @@ func total(widths []int) int {
 	return sum
 }
 
-// cut leaves out the middle of what is too wide.
+// cutMiddle shortens s to width characters by replacing its middle with an ellipsis.
 func cut(s string, width int) string {
 	r := []rune(s)
 	if len(r) <= width {
@@ -119,7 +119,7 @@ func cut(s string, width int) string {
 	return string(r[:head]) + "…" + string(r[len(r)-(width-1-head):])
 }
 
-// cutEnd leaves out the end of what is too wide.
+// cutEnd shortens s to width characters by replacing its end with an ellipsis.
 func cutEnd(s string, width int) string {
 	if r := []rune(s); len(r) > width {
 		return string(r[:width-1]) + "…"
@@ -127,7 +127,8 @@ func cutEnd(s string, width int) string {
 	return s
 }
 
-// printable keeps a peer's text from moving the cursor, and on its line.
+// printable replaces unprintable characters with '?', so that text from a peer cannot move the cursor or
+// start a new line.
 func printable(s string) string {
 	return strings.Map(func(r rune) rune {
 		if !strconv.IsPrint(r) {
@@ -166,7 +167,7 @@ func nodesTable(nodes []pcp.Node, v view) string {
 	return v.table(columns, rows)
 }
 
-// syncState tells whether commits wait for a standby, and since when where pgproxy knows.
+// syncState returns the SYNC column: the standby's sync_state, followed by its start time if known.
 func syncState(n pcp.Node, v view) string {
 	if n.SyncSince == nil {
 		return n.SyncState
@@ -247,7 +248,8 @@ func healthTable(all []pcp.Health, v view) string {
 	return text
 }
 
-// remarks stand below the table, in full, the worst first.
+// remarks returns the lines about one backend that appear unshortened below the health table, starting with
+// the probe error.
 func remarks(h pcp.Health) []string {
 	all := []string{pcp.Brief(h.Error), h.Warning}
 	if a := h.Agent; a != nil {
@@ -293,7 +295,7 @@ func sessionsTable(sessions []pcp.Session, v view) string {
 		{name: "APPLICATION", least: 11},
 		{name: "STATE", least: 8},
 		{name: "BACKEND", least: 8, drop: 5},
-		{name: "PIN", drop: 1}, // what they are stands below
+		{name: "PIN", drop: 1}, // the reasons are listed below the table
 		{name: "BEGAN", drop: 2},
 		{name: "FOR", right: true},
 		{name: "WAITS FOR", drop: 4},
@@ -325,7 +327,7 @@ func sessionsTable(sessions []pcp.Session, v view) string {
 	return text
 }
 
-// pins counts them; what they are stands below the table.
+// pins returns the PIN column: the number of reasons why the session is pinned, or "-".
 func pins(s pcp.Session) string {
 	if len(s.Pinned) == 0 {
 		return "-"
@@ -333,7 +335,7 @@ func pins(s pcp.Session) string {
 	return strconv.Itoa(len(s.Pinned))
 }
 
-// optional shows what is not known as a dash.
+// optional formats *v with show, or returns "-" if v is nil.
 func optional[T any](v *T, show func(T) string) string {
 	if v == nil {
 		return "-"
@@ -350,7 +352,7 @@ func orDash(s string) string {
 
 func decimal(n uint32) string { return strconv.FormatUint(uint64(n), 10) }
 
-// size shows bytes in at most seven characters.
+// size formats a number of bytes in at most seven characters.
 func size(n uint64) string {
 	if n < 1000 {
 		return strconv.FormatUint(n, 10) + " B"
@@ -368,7 +370,7 @@ func size(n uint64) string {
 	return "-"
 }
 
-// seconds shows a time in at most six characters.
+// seconds formats a duration, given in seconds, in at most six characters.
 func seconds(s float64) string {
 	switch {
 	case s < 99.95:
@@ -385,13 +387,13 @@ func milliseconds(s float64) string { return fmt.Sprintf("%.1f ms", s*1000) }
 
 func percent(f float64) string { return fmt.Sprintf("%.0f%%", 100*f) }
 
-// stamp shows a time to the second, with its zone as PostgreSQL writes it.
+// timestamp formats t to the second, with the time zone in PostgreSQL's style.
 func stamp(t time.Time) string { return t.Local().Format("2006-01-02 15:04:05") + zone(t) }
 
-// zone returns +00, or +05:30.
+// zone returns the local UTC offset at t, such as "+00" or "+05:30".
 func zone(t time.Time) string { return strings.TrimSuffix(t.Local().Format("-07:00"), ":00") }
 
-// when shows the time of day, or the day when it was another one.
+// shortTime formats t as a time of day if it is on the same day as now, and otherwise as a date.
 func when(t, now time.Time) string {
 	if t.IsZero() {
 		return "-"

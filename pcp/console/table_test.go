@@ -15,7 +15,7 @@ import (
 
 var testView = view{now: time.Date(2026, 3, 1, 18, 0, 0, 0, time.UTC), width: 100}
 
-// read takes what the server's own test says that it answers.
+// read decodes a golden response from the tests of package pcp.
 func read[T any](t *testing.T, name string) T {
 	t.Helper()
 	data, err := os.ReadFile(filepath.Join("..", "testdata", name))
@@ -56,13 +56,13 @@ func TestTables(t *testing.T) {
 	} {
 		golden(t, name, text)
 		if strings.HasPrefix(name, "health") {
-			text, _, _ = strings.Cut(text, "\n\n") // remarks are shown in full
+			text, _, _ = strings.Cut(text, "\n\n") // remarks are never shortened
 		}
 		fits(t, name, text)
 	}
 }
 
-// TestWideTables: everything is as long as it gets.
+// TestWideTables checks the tables with very long values.
 func TestWideTables(t *testing.T) {
 	long := "database-server-17.frankfurt.example.com"
 	lag, age, timeline, progress, took := uint64(1<<63), 1e9, uint32(4294967295), 0.5, 60.0
@@ -92,7 +92,7 @@ func TestWideTables(t *testing.T) {
 	} {
 		golden(t, name, text)
 		if strings.HasPrefix(name, "health") {
-			text, _, _ = strings.Cut(text, "\n\n") // remarks are shown in full
+			text, _, _ = strings.Cut(text, "\n\n") // remarks are never shortened
 		}
 		fits(t, name, text)
 	}
@@ -114,7 +114,7 @@ func TestUnits(t *testing.T) {
 	}
 }
 
-// statusOf shows what the server's own test answers.
+// statusOf returns the status output for the golden responses of package pcp.
 func statusOf(t *testing.T) string {
 	t.Helper()
 	nodes := read[[]pcp.Node](t, "nodes.json")
@@ -123,7 +123,8 @@ func statusOf(t *testing.T) string {
 	return statusText(s, testView)
 }
 
-// TestStatusProblems: what needs a person is trouble, what only may is a note.
+// TestStatusProblems checks that conditions that need an operator are listed as problems, and the others as
+// notes.
 func TestStatusProblems(t *testing.T) {
 	s := clusterStatus{Primary: "h1", Since: &testView.now, Watchdog: pcp.Watchdog{Quorum: true, Failover: true, Problems: []pcp.Problem{
 		{Kind: "writes_fail", Node: "h1", Text: "no client can write: its disk is full"},
@@ -137,7 +138,7 @@ func TestStatusProblems(t *testing.T) {
 	}
 }
 
-// busySessions are what a slow evening looks like.
+// busySessions returns two blocked sessions and an idle one.
 func busySessions() []pcp.Session {
 	slow, long, idle := 9.0, 130.0, 3600.0
 	began := testView.now.Add(-time.Hour)
@@ -154,7 +155,7 @@ func busySessions() []pcp.Session {
 	}
 }
 
-// TestPipe: nothing is shortened, and no column left out, where a program reads.
+// TestPipe checks that output to a pipe has all columns at full width.
 func TestPipe(t *testing.T) {
 	golden(t, "clients-pipe.txt", sessionsTable(busySessions(), view{now: testView.now}))
 }
@@ -172,7 +173,8 @@ func testChanges() []pcp.Change {
 	}
 }
 
-// TestHeadline: a server that is down is called no primary, and one that was started again is it since it became it.
+// TestHeadline checks that a primary that is down is shown as NO PRIMARY, and that a restarted primary shows
+// the time of its promotion.
 func TestHeadline(t *testing.T) {
 	up, became := testView.now.Add(-time.Minute), testView.now.Add(-time.Hour)
 	s := clusterStatus{Primary: "h1", Since: &up, Nodes: []pcp.Node{{Name: "h1", Status: "down"}}, Watchdog: pcp.Watchdog{Failover: true}}
@@ -201,7 +203,8 @@ func TestBrief(t *testing.T) {
 	}
 }
 
-// TestStatusNamesWhatATakeoverWaitsFor: a host that takes a disk over has its time, and then what keeps it from that is for a person.
+// TestStatusNamesWhatATakeoverWaitsFor checks that an error on a host that takes over a DRBD disk becomes a
+// problem only after operationGrace.
 func TestStatusNamesWhatATakeoverWaitsFor(t *testing.T) {
 	for _, c := range []struct {
 		status string

@@ -6,7 +6,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// terminalWidth returns the columns of a terminal, 0 when f is none.
+// terminalWidth returns the width of the terminal f in columns, or 0 if f is not a terminal.
 func terminalWidth(f *os.File) int {
 	if f == nil {
 		return 0
@@ -16,12 +16,12 @@ func terminalWidth(f *os.File) int {
 	case err != nil:
 		return 0
 	case size.Col == 0:
-		return 80 // a terminal that does not say
+		return 80 // default for a terminal that reports no size
 	}
 	return int(size.Col)
 }
 
-// unread reports whether the reader of a pipe is gone (poll(2), POLLERR).
+// readerGone reports whether the read end of the pipe f has been closed (poll(2), POLLERR).
 func unread(f *os.File) bool {
 	fds := []unix.PollFd{{Fd: int32(f.Fd())}}
 	n, err := unix.Poll(fds, 0)

@@ -1,27 +1,29 @@
-// Package page is the status page: one page for browsers that says how the cluster is, and follows it.
+// Package page serves the status page, a live view of the cluster for browsers.
 //
-// The page asks this member as `pgproxy status` does, so that both say the same. It decides nothing and gives no orders.
-// Every route but /clients reads the cluster through pcp.Deps.Public, and so has no error text and no name of a client.
+// The page runs the same queries as `pgproxy status`, so both show the same information. It is read-only.
+// Every route except /clients reads the cluster through pcp.Deps.Public, and therefore exposes no error texts
+// and no client names.
 //
-//	GET /          the page; without JavaScript it is the text of `pgproxy status`
-//	GET /events    a stream of server-sent events (HTML standard, 9.2), for everybody
-//	GET /clients   sessions, pools and the full texts, for who shows the operators' token over TLS
+//	GET /         the page; without JavaScript it shows the output of `pgproxy status`
+//	GET /events   server-sent events (HTML standard, 9.2); needs no authentication
+//	GET /clients  sessions, pools and full error texts; needs the operator token and TLS
 //
-// The stream has three kinds of events: `state` when something has changed, `load` with the points of the plots that
-// the browser has not got, and `time` after two seconds without another one. A browser that reads slowly misses states in
-// between and never gets an old one.
+// The stream has three kinds of events. `state` is sent after a change, `load` carries the plot points that
+// the browser does not have yet, and `time` is sent after two seconds without another event. A slow browser
+// skips intermediate states and always receives the latest one.
 //
 // # Memory
 //
-// The plots are a ring of 180 points, one each five seconds: 200 bytes a point with three servers, 36 kB in all. Each member keeps the
-// points of the whole cluster, so that they outlive the member that had the clients.
+// The plots keep 180 points, one every five seconds. With three servers that is 200 bytes per point and 36 kB
+// in total. Every member stores the points for the whole cluster, so they survive the loss of the member that
+// served the clients.
 //
 // # Goroutines
 //
-//	name      owner of            fed by                             ends when
-//	watch     Page.now            the State, a second's tick         ctx ends
-//	measure   Page.points         a second's tick, other members     ctx ends
-//	handler   one connection      both, by Page.news                 its browser leaves, or the server is closed
+//	name     owns              input                           ends when
+//	watch    Page.mu.now       cluster state, 1 s ticker       ctx is canceled
+//	measure  Page.mu.points    other members, 1 s ticker       ctx is canceled
+//	handler  one connection    both, through Page.updated      the browser disconnects or the server closes
 //
-// Without a browser watch does nothing, and measure only what the plots need.
+// While no browser is connected, watch is idle and measure collects only the plot points.
 package page

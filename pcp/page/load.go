@@ -15,35 +15,35 @@ import (
 )
 
 const (
-	// pointInterval is between two points of the plots, and maxPoints are 15 minutes of them.
+	// pointInterval is the time between two plot points. maxPoints of them cover 15 minutes.
 	pointInterval = 5 * time.Second
 	maxPoints     = 180
-	// loadTimeout is for the other members.
+	// loadTimeout is the timeout for fetching the load of the other members.
 	loadTimeout = time.Second
 )
 
-// LoadVerb is what another member is asked for its Load with.
+// LoadVerb is the name of the request that fetches another member's Load.
 const LoadVerb = "load"
 
-// Load is how much is going on, in one member or in all.
+// Load describes the activity of one member or of the whole cluster.
 type Load struct {
-	Clients int `json:"clients"` // connections
-	Active  int `json:"active"`  // of them: a server works for it
-	Held    int `json:"held"`    // of them: wait for a primary
-	Servers int `json:"servers"` // connections to servers
+	Clients int `json:"clients"` // client connections
+	Active  int `json:"active"`  // client connections in the state "active"
+	Held    int `json:"held"`    // clients that are waiting for a primary
+	Servers int `json:"servers"` // server connections
 
-	// Since the start of the member.
-	Statements map[string]uint64 `json:"statements,omitempty"` // by backend and route: "h1 primary"
+	// These counters are cumulative since the member started.
+	Statements map[string]uint64 `json:"statements,omitempty"` // keyed by backend and route, such as "h1 primary"
 	Took       []bucket          `json:"took,omitempty"`
 }
 
-// bucket counts the statements that took up to Seconds.
+// bucket is a cumulative histogram bucket: the number of statements that took at most Seconds.
 type bucket struct {
 	Seconds float64 `json:"s"`
 	Count   uint64  `json:"n"`
 }
 
-// ownLoad reads the metrics of this member.
+// ownLoad computes this member's Load from its Prometheus metrics.
 func (p *Page) ownLoad() (l Load, err error) {
 	families, err := p.deps.Metrics.Gather()
 	if err != nil {
@@ -78,7 +78,7 @@ func (p *Page) ownLoad() (l Load, err error) {
 	return l, nil
 }
 
-// Answer is the Load for another member.
+// Answer returns this member's Load as JSON, in response to another member's LoadVerb request.
 func (p *Page) Answer() (json.RawMessage, error) {
 	l, err := p.ownLoad()
 	if err != nil {
@@ -96,23 +96,24 @@ func label(m *dto.Metric, name string) string {
 	return ""
 }
 
-// point is what the plots show of one moment, and of the five seconds before it.
+// point is one sample of the plots. Rates and latency cover the five seconds before it.
 type point struct {
-	At      int64              `json:"t"` // Unix time
-	Primary float64            `json:"w"` // statements a second
+	At      int64              `json:"t"` // Unix time in seconds
+	Primary float64            `json:"w"` // statements per second routed to the primary
 	Standby float64            `json:"r"`
-	Slow    *float64           `json:"p"` // 99% took less, in seconds; null: there were none
+	Slow    *float64           `json:"p"` // 99th percentile of statement duration in seconds; null without statements
 	Clients int                `json:"c"`
 	Servers int                `json:"s"`
-	Lag     map[string]float64 `json:"lag"` // of the standbys, in seconds
-	By      map[string]float64 `json:"by"`  // statements a second of each backend
+	Lag     map[string]float64 `json:"lag"` // lag of each standby in seconds
+	By      map[string]float64 `json:"by"`  // statements per second for each backend
 }
 
-// measure adds up what all members do: each second while a browser wants to know it, else for the plots only.
+// measure sums the load of all members and appends plot points. It samples every second while a browser is
+// connected, and otherwise only once per point.
 func (p *Page) measure(ctx context.Context) {
 	tick := time.NewTicker(lookInterval)
 	defer tick.Stop()
-	var base map[string]Load // by member, at the last point
+	var base map[string]Load // load of each member at the previous point
 	var last time.Time
 	for {
 		if now := time.Now(); now.Sub(last) >= pointInterval-lookInterval/2 || p.browsers.Load() > 0 {
@@ -142,7 +143,8 @@ func (p *Page) measure(ctx context.Context) {
 	}
 }
 
-// loads asks all members that have clients. Who does not answer is left out.
+// loads returns the load of this member and of the other members that serve clients. Members that do not
+// respond are omitted.
 func (p *Page) loads(ctx context.Context) map[string]Load {
 	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
 	defer cancel()
@@ -160,7 +162,7 @@ func (p *Page) loads(ctx context.Context) map[string]Load {
 			var l Load
 			answer, err := p.deps.Operator.Operate(ctx, m.Name, LoadVerb, nil)
 			if err != nil || json.Unmarshal(answer, &l) != nil {
-				return // an earlier release does not know the question
+				return // for example, the member runs an earlier release without LoadVerb
 			}
 			mu.Lock()
 			defer mu.Unlock()
@@ -171,7 +173,7 @@ func (p *Page) loads(ctx context.Context) map[string]Load {
 	return all
 }
 
-// newPoint compares the members' counters with those of the last point.
+// newPoint computes a point from the change in the members' counters since the previous point.
 func newPoint(now time.Time, took time.Duration, total Load, before, after map[string]Load) point {
 	pt := point{At: now.Unix(), Clients: total.Clients, Servers: total.Servers, Lag: map[string]float64{}, By: map[string]float64{}}
 	slow := make(map[float64]uint64)
@@ -206,7 +208,8 @@ func newPoint(now time.Time, took time.Duration, total Load, before, after map[s
 	return pt
 }
 
-// since returns what a counter has counted. One that has less than before began anew with its member.
+// counterDelta returns the increase of a counter. A decrease means that the member restarted and the counter
+// began again at zero.
 func since(before, now uint64) uint64 {
 	if now < before {
 		return now
@@ -214,7 +217,8 @@ func since(before, now uint64) uint64 {
 	return now - before
 }
 
-// quantile estimates as Prometheus does: evenly within a bucket. nil: nothing was counted.
+// quantile estimates the q-quantile of a cumulative histogram by linear interpolation, as Prometheus does. It
+// returns nil for an empty histogram.
 func quantile(q float64, upTo map[float64]uint64) *float64 {
 	bounds := slices.Sorted(maps.Keys(upTo))
 	if len(bounds) == 0 || upTo[bounds[len(bounds)-1]] == 0 {
@@ -240,9 +244,9 @@ func round(all ...*float64) {
 	}
 }
 
-// add puts a point into the ring.
+// addPoint adds the standbys' lag to pt and stores it, dropping the oldest point if there are maxPoints.
 func (p *Page) add(ctx context.Context, pt point) {
-	nodes, _ := p.everybody.Nodes(ctx) // a member that is cut off knows no lag
+	nodes, _ := p.everybody.Nodes(ctx) // a member without a majority reports no lag
 	for _, n := range nodes {
 		if n.Role == "standby" && n.LagSeconds != nil {
 			lag := *n.LagSeconds

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// TestPoint: rates are those of all members, also of one that has been started again; one that is new counts from its next point on.
+// TestPoint checks that rates include all members, even a restarted one, and that a new member counts from
+// its second sample.
 func TestPoint(t *testing.T) {
 	load := func(primary, standby, fast, all uint64) Load {
 		return Load{Statements: map[string]uint64{"h 1 primary": primary, "h2 standby": standby}, Took: []bucket{{0.001, fast}, {0.004, all}}}
@@ -16,7 +17,8 @@ func TestPoint(t *testing.T) {
 	if p.Primary != 20 || p.Standby != 20 || p.By["h 1"] != 20 || p.By["h2"] != 20 || p.Clients != 7 || p.At != 5 {
 		t.Errorf("%+v", p)
 	}
-	if p.Slow == nil || *p.Slow != 0.00388 { // 198 of 200 statements: 148 in 1 ms, 52 evenly up to 4 ms
+	// This is the 198th of 200 statements: 148 take up to 1 ms, and 52 are spread up to 4 ms.
+	if p.Slow == nil || *p.Slow != 0.00388 {
 		t.Errorf("99%% took less than %v", *p.Slow)
 	}
 	if p = newPoint(time.Unix(9, 0), 5*time.Second, Load{}, after, after); p.Slow != nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/pgproxy/pgproxy/pcp/console"
 )
 
-// scrapeTimeout bounds the questions to the leader during a scrape.
+// scrapeTimeout limits how long a Prometheus scrape waits for the leader.
 const scrapeTimeout = 2 * time.Second
 
 var (
@@ -20,8 +20,8 @@ var (
 		"1 while clients can write, 0 during an outage or a pause, and on a member that cannot write itself.", nil, nil)
 )
 
-// Collector returns the metrics that show what pgproxy status shows. A scrape asks the leader, as that command does, so the
-// collector must not be registered with Deps.Metrics, which the page reads every second.
+// Collector returns the metrics that mirror pgproxy status. Each scrape queries the leader, so the collector
+// must not be registered with Deps.Metrics, which the page reads every second.
 func (p *Page) Collector() prometheus.Collector { return statusCollector{p} }
 
 type statusCollector struct{ page *Page }
@@ -39,7 +39,8 @@ func (c statusCollector) Collect(all chan<- prometheus.Metric) {
 
 	type series struct{ kind, backend, member string }
 	problems, now := make(map[series]bool), time.Now()
-	for _, p := range operator.Cluster.State().Standing() { // a member without a majority still shows what it last knew
+	// A member without a majority still exports its last known problems.
+	for _, p := range operator.Cluster.State().Standing() {
 		problems[series{p.Kind.String(), p.Backend, p.Member}] = !p.Note(now)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), scrapeTimeout)

@@ -12,7 +12,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestMetricsFollowStatus checks that the metrics have the recorded problems, the notes, and what only status derives.
+// TestMetricsFollowStatus checks that the metrics include the recorded problems, the notes, and the problems
+// that only status derives.
 func TestMetricsFollowStatus(t *testing.T) {
 	f := newFixture(t)
 	registry := prometheus.NewPedanticRegistry()

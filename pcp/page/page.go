@@ -24,19 +24,21 @@ import (
 )
 
 const (
-	// lookInterval is how often what is not the State is looked at while somebody has the page open.
+	// refreshInterval is how often the page's data is refreshed while a browser is connected. A change of the
+	// cluster state triggers a refresh too.
 	lookInterval = time.Second
-	// reportsTimeout is for the leader. Without one the page does not wait.
+	// reportsTimeout is the timeout for fetching reports from the leader. It is short so that the page stays
+	// responsive without a leader.
 	reportsTimeout = 300 * time.Millisecond
-	// shownEvents is how many of the last events the page shows.
+	// shownEvents is the number of recent events on the page.
 	shownEvents = 50
 )
 
-// Deps is what the page shows.
+// Deps provides the data for the page.
 type Deps struct {
-	// Operator is what operators are answered from. Its Registerer is not used.
+	// Operator is the data source of the operator API. Its Registerer is not used.
 	Operator pcp.Deps
-	// Metrics are this member's.
+	// Metrics gathers this member's Prometheus metrics.
 	Metrics prometheus.Gatherer
 }
 
@@ -45,52 +47,53 @@ type Page struct {
 	deps      Deps
 	log       *slog.Logger
 	server    *pcp.Server
-	operator  *pcp.Client // of server; only for requests that have shown the token
+	operator  *pcp.Client // client with full access; only for requests with the operator token
 	public    pcp.Deps
-	everybody *pcp.Client // of public
+	everybody *pcp.Client // client that sees only public data
 	refused   logthrottle.Throttle
 
-	browsers atomic.Int64    // that want to know how things are now
-	arrival  notify.Notifier // of one more
-	streams  chan struct{}   // a place for each stream
+	browsers atomic.Int64    // number of requests that need a current snapshot
+	arrival  notify.Notifier // notified when viewers increases
+	streams  chan struct{}   // semaphore that limits the event streams
 
 	mu struct {
 		sync.Mutex
 		now    state
-		load   Load     // of all members
-		points [][]byte // of the plots, in JSON, the oldest first
-		number uint64   // of the last point; the first is 1
+		load   Load     // sum over all members
+		points [][]byte // plot points as JSON, oldest first
+		number uint64   // sequence number of the last point, starting at 1
 	}
-	news notify.Notifier // of mu
+	news notify.Notifier // notified when there is a new snapshot or point
 }
 
-// state is how the cluster was at a moment.
+// snapshot is the encoded status of the cluster at one time.
 type state struct {
 	at     time.Time
-	number uint64 // one more for each change of json
+	number uint64 // incremented whenever json changes
 	json   []byte
-	text   string // of `pgproxy status`
+	text   string // output of `pgproxy status`
 }
 
-// shown is a state as the browser gets it.
+// pageState is the JSON document that the browser renders.
 type shown struct {
 	Member string `json:"member"`
-	// Status is what `pgproxy status -o json` writes.
+	// Status is the output of `pgproxy status -o json`.
 	Status console.Status `json:"status"`
-	// Problems are what `pgproxy status` lists, in its order and words. Those that need nobody follow as Notes.
+	// Problems are the problem lines of `pgproxy status`, in the same order and wording. Notes are the lines
+	// that need no action.
 	Problems []console.Problem `json:"problems"`
 	Notes    []console.Problem `json:"notes"`
 	Events   []pcp.Event       `json:"events"`  // newest first
-	Changes  []pcp.Change      `json:"changes"` // of the primary, newest first
+	Changes  []pcp.Change      `json:"changes"` // history of primaries and outages, newest first
 	Load     Load              `json:"load"`
-	Token    bool              `json:"token"` // there is one, by which an operator may see more
+	Token    bool              `json:"token"` // true if an operator token is configured, which unlocks more detail
 }
 
-// New makes a page. It opens nothing.
+// New returns a status page. It does not open a listener; see Handle.
 func New(deps Deps) (*Page, error) {
 	p := &Page{deps: deps, log: deps.Operator.Logger.With("part", "page"), streams: make(chan struct{}, maxStreams)}
 	deps.Operator.Reports = briefly(deps.Operator.Reports)
-	deps.Operator.Registerer = prometheus.NewRegistry() // browsers are no operators to count
+	deps.Operator.Registerer = prometheus.NewRegistry() // keep the page's queries out of the operator API metrics
 	var err error
 	if p.server, err = pcp.New(pcp.Config{}, deps.Operator); err != nil {
 		return nil, err
@@ -105,12 +108,13 @@ func New(deps Deps) (*Page, error) {
 	return p, nil
 }
 
-// PrepareToken returns what replaces the operators' token, which cannot fail.
+// PrepareToken prepares a new operator token and returns a function that activates it. That function cannot
+// fail.
 func (p *Page) PrepareToken(token string) (use func(), err error) {
 	return p.server.PrepareToken(token)
 }
 
-// briefly asks the leader, who may just have been lost, for a short time only.
+// withShortTimeout limits each call of ask to reportsTimeout, because the leader may just have been lost.
 func briefly(ask func(context.Context) (map[string]cluster.Reported, error)) func(context.Context) (map[string]cluster.Reported, error) {
 	return func(ctx context.Context) (map[string]cluster.Reported, error) {
 		ctx, cancel := context.WithTimeout(ctx, reportsTimeout)
@@ -119,7 +123,7 @@ func briefly(ask func(context.Context) (map[string]cluster.Reported, error)) fun
 	}
 }
 
-// Run follows the cluster until ctx ends.
+// Run keeps the page's data current until ctx is canceled.
 func (p *Page) Run(ctx context.Context) error {
 	var both sync.WaitGroup
 	both.Go(func() { p.watch(ctx) })
@@ -128,7 +132,7 @@ func (p *Page) Run(ctx context.Context) error {
 	return nil
 }
 
-// watch keeps the state up to date while a browser wants to know it.
+// watch refreshes the snapshot while at least one browser is connected.
 func (p *Page) watch(ctx context.Context) {
 	tick := time.NewTicker(lookInterval)
 	defer tick.Stop()
@@ -144,7 +148,7 @@ func (p *Page) watch(ctx context.Context) {
 		due = true
 		select {
 		case <-changed:
-		case <-arrival: // anybody may come, as often as he likes
+		case <-arrival: // rate-limit these refreshes, because unauthenticated clients trigger them
 			due = time.Since(last) >= lookInterval
 		case <-tick.C:
 		case <-ctx.Done():
@@ -153,13 +157,14 @@ func (p *Page) watch(ctx context.Context) {
 	}
 }
 
-// read asks this member how the cluster is. The client decides how much the response holds.
+// read queries the status, events and history. client determines whether the result has full or only public
+// texts.
 func (p *Page) read(ctx context.Context, client *pcp.Client) (shown, error) {
 	status, err := console.ReadStatus(ctx, client)
 	if err != nil {
 		return shown{}, err
 	}
-	// A member that is cut off answers with an error beside what it knows.
+	// Ignore the errors: a member without a majority returns its data together with an error.
 	events, _ := client.Events(ctx)
 	changes, _ := client.History(ctx)
 	events = events[max(0, len(events)-shownEvents):]
@@ -175,7 +180,7 @@ func (p *Page) read(ctx context.Context, client *pcp.Client) (shown, error) {
 	return s, nil
 }
 
-// look updates the state that everybody gets.
+// refresh updates the public snapshot.
 func (p *Page) look(ctx context.Context) error {
 	at := time.Now()
 	s, err := p.read(ctx, p.everybody)
@@ -198,14 +203,15 @@ func (p *Page) look(ctx context.Context) error {
 	return nil
 }
 
-// arrive has the state kept up to date until leave is called.
+// addViewer keeps the snapshot current until the returned function is called.
 func (p *Page) arrive() (leave func()) {
 	p.browsers.Add(1)
 	p.arrival.Notify()
 	return func() { p.browsers.Add(-1) }
 }
 
-// text returns what `pgproxy status` says now; "" where that takes too long.
+// statusText returns the current public output of `pgproxy status`, or "" if it is not available within two
+// seconds.
 func (p *Page) text(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
@@ -232,11 +238,12 @@ var files embed.FS
 
 var document = template.Must(template.ParseFS(files, "page.html"))
 
-// policy lets the browser run and load what comes from this member only, and no text become HTML.
+// contentSecurityPolicy allows scripts, styles and connections only from this member, and forbids turning
+// strings into HTML.
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
 
-// Handle adds the page to the routes of a server.
+// Handle registers the page's routes on mux.
 func (p *Page) Handle(mux *http.ServeMux) {
 	handle := func(pattern string, h http.HandlerFunc) {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
@@ -266,7 +273,8 @@ func (p *Page) page(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(page.Bytes())
 }
 
-// clients answers an operator with the sessions and pools of all members, and with the full text of problems and events.
+// clients responds to an operator with the sessions and pools of all members, and the full texts of problems
+// and events.
 func (p *Page) clients(w http.ResponseWriter, r *http.Request) {
 	if r.TLS == nil {
 		http.Error(w, "sessions and pools are shown over TLS only", http.StatusForbidden)
@@ -282,17 +290,17 @@ func (p *Page) clients(w http.ResponseWriter, r *http.Request) {
 	var answer struct {
 		Sessions []pcp.Session `json:"sessions"`
 		Pools    []pcp.Pool    `json:"pools"`
-		Missing  string        `json:"missing"` // which members have not answered, and why; "" all have
+		Missing  string        `json:"missing"` // which members did not respond and why; empty if all did
 		Details  *shown        `json:"details,omitempty"`
 	}
 	var err error
 	if answer.Sessions, err = p.operator.Sessions(r.Context()); err != nil {
 		answer.Missing = err.Error()
 	}
-	answer.Pools, _ = p.operator.Pools(r.Context()) // as for sessions
+	answer.Pools, _ = p.operator.Pools(r.Context()) // Missing already lists the members that did not respond
 	if details, err := p.read(r.Context(), p.operator); err == nil {
 		answer.Details = &details
 	}
 	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(answer) // the browser may have gone
+	_ = json.NewEncoder(w).Encode(answer) // a write error only means that the browser has disconnected
 }

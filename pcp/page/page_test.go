@@ -24,7 +24,7 @@ import (
 
 const token = "the operators' token of these tests"
 
-// fixture is the page of h1, the primary of two servers.
+// fixture is the status page of h1, which is the primary of two servers.
 type fixture struct {
 	*testing.T
 	log    *clustertest.Log
@@ -89,7 +89,7 @@ func (f *fixture) apply(c cluster.Command) {
 	}
 }
 
-// listen opens a stream and returns its next event of a kind.
+// listen opens a stream and returns a function that reads its next event of a given kind.
 func (f *fixture) listen() (next func(kind string, into any)) {
 	f.Helper()
 	res, err := http.Get(f.server.URL + "/events")
@@ -114,12 +114,12 @@ func (f *fixture) listen() (next func(kind string, into any)) {
 	}
 }
 
-// TestStream: a browser learns at once what has changed, with what all members do.
+// TestStream checks that a browser receives changes immediately, including the load of all members.
 func TestStream(t *testing.T) {
 	f := newFixture(t)
 	next := f.listen()
 	var s shown
-	for next("state", &s); s.Load.Clients != 30; next("state", &s) { // h2's
+	for next("state", &s); s.Load.Clients != 30; next("state", &s) { // wait until the load includes the clients of h2
 	}
 	if s.Member != "h1" || s.Status.Primary != "h1" || len(s.Problems) != 0 || !s.Token {
 		t.Errorf("it shows %+v", s)
@@ -132,7 +132,8 @@ func TestStream(t *testing.T) {
 	}
 }
 
-// TestStreamsAreBounded: one browser too many is refused, and the next one comes in when another has left.
+// TestStreamsAreBounded checks that a stream beyond the limit is refused, and that a new one is accepted
+// after another has closed.
 func TestStreamsAreBounded(t *testing.T) {
 	f := newFixture(t)
 	for range maxStreams {
@@ -150,7 +151,7 @@ func TestStreamsAreBounded(t *testing.T) {
 	f.listen()("state", new(shown))
 }
 
-// slowBrowser reads one write at a time.
+// slowBrowser is a ResponseWriter that blocks each write until the test reads it.
 type slowBrowser struct {
 	*httptest.ResponseRecorder
 	reads chan string
@@ -161,7 +162,7 @@ func (b *slowBrowser) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-// TestSlowBrowser: who does not keep up gets the last state next, not all that were in between.
+// TestSlowBrowser checks that a slow browser skips intermediate states and receives the latest one.
 func TestSlowBrowser(t *testing.T) {
 	f := newFixture(t)
 	ctx, leave := context.WithCancel(t.Context())
@@ -177,14 +178,14 @@ func TestSlowBrowser(t *testing.T) {
 		f.page.mu.now.number++
 		f.page.news.Notify()
 	}
-	f.page.browsers.Store(-1000) // the page is shown what follows only
+	f.page.browsers.Store(-1000) // disable automatic refreshes, so that only the test sets the snapshot
 	show("first")
 	for range 1000 {
 		show("between")
 	}
 	show("last")
 	got := ""
-	for range 3 { // one may be on its way
+	for range 3 { // an earlier write may already be in progress
 		if got += <-b.reads; strings.Contains(got, `"last"`) {
 			break
 		}
@@ -194,14 +195,14 @@ func TestSlowBrowser(t *testing.T) {
 	}
 	leave()
 	go func() {
-		for range b.reads { // what was on its way
+		for range b.reads { // drain the writes in progress
 		}
 	}()
 	stream.Wait()
 	close(b.reads)
 }
 
-// TestClientsAreForOperators: sessions and pools need the token, and TLS.
+// TestClientsAreForOperators checks that sessions and pools require both the token and TLS.
 func TestClientsAreForOperators(t *testing.T) {
 	f := newFixture(t)
 	mux := http.NewServeMux()
@@ -235,7 +236,7 @@ func TestClientsAreForOperators(t *testing.T) {
 	}
 }
 
-// TestWithoutJavaScript: the page itself has what the command status says, as text.
+// TestWithoutJavaScript checks that the HTML contains the output of pgproxy status.
 func TestWithoutJavaScript(t *testing.T) {
 	f := newFixture(t)
 	get := func() string {
@@ -250,7 +251,7 @@ func TestWithoutJavaScript(t *testing.T) {
 		}
 		return string(body)
 	}
-	until := func(want string) { // a page may be a second old
+	until := func(want string) { // the page may be up to a second old
 		t.Helper()
 		for body := get(); !strings.Contains(body, want); body = get() {
 			if t.Context().Err() != nil || strings.Contains(body, "<script>alert") {
@@ -265,7 +266,7 @@ func TestWithoutJavaScript(t *testing.T) {
 	until("h1 HAS NO MAJORITY")
 }
 
-// TestSessionsEnded: whose sessions a promotion has ended is not for everybody.
+// TestSessionsEnded checks that the sessions terminated by a promotion are not shown without the token.
 func TestSessionsEnded(t *testing.T) {
 	f := newFixture(t)
 	f.apply(cluster.Command{Kind: cluster.KindSessionsEnded, Backend: "h2", Reason: "4711 alice@shop psql since 2026-03-01 10:00:00 UTC"})

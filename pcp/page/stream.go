@@ -10,15 +10,17 @@ import (
 )
 
 const (
-	// maxStreams leaves most connections of the port to the monitoring.
+	// maxStreams limits the event streams, so that most connections of the status port remain available for
+	// monitoring.
 	maxStreams = 64
-	// silence is how long a stream says nothing at most. The page calls itself old after five seconds without news.
+	// maxSilence is the longest time between two events of a stream. The page marks its data as stale after
+	// five seconds without an event.
 	silence = 2 * time.Second
-	// writeTimeout is for a browser that does not read.
+	// writeTimeout is the time after which a browser that does not read is disconnected.
 	writeTimeout = 10 * time.Second
 )
 
-// stream sends a browser what it has not got yet, until it leaves.
+// stream sends new snapshots and plot points to a browser until it disconnects.
 func (p *Page) stream(w http.ResponseWriter, r *http.Request) {
 	select {
 	case p.streams <- struct{}{}:
@@ -29,7 +31,7 @@ func (p *Page) stream(w http.ResponseWriter, r *http.Request) {
 	}
 	defer p.arrive()()
 	control := http.NewResponseController(w)
-	_ = control.SetReadDeadline(time.Time{}) // of the request, which is over
+	_ = control.SetReadDeadline(time.Time{}) // the request has been read, so its deadline must not end the stream
 	w.Header().Set("Content-Type", "text/event-stream")
 
 	began := time.Now().Add(-lookInterval)
@@ -37,7 +39,7 @@ func (p *Page) stream(w http.ResponseWriter, r *http.Request) {
 	defer silent.Stop()
 	var has struct{ state, point uint64 }
 	var out bytes.Buffer
-	out.WriteString("retry: 1000\n\n") // after a restart of this member, in milliseconds
+	out.WriteString("retry: 1000\n\n") // reconnect after 1000 ms, for example when this member restarts
 	clock(&out)
 	for {
 		news := p.news.Next()
@@ -69,19 +71,20 @@ func (p *Page) stream(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// clock is an event that says only that the member is there, and what time it is.
+// writeTimeEvent writes a keepalive event that carries the member's current time.
 func clock(out *bytes.Buffer) {
 	event(out, "time", strconv.AppendInt(nil, time.Now().UnixMilli(), 10))
 }
 
-// event writes one event. JSON of package encoding has no end of line in it.
+// writeEvent writes one server-sent event. data must be a single line, which the output of json.Marshal
+// always is.
 func event(out *bytes.Buffer, kind string, data []byte) {
 	fmt.Fprintf(out, "event: %s\ndata: %s\n\n", kind, data)
 }
 
-// send reports whether the browser still reads.
+// send writes and flushes data, and reports whether that succeeded.
 func send(w http.ResponseWriter, control *http.ResponseController, data []byte) bool {
-	_ = control.SetWriteDeadline(time.Now().Add(writeTimeout)) // a test's recorder has none
+	_ = control.SetWriteDeadline(time.Now().Add(writeTimeout)) // not every ResponseWriter supports deadlines
 	_, err := w.Write(data)
 	return err == nil && control.Flush() == nil
 }

@@ -17,10 +17,10 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// weightScale is what the programs divide weights by: RAND_MAX of glibc.
+// weightScale is the value by which the pcp_* tools divide weights. It is glibc's RAND_MAX.
 const weightScale = 1<<31 - 1
 
-// nodeInfo answers for one node, or for all (-1).
+// nodeInfo returns the response to pcp_node_info for one node, or for all nodes if id is "-1".
 func (o *operator) nodeInfo(ctx context.Context, id string) ([]byte, error) {
 	nodes, checked, err := o.nodes(ctx)
 	if err != nil {
@@ -40,14 +40,14 @@ func (o *operator) nodeInfo(ctx context.Context, id string) ([]byte, error) {
 	answer := message('i', "ArraySize", strconv.Itoa(last-first+1))
 	for i := first; i <= last; i++ {
 		n, h := nodes[i], checked[i]
-		address, _ := pgaddr.Parse(n.Address) // validated with the configuration
+		address, _ := pgaddr.Parse(n.Address) // the address was validated with the configuration
 		status, quarantine := statusNumber(n.Status)
 		fields := []string{
 			"NodeInfo", address.Host, address.Port, status, quarantine, reached(h),
 			fmt.Sprintf("%f", float64(n.Weight)/float64(max(total, 1))*weightScale), roleNumber(n.Role), h.Role,
 		}
 		if o.version != pcp.Pgpool43 {
-			fields = append(fields, "0") // the delay is in bytes
+			fields = append(fields, "0") // "0" means that the replication delay is in bytes
 		}
 		answer = append(answer, message('i', append(fields, strconv.FormatUint(valueOf(n.LagBytes), 10),
 			n.ReplicationState, n.SyncState, strconv.FormatInt(n.Since.Unix(), 10))...)...)
@@ -55,7 +55,7 @@ func (o *operator) nodeInfo(ctx context.Context, id string) ([]byte, error) {
 	return append(answer, message('i', done)...), nil
 }
 
-// nodes returns the backends, and in the same order what is known of their health.
+// nodes returns the backends and their health, in the same order.
 func (o *operator) nodes(ctx context.Context) ([]pcp.Node, []pcp.Health, error) {
 	nodes, err := o.client.Nodes(ctx)
 	if err != nil {
@@ -68,7 +68,8 @@ func (o *operator) nodes(ctx context.Context) ([]pcp.Node, []pcp.Health, error) 
 	return nodes, checked, err
 }
 
-// statusNumber returns pgpool-II's status: 1 waiting, 2 up, 3 down. A node in quarantine is down.
+// statusNumber converts a backend status to pgpool-II's status code (1 waiting, 2 up, 3 down) and quarantine
+// flag. A quarantined node counts as down.
 func statusNumber(status string) (number, quarantine string) {
 	switch status {
 	case cluster.StatusWaiting.String():
@@ -88,7 +89,8 @@ func roleNumber(role string) string {
 	return "3"
 }
 
-// reached says whether the server answers, whatever its status is.
+// probeStatus returns "up", "down" or "unknown" according to the last probe, regardless of the backend's
+// status in the cluster state.
 func reached(h pcp.Health) string {
 	switch {
 	case h.Ready:
@@ -109,7 +111,7 @@ func (o *operator) healthChecks(ctx context.Context, id string) ([]byte, error) 
 		return nil, err
 	}
 	n, h, c := nodes[i], checked[i], checked[i].Checks
-	address, _ := pgaddr.Parse(n.Address) // validated with the configuration
+	address, _ := pgaddr.Parse(n.Address) // the address was validated with the configuration
 	number := func(n uint64) string { return strconv.FormatUint(n, 10) }
 	milliseconds := func(seconds float64) string { return strconv.FormatInt(int64(seconds*1e3), 10) }
 	return message('h', done, strconv.Itoa(i), address.Host, address.Port, n.Status, n.Role, stamp(&n.Since),
@@ -119,7 +121,7 @@ func (o *operator) healthChecks(ctx context.Context, id string) ([]byte, error) 
 		stamp(h.At), stamp(c.LastSuccess), stamp(c.LastSkip), stamp(c.LastFail)), nil
 }
 
-// sessions returns the clients of this member: each is what a process is in pgpool-II.
+// sessions returns this member's sessions, sorted by ID. Each one is presented as a pgpool-II child process.
 func (o *operator) sessions(ctx context.Context) ([]pcp.Session, error) {
 	all, err := o.client.Sessions(ctx)
 	if _, partial := errors.AsType[*pcp.Partial](err); partial {
@@ -130,7 +132,7 @@ func (o *operator) sessions(ctx context.Context) ([]pcp.Session, error) {
 	return all, err
 }
 
-// process is the number of a session, in the range of process ids: the programs have room for no more.
+// processID returns the low 31 bits of a session ID, because the pcp_* tools expect a process ID.
 func process(c pcp.Session) string { return strconv.FormatUint(c.ID&(1<<31-1), 10) }
 
 func (o *operator) processCount(ctx context.Context) ([]byte, error) {
@@ -142,7 +144,8 @@ func (o *operator) processCount(ctx context.Context) ([]byte, error) {
 	return message('n', fields...), err
 }
 
-// processInfo has a row for each server connection of a session, or of all (0), and one for a session without.
+// processInfo returns the response to pcp_proc_info for one session, or for all if id is "0". It has one row
+// per server connection, and one row for a session without any.
 func (o *operator) processInfo(ctx context.Context, id string) ([]byte, error) {
 	all, err := o.sessions(ctx)
 	if err != nil {
@@ -163,7 +166,7 @@ func (o *operator) processInfo(ctx context.Context, id string) ([]byte, error) {
 		if c.State == "idle" && c.StateSeconds != nil {
 			idle = strconv.Itoa(int(*c.StateSeconds))
 		}
-		host, port, _ := net.SplitHostPort(c.Client) // "" on a Unix socket
+		host, port, _ := net.SplitHostPort(c.Client) // host and port are empty for a Unix socket client
 		servers := strings.Fields(c.Backend)
 		for i := range max(len(servers), 1) {
 			node, pid := 0, "0"
@@ -174,7 +177,7 @@ func (o *operator) processInfo(ctx context.Context, id string) ([]byte, error) {
 			count++
 			rows = append(rows, message('p', "ProcessInfo", number, began, "1", strconv.Itoa(i), strconv.Itoa(max(node, 0)),
 				c.Database, c.User, began, began, "", idle, "3", "0", "1", pid, "1", processStatus(c.State),
-				"0", host, port, c.Statement)...) // the last four for programs since 4.5 and 4.7
+				"0", host, port, c.Statement)...) // the last four fields were added in pgpool-II 4.5 and 4.7
 		}
 	}
 	if count == 0 && id != "0" {
@@ -183,7 +186,7 @@ func (o *operator) processInfo(ctx context.Context, id string) ([]byte, error) {
 	return slices.Concat(message('p', "ArraySize", strconv.Itoa(count)), rows, message('p', done)), nil
 }
 
-// processStatus is the word that pgpool-II has for a session's state.
+// processStatus converts a session state to pgpool-II's process status.
 func processStatus(state string) string {
 	switch state {
 	case "idle":
@@ -194,15 +197,15 @@ func processStatus(state string) string {
 	return "Execute command"
 }
 
-// watchdog is what the programs read of pgpool-II's watchdog.
+// watchdog is the JSON document that pcp_watchdog_info expects.
 type watchdog struct {
 	NodeCount             int
 	RemoteNodeCount       int
 	MemberRemoteNodeCount int
 	NodesRequireForQuorum int
-	AliveNodeCount        int // of the remote ones
-	QuorumStatus          int // 1 there is one, -1 there is none
-	Escalated             int // 1: this member holds the virtual address
+	AliveNodeCount        int // number of other members that are alive
+	QuorumStatus          int // 1 with a quorum, -1 without
+	Escalated             int // 1 if this member holds a virtual IP
 	LeaderNodeName        string
 	LeaderHostName        string
 	WatchdogNodes         []watchdogNode
@@ -218,11 +221,12 @@ type watchdogNode struct {
 	Priority         int
 	State            int
 	StateName        string
-	Membership       int // 0: a member
+	Membership       int // always 0, which means "member"
 	MembershipString string
 }
 
-// watchdogInfo answers for all members (-1), this one first, or for one of them.
+// watchdogInfo returns the response to pcp_watchdog_info for one member, or for all if id is "-1". This
+// member has index 0.
 func (o *operator) watchdogInfo(ctx context.Context, id string) ([]byte, error) {
 	known, err := o.client.Watchdog(ctx)
 	if _, cut := errors.AsType[*pcp.CutOff](err); err != nil && !cut {
@@ -239,7 +243,7 @@ func (o *operator) watchdogInfo(ctx context.Context, id string) ([]byte, error) 
 	}
 	port, _ := strconv.Atoi(o.Port)
 	for i, m := range members {
-		host, watchdogPort, _ := net.SplitHostPort(m.Address) // a lone member has none
+		host, watchdogPort, _ := net.SplitHostPort(m.Address) // a standalone member has no address
 		n := watchdogNode{ID: i, NodeName: m.Name, HostName: cmp.Or(host, m.Name), DelegateIP: strings.Join(m.VIP, " "), PgpoolPort: port, Priority: 1, MembershipString: "MEMBER"}
 		n.WdPort, _ = strconv.Atoi(watchdogPort)
 		n.State, n.StateName = memberState(m.State)
@@ -266,7 +270,7 @@ func (o *operator) watchdogInfo(ctx context.Context, id string) ([]byte, error) 
 	return message('w', done, string(data)), err
 }
 
-// own is 1 for this member.
+// selfRank returns 1 if m has the given name and 0 otherwise, to sort this member first.
 func own(m pcp.Member, name string) int {
 	if m.Name == name {
 		return 1
@@ -274,7 +278,7 @@ func own(m pcp.Member, name string) int {
 	return 0
 }
 
-// States of pgpool-II's watchdog.
+// These are pgpool-II's codes for watchdog states.
 const (
 	stateJoining = 2
 	stateLeader  = 4
@@ -294,7 +298,7 @@ func memberState(state string) (number int, name string) {
 	return stateLost, "LOST"
 }
 
-// stamp writes a time as pgpool-II does, "" when it has not happened.
+// stamp formats t as pgpool-II does. It returns "" if t is nil or zero.
 func stamp(t *time.Time) string {
 	if t == nil || t.IsZero() {
 		return ""

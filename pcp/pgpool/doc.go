@@ -1,18 +1,18 @@
-// Package pgpool lets the pcp_ programs of pgpool-II ask and order what the operator's API has.
+// Package pgpool lets pgpool-II's pcp_* tools query and control pgproxy.
 //
-// It speaks the server's side of pgpool-II's PCP protocol, and translates: each request
-// becomes one or two of package pcp's, made in the name of the user that has logged in. Checks, reasons and events are
-// those of package pcp. A node's number is its place among the backends, as in SHOW pool_nodes.
+// It implements the server side of pgpool-II's PCP protocol. Each request is translated into calls of the
+// operator API in package pcp, under the name of the user who logged in. That package does the validation and
+// records the events. A node ID is the index of a backend, as in SHOW pool_nodes.
 //
 // # Protocol
 //
-// A message is a byte for its type, four for its length, which counts itself and not the type, and zero-terminated
-// strings. The client asks for a salt (M), proves that it knows the password (R), makes its requests one after the
-// other, and leaves (X). Nothing is encrypted.
+// A message consists of a type byte, a four-byte length that includes itself but not the type, and
+// zero-terminated strings. The client requests a salt (M), authenticates with a password digest (R), sends
+// its requests one at a time, and disconnects (X). Nothing is encrypted.
 //
 // # Goroutines
 //
-//	name      owner of                  fed by         ends when
-//	Run       the listener              the network    ctx ends
-//	answer    one connection            its client     the client leaves, is silent for too long, or ctx ends
+//	name       owns            input       ends when
+//	Run        the listener    network     ctx is canceled
+//	serveConn  one connection  its client  the client disconnects or times out, or ctx is canceled
 package pgpool

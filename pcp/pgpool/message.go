@@ -7,10 +7,10 @@ import (
 	"strings"
 )
 
-// maxLength bounds the length of a request, as in pgpool-II.
+// maxLength is the maximum length of a request, as in pgpool-II.
 const maxLength = 259
 
-// done begins the last message of every answer that is no error.
+// commandComplete is the first field of the last message of a successful response.
 const done = "CommandComplete"
 
 // readMessage reads one request.
@@ -30,7 +30,7 @@ func readMessage(r io.Reader) (kind byte, payload string, err error) {
 	return head[0], string(data), nil
 }
 
-// message makes one of strings.
+// message encodes a message whose payload is the given fields, each terminated by a zero byte.
 func message(kind byte, fields ...string) []byte {
 	var b strings.Builder
 	for _, f := range fields {

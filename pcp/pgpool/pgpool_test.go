@@ -25,7 +25,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// start serves a cluster of h1, the primary, and h2 on a port, which it returns. alice has the password secret.
+// start serves a cluster with the primary h1 and the standby h2, and returns the listener's address. The user
+// alice has the password "secret".
 func start(t *testing.T, version pcp.PgpoolVersion) (address string, log *clustertest.Log) {
 	t.Helper()
 	log = clustertest.NewLog(cluster.State{Format: cluster.Format})
@@ -90,7 +91,7 @@ func dial(t *testing.T, address string) client {
 	return client{t, conn}
 }
 
-// ask sends a message and returns the type and the payload of the next one from the server.
+// ask sends a message and returns the type and payload of the server's next message.
 func (c client) ask(sent []byte) (kind byte, payload string) {
 	c.Helper()
 	if _, err := c.Write(sent); err != nil {
@@ -122,7 +123,7 @@ func TestOperatorOrders(t *testing.T) {
 		name       string
 		sent       []byte
 		kind       byte
-		payload    string // or its beginning
+		payload    string // expected payload, or its prefix
 		afterwards cluster.Status
 	}{
 		{"count", rawMessage('L', ""), 'l', "CommandComplete\x002\x00", cluster.StatusUp},
@@ -151,7 +152,8 @@ func TestOperatorOrders(t *testing.T) {
 	}
 }
 
-// TestNodeInfoHasTheFormOfTheVersion: since 4.4 a field before the delay says what that is in.
+// TestNodeInfoHasTheFormOfTheVersion checks that from version 4.4 on, the replication delay is preceded by a
+// field with its unit.
 func TestNodeInfoHasTheFormOfTheVersion(t *testing.T) {
 	for version, delay := range map[pcp.PgpoolVersion]string{pcp.Pgpool43: "0", pcp.Pgpool44: "0 0"} {
 		address, log := start(t, version)
@@ -202,7 +204,7 @@ func TestStrangersAreRefused(t *testing.T) {
 	}
 }
 
-// pipeListener accepts one end of a pipe, then nothing until it is closed.
+// pipeListener accepts one end of a pipe and then blocks until it is closed.
 type pipeListener struct {
 	conns  chan net.Conn
 	closed context.Context
@@ -225,7 +227,8 @@ func (l pipeListener) Close() error {
 
 func (l pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
 
-// TestSilentClientIsLeft: a client that sends nothing, or half a message, has its connection closed in time.
+// TestSilentClientIsLeft checks that a client that sends nothing, or half a message, is disconnected after
+// the timeout.
 func TestSilentClientIsLeft(t *testing.T) {
 	for _, sent := range []string{"", "M\x00\x00"} {
 		synctest.Test(t, func(t *testing.T) {
@@ -300,7 +303,7 @@ func TestOperatorsAreLimited(t *testing.T) {
 	if _, err := first.Write(rawMessage('X', "")); err != nil {
 		t.Fatal(err)
 	}
-	_, _ = io.ReadAll(first) // until the server has closed it
+	_, _ = io.ReadAll(first) // read until the server closes the connection
 	if kind, text := dial(t, address).login("alice", "secret"); kind != 'r' {
 		t.Errorf("login after another one has ended: %q", text)
 	}

@@ -10,14 +10,14 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// operator is one who has logged in.
+// operator handles the requests of one authenticated connection.
 type operator struct {
 	Deps
 	client  *pcp.Client
-	version pcp.PgpoolVersion // of the programs
+	version pcp.PgpoolVersion // configured version of the pcp_* tools
 }
 
-// answer carries out one request and returns the messages that answer it.
+// handle executes one request and returns the encoded response.
 func (o *operator) answer(ctx context.Context, kind byte, payload string) ([]byte, error) {
 	argument, _, _ := strings.Cut(payload, "\x00")
 	argument = strings.TrimSpace(argument)
@@ -60,7 +60,7 @@ func (o *operator) answer(ctx context.Context, kind byte, payload string) ([]byt
 		return message('t', done), err
 	case 't':
 		return nil, errors.New("only one member at a time is asked: systemctl stop pgproxy, on each host")
-	case 'A': // which messages the client wants to see: there are only errors
+	case 'A': // set the client's message level; ignored because only errors are sent
 		return message('a', done), nil
 	case 'B':
 		return nil, errors.New("there are no parameters of pgpool-II: pgproxy check -c FILE says how the file differs from what runs")
@@ -72,7 +72,8 @@ func (o *operator) answer(ctx context.Context, kind byte, payload string) ([]byt
 	return nil, fmt.Errorf("unknown request %q", kind)
 }
 
-// order carries out an order about one node.
+// nodeCommand resolves a node ID to a backend name, calls run with it, and returns a success message of type
+// reply.
 func (o *operator) order(ctx context.Context, reply byte, id string, give func(context.Context, string) (string, error)) ([]byte, error) {
 	nodes, err := o.client.Nodes(ctx)
 	if err != nil {
@@ -86,7 +87,7 @@ func (o *operator) order(ctx context.Context, reply byte, id string, give func(c
 	return message(reply, done), err
 }
 
-// index reads the number of one of so many nodes.
+// parseIndex parses a node ID and checks that it is in the range 0 to nodes-1.
 func index(id string, nodes int) (int, error) {
 	i, err := strconv.Atoi(id)
 	if err != nil || i < 0 || i >= nodes {

@@ -18,30 +18,30 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// Bounds of what a client may take.
+// These constants limit the resources that a client can use.
 const (
-	maxConnections = 64              // of strangers
-	maxOperators   = 256             // connections that have logged in
-	loginTimeout   = 5 * time.Second // until it has logged in
-	idleTimeout    = 2 * time.Minute // between its requests
+	maxConnections = 64              // unauthenticated connections
+	maxOperators   = 256             // authenticated connections
+	loginTimeout   = 5 * time.Second // time allowed for the login
+	idleTimeout    = 2 * time.Minute // time allowed between two requests
 	writeTimeout   = 10 * time.Second
 )
 
-// reopenPause is between two attempts to open the listener, without which pgproxy goes on.
+// reopenDelay is the delay between attempts to open the listener. pgproxy keeps running without it.
 const reopenPause = 5 * time.Second
 
-// Deps is whom the server asks.
+// Deps connects the server to the rest of the member.
 type Deps struct {
-	Member string // name of this one
-	Port   string // where it listens for PostgreSQL's clients; "" nowhere
-	// Operator returns a client of this member for an operator of that name.
+	Member string // name of this member
+	Port   string // TCP port for PostgreSQL clients; empty if there is none
+	// Operator returns a client of this member's operator API that acts under the given name.
 	Operator func(name string) *pcp.Client
 	Logger   *slog.Logger
-	// Refused is called for each login that fails for its password. It may be nil.
+	// Refused is called for each failed password check. It may be nil.
 	Refused func()
 }
 
-// Server answers pgpool-II's programs.
+// Server serves pgpool-II's pcp_* tools.
 type Server struct {
 	cfg     pcp.PgpoolConfig
 	deps    Deps
@@ -50,12 +50,12 @@ type Server struct {
 	guesses halfopen.Guesses
 }
 
-// New makes a server. It opens nothing.
+// New returns a server. It does not open the listener.
 func New(cfg pcp.PgpoolConfig, deps Deps) *Server {
 	return &Server{cfg: cfg, deps: deps, log: deps.Logger.With("part", "pgpool")}
 }
 
-// Run serves until ctx ends.
+// Run serves clients until ctx is canceled.
 func (s *Server) Run(ctx context.Context) error {
 	last := ""
 	for {
@@ -79,7 +79,7 @@ func (s *Server) Run(ctx context.Context) error {
 	}
 }
 
-// serve answers on a listener until that fails or ctx ends, and closes it.
+// serve accepts connections until l fails or ctx is canceled, and then closes l.
 func (s *Server) serve(ctx context.Context, l net.Listener) error {
 	var connections sync.WaitGroup
 	defer connections.Wait()
@@ -101,14 +101,14 @@ func (s *Server) serve(ctx context.Context, l net.Listener) error {
 	}
 }
 
-// answer lets a client in and answers until it leaves.
+// serveConn authenticates a client and handles its requests until it disconnects.
 func (s *Server) answer(ctx context.Context, conn *halfopen.Conn) {
 	name, err := s.login(ctx, conn)
 	if err != nil {
 		if !errors.Is(err, io.EOF) && s.refused.Count("") > 0 {
 			s.log.Warn("operator refused", "peer", conn.RemoteAddr().String(), "error", err)
 		}
-		_ = write(conn, pcp.PgpoolError("FATAL", err.Error())) // it may have left
+		_ = write(conn, pcp.PgpoolError("FATAL", err.Error())) // the client may already have disconnected
 		return
 	}
 	o := operator{Deps: s.deps, client: s.deps.Operator(name), version: s.cfg.Version}
@@ -128,10 +128,10 @@ func (s *Server) answer(ctx context.Context, conn *halfopen.Conn) {
 	}
 }
 
-// login returns who the client has proved to be.
+// login authenticates the client and returns its user name.
 func (s *Server) login(ctx context.Context, conn *halfopen.Conn) (name string, err error) {
 	salt := make([]byte, 4)
-	_, _ = rand.Read(salt) // it never fails
+	_, _ = rand.Read(salt) // crypto/rand.Read never returns an error
 	if _, err := expect(conn, 'M'); err != nil {
 		return "", err
 	}
@@ -166,7 +166,7 @@ func (s *Server) login(ctx context.Context, conn *halfopen.Conn) (name string, e
 	return fields[0], err
 }
 
-// expect reads a message of that type.
+// expect reads one message and returns an error if its type is not want.
 func expect(r io.Reader, want byte) (payload string, err error) {
 	kind, payload, err := readMessage(r)
 	if err == nil && kind != want {

@@ -18,10 +18,10 @@ import (
 // maxUsersFile is the size limit of a pcp.conf, in bytes. It is read at each login.
 const maxUsersFile = 1 << 20
 
-// Users are the operators: the md5 sum of the password, in hexadecimal, by name.
+// Users maps each user name to the hexadecimal MD5 hash of its password.
 type Users map[string]string
 
-// ReadUsers reads a pcp.conf, which only its owner may read.
+// ReadUsers reads a file in the format of pcp.conf. The file must have the permissions of a secret file.
 func ReadUsers(path string) (Users, error) {
 	f, err := secretfile.Open(path)
 	if err != nil {
@@ -66,7 +66,7 @@ func parseUsers(r io.Reader) (Users, error) {
 	return users, nil
 }
 
-// admit reports whether the digest proves the password of that user.
+// verify reports whether digest is the correct response to salt for the named user.
 func (u Users) admit(name, salt, digest string) bool {
 	sum, known := u[name]
 	want := md5Hex(md5Hex(sum+name) + salt)
