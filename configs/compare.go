@@ -64,7 +64,7 @@ func Differ(old, next Keys) (changed, restart []string) {
 		differs[path] = old[path] != digest
 	}
 	for path, is := range differs {
-		if is && !within(differs, path) {
+		if is && !ancestorDiffers(differs, path) {
 			changed = append(changed, path)
 		}
 	}
@@ -78,7 +78,7 @@ func Differ(old, next Keys) (changed, restart []string) {
 }
 
 // ancestorDiffers reports whether a section or list that contains path differs as a whole.
-func within(differs map[string]bool, path string) bool {
+func ancestorDiffers(differs map[string]bool, path string) bool {
 	for path = parent(path); path != ""; path = parent(path) {
 		if differs[path] {
 			return true
@@ -91,16 +91,16 @@ func within(differs map[string]bool, path string) bool {
 // except that keys that need a restart keep their old values.
 func AfterReload(old, next *Config) *Config {
 	c := *next
-	keep("", reflect.ValueOf(&c).Elem(), reflect.ValueOf(old).Elem())
+	keepRestartValues("", reflect.ValueOf(&c).Elem(), reflect.ValueOf(old).Elem())
 	return &c
 }
 
 // keepRestartValues copies the values that need a restart from old to v. A list is copied entirely or not at
 // all.
-func keep(path string, v, old reflect.Value) {
+func keepRestartValues(path string, v, old reflect.Value) {
 	if v.Kind() == reflect.Struct {
 		for key, i := range fieldsOf(v.Type()) {
-			keep(join(path, key), v.Field(i), old.Field(i))
+			keepRestartValues(join(path, key), v.Field(i), old.Field(i))
 		}
 		return
 	}

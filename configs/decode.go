@@ -37,7 +37,7 @@ func (d *decoder) fault(path, format string, args ...any) {
 }
 
 // failed reports whether decoding failed at path or at one of its ancestors.
-func (d *decoder) unread(path string) bool {
+func (d *decoder) failed(path string) bool {
 	for ; path != ""; path = parent(path) {
 		if d.faulty[path] {
 			return true
@@ -48,7 +48,7 @@ func (d *decoder) unread(path string) bool {
 
 // faultAtPosition reports an error at an explicit position. It is used if no position is recorded for the
 // path, as for an unknown or duplicate key.
-func (d *decoder) faultHere(p position, path, format string, args ...any) {
+func (d *decoder) faultAtPosition(p position, path, format string, args ...any) {
 	d.file.Faults.add(Fault{File: d.file.Name, Line: p.line, Column: p.column, Path: path, Message: fmt.Sprintf(format, args...)})
 }
 
@@ -62,7 +62,7 @@ func (d *decoder) document(doc *ast.File, c *Config) {
 		if tk := doc.Docs[1].Start; tk != nil {
 			p = position{tk.Position.Line, tk.Position.Column}
 		}
-		d.faultHere(p, "", "a second YAML document begins here; the file must be one")
+		d.faultAtPosition(p, "", "a second YAML document begins here; the file must be one")
 	}
 	d.value(doc.Docs[0].Body, "", reflect.ValueOf(c).Elem())
 }
@@ -70,7 +70,7 @@ func (d *decoder) document(doc *ast.File, c *Config) {
 // value decodes n into v. The position of path must have been recorded.
 func (d *decoder) value(n ast.Node, path string, v reflect.Value) {
 	if _, scalar := n.(ast.ScalarNode); scalar {
-		d.file.secrets.note(path, positionOf(n), n.GetToken().Value)
+		d.file.secrets.record(path, positionOf(n), n.GetToken().Value)
 	}
 	switch n := n.(type) {
 	case *ast.AnchorNode, *ast.TagNode:
@@ -95,7 +95,7 @@ func (d *decoder) value(n ast.Node, path string, v reflect.Value) {
 	case v.Type() == durationType:
 		d.duration(n, path, v)
 	case v.Kind() == reflect.Pointer:
-		elem := fresh(v.Type().Elem())
+		elem := newDefault(v.Type().Elem())
 		d.value(n, path, elem)
 		v.Set(elem.Addr())
 	case v.Kind() == reflect.Struct:
@@ -109,14 +109,14 @@ func (d *decoder) value(n ast.Node, path string, v reflect.Value) {
 	case v.Kind() == reflect.Bool:
 		d.bool(n, path, v)
 	case v.Kind() == reflect.Map:
-		d.texts(n, path, v)
+		d.stringMap(n, path, v)
 	default:
 		panic(fmt.Sprintf("BUG: the configuration has a field of type %v at %s", v.Type(), path))
 	}
 }
 
 // newDefault returns a settable value of type t that holds the type's defaults.
-func fresh(t reflect.Type) reflect.Value {
+func newDefault(t reflect.Type) reflect.Value {
 	v := reflect.New(t).Elem()
 	switch p := v.Addr().Interface().(type) {
 	case *proxy.BackendConfig:
@@ -141,25 +141,25 @@ func (d *decoder) mapping(n ast.Node, path string, v reflect.Value) {
 		p := positionOf(entry.Key)
 		key, ok := keyName(entry.Key)
 		if !ok {
-			d.faultHere(p, path, "a key must be a plain word")
+			d.faultAtPosition(p, path, "a key must be a plain word")
 			continue
 		}
 		keyPath := join(path, key)
 		index, known := fields[key]
 		if !known && d.file.secrets.covers(p, key) {
-			d.faultHere(p, path, "unknown key %v", hidden)
+			d.faultAtPosition(p, path, "unknown key %v", hidden)
 			continue
 		}
 		if !known {
-			d.faultHere(p, keyPath, "%s", unknownKey(key, v.Type()))
+			d.faultAtPosition(p, keyPath, "%s", unknownKey(key, v.Type()))
 			continue
 		}
 		if first, again := seen[key]; again {
-			d.faultHere(p, keyPath, "duplicate key; the first is in line %d", first.line)
+			d.faultAtPosition(p, keyPath, "duplicate key; the first is in line %d", first.line)
 			continue
 		}
 		seen[key] = p
-		d.file.at[keyPath] = p
+		d.file.positions[keyPath] = p
 		d.value(entry.Value, keyPath, v.Field(index))
 	}
 }
@@ -182,8 +182,8 @@ func (d *decoder) sequence(n ast.Node, path string, v reflect.Value) {
 			break
 		}
 		itemPath := fmt.Sprintf("%s[%d]", path, i)
-		d.file.at[itemPath] = positionOf(item)
-		elem := fresh(v.Type().Elem())
+		d.file.positions[itemPath] = positionOf(item)
+		elem := newDefault(v.Type().Elem())
 		if _, null := item.(*ast.NullNode); null {
 			d.fault(itemPath, "the item is empty")
 		} else {
@@ -218,7 +218,7 @@ func (d *decoder) string(n ast.Node, path string, v reflect.Value) {
 // int decodes an integer. It accepts only decimal notation, because the meaning of 010 depends on the YAML
 // version. Byte sizes may have a unit.
 func (d *decoder) int(n ast.Node, path string, v reflect.Value) {
-	if s, ok := n.(*ast.StringNode); ok && inBytes[path] {
+	if s, ok := n.(*ast.StringNode); ok && byteSizeKeys[path] {
 		size, ok := parseSize(s.Value)
 		if !ok {
 			d.fault(path, "want a number of bytes, or a size such as 64MB or 16GB, got %q", s.Value)
@@ -251,7 +251,7 @@ func (d *decoder) bool(n ast.Node, path string, v reflect.Value) {
 }
 
 // stringMap decodes a mapping with arbitrary keys and string values.
-func (d *decoder) texts(n ast.Node, path string, v reflect.Value) {
+func (d *decoder) stringMap(n ast.Node, path string, v reflect.Value) {
 	m, ok := n.(*ast.MappingNode)
 	if !ok {
 		d.fault(path, "want keys and values, got %s", kindOf(n))
@@ -262,21 +262,21 @@ func (d *decoder) texts(n ast.Node, path string, v reflect.Value) {
 		p := positionOf(entry.Key)
 		key, ok := keyName(entry.Key)
 		if !ok {
-			d.faultHere(p, path, "a key must be a plain word")
+			d.faultAtPosition(p, path, "a key must be a plain word")
 			continue
 		}
 		if d.file.secrets.covers(p, key) && !strings.HasPrefix(key, "/") {
-			d.faultHere(p, path, "invalid key %v", hidden)
+			d.faultAtPosition(p, path, "invalid key %v", hidden)
 			continue
 		}
 		keyPath := join(path, key)
 		if all.MapIndex(reflect.ValueOf(key)).IsValid() {
-			d.faultHere(p, keyPath, "duplicate key")
+			d.faultAtPosition(p, keyPath, "duplicate key")
 			continue
 		}
-		d.file.at[keyPath] = p
+		d.file.positions[keyPath] = p
 		value := reflect.New(v.Type().Elem()).Elem()
-		d.file.secrets.note(keyPath, positionOf(entry.Value), entry.Value.GetToken().Value)
+		d.file.secrets.record(keyPath, positionOf(entry.Value), entry.Value.GetToken().Value)
 		d.string(entry.Value, keyPath, value)
 		all.SetMapIndex(reflect.ValueOf(key), value)
 	}

@@ -83,11 +83,11 @@ type shape struct {
 
 // collection is a mapping or a list that has not ended yet.
 type collection struct {
-	column int // column of the keys or dashes; 0 inside brackets or braces
-	braces bool
-	valued bool // inside braces, true if the current entry has a colon
-	keys   int
-	key    int // length of the current key
+	column    int // column of the keys or dashes; 0 inside brackets or braces
+	braces    bool
+	hasValue  bool // inside braces, true if the current entry has a colon
+	keys      int
+	keyLength int // length of the current key
 }
 
 // add processes the next token. It returns an error message if a limit is exceeded, and "" otherwise.
@@ -113,7 +113,7 @@ func (s *shape) add(tk *token.Token) string {
 	}
 	path := 0
 	for _, c := range s.open {
-		if path += c.key; c.keys > maxKeys {
+		if path += c.keyLength; c.keys > maxKeys {
 			return fmt.Sprintf("a section has more than %d keys", maxKeys)
 		}
 	}
@@ -139,7 +139,7 @@ func (s *shape) key(colon *token.Token) {
 	} else {
 		c = s.enter(key.Position.Column)
 	}
-	c.keys, c.key, c.valued = c.keys+1, len(key.Value), true
+	c.keys, c.keyLength, c.hasValue = c.keys+1, len(key.Value), true
 }
 
 // endEntry handles the comma or bracket that ends an entry.
@@ -147,10 +147,10 @@ func (s *shape) endEntry(end *token.Token) {
 	s.closeBlocks(0)
 	if n := len(s.open); n > 0 && s.open[n-1].braces {
 		c, last := &s.open[n-1], previous(end).Type
-		if last == token.MappingValueType || !c.valued && last != token.MappingStartType && last != token.CollectEntryType {
+		if last == token.MappingValueType || !c.hasValue && last != token.MappingStartType && last != token.CollectEntryType {
 			s.empty++
 		}
-		c.valued = false
+		c.hasValue = false
 	}
 }
 

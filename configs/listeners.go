@@ -28,7 +28,7 @@ func (c *Config) Listeners() []Listener {
 		add("watchdog.listen", c.Watchdog.Listen)
 	}
 	add("metrics.listen", c.Metrics.Listen)
-	if c.opensPCP() {
+	if c.hasPCPSecret() {
 		add(pcpListen, c.PCP.Listen)
 	}
 	add("pcp.pgpool.listen", c.PCP.Pgpool.Listen)
@@ -36,10 +36,10 @@ func (c *Config) Listeners() []Listener {
 }
 
 // hasPCPSecret reports whether a secret or token is configured, without which pcp.listen is not opened.
-func (c *Config) opensPCP() bool { return c.Watchdog != nil || c.PCP.TokenFile != "" }
+func (c *Config) hasPCPSecret() bool { return c.Watchdog != nil || c.PCP.TokenFile != "" }
 
 // eachPortConflict calls report for each listener whose port is already used by an earlier listener.
-func (c *Config) eachClash(report func(l, other Listener)) {
+func (c *Config) eachPortConflict(report func(l, other Listener)) {
 	all := c.Listeners()
 	for i, l := range all {
 		for _, other := range all[:i] {

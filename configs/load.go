@@ -29,8 +29,8 @@ type File struct {
 	Faults   Faults
 	Warnings Faults
 
-	at      map[string]position // position of each key and list item in the file, by path
-	secrets secrets
+	positions map[string]position // position of each key and list item in the file, by path
+	secrets   secrets
 }
 
 // position is a line and column in the file. Both start at 1.
@@ -39,7 +39,7 @@ type position struct{ line, column int }
 // Parse parses and validates a configuration and fills in the defaults. name is the path of the file. It
 // prefixes every message, and relative paths are resolved against its directory.
 func Parse(name string, data []byte) *File {
-	f := &File{Name: name, at: make(map[string]position)}
+	f := &File{Name: name, positions: make(map[string]position)}
 	if len(data) > inputlimit.MaxFile {
 		f.Faults = Faults{{File: name, Message: fmt.Sprintf("the file is longer than %d bytes", inputlimit.MaxFile)}}
 		return f
@@ -69,13 +69,13 @@ func Parse(name string, data []byte) *File {
 	v := validator{Config: f.Config, patterns: new(inputlimit.Patterns), warning: f.AddWarning, fault: func(path, format string, args ...any) {
 		// Skip values that failed to decode, because they were already reported and hold only the default.
 		// Also skip duplicates, which occur because the hosts of one backend entry share keys.
-		if !f.Faults.full() && !d.unread(path) && !slices.Contains(f.Faults, f.faultAt(path, format, args...)) {
+		if !f.Faults.full() && !d.failed(path) && !slices.Contains(f.Faults, f.faultAt(path, format, args...)) {
 			f.AddFault(path, format, args...)
 		}
 	}}
 	v.origins = v.expandHosts()
 	v.validate()
-	f.warn(v.origins)
+	f.addWarnings(v.origins)
 	return f
 }
 
@@ -101,7 +101,7 @@ func (f *File) faultAt(path, format string, args ...any) Fault {
 
 func (f *File) position(path string) position {
 	for ; path != ""; path = parent(path) {
-		if p, ok := f.at[path]; ok {
+		if p, ok := f.positions[path]; ok {
 			return p
 		}
 	}
@@ -128,7 +128,7 @@ func (f *File) resolvePaths() {
 }
 
 // addWarnings adds warnings for settings that are valid but have no effect or are risky.
-func (f *File) warn(from origins) {
+func (f *File) addWarnings(from origins) {
 	c := f.Config
 	if c.Witness() && len(c.VIP) > 0 {
 		f.AddWarning("vip", "this member is a witness and never holds an address; the section is ignored")
@@ -142,10 +142,10 @@ func (f *File) warn(from origins) {
 	if c.Balance.Transactions == lb.TransactionsUntilWrite {
 		f.AddWarning("balance.transactions", "this version keeps the reads of a read-write transaction on the primary, as with primary")
 	}
-	if !c.opensPCP() && c.PCP.Listen != "" && c.PCP.Listen != pcp.Default().Listen {
+	if !c.hasPCPSecret() && c.PCP.Listen != "" && c.PCP.Listen != pcp.Default().Listen {
 		f.AddWarning(pcpListen, "is not opened: it needs watchdog.secret_file or pcp.token_file")
 	}
-	c.eachClash(func(l, other Listener) {
+	c.eachPortConflict(func(l, other Listener) {
 		if l.Key == pcpListen {
 			f.AddWarning(l.Key, "%s has that port already: %s", other.Key, other.Address)
 		}

@@ -46,7 +46,7 @@ func TestReferenceIsComplete(t *testing.T) {
 	}
 	index := regexp.MustCompile(`\[\d+\]`)
 	written := make(map[string]bool)
-	for path := range f.at {
+	for path := range f.positions {
 		written[index.ReplaceAllString(path, "[]")] = true
 	}
 	for _, path := range keys(reflect.TypeFor[Config](), "") {

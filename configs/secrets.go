@@ -23,7 +23,7 @@ var hidden inputlimit.Hidden
 // secretMarker matches text that introduces a secret, such as "password: ", "PGPASSWORD=", "--token x",
 // "secret_file=" or a URL with a password. It does not match a well-formed key such as "password_file: ", or
 // a path that ends in such a word.
-var announcesSecret = regexp.MustCompile(`(?i)(?:^|[^/.\w])\w*(?:passw(?:or)?d|pwd|secrets?|token|bearer)` +
+var secretMarker = regexp.MustCompile(`(?i)(?:^|[^/.\w])\w*(?:passw(?:or)?d|pwd|secrets?|token|bearer)` +
 	`(?:["']?\s*[:=]|[ \t]+[^\s#,}\]]|_file(?::[^\s]|\s*=|[ \t]+[^\s:]))|\w:[^\s/@]+@`)
 
 // secrets records which parts of a file may be secret.
@@ -43,7 +43,7 @@ func findSecrets(text string) secrets {
 		if !mentionsSecret(line) {
 			continue
 		}
-		if at := announcesSecret.FindStringIndex(line); at != nil {
+		if at := secretMarker.FindStringIndex(line); at != nil {
 			s.from[number] = utf8.RuneCountInString(line[:at[1]])
 		}
 	}
@@ -64,11 +64,11 @@ func mentionsSecret(text string) bool {
 // covers reports whether a key or value at p may be, or contain, part of a secret.
 func (s secrets) covers(p position, text string) bool {
 	column, ok := s.from[p.line]
-	return ok && p.column >= column || mentionsSecret(text) && announcesSecret.MatchString(text)
+	return ok && p.column >= column || mentionsSecret(text) && secretMarker.MatchString(text)
 }
 
 // record remembers the value at path if it may be a secret.
-func (s secrets) note(path string, p position, value string) {
+func (s secrets) record(path string, p position, value string) {
 	// A document that consists of a single value may be a secret file that was passed by mistake.
 	if path == "" || s.covers(p, value) {
 		s.values[path] = value

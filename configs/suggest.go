@@ -28,7 +28,7 @@ func unknownKey(key string, section reflect.Type) string {
 	slices.Sort(names)
 	best, bestDistance := "", 3
 	for _, name := range names {
-		a, b := fold(key), fold(name)
+		a, b := normalizeKey(key), normalizeKey(name)
 		// Scale the allowed distance with the length, because almost any two short words are two edits apart.
 		if dist := distance(a, b); dist < bestDistance && dist*3 <= max(len(a), len(b)) {
 			best, bestDistance = name, dist
@@ -39,7 +39,7 @@ func unknownKey(key string, section reflect.Type) string {
 			// Recognize names from other products, such as pool_mode for pool.mode.
 			if inner := section.Field(fields[name]).Type; inner.Kind() == reflect.Struct {
 				for innerKey := range fieldsOf(inner) {
-					if fold(name+innerKey) == fold(key) {
+					if normalizeKey(name+innerKey) == normalizeKey(key) {
 						return fmt.Sprintf("unknown key; did you mean %s.%s?", name, innerKey)
 					}
 				}
@@ -51,7 +51,7 @@ func unknownKey(key string, section reflect.Type) string {
 }
 
 // normalizeKey removes case and separators, so that maxClients, max-clients and max_clients are equal.
-func fold(key string) string {
+func normalizeKey(key string) string {
 	return strings.ToLower(strings.NewReplacer("_", "", "-", "").Replace(key))
 }
 

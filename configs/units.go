@@ -9,7 +9,7 @@ import (
 )
 
 // byteSizeKeys are the keys whose values are sizes in bytes and may have a unit.
-var inBytes = map[string]bool{"balance.cache_size": true, "balance.catalog_memory": true, "failover.slot_keep": true}
+var byteSizeKeys = map[string]bool{"balance.cache_size": true, "balance.catalog_memory": true, "failover.slot_keep": true}
 
 var (
 	postgresTime = regexp.MustCompile(`^(\d{1,5}) ?(ms|s|min|h|d)$`)

@@ -81,7 +81,7 @@ func (v validator) validate() {
 	}
 	oneOf(v, "pcp.pgpool.version", v.PCP.Pgpool.Version, pcp.Pgpool43, pcp.Pgpool44)
 	v.optionalListener("metrics.listen", v.Metrics.Listen)
-	v.eachClash(func(l, other Listener) {
+	v.eachPortConflict(func(l, other Listener) {
 		if l.Key != pcpListen { // a conflict on pcp.listen is only a warning
 			v.fault(l.Key, "%s has that port already: %s", other.Key, other.Address)
 		}

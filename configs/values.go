@@ -10,7 +10,7 @@ import (
 // These are the values that eachValue passes for a list and for an optional section.
 type (
 	itemCount int
-	leftOut   bool
+	omitted   bool
 )
 
 // eachValue calls visit with the value of each key below path. It also calls visit with an itemCount for each
@@ -18,7 +18,7 @@ type (
 func eachValue(path string, v reflect.Value, visit func(path string, value any)) {
 	switch {
 	case v.Kind() == reflect.Pointer:
-		visit(path, leftOut(v.IsNil()))
+		visit(path, omitted(v.IsNil()))
 		if !v.IsNil() {
 			eachValue(path, v.Elem(), visit)
 		}
@@ -42,7 +42,7 @@ func eachValue(path string, v reflect.Value, visit func(path string, value any))
 	}
 }
 
-// maxExplainedValue is the longest value that Explain shows, in bytes. Longer values, such as SQL, would not
+// longestValue is the longest value that Explain shows, in bytes. Longer values, such as SQL, would not
 // be readable in a one-line message.
 const longestValue = 60
 
@@ -50,7 +50,7 @@ const longestValue = 60
 // path for a whole list or section, and for the settings of the agent and the virtual IPs, whose commands and
 // options may contain secrets.
 func Explain(old, next *Config, changed []string) []string {
-	before, after := textsOf(old), textsOf(next)
+	before, after := valueStrings(old), valueStrings(next)
 	all := make([]string, len(changed))
 	for i, path := range changed {
 		all[i] = path
@@ -62,12 +62,12 @@ func Explain(old, next *Config, changed []string) []string {
 }
 
 // valueStrings returns the short, single-line values of a configuration as strings, by path.
-func textsOf(c *Config) map[string]string {
+func valueStrings(c *Config) map[string]string {
 	all := make(map[string]string)
 	eachValue("", reflect.ValueOf(c).Elem(), func(path string, value any) {
 		var text string
 		switch v := value.(type) {
-		case itemCount, leftOut:
+		case itemCount, omitted:
 			return
 		case time.Duration:
 			text = short(v)

@@ -31,10 +31,10 @@ const operatorHeader = "Pgproxy-Operator"
 
 // withSudoUser combines the authenticated name by with the sudo user from operatorHeader, as in "anna as
 // postgres". If by is "root", it returns the sudo user alone.
-func person(by string, h http.Header) string {
+func withSudoUser(by string, h http.Header) string {
 	name := h.Get(operatorHeader)
 	switch {
-	case name == "" || text("operator", name) != nil:
+	case name == "" || checkName("operator", name) != nil:
 		return by
 	case by == "root":
 		return name
@@ -71,38 +71,38 @@ func withPeer(ctx context.Context, conn net.Conn) context.Context {
 }
 
 // authenticate returns the operator name to record in events, or an error if the request is not authorized.
-func (s *Server) operator(r *http.Request) (by string, err error) {
+func (s *Server) authenticate(r *http.Request) (by string, err error) {
 	p, _ := r.Context().Value(peerKey{}).(peer)
 	switch {
 	case p.name != "":
 		return p.name, nil
 	case p.tls != nil:
-		if by, err = s.remoteOperator(r, p.tls.ConnectionState()); err != nil {
+		if by, err = s.authenticateTLS(r, p.tls.ConnectionState()); err != nil {
 			return "", err
 		}
 	case !p.known:
-		return "", refuse(http.StatusForbidden, "the operating system does not say who connects")
+		return "", httpErrorf(http.StatusForbidden, "the operating system does not say who connects")
 	case p.uid != 0 && p.uid != os.Geteuid():
-		return "", refuse(http.StatusForbidden, "%s may not: only %s and root", userName(p.uid), userName(os.Geteuid()))
+		return "", httpErrorf(http.StatusForbidden, "%s may not: only %s and root", userName(p.uid), userName(os.Geteuid()))
 	default:
 		by = userName(p.uid)
 	}
 	if !p.admit() {
-		return "", refuse(http.StatusTooManyRequests, "%d operator connections are open already: close some, or try again later", maxOperators)
+		return "", httpErrorf(http.StatusTooManyRequests, "%d operator connections are open already: close some, or try again later", maxOperators)
 	}
 	return by, nil
 }
 
 // authenticateTLS authenticates a TLS client by its certificate or by the token, and returns its name.
-func (s *Server) remoteOperator(r *http.Request, state tls.ConnectionState) (string, error) {
+func (s *Server) authenticateTLS(r *http.Request, state tls.ConnectionState) (string, error) {
 	if state.NegotiatedProtocol == Protocol {
 		if name := identity.Peer(state); name != "" {
 			return name, nil
 		}
-		return "", refuse(http.StatusForbidden, "the client has no certificate")
+		return "", httpErrorf(http.StatusForbidden, "the client has no certificate")
 	}
 	if !s.ShowsToken(r) {
-		return "", refuse(http.StatusUnauthorized, "the token is missing or wrong")
+		return "", httpErrorf(http.StatusUnauthorized, "the token is missing or wrong")
 	}
 	return "the token", nil
 }

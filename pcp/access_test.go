@@ -70,7 +70,7 @@ func TestPeerUnknown(t *testing.T) {
 	s := &Server{}
 	r := (&http.Request{}).WithContext(context.WithValue(t.Context(), peerKey{}, peer{uid: 0, known: false}))
 	for _, r := range []*http.Request{r, {}} {
-		if by, err := s.operator(r); err == nil || statusOf(err) != http.StatusForbidden {
+		if by, err := s.authenticate(r); err == nil || statusOf(err) != http.StatusForbidden {
 			t.Errorf("%q, %v", by, err)
 		}
 	}
@@ -359,7 +359,7 @@ func TestPerson(t *testing.T) {
 		{"postgres", "anna", "anna as postgres"},
 		{"the token", "two\nlines", "the token"},
 	} {
-		if got := person(tt.by, http.Header{operatorHeader: {tt.told}}); got != tt.want {
+		if got := withSudoUser(tt.by, http.Header{operatorHeader: {tt.told}}); got != tt.want {
 			t.Errorf("%q told by %s: %q, want %q", tt.told, tt.by, got, tt.want)
 		}
 	}

@@ -16,9 +16,9 @@ import (
 
 // These constants limit the time and size of a response. A working server stays below them.
 const (
-	answerTimeout = 30 * time.Second
-	silence       = 3 * aliveInterval // longest wait for the next line of a stream
-	maxAnswer     = 64 << 20
+	responseTimeout    = 30 * time.Second
+	streamSilenceLimit = 3 * keepAliveInterval // longest wait for the next line of a stream
+	maxResponse        = 64 << 20
 )
 
 // ErrInterrupted is returned if the connection ends before the result of a request arrives. An operation that
@@ -41,8 +41,8 @@ func (c *Client) Nodes(ctx context.Context) (nodes []Node, err error) {
 
 // WatchNodes calls fn with the current backends, and again whenever they change. It returns when ctx is
 // canceled, fn fails or the server stops.
-func (c *Client) WatchNodes(ctx context.Context, see func([]Node) error) error {
-	_, err := stream(ctx, c, http.MethodGet, "nodes?watch=1", nil, see)
+func (c *Client) WatchNodes(ctx context.Context, fn func([]Node) error) error {
+	_, err := stream(ctx, c, http.MethodGet, "nodes?watch=1", nil, fn)
 	return err
 }
 
@@ -59,33 +59,33 @@ func (c *Client) Health(ctx context.Context) (all []Health, err error) {
 // Attach puts a detached backend back into service. Like all commands, it returns a message that describes
 // the result.
 func (c *Client) Attach(ctx context.Context, node string) (string, error) {
-	return c.order(ctx, "attach", nodeOrder{Node: node})
+	return c.command(ctx, "attach", nodeRequest{Node: node})
 }
 
 // Adopt makes a running primary the source of the cluster's data even though its system identifier differs,
 // for example after a major upgrade. All other servers are rebuilt from it.
 func (c *Client) Adopt(ctx context.Context, node string) (string, error) {
-	return c.order(ctx, "adopt", nodeOrder{Node: node})
+	return c.command(ctx, "adopt", nodeRequest{Node: node})
 }
 
 // Detach takes a standby, or a primary that is down, out of service. expected is how long the backend is
 // planned to stay detached, or 0 if unspecified.
 func (c *Client) Detach(ctx context.Context, node string, expected time.Duration) (string, error) {
-	return c.order(ctx, "detach", nodeOrder{Node: node, For: expected.Seconds()})
+	return c.command(ctx, "detach", nodeRequest{Node: node, For: expected.Seconds()})
 }
 
 // Recover rebuilds a backend from a new base backup, passes progress to fn, and waits for the result. A
 // rebuild that has started continues even if ctx is canceled or the connection is lost.
-func (c *Client) Recover(ctx context.Context, node string, inPlace bool, see func(Progress) error) (string, error) {
-	return stream(ctx, c, http.MethodPost, "recover", nodeOrder{Node: node, InPlace: inPlace}, see)
+func (c *Client) Recover(ctx context.Context, node string, inPlace bool, fn func(Progress) error) (string, error) {
+	return stream(ctx, c, http.MethodPost, "recover", nodeRequest{Node: node, InPlace: inPlace}, fn)
 }
 
 // Promote performs a switchover to node, passes its events to fn, and waits until the other servers stream
 // from the new primary. If wait is positive, it first waits for transactions that have run for a second or
 // more, and fails if some remain after that time. A switchover that has started continues even if ctx is
 // canceled or the connection is lost.
-func (c *Client) Promote(ctx context.Context, node string, wait time.Duration, see func(Event) error) (string, error) {
-	done, err := stream(ctx, c, http.MethodPost, "promote", nodeOrder{Node: node, Wait: wait.Seconds()}, see)
+func (c *Client) Promote(ctx context.Context, node string, wait time.Duration, fn func(Event) error) (string, error) {
+	done, err := stream(ctx, c, http.MethodPost, "promote", nodeRequest{Node: node, Wait: wait.Seconds()}, fn)
 	if isUnknownField(err) {
 		err = errors.New("the asked member runs an earlier release, which waits for no transactions; nothing was changed")
 	}
@@ -94,33 +94,33 @@ func (c *Client) Promote(ctx context.Context, node string, wait time.Duration, s
 
 // AcceptLoss promotes a standby after the primary was lost, even though the standby may be missing
 // acknowledged commits.
-func (c *Client) AcceptLoss(ctx context.Context, node string, see func(Event) error) (string, error) {
-	return stream(ctx, c, http.MethodPost, "promote", nodeOrder{Node: node, AcceptLoss: true}, see)
+func (c *Client) AcceptLoss(ctx context.Context, node string, fn func(Event) error) (string, error) {
+	return stream(ctx, c, http.MethodPost, "promote", nodeRequest{Node: node, AcceptLoss: true}, fn)
 }
 
 // SetFailover enables or disables automatic failover.
 func (c *Client) SetFailover(ctx context.Context, on bool) (string, error) {
-	return c.order(ctx, "failover", failoverOrder{On: &on})
+	return c.command(ctx, "failover", failoverRequest{On: &on})
 }
 
 // AddMember adds a voting member to the cluster.
 func (c *Client) AddMember(ctx context.Context, name, address string, witness bool) (string, error) {
-	return c.order(ctx, "watchdog/add", memberOrder{Name: name, Address: address, Witness: witness})
+	return c.command(ctx, "watchdog/add", memberRequest{Name: name, Address: address, Witness: witness})
 }
 
 // RemoveMember removes a member from the cluster.
 func (c *Client) RemoveMember(ctx context.Context, name string) (string, error) {
-	return c.order(ctx, "watchdog/remove", memberOrder{Name: name})
+	return c.command(ctx, "watchdog/remove", memberRequest{Name: name})
 }
 
 // MoveAddress assigns a virtual IP to a member.
 func (c *Client) MoveAddress(ctx context.Context, address, member string) (string, error) {
-	return c.order(ctx, "vip/move", addressOrder{Address: address, Member: member})
+	return c.command(ctx, "vip/move", addressRequest{Address: address, Member: member})
 }
 
 // Stop gracefully stops the member that the client is connected to.
 func (c *Client) Stop(ctx context.Context) (string, error) {
-	return c.order(ctx, "stop", struct{}{})
+	return c.command(ctx, "stop", struct{}{})
 }
 
 // Close closes idle connections.
@@ -131,9 +131,9 @@ func (c *Client) get(ctx context.Context, what string, into any) error {
 	return err
 }
 
-func (c *Client) order(ctx context.Context, verb string, order any) (string, error) {
-	var l line
-	if _, err := c.fetch(ctx, http.MethodPost, verb, order, &l); err != nil {
+func (c *Client) command(ctx context.Context, verb string, payload any) (string, error) {
+	var l responseLine
+	if _, err := c.fetch(ctx, http.MethodPost, verb, payload, &l); err != nil {
 		return "", err
 	}
 	return l.Done, nil
@@ -141,22 +141,22 @@ func (c *Client) order(ctx context.Context, verb string, order any) (string, err
 
 // fetch sends a request, decodes its single JSON response, and returns the response header. If the member has
 // lost its majority, fetch decodes the response and also returns a *CutOff error.
-func (c *Client) fetch(ctx context.Context, method, path string, order, into any) (http.Header, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, answerTimeout, fmt.Errorf("%s has not answered within %v", c.server, answerTimeout))
+func (c *Client) fetch(ctx context.Context, method, path string, payload, into any) (http.Header, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, responseTimeout, fmt.Errorf("%s has not answered within %v", c.server, responseTimeout))
 	defer cancel()
-	res, err := c.send(ctx, method, path, order)
+	res, err := c.send(ctx, method, path, payload)
 	if err != nil {
 		return nil, err
 	}
 	defer res.Body.Close()
-	data, err := io.ReadAll(io.LimitReader(res.Body, maxAnswer))
+	data, err := io.ReadAll(io.LimitReader(res.Body, maxResponse))
 	if err != nil {
-		return nil, c.explain(ctx, err)
+		return nil, c.explainError(ctx, err)
 	}
 	if err := json.Unmarshal(data, into); err != nil {
 		return nil, fmt.Errorf("the answer of %s cannot be understood: %w", c.server, err)
 	}
-	if cut := cutOffOf(res.Header); cut != nil {
+	if cut := parseCutOff(res.Header); cut != nil {
 		return res.Header, cut
 	}
 	return res.Header, nil
@@ -164,10 +164,10 @@ func (c *Client) fetch(ctx context.Context, method, path string, order, into any
 
 // send sends a request and returns the response if its status is 200. It converts any other status to an
 // error.
-func (c *Client) send(ctx context.Context, method, path string, order any) (*http.Response, error) {
+func (c *Client) send(ctx context.Context, method, path string, payload any) (*http.Response, error) {
 	var body io.Reader
-	if order != nil {
-		data, err := json.Marshal(order)
+	if payload != nil {
+		data, err := json.Marshal(payload)
 		if err != nil {
 			return nil, fmt.Errorf("encode order: %w", err)
 		}
@@ -185,31 +185,31 @@ func (c *Client) send(ctx context.Context, method, path string, order any) (*htt
 	}
 	res, err := c.http.Do(req)
 	if err != nil {
-		return nil, c.explain(ctx, err)
+		return nil, c.explainError(ctx, err)
 	}
 	if res.StatusCode == http.StatusOK {
 		return res, nil
 	}
 	defer res.Body.Close()
-	var l line
+	var l responseLine
 	data, err := io.ReadAll(io.LimitReader(res.Body, maxBody))
 	if err != nil || json.Unmarshal(data, &l) != nil || l.Error == "" {
 		return nil, fmt.Errorf("%s answers %s", c.server, res.Status)
 	}
 	if res.StatusCode == http.StatusNotFound {
-		return nil, unknownError{errors.New(oneLine(l.Error))}
+		return nil, unknownRequestError{errors.New(oneLine(l.Error))}
 	}
 	return nil, errors.New(oneLine(l.Error))
 }
 
 // unknownRequestError is the error for HTTP status 404, which a member of an earlier release returns for an
 // endpoint that it does not have.
-type unknownError struct{ error }
+type unknownRequestError struct{ error }
 
-func (e unknownError) Unwrap() error { return e.error }
+func (e unknownRequestError) Unwrap() error { return e.error }
 
-func isUnknown(err error) bool {
-	_, unknown := errors.AsType[unknownError](err)
+func isUnknownRequest(err error) bool {
+	_, unknown := errors.AsType[unknownRequestError](err)
 	return unknown
 }
 
@@ -220,19 +220,19 @@ func isUnknownField(err error) bool {
 }
 
 // stream sends a request, calls fn for each item of the streamed response, and returns the final message.
-func stream[T any](ctx context.Context, c *Client, method, path string, order any, see func(T) error) (string, error) {
+func stream[T any](ctx context.Context, c *Client, method, path string, body any, fn func(T) error) (string, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	silent := time.AfterFunc(answerTimeout, func() { cancel(fmt.Errorf("%s has gone silent: %w", c.server, ErrInterrupted)) })
+	silent := time.AfterFunc(responseTimeout, func() { cancel(fmt.Errorf("%s has gone silent: %w", c.server, ErrInterrupted)) })
 	defer silent.Stop()
-	res, err := c.send(ctx, method, path, order)
+	res, err := c.send(ctx, method, path, body)
 	if err != nil {
 		return "", err
 	}
 	defer res.Body.Close()
 	lines := bufio.NewReader(res.Body)
 	for {
-		silent.Reset(silence)
+		silent.Reset(streamSilenceLimit)
 		data, err := readLine(lines)
 		if err != nil {
 			if ctx.Err() != nil {
@@ -240,7 +240,7 @@ func stream[T any](ctx context.Context, c *Client, method, path string, order an
 			}
 			return "", ErrInterrupted
 		}
-		var l line
+		var l responseLine
 		if err := json.Unmarshal(data, &l); err != nil {
 			return "", fmt.Errorf("the answer of %s cannot be understood: %w", c.server, err)
 		}
@@ -254,7 +254,7 @@ func stream[T any](ctx context.Context, c *Client, method, path string, order an
 			if err := json.Unmarshal(l.Item, &item); err != nil {
 				return "", fmt.Errorf("the answer of %s cannot be understood: %w", c.server, err)
 			}
-			if err := see(item); err != nil {
+			if err := fn(item); err != nil {
 				return "", err
 			}
 		}
@@ -272,7 +272,7 @@ func readLine(r *bufio.Reader) ([]byte, error) {
 			return all, nil
 		case !errors.Is(err, bufio.ErrBufferFull):
 			return nil, err
-		case len(all) > maxAnswer:
+		case len(all) > maxResponse:
 			return nil, errors.New("line is too long")
 		}
 	}

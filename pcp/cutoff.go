@@ -61,7 +61,7 @@ func (d *Deps) cutOff() *CutOff {
 	}
 	c := &CutOff{Member: d.Member, Since: since, Primary: d.Cluster.State().Primary, New: d.Cluster.State().Epoch == 0, Fault: d.fault()}
 	for _, m := range d.Watchdog().Members {
-		if m.Name != d.Member && m.State != stateNone {
+		if m.Name != d.Member && m.State != stateNotMember {
 			c.Others = append(c.Others, m.Name)
 		}
 	}
@@ -69,7 +69,7 @@ func (d *Deps) cutOff() *CutOff {
 }
 
 // setHeader stores c in the header of a response.
-func (c *CutOff) tell(h http.Header) error {
+func (c *CutOff) setHeader(h http.Header) error {
 	data, err := json.Marshal(c)
 	if err != nil {
 		return fmt.Errorf("encode answer: %w", err)
@@ -79,7 +79,7 @@ func (c *CutOff) tell(h http.Header) error {
 }
 
 // parseCutOff returns the CutOff in a response header, or nil if there is none.
-func cutOffOf(h http.Header) *CutOff {
+func parseCutOff(h http.Header) *CutOff {
 	c := new(CutOff)
 	if json.Unmarshal([]byte(h.Get(cutOffHeader)), c) != nil {
 		return nil

@@ -114,7 +114,7 @@ func readSecrets(path string) ([]string, error) {
 }
 
 // explainError converts a connection error to a message that tells the operator the likely cause.
-func (c *Client) explain(ctx context.Context, err error) error {
+func (c *Client) explainError(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); cause != nil {
 		return cause
 	}

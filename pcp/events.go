@@ -29,12 +29,12 @@ type Event struct {
 
 // connectPrefix matches the text that pgx puts before the cause of a failed connection attempt. One error can
 // contain several attempts, for example with and without TLS.
-var attempt = regexp.MustCompile("(?:failed to connect to `[^`]*`:\\s*|\n\\s*)?\\S+ \\([^\\s()]+\\): (?:server error: |tls error: |failed SASL auth: |dial error: (?:timeout: )?(?:dial \\w+ \\S+: )?)")
+var connectPrefix = regexp.MustCompile("(?:failed to connect to `[^`]*`:\\s*|\n\\s*)?\\S+ \\([^\\s()]+\\): (?:server error: |tls error: |failed SASL auth: |dial error: (?:timeout: )?(?:dial \\w+ \\S+: )?)")
 
 // Brief shortens the connection errors in text. It removes the dialed address, which pgx repeats up to three
 // times, and reports a cause only once if consecutive attempts share it.
 func Brief(text string) string {
-	parts := attempt.Split(text, -1)
+	parts := connectPrefix.Split(text, -1)
 	brief := parts[0]
 	for i, part := range parts[1:] {
 		switch why := strings.TrimSpace(part); {
@@ -56,7 +56,7 @@ func newEvent(e cluster.Event) Event {
 	if e.Kind == cluster.EventTrouble {
 		v.Reason = v.Text
 	}
-	v.By = orderedBy(v.Reason)
+	v.By = operatorOf(v.Reason)
 	return v
 }
 
@@ -73,7 +73,7 @@ func (e Event) completed() Event {
 
 // operatorOf returns the operator's name from a reason of the form "ordered by NAME", or "" for any other
 // reason.
-func orderedBy(reason string) string {
+func operatorOf(reason string) string {
 	by, _ := strings.CutPrefix(reason, "ordered by ")
 	if by == reason {
 		return ""
@@ -124,7 +124,7 @@ func newChange(s *cluster.State, c cluster.Change) Change {
 	}
 	return Change{
 		At: c.At, From: c.From, To: c.To, Timeline: c.Timeline, Kind: kind, Reason: c.Reason,
-		By: orderedBy(c.Reason), NoWrites: c.NoWrites.Seconds(), Lost: c.Lost, Unknown: unknownLoss(s, c),
+		By: operatorOf(c.Reason), NoWrites: c.NoWrites.Seconds(), Lost: c.Lost, Unknown: unknownLoss(s, c),
 	}
 }
 
@@ -169,15 +169,15 @@ func (c *Client) Events(ctx context.Context) (all []Event, err error) {
 
 // FollowEvents calls fn with the most recent events and then with each new one. It returns when ctx is
 // canceled, fn fails or the server stops.
-func (c *Client) FollowEvents(ctx context.Context, see func(Event) error) error {
-	_, err := stream(ctx, c, http.MethodGet, "events?follow=1", nil, func(e Event) error { return see(e.completed()) })
+func (c *Client) FollowEvents(ctx context.Context, fn func(Event) error) error {
+	_, err := stream(ctx, c, http.MethodGet, "events?follow=1", nil, func(e Event) error { return fn(e.completed()) })
 	return err
 }
 
 // History returns the changes of primary and the outages, oldest first.
 func (c *Client) History(ctx context.Context) (all []Change, err error) {
 	err = c.get(ctx, "history", &all)
-	if isUnknown(err) {
+	if isUnknownRequest(err) {
 		err = errors.New("the asked member runs an earlier release, which keeps no history; events has the last steps")
 	}
 	return all, err

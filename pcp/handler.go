@@ -19,13 +19,13 @@ type httpError struct {
 
 func (r *httpError) Error() string { return r.text }
 
-func refuse(status int, format string, args ...any) error {
+func httpErrorf(status int, format string, args ...any) error {
 	return &httpError{status, fmt.Sprintf(format, args...)}
 }
 
 // conflict returns an error with status 409, for a command that is not possible in the current state.
 func conflict(format string, args ...any) error {
-	return refuse(http.StatusConflict, format, args...)
+	return httpErrorf(http.StatusConflict, format, args...)
 }
 
 // statusOf returns the HTTP status for err.
@@ -42,11 +42,11 @@ func statusOf(err error) int {
 // request is an authenticated request.
 type request struct {
 	*http.Request
-	by   string // name of the operator
-	verb string
-	body []byte
-	out  *response
-	cut  *CutOff // non-nil if this member has lost its majority
+	by     string // name of the operator
+	verb   string
+	body   []byte
+	out    *response
+	cutOff *CutOff // non-nil if this member has lost its majority
 }
 
 // flag reports whether the query parameter name is "1" or "true".
@@ -61,10 +61,10 @@ func (r *request) decode(into any) error {
 	d := json.NewDecoder(strings.NewReader(string(r.body)))
 	d.DisallowUnknownFields()
 	if err := d.Decode(into); err != nil {
-		return refuse(http.StatusBadRequest, "the request is malformed: %v", err)
+		return httpErrorf(http.StatusBadRequest, "the request is malformed: %v", err)
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return refuse(http.StatusBadRequest, "the request is malformed: something follows its end")
+		return httpErrorf(http.StatusBadRequest, "the request is malformed: something follows its end")
 	}
 	return nil
 }
@@ -115,7 +115,7 @@ func (s *Server) awaitState(run verb) verb {
 		case <-s.deps.Ready:
 			return run(ctx, r)
 		case <-late.C:
-			return refuse(http.StatusServiceUnavailable, "%s does not know the state of the cluster yet; nothing was changed", s.deps.Member)
+			return httpErrorf(http.StatusServiceUnavailable, "%s does not know the state of the cluster yet; nothing was changed", s.deps.Member)
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -129,11 +129,11 @@ func (s *Server) awaitMajority(ctx context.Context, late <-chan time.Time) error
 	defer again.Stop()
 	for {
 		cut := s.deps.cutOff()
-		long := cut != nil && time.Since(cut.Since) > orderTimeout
+		long := cut != nil && time.Since(cut.Since) > commandTimeout
 		if cut == nil || !long && s.deps.Watchdog().Quorum {
 			return nil
 		}
-		refused := refuse(http.StatusServiceUnavailable, "nothing was changed: %v", cut)
+		refused := httpErrorf(http.StatusServiceUnavailable, "nothing was changed: %v", cut)
 		if long {
 			return refused
 		}
@@ -151,34 +151,34 @@ func (s *Server) awaitMajority(ctx context.Context, late <-chan time.Time) error
 func (s *Server) handler() http.Handler {
 	verbs := s.verbs()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		out := newAnswer(w)
+		out := newResponse(w)
 		name, ok := strings.CutPrefix(r.URL.Path, "/v1/")
 		run, known := verbs[r.Method+" "+name]
 		if !ok || !known {
 			name = ""
 		}
-		err := s.answer(r, name, run, out)
+		err := s.handleRequest(r, name, run, out)
 		if err != nil {
 			out.fail(err)
 		}
 		s.metrics.count(name, out.status)
 		if err != nil || r.Method == http.MethodPost && name != "" {
-			s.report(r, name, out, err)
+			s.logRequest(r, name, out, err)
 		}
 	})
 }
 
 // handleRequest authenticates a request, reads its body and calls run.
-func (s *Server) answer(r *http.Request, name string, run verb, out *response) error {
-	by, err := s.operator(r)
+func (s *Server) handleRequest(r *http.Request, name string, run verb, out *response) error {
+	by, err := s.authenticate(r)
 	if err != nil {
 		out.w.Header().Set("Connection", "close") // free the connection slot that an unauthenticated client occupies
 		return err
 	}
-	by = person(by, r.Header)
+	by = withSudoUser(by, r.Header)
 	out.by = by
 	if run == nil || name == "" {
-		return refuse(http.StatusNotFound, "unknown request %s %s", r.Method, r.URL.Path)
+		return httpErrorf(http.StatusNotFound, "unknown request %s %s", r.Method, r.URL.Path)
 	}
 	body, err := readBody(out, r)
 	if err != nil {
@@ -186,11 +186,11 @@ func (s *Server) answer(r *http.Request, name string, run verb, out *response) e
 	}
 	cut := s.deps.cutOff()
 	if cut != nil && r.Method == http.MethodGet {
-		if err := cut.tell(out.w.Header()); err != nil {
+		if err := cut.setHeader(out.w.Header()); err != nil {
 			return err
 		}
 	}
-	return run(r.Context(), &request{Request: r, by: by, verb: name, body: body, out: out, cut: cut})
+	return run(r.Context(), &request{Request: r, by: by, verb: name, body: body, out: out, cutOff: cut})
 }
 
 // readBody reads the request body, subject to maxBody and readTimeout.
@@ -198,10 +198,10 @@ func readBody(out *response, r *http.Request) ([]byte, error) {
 	out.readDeadline(time.Now().Add(readTimeout))
 	body, err := io.ReadAll(http.MaxBytesReader(out.w, r.Body, maxBody))
 	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		return nil, refuse(http.StatusRequestEntityTooLarge, "the request is longer than %d bytes", maxBody)
+		return nil, httpErrorf(http.StatusRequestEntityTooLarge, "the request is longer than %d bytes", maxBody)
 	}
 	if err != nil {
-		return nil, refuse(http.StatusBadRequest, "read the request: %v", err)
+		return nil, httpErrorf(http.StatusBadRequest, "read the request: %v", err)
 	}
 	out.readDeadline(time.Time{}) // without a deadline, net/http keeps reading and detects a client disconnect
 	return body, nil
@@ -209,14 +209,14 @@ func readBody(out *response, r *http.Request) ([]byte, error) {
 
 // logRequest logs the result of a command or of a failed request. Rejected authentication is logged at most
 // once a minute.
-func (s *Server) report(r *http.Request, name string, out *response, err error) {
+func (s *Server) logRequest(r *http.Request, name string, out *response, err error) {
 	if out.status == http.StatusForbidden || out.status == http.StatusUnauthorized || out.status == http.StatusTooManyRequests {
 		if s.refused.Count("") > 0 {
 			s.log.Warn("operator refused", "peer", r.RemoteAddr, "error", err)
 		}
 		return
 	}
-	if errors.Is(err, errLeft) {
+	if errors.Is(err, errClientGone) {
 		return
 	}
 	if err != nil {

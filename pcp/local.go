@@ -10,18 +10,18 @@ import (
 // Local returns an in-process client of this server, for an operator whom the caller has already
 // authenticated. by is the operator name to record in events.
 func (s *Server) Local(by string) *Client {
-	return &Client{http: &http.Client{Transport: local{s.handler(), by}}, base: "http://pgproxy", server: s.deps.Member}
+	return &Client{http: &http.Client{Transport: localTransport{s.handler(), by}}, base: "http://pgproxy", server: s.deps.Member}
 }
 
 // localTransport is an http.RoundTripper that calls the handler directly, without a connection.
-type local struct {
+type localTransport struct {
 	handler http.Handler
 	by      string
 }
 
 // RoundTrip implements http.RoundTripper. The handler runs in a goroutine that ends when the request is
 // finished or the response body is closed.
-func (l local) RoundTrip(r *http.Request) (*http.Response, error) {
+func (l localTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	asked := r.Clone(context.WithValue(r.Context(), peerKey{}, peer{name: l.by}))
 	asked.Header.Del(operatorHeader) // the header would name the user who started pgproxy with sudo
 	if asked.Body == nil {

@@ -45,12 +45,12 @@ func Nodes(s *cluster.State, observed map[string]cluster.Observation) []Node {
 		if !seen {
 			o = cluster.Observation{}
 		}
-		n.explain(s, b, o)
+		n.setReason(s, b, o)
 		if seen && !o.Alive && b.Status == cluster.StatusUp {
 			n.Status = cluster.StatusQuarantined.String()
 		}
 		if seen && o.Ready {
-			n.observe(s, b, o)
+			n.applyObservation(s, b, o)
 		}
 		nodes[i] = n
 	}
@@ -68,7 +68,7 @@ var reasonKinds = map[cluster.Status][]cluster.EventKind{
 
 // setReason sets Why, Reason and Problem. They stay empty if the backend is healthy or the event that
 // explains its status is no longer stored. o is the latest observation of the backend.
-func (n *Node) explain(s *cluster.State, b *cluster.Backend, o cluster.Observation) {
+func (n *Node) setReason(s *cluster.State, b *cluster.Backend, o cluster.Observation) {
 	// For a lost primary, the problem explains why there is no failover.
 	if p := s.Problem(b.Name); b.Status == cluster.StatusUp || p != nil && b.Name == s.LastPrimary() {
 		if p != nil {
@@ -95,7 +95,7 @@ func (n *Node) explain(s *cluster.State, b *cluster.Backend, o cluster.Observati
 func (n *Node) OnlySlow() bool { return n.Problem == cluster.ProblemSlow.String() }
 
 // applyObservation fills in the timeline, lag and replication state from a successful probe.
-func (n *Node) observe(s *cluster.State, b *cluster.Backend, o cluster.Observation) {
+func (n *Node) applyObservation(s *cluster.State, b *cluster.Backend, o cluster.Observation) {
 	if o.Timeline != 0 {
 		n.Timeline = &o.Timeline
 	}
@@ -108,7 +108,7 @@ func (n *Node) observe(s *cluster.State, b *cluster.Backend, o cluster.Observati
 	if b.Role != cluster.RolePrimary {
 		n.ReplicationState, n.SyncState = o.ReplicaState, o.SyncState
 		if s.Guarantee != nil {
-			n.guarantee(s, b)
+			n.setSyncState(s, b)
 		}
 	}
 }
@@ -116,7 +116,7 @@ func (n *Node) observe(s *cluster.State, b *cluster.Backend, o cluster.Observati
 // setSyncState sets SyncSince and corrects SyncState while pgproxy manages synchronous_standby_names.
 // PostgreSQL reports a standby as synchronous as soon as it is listed there, even though it may still be
 // missing commits that were acknowledged earlier.
-func (n *Node) guarantee(s *cluster.State, b *cluster.Backend) {
+func (n *Node) setSyncState(s *cluster.State, b *cluster.Backend) {
 	primary := s.Backend(s.LastPrimary()) // a new primary starts with a new list of synchronous standbys
 	if n.SyncState == "" || primary == nil {
 		return

@@ -90,12 +90,12 @@ func (d *Deps) fault() string {
 
 // stallReportedFor is how long an event loop stall remains listed as a problem, so that a Prometheus scrape
 // can see it.
-const stallShown = time.Minute
+const stallReportedFor = time.Minute
 
 // derivedProblems returns the problems that follow from the members' reports and from this member's
 // configuration. They are not stored in the cluster state, so they are visible even if the Raft log cannot
 // record them.
-func (d *Deps) observed(s *cluster.State, reports cluster.Reports, now time.Time) (all []cluster.Problem) {
+func (d *Deps) derivedProblems(s *cluster.State, reports cluster.Reports, now time.Time) (all []cluster.Problem) {
 	for _, member := range slices.Sorted(maps.Keys(reports)) {
 		if why := reports.CannotServe(member, now); why != "" {
 			p := cluster.Problem{Kind: cluster.ProblemCannotServe, Member: member, Detail: why, Since: now}
@@ -104,7 +104,7 @@ func (d *Deps) observed(s *cluster.State, reports cluster.Reports, now time.Time
 			}
 			all = append(all, p)
 		}
-		if r := reports[member]; r.LoopStall > 0 && now.Sub(r.At)+r.LoopStall < stallShown {
+		if r := reports[member]; r.LoopStall > 0 && now.Sub(r.At)+r.LoopStall < stallReportedFor {
 			all = append(all, cluster.Problem{Kind: cluster.ProblemLoopStalled, Member: member, Since: r.At.Add(-r.LoopStall).Round(time.Second)})
 		}
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 // pauseRequest is the body of the pause command.
-type pauseOrder struct {
+type pauseRequest struct {
 	Wait float64 `json:"wait_seconds,omitempty"` // seconds to wait for transactions on the primary; 0 does not wait
 	For  float64 `json:"for_seconds,omitempty"`  // planned duration of the pause in seconds
 }
@@ -23,21 +23,21 @@ const (
 	pauseInterval = 20 * time.Millisecond
 	// pauseReportInterval is how often pause fetches the other members' reports from the leader. Members
 	// report four times a second.
-	pauseReports = 200 * time.Millisecond
+	pauseReportInterval = 200 * time.Millisecond
 )
 
 // pause stops new transactions from starting on the primary. It responds when the pause is in effect on all
 // members.
 func (s *Server) pause(ctx context.Context, r *request) error {
-	var o pauseOrder
+	var o pauseRequest
 	if err := r.decode(&o); err != nil {
 		return err
 	}
 	wait := time.Duration(o.Wait * float64(time.Second))
 	if o.Wait < 0 || wait > 24*time.Hour {
-		return refuse(http.StatusBadRequest, "wait_seconds %g, want 0 to 86400", o.Wait)
+		return httpErrorf(http.StatusBadRequest, "wait_seconds %g, want 0 to 86400", o.Wait)
 	}
-	expected, err := until(o.For)
+	expected, err := expectedEnd(o.For)
 	if err != nil {
 		return err
 	}
@@ -52,7 +52,7 @@ func (s *Server) pause(ctx context.Context, r *request) error {
 	}
 	running, err := s.awaitPause(ctx, r, next.Epoch, wait)
 	if err == nil && running.total() > 0 {
-		err = s.tellRunning(ctx, r)
+		err = s.sendRunning(ctx, r)
 	}
 	switch {
 	case err != nil:
@@ -68,17 +68,17 @@ func (s *Server) pause(ctx context.Context, r *request) error {
 }
 
 // pauseProgress is the stream item of the pause command. It lists the sessions that still run on the primary.
-type pausing struct {
+type pauseProgress struct {
 	Running []Session `json:"running"`
 }
 
 // sendRunning streams the list of sessions that still have a transaction or statement running on the primary.
-func (s *Server) tellRunning(ctx context.Context, r *request) error {
+func (s *Server) sendRunning(ctx context.Context, r *request) error {
 	primary := s.deps.Cluster.State().Primary
 	all, _ := s.allSessions(ctx)
 	all = slices.DeleteFunc(all, func(c Session) bool { return c.OnPrimary(primary) == 0 })
-	s.describe(ctx, all)
-	return r.out.item(pausing{all})
+	s.addActivity(ctx, all)
+	return r.out.item(pauseProgress{all})
 }
 
 // stillRunning maps each member to the number of its transactions on the primary.
@@ -124,16 +124,16 @@ func (s *Server) awaitPause(ctx context.Context, r *request, epoch uint64, wait 
 	began := time.Now()
 	var others stillRunning
 	var late []string // members that have not confirmed the pause yet
-	told := false
+	sent := false
 	for alive, asked := began, (time.Time{}); ; {
 		state := s.deps.Cluster.State()
 		if state.Epoch >= epoch && state.Paused == nil {
 			return nil, conflict("it was resumed by another order")
 		}
 		active, here := s.deps.Paused()
-		if now := time.Now(); active && now.Sub(asked) >= pauseReports {
+		if now := time.Now(); active && now.Sub(asked) >= pauseReportInterval {
 			asked = now
-			others, late = s.pausedElsewhere(ctx, epoch)
+			others, late = s.otherMembersPause(ctx, epoch)
 		}
 		if !active {
 			late = []string{s.deps.Member}
@@ -149,18 +149,18 @@ func (s *Server) awaitPause(ctx context.Context, r *request, epoch uint64, wait 
 		switch {
 		case len(late) == 0 && (running.total() == 0 || now.Sub(began) >= wait):
 			return running, nil
-		case len(late) > 0 && now.Sub(began) > max(wait, orderTimeout):
-			return nil, fmt.Errorf("paused, but %s has not said after %v that it is in force there", strings.Join(late, ", "), max(wait, orderTimeout))
+		case len(late) > 0 && now.Sub(began) > max(wait, commandTimeout):
+			return nil, fmt.Errorf("paused, but %s has not said after %v that it is in force there", strings.Join(late, ", "), max(wait, commandTimeout))
 		}
-		if !told && len(late) == 0 {
-			told = true
-			if err := s.tellRunning(ctx, r); err != nil {
+		if !sent && len(late) == 0 {
+			sent = true
+			if err := s.sendRunning(ctx, r); err != nil {
 				return nil, err
 			}
 		}
-		if now.Sub(alive) >= aliveInterval {
+		if now.Sub(alive) >= keepAliveInterval {
 			alive = now
-			if err := r.out.alive(); err != nil {
+			if err := r.out.keepAlive(); err != nil {
 				return nil, err
 			}
 		}
@@ -174,7 +174,7 @@ func (s *Server) awaitPause(ctx context.Context, r *request, epoch uint64, wait 
 
 // otherMembersPause returns the transaction counts of the other members, and the members that have not
 // confirmed the pause yet. Lost members are skipped: they have no lease, so they cannot use the primary.
-func (s *Server) pausedElsewhere(ctx context.Context, epoch uint64) (running stillRunning, late []string) {
+func (s *Server) otherMembersPause(ctx context.Context, epoch uint64) (running stillRunning, late []string) {
 	reports, err := s.reports(ctx)
 	if err != nil {
 		return nil, []string{"the leader"}
@@ -217,11 +217,11 @@ func (s *Server) resume(ctx context.Context, r *request) error {
 // stays in effect even if ctx is canceled or the connection is lost. fn is called with the sessions that are
 // still running, except by members of an earlier release. expected is the planned duration of the pause, or 0
 // if unspecified.
-func (c *Client) Pause(ctx context.Context, wait, expected time.Duration, see func([]Session) error) (string, error) {
-	return stream(ctx, c, http.MethodPost, "pause", pauseOrder{Wait: wait.Seconds(), For: expected.Seconds()}, func(p pausing) error { return see(p.Running) })
+func (c *Client) Pause(ctx context.Context, wait, expected time.Duration, fn func([]Session) error) (string, error) {
+	return stream(ctx, c, http.MethodPost, "pause", pauseRequest{Wait: wait.Seconds(), For: expected.Seconds()}, func(p pauseProgress) error { return fn(p.Running) })
 }
 
 // Resume ends a pause.
 func (c *Client) Resume(ctx context.Context) (string, error) {
-	return c.order(ctx, "resume", struct{}{})
+	return c.command(ctx, "resume", struct{}{})
 }

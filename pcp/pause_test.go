@@ -9,8 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-func pause(wait time.Duration) give {
-	return func(ctx context.Context, c *Client) (string, error) { return c.Pause(ctx, wait, 0, unseen) }
+func pause(wait time.Duration) commandFunc {
+	return func(ctx context.Context, c *Client) (string, error) { return c.Pause(ctx, wait, 0, ignoreSessions) }
 }
 
 func resume(ctx context.Context, c *Client) (string, error) { return c.Resume(ctx) }
@@ -24,7 +24,7 @@ func TestPause(t *testing.T) {
 	for _, tt := range []struct {
 		running   int64 // transactions through h1
 		elsewhere int64 // transactions through h2
-		give      give
+		give      commandFunc
 		want      string // expected text of the result or error
 		paused    bool
 	}{
@@ -71,7 +71,7 @@ func TestPauseWaits(t *testing.T) {
 		changed := f.log.Changed()
 		ended := make(chan string, 1)
 		go func() {
-			got, err := c.Pause(t.Context(), time.Hour, 0, unseen)
+			got, err := c.Pause(t.Context(), time.Hour, 0, ignoreSessions)
 			if err != nil {
 				got = err.Error()
 			}
@@ -86,7 +86,7 @@ func TestPauseWaits(t *testing.T) {
 }
 
 // ignoreSessions is a callback for Pause that ignores the running sessions.
-func unseen([]Session) error { return nil }
+func ignoreSessions([]Session) error { return nil }
 
 // TestPauseAfterItsEnd checks the result if another operator resumes before the pause is confirmed.
 func TestPauseAfterItsEnd(t *testing.T) {
@@ -105,7 +105,7 @@ func TestPauseNotInForce(t *testing.T) {
 	f := newFixture(t)
 	f.mu.unpaused = "h2"
 	f.start()
-	_, err := f.client().Pause(t.Context(), 0, 0, unseen)
+	_, err := f.client().Pause(t.Context(), 0, 0, ignoreSessions)
 	if want := "paused, but h2 has not said after 10s that it is in force there"; err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
@@ -119,14 +119,14 @@ func TestPauseBehindAnElection(t *testing.T) {
 	delete(f.mu.reports, "h2")
 	f.mu.Unlock()
 	f.start()
-	if _, late := f.server.pausedElsewhere(t.Context(), 0); len(late) != 1 || late[0] != "h2" {
+	if _, late := f.server.otherMembersPause(t.Context(), 0); len(late) != 1 || late[0] != "h2" {
 		t.Errorf("without a report of h2: late %q, want h2", late)
 	}
 	f.mu.Lock()
 	f.mu.reports["h2"] = h2
 	f.mu.Unlock()
 	f.apply(cluster.Command{Kind: cluster.KindPause})
-	if _, late := f.server.pausedElsewhere(t.Context(), 0); len(late) != 0 {
+	if _, late := f.server.otherMembersPause(t.Context(), 0); len(late) != 0 {
 		t.Errorf("with its report: late %q, want nobody", late)
 	}
 }
@@ -138,10 +138,10 @@ func TestPauseBesideAnEarlierRelease(t *testing.T) {
 	f.mu.earlier = "h2"
 	f.start()
 	const unknown = "nobody knows what still runs on the primary: h2 runs an earlier release and does not tell"
-	if got, err := f.client().Pause(t.Context(), 0, 0, unseen); err != nil || got != "paused; "+unknown {
+	if got, err := f.client().Pause(t.Context(), 0, 0, ignoreSessions); err != nil || got != "paused; "+unknown {
 		t.Errorf("got %q, %v; want %q", got, err, unknown)
 	}
-	if _, err := f.client().Pause(t.Context(), time.Hour, 0, unseen); err == nil || !strings.HasSuffix(err.Error(), " UTC, but "+unknown) {
+	if _, err := f.client().Pause(t.Context(), time.Hour, 0, ignoreSessions); err == nil || !strings.HasSuffix(err.Error(), " UTC, but "+unknown) {
 		t.Errorf("got %v; want %q", err, unknown)
 	}
 }

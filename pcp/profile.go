@@ -9,7 +9,7 @@ import (
 )
 
 // profileRequest is the body of the profile command.
-type profileOrder struct {
+type profileRequest struct {
 	Seconds float64 `json:"seconds"` // duration of the profile
 }
 
@@ -19,12 +19,12 @@ const maxProfile = 10 * time.Minute
 // profile records a CPU profile of this member and sends it. Only one profile can run at a time, because the
 // process has a single profiler.
 func (s *Server) profile(ctx context.Context, r *request) error {
-	var o profileOrder
+	var o profileRequest
 	if err := r.decode(&o); err != nil {
 		return err
 	}
 	if o.Seconds <= 0 || o.Seconds > maxProfile.Seconds() {
-		return refuse(http.StatusBadRequest, "seconds %g, want more than 0 and at most %g", o.Seconds, maxProfile.Seconds())
+		return httpErrorf(http.StatusBadRequest, "seconds %g, want more than 0 and at most %g", o.Seconds, maxProfile.Seconds())
 	}
 	var taken bytes.Buffer
 	if err := pprof.StartCPUProfile(&taken); err != nil {
@@ -45,7 +45,7 @@ func (s *Server) profile(ctx context.Context, r *request) error {
 func (s *Server) awaitProfile(ctx context.Context, r *request, length time.Duration) error {
 	taken := time.NewTimer(length)
 	defer taken.Stop()
-	alive := time.NewTicker(aliveInterval)
+	alive := time.NewTicker(keepAliveInterval)
 	defer alive.Stop()
 	for {
 		select {
@@ -54,7 +54,7 @@ func (s *Server) awaitProfile(ctx context.Context, r *request, length time.Durat
 		case <-taken.C:
 			return nil
 		case <-alive.C:
-			if err := r.out.alive(); err != nil {
+			if err := r.out.keepAlive(); err != nil {
 				return err
 			}
 		}
@@ -63,6 +63,6 @@ func (s *Server) awaitProfile(ctx context.Context, r *request, length time.Durat
 
 // Profile records a CPU profile of the member for the given duration and passes it to fn, in the format of
 // `go tool pprof`. The member stops profiling if ctx is canceled.
-func (c *Client) Profile(ctx context.Context, length time.Duration, see func(profile []byte) error) (string, error) {
-	return stream(ctx, c, http.MethodPost, "profile", profileOrder{Seconds: length.Seconds()}, see)
+func (c *Client) Profile(ctx context.Context, length time.Duration, fn func(profile []byte) error) (string, error) {
+	return stream(ctx, c, http.MethodPost, "profile", profileRequest{Seconds: length.Seconds()}, fn)
 }

@@ -15,24 +15,24 @@ import (
 // promote performs a switchover. It waits until the operation has finished and the other servers stream from
 // the new primary.
 func (s *Server) promote(ctx context.Context, r *request) error {
-	o, err := s.node(r)
+	o, err := s.decodeNodeRequest(r)
 	if err != nil {
 		return err
 	}
 	if o.AcceptLoss {
 		return s.acceptLoss(ctx, r, o.Node)
 	}
-	if err := s.mayPromote(ctx, o.Node); err != nil {
+	if err := s.checkPromote(ctx, o.Node); err != nil {
 		return err
 	}
 	if err := s.awaitTransactions(ctx, r, time.Duration(o.Wait*float64(time.Second))); err != nil {
 		return err
 	}
-	if err := s.tellBlockers(ctx, r, o.Node); err != nil {
+	if err := s.sendBlockers(ctx, r, o.Node); err != nil {
 		return err
 	}
 	state := s.deps.Cluster.State()
-	before := s.following(state)
+	before := s.streamingStandbys(state)
 	next, _, err := s.propose(ctx, r, cluster.Command{
 		Kind: cluster.KindBegin, Backend: state.Primary, Operation: cluster.Switchover, Target: o.Node,
 	})
@@ -44,12 +44,12 @@ func (s *Server) promote(ctx context.Context, r *request) error {
 		return errors.New("BUG: a switchover has begun and is not under way")
 	}
 	limit := time.Now().Add(promoteWait)
-	send := s.sendEvents(r, op.ID-1)
+	send := s.eventSender(r, op.ID-1)
 	err = s.follow(ctx, r, func(state *cluster.State) (bool, error) {
 		if _, err := send(state); err != nil {
 			return true, err
 		}
-		over, err := switched(state, op.ID, o.Node)
+		over, err := switchoverResult(state, op.ID, o.Node)
 		switch {
 		case err != nil:
 			return true, err
@@ -81,13 +81,13 @@ func (s *Server) acceptLoss(ctx context.Context, r *request, node string) error 
 		return err
 	}
 	limit := time.Now().Add(promoteWait)
-	send, said := s.sendEvents(r, before), ""
+	send, lastProblem := s.eventSender(r, before), ""
 	return s.follow(ctx, r, func(state *cluster.State) (bool, error) {
 		if _, err := send(state); err != nil {
 			return true, err
 		}
-		if why := s.diskTrouble(ctx, state, node); why != said && why != "" {
-			said = why
+		if why := s.diskProblem(ctx, state, node); why != lastProblem && why != "" {
+			lastProblem = why
 			if err := r.out.item(Event{At: time.Now(), Epoch: state.Epoch, Backend: node, Node: node, Kind: "trouble", Reason: why, Text: why}); err != nil {
 				return true, err
 			}
@@ -106,12 +106,12 @@ func (s *Server) acceptLoss(ctx context.Context, r *request, node string) error 
 
 // diskProblem returns the reported reason why the host of node cannot use its DRBD disk, or "" if there is
 // none.
-func (s *Server) diskTrouble(ctx context.Context, state *cluster.State, node string) string {
+func (s *Server) diskProblem(ctx context.Context, state *cluster.State, node string) string {
 	if !state.OnDisk(node) {
 		return ""
 	}
 	reports, _ := s.reports(ctx)
-	if d := diskOf(reports, state.Backend(node)); d != nil {
+	if d := diskReport(reports, state.Backend(node)); d != nil {
 		return d.Trouble
 	}
 	return ""
@@ -133,7 +133,7 @@ const (
 func (s *Server) awaitTransactions(ctx context.Context, r *request, wait time.Duration) error {
 	tick := time.NewTicker(transactionsInterval)
 	defer tick.Stop()
-	said, alive := "", time.Now()
+	lastText, alive := "", time.Now()
 	for began := time.Now(); ; {
 		running := s.longTransactions(ctx)
 		over := time.Since(began) >= wait
@@ -148,8 +148,8 @@ func (s *Server) awaitTransactions(ctx context.Context, r *request, wait time.Du
 		if wait > 0 {
 			kind, now = "transactions_awaited", "waits for "+names
 		}
-		if now != said {
-			said = now
+		if now != lastText {
+			lastText = now
 			e := Event{At: time.Now(), Epoch: s.deps.Cluster.State().Epoch, Text: now, Kind: kind, Reason: names}
 			if err := r.out.item(e); err != nil {
 				return err
@@ -158,9 +158,9 @@ func (s *Server) awaitTransactions(ctx context.Context, r *request, wait time.Du
 		if over {
 			return nil
 		}
-		if time.Since(alive) >= aliveInterval {
+		if time.Since(alive) >= keepAliveInterval {
 			alive = time.Now()
-			if err := r.out.alive(); err != nil {
+			if err := r.out.keepAlive(); err != nil {
 				return err
 			}
 		}
@@ -174,7 +174,7 @@ func (s *Server) awaitTransactions(ctx context.Context, r *request, wait time.Du
 
 // sendBlockers streams an event that lists the sessions blocking WAL replay on node. The switchover
 // terminates these sessions.
-func (s *Server) tellBlockers(ctx context.Context, r *request, node string) error {
+func (s *Server) sendBlockers(ctx context.Context, r *request, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	state, names := s.deps.Cluster.State(), ""
@@ -182,7 +182,7 @@ func (s *Server) tellBlockers(ctx context.Context, r *request, node string) erro
 		return nil
 	} else if b.Agent == s.deps.Member {
 		names = s.deps.Blockers(ctx)
-	} else if s.ask(ctx, b.Agent, "blockers", nil, &names) != nil {
+	} else if s.callMember(ctx, b.Agent, "blockers", nil, &names) != nil {
 		// Members of an earlier release do not support this request.
 		return nil
 	}
@@ -211,7 +211,7 @@ func (s *Server) longTransactions(ctx context.Context) []string {
 }
 
 // streamingStandbys returns the standbys that stream from the primary.
-func (s *Server) following(state *cluster.State) []string {
+func (s *Server) streamingStandbys(state *cluster.State) []string {
 	var all []string
 	observed := s.deps.Observations()
 	for _, b := range state.Backends {
@@ -233,7 +233,7 @@ func (s *Server) awaitFollowers(ctx context.Context, r *request, primary string,
 		if _, err := send(state); err != nil {
 			return true, err
 		}
-		there := s.following(state)
+		there := s.streamingStandbys(state)
 		missing := slices.DeleteFunc(slices.Clone(servers), func(name string) bool { return slices.Contains(there, name) })
 		if len(missing) > 0 && time.Now().Before(late) && state.Primary == primary {
 			return false, nil
@@ -246,14 +246,14 @@ func (s *Server) awaitFollowers(ctx context.Context, r *request, primary string,
 			return true, r.out.end("%s", sentence)
 		}
 		if len(missing) == 0 {
-			return true, r.out.end("%s; %s", sentence, followers(servers))
+			return true, r.out.end("%s; %s", sentence, describeFollowers(servers))
 		}
 		return true, r.out.end("%s; not seen to follow yet: %s", sentence, strings.Join(missing, ", "))
 	})
 }
 
 // describeFollowers returns the message that lists the servers streaming from the new primary.
-func followers(servers []string) string {
+func describeFollowers(servers []string) string {
 	if len(servers) == 1 {
 		return servers[0] + " follows"
 	}
@@ -262,7 +262,7 @@ func followers(servers []string) string {
 
 // checkPromote rejects a switchover that cannot be carried out, for example because an agent is missing.
 // cluster.Apply performs the remaining checks on the cluster state.
-func (s *Server) mayPromote(ctx context.Context, node string) error {
+func (s *Server) checkPromote(ctx context.Context, node string) error {
 	if !s.deps.Managed {
 		return conflict("pgproxy promotes only with failover.mode: managed")
 	}
@@ -279,15 +279,15 @@ func (s *Server) mayPromote(ctx context.Context, node string) error {
 		return conflict("%s is the primary already", node)
 	}
 	// With a DRBD disk the target runs no server, so there is no streaming to check.
-	if err := s.agents(ctx, old, target); err != nil || state.OnDisk(old.Name) {
+	if err := s.awaitAgents(ctx, old, target); err != nil || state.OnDisk(old.Name) {
 		return err
 	}
-	return s.streams(ctx, node)
+	return s.requireStreaming(ctx, node)
 }
 
 // requireStreaming rejects a switchover target that is not receiving WAL. Otherwise the primary would be
 // stopped, the target would never get its remaining WAL, and writes would be blocked for nothing.
-func (s *Server) streams(ctx context.Context, node string) error {
+func (s *Server) requireStreaming(ctx context.Context, node string) error {
 	reports, err := s.reports(ctx)
 	if err != nil {
 		return err
@@ -306,7 +306,7 @@ func (s *Server) streams(ctx context.Context, node string) error {
 
 // awaitAgents returns an error if one of the backends has no agent, or its agent does not report within
 // reportWait.
-func (s *Server) agents(ctx context.Context, backends ...*cluster.Backend) error {
+func (s *Server) awaitAgents(ctx context.Context, backends ...*cluster.Backend) error {
 	for _, b := range backends {
 		if b.Agent == "" {
 			return conflict("%s has no agent", b.Name)
@@ -321,7 +321,7 @@ func (s *Server) agents(ctx context.Context, backends ...*cluster.Backend) error
 		if err != nil {
 			return err
 		}
-		i := slices.IndexFunc(backends, func(b *cluster.Backend) bool { return localOf(reports, b.Agent, b.Name) == nil })
+		i := slices.IndexFunc(backends, func(b *cluster.Backend) bool { return agentReport(reports, b.Agent, b.Name) == nil })
 		if i < 0 {
 			return nil
 		}
@@ -341,12 +341,12 @@ const reportWait = 2 * time.Second
 
 // switchoverResult reports whether the switchover with the given ID has ended, and returns an error if it
 // failed.
-func switched(s *cluster.State, id uint64, target string) (over bool, err error) {
+func switchoverResult(s *cluster.State, id uint64, target string) (over bool, err error) {
 	if s.Epoch < id || s.Operation != nil && s.Operation.ID == id {
 		return false, nil
 	}
 	var why string
-	for _, e := range since(s, id) {
+	for _, e := range eventsAfter(s, id) {
 		switch e.Kind {
 		case cluster.EventSwitchoverStep:
 			if e.Detail == cluster.PhaseRestart.String() {

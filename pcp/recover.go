@@ -20,7 +20,7 @@ type Progress struct {
 
 // recover starts the rebuild of a backend and streams its progress until it succeeds or fails.
 func (s *Server) recover(ctx context.Context, r *request) error {
-	o, err := s.node(r)
+	o, err := s.decodeNodeRequest(r)
 	if err != nil {
 		return err
 	}
@@ -39,7 +39,7 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 	var done time.Time
 	var last []byte
 	return s.follow(ctx, r, func(state *cluster.State) (bool, error) {
-		over, err := recovered(state, id, o.Node)
+		over, err := recoveryResult(state, id, o.Node)
 		switch {
 		case err != nil:
 			return true, err
@@ -48,12 +48,12 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 		}
 		reports, err := s.reports(ctx)
 		switch {
-		case over && (err == nil && usable(reports, o.Node) || time.Since(done) > followWait):
+		case over && (err == nil && streamsAgain(reports, o.Node) || time.Since(done) > followWait):
 			return true, r.out.end("%s is recovered", o.Node)
 		case err != nil || over:
 			return false, nil // keep waiting: the leader may be changing, or the server does not stream yet
 		}
-		p := progressOf(localOf(reports, agent, o.Node), id)
+		p := progressOf(agentReport(reports, agent, o.Node), id)
 		data, err := json.Marshal(p)
 		if err != nil || bytes.Equal(data, last) {
 			return false, err
@@ -63,13 +63,13 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 	})
 }
 
-func (s *Server) proposeRecovery(ctx context.Context, r *request, o nodeOrder) (cluster.State, bool, error) {
+func (s *Server) proposeRecovery(ctx context.Context, r *request, o nodeRequest) (cluster.State, bool, error) {
 	c := cluster.Command{Kind: cluster.KindRecover, Backend: o.Node, InPlace: o.InPlace}
 	// Check the agent only if the cluster state allows the command, because errors from cluster.Apply are
 	// more helpful.
 	state := s.deps.Cluster.State()
 	if _, err := cluster.Apply(*state, c); err == nil {
-		if err := s.agents(ctx, state.Backend(o.Node)); err != nil {
+		if err := s.awaitAgents(ctx, state.Backend(o.Node)); err != nil {
 			return cluster.State{}, false, err
 		}
 	}
@@ -78,7 +78,7 @@ func (s *Server) proposeRecovery(ctx context.Context, r *request, o nodeOrder) (
 
 // streamsAgain reports whether some member sees node streaming and no member's probe of it fails. recover
 // waits for this because the operator may promote the server next.
-func usable(reports map[string]cluster.Reported, node string) bool {
+func streamsAgain(reports map[string]cluster.Reported, node string) bool {
 	streams := false
 	for _, r := range reports {
 		for _, p := range r.Probes {
@@ -106,7 +106,7 @@ func progressOf(l *cluster.Local, id uint64) Progress {
 }
 
 // recoveryResult reports whether the rebuild with the given ID has ended, and returns an error if it failed.
-func recovered(s *cluster.State, id uint64, node string) (over bool, err error) {
+func recoveryResult(s *cluster.State, id uint64, node string) (over bool, err error) {
 	if s.Epoch < id {
 		return false, nil
 	}
@@ -115,7 +115,7 @@ func recovered(s *cluster.State, id uint64, node string) (over bool, err error) 
 	case b == nil:
 		return true, conflict("%s was removed from the configuration", node)
 	case b.Recovery == nil:
-		for _, e := range slices.Backward(since(s, id)) {
+		for _, e := range slices.Backward(eventsAfter(s, id)) {
 			if e.Backend != node {
 				continue
 			}
@@ -131,7 +131,7 @@ func recovered(s *cluster.State, id uint64, node string) (over bool, err error) 
 		}
 		return true, nil
 	case b.Recovery.ID != id:
-		for _, e := range since(s, id) {
+		for _, e := range eventsAfter(s, id) {
 			if e.Kind == cluster.EventRecoveryFailed && e.Backend == node {
 				return true, conflict("the recovery of %s has failed and another has begun: %s", node, e.Reason)
 			}

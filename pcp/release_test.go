@@ -46,14 +46,14 @@ func TestAnswersOfTheFirstRelease(t *testing.T) {
 		if err := json.Unmarshal(got, &now); err != nil {
 			t.Fatalf("%s: %v", question, err)
 		}
-		for _, lack := range lacks(question, before, now) {
+		for _, lack := range missingFields(question, before, now) {
 			t.Error(lack)
 		}
 	}
 }
 
 // missingFields returns the JSON keys of before that now lacks, and those whose value has a different type.
-func lacks(path string, before, now any) (all []string) {
+func missingFields(path string, before, now any) (all []string) {
 	switch b := before.(type) {
 	case map[string]any:
 		n, ok := now.(map[string]any)
@@ -61,7 +61,7 @@ func lacks(path string, before, now any) (all []string) {
 			if has, there := n[key]; !ok || !there {
 				all = append(all, path+"."+key+" is gone")
 			} else if value != nil && has != nil {
-				all = append(all, lacks(path+"."+key, value, has)...)
+				all = append(all, missingFields(path+"."+key, value, has)...)
 			}
 		}
 	case []any:
@@ -69,7 +69,7 @@ func lacks(path string, before, now any) (all []string) {
 		if !ok {
 			return []string{path + " is no list"}
 		}
-		return lacks(path+"[]", merged(b), merged(n))
+		return missingFields(path+"[]", merged(b), merged(n))
 	default:
 		if fmt.Sprintf("%T", before) != fmt.Sprintf("%T", now) {
 			return []string{fmt.Sprintf("%s is %T, and was %T", path, now, before)}

@@ -45,7 +45,7 @@ func (s *Server) reload(ctx context.Context, r *request) error {
 	if err := r.decode(&struct{}{}); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, orderTimeout)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	done, err := s.deps.Reload(ctx)
 	if err != nil {
@@ -63,7 +63,7 @@ func (s *Server) reload(ctx context.Context, r *request) error {
 	case len(before) > 0:
 		sentence += fmt.Sprintf("nothing new since %s UTC, when it took by itself: %s", done.At.UTC().Format(time.DateTime), strings.Join(before, ", "))
 	case done.Differs != "":
-		return r.out.end("%s%s", sentence, s.waitsFor(ctx, done))
+		return r.out.end("%s%s", sentence, s.describePendingBackends(ctx, done))
 	default:
 		sentence += "no key has changed, and none of the files that were read again"
 	}
@@ -71,14 +71,14 @@ func (s *Server) reload(ctx context.Context, r *request) error {
 		sentence += "; only a restart puts in force: " + strings.Join(done.Restart, ", ")
 	}
 	if done.Differs != "" {
-		sentence += "; " + s.waitsFor(ctx, done)
+		sentence += "; " + s.describePendingBackends(ctx, done)
 	}
 	return r.out.end("%s", sentence)
 }
 
 // describePendingBackends describes a change of the backends that is not in effect yet, and names the members
 // whose files do not contain it.
-func (s *Server) waitsFor(ctx context.Context, done Reloaded) string {
+func (s *Server) describePendingBackends(ctx context.Context, done Reloaded) string {
 	reports, err := s.reports(ctx)
 	var other []string
 	for _, member := range slices.Sorted(maps.Keys(reports)) {
@@ -94,7 +94,7 @@ func (s *Server) waitsFor(ctx context.Context, done Reloaded) string {
 
 // Reload makes the member reload its configuration file.
 func (c *Client) Reload(ctx context.Context) (string, error) {
-	return c.order(ctx, "reload", struct{}{})
+	return c.command(ctx, "reload", struct{}{})
 }
 
 // Running returns the digests of the member's active configuration.

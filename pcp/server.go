@@ -35,21 +35,21 @@ const (
 
 // These constants limit how long a request waits for the cluster.
 const (
-	orderTimeout  = 10 * time.Second // timeout for a Raft command, a membership change or a reload
-	reportTimeout = 2 * time.Second  // timeout for fetching reports or querying other members
-	promoteWait   = 10 * time.Minute // how long promote waits for the operation to succeed or fail
-	staleAfter    = 5 * time.Second  // age at which a report is ignored; members report four times a second
+	commandTimeout = 10 * time.Second // timeout for a Raft command, a membership change or a reload
+	reportTimeout  = 2 * time.Second  // timeout for fetching reports or querying other members
+	promoteWait    = 10 * time.Minute // how long promote waits for the operation to succeed or fail
+	staleAfter     = 5 * time.Second  // age at which a report is ignored; members report four times a second
 )
 
 // reopenDelay is the delay between attempts to open a listener. A failure is not fatal, because pgproxy can
 // serve clients without the operator API.
-const reopenPause = 5 * time.Second
+const reopenDelay = 5 * time.Second
 
 // errStopping is the cause with which request contexts are canceled when the member stops.
 var errStopping = errors.New("this member stops")
 
 // errClientGone ends a stream whose client has disconnected.
-var errLeft = errors.New("the client has left")
+var errClientGone = errors.New("the client has left")
 
 // Cluster gives access to the replicated cluster state and proposes changes to it.
 type Cluster interface {
@@ -238,7 +238,7 @@ func (s *Server) listen(ctx context.Context, network string, open func(context.C
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(reopenPause):
+		case <-time.After(reopenDelay):
 		}
 	}
 }

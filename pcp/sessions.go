@@ -80,8 +80,8 @@ func (s *Server) sessions(ctx context.Context, r *request) error {
 		return r.out.value(append([]Session{}, s.deps.Sessions()...))
 	}
 	all, absent := s.allSessions(ctx)
-	s.describe(ctx, all)
-	if err := r.out.tellAbsent(absent); err != nil {
+	s.addActivity(ctx, all)
+	if err := r.out.setAbsentHeader(absent); err != nil {
 		return err
 	}
 	return r.out.value(all)
@@ -145,7 +145,7 @@ func longestFirst(a, b Session) int {
 
 // addActivity fills in WaitsFor and Statement of the busy sessions from pg_stat_activity. The fields stay
 // empty if a server does not respond.
-func (s *Server) describe(ctx context.Context, all []Session) {
+func (s *Server) addActivity(ctx context.Context, all []Session) {
 	processes := make(map[string][]uint32)
 	each := func(do func(c *Session, server string, pid uint32)) {
 		for i := range all {
@@ -161,7 +161,7 @@ func (s *Server) describe(ctx context.Context, all []Session) {
 	}
 	each(func(_ *Session, server string, pid uint32) { processes[server] = append(processes[server], pid) })
 	var mu sync.Mutex
-	said := make(map[string]map[uint32]Activity)
+	activity := make(map[string]map[uint32]Activity)
 	var asked sync.WaitGroup
 	for server, pids := range processes {
 		asked.Go(func() {
@@ -171,12 +171,12 @@ func (s *Server) describe(ctx context.Context, all []Session) {
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			said[server] = answer
+			activity[server] = answer
 		})
 	}
 	asked.Wait()
 	each(func(c *Session, server string, pid uint32) {
-		if a, ok := said[server][pid]; ok {
+		if a, ok := activity[server][pid]; ok {
 			c.WaitsFor, c.Statement = a.waitsFor(), oneLine(a.Statement)
 		}
 	})
@@ -198,14 +198,14 @@ func (s *Server) pools(ctx context.Context, r *request) error {
 			all = append(all, p)
 		}
 	}
-	if err := r.out.tellAbsent(absent); err != nil {
+	if err := r.out.setAbsentHeader(absent); err != nil {
 		return err
 	}
 	return r.out.value(all)
 }
 
 // killRequest is the body of the kill command.
-type killOrder struct {
+type killRequest struct {
 	Session uint64 `json:"session"`
 	Member  string `json:"member,omitempty"` // member that serves the session; if empty, all members are searched
 	By      string `json:"by,omitempty"`     // operator name; set when one member forwards the command to another
@@ -213,13 +213,13 @@ type killOrder struct {
 
 // kill terminates a session on any member.
 func (s *Server) kill(ctx context.Context, r *request) error {
-	var o killOrder
+	var o killRequest
 	if err := r.decode(&o); err != nil {
 		return err
 	}
 	if o.Member == "" {
-		if o.Member = s.whose(ctx, o.Session); o.Member == "" && r.cut != nil {
-			return conflict("no session %d goes through %s, and it cannot ask the others: %v", o.Session, s.deps.Member, r.cut)
+		if o.Member = s.findSessionMember(ctx, o.Session); o.Member == "" && r.cutOff != nil {
+			return conflict("no session %d goes through %s, and it cannot ask the others: %v", o.Session, s.deps.Member, r.cutOff)
 		} else if o.Member == "" {
 			return conflict("no session %d; sessions shows those that are there", o.Session)
 		}
@@ -231,7 +231,7 @@ func (s *Server) kill(ctx context.Context, r *request) error {
 		}
 		return r.out.end("%s is ended", who)
 	}
-	others := s.others(ctx)
+	others := s.otherMembers(ctx)
 	why, known := others[o.Member]
 	switch {
 	case !known:
@@ -240,14 +240,14 @@ func (s *Server) kill(ctx context.Context, r *request) error {
 		return conflict("%s cannot be asked: %v", o.Member, why)
 	}
 	var who string
-	if err := s.ask(ctx, o.Member, "kill", killOrder{Session: o.Session, By: r.by}, &who); err != nil {
+	if err := s.callMember(ctx, o.Member, "kill", killRequest{Session: o.Session, By: r.by}, &who); err != nil {
 		return conflict("%v", err)
 	}
 	return r.out.end("%s is ended", who)
 }
 
 // findSessionMember returns the member that serves the session, or "" if no reachable member does.
-func (s *Server) whose(ctx context.Context, id uint64) string {
+func (s *Server) findSessionMember(ctx context.Context, id uint64) string {
 	has := func(all []Session) bool { return slices.ContainsFunc(all, func(c Session) bool { return c.ID == id }) }
 	if has(s.deps.Sessions()) {
 		return s.deps.Member
@@ -290,7 +290,7 @@ func (c *Client) Pools(ctx context.Context) (all []Pool, err error) {
 // Kill terminates a session on the given member. If member is empty, the server searches all members for the
 // session.
 func (c *Client) Kill(ctx context.Context, member string, session uint64) (string, error) {
-	done, err := c.order(ctx, "kill", killOrder{Session: session, Member: member})
+	done, err := c.command(ctx, "kill", killRequest{Session: session, Member: member})
 	if member == "" || !isUnknownField(err) {
 		return done, err
 	}
@@ -301,7 +301,7 @@ func (c *Client) Kill(ctx context.Context, member string, session uint64) (strin
 	case asked.Member != member:
 		return "", fmt.Errorf("%s runs an earlier release, which ends its own sessions only: ask %s", asked.Member, member)
 	}
-	return c.order(ctx, "kill", killOrder{Session: session})
+	return c.command(ctx, "kill", killRequest{Session: session})
 }
 
 // getAll runs a query with ?all=1. It returns a *Partial error if members are missing from the result.
@@ -310,7 +310,7 @@ func (c *Client) getAll(ctx context.Context, what string, into any) error {
 	if err != nil {
 		return err
 	}
-	if partial := partialOf(header); partial != nil {
+	if partial := parsePartial(header); partial != nil {
 		return partial
 	}
 	return nil

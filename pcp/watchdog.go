@@ -62,7 +62,7 @@ func newOperation(o *cluster.Operation) *Operation {
 	}
 	return &Operation{
 		Kind: o.Kind.String(), From: o.Old, To: cmp.Or(o.Candidate, o.Target), Step: o.Phase.String(),
-		Since: o.Began, Reason: Brief(o.Reason), By: orderedBy(o.Reason),
+		Since: o.Began, Reason: Brief(o.Reason), By: operatorOf(o.Reason),
 	}
 }
 
@@ -80,9 +80,9 @@ type Member struct {
 
 // These are the values of Member.State that commands check.
 const (
-	stateLeader   = "leader"
-	stateFollower = "follower"
-	stateNone     = "not a member" // listed in a configuration file, but not part of the Raft cluster
+	stateLeader    = "leader"
+	stateFollower  = "follower"
+	stateNotMember = "not a member" // listed in a configuration file, but not part of the Raft cluster
 )
 
 // WatchdogStatus is the Raft membership as the watchdog reports it.
@@ -108,7 +108,7 @@ func (d *Deps) newWatchdog(s *cluster.State, reports map[string]cluster.Reported
 	w := Watchdog{
 		Leader: status.Leader, Term: status.Term, Quorum: status.Quorum,
 		Failover: !s.FailoverOff, External: !d.Managed, Members: make([]Member, len(status.Members)), Operation: newOperation(s.Operation),
-		Problems: problems(append(s.Standing(), d.observed(s, reports, now)...), now),
+		Problems: problems(append(s.Standing(), d.derivedProblems(s, reports, now)...), now),
 	}
 	if o := s.Outage; o != nil {
 		w.Outage = &Outage{Since: o.Since, Cause: o.Cause, SQLState: o.SQLState, Text: o.Why()}
@@ -117,7 +117,7 @@ func (d *Deps) newWatchdog(s *cluster.State, reports map[string]cluster.Reported
 		w.Outage = &Outage{Since: s.Problems[i].Since, Cause: s.Problems[i].Detail, Text: s.Problems[i].Detail}
 	}
 	if s.Paused != nil {
-		w.Paused = &Pause{Since: s.Paused.Since, Reason: s.Paused.Reason, By: orderedBy(s.Paused.Reason)}
+		w.Paused = &Pause{Since: s.Paused.Since, Reason: s.Paused.Reason, By: operatorOf(s.Paused.Reason)}
 	}
 	for i, m := range status.Members {
 		r := reports[m.Name]

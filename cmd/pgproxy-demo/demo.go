@@ -26,7 +26,7 @@ const (
 	demoCommandGrace = 5 * time.Second
 	// demoRestartDelay is the delay before an exited pgproxy is restarted. It is much longer than systemd's
 	// default of 100ms, so that the user can see how the cluster behaves without the member.
-	demoRestart = 5 * time.Second
+	demoRestartDelay = 5 * time.Second
 )
 
 // demoCommand runs three hosts in network namespaces, each with PostgreSQL and pgproxy, and one virtual IP.
@@ -80,7 +80,7 @@ func needRoot(what string) error {
 
 func (d *demo) run(ctx context.Context) (err error) {
 	fmt.Fprintln(d.Stderr, "starting three hosts with PostgreSQL and pgproxy")
-	if err := d.make(ctx); err != nil {
+	if err := d.createHosts(ctx); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, d.close()) }()
@@ -114,7 +114,7 @@ func (d *demo) run(ctx context.Context) (err error) {
 
 // createHosts creates the hosts in the first subnet of 10.77.0.0/24 to 10.77.255.0/24 that is not in use on
 // this machine.
-func (d *demo) make(ctx context.Context) error {
+func (d *demo) createHosts(ctx context.Context) error {
 	unlock, err := lockDemos()
 	if err != nil {
 		return err
@@ -165,8 +165,8 @@ func (d *demo) supervise(ctx context.Context, h *rig.Host) {
 			return
 		case <-h.MemberEnded():
 		}
-		fmt.Fprintf(d.Stderr, "pgproxy on %s has ended; it is started again in %s, as by systemd\n", h.Name, demoRestart)
-		restart := time.NewTimer(demoRestart)
+		fmt.Fprintf(d.Stderr, "pgproxy on %s has ended; it is started again in %s, as by systemd\n", h.Name, demoRestartDelay)
+		restart := time.NewTimer(demoRestartDelay)
 		select {
 		case <-ctx.Done():
 			restart.Stop()
@@ -217,7 +217,7 @@ func lockDemos() (unlock func(), err error) {
 	if err != nil {
 		return nil, fmt.Errorf("lock the demos: %w", err)
 	}
-	if err := sweepDemos(); err != nil {
+	if err := removeDeadDemos(); err != nil {
 		f.Close()
 		return nil, err
 	}

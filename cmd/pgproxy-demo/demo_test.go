@@ -27,7 +27,7 @@ var demoProgram struct {
 
 func TestMain(m *testing.M) {
 	if os.Getenv(hourEnv) != "" {
-		os.Exit(actHour())
+		os.Exit(replayHour())
 	}
 	status := m.Run()
 	_ = os.RemoveAll(demoProgram.dir) // dir is empty if nothing was built

@@ -20,7 +20,7 @@ import (
 const hourEnv = "PGPROXY_TEST_HOUR"
 
 // hourStepTimeout is the timeout for each step of the transcript. It allows for a loaded machine.
-const hourPatience = 2 * time.Minute
+const hourStepTimeout = 2 * time.Minute
 
 // TestHour replays the operator session in testdata/hour.txt against the demo and compares the output. It
 // also checks that the virtual IP works after the primary is killed, and that the demo exits with the
@@ -40,7 +40,7 @@ func TestHour(t *testing.T) {
 }
 
 // transcriptStep is a shell command and the output that it must produce on each of the hosts.
-type question struct {
+type transcriptStep struct {
 	hosts []string
 	// once is true for a "$" step, whose first output must match. A ">" step is repeated until it matches.
 	once    bool
@@ -51,13 +51,13 @@ type question struct {
 var prompt = regexp.MustCompile(`^(h\d(?: h\d)*)([>$]) (.+)$`)
 
 // readHour parses the steps of a transcript. Lines that begin with # are comments.
-func readHour(text string) (all []question) {
+func readHour(text string) (all []transcriptStep) {
 	said := false
 	for line := range strings.Lines(text) {
 		switch m := prompt.FindStringSubmatch(strings.TrimSuffix(line, "\n")); {
 		case m != nil:
 			said = true
-			all = append(all, question{hosts: strings.Fields(m[1]), once: m[2] == "$", command: m[3]})
+			all = append(all, transcriptStep{hosts: strings.Fields(m[1]), once: m[2] == "$", command: m[3]})
 		case strings.HasPrefix(line, "#"):
 			said = false
 		case said:
@@ -68,7 +68,7 @@ func readHour(text string) (all []question) {
 }
 
 // replayHour runs all steps of the transcript. It returns 3 if every output matches.
-func actHour() int {
+func replayHour() int {
 	text, err := os.ReadFile("testdata/hour.txt")
 	if err != nil {
 		fmt.Println(err)
@@ -77,7 +77,7 @@ func actHour() int {
 	began := time.Now()
 	for _, q := range readHour(string(text)) {
 		for _, host := range q.hosts {
-			if err := q.ask(host); err != nil {
+			if err := q.check(host); err != nil {
 				fmt.Println(err)
 				return 1
 			}
@@ -88,14 +88,14 @@ func actHour() int {
 }
 
 // check returns nil if the command produces the expected output on host.
-func (q question) ask(host string) error {
+func (q transcriptStep) check(host string) error {
 	once := func(context.Context) error {
-		if got := askHour(host, q.command); plainHour(got) != plainHour(q.answer) {
+		if got := runOnHost(host, q.command); normalizeOutput(got) != normalizeOutput(q.answer) {
 			return fmt.Errorf("%s> %s\n%s\nwant\n%s", host, q.command, got, q.answer)
 		}
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), hourPatience)
+	ctx, cancel := context.WithTimeout(context.Background(), hourStepTimeout)
 	defer cancel()
 	if q.once {
 		return once(ctx)
@@ -104,7 +104,7 @@ func (q question) ask(host string) error {
 }
 
 // runOnHost runs a shell command against the member on host and returns its output.
-func askHour(host, command string) string {
+func runOnHost(host, command string) string {
 	cmd := exec.Command("sh", "-c", command)
 	demo := filepath.Dir(filepath.Dir(filepath.Dir(os.Getenv("PGPROXY_SOCKET"))))
 	cmd.Env = append(os.Environ(), "DEMO="+demo, "PGPROXY_SOCKET="+filepath.Join(demo, host, "run", "pcp.sock"))
@@ -128,7 +128,7 @@ var varying = []struct {
 }
 
 // normalizeOutput masks the parts of an output that vary between runs. A line that is only a number is kept.
-func plainHour(text string) string {
+func normalizeOutput(text string) string {
 	lines := strings.Split(strings.TrimSpace(text), "\n")
 	for i, line := range lines {
 		if strings.Trim(line, "0123456789") == "" || strings.HasPrefix(line, "[exit ") {

@@ -46,7 +46,7 @@ func runningDemos() (alive, dead []string, err error) {
 
 // removeDeadDemos removes the files of demos that were killed. Any leftover hosts are removed when the next
 // netlab network is created.
-func sweepDemos() error {
+func removeDeadDemos() error {
 	_, dead, err := runningDemos()
 	if err != nil {
 		return err

@@ -89,15 +89,15 @@ func (c *checkCommand) Run(ctx context.Context) error {
 	}
 	text := c.ConfigFile + ": ok\n"
 	var notices []string
-	running, err := askRunning(ctx, f.Config)
+	running, err := queryRunning(ctx, f.Config)
 	switch {
 	case err != nil:
 		notices = []string{fmt.Sprintf("the pgproxy that runs was not asked how it differs: %v", err)}
 	case running != nil:
-		text += comparison(running, f.Config)
+		text += describeDifferences(running, f.Config)
 		notices = running.Notices
 	case c.Servers:
-		notices = askServers(ctx, f.Config)
+		notices = checkServers(ctx, f.Config)
 	}
 	for _, notice := range notices {
 		fmt.Fprintf(c.Stderr, "warning: %s\n", pcp.Brief(notice))
@@ -110,11 +110,11 @@ func (c *checkCommand) Run(ctx context.Context) error {
 
 // requestTimeout is the timeout for short requests to a running pgproxy, to the servers and to the Raft
 // leader.
-const askTimeout = 5 * time.Second
+const requestTimeout = 5 * time.Second
 
 // queryRunning fetches the active configuration from the pgproxy that listens on the operator API address in
 // cfg. It returns nil, nil if no pgproxy listens there.
-func askRunning(ctx context.Context, cfg *configs.Config) (*pcp.Running, error) {
+func queryRunning(ctx context.Context, cfg *configs.Config) (*pcp.Running, error) {
 	target := pcp.Target{Socket: cfg.PCP.UnixSocket}
 	if target.Socket == "" {
 		host, port, err := net.SplitHostPort(cfg.PCP.Listen)
@@ -134,7 +134,7 @@ func askRunning(ctx context.Context, cfg *configs.Config) (*pcp.Running, error) 
 		return nil, err
 	}
 	defer client.Close()
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	running, err := client.Running(ctx)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) {
@@ -145,7 +145,7 @@ func askRunning(ctx context.Context, cfg *configs.Config) (*pcp.Running, error) 
 
 // describeDifferences lists the keys in which cfg differs from the active configuration, and whether each
 // needs a reload or a restart.
-func comparison(running *pcp.Running, cfg *configs.Config) string {
+func describeDifferences(running *pcp.Running, cfg *configs.Config) string {
 	changed, restart := configs.Differ(running.Keys, configs.KeysOf(cfg))
 	if len(changed) == 0 {
 		return fmt.Sprintf("%s runs with it\n", running.Member)
@@ -163,14 +163,14 @@ func comparison(running *pcp.Running, cfg *configs.Config) string {
 }
 
 // loadedConfig is a parsed configuration file together with its raw content.
-type loaded struct {
+type loadedConfig struct {
 	*configs.File
 	data []byte
 }
 
 // readConfig reads and validates a configuration file and the files that it refers to. It returns an error
 // only if the file cannot be read. Validation errors are in the result's Faults.
-func readConfig(path string) (*loaded, error) {
+func readConfig(path string) (*loadedConfig, error) {
 	if path == "" {
 		return nil, usageError{errors.New("which file? use -c FILE")}
 	}
@@ -178,7 +178,7 @@ func readConfig(path string) (*loaded, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read configuration: %w", err)
 	}
-	f := &loaded{File: configs.Parse(path, data), data: data}
+	f := &loadedConfig{File: configs.Parse(path, data), data: data}
 	if f.Config != nil {
 		checkFiles(f.File)
 	}
@@ -210,10 +210,10 @@ func checkFiles(f *configs.File) {
 		}
 	}
 	older := fromFirstRelease(c.DataDir)
-	held := func(path string, err error) {
+	checkSecret := func(path string, err error) {
 		switch {
 		case err == nil:
-		case older && errors.Is(err, errWeak):
+		case older && errors.Is(err, errWeakSecret):
 			f.AddWarning(path, "%v; this member takes it still, because the first release has set it up", err)
 		default:
 			f.AddFault(path, "%v", err)
@@ -227,7 +227,7 @@ func checkFiles(f *configs.File) {
 		}
 	}
 	_, err := readToken(c.PCP.TokenFile)
-	held("pcp.token_file", err)
+	checkSecret("pcp.token_file", err)
 	if file := c.PCP.Pgpool.UsersFile; file != "" {
 		if _, err := pgpool.ReadUsers(file); err != nil {
 			f.AddFault("pcp.pgpool.users_file", "%v", err)
@@ -235,7 +235,7 @@ func checkFiles(f *configs.File) {
 	}
 	if c.Watchdog != nil && c.Watchdog.SecretFile != "" {
 		keys, err := readMemberKeys(c.Watchdog.SecretFile)
-		if held("watchdog.secret_file", err); len(keys) > 1 {
+		if checkSecret("watchdog.secret_file", err); len(keys) > 1 {
 			f.AddWarning("watchdog.secret_file", "has two secrets: members that show either are trusted; take the old one out when all show the new one")
 		}
 	}

@@ -19,7 +19,7 @@ import (
 func checkHost(f *configs.File) {
 	c := f.Config
 	for _, l := range c.Listeners() {
-		if host, _, err := net.SplitHostPort(l.Address); err == nil && isForeign(host) {
+		if host, _, err := net.SplitHostPort(l.Address); err == nil && isNonLocal(host) {
 			f.AddWarning(l.Key, "this host does not have the address %s: pgproxy cannot listen there", host)
 		}
 	}
@@ -45,7 +45,7 @@ func checkHost(f *configs.File) {
 // isNonLocal reports whether host is an IP address that this machine cannot bind to. It tries a bind instead
 // of listing the interfaces, because the kernel can be configured to allow non-local addresses. It returns
 // false for a host name.
-func isForeign(host string) bool {
+func isNonLocal(host string) bool {
 	if _, err := netip.ParseAddr(host); err != nil {
 		return false
 	}

@@ -22,11 +22,11 @@ import (
 // checkServers checks that the servers accept the monitor role and that this host's server meets the
 // prerequisites for a failover. It returns the warnings. It is used only if pgproxy is not running, because a
 // running pgproxy reports the same.
-func askServers(ctx context.Context, cfg *configs.Config) []string {
+func checkServers(ctx context.Context, cfg *configs.Config) []string {
 	var refusals []string
 	var asking sync.WaitGroup
 	asking.Go(func() { refusals = monitorRefusals(ctx, cfg) })
-	lacks := askLacks(ctx, cfg)
+	lacks := missingPrerequisites(ctx, cfg)
 	asking.Wait()
 	return append(refusals, lacks...)
 }
@@ -44,7 +44,7 @@ func monitorRefusals(ctx context.Context, cfg *configs.Config) []string {
 	servers := backend.New(rules, backend.Deps{
 		Dial: new(net.Dialer).DialContext, BelowTLS: func(raw net.Conn) net.Conn { return raw }, Log: slog.New(slog.DiscardHandler),
 	})
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	all := make([]string, len(cfg.Backends))
 	var asking sync.WaitGroup
@@ -66,7 +66,7 @@ func monitorRefusals(ctx context.Context, cfg *configs.Config) []string {
 	return slices.DeleteFunc(all, func(s string) bool { return s == "" })
 }
 
-func askLacks(ctx context.Context, cfg *configs.Config) []string {
+func missingPrerequisites(ctx context.Context, cfg *configs.Config) []string {
 	local := slices.IndexFunc(cfg.Backends, func(b proxy.BackendConfig) bool { return b.Agent == cfg.Name })
 	if cfg.Agent == nil || cfg.Failover.Mode != failover.ModeManaged || local < 0 {
 		return nil
@@ -79,7 +79,7 @@ func askLacks(ctx context.Context, cfg *configs.Config) []string {
 	for i, b := range cfg.Backends {
 		backends[i] = cluster.Backend{Name: b.Name, Address: b.Address, Agent: b.Agent, Storage: b.Storage}
 	}
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	notices, err := agent.Missing(ctx, *cfg.Agent, cfg.Backends[local].Name, password, backends, newActiveConfig(cfg).agent())
 	if err != nil {

@@ -30,13 +30,13 @@ of that name has.`,
 		Args:               cobra.ArbitraryArgs,
 		DisableFlagParsing: true, // pass all flags through to pgproxy-demo
 		ValidArgsFunction:  completeDemo,
-		RunE:               func(_ *cobra.Command, args []string) error { return becomeDemo(args) },
+		RunE:               func(_ *cobra.Command, args []string) error { return execDemo(args) },
 	}
 }
 
 // execDemo replaces this process with the demo binary, so that the demo receives signals directly and sets
 // the exit status.
-func becomeDemo(args []string) error {
+func execDemo(args []string) error {
 	program, err := findDemo()
 	if err != nil {
 		return err

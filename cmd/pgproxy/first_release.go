@@ -27,7 +27,7 @@ func fromFirstRelease(dataDir string) bool {
 
 // writeReleaseFile creates releaseFile if dataDir has no Raft log yet. It must be called before anything else
 // is written to dataDir.
-func noteRelease(dataDir string) error {
+func writeReleaseFile(dataDir string) error {
 	if _, err := os.Stat(filepath.Join(dataDir, "raft.db")); !errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

@@ -43,7 +43,7 @@ made. Comments and the summary say what has become of every setting that was not
   pgproxy import --output /root/pgproxy /etc/pgbouncer/pgbouncer.ini`,
 		Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := c.take(args); err != nil {
+			if err := c.parseArgs(args); err != nil {
 				return err
 			}
 			c.Stdout = cmd.OutOrStdout()
@@ -60,7 +60,7 @@ made. Comments and the summary say what has become of every setting that was not
 var companions = []string{"pool_hba.conf", "pool_passwd", "pcp.conf", "pgpool_node_id", "userlist.txt", "pg_hba.conf", "hba.conf"}
 
 // parseArgs splits the command line's files into the main configuration file and its companions.
-func (c *importCommand) take(files []string) error {
+func (c *importCommand) parseArgs(files []string) error {
 	c.Source, c.Others = "", make(map[string]string)
 	for _, file := range files {
 		switch name := filepath.Base(file); {

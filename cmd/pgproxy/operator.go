@@ -49,7 +49,7 @@ func (m *member) operatorDeps(members *tls.Config, token string, registry promet
 		Outcome: m.outcome, Fault: m.watchdog.DiskFault, Synchronous: func() bool { return m.running.Load().Failover.Rule() != nil },
 		Observations: m.monitor.Observations, Checks: m.checks,
 		Pools: m.pools, Sessions: m.sessions, Kill: m.kill, Paused: m.paused, Operate: m.watchdog.Operate, Activity: m.activity, Blockers: m.blockers,
-		Stop: func() { m.stop() }, Reload: m.reload, Running: m.runs,
+		Stop: func() { m.stop() }, Reload: m.reload, Running: m.runningConfig,
 		TLS: members, Token: token, Logger: m.log, Registerer: registry,
 	}
 }
@@ -89,7 +89,7 @@ func (m *member) sessions() []pcp.Session {
 }
 
 func (m *member) activity(ctx context.Context, backend string, pids []uint32) (map[uint32]pcp.Activity, error) {
-	doing, err := m.data.Activity(ctx, backend, pids)
+	doing, err := m.proxyServer.Activity(ctx, backend, pids)
 	all := make(map[uint32]pcp.Activity, len(doing))
 	for pid, a := range doing {
 		all[pid] = pcp.Activity(a)
@@ -179,7 +179,7 @@ func (m *member) checks(backend string) pcp.Checks {
 }
 
 // reportLoss records in the cluster state which WAL this host's server is discarding, or why that is unknown.
-func (m *member) tellLoss(lost *cluster.Loss, unknown string) {
+func (m *member) reportLoss(lost *cluster.Loss, unknown string) {
 	c := cluster.Command{Kind: cluster.KindLoss, Backend: m.ownBackend(), Lost: lost, Reason: unknown}
 	if !c.Known(m.watchdog.State()) {
 		return
@@ -191,7 +191,7 @@ func (m *member) tellLoss(lost *cluster.Loss, unknown string) {
 
 // reportEndedSessions records in the cluster state which sessions this host's server terminated in order to
 // be promoted.
-func (m *member) tellEnded(sessions string) {
+func (m *member) reportEndedSessions(sessions string) {
 	c := cluster.Command{Kind: cluster.KindSessionsEnded, Backend: m.ownBackend(), Reason: sessions}
 	if c.Known(m.watchdog.State()) {
 		_ = m.propose(context.Background(), c) // a failure is harmless, because the pgproxy log also lists the sessions

@@ -62,7 +62,7 @@ func (m *member) connectTo(ctx context.Context, address string) error {
 
 // addressFailurePenalty is how long a member is skipped for a virtual IP after it failed to add that IP to
 // its interface.
-const failedFor = time.Minute
+const addressFailurePenalty = time.Minute
 
 // missingAddresses tracks the virtual IPs that are assigned to this member but have not appeared on its
 // interface.
@@ -95,6 +95,6 @@ func (a *missingAddresses) complete(links []cluster.Link, wanted func(address st
 			// A host outside the cluster that uses the address is not this member's failure.
 			a.mu.failed[l.Address] = now
 		}
-		l.Failed = now.Sub(a.mu.failed[l.Address]) < failedFor
+		l.Failed = now.Sub(a.mu.failed[l.Address]) < addressFailurePenalty
 	}
 }

@@ -24,7 +24,7 @@ func readAddresses(c *configs.Config) (all []proxy.ReadAddress) {
 
 // lagTracker tracks whether this host's standby lags too much to hold a virtual IP for reads, and for how
 // long.
-type lateness struct {
+type lagTracker struct {
 	mu struct {
 		sync.Mutex
 		since   time.Time // when the lag began to exceed the limit; zero if it does not
@@ -33,7 +33,7 @@ type lateness struct {
 }
 
 // reads compares the observed lag with maxLag and returns the result for the member's report.
-func (l *lateness) of(o cluster.Observation, maxLag time.Duration) cluster.Reads {
+func (l *lagTracker) reads(o cluster.Observation, maxLag time.Duration) cluster.Reads {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if maxLag <= 0 || o.LagSeconds <= maxLag.Seconds() {
@@ -49,7 +49,7 @@ func (l *lateness) of(o cluster.Observation, maxLag time.Duration) cluster.Reads
 // standbyUntil returns when the backend was last a standby, if it is the primary or may become the primary.
 // Otherwise it returns the zero time. Any running operation counts, because the leader reassigns the virtual
 // IP in the same pass that records the new primary.
-func (l *lateness) standbyUntil(s *cluster.State, backend string) time.Time {
+func (l *lagTracker) standbyUntil(s *cluster.State, backend string) time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	b := s.Backend(backend)
@@ -63,12 +63,12 @@ func (l *lateness) standbyUntil(s *cluster.State, backend string) time.Time {
 }
 
 // addReadStatus sets Link.Reads for each virtual IP for reads.
-func (m *member) addLateness(links []cluster.Link) {
+func (m *member) addReadStatus(links []cluster.Link) {
 	if !slices.ContainsFunc(m.cfg.VIP, func(c vip.Config) bool { return c.Role == vip.RoleStandby }) {
 		return
 	}
-	reads := m.late.of(m.monitor.Observations()[m.running.Load().managed()], m.running.Load().Balance.MaxLag)
-	standbyUntil := m.late.standbyUntil(m.watchdog.State(), m.running.Load().managed())
+	reads := m.lag.reads(m.monitor.Observations()[m.running.Load().managedBackend()], m.running.Load().Balance.MaxLag)
+	standbyUntil := m.lag.standbyUntil(m.watchdog.State(), m.running.Load().managedBackend())
 	for i := range links { // links and cfg.VIP have the same order
 		if m.cfg.VIP[i].Role == vip.RoleStandby {
 			own := reads

@@ -25,45 +25,45 @@ import (
 
 // filePollInterval is how often the configuration file is checked for changes. A changed file is loaded only
 // after it has stayed the same for two checks, because the writer may not have finished.
-const fileLook = time.Second
+const filePollInterval = time.Second
 
 // maxErrorText limits the configuration error that is reported to other members, in bytes. The pgproxy log
 // has the full text.
-const maxFault = 1000
+const maxErrorText = 1000
 
 // activeConfig is a configuration that is in effect on a member, with values derived from it. It is
 // immutable.
 type activeConfig struct {
 	*configs.Config
-	specs []cluster.Spec // backends in the form that the cluster state uses
-	file  string         // text form of specs and the synchronous settings, for comparison between members
-	keys  configs.Keys
-	read  map[string]readFile // referenced files that a reload rereads, by configuration key
+	specs       []cluster.Spec // backends in the form that the cluster state uses
+	fingerprint string         // text form of specs and the synchronous settings, for comparison between members
+	keys        configs.Keys
+	files       map[string]fileDigest // referenced files that a reload rereads, by configuration key
 }
 
 // fileDigest records the path and content hash of a file at the time the configuration was loaded.
-type readFile struct {
+type fileDigest struct {
 	path    string
 	content [sha256.Size]byte
 }
 
 func newActiveConfig(cfg *configs.Config) *activeConfig {
-	f := &activeConfig{Config: cfg, keys: configs.KeysOf(cfg), read: readAgain(cfg)}
+	f := &activeConfig{Config: cfg, keys: configs.KeysOf(cfg), files: digestFiles(cfg)}
 	for _, b := range cfg.Backends {
 		f.specs = append(f.specs, cluster.Spec{Name: b.Name, Address: b.Address, Weight: b.Weight, Agent: b.Agent, MaxConnections: b.MaxConnections, Storage: b.Storage})
 	}
 	// Omit an empty Storage field, so that the fingerprint matches that of members of the previous release,
 	// which do not have the field.
-	f.file = strings.ReplaceAll(fmt.Sprintf("%+v", f.specs), " Storage:}", "}")
+	f.fingerprint = strings.ReplaceAll(fmt.Sprintf("%+v", f.specs), " Storage:}", "}")
 	if rule := cfg.Failover.Rule(); rule != nil {
-		f.file += fmt.Sprintf(" %+v", *rule)
+		f.fingerprint += fmt.Sprintf(" %+v", *rule)
 	}
 	return f
 }
 
 // digestFiles hashes the files that every reload rereads, even if their paths are unchanged. It skips
 // unreadable files, because the code that uses them reports the error.
-func readAgain(c *configs.Config) map[string]readFile {
+func digestFiles(c *configs.Config) map[string]fileDigest {
 	paths := map[string]string{
 		"auth.hba_file": c.Auth.HBAFile, "auth.ident_file": c.Auth.IdentFile, "auth.password_file": c.Auth.PasswordFile,
 		"monitor.password_file": c.Monitor.PasswordFile, "pcp.token_file": c.PCP.TokenFile, "pcp.pgpool.users_file": c.PCP.Pgpool.UsersFile,
@@ -76,10 +76,10 @@ func readAgain(c *configs.Config) map[string]readFile {
 	if c.Agent != nil {
 		paths["agent.replication.password_file"] = c.Agent.Replication.PasswordFile
 	}
-	read := make(map[string]readFile)
+	read := make(map[string]fileDigest)
 	for key, path := range paths {
 		if content, err := inputlimit.ReadFile(path, inputlimit.MaxFile); err == nil {
-			read[key] = readFile{path, sha256.Sum256(content)}
+			read[key] = fileDigest{path, sha256.Sum256(content)}
 		}
 	}
 	return read
@@ -87,7 +87,7 @@ func readAgain(c *configs.Config) map[string]readFile {
 
 // managedBackend returns the name of the backend that this member's agent manages, or "" if there is none.
 // The agent keeps that name until pgproxy restarts.
-func (f *activeConfig) managed() string {
+func (f *activeConfig) managedBackend() string {
 	i := slices.IndexFunc(f.specs, func(s cluster.Spec) bool { return s.Agent == f.Name })
 	if f.Agent == nil || i < 0 {
 		return ""
@@ -98,8 +98,8 @@ func (f *activeConfig) managed() string {
 // rewritten returns the keys whose files have the same path as in old but different content.
 func (f *activeConfig) rewritten(old *activeConfig) []string {
 	var keys []string
-	for key, file := range f.read {
-		if before := old.read[key]; before.path == file.path && before.content != file.content {
+	for key, file := range f.files {
+		if before := old.files[key]; before.path == file.path && before.content != file.content {
 			keys = append(keys, key)
 		}
 	}
@@ -109,7 +109,7 @@ func (f *activeConfig) rewritten(old *activeConfig) []string {
 
 // afterReload returns the configuration that is in effect after next is loaded. Keys that need a restart keep
 // their values from f.
-func (f *activeConfig) after(next *configs.Config) *activeConfig {
+func (f *activeConfig) afterReload(next *configs.Config) *activeConfig {
 	n := newActiveConfig(configs.AfterReload(f.Config, next))
 	if agent, ok := f.keys["agent"]; ok {
 		n.keys["agent"] = agent // the agent keeps managing the backend that it was started with
@@ -137,7 +137,7 @@ func ownRoles(c *configs.Config) []string {
 
 func (f *activeConfig) failover() failover.Settings {
 	s := failover.Settings{
-		Self: f.Name, Backends: f.specs, Config: f.file, Retries: f.Health.Retries,
+		Self: f.Name, Backends: f.specs, Config: f.fingerprint, Retries: f.Health.Retries,
 		Interval: f.Health.Interval, Timeout: f.Health.Timeout, Drain: f.Hold.Drain,
 	}
 	if f.Watchdog != nil {
@@ -157,10 +157,10 @@ func (f *activeConfig) agent() agent.Bounds {
 // step that can fail first.
 func (m *member) configure(next *configs.Config) (pcp.Reloaded, error) {
 	old := m.running.Load()
-	if was, is := old.managed(), newActiveConfig(next).managed(); was != is && was != "" && is != "" {
+	if was, is := old.managedBackend(), newActiveConfig(next).managedBackend(); was != is && was != "" && is != "" {
 		return pcp.Reloaded{}, fmt.Errorf("backends: the server of this host is %s, and would be %s: to rename servers, change all files and restart each pgproxy", was, is)
 	}
-	now := old.after(next)
+	now := old.afterReload(next)
 	password, err := readSecret("monitor.password_file", now.Monitor.PasswordFile)
 	if err != nil {
 		return pcp.Reloaded{}, err
@@ -169,7 +169,7 @@ func (m *member) configure(next *configs.Config) (pcp.Reloaded, error) {
 	if err != nil {
 		return pcp.Reloaded{}, err
 	}
-	useProxy, err := m.data.PrepareReload(now.proxy(), password)
+	useProxy, err := m.proxyServer.PrepareReload(now.proxy(), password)
 	if err != nil {
 		return pcp.Reloaded{}, err
 	}
@@ -188,7 +188,7 @@ func (m *member) configure(next *configs.Config) (pcp.Reloaded, error) {
 	changed, restart := configs.Differ(old.keys, configs.KeysOf(next))
 	return pcp.Reloaded{
 		Changed: append(configs.Explain(old.Config, next, changed), now.rewritten(old)...), Restart: restart,
-		Differs: m.backendsDiffer(), Config: now.file,
+		Differs: m.backendsDiffer(), Config: now.fingerprint,
 	}, nil
 }
 
@@ -242,17 +242,17 @@ func (m *member) addressOf(backend string) (string, error) {
 
 // reloader reloads a member's configuration file on SIGHUP, on pgproxy reload, and when the file changes.
 type reloader struct {
-	member  *member
-	path    string
-	hangup  <-chan os.Signal
-	orders  chan chan<- reloadResult
-	success prometheus.Gauge
-	log     *slog.Logger
+	member   *member
+	path     string
+	hangup   <-chan os.Signal
+	requests chan chan<- reloadResult
+	success  prometheus.Gauge
+	log      *slog.Logger
 
 	// Only the goroutine that calls Run uses the remaining fields.
-	taken pcp.Reloaded      // Before and At of the last automatic reload, for pgproxy reload to show
-	seen  fileStamp         // modification time and size at the last poll
-	tried [sha256.Size]byte // hash of the content that was last read, whether or not it was valid
+	lastAutomatic pcp.Reloaded      // Before and At of the last automatic reload, for pgproxy reload to show
+	lastStamp     fileStamp         // modification time and size at the last poll
+	lastDigest    [sha256.Size]byte // hash of the content that was last read, whether or not it was valid
 }
 
 // reloadResult is the result of one reload.
@@ -268,16 +268,16 @@ type fileStamp struct {
 }
 
 // newReloader returns a reloader for m, which was created from f.
-func newReloader(m *member, f *loaded, hangup <-chan os.Signal) *reloader {
+func newReloader(m *member, f *loadedConfig, hangup <-chan os.Signal) *reloader {
 	return &reloader{
-		member: m, path: f.Name, hangup: hangup, orders: make(chan chan<- reloadResult), success: m.reloadSuccess, log: m.log,
-		tried: sha256.Sum256(f.data),
+		member: m, path: f.Name, hangup: hangup, requests: make(chan chan<- reloadResult), success: m.reloadSuccess, log: m.log,
+		lastDigest: sha256.Sum256(f.data),
 	}
 }
 
 // Run handles reloads until ctx is canceled.
 func (r *reloader) Run(ctx context.Context) error {
-	look := time.NewTicker(fileLook)
+	look := time.NewTicker(filePollInterval)
 	defer look.Stop()
 	for {
 		select {
@@ -285,19 +285,19 @@ func (r *reloader) Run(ctx context.Context) error {
 			return nil
 		case <-r.hangup:
 			if done, _ := r.reload(); len(done.Changed) > 0 { // reload has already logged any error
-				r.taken = pcp.Reloaded{}
+				r.lastAutomatic = pcp.Reloaded{}
 			}
-		case reply := <-r.orders:
+		case reply := <-r.requests:
 			done, err := r.reload()
-			done.Before, done.At = r.taken.Before, r.taken.At
+			done.Before, done.At = r.lastAutomatic.Before, r.lastAutomatic.At
 			if len(done.Changed) > 0 {
-				r.taken = pcp.Reloaded{}
+				r.lastAutomatic = pcp.Reloaded{}
 			}
 			reply <- reloadResult{done, err}
 		case <-look.C:
 			if r.changed() {
 				if done, err := r.reload(); err == nil {
-					r.taken = pcp.Reloaded{Before: done.Changed, At: time.Now()}
+					r.lastAutomatic = pcp.Reloaded{Before: done.Changed, At: time.Now()}
 				}
 			}
 		}
@@ -305,10 +305,10 @@ func (r *reloader) Run(ctx context.Context) error {
 }
 
 // request triggers a reload and waits for its result.
-func (r *reloader) order(ctx context.Context) (pcp.Reloaded, error) {
+func (r *reloader) request(ctx context.Context) (pcp.Reloaded, error) {
 	reply := make(chan reloadResult, 1)
 	select {
-	case r.orders <- reply:
+	case r.requests <- reply:
 	case <-ctx.Done():
 		return pcp.Reloaded{}, ctx.Err()
 	}
@@ -328,12 +328,12 @@ func (r *reloader) changed() bool {
 		return false // the file may be briefly missing while it is replaced
 	}
 	now := fileStamp{info.ModTime(), info.Size()}
-	if now != r.seen {
-		r.seen = now
+	if now != r.lastStamp {
+		r.lastStamp = now
 		return false
 	}
 	data, err := readConfigText(r.path)
-	return err == nil && sha256.Sum256(data) != r.tried
+	return err == nil && sha256.Sum256(data) != r.lastDigest
 }
 
 // reload reads, validates and activates the configuration file, and logs the result.
@@ -342,9 +342,9 @@ func (r *reloader) reload() (pcp.Reloaded, error) {
 	if err != nil {
 		r.success.Set(0)
 		fault := strings.ReplaceAll(err.Error(), "\n", "; ")
-		fault = strings.ToValidUTF8(fault[:min(len(fault), maxFault)], "")
-		r.member.fileFault.Store(&fault)
-		r.member.faultChanged.Notify()
+		fault = strings.ToValidUTF8(fault[:min(len(fault), maxErrorText)], "")
+		r.member.fileError.Store(&fault)
+		r.member.fileStatusChanged.Notify()
 		r.member.watchdog.Nudge()
 		for _, line := range strings.Split(err.Error(), "\n") {
 			r.log.Error("configuration not reloaded, the old one stays", "fault", line)
@@ -352,10 +352,10 @@ func (r *reloader) reload() (pcp.Reloaded, error) {
 		return done, err
 	}
 	r.success.Set(1)
-	r.member.fileFault.Store(nil)
+	r.member.fileError.Store(nil)
 	keys := strings.Join(done.Restart, ", ")
 	r.member.restartKeys.Store(&keys)
-	r.member.faultChanged.Notify()
+	r.member.fileStatusChanged.Notify()
 	r.log.Info("configuration reloaded", "file", r.path, "changed", strings.Join(done.Changed, ", "))
 	if len(done.Restart) > 0 {
 		r.log.Warn("keys have changed that need a restart", "keys", strings.Join(done.Restart, " "))
@@ -369,7 +369,7 @@ func (r *reloader) readAndConfigure() (pcp.Reloaded, error) {
 	if err != nil {
 		return pcp.Reloaded{}, err
 	}
-	r.tried = sha256.Sum256(f.data)
+	r.lastDigest = sha256.Sum256(f.data)
 	if len(f.Faults) > 0 {
 		return pcp.Reloaded{}, f.Faults
 	}
@@ -384,11 +384,11 @@ func (m *member) reload(ctx context.Context) (pcp.Reloaded, error) {
 	if m.reloader == nil {
 		return pcp.Reloaded{}, errors.New("this member has no configuration file")
 	}
-	return m.reloader.order(ctx)
+	return m.reloader.request(ctx)
 }
 
 // runningConfig returns the digests of the active configuration and the current warnings, for pgproxy check.
-func (m *member) runs() pcp.Running {
+func (m *member) runningConfig() pcp.Running {
 	r := pcp.Running{Member: m.cfg.Name, Keys: m.running.Load().keys}
 	if m.reloader != nil {
 		r.File = m.reloader.path
@@ -398,7 +398,7 @@ func (m *member) runs() pcp.Running {
 		r.Notices = append(r.Notices, m.server.Notices()...)
 	}
 	if m.agent != nil {
-		ctx, cancel := context.WithTimeout(context.Background(), askTimeout/2)
+		ctx, cancel := context.WithTimeout(context.Background(), requestTimeout/2)
 		defer cancel()
 		r.Notices = append(r.Notices, m.agent.Lacks(ctx)...)
 		for _, line := range m.agent.Weaknesses(ctx) {

@@ -47,7 +47,7 @@ monitor: {user: `
 	}
 	monitor := func(want string) {
 		t.Helper()
-		if cfg, err := m.data.MonitorConfig("127.0.0.1:1"); err != nil || cfg.User != want {
+		if cfg, err := m.proxyServer.MonitorConfig("127.0.0.1:1"); err != nil || cfg.User != want {
 			t.Errorf("the monitor is another one than %s, or %v", want, err)
 		}
 	}
@@ -105,7 +105,7 @@ func TestChangedFile(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	r := &reloader{path: path, tried: sha256.Sum256([]byte("first"))}
+	r := &reloader{path: path, lastDigest: sha256.Sum256([]byte("first"))}
 	looks := func(want ...bool) {
 		t.Helper()
 		for i, w := range want {
@@ -120,7 +120,7 @@ func TestChangedFile(t *testing.T) {
 	looks(false)
 	write("half of the second")
 	looks(false, true, true)
-	r.tried = sha256.Sum256([]byte("half of the second"))
+	r.lastDigest = sha256.Sum256([]byte("half of the second"))
 	looks(false)
 	write("half of the second") // same content with a new modification time
 	looks(false, false)
@@ -138,11 +138,11 @@ func TestFingerprintOfTheLastRelease(t *testing.T) {
 	cfg := configs.Default()
 	cfg.Backends = []proxy.BackendConfig{{Name: "h1", Address: "h1:5432", Weight: 1, Agent: "h1"}, {Name: "h2", Address: "h2:5432", MaxConnections: 9}}
 	const want = "[{Name:h1 Address:h1:5432 Weight:1 Agent:h1 MaxConnections:0} {Name:h2 Address:h2:5432 Weight:0 Agent: MaxConnections:9}]"
-	if got := newActiveConfig(cfg).file; got != want {
+	if got := newActiveConfig(cfg).fingerprint; got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
 	cfg.Backends[0].Storage = "drbd"
-	if got := newActiveConfig(cfg).file; got == want {
+	if got := newActiveConfig(cfg).fingerprint; got == want {
 		t.Error("storage does not count")
 	}
 }

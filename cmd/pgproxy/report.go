@@ -20,7 +20,7 @@ import (
 // report returns this member's periodic report for the leader.
 func (m *member) report() cluster.Report {
 	r := cluster.Report{
-		Up: time.Since(m.began), Leaving: m.leaving.Load(), Differs: m.differs(), Config: m.running.Load().file,
+		Up: time.Since(m.began), Leaving: m.leaving.Load(), Differs: m.configDifference(), Config: m.running.Load().fingerprint,
 		Version: buildversion.Short(version),
 	}
 	r.Probes, r.Outcome, r.Unreached = m.probeResults(), m.outcome(), m.reach.Unreached()
@@ -33,14 +33,14 @@ func (m *member) report() cluster.Report {
 		if _, last := m.server.LoopStall(); !last.IsZero() {
 			r.LoopStall = max(time.Since(last), 1)
 		}
-		r.NoReaders = m.readers.missing(lb.WhyNoReaders(m.watchdog.State(), m.monitor.Observations(), &m.running.Load().Balance))
+		r.NoReaders = m.noReaders.reason(lb.WhyNoReaders(m.watchdog.State(), m.monitor.Observations(), &m.running.Load().Balance))
 	} else if o := m.watchdog.State().Operation; o.BarrierBegun() {
 		r.Drained, r.BarrierAcknowledged = o.ID, o.ID // a witness has no server connections to drain or close
 	}
 	if m.addresses != nil {
 		r.Links = m.addresses.Links()
-		m.addLateness(r.Links)
-		m.missing.complete(r.Links, m.wanted)
+		m.addReadStatus(r.Links)
+		m.missing.complete(r.Links, m.holdUntil)
 	}
 	if active, running := m.paused(); active {
 		r.Pause = &cluster.PauseReport{Running: running}
@@ -50,26 +50,26 @@ func (m *member) report() cluster.Report {
 
 // noReadersDelay is how long no standby must have been able to serve reads before that is reported. It is
 // long enough for a standby to restart.
-const readersWait = 10 * time.Second
+const noReadersDelay = 10 * time.Second
 
 // noReadersTracker tracks how long no standby has been able to serve reads.
-type readers struct {
+type noReadersTracker struct {
 	sync.Mutex
-	gone time.Time // zero while some standby serves reads
+	since time.Time // zero while some standby serves reads
 }
 
 // reason takes the current reason why no standby serves reads, or "" if one does. It returns why only after
 // the condition has lasted for noReadersDelay.
-func (r *readers) missing(why string) string {
+func (r *noReadersTracker) reason(why string) string {
 	r.Lock()
 	defer r.Unlock()
 	switch {
 	case why == "":
-		r.gone = time.Time{}
-	case r.gone.IsZero():
-		r.gone = time.Now()
+		r.since = time.Time{}
+	case r.since.IsZero():
+		r.since = time.Now()
 	}
-	if why == "" || time.Since(r.gone) < readersWait {
+	if why == "" || time.Since(r.since) < noReadersDelay {
 		return ""
 	}
 	return why
@@ -91,8 +91,8 @@ func (m *member) probeResults() []cluster.ProbeResult {
 
 // configDifference returns the error in the configuration file, or else how its backends differ from the
 // cluster state. It returns "" if the file is valid and matches.
-func (m *member) differs() string {
-	if fault := m.fileFault.Load(); fault != nil {
+func (m *member) configDifference() string {
+	if fault := m.fileError.Load(); fault != nil {
 		return cluster.DiffersByFault + *fault
 	}
 	return m.backendsDiffer()
@@ -100,20 +100,20 @@ func (m *member) differs() string {
 
 // minDataDirSpace is the free space below which the disk of data_dir is reported as nearly full. The Raft log
 // grows in steps of up to 2 MB.
-const dataDirRoom = 4 << 20
+const minDataDirSpace = 4 << 20
 
 // fileProblems returns the detail text for each kind of problem with this member's files. An empty text means
 // that the problem is absent.
-func (m *member) faults() map[cluster.ProblemKind]string {
+func (m *member) fileProblems() map[cluster.ProblemKind]string {
 	all := map[cluster.ProblemKind]string{cluster.ProblemFileFaulty: "", cluster.ProblemCertificate: "", cluster.ProblemRestart: "", cluster.ProblemDiskFilling: ""}
 	var disk unix.Statfs_t
-	if unix.Statfs(m.cfg.DataDir, &disk) == nil && disk.Blocks > 0 && disk.Bavail*uint64(disk.Bsize) < dataDirRoom {
+	if unix.Statfs(m.cfg.DataDir, &disk) == nil && disk.Blocks > 0 && disk.Bavail*uint64(disk.Bsize) < minDataDirSpace {
 		all[cluster.ProblemDiskFilling] = m.cfg.DataDir
 	}
 	if keys := m.restartKeys.Load(); keys != nil {
 		all[cluster.ProblemRestart] = *keys
 	}
-	if fault := m.fileFault.Load(); fault != nil {
+	if fault := m.fileError.Load(); fault != nil {
 		all[cluster.ProblemFileFaulty] = *fault
 	}
 	cfg := m.running.Load()
@@ -127,17 +127,17 @@ func (m *member) faults() map[cluster.ProblemKind]string {
 
 // reportFileProblems records the results of fileProblems in the cluster state, and clears them when they are
 // resolved. It runs until ctx is canceled.
-func (m *member) tellFaults(ctx context.Context) error {
+func (m *member) reportFileProblems(ctx context.Context) error {
 	select { // wait for the cluster state, which holds the problems reported before a restart
 	case <-m.watchdog.Ready():
 	case <-ctx.Done():
 		return nil
 	}
-	retry := time.NewTicker(askTimeout)
+	retry := time.NewTicker(requestTimeout)
 	defer retry.Stop()
 	for {
-		changed := m.faultChanged.Next()
-		for kind, now := range m.faults() {
+		changed := m.fileStatusChanged.Next()
+		for kind, now := range m.fileProblems() {
 			c := cluster.Command{Kind: cluster.KindFault, Member: m.cfg.Name, Reason: now}
 			// Up to SecondRelease this is the only kind, and the command does not name it.
 			if kind != cluster.ProblemFileFaulty {
@@ -158,7 +158,7 @@ func (m *member) tellFaults(ctx context.Context) error {
 
 // propose submits a command to the Raft log and waits up to requestTimeout for the result.
 func (m *member) propose(ctx context.Context, c cluster.Command) error {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	c.At = time.Now()
 	_, err := m.watchdog.Propose(ctx, c)
@@ -213,7 +213,7 @@ func (m *member) probe(ctx context.Context, backend string, login bool) {
 
 // nudgeOnProbeChange sends a report to the leader immediately whenever the probe results change in a way that
 // could affect its decisions.
-func (m *member) tellChanges(ctx context.Context) error {
+func (m *member) nudgeOnProbeChange(ctx context.Context) error {
 	var before string
 	for {
 		changed := m.monitor.Changed()
@@ -239,7 +239,7 @@ func decisionKey(results []cluster.ProbeResult) string {
 }
 
 // nudgeOnLinkChange sends a report to the leader immediately whenever a network interface changes.
-func (m *member) tellLinks(ctx context.Context) error {
+func (m *member) nudgeOnLinkChange(ctx context.Context) error {
 	for {
 		changed := m.addresses.LinkChanged()
 		m.watchdog.Nudge()
@@ -253,7 +253,7 @@ func (m *member) tellLinks(ctx context.Context) error {
 
 // holdUntil returns the time until which this member may hold a virtual IP, or the zero time if the IP is not
 // assigned to it (rule S8 in docs/failover.md).
-func (m *member) wanted(address string) time.Time {
+func (m *member) holdUntil(address string) time.Time {
 	a := m.watchdog.State().Address(address)
 	if a == nil || a.Holder != m.cfg.Name {
 		return time.Time{}
@@ -262,16 +262,16 @@ func (m *member) wanted(address string) time.Time {
 }
 
 // assignedBeforeStart reports whether the virtual IP was assigned to any member before this process started.
-func (m *member) givenBefore(address string) bool {
+func (m *member) assignedBeforeStart(address string) bool {
 	a := m.watchdog.State().Address(address)
 	return a != nil && a.Holder != "" && a.Since.Before(m.began)
 }
 
 // holdChanged returns a channel that is closed when the result of holdUntil may have changed.
-func (m *member) wantedChanged() <-chan struct{} { return m.changes.Next() }
+func (m *member) holdChanged() <-chan struct{} { return m.changes.Next() }
 
 // forwardChanges notifies m.changes whenever the cluster state or the lease changes.
-func (m *member) joinChanges(ctx context.Context) error {
+func (m *member) forwardChanges(ctx context.Context) error {
 	for {
 		state, lease := m.watchdog.Changed(), m.watchdog.LeaseChanged()
 		m.changes.Notify()

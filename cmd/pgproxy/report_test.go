@@ -28,7 +28,7 @@ func TestCertificateInForce(t *testing.T) {
 	expect := func(when, path string) {
 		t.Helper()
 		m.running.Store(&activeConfig{Config: naming(path)})
-		if got, _, _ := strings.Cut(m.faults()[cluster.ProblemCertificate], " until "); got != path {
+		if got, _, _ := strings.Cut(m.fileProblems()[cluster.ProblemCertificate], " until "); got != path {
 			t.Errorf("%s the warning is about %q, want %q", when, got, path)
 		}
 	}

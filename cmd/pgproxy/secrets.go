@@ -25,17 +25,17 @@ type secrets struct {
 
 // errWeakSecret rejects a guessable secret. Any client that can connect could test guesses against it
 // offline.
-var errWeak = errors.New("too easy to guess: only a secret that pgproxy keygen has made is taken")
+var errWeakSecret = errors.New("too easy to guess: only a secret that pgproxy keygen has made is taken")
 
 // readSecrets reads the secret files of a configuration.
 func readSecrets(c *configs.Config) (s secrets, err error) {
 	weakToo := fromFirstRelease(c.DataDir)
 	if c.Watchdog != nil {
-		if s.members, err = readMemberKeys(c.Watchdog.SecretFile); err != nil && (!weakToo || !errors.Is(err, errWeak)) {
+		if s.members, err = readMemberKeys(c.Watchdog.SecretFile); err != nil && (!weakToo || !errors.Is(err, errWeakSecret)) {
 			return s, fmt.Errorf("read watchdog.secret_file: %w", err)
 		}
 	}
-	if s.token, err = readToken(c.PCP.TokenFile); err != nil && (!weakToo || !errors.Is(err, errWeak)) {
+	if s.token, err = readToken(c.PCP.TokenFile); err != nil && (!weakToo || !errors.Is(err, errWeakSecret)) {
 		return s, fmt.Errorf("read pcp.token_file: %w", err)
 	}
 	err = nil
@@ -70,7 +70,7 @@ func readMemberKeys(file string) ([]string, error) {
 	if err == nil {
 		err = checkKeys(file, keys...)
 	}
-	if errors.Is(err, errWeak) {
+	if errors.Is(err, errWeakSecret) {
 		err = fmt.Errorf("%w; put one on a second line to replace it while the members run", err)
 	}
 	return keys, err
@@ -98,13 +98,13 @@ func checkKeys(file string, keys ...string) error {
 		}
 	}
 	if !slices.ContainsFunc(keys, identity.Strong) {
-		return fmt.Errorf("secret file %s: %w", file, errWeak)
+		return fmt.Errorf("secret file %s: %w", file, errWeakSecret)
 	}
 	return nil
 }
 
 // alsoTrusted returns the secrets, other than its own, that this member accepts from other members.
-func (s *secrets) others() [][]byte {
+func (s *secrets) alsoTrusted() [][]byte {
 	var all [][]byte
 	for _, other := range s.members[1:] {
 		all = append(all, []byte(other))
@@ -118,7 +118,7 @@ func (m *member) prepareSecrets(next secrets) (use func(), err error) {
 	old := m.secrets
 	useMembers, useToken, usePageToken := func() {}, func() {}, func() {}
 	if !slices.Equal(old.members, next.members) && m.identity != nil && next.members != nil {
-		if useMembers, err = m.identity.Prepare([]byte(next.members[0]), next.others()...); err != nil {
+		if useMembers, err = m.identity.Prepare([]byte(next.members[0]), next.alsoTrusted()...); err != nil {
 			return nil, fmt.Errorf("use watchdog.secret_file: %w", err)
 		}
 	}

@@ -62,7 +62,7 @@ func (s *statusServer) Run(ctx context.Context) error {
 
 func (s *statusServer) serve(ctx context.Context, listener net.Listener) error {
 	defer context.AfterFunc(ctx, func() { _ = s.http.Close() })()
-	if err := s.http.Serve(&eitherListener{halfopen.Listen(listener, halfopen.Limits{Max: maxStatusConnections}), s.tls}); !errors.Is(err, http.ErrServerClosed) {
+	if err := s.http.Serve(&dualListener{halfopen.Listen(listener, halfopen.Limits{Max: maxStatusConnections}), s.tls}); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil

@@ -136,7 +136,7 @@ func statusOutputs(t *testing.T, deps pcp.Deps) map[string]string {
 	metrics := prometheus.NewRegistry()
 	metrics.MustRegister(p.Collector())
 	m := &member{public: deps.Public()}
-	server := httptest.NewTLSServer(newStatusServer("", metrics, m.usable, m.problems, p.Handle, nil).http.Handler)
+	server := httptest.NewTLSServer(newStatusServer("", metrics, m.checkReady, m.problems, p.Handle, nil).http.Handler)
 	defer server.Close()
 
 	outputs := map[string]string{"systemd": m.public.Summary(time.Now())}

@@ -85,7 +85,7 @@ func TestStatusPortTakesBoth(t *testing.T) {
 	page := func(mux *http.ServeMux) {
 		mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.TLS != nil) })
 	}
-	s := newStatusServer("", prometheus.NewRegistry(), nil, nil, page, func() (*tls.Certificate, error) { return ownCertificate("h1") })
+	s := newStatusServer("", prometheus.NewRegistry(), nil, nil, page, func() (*tls.Certificate, error) { return selfSignedCertificate("h1") })
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- s.serve(ctx, listener) }()

@@ -23,58 +23,58 @@ import (
 const tlsHandshake = 22
 
 // dualListener accepts both HTTP and HTTPS on one port.
-type eitherListener struct {
+type dualListener struct {
 	net.Listener
 	tls *tls.Config
 }
 
 // Accept implements net.Listener. It returns a *dualConn.
-func (l *eitherListener) Accept() (net.Conn, error) {
+func (l *dualListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
-	return &eitherConn{Conn: conn, tls: l.tls}, nil
+	return &dualConn{Conn: conn, tls: l.tls}, nil
 }
 
 // dualConn is a connection that uses TLS if the client starts a handshake. The first Read detects this, under
 // the deadline of the first request.
-type eitherConn struct {
+type dualConn struct {
 	net.Conn
-	tls   *tls.Config
-	begun sync.Once
-	talk  net.Conn // plain or TLS connection that carries the data; set by detectTLS
+	tls        *tls.Config
+	detectOnce sync.Once
+	stream     net.Conn // plain or TLS connection that carries the data; set by detectTLS
 }
 
-func (c *eitherConn) begin() {
+func (c *dualConn) detectTLS() {
 	first := make([]byte, 1)
 	n, _ := c.Conn.Read(first) // a read error recurs on the next Read
-	c.talk = &begunConn{c.Conn, first[:n]}
+	c.stream = &prefixConn{c.Conn, first[:n]}
 	if n > 0 && first[0] == tlsHandshake {
-		c.talk = tls.Server(c.talk, c.tls)
+		c.stream = tls.Server(c.stream, c.tls)
 	}
 }
 
 // Read implements net.Conn.
-func (c *eitherConn) Read(b []byte) (int, error) {
-	c.begun.Do(c.begin)
-	return c.talk.Read(b)
+func (c *dualConn) Read(b []byte) (int, error) {
+	c.detectOnce.Do(c.detectTLS)
+	return c.stream.Read(b)
 }
 
 // Write implements net.Conn.
-func (c *eitherConn) Write(b []byte) (int, error) {
-	c.begun.Do(c.begin)
-	return c.talk.Write(b)
+func (c *dualConn) Write(b []byte) (int, error) {
+	c.detectOnce.Do(c.detectTLS)
+	return c.stream.Write(b)
 }
 
 // prefixConn is a net.Conn that first returns bytes that were already read from it.
-type begunConn struct {
+type prefixConn struct {
 	net.Conn
 	first []byte
 }
 
 // Read implements net.Conn.
-func (c *begunConn) Read(b []byte) (int, error) {
+func (c *prefixConn) Read(b []byte) (int, error) {
 	if len(c.first) == 0 {
 		return c.Conn.Read(b)
 	}
@@ -92,8 +92,8 @@ func withConn(ctx context.Context, conn net.Conn) context.Context {
 // withTLS sets Request.TLS for a dualConn that uses TLS. net/http sets it only for a *tls.Conn.
 func withTLS(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if c, ok := r.Context().Value(connKey{}).(*eitherConn); ok {
-			if secure, ok := c.talk.(*tls.Conn); ok {
+		if c, ok := r.Context().Value(connKey{}).(*dualConn); ok {
+			if secure, ok := c.stream.(*tls.Conn); ok {
 				state := secure.ConnectionState()
 				r.TLS = &state
 			}
@@ -115,7 +115,7 @@ func pageTLS(certificate func() (*tls.Certificate, error)) *tls.Config {
 // pageCertificate returns a function that provides the certificate of listen.tls, or a self-signed one if
 // none is configured.
 func (m *member) pageCertificate() func() (*tls.Certificate, error) {
-	own := sync.OnceValues(func() (*tls.Certificate, error) { return ownCertificate(m.cfg.Name) })
+	own := sync.OnceValues(func() (*tls.Certificate, error) { return selfSignedCertificate(m.cfg.Name) })
 	var current certfile.Current[*tls.Certificate]
 	return func() (*tls.Certificate, error) {
 		files := m.running.Load().Listen.TLS
@@ -134,7 +134,7 @@ func (m *member) pageCertificate() func() (*tls.Certificate, error) {
 
 // selfSignedCertificate creates a certificate with a new key that is never stored. It uses ECDSA because
 // browsers do not support Ed25519.
-func ownCertificate(name string) (*tls.Certificate, error) {
+func selfSignedCertificate(name string) (*tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, fmt.Errorf("make key: %w", err)

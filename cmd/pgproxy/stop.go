@@ -15,9 +15,9 @@ const moveWait = 3 * time.Second
 // releaseAddresses lets the leader move this member's virtual IPs before a shutdown. It first waits up to
 // hold.drain for work in the sessions on those IPs to finish. It reports whether the member no longer holds
 // any. If no other member is available, the IPs stay.
-func (m *member) leave(ctx context.Context) bool {
+func (m *member) releaseAddresses(ctx context.Context) bool {
 	held := m.heldAddresses()
-	moves := len(held) > 0 && m.othersThere(ctx)
+	moves := len(held) > 0 && m.anotherMemberAvailable(ctx)
 	if moves && m.server != nil {
 		within, cancel := context.WithTimeout(ctx, m.running.Load().Hold.Drain)
 		m.server.DrainAddrs(within, held)
@@ -58,14 +58,14 @@ func (m *member) heldAddresses() (all []netip.Addr) {
 
 // anotherMemberAvailable reports whether another connected member, other than a witness, could take over a
 // virtual IP.
-func (m *member) othersThere(ctx context.Context) bool {
+func (m *member) anotherMemberAvailable(ctx context.Context) bool {
 	return slices.ContainsFunc(m.watchdog.Status(ctx).Members, func(o watchdog.MemberStatus) bool {
 		return o.Name != m.cfg.Name && !o.Witness && (o.State == watchdog.StateLeader || o.State == watchdog.StateFollower)
 	})
 }
 
 // onAddressMoved ends the sessions on a virtual IP that is no longer assigned to this member.
-func (m *member) addressLeaves(address string) {
+func (m *member) onAddressMoved(address string) {
 	a := m.watchdog.State().Address(address)
 	if p, err := netip.ParsePrefix(address); err == nil && m.server != nil && a != nil && a.Holder != m.cfg.Name {
 		m.server.Leave(p.Addr().Unmap())
@@ -74,7 +74,7 @@ func (m *member) addressLeaves(address string) {
 
 // transferLeadership hands leadership to another member, if this member is the leader and another voter
 // exists.
-func (m *member) handOver(ctx context.Context) {
+func (m *member) transferLeadership(ctx context.Context) {
 	if _, _, leads := m.watchdog.Leading(); !leads || len(m.watchdog.Voters()) < 2 {
 		return
 	}

@@ -31,7 +31,7 @@ func (m *member) moveServerAtShutdown(ctx context.Context) {
 	if m.keeper == nil || m.running.Load().Failover.Mode != failover.ModeManaged {
 		return
 	}
-	self, s := m.ownBackend(), m.caughtUp()
+	self, s := m.ownBackend(), m.caughtUpState()
 	// A running operation may still make this host the disk owner.
 	if !s.OnDisk(self) || s.Disk.Holder != self && s.Operation == nil {
 		return
@@ -80,7 +80,7 @@ func (m *member) moveServer(ctx context.Context, self string) error {
 			if err != nil {
 				return err
 			}
-			proposing, cancel := context.WithTimeout(ctx, askTimeout)
+			proposing, cancel := context.WithTimeout(ctx, requestTimeout)
 			_, err = m.watchdog.Propose(proposing, c)
 			cancel()
 			ordered = err == nil // an error usually means a leader change, so retry

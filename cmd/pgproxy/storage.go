@@ -13,11 +13,11 @@ import (
 
 // diskSocketVariable is the environment variable that overrides the socket of pgproxy disk. Tests need it
 // because their hosts share one file system.
-const diskSocket = "PGPROXY_TEST_DISK_SOCKET"
+const diskSocketVariable = "PGPROXY_TEST_DISK_SOCKET"
 
 // diskService returns a client for this host's pgproxy disk service.
 func diskService() drbd.Client {
-	return drbd.Client{Socket: cmp.Or(os.Getenv(diskSocket), drbd.Socket)}
+	return drbd.Client{Socket: cmp.Or(os.Getenv(diskSocketVariable), drbd.Socket)}
 }
 
 // newKeeper returns the manager of this host's DRBD disk, or nil if the server does not use one.
@@ -33,7 +33,7 @@ func (m *member) newKeeper() *drbd.Keeper {
 	return drbd.NewKeeper(drbd.Deps{
 		Self: self,
 		Record: func() (diskowner.Disk, uint64) {
-			s := m.caughtUp()
+			s := m.caughtUpState()
 			// The cluster state does not list this member as a host of the disk.
 			if !s.OnDisk(self) || s.Backend(self).Agent != name {
 				return diskowner.Disk{}, s.Epoch
@@ -42,7 +42,7 @@ func (m *member) newKeeper() *drbd.Keeper {
 		},
 		Changed: m.watchdog.Changed, Look: service.Look, AwaitUnfence: service.AwaitUnfence, Do: service.Do,
 		Split: func() bool {
-			return slices.ContainsFunc(m.caughtUp().Problems, func(p cluster.Problem) bool { return p.Kind == cluster.ProblemSplitBrain })
+			return slices.ContainsFunc(m.caughtUpState().Problems, func(p cluster.Problem) bool { return p.Kind == cluster.ProblemSplitBrain })
 		},
 		Rely: func(ctx context.Context, term uint64, on string) error {
 			return change(ctx, cmp.Or(m.keeper.Report().Unsafe, "only "+on+" gets it"), cluster.DiskChange{Term: term, On: on})

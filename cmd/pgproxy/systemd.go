@@ -20,7 +20,7 @@ func notifySystemd(variable string) {
 
 // updateSystemdStatus keeps a summary of the cluster in the output of `systemctl status` until ctx is
 // canceled. It uses only public data, because every user on the host can read it.
-func (m *member) tellSystemd(ctx context.Context) error {
+func (m *member) updateSystemdStatus(ctx context.Context) error {
 	if os.Getenv("NOTIFY_SOCKET") == "" {
 		return nil
 	}

@@ -40,24 +40,24 @@ type member struct {
 	level   *slog.LevelVar // current level of log
 	began   time.Time
 
-	watchdog   *watchdog.Watchdog
-	monitor    *health.Monitor
-	reconciler *failover.Reconciler
-	data       *proxy.Server    // exists even on a witness, whose health checks need its login settings
-	server     *proxy.Server    // same as proxyServer, or nil on a witness, which has no clients
-	agent      *agent.Agent     // nil if this host has no PostgreSQL server
-	keeper     *drbd.Keeper     // nil unless the server uses a DRBD disk
-	writes     *outcome.Watcher // nil on a witness
-	reach      *outcome.Reach
-	addresses  *vip.Holder        // nil on a witness or if no virtual IP is configured
-	operator   *pcp.Server        // nil if the operator API is disabled
-	public     pcp.Deps           // public data; the only source for /readyz and systemctl status
-	pgpool     *pgpool.Server     // nil unless pcp.pgpool.listen is set
-	status     *statusServer      // nil unless metrics.listen is set
-	page       *page.Page         // status page; nil if status is nil
-	reloader   *reloader          // nil if the member has no configuration file
-	secrets    secrets            // active secrets; after startup, only the reloader uses them
-	identity   *identity.Identity // nil without a watchdog section
+	watchdog    *watchdog.Watchdog
+	monitor     *health.Monitor
+	reconciler  *failover.Reconciler
+	proxyServer *proxy.Server    // exists even on a witness, whose health checks need its login settings
+	server      *proxy.Server    // same as proxyServer, or nil on a witness, which has no clients
+	agent       *agent.Agent     // nil if this host has no PostgreSQL server
+	keeper      *drbd.Keeper     // nil unless the server uses a DRBD disk
+	writes      *outcome.Watcher // nil on a witness
+	reach       *outcome.Reach
+	addresses   *vip.Holder        // nil on a witness or if no virtual IP is configured
+	operator    *pcp.Server        // nil if the operator API is disabled
+	public      pcp.Deps           // public data; the only source for /readyz and systemctl status
+	pgpool      *pgpool.Server     // nil unless pcp.pgpool.listen is set
+	status      *statusServer      // nil unless metrics.listen is set
+	page        *page.Page         // status page; nil if status is nil
+	reloader    *reloader          // nil if the member has no configuration file
+	secrets     secrets            // active secrets; after startup, only the reloader uses them
+	identity    *identity.Identity // nil without a watchdog section
 
 	// primary is the primary and timeline that probeResults last saw in the cluster state, and when it first
 	// saw them.
@@ -67,18 +67,18 @@ type member struct {
 		timeline uint32
 		since    time.Time
 	}
-	readers       readers
-	leaving       atomic.Bool
-	late          lateness
-	missing       missingAddresses
-	changes       notify.Notifier // notified when the cluster state or the lease changes
-	configured    notify.Notifier // notified when running changes
-	reloadSuccess prometheus.Gauge
-	fileFault     atomic.Pointer[string] // error of the last reload; nil if it succeeded
-	restartKeys   atomic.Pointer[string] // changed keys that need a restart, comma-separated
-	faultChanged  notify.Notifier        // notified when fileError or restartKeys changes
-	certificates  [2]certfile.Expiry     // expiry of the backend_tls and listen.tls certificates
-	stop          context.CancelFunc
+	noReaders         noReadersTracker
+	leaving           atomic.Bool
+	lag               lagTracker
+	missing           missingAddresses
+	changes           notify.Notifier // notified when the cluster state or the lease changes
+	configured        notify.Notifier // notified when running changes
+	reloadSuccess     prometheus.Gauge
+	fileError         atomic.Pointer[string] // error of the last reload; nil if it succeeded
+	restartKeys       atomic.Pointer[string] // changed keys that need a restart, comma-separated
+	fileStatusChanged notify.Notifier        // notified when fileError or restartKeys changes
+	certificates      [2]certfile.Expiry     // expiry of the backend_tls and listen.tls certificates
+	stop              context.CancelFunc
 }
 
 // newMember constructs all components. It opens no connections and no ports.
@@ -89,7 +89,7 @@ func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar) (*me
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	registry.MustRegister(m.reloadSuccess)
 
-	if err := noteRelease(cfg.DataDir); err != nil {
+	if err := writeReleaseFile(cfg.DataDir); err != nil {
 		return nil, err
 	}
 	var err error
@@ -105,11 +105,11 @@ func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar) (*me
 	if m.reconciler, err = m.newReconciler(registry); err != nil {
 		return nil, err
 	}
-	if m.data, err = m.newServer(registry); err != nil {
+	if m.proxyServer, err = m.newServer(registry); err != nil {
 		return nil, err
 	}
 	if !cfg.Witness() {
-		m.server = m.data
+		m.server = m.proxyServer
 	}
 	if err := m.newAgent(registry); err != nil {
 		return nil, err
@@ -130,7 +130,7 @@ func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar) (*me
 		}
 		ofStatus := prometheus.NewRegistry()
 		ofStatus.MustRegister(m.page.Collector())
-		m.status = newStatusServer(cfg.Metrics.Listen, prometheus.Gatherers{registry, ofStatus}, m.usable, m.problems, m.page.Handle, m.pageCertificate())
+		m.status = newStatusServer(cfg.Metrics.Listen, prometheus.Gatherers{registry, ofStatus}, m.checkReady, m.problems, m.page.Handle, m.pageCertificate())
 	}
 	return m, nil
 }
@@ -161,7 +161,7 @@ func (m *member) newWatchdog(registry prometheus.Registerer) (err error) {
 	cfg := watchdog.Default()
 	if m.cfg.Watchdog != nil {
 		cfg = *m.cfg.Watchdog
-		if m.identity, err = identity.New([]byte(m.secrets.members[0]), m.cfg.Name, m.secrets.others()...); err != nil {
+		if m.identity, err = identity.New([]byte(m.secrets.members[0]), m.cfg.Name, m.secrets.alsoTrusted()...); err != nil {
 			return fmt.Errorf("use watchdog.secret_file: %w", err)
 		}
 	}
@@ -189,9 +189,9 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 	m.agent, err = agent.New(*m.cfg.Agent, agent.Deps{
 		Disk:    disk,
 		Backend: backend, DataDir: m.cfg.DataDir, Password: m.secrets.replication,
-		State: m.caughtUp, Changed: m.watchdog.Changed, QuorumUntil: m.watchdog.QuorumUntil,
+		State: m.caughtUpState, Changed: m.watchdog.Changed, QuorumUntil: m.watchdog.QuorumUntil,
 		Confirm: func(ctx context.Context, _ string) error { return m.confirm(ctx, backend) },
-		Nudge:   m.watchdog.Nudge, Observations: m.monitor.Observations, Loss: m.tellLoss, Ended: m.tellEnded,
+		Nudge:   m.watchdog.Nudge, Observations: m.monitor.Observations, Loss: m.reportLoss, Ended: m.reportEndedSessions,
 		Reports: m.watchdog.AllReports,
 		Managed: m.cfg.Failover.Mode == failover.ModeManaged,
 		Bounds:  func() agent.Bounds { return m.running.Load().agent() },
@@ -202,7 +202,7 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 
 // caughtUpState returns the cluster state, or an empty state until this member has caught up with the leader.
 // This keeps the agent from acting on old Raft log entries while they are replayed.
-func (m *member) caughtUp() *cluster.State {
+func (m *member) caughtUpState() *cluster.State {
 	select {
 	case <-m.watchdog.Ready():
 		return m.watchdog.State()
@@ -217,8 +217,8 @@ func (m *member) newAddresses(registry prometheus.Registerer) error {
 	}
 	var err error
 	m.addresses, err = vip.New(m.cfg.VIP, vip.Deps{
-		Wanted: m.wanted, Changed: m.wantedChanged, Leaving: m.addressLeaves, Hardware: m.watchdog.Hardware,
-		Given:  m.givenBefore,
+		Wanted: m.holdUntil, Changed: m.holdChanged, Leaving: m.onAddressMoved, Hardware: m.watchdog.Hardware,
+		Given:  m.assignedBeforeStart,
 		Logger: m.log, Registerer: registry,
 	})
 	return err
@@ -230,7 +230,7 @@ func (m *member) newMonitor(cfg *configs.Config, registry prometheus.Registerer)
 		if err != nil {
 			return nil, err
 		}
-		return m.data.MonitorConfig(address)
+		return m.proxyServer.MonitorConfig(address)
 	}
 	primary := func() (string, uint32) {
 		s := m.watchdog.State()
@@ -263,7 +263,7 @@ func (m *member) newServer(registry prometheus.Registerer) (*proxy.Server, error
 		Observations:        m.monitor.Observations,
 		ObservationsChanged: m.monitor.Changed,
 		RequestProbe:        m.monitor.RequestProbe,
-		GoesOn:              m.goesOn,
+		GoesOn:              m.serverStillRunning,
 		Sampler:             m.monitor.Sampler(),
 		HealthStats:         m.healthStats,
 		Version:             versionText(),
@@ -280,7 +280,7 @@ func (m *member) cancel(ctx context.Context, pid uint32, secret []byte) bool {
 
 // serverStillRunning reports whether a server accepts logins and has not restarted. began is the postmaster
 // start time to compare with, in Unix microseconds, or 0 for the last observed one.
-func (m *member) goesOn(ctx context.Context, backend string, began uint64) bool {
+func (m *member) serverStillRunning(ctx context.Context, backend string, began uint64) bool {
 	ctx, done := context.WithTimeout(ctx, 2*m.running.Load().Health.Timeout)
 	defer done()
 	before := m.monitor.Observations()[backend].PostmasterAt
@@ -303,7 +303,7 @@ func (m *member) healthStats(backend string) proxy.HealthStats {
 
 // checkReady returns an error if this member cannot serve clients. /readyz shows the error without
 // authentication.
-func (m *member) usable() error {
+func (m *member) checkReady() error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	if err := m.public.OwnFault(ctx); err != nil {
@@ -335,37 +335,37 @@ func (m *member) usable() error {
 func (m *member) run(ctx context.Context) error {
 	ctx, m.stop = context.WithCancel(ctx)
 	defer m.stop()
-	under, stop := context.WithCancel(context.WithoutCancel(ctx))
+	background, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
-	parts, under := errgroup.WithContext(under)
+	parts, background := errgroup.WithContext(background)
 	start := func(name string, run func(context.Context) error) {
 		parts.Go(func() error {
-			if err := run(under); err != nil {
+			if err := run(background); err != nil {
 				return fmt.Errorf("%s: %w", name, err)
 			}
 			return nil
 		})
 	}
-	holding, release := context.WithCancel(under)
+	holding, release := context.WithCancel(background)
 	released := make(chan struct{})
 	parts.Go(func() error { // start this first, because it removes virtual IPs left by an earlier process
 		defer close(released)
-		return m.hold(holding)
+		return m.holdAddresses(holding)
 	})
 	start("watchdog", m.watchdog.Run)
 	start("health", m.monitor.Run)
 	start("backends", m.watchTargets)
 	start("failover", m.reconciler.Run)
-	start("report", m.tellChanges)
-	start("changes", m.joinChanges)
-	start("systemd", m.tellSystemd)
+	start("report", m.nudgeOnProbeChange)
+	start("changes", m.forwardChanges)
+	start("systemd", m.updateSystemdStatus)
 	start("reach", m.reach.Run)
 	if m.writes != nil {
 		start("writes", m.writes.Run)
 	}
 	if m.reloader != nil {
 		start("reload", m.reloader.Run)
-		start("faults", m.tellFaults)
+		start("faults", m.reportFileProblems)
 	}
 	if m.agent != nil {
 		start("agent", m.agent.Run)
@@ -374,7 +374,7 @@ func (m *member) run(ctx context.Context) error {
 		start("disk", m.keeper.Run)
 	}
 	if m.addresses != nil {
-		start("links", m.tellLinks)
+		start("links", m.nudgeOnLinkChange)
 	}
 	if m.operator != nil {
 		start("pcp", m.operator.Run)
@@ -390,23 +390,23 @@ func (m *member) run(ctx context.Context) error {
 	defer release()
 	clients, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	defer context.AfterFunc(under, cancel)()
+	defer context.AfterFunc(background, cancel)()
 	parts.Go(func() error {
 		defer stop()
 		err := m.serve(clients)
-		m.handOver(under)
+		m.transferLeadership(background)
 		return err
 	})
 	parts.Go(func() error {
 		select {
 		case <-ctx.Done():
-			m.moveServerAtShutdown(under)
-			if m.leave(under) {
+			m.moveServerAtShutdown(background)
+			if m.releaseAddresses(background) {
 				release()
 				<-released
 			}
 			cancel()
-		case <-under.Done():
+		case <-background.Done():
 		}
 		return nil
 	})
@@ -422,7 +422,7 @@ func (m *member) run(ctx context.Context) error {
 }
 
 // holdAddresses manages the virtual IPs until ctx is canceled.
-func (m *member) hold(ctx context.Context) error {
+func (m *member) holdAddresses(ctx context.Context) error {
 	if m.addresses == nil {
 		return nil
 	}
@@ -438,7 +438,7 @@ func (m *member) serve(ctx context.Context) error {
 		<-ctx.Done()
 		return nil
 	}
-	known := time.NewTimer(firstState)
+	known := time.NewTimer(firstStateWait)
 	defer known.Stop()
 	select {
 	case <-m.watchdog.Ready():
@@ -463,4 +463,4 @@ func (m *member) serving() <-chan struct{} {
 
 // firstStateWait is how long a starting member waits for the cluster state before it accepts clients. Without
 // the state it knows no servers and would refuse them.
-const firstState = 2 * time.Second
+const firstStateWait = 2 * time.Second

@@ -12,7 +12,7 @@ const completeTimeout = time.Second
 
 // completeNode offers the server names as shell completions for the first argument.
 func (c *console) completeNode(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
-	if len(args) > 0 || c.check(cmd.Flags().Changed) != nil {
+	if len(args) > 0 || c.checkFlags(cmd.Flags().Changed) != nil {
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
 	client, err := c.client()

@@ -18,11 +18,11 @@ import (
 
 // confirmer prompts for confirmation before an irreversible command. It prompts only on a terminal, so
 // scripts are never blocked.
-type asker struct {
-	in     io.Reader
-	out    io.Writer
-	person bool // true if both in and out are terminals
-	yes    bool // true if --yes was given
+type confirmer struct {
+	in          io.Reader
+	out         io.Writer
+	interactive bool // true if both in and out are terminals
+	yes         bool // true if --yes was given
 }
 
 // errNotConfirmed is returned if the operator declines the prompt.
@@ -30,21 +30,21 @@ var errNotConfirmed = errors.New("nothing was changed")
 
 // confirmable adds the --yes flag to cmd and returns cmd.
 func (c *console) confirmable(cmd *cobra.Command) *cobra.Command {
-	cmd.Flags().BoolVarP(&c.ask.yes, "yes", "y", false, "do not ask; nobody is asked without a terminal")
+	cmd.Flags().BoolVarP(&c.prompt.yes, "yes", "y", false, "do not ask; nobody is asked without a terminal")
 	return cmd
 }
 
 // newConfirmer returns a confirmer that is interactive if both in and out are terminals.
-func newAsker(in io.Reader, out io.Writer, yes bool) asker {
+func newConfirmer(in io.Reader, out io.Writer, yes bool) confirmer {
 	i, _ := in.(*os.File)
 	o, _ := out.(*os.File)
-	return asker{in: in, out: out, person: terminalWidth(i) > 0 && terminalWidth(o) > 0, yes: yes}
+	return confirmer{in: in, out: out, interactive: terminalWidth(i) > 0 && terminalWidth(o) > 0, yes: yes}
 }
 
 // confirm shows the prompt that question returns, and returns errNotConfirmed unless the operator agrees. It
 // skips an empty prompt, which means that the command itself will report an error.
-func (a *asker) confirm(question func() string) error {
-	if a.yes || !a.person {
+func (a *confirmer) confirm(question func() string) error {
+	if a.yes || !a.interactive {
 		return nil
 	}
 	text := question()
@@ -62,7 +62,7 @@ func (a *asker) confirm(question func() string) error {
 
 // recoverPrompt returns the confirmation prompt for rebuilding node. It returns "" if node is unknown or the
 // primary, or if the query fails.
-func recoverQuestion(ctx context.Context, client *pcp.Client, node string) string {
+func recoverPrompt(ctx context.Context, client *pcp.Client, node string) string {
 	nodes, err := client.Nodes(ctx)
 	if err != nil {
 		return ""
@@ -89,7 +89,7 @@ func recoverQuestion(ctx context.Context, client *pcp.Client, node string) strin
 
 // promotePrompt returns the confirmation prompt for a switchover to node. Unless waits is true, the prompt
 // lists the long transactions that the switchover would abort.
-func promoteQuestion(ctx context.Context, client *pcp.Client, node string, waits bool) string {
+func promotePrompt(ctx context.Context, client *pcp.Client, node string, waits bool) string {
 	nodes, err := client.Nodes(ctx)
 	if err != nil {
 		return ""

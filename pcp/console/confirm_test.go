@@ -13,16 +13,16 @@ import (
 func TestConfirm(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
-		asker  asker
+		asker  confirmer
 		answer string
 		asked  bool
 		err    error
 	}{
-		{"a script", asker{}, "", false, nil},
-		{"with --yes", asker{person: true, yes: true}, "", false, nil},
-		{"yes", asker{person: true}, "y\n", true, nil},
-		{"enter", asker{person: true}, "\n", true, errNotConfirmed},
-		{"end of input", asker{person: true}, "", true, errNotConfirmed},
+		{"a script", confirmer{}, "", false, nil},
+		{"with --yes", confirmer{interactive: true, yes: true}, "", false, nil},
+		{"yes", confirmer{interactive: true}, "y\n", true, nil},
+		{"enter", confirmer{interactive: true}, "\n", true, errNotConfirmed},
+		{"end of input", confirmer{interactive: true}, "", true, errNotConfirmed},
 	} {
 		var out strings.Builder
 		tt.asker.in, tt.asker.out = strings.NewReader(tt.answer), &out
@@ -35,12 +35,12 @@ func TestConfirm(t *testing.T) {
 
 // TestQuestions checks that the prompts describe what would be lost.
 func TestQuestions(t *testing.T) {
-	socket := answers{
-		"GET /v1/nodes": says(`[{"name":"h1","status":"up","role":"primary"},{"name":"h2","status":"up","role":"standby","lag_bytes":0},
+	socket := fakeAPI{
+		"GET /v1/nodes": respondWith(`[{"name":"h1","status":"up","role":"primary"},{"name":"h2","status":"up","role":"standby","lag_bytes":0},
 			{"name":"h3","status":"down","role":"standby"}]`),
 		"GET /v1/sessions?all=1": func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Pgproxy-Absent", "{}")
-			says(`[{"member":"h3","id":46,"user":"app","database":"app","application_name":"nightly","state":"active","backend":"h1",
+			respondWith(`[{"member":"h3","id":46,"user":"app","database":"app","application_name":"nightly","state":"active","backend":"h1",
 				"state_seconds":2,"transaction_seconds":12,"statement":"INSERT INTO demo"}]`)(w, r)
 		},
 	}.serve(t)
@@ -50,17 +50,17 @@ func TestQuestions(t *testing.T) {
 	}
 	defer client.Close()
 	for want, got := range map[string]string{
-		"h2 is a healthy standby, 0 B behind. Replace its data by a new copy of h1?": recoverQuestion(t.Context(), client, "h2"),
-		"h3 is down. Replace its data by a new copy of h1?":                          recoverQuestion(t.Context(), client, "h3"),
-		"Make h2 the primary instead of h1?":                                         promoteQuestion(t.Context(), client, "h2", true),
+		"h2 is a healthy standby, 0 B behind. Replace its data by a new copy of h1?": recoverPrompt(t.Context(), client, "h2"),
+		"h3 is down. Replace its data by a new copy of h1?":                          recoverPrompt(t.Context(), client, "h3"),
+		"Make h2 the primary instead of h1?":                                         promotePrompt(t.Context(), client, "h2", true),
 		"These transactions end unless they are done in time; --wait 5m waits for them:\n" +
-			"  h3/46 app@app nightly 12.0s INSERT INTO demo\nMake h2 the primary instead of h1?": promoteQuestion(t.Context(), client, "h2", false),
+			"  h3/46 app@app nightly 12.0s INSERT INTO demo\nMake h2 the primary instead of h1?": promotePrompt(t.Context(), client, "h2", false),
 	} {
 		if got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}
-	if got := recoverQuestion(t.Context(), client, "h9") + recoverQuestion(t.Context(), client, "h1") + promoteQuestion(t.Context(), client, "h1", false); got != "" {
+	if got := recoverPrompt(t.Context(), client, "h9") + recoverPrompt(t.Context(), client, "h1") + promotePrompt(t.Context(), client, "h1", false); got != "" {
 		t.Errorf("%q is asked about an order that is refused", got)
 	}
 }

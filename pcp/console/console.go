@@ -17,7 +17,7 @@ type console struct {
 	program string
 	out     io.Writer
 	notes   io.Writer // standard error, for messages that are not part of the result
-	ask     asker
+	prompt  confirmer
 	target  pcp.Target
 	format  string
 }
@@ -38,13 +38,13 @@ func (c *console) flags(root *cobra.Command) {
 	f.StringVarP(&c.format, "output", "o", formatTable, "table or json")
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		c.program, c.notes = cmd.Root().Name(), cmd.ErrOrStderr()
-		c.ask = newAsker(cmd.InOrStdin(), c.notes, c.ask.yes)
-		return c.check(cmd.Flags().Changed)
+		c.prompt = newConfirmer(cmd.InOrStdin(), c.notes, c.prompt.yes)
+		return c.checkFlags(cmd.Flags().Changed)
 	}
 }
 
 // checkFlags rejects conflicting flags and completes c.target from the environment and the defaults.
-func (c *console) check(given func(flag string) bool) error {
+func (c *console) checkFlags(given func(flag string) bool) error {
 	remote := given("host") || given("port")
 	if socket, host := os.Getenv("PGPROXY_SOCKET"), os.Getenv("PGPROXY_HOST"); !given("socket") && !given("host") {
 		switch {
@@ -101,14 +101,14 @@ func (c *console) note(text string) {
 // 80 columns.
 func (c *console) view() view {
 	v := view{now: time.Now()}
-	if width := terminalWidth(c.file()); width > 0 {
+	if width := terminalWidth(c.outputFile()); width > 0 {
 		v.width = max(width, 80)
 	}
 	return v
 }
 
 // printJSON writes v as JSON. With an empty indent it writes a single line.
-func (c *console) value(v any, indent string) error {
+func (c *console) printJSON(v any, indent string) error {
 	e := json.NewEncoder(c.out)
 	e.SetEscapeHTML(false)
 	e.SetIndent("", indent)
@@ -119,15 +119,15 @@ func (c *console) value(v any, indent string) error {
 }
 
 // printResult writes the result message of a command in the selected format.
-func (c *console) done(sentence string) error {
+func (c *console) printResult(sentence string) error {
 	if c.json() {
-		return c.value(map[string]string{"done": sentence}, "")
+		return c.printJSON(map[string]string{"done": sentence}, "")
 	}
 	return c.print(printable(sentence) + "\n")
 }
 
 // outputFile returns standard output if it is an *os.File, or nil.
-func (c *console) file() *os.File {
+func (c *console) outputFile() *os.File {
 	f, _ := c.out.(*os.File)
 	return f
 }

@@ -21,14 +21,14 @@ type eventFilter struct {
 }
 
 // matches reports whether e satisfies the node and since conditions of the filter.
-func (f eventFilter) takes(e pcp.Event, now time.Time) bool {
+func (f eventFilter) matches(e pcp.Event, now time.Time) bool {
 	return (f.node == "" || e.Backend == f.node) && (f.since == 0 || now.Sub(e.At) <= f.since)
 }
 
-func (f eventFilter) choose(all []pcp.Event, now time.Time) []pcp.Event {
+func (f eventFilter) apply(all []pcp.Event, now time.Time) []pcp.Event {
 	chosen := []pcp.Event{}
 	for _, e := range all {
-		if f.takes(e, now) {
+		if f.matches(e, now) {
 			chosen = append(chosen, e)
 		}
 	}
@@ -68,7 +68,7 @@ func (c *console) eventsCommand() *cobra.Command {
 			if len(args) == 1 {
 				return nil
 			}
-			return arguments()(cmd, args)
+			return exactArgs()(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if f.since < 0 || f.last < 0 {
@@ -80,12 +80,12 @@ func (c *console) eventsCommand() *cobra.Command {
 			if follow {
 				return c.followEvents(cmd.Context(), f)
 			}
-			return ask(cmd.Context(), c, func(client *pcp.Client, ctx context.Context) ([]pcp.Event, error) {
+			return runQuery(cmd.Context(), c, func(client *pcp.Client, ctx context.Context) ([]pcp.Event, error) {
 				all, err := client.Events(ctx)
 				if unknown := f.checkNode(ctx, client, all); unknown != nil {
 					return nil, unknown
 				}
-				return f.choose(all, time.Now()), err
+				return f.apply(all, time.Now()), err
 			}, eventLines)
 		},
 	}
@@ -106,10 +106,10 @@ func (c *console) followEvents(ctx context.Context, f eventFilter) error {
 		}
 		return client.FollowEvents(ctx, func(e pcp.Event) error {
 			switch {
-			case !f.takes(e, began):
+			case !f.matches(e, began):
 				return nil
 			case c.json():
-				return c.value(e, "")
+				return c.printJSON(e, "")
 			}
 			return c.print(eventLine(e))
 		})
@@ -144,15 +144,15 @@ unanswered, or from the order, until the new one took them. LOST are the committ
 that the new one did not get, and the log that is discarded with them. Where that is unknown, as
 until the old primary is back, a line below says why. A change from a server to itself is an
 interruption.`,
-		Args: arguments(),
+		Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return ask(cmd.Context(), c, (*pcp.Client).History, historyTable)
+			return runQuery(cmd.Context(), c, (*pcp.Client).History, historyTable)
 		},
 	}
 }
 
 // changeReason returns a short description of the cause of a history entry.
-func whyChanged(c pcp.Change) string {
+func changeReason(c pcp.Change) string {
 	switch {
 	case c.By != "":
 		return c.Kind + " by " + c.By
@@ -165,18 +165,18 @@ func whyChanged(c pcp.Change) string {
 func historyTable(changes []pcp.Change, v view) string {
 	columns := []column{
 		{name: "WHEN"},
-		{name: "FROM", least: 6},
-		{name: "TO", least: 6},
-		{name: "TL", right: true, drop: 1},
-		{name: "NO WRITES", right: true},
-		{name: "LOST", right: true},
-		{name: "WHY", least: 30, text: true},
+		{name: "FROM", minWidth: 6},
+		{name: "TO", minWidth: 6},
+		{name: "TL", alignRight: true, dropOrder: 1},
+		{name: "NO WRITES", alignRight: true},
+		{name: "LOST", alignRight: true},
+		{name: "WHY", minWidth: 30, cutAtEnd: true},
 	}
 	rows, unknown := make([][]string, len(changes)), ""
 	for i, c := range changes {
 		lost, pause := "unknown", "unknown"
 		if c.From != "" && c.Unknown != "" {
-			unknown += fmt.Sprintf("what the change of %s has lost is unknown: %s\n", stamp(c.At), printable(c.Unknown))
+			unknown += fmt.Sprintf("what the change of %s has lost is unknown: %s\n", timestamp(c.At), printable(c.Unknown))
 		}
 		if l := c.Lost; l != nil && l.Transactions == 0 {
 			lost = "nothing"
@@ -187,7 +187,7 @@ func historyTable(changes []pcp.Change, v view) string {
 		if c.From != "" && (c.Kind != "unknown" || c.NoWrites > 0) {
 			pause = seconds(c.NoWrites)
 		}
-		rows[i] = []string{stamp(c.At), cmp.Or(c.From, "none"), c.To, decimal(c.Timeline), pause, lost, whyChanged(c)}
+		rows[i] = []string{timestamp(c.At), cmp.Or(c.From, "none"), c.To, decimal(c.Timeline), pause, lost, changeReason(c)}
 	}
 	if unknown != "" {
 		unknown = "\n" + unknown

@@ -40,7 +40,7 @@ func (s clusterStatus) Problems() (problems, notes []Problem) {
 			since[[2]string{n.Name}] = &n.Since
 		}
 	}
-	lines := func(all []trouble) []Problem {
+	lines := func(all []statusProblem) []Problem {
 		lines := []Problem{}
 		for _, t := range all {
 			p := Problem{Kind: t.Kind, Text: printable(pcp.Brief(t.String())), Node: t.Node, Since: since[[2]string{t.Node + t.Member, t.Reason}]}

@@ -13,16 +13,16 @@ import (
 const pgpoolPrefix = "pcp_"
 
 // pgpoolAliases maps a command to the name of the equivalent pgpool-II tool, without pgpoolPrefix.
-var pgpoolWords = map[string]string{
+var pgpoolAliases = map[string]string{
 	"nodes": "node_info", "health": "health_check_stats", "sessions": "proc_info", "watchdog": "watchdog_info",
 	"attach": "attach_node", "detach": "detach_node", "promote": "promote_node", "recover": "recovery_node",
 	"reload": "reload_config", "stop": "stop_pgpool",
 }
 
 // isPgpoolAlias reports whether word is one of pgpoolAliases, with or without pgpoolPrefix.
-func isPgpools(word string) bool {
+func isPgpoolAlias(word string) bool {
 	word = strings.TrimPrefix(word, pgpoolPrefix)
-	for _, theirs := range pgpoolWords {
+	for _, theirs := range pgpoolAliases {
 		if word == theirs {
 			return true
 		}
@@ -32,8 +32,8 @@ func isPgpools(word string) bool {
 
 // stripNodeFlag removes -n and --node-id from a command line that uses a pgpool-II alias, so that the node
 // number becomes a positional argument.
-func fromPgpool(args []string) []string {
-	if !slices.ContainsFunc(args, isPgpools) {
+func stripNodeFlag(args []string) []string {
+	if !slices.ContainsFunc(args, isPgpoolAlias) {
 		return args
 	}
 	args = slices.DeleteFunc(slices.Clone(args), func(a string) bool { return a == "-n" || a == "--node-id" })
@@ -44,7 +44,7 @@ func fromPgpool(args []string) []string {
 }
 
 // findNode returns the backend with the given name or, as in pgpool-II, with the given index.
-func nodeOf(ctx context.Context, client *pcp.Client, id string) (pcp.Node, error) {
+func findNode(ctx context.Context, client *pcp.Client, id string) (pcp.Node, error) {
 	nodes, err := client.Nodes(ctx)
 	if err != nil {
 		return pcp.Node{}, err

@@ -53,21 +53,21 @@ func Commands() []*cobra.Command {
 // tests can call it.
 func run(ctx context.Context, program, version string, args []string, stdout, stderr io.Writer) int {
 	root := newRootCommand(program, version, stdout)
-	root.SetArgs(fromPgpool(args))
+	root.SetArgs(stripNodeFlag(args))
 	root.SetOut(stdout)
 	root.SetErr(stderr)
-	return report(program, root.ExecuteContext(ctx), stderr)
+	return reportError(program, root.ExecuteContext(ctx), stderr)
 }
 
 // reportError prints err on one line, unless it was already printed, and returns the exit status.
-func report(program string, err error, stderr io.Writer) int {
+func reportError(program string, err error, stderr io.Writer) int {
 	if err == nil || errors.Is(err, syscall.EPIPE) { // EPIPE means that the reader, such as head, has finished
 		return exitOK
 	}
-	if _, said := errors.AsType[saidError](err); !said {
+	if _, said := errors.AsType[printedError](err); !said {
 		fmt.Fprintf(stderr, "%s: %s\n", program, printable(strings.Join(strings.Fields(err.Error()), " ")))
 	}
-	if _, unknown := errors.AsType[statusError](err); unknown {
+	if _, unknown := errors.AsType[unknownStatusError](err); unknown {
 		return exitUnknown
 	}
 	if _, ok := errors.AsType[usageError](err); ok {
@@ -78,9 +78,9 @@ func report(program string, err error, stderr io.Writer) int {
 
 // printedError wraps an error that is already part of the output, so that reportError does not print it
 // again.
-type saidError struct{ error }
+type printedError struct{ error }
 
-func (e saidError) Unwrap() error { return e.error }
+func (e printedError) Unwrap() error { return e.error }
 
 // usageError wraps an error in the command line. It results in exitUsage.
 type usageError struct{ error }
@@ -145,10 +145,10 @@ func newRootCommand(program, version string, stdout io.Writer) *cobra.Command {
 		return usage("%w; see %s --help", err, cmd.CommandPath())
 	})
 	c.flags(root)
-	root.AddCommand(c.questions()...)
-	root.AddCommand(c.orders()...)
+	root.AddCommand(c.queryCommands()...)
+	root.AddCommand(c.controlCommands()...)
 	for _, cmd := range root.Commands() {
-		if word := pgpoolWords[cmd.Name()]; word != "" {
+		if word := pgpoolAliases[cmd.Name()]; word != "" {
 			cmd.Aliases = append(cmd.Aliases, word, pgpoolPrefix+word)
 		}
 		switch cmd.Name() {
@@ -163,7 +163,7 @@ func newRootCommand(program, version string, stdout io.Writer) *cobra.Command {
 		root.AddCommand(&cobra.Command{
 			Use:   "version",
 			Short: "Print the version, the commit and the Go version",
-			Args:  arguments(),
+			Args:  exactArgs(),
 			RunE:  func(*cobra.Command, []string) error { return c.print(root.Version + "\n") },
 		})
 	}
@@ -171,7 +171,7 @@ func newRootCommand(program, version string, stdout io.Writer) *cobra.Command {
 }
 
 // foreignCommands maps commands of PgBouncer, pgpool-II and Patroni to a hint about the pgproxy equivalent.
-var otherWords = map[string]string{
+var foreignCommands = map[string]string{
 	"show": "a command of its own, such as pools or sessions", "clients": "sessions", "servers": "nodes", "databases": "pools",
 	"stats": "pools", "lists": "pools", "wait": "pause --wait 30s", "enable": "failover on", "disable": "failover off",
 	"members": "watchdog", "leader": "status", "cluster": "status", "info": "status", "log": "events", "topology": "nodes", "restart": "detach NODE, pg_ctl restart, attach NODE", "reconnect": "kill SESSION",
@@ -182,12 +182,12 @@ var otherWords = map[string]string{
 // OurWord returns a hint about the pgproxy equivalent of a PgBouncer, pgpool-II or Patroni command, or "" if
 // there is no hint.
 func OurWord(theirs string) string {
-	return otherWords[strings.TrimPrefix(strings.ToLower(theirs), pgpoolPrefix)]
+	return foreignCommands[strings.TrimPrefix(strings.ToLower(theirs), pgpoolPrefix)]
 }
 
 // exactArgs returns a validator that requires one argument for each name. It reports a mismatch as a
 // usageError.
-func arguments(names ...string) cobra.PositionalArgs {
+func exactArgs(names ...string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		switch {
 		case len(args) < len(names):

@@ -31,10 +31,10 @@ func TestMain(m *testing.M) {
 }
 
 // fakeAPI is an operator API server with fixed handlers, keyed by method and path.
-type answers map[string]http.HandlerFunc
+type fakeAPI map[string]http.HandlerFunc
 
 // serve serves the API on a Unix socket until the test ends.
-func (a answers) serve(t *testing.T) (socket string) {
+func (a fakeAPI) serve(t *testing.T) (socket string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "pcp")
 	if err != nil {
@@ -59,7 +59,7 @@ func (a answers) serve(t *testing.T) (socket string) {
 	return socket
 }
 
-func (a answers) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (a fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if h := a[r.Method+" "+r.URL.RequestURI()]; h != nil {
 		h(w, r)
 		return
@@ -68,7 +68,7 @@ func (a answers) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // respondWith returns a handler that writes and flushes the given lines.
-func says(lines ...string) http.HandlerFunc {
+func respondWith(lines ...string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		for _, l := range lines {
 			_, _ = io.WriteString(w, l+"\n")
@@ -78,21 +78,21 @@ func says(lines ...string) http.HandlerFunc {
 }
 
 // respondError returns a handler that responds with an error.
-func fails(text string) http.HandlerFunc {
+func respondError(text string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		http.Error(w, `{"error":"`+text+`"}`, http.StatusConflict)
 	}
 }
 
 // expectBody returns a handler that responds with done if the request has the given body.
-func wants(body, done string) http.HandlerFunc {
+func expectBody(body, done string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		got, err := io.ReadAll(r.Body)
 		if err != nil || string(got) != body {
 			http.Error(w, fmt.Sprintf(`{"error":"body %q, %v"}`, got, err), http.StatusBadRequest)
 			return
 		}
-		says(`{"done":"`+done+`"}`)(w, r)
+		respondWith(`{"done":"`+done+`"}`)(w, r)
 	}
 }
 
@@ -190,20 +190,20 @@ func TestHelp(t *testing.T) {
 }
 
 func TestOrders(t *testing.T) {
-	socket := answers{
-		"POST /v1/attach":          wants(`{"node":"h2"}`, "attached"),
-		"POST /v1/detach":          wants(`{"node":"h2"}`, "detached"),
-		"POST /v1/promote":         wants(`{"node":"h2"}`, "promoted"),
-		"POST /v1/recover":         wants(`{"node":"h2","in_place":true}`, "recovered"),
-		"POST /v1/failover":        wants(`{"on":false}`, "off"),
-		"POST /v1/watchdog/add":    wants(`{"name":"h4","address":"h4:9000","witness":true}`, "added"),
-		"POST /v1/watchdog/remove": wants(`{"name":"h4"}`, "removed"),
-		"POST /v1/vip/move":        wants(`{"address":"10.77.0.100","member":"h2"}`, "moved"),
-		"POST /v1/pause":           wants(`{"wait_seconds":90}`, "paused"),
-		"POST /v1/resume":          wants(`{}`, "resumed"),
-		"POST /v1/reload":          wants(`{}`, "reloaded"),
-		"POST /v1/kill":            wants(`{"session":7}`, "killed"),
-		"POST /v1/stop":            wants(`{}`, "stopped"),
+	socket := fakeAPI{
+		"POST /v1/attach":          expectBody(`{"node":"h2"}`, "attached"),
+		"POST /v1/detach":          expectBody(`{"node":"h2"}`, "detached"),
+		"POST /v1/promote":         expectBody(`{"node":"h2"}`, "promoted"),
+		"POST /v1/recover":         expectBody(`{"node":"h2","in_place":true}`, "recovered"),
+		"POST /v1/failover":        expectBody(`{"on":false}`, "off"),
+		"POST /v1/watchdog/add":    expectBody(`{"name":"h4","address":"h4:9000","witness":true}`, "added"),
+		"POST /v1/watchdog/remove": expectBody(`{"name":"h4"}`, "removed"),
+		"POST /v1/vip/move":        expectBody(`{"address":"10.77.0.100","member":"h2"}`, "moved"),
+		"POST /v1/pause":           expectBody(`{"wait_seconds":90}`, "paused"),
+		"POST /v1/resume":          expectBody(`{}`, "resumed"),
+		"POST /v1/reload":          expectBody(`{}`, "reloaded"),
+		"POST /v1/kill":            expectBody(`{"session":7}`, "killed"),
+		"POST /v1/stop":            expectBody(`{}`, "stopped"),
 	}.serve(t)
 	for want, args := range map[string]string{
 		"attached": "attach h2", "detached": "detach h2", "promoted": "promote h2", "recovered": "recover h2 --in-place",
@@ -224,10 +224,10 @@ func TestOrders(t *testing.T) {
 // TestPgpoolWords checks that the names of pgpool-II's tools and its node numbers work as they do in
 // pgpool-II.
 func TestPgpoolWords(t *testing.T) {
-	socket := answers{
-		"GET /v1/nodes":   says(`[{"name":"h1"},{"name":"h2"}]`),
-		"POST /v1/attach": wants(`{"node":"h2"}`, "attached"),
-		"POST /v1/reload": wants(`{}`, "reloaded"),
+	socket := fakeAPI{
+		"GET /v1/nodes":   respondWith(`[{"name":"h1"},{"name":"h2"}]`),
+		"POST /v1/attach": expectBody(`{"node":"h2"}`, "attached"),
+		"POST /v1/reload": expectBody(`{}`, "reloaded"),
 	}.serve(t)
 	for args, want := range map[string]string{
 		"attach_node 1": "attached", "pcp_attach_node -n 1": "attached", "attach_node h2": "attached", "pcp_reload_config": "reloaded",
@@ -245,9 +245,9 @@ func TestPgpoolWords(t *testing.T) {
 
 // TestProfile checks that the profile is written to the file and the result message to standard output.
 func TestProfile(t *testing.T) {
-	socket := answers{"POST /v1/profile": func(w http.ResponseWriter, r *http.Request) {
+	socket := fakeAPI{"POST /v1/profile": func(w http.ResponseWriter, r *http.Request) {
 		if body, _ := io.ReadAll(r.Body); string(body) == `{"seconds":2.5}` {
-			says(`{"item":"cHByb2Y="}`, `{"done":"profiled"}`)(w, r)
+			respondWith(`{"item":"cHByb2Y="}`, `{"done":"profiled"}`)(w, r)
 		}
 	}}.serve(t)
 	file := filepath.Join(t.TempDir(), "cpu.pprof")
@@ -266,14 +266,14 @@ func TestProfile(t *testing.T) {
 // TestFailures checks that a failure prints one line on standard error, nothing on standard output, and exits
 // with 1.
 func TestFailures(t *testing.T) {
-	socket := answers{
-		"POST /v1/detach":     fails(`h1 is the primary`),
-		"POST /v1/attach":     fails(`two\nlines`),
-		"POST /v1/recover":    says(`{"error":"the recovery of h2 has failed: no space left on device"}`),
-		"POST /v1/promote":    says(`{}`),
-		"GET /v1/health":      says(`<html>`),
-		"GET /v1/events":      says(`[{"backend":"old","text":"removed"}]`),
-		"GET /v1/nodes":       says(`[{"name":"h1"},{"name":"h2"}]`),
+	socket := fakeAPI{
+		"POST /v1/detach":     respondError(`h1 is the primary`),
+		"POST /v1/attach":     respondError(`two\nlines`),
+		"POST /v1/recover":    respondWith(`{"error":"the recovery of h2 has failed: no space left on device"}`),
+		"POST /v1/promote":    respondWith(`{}`),
+		"GET /v1/health":      respondWith(`<html>`),
+		"GET /v1/events":      respondWith(`[{"backend":"old","text":"removed"}]`),
+		"GET /v1/nodes":       respondWith(`[{"name":"h1"},{"name":"h2"}]`),
 		"GET /v1/pools?all=1": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) },
 	}.serve(t)
 	for _, tt := range []struct{ args, want string }{
@@ -306,9 +306,9 @@ func TestFailures(t *testing.T) {
 // TestCutOff checks that the output of a member without a majority begins with a warning, and that the exit
 // status is not 0.
 func TestCutOff(t *testing.T) {
-	socket := answers{"GET /v1/nodes": func(w http.ResponseWriter, r *http.Request) {
+	socket := fakeAPI{"GET /v1/nodes": func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Pgproxy-Cut-Off", `{"member":"h1","since":"2026-03-01T12:00:00Z","primary":"h1","others":["h2","h3"]}`)
-		says(`[{"name":"h1","address":"10.77.0.11:5432","status":"up","role":"unknown","was":"primary"}]`)(w, r)
+		respondWith(`[{"name":"h1","address":"10.77.0.11:5432","status":"up","role":"unknown","was":"primary"}]`)(w, r)
 	}}.serve(t)
 	const notice = "h1 HAS NO MAJORITY since 2026-03-01 12:00:00 UTC: h1 was the primary then, another one may have been promoted. Ask h2 or h3.\n"
 	status, stdout, stderr := operate(t.Context(), "--socket", socket, "nodes")
@@ -329,9 +329,9 @@ func TestCutOff(t *testing.T) {
 // error.
 func TestNodesInAPipe(t *testing.T) {
 	const primary = `{"name":"h1","address":"h1:5432","status":"up","role":"primary","since":"2026-03-01T12:00:00Z"}`
-	socket := answers{
-		"GET /v1/nodes": says("[" + primary + "]"), "GET /v1/health": says("[" + primary + "]"),
-		"GET /v1/watchdog": says(`{"leader":"h1","quorum":true,"failover":false,"members":[{"name":"h3","state":"lost"}]}`),
+	socket := fakeAPI{
+		"GET /v1/nodes": respondWith("[" + primary + "]"), "GET /v1/health": respondWith("[" + primary + "]"),
+		"GET /v1/watchdog": respondWith(`{"leader":"h1","quorum":true,"failover":false,"members":[{"name":"h3","state":"lost"}]}`),
 	}.serve(t)
 	status, stdout, stderr := operate(t.Context(), "--socket", socket, "nodes")
 	if status != exitOK || !strings.HasPrefix(stdout, "NAME ") || strings.Count(stdout, "\n") != 2 ||
@@ -347,31 +347,31 @@ func TestStatus(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return says(string(data))
+		return respondWith(string(data))
 	}
 	const healthy = `{"name":"h1","address":"h1:5432","status":"up","role":"primary","since":"2026-03-01T12:00:00Z"}`
 	for _, tt := range []struct {
 		name    string
-		server  answers
+		server  fakeAPI
 		status  int
 		contain string
 	}{
-		{"well", answers{
-			"GET /v1/nodes": says("[" + healthy + "]"), "GET /v1/health": says("[" + healthy + "]"),
-			"GET /v1/watchdog": says(`{"leader":"h1","quorum":true,"failover":true,"members":[{"name":"h1","state":"leader","vip":["10.77.0.100/24"]}]}`),
+		{"well", fakeAPI{
+			"GET /v1/nodes": respondWith("[" + healthy + "]"), "GET /v1/health": respondWith("[" + healthy + "]"),
+			"GET /v1/watchdog": respondWith(`{"leader":"h1","quorum":true,"failover":true,"members":[{"name":"h1","state":"leader","vip":["10.77.0.100/24"]}]}`),
 		}, exitOK, "; 10.77.0.100/24 on h1\n"},
-		{"trouble", answers{
+		{"trouble", fakeAPI{
 			"GET /v1/nodes": answer("nodes.json"), "GET /v1/health": answer("health.json"), "GET /v1/watchdog": answer("watchdog.json"),
 		}, exitFailure, "\nmember h3 is lost\n"},
-		{"a standby does not stream", answers{
-			"GET /v1/nodes":  says("[" + healthy + `,{"name":"h2","status":"up","role":"standby","why":"it does not stream from h1; its log says why"}]`),
-			"GET /v1/health": says("[" + healthy + `,{"name":"h2","status":"up","alive":true,"ready":true}]`), "GET /v1/watchdog": says(`{"quorum":true}`),
+		{"a standby does not stream", fakeAPI{
+			"GET /v1/nodes":  respondWith("[" + healthy + `,{"name":"h2","status":"up","role":"standby","why":"it does not stream from h1; its log says why"}]`),
+			"GET /v1/health": respondWith("[" + healthy + `,{"name":"h2","status":"up","alive":true,"ready":true}]`), "GET /v1/watchdog": respondWith(`{"quorum":true}`),
 		}, exitFailure, "\nh2: it does not stream from h1; its log says why\n"},
-		{"a server runs again", answers{
-			"GET /v1/nodes":  says("[" + healthy + `,{"name":"h2","status":"down","role":"standby","why":"it runs again, and does not stream from h1"}]`),
-			"GET /v1/health": says("[" + healthy + `,{"name":"h2","status":"down","alive":true,"ready":true}]`), "GET /v1/watchdog": says(`{"quorum":true}`),
+		{"a server runs again", fakeAPI{
+			"GET /v1/nodes":  respondWith("[" + healthy + `,{"name":"h2","status":"down","role":"standby","why":"it runs again, and does not stream from h1"}]`),
+			"GET /v1/health": respondWith("[" + healthy + `,{"name":"h2","status":"down","alive":true,"ready":true}]`), "GET /v1/watchdog": respondWith(`{"quorum":true}`),
 		}, exitFailure, "\nh2: it runs again, and does not stream from h1\n"},
-		{"silent", answers{}, exitUnknown, ""},
+		{"silent", fakeAPI{}, exitUnknown, ""},
 	} {
 		socket := tt.server.serve(t)
 		t.Setenv("PGPROXY_SOCKET", socket)
@@ -384,11 +384,11 @@ func TestStatus(t *testing.T) {
 
 // TestOtherWords checks the aliases for users of patronictl.
 func TestOtherWords(t *testing.T) {
-	t.Setenv("PGPROXY_SOCKET", answers{
-		"GET /v1/nodes":    says(`[{"name":"h2","role":"standby"}]`),
-		"GET /v1/watchdog": says(`{"failover":true}`),
-		"POST /v1/promote": wants(`{"node":"h2"}`, "promoted"),
-		"POST /v1/recover": wants(`{"node":"h2"}`, "recovered"),
+	t.Setenv("PGPROXY_SOCKET", fakeAPI{
+		"GET /v1/nodes":    respondWith(`[{"name":"h2","role":"standby"}]`),
+		"GET /v1/watchdog": respondWith(`{"failover":true}`),
+		"POST /v1/promote": expectBody(`{"node":"h2"}`, "promoted"),
+		"POST /v1/recover": expectBody(`{"node":"h2"}`, "recovered"),
 	}.serve(t))
 	for args, want := range map[string]string{"list": "NAME ", "switchover h2": "promoted\n", "failover": "failover is on\n", "reinit h2": "recovered\n", "--version": "pgproxy ", "version": "pgproxy "} {
 		if status, stdout, stderr := operate(t.Context(), strings.Fields(args)...); status != exitOK || !strings.HasPrefix(stdout, want) {

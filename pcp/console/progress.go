@@ -10,11 +10,11 @@ import (
 )
 
 // progressStep is the minimum progress between two lines if the output is not a terminal.
-const step = 0.05
+const progressStep = 0.05
 
 // progressBar shows the progress of a rebuild. On a terminal it redraws one line. Otherwise it prints
 // separate lines, or JSON objects with -o json.
-type bar struct {
+type progressBar struct {
 	console *console
 	node    string
 	width   int // terminal width in columns; 0 if the output is not a terminal
@@ -23,39 +23,39 @@ type bar struct {
 	lines   int
 }
 
-func (c *console) newBar(node string) *bar {
-	return &bar{console: c, node: node, width: terminalWidth(c.file())}
+func (c *console) newBar(node string) *progressBar {
+	return &progressBar{console: c, node: node, width: terminalWidth(c.outputFile())}
 }
 
 // show displays p.
-func (b *bar) show(p pcp.Progress) error {
+func (b *progressBar) show(p pcp.Progress) error {
 	switch {
 	case b.console.json():
-		return b.console.value(p, "")
+		return b.console.printJSON(p, "")
 	case b.width > 0:
 		b.drawn = true
 		return b.console.print("\r" + b.line(p, b.width-1) + "\x1b[K")
-	case b.lines > 0 && !b.worth(p):
+	case b.lines > 0 && !b.worthPrinting(p):
 		return nil
 	}
 	b.lines++
 	b.last = p
-	return b.console.print(plain(b.node, p) + "\n")
+	return b.console.print(plainProgress(b.node, p) + "\n")
 }
 
 // worthPrinting reports whether p differs enough from the last printed progress to justify another line.
-func (b *bar) worth(p pcp.Progress) bool {
+func (b *progressBar) worthPrinting(p pcp.Progress) bool {
 	if p.Task != b.last.Task || (p.Progress == nil) != (b.last.Progress == nil) {
 		return true
 	}
 	if p.Progress == nil {
 		return p.Detail != b.last.Detail
 	}
-	return math.Abs(*p.Progress-*b.last.Progress) >= step || *p.Progress >= 1 && *b.last.Progress < 1
+	return math.Abs(*p.Progress-*b.last.Progress) >= progressStep || *p.Progress >= 1 && *b.last.Progress < 1
 }
 
 // end moves the cursor to a new line if a bar was drawn.
-func (b *bar) end() error {
+func (b *progressBar) end() error {
 	if !b.drawn {
 		return nil
 	}
@@ -63,8 +63,8 @@ func (b *bar) end() error {
 }
 
 // line formats the bar for p in at most width columns.
-func (b *bar) line(p pcp.Progress, width int) string {
-	text := plain(b.node, p)
+func (b *progressBar) line(p pcp.Progress, width int) string {
+	text := plainProgress(b.node, p)
 	if p.Progress != nil {
 		const cells = 30
 		full := int(math.Round(cells * min(max(*p.Progress, 0), 1)))
@@ -79,7 +79,7 @@ func (b *bar) line(p pcp.Progress, width int) string {
 }
 
 // plainProgress formats p as text without a bar.
-func plain(node string, p pcp.Progress) string {
+func plainProgress(node string, p pcp.Progress) string {
 	parts := []string{node + ":"}
 	for _, part := range []string{p.Task, optional(p.Progress, percent), p.Detail} {
 		if part != "" && part != "-" {

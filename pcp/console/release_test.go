@@ -17,7 +17,7 @@ func TestMemberOfTheFirstRelease(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return says(string(data))
+		return respondWith(string(data))
 	}
 	strict := func(known, done string) http.HandlerFunc { // the first release rejects unknown fields
 		return func(w http.ResponseWriter, r *http.Request) {
@@ -26,11 +26,11 @@ func TestMemberOfTheFirstRelease(t *testing.T) {
 				http.Error(w, `{"error":"the request is malformed: json: unknown field \"new\""}`, http.StatusBadRequest)
 				return
 			}
-			says(`{"done":"`+done+`"}`)(w, r)
+			respondWith(`{"done":"`+done+`"}`)(w, r)
 		}
 	}
-	server := answers{
-		"GET /v1/config":   says(`{"member":"h1","file":"pgproxy.yaml","keys":{}}`),
+	server := fakeAPI{
+		"GET /v1/config":   respondWith(`{"member":"h1","file":"pgproxy.yaml","keys":{}}`),
 		"POST /v1/kill":    strict(`{"session":7}`, "session 7 is ended"),
 		"POST /v1/promote": strict(`{"node":"h2"}`, "h2 is the primary on timeline 2"),
 		"POST /v1/pause":   strict(`{}`, "paused; nothing runs on the primary through h1"),

@@ -7,7 +7,7 @@ import (
 )
 
 // readerCheckInterval is how often a stream checks whether its output pipe still has a reader.
-const unreadEvery = time.Second
+const readerCheckInterval = time.Second
 
 // screen displays successive versions of a table. On a terminal each version replaces the previous one.
 // Otherwise they are separated by empty lines.
@@ -18,7 +18,7 @@ type screen struct {
 }
 
 func (c *console) newScreen() *screen {
-	return &screen{console: c, terminal: terminalWidth(c.file()) > 0}
+	return &screen{console: c, terminal: terminalWidth(c.outputFile()) > 0}
 }
 
 // draw displays a table. On a terminal it overwrites the lines one by one to avoid flicker (ECMA-48: CUP, EL,
@@ -41,23 +41,23 @@ func (s *screen) draw(table string) error {
 
 // untilReaderGone returns a child of ctx that is also canceled when the reader of the output pipe exits. An
 // idle stream writes nothing, so it would not notice the closed pipe otherwise.
-func (c *console) untilUnread(ctx context.Context) (context.Context, context.CancelFunc) {
+func (c *console) untilReaderGone(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
-	f := c.file()
+	f := c.outputFile()
 	if f == nil {
 		return ctx, cancel
 	}
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		tick := time.NewTicker(unreadEvery)
+		tick := time.NewTicker(readerCheckInterval)
 		defer tick.Stop()
 		for {
 			select {
 			case <-ctx.Done():
 				return
 			case <-tick.C:
-				if unread(f) {
+				if readerGone(f) {
 					cancel()
 				}
 			}

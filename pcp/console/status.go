@@ -28,14 +28,14 @@ type clusterStatus struct {
 	// Tasks maps a server to the task that its agent is running, such as "rewind 60%".
 	Tasks map[string]string `json:"tasks"`
 	// Trouble lists the problems that need an operator. Notes lists conditions that do not need one yet.
-	Trouble []trouble `json:"trouble"`
-	Notes   []trouble `json:"notes"`
+	Trouble []statusProblem `json:"trouble"`
+	Notes   []statusProblem `json:"notes"`
 	// CutOff is set if the responding member has lost its majority, so the other fields may be stale.
 	CutOff *pcp.CutOff `json:"cut_off"`
 }
 
 // statusProblem is one problem or note in the status output.
-type trouble struct {
+type statusProblem struct {
 	// Kind is no_primary, operation_late, node_down, node_quarantined, node_slow, node_trouble, agent,
 	// member_lost, configuration, or the Kind of a pcp.Problem.
 	Kind   string `json:"kind"`
@@ -48,7 +48,7 @@ type trouble struct {
 	problem string
 }
 
-func (t trouble) String() string {
+func (t statusProblem) String() string {
 	switch {
 	case t.Kind == "member_lost":
 		return "member " + t.Member + " is lost"
@@ -68,19 +68,19 @@ func (c *console) statusCommand() *cobra.Command {
 
 Exit status: 0 all is well, or pgproxy is at work on it; 1 writes fail, or a person is needed;
 2 the asked member cannot tell.`,
-		Args: arguments(),
+		Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			client, err := c.client()
 			if err != nil {
-				return statusError{err}
+				return unknownStatusError{err}
 			}
 			defer client.Close()
 			s, err := readStatus(cmd.Context(), client)
 			if err != nil {
-				return statusError{err}
+				return unknownStatusError{err}
 			}
 			if c.json() {
-				err = c.value(s, "  ")
+				err = c.printJSON(s, "  ")
 			} else {
 				err = c.print(statusText(s, c.view()))
 			}
@@ -88,9 +88,9 @@ Exit status: 0 all is well, or pgproxy is at work on it; 1 writes fail, or a per
 			case err != nil:
 				return err
 			case s.CutOff != nil:
-				return saidError{statusError{s.CutOff}}
+				return printedError{unknownStatusError{s.CutOff}}
 			case len(s.Trouble) > 0:
-				return saidError{errors.New(s.Trouble[0].String())}
+				return printedError{errors.New(s.Trouble[0].String())}
 			}
 			return nil
 		},
@@ -99,15 +99,15 @@ Exit status: 0 all is well, or pgproxy is at work on it; 1 writes fail, or a per
 
 // unknownStatusError wraps an error that prevents status from determining the state of the cluster. It
 // results in exitUnknown.
-type statusError struct{ error }
+type unknownStatusError struct{ error }
 
-func (e statusError) Unwrap() error { return e.error }
+func (e unknownStatusError) Unwrap() error { return e.error }
 
 // readStatus queries the member for everything that the status command shows.
 func readStatus(ctx context.Context, client *pcp.Client) (s clusterStatus, err error) {
 	nodes, err := client.Nodes(ctx)
 	if cut, ok := errors.AsType[*pcp.CutOff](err); ok {
-		s = clusterStatus{Nodes: nodes, Tasks: map[string]string{}, Trouble: []trouble{}, Notes: []trouble{}, CutOff: cut}
+		s = clusterStatus{Nodes: nodes, Tasks: map[string]string{}, Trouble: []statusProblem{}, Notes: []statusProblem{}, CutOff: cut}
 		s.Watchdog, _ = client.Watchdog(ctx) // use the member's last known membership, even though it may be stale
 		return s, nil
 	}
@@ -146,13 +146,13 @@ func statusFor(ctx context.Context, client *pcp.Client, nodes []pcp.Node) (s clu
 	if n := len(changes); n > 0 && changes[n-1].To == s.Primary {
 		s.Change = &changes[n-1]
 	}
-	s.Trouble, s.Notes = troubles(s, health)
+	s.Trouble, s.Notes = findProblems(s, health)
 	return s, nil
 }
 
 // startingGrace is how long after it was marked down a server that is running again is shown as "starting"
 // instead of as a problem.
-const startingFor = 30 * time.Second
+const startingGrace = 30 * time.Second
 
 // taskAndProgress returns the agent's task, followed by a percentage if the task reports progress. Most tasks
 // do not.
@@ -174,22 +174,22 @@ func taskOf(h pcp.Health, since time.Time) string {
 		return taskAndProgress(a)
 	case h.Status != "down":
 		return ""
-	case a.Server == "starting", (a.Server == "standby" || a.Server == "primary") && time.Since(since) < startingFor:
+	case a.Server == "starting", (a.Server == "standby" || a.Server == "primary") && time.Since(since) < startingGrace:
 		return "starting"
 	}
 	return ""
 }
 
 // operationGrace is how long a failover or switchover may take before status reports it as a problem.
-const operationFor = time.Minute
+const operationGrace = time.Minute
 
 // reportedElsewhere lists the problem kinds that findProblems skips because the same information appears as a
 // server's reason for being down or as a member's configuration difference.
-var told = []string{"not_replaced", "file_faulty"}
+var reportedElsewhere = []string{"not_replaced", "file_faulty"}
 
 // legacyKind returns the kind that status reports for p. Three kinds map to the names that earlier releases
 // used.
-func kindOf(p pcp.Problem) string {
+func legacyKind(p pcp.Problem) string {
 	switch p.Kind {
 	case "slow":
 		return "node_slow"
@@ -200,17 +200,17 @@ func kindOf(p pcp.Problem) string {
 }
 
 // findProblems returns the problems that need an operator, and the notes that do not.
-func troubles(s clusterStatus, health []pcp.Health) (all, notes []trouble) {
-	all, notes = []trouble{}, []trouble{}
-	said := make(map[string]bool) // servers whose agent error is already covered by a listed problem
+func findProblems(s clusterStatus, health []pcp.Health) (all, notes []statusProblem) {
+	all, notes = []statusProblem{}, []statusProblem{}
+	agentErrorListed := make(map[string]bool) // servers whose agent error is already covered by a listed problem
 	for _, p := range s.Watchdog.Problems {
-		t := trouble{Kind: kindOf(p), Node: p.Node, Member: p.Member, Reason: p.Text, problem: p.Kind}
+		t := statusProblem{Kind: legacyKind(p), Node: p.Node, Member: p.Member, Reason: p.Text, problem: p.Kind}
 		if p.Kind == "recovery_waits" || p.Kind == "agent_locked_out" {
-			said[p.Node] = true
+			agentErrorListed[p.Node] = true
 		}
 		switch {
 		case p.Kind == "recovery_waits" && s.Tasks[p.Node] != "": // the agent is retrying the rebuild
-		case slices.Contains(told, p.Kind):
+		case slices.Contains(reportedElsewhere, p.Kind):
 		case p.Note:
 			notes = append(notes, t)
 		default:
@@ -219,10 +219,10 @@ func troubles(s clusterStatus, health []pcp.Health) (all, notes []trouble) {
 	}
 	operation := s.Watchdog.Operation
 	switch {
-	case operation != nil && time.Since(operation.Since) > operationFor:
-		all = append(all, trouble{Kind: "operation_late", Reason: "the " + operation.Kind + " does not come to its end; events says what it waits for"})
+	case operation != nil && time.Since(operation.Since) > operationGrace:
+		all = append(all, statusProblem{Kind: "operation_late", Reason: "the " + operation.Kind + " does not come to its end; events says what it waits for"})
 	case operation == nil && s.Primary == "":
-		all = append(all, trouble{Kind: "no_primary", Reason: "there is no primary"})
+		all = append(all, statusProblem{Kind: "no_primary", Reason: "there is no primary"})
 	}
 	lost := make(map[string]bool)
 	for _, m := range s.Watchdog.Members {
@@ -237,12 +237,12 @@ func troubles(s clusterStatus, health []pcp.Health) (all, notes []trouble) {
 		if s.Tasks[h.Name] != "" || operation != nil && operation.From == h.Name {
 			continue // an agent task or the current operation is handling this server
 		}
-		if operation != nil && operation.To == h.Name && h.Status == "waiting" && time.Since(operation.Since) <= operationFor {
+		if operation != nil && operation.To == h.Name && h.Status == "waiting" && time.Since(operation.Since) <= operationGrace {
 			continue // this host is taking over the DRBD disk
 		}
-		t := trouble{Node: h.Name, Reason: why[h.Name]}
+		t := statusProblem{Node: h.Name, Reason: why[h.Name]}
 		switch a := h.Agent; {
-		case said[h.Name]:
+		case agentErrorListed[h.Name]:
 			continue
 		case a != nil && a.Trouble != "":
 			t.Kind, t.Reason = "agent", pcp.Brief(a.Trouble)
@@ -267,9 +267,9 @@ func troubles(s clusterStatus, health []pcp.Health) (all, notes []trouble) {
 	for _, m := range s.Watchdog.Members {
 		switch {
 		case lost[m.Name]:
-			all = append(all, trouble{Kind: "member_lost", Member: m.Name, Reason: "the leader does not hear it"})
+			all = append(all, statusProblem{Kind: "member_lost", Member: m.Name, Reason: "the leader does not hear it"})
 		case m.Differs != "":
-			all = append(all, trouble{Kind: "configuration", Member: m.Name, Reason: m.Differs})
+			all = append(all, statusProblem{Kind: "configuration", Member: m.Name, Reason: m.Differs})
 		}
 	}
 	return all, notes
@@ -280,25 +280,25 @@ func headline(s clusterStatus, v view) string {
 	parts := []string{"NO PRIMARY"}
 	switch c, down := s.Change, slices.ContainsFunc(s.Nodes, func(n pcp.Node) bool { return n.Name == s.Primary && n.Status == "down" }); {
 	case down:
-		parts[0] += fmt.Sprintf(": %s is down since %s", s.Primary, when(*s.Since, v.now))
+		parts[0] += fmt.Sprintf(": %s is down since %s", s.Primary, shortTime(*s.Since, v.now))
 	case c != nil && c.From != "": // use the time of the promotion, which a restart in place does not change
-		parts[0] = fmt.Sprintf("primary %s since %s (%s)", s.Primary, when(c.At, v.now), whyChanged(withoutErrors(*c)))
+		parts[0] = fmt.Sprintf("primary %s since %s (%s)", s.Primary, shortTime(c.At, v.now), changeReason(withoutErrors(*c)))
 	case s.Primary != "":
-		parts[0] = fmt.Sprintf("primary %s since %s", s.Primary, when(*s.Since, v.now))
+		parts[0] = fmt.Sprintf("primary %s since %s", s.Primary, shortTime(*s.Since, v.now))
 	}
 	if o := s.Watchdog.Outage; o != nil {
 		at := 0
 		if strings.HasPrefix(parts[0], "NO PRIMARY") {
 			at = 1
 		}
-		parts = slices.Insert(parts, at, fmt.Sprintf("WRITES FAIL since %s: %s", when(o.Since, v.now), o.Text))
+		parts = slices.Insert(parts, at, fmt.Sprintf("WRITES FAIL since %s: %s", shortTime(o.Since, v.now), o.Text))
 	}
 	if o := s.Watchdog.Operation; o != nil {
 		text := o.Kind + " from " + o.From
 		if o.To != "" {
 			text += " to " + o.To
 		}
-		parts = append(parts, fmt.Sprintf("%s under way since %s: %s", text, when(o.Since, v.now), o.Step))
+		parts = append(parts, fmt.Sprintf("%s under way since %s: %s", text, shortTime(o.Since, v.now), o.Step))
 	}
 	for _, m := range s.Watchdog.Members {
 		for _, address := range m.VIP {
@@ -306,14 +306,14 @@ func headline(s clusterStatus, v view) string {
 		}
 	}
 	waits := s.Watchdog.Outage != nil && s.Watchdog.Outage.CommitsWait()
-	if waits || slices.ContainsFunc(s.Trouble, func(t trouble) bool { return t.Kind == "commits_wait" }) {
+	if waits || slices.ContainsFunc(s.Trouble, func(t statusProblem) bool { return t.Kind == "commits_wait" }) {
 		parts = append(parts, "COMMITS WAIT for a synchronous standby")
 	}
 	if !s.Watchdog.Failover {
 		parts = append(parts, "failover OFF")
 	}
 	if p := s.Watchdog.Paused; p != nil {
-		parts = append(parts, fmt.Sprintf("PAUSED since %s, %s", when(p.Since, v.now), p.Reason))
+		parts = append(parts, fmt.Sprintf("PAUSED since %s, %s", shortTime(p.Since, v.now), p.Reason))
 	}
 	switch n := len(s.Trouble); n {
 	case 0:
@@ -352,12 +352,12 @@ func statusText(s clusterStatus, v view) string {
 	}
 	text := headline(s, v) + "\n\n" + nodesTable(nodes, v)
 	if len(s.Trouble)+len(s.Notes) > 0 {
-		text += "\n" + troubleLines(s)
+		text += "\n" + problemLines(s)
 	}
 	return text
 }
 
-func troubleLines(s clusterStatus) string {
+func problemLines(s clusterStatus) string {
 	text := ""
 	for _, t := range s.Trouble {
 		text += printable(t.String()) + "\n"

@@ -28,7 +28,7 @@ var recoveryLines = []string{
 // TestRecoverPlain checks that without a terminal, recover prints a line for each step of progress and not
 // for each report.
 func TestRecoverPlain(t *testing.T) {
-	socket := answers{"POST /v1/recover": says(recoveryLines...)}.serve(t)
+	socket := fakeAPI{"POST /v1/recover": respondWith(recoveryLines...)}.serve(t)
 	status, stdout, stderr := operate(t.Context(), "--socket", socket, "recover", "h2")
 	if status != exitOK || stderr != "" {
 		t.Errorf("status %d, %q", status, stderr)
@@ -83,7 +83,7 @@ func terminal(t *testing.T) (tty *os.File, shown func() string) {
 
 // TestRecoverOnATerminal checks that on a terminal, recover redraws a single line.
 func TestRecoverOnATerminal(t *testing.T) {
-	socket := answers{"POST /v1/recover": says(recoveryLines...)}.serve(t)
+	socket := fakeAPI{"POST /v1/recover": respondWith(recoveryLines...)}.serve(t)
 	tty, shown := terminal(t)
 	if status := run(t.Context(), "pgproxy-pcp", "", []string{"--socket", socket, "recover", "h2"}, tty, os.Stderr); status != exitOK {
 		t.Errorf("status %d", status)
@@ -98,9 +98,9 @@ func TestRecoverOnATerminal(t *testing.T) {
 }
 
 // respondAndHang returns a handler that sends lines and then blocks until the client disconnects.
-func waits(asked chan<- struct{}, lines ...string) http.HandlerFunc {
+func respondAndHang(asked chan<- struct{}, lines ...string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		says(lines...)(w, r)
+		respondWith(lines...)(w, r)
 		asked <- struct{}{}
 		<-r.Context().Done()
 	}
@@ -110,11 +110,11 @@ func waits(asked chan<- struct{}, lines ...string) http.HandlerFunc {
 // Ctrl-C ends a streaming query normally.
 func TestInterrupted(t *testing.T) {
 	asked := make(chan struct{})
-	socket := answers{
-		"POST /v1/recover":        waits(asked, recoveryLines[0]),
-		"POST /v1/promote":        waits(asked, `{"item":{"at":"2026-03-01T12:00:00Z","epoch":9,"backend":"h1","text":"switchover begins"}}`),
-		"GET /v1/nodes?watch=1":   waits(asked, `{"item":[]}`),
-		"GET /v1/events?follow=1": waits(asked),
+	socket := fakeAPI{
+		"POST /v1/recover":        respondAndHang(asked, recoveryLines[0]),
+		"POST /v1/promote":        respondAndHang(asked, `{"item":{"at":"2026-03-01T12:00:00Z","epoch":9,"backend":"h1","text":"switchover begins"}}`),
+		"GET /v1/nodes?watch=1":   respondAndHang(asked, `{"item":[]}`),
+		"GET /v1/events?follow=1": respondAndHang(asked),
 	}.serve(t)
 	for _, tt := range []struct {
 		args           string
@@ -151,7 +151,7 @@ func TestWatch(t *testing.T) {
 		return `{"item":[{"name":"h1","address":"h1:5432","status":"` + status + `","role":"primary","weight":1,"timeline":1,` +
 			`"lag_bytes":0,"lag_seconds":0,"replication_state":"","sync_state":"","since":"2026-03-01T12:00:00Z"}]}`
 	}
-	socket := answers{"GET /v1/nodes?watch=1": says(row("up"), row("down"), `{"error":"h1 stops"}`)}.serve(t)
+	socket := fakeAPI{"GET /v1/nodes?watch=1": respondWith(row("up"), row("down"), `{"error":"h1 stops"}`)}.serve(t)
 	status, stdout, stderr := operate(t.Context(), "--socket", socket, "nodes", "--watch")
 	if status != exitFailure || stderr != "pgproxy-pcp: h1 stops\n" {
 		t.Errorf("status %d, %q", status, stderr)
@@ -168,10 +168,10 @@ func TestWatch(t *testing.T) {
 // closed pipe.
 func TestProcess(t *testing.T) {
 	asked := make(chan struct{})
-	socket := answers{
-		"GET /v1/nodes":         says(`[]`),
-		"POST /v1/detach":       fails("h1 is the primary"),
-		"GET /v1/nodes?watch=1": waits(asked, `{"item":[]}`),
+	socket := fakeAPI{
+		"GET /v1/nodes":         respondWith(`[]`),
+		"POST /v1/detach":       respondError("h1 is the primary"),
+		"GET /v1/nodes?watch=1": respondAndHang(asked, `{"item":[]}`),
 	}.serve(t)
 	start := func(args ...string) (*exec.Cmd, io.ReadCloser) {
 		t.Helper()

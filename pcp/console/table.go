@@ -18,25 +18,25 @@ type view struct {
 }
 
 // columnGap is the number of spaces between two columns.
-const gap = 2
+const columnGap = 2
 
 // column describes one column of a table.
 type column struct {
-	name  string
-	right bool
-	least int  // width below which values are not shortened; 0 means never shorten
-	text  bool // shorten values at the end instead of in the middle
-	drop  int  // order in which columns are omitted if space is short, 1 first; 0 means never
+	name       string
+	alignRight bool
+	minWidth   int  // width below which values are not shortened; 0 means never shorten
+	cutAtEnd   bool // shorten values at the end instead of in the middle
+	dropOrder  int  // order in which columns are omitted if space is short, 1 first; 0 means never
 }
 
 // table formats rows to fit v.width. It shortens the widest columns first, by default in the middle, where
 // names and addresses carry the least information.
 func (v view) table(columns []column, rows [][]string) string {
-	columns, rows, widths := v.fitting(columns, rows)
+	columns, rows, widths := v.fitColumns(columns, rows)
 	for v.width > 0 && total(widths) > v.width {
 		widest := -1
 		for i, c := range columns {
-			if c.least > 0 && widths[i] > c.least && (widest < 0 || widths[i] > widths[widest]) {
+			if c.minWidth > 0 && widths[i] > c.minWidth && (widest < 0 || widths[i] > widths[widest]) {
 				widest = i
 			}
 		}
@@ -53,16 +53,16 @@ func (v view) table(columns []column, rows [][]string) string {
 	for _, row := range slices.Insert(slices.Clone(rows), 0, header) {
 		line := ""
 		for i, value := range row {
-			if value = cut(value, widths[i]); columns[i].text {
+			if value = cutMiddle(value, widths[i]); columns[i].cutAtEnd {
 				value = cutEnd(row[i], widths[i])
 			}
 			pad := strings.Repeat(" ", widths[i]-utf8.RuneCountInString(value))
-			if columns[i].right {
+			if columns[i].alignRight {
 				value = pad + value
 			} else {
 				value += pad
 			}
-			line += value + strings.Repeat(" ", gap)
+			line += value + strings.Repeat(" ", columnGap)
 		}
 		b.WriteString(strings.TrimRight(line, " ") + "\n")
 	}
@@ -70,7 +70,7 @@ func (v view) table(columns []column, rows [][]string) string {
 }
 
 // fitColumns omits the optional columns that do not fit, and returns the remaining columns, rows and widths.
-func (v view) fitting(columns []column, rows [][]string) ([]column, [][]string, []int) {
+func (v view) fitColumns(columns []column, rows [][]string) ([]column, [][]string, []int) {
 	columns, rows = slices.Clone(columns), slices.Clone(rows)
 	widths, least := make([]int, len(columns)), make([]int, len(columns))
 	for i, c := range columns {
@@ -79,14 +79,14 @@ func (v view) fitting(columns []column, rows [][]string) ([]column, [][]string, 
 			row[i] = printable(row[i])
 			widths[i] = max(widths[i], utf8.RuneCountInString(row[i]))
 		}
-		if least[i] = widths[i]; c.text {
-			least[i] = min(widths[i], c.least)
+		if least[i] = widths[i]; c.cutAtEnd {
+			least[i] = min(widths[i], c.minWidth)
 		}
 	}
 	for v.width > 0 && total(least) > v.width {
 		first := -1
 		for i, c := range columns {
-			if c.drop > 0 && (first < 0 || c.drop < columns[first].drop) {
+			if c.dropOrder > 0 && (first < 0 || c.dropOrder < columns[first].dropOrder) {
 				first = i
 			}
 		}
@@ -102,7 +102,7 @@ func (v view) fitting(columns []column, rows [][]string) ([]column, [][]string, 
 }
 
 func total(widths []int) int {
-	sum := gap * (len(widths) - 1)
+	sum := columnGap * (len(widths) - 1)
 	for _, w := range widths {
 		sum += w
 	}
@@ -110,7 +110,7 @@ func total(widths []int) int {
 }
 
 // cutMiddle shortens s to width characters by replacing its middle with an ellipsis.
-func cut(s string, width int) string {
+func cutMiddle(s string, width int) string {
 	r := []rune(s)
 	if len(r) <= width {
 		return s
@@ -140,16 +140,16 @@ func printable(s string) string {
 
 func nodesTable(nodes []pcp.Node, v view) string {
 	columns := []column{
-		{name: "NAME", least: 6},
-		{name: "ADDRESS", least: 10},
+		{name: "NAME", minWidth: 6},
+		{name: "ADDRESS", minWidth: 10},
 		{name: "STATUS"},
 		{name: "ROLE"},
-		{name: "WT", right: true, drop: 3},
-		{name: "TL", right: true, drop: 1},
-		{name: "LAG", right: true},
-		{name: "AGE", right: true},
-		{name: "STATE", least: 6},
-		{name: "SYNC", least: 4, drop: 2},
+		{name: "WT", alignRight: true, dropOrder: 3},
+		{name: "TL", alignRight: true, dropOrder: 1},
+		{name: "LAG", alignRight: true},
+		{name: "AGE", alignRight: true},
+		{name: "STATE", minWidth: 6},
+		{name: "SYNC", minWidth: 4, dropOrder: 2},
 		{name: "SINCE"},
 	}
 	rows := make([][]string, len(nodes))
@@ -161,7 +161,7 @@ func nodesTable(nodes []pcp.Node, v view) string {
 		rows[i] = []string{
 			n.Name, n.Address, n.Status, role, strconv.Itoa(n.Weight), optional(n.Timeline, decimal),
 			optional(n.LagBytes, size), optional(n.LagSeconds, seconds),
-			orDash(n.ReplicationState), orDash(syncState(n, v)), when(n.Since, v.now),
+			orDash(n.ReplicationState), orDash(syncState(n, v)), shortTime(n.Since, v.now),
 		}
 	}
 	return v.table(columns, rows)
@@ -172,7 +172,7 @@ func syncState(n pcp.Node, v view) string {
 	if n.SyncSince == nil {
 		return n.SyncState
 	}
-	return n.SyncState + " " + when(*n.SyncSince, v.now)
+	return n.SyncState + " " + shortTime(*n.SyncSince, v.now)
 }
 
 func watchdogTable(w pcp.Watchdog, v view) string {
@@ -187,16 +187,16 @@ func watchdogTable(w pcp.Watchdog, v view) string {
 	text := fmt.Sprintf("%s, term %d, %s, failover %s\n\n", leader, w.Term,
 		map[bool]string{false: "NO QUORUM", true: "quorum"}[w.Quorum], failover)
 	if p := w.Paused; p != nil {
-		text = strings.TrimSuffix(text, "\n") + fmt.Sprintf("PAUSED since %s, %s; resume ends it\n\n", when(p.Since, v.now), printable(p.Reason))
+		text = strings.TrimSuffix(text, "\n") + fmt.Sprintf("PAUSED since %s, %s; resume ends it\n\n", shortTime(p.Since, v.now), printable(p.Reason))
 	}
 	columns := []column{
-		{name: "NAME", least: 8},
-		{name: "ADDRESS", least: 12},
+		{name: "NAME", minWidth: 8},
+		{name: "ADDRESS", minWidth: 12},
 		{name: "STATE"},
 		{name: "KIND"},
-		{name: "ADDRESSES HELD", least: 14},
-		{name: "CONFIGURATION", least: 13},
-		{name: "VERSION", least: 7, drop: 1},
+		{name: "ADDRESSES HELD", minWidth: 14},
+		{name: "CONFIGURATION", minWidth: 13},
+		{name: "VERSION", minWidth: 7, dropOrder: 1},
 	}
 	rows := make([][]string, len(w.Members))
 	for i, m := range w.Members {
@@ -214,16 +214,16 @@ func watchdogTable(w pcp.Watchdog, v view) string {
 
 func healthTable(all []pcp.Health, v view) string {
 	columns := []column{
-		{name: "NAME", least: 8},
+		{name: "NAME", minWidth: 8},
 		{name: "STATUS"},
-		{name: "LSN", right: true},
-		{name: "TOOK", right: true},
-		{name: "CHECKS", right: true},
-		{name: "FAILED", right: true},
+		{name: "LSN", alignRight: true},
+		{name: "TOOK", alignRight: true},
+		{name: "CHECKS", alignRight: true},
+		{name: "FAILED", alignRight: true},
 		{name: "LAST FAILED"},
 		{name: "AGENT"},
 	}
-	var said strings.Builder
+	var footer strings.Builder
 	rows := make([][]string, len(all))
 	for i, h := range all {
 		agent, failed := "-", "-"
@@ -231,19 +231,19 @@ func healthTable(all []pcp.Health, v view) string {
 			agent = h.Agent.Server
 		}
 		if h.Checks.LastFail != nil {
-			failed = when(*h.Checks.LastFail, v.now)
+			failed = shortTime(*h.Checks.LastFail, v.now)
 		}
 		rows[i] = []string{
 			h.Name, h.Status, optional(h.LSN, func(s string) string { return s }), optional(h.Took, milliseconds),
 			strconv.FormatUint(h.Checks.Total, 10), strconv.FormatUint(h.Checks.Fail, 10), failed, agent,
 		}
 		for _, remark := range remarks(h) {
-			said.WriteString(printable(h.Name+": "+remark) + "\n")
+			footer.WriteString(printable(h.Name+": "+remark) + "\n")
 		}
 	}
 	text := v.table(columns, rows)
-	if said.Len() > 0 {
-		text += "\n" + said.String()
+	if footer.Len() > 0 {
+		text += "\n" + footer.String()
 	}
 	return text
 }
@@ -266,14 +266,14 @@ func remarks(h pcp.Health) []string {
 
 func poolsTable(pools []pcp.Pool, v view) string {
 	columns := []column{
-		{name: "BACKEND", least: 8},
-		{name: "DATABASE", least: 10},
-		{name: "USER", least: 10},
-		{name: "IDLE", right: true},
-		{name: "USED", right: true},
-		{name: "WAITING", right: true},
-		{name: "SIZE", right: true},
-		{name: "MEMBER", least: 6},
+		{name: "BACKEND", minWidth: 8},
+		{name: "DATABASE", minWidth: 10},
+		{name: "USER", minWidth: 10},
+		{name: "IDLE", alignRight: true},
+		{name: "USED", alignRight: true},
+		{name: "WAITING", alignRight: true},
+		{name: "SIZE", alignRight: true},
+		{name: "MEMBER", minWidth: 6},
 	}
 	rows := make([][]string, len(pools))
 	for i, p := range pools {
@@ -288,21 +288,21 @@ func poolsTable(pools []pcp.Pool, v view) string {
 
 func sessionsTable(sessions []pcp.Session, v view) string {
 	columns := []column{
-		{name: "ID", right: true, least: 12},
-		{name: "USER", least: 8},
-		{name: "DATABASE", least: 8},
-		{name: "CLIENT", least: 9},
-		{name: "APPLICATION", least: 11},
-		{name: "STATE", least: 8},
-		{name: "BACKEND", least: 8, drop: 5},
-		{name: "PIN", drop: 1}, // the reasons are listed below the table
-		{name: "BEGAN", drop: 2},
-		{name: "FOR", right: true},
-		{name: "WAITS FOR", drop: 4},
-		{name: "PID", right: true, drop: 3},
-		{name: "STATEMENT", least: 20, text: true, drop: 6},
+		{name: "ID", alignRight: true, minWidth: 12},
+		{name: "USER", minWidth: 8},
+		{name: "DATABASE", minWidth: 8},
+		{name: "CLIENT", minWidth: 9},
+		{name: "APPLICATION", minWidth: 11},
+		{name: "STATE", minWidth: 8},
+		{name: "BACKEND", minWidth: 8, dropOrder: 5},
+		{name: "PIN", dropOrder: 1}, // the reasons are listed below the table
+		{name: "BEGAN", dropOrder: 2},
+		{name: "FOR", alignRight: true},
+		{name: "WAITS FOR", dropOrder: 4},
+		{name: "PID", alignRight: true, dropOrder: 3},
+		{name: "STATEMENT", minWidth: 20, cutAtEnd: true, dropOrder: 6},
 	}
-	var said strings.Builder
+	var footer strings.Builder
 	rows := make([][]string, len(sessions))
 	for i, s := range sessions {
 		id, pids := strconv.FormatUint(s.ID, 10), make([]string, len(s.ServerPIDs))
@@ -313,16 +313,16 @@ func sessionsTable(sessions []pcp.Session, v view) string {
 			pids[j] = decimal(pid)
 		}
 		rows[i] = []string{
-			id, s.User, s.Database, s.Client, orDash(s.Application), s.State, orDash(s.Backend), pins(s), when(s.Began, v.now),
+			id, s.User, s.Database, s.Client, orDash(s.Application), s.State, orDash(s.Backend), pins(s), shortTime(s.Began, v.now),
 			optional(s.StateSeconds, seconds), orDash(s.WaitsFor), orDash(strings.Join(pids, " ")), orDash(s.Statement),
 		}
 		for _, p := range s.Pinned {
-			fmt.Fprintf(&said, "%s: %s, until %s\n", printable(id), printable(p.Reason), printable(p.End))
+			fmt.Fprintf(&footer, "%s: %s, until %s\n", printable(id), printable(p.Reason), printable(p.End))
 		}
 	}
 	text := v.table(columns, rows)
-	if said.Len() > 0 {
-		text += "\nPinned to their connection to the primary:\n" + said.String()
+	if footer.Len() > 0 {
+		text += "\nPinned to their connection to the primary:\n" + footer.String()
 	}
 	return text
 }
@@ -388,13 +388,13 @@ func milliseconds(s float64) string { return fmt.Sprintf("%.1f ms", s*1000) }
 func percent(f float64) string { return fmt.Sprintf("%.0f%%", 100*f) }
 
 // timestamp formats t to the second, with the time zone in PostgreSQL's style.
-func stamp(t time.Time) string { return t.Local().Format("2006-01-02 15:04:05") + zone(t) }
+func timestamp(t time.Time) string { return t.Local().Format("2006-01-02 15:04:05") + zone(t) }
 
 // zone returns the local UTC offset at t, such as "+00" or "+05:30".
 func zone(t time.Time) string { return strings.TrimSuffix(t.Local().Format("-07:00"), ":00") }
 
 // shortTime formats t as a time of day if it is on the same day as now, and otherwise as a date.
-func when(t, now time.Time) string {
+func shortTime(t, now time.Time) string {
 	if t.IsZero() {
 		return "-"
 	}

@@ -119,7 +119,7 @@ func statusOf(t *testing.T) string {
 	t.Helper()
 	nodes := read[[]pcp.Node](t, "nodes.json")
 	s := clusterStatus{Primary: nodes[0].Name, Since: &nodes[0].Since, Nodes: nodes, Watchdog: read[pcp.Watchdog](t, "watchdog.json")}
-	s.Trouble, s.Notes = troubles(s, read[[]pcp.Health](t, "health.json"))
+	s.Trouble, s.Notes = findProblems(s, read[[]pcp.Health](t, "health.json"))
 	return statusText(s, testView)
 }
 
@@ -131,7 +131,7 @@ func TestStatusProblems(t *testing.T) {
 		{Kind: "not_replaced", Node: "h1", Text: "told by its status"},
 		{Kind: "paused", Text: "nobody can write", Note: true},
 	}}}
-	s.Trouble, s.Notes = troubles(s, nil)
+	s.Trouble, s.Notes = findProblems(s, nil)
 	_, text, _ := strings.Cut(statusText(s, testView), "\n\n")
 	if !strings.HasSuffix(text, "\nh1: no client can write: its disk is full\nnote: nobody can write\n") || len(s.Trouble) != 1 || len(s.Notes) != 1 {
 		t.Errorf("%+v, %+v\n%s", s.Trouble, s.Notes, text)
@@ -180,8 +180,8 @@ func TestHeadline(t *testing.T) {
 	s := clusterStatus{Primary: "h1", Since: &up, Nodes: []pcp.Node{{Name: "h1", Status: "down"}}, Watchdog: pcp.Watchdog{Failover: true}}
 	s.Change = &pcp.Change{At: became, From: "h2", To: "h1", Kind: "switchover", By: "anna"}
 	for status, want := range map[string]string{
-		"down": "NO PRIMARY: h1 is down since " + when(up, testView.now),
-		"up":   "primary h1 since " + when(became, testView.now) + " (switchover by anna)",
+		"down": "NO PRIMARY: h1 is down since " + shortTime(up, testView.now),
+		"up":   "primary h1 since " + shortTime(became, testView.now) + " (switchover by anna)",
 	} {
 		if s.Nodes[0].Status = status; headline(s, testView) != want {
 			t.Errorf("%q, want %q", headline(s, testView), want)
@@ -210,11 +210,11 @@ func TestStatusNamesWhatATakeoverWaitsFor(t *testing.T) {
 		status string
 		since  time.Duration
 		want   bool
-	}{{"waiting", time.Second, false}, {"waiting", 2 * operationFor, true}, {"up", time.Second, true}} {
+	}{{"waiting", time.Second, false}, {"waiting", 2 * operationGrace, true}, {"up", time.Second, true}} {
 		s := clusterStatus{Watchdog: pcp.Watchdog{Operation: &pcp.Operation{Kind: "failover", From: "h1", To: "h2", Since: time.Now().Add(-c.since)}}}
 		health := []pcp.Health{{Name: "h2", Status: c.status, Agent: &pcp.Agent{Trouble: "to use its disk run here: drbdadm"}}}
-		all, _ := troubles(s, health)
-		if got := slices.ContainsFunc(all, func(p trouble) bool { return p.Node == "h2" }); got != c.want {
+		all, _ := findProblems(s, health)
+		if got := slices.ContainsFunc(all, func(p statusProblem) bool { return p.Node == "h2" }); got != c.want {
 			t.Errorf("%s after %v: named %t, want %t: %+v", c.status, c.since, got, c.want, all)
 		}
 	}

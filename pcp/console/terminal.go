@@ -22,7 +22,7 @@ func terminalWidth(f *os.File) int {
 }
 
 // readerGone reports whether the read end of the pipe f has been closed (poll(2), POLLERR).
-func unread(f *os.File) bool {
+func readerGone(f *os.File) bool {
 	fds := []unix.PollFd{{Fd: int32(f.Fd())}}
 	n, err := unix.Poll(fds, 0)
 	return err == nil && n > 0 && fds[0].Revents&(unix.POLLERR|unix.POLLHUP|unix.POLLNVAL) != 0

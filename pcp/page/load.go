@@ -111,12 +111,12 @@ type point struct {
 // measure sums the load of all members and appends plot points. It samples every second while a browser is
 // connected, and otherwise only once per point.
 func (p *Page) measure(ctx context.Context) {
-	tick := time.NewTicker(lookInterval)
+	tick := time.NewTicker(refreshInterval)
 	defer tick.Stop()
 	var base map[string]Load // load of each member at the previous point
 	var last time.Time
 	for {
-		if now := time.Now(); now.Sub(last) >= pointInterval-lookInterval/2 || p.browsers.Load() > 0 {
+		if now := time.Now(); now.Sub(last) >= pointInterval-refreshInterval/2 || p.viewers.Load() > 0 {
 			loads := p.loads(ctx)
 			var total Load
 			for _, l := range loads {
@@ -128,9 +128,9 @@ func (p *Page) measure(ctx context.Context) {
 			p.mu.Lock()
 			p.mu.load = total
 			p.mu.Unlock()
-			if took := now.Sub(last); took >= pointInterval-lookInterval/2 {
+			if took := now.Sub(last); took >= pointInterval-refreshInterval/2 {
 				if base != nil {
-					p.add(ctx, newPoint(now, took, total, base, loads))
+					p.addPoint(ctx, newPoint(now, took, total, base, loads))
 				}
 				base, last = loads, now
 			}
@@ -183,7 +183,7 @@ func newPoint(now time.Time, took time.Duration, total Load, before, after map[s
 			continue
 		}
 		for key, n := range l.Statements {
-			rate := float64(since(old.Statements[key], n)) / took.Seconds()
+			rate := float64(counterDelta(old.Statements[key], n)) / took.Seconds()
 			backend, toPrimary := strings.CutSuffix(key, " primary")
 			if toPrimary {
 				pt.Primary += rate
@@ -195,7 +195,7 @@ func newPoint(now time.Time, took time.Duration, total Load, before, after map[s
 		}
 		for i, b := range l.Took {
 			if i < len(old.Took) {
-				slow[b.Seconds] += since(old.Took[i].Count, b.Count)
+				slow[b.Seconds] += counterDelta(old.Took[i].Count, b.Count)
 			}
 		}
 	}
@@ -210,7 +210,7 @@ func newPoint(now time.Time, took time.Duration, total Load, before, after map[s
 
 // counterDelta returns the increase of a counter. A decrease means that the member restarted and the counter
 // began again at zero.
-func since(before, now uint64) uint64 {
+func counterDelta(before, now uint64) uint64 {
 	if now < before {
 		return now
 	}
@@ -245,8 +245,8 @@ func round(all ...*float64) {
 }
 
 // addPoint adds the standbys' lag to pt and stores it, dropping the oldest point if there are maxPoints.
-func (p *Page) add(ctx context.Context, pt point) {
-	nodes, _ := p.everybody.Nodes(ctx) // a member without a majority reports no lag
+func (p *Page) addPoint(ctx context.Context, pt point) {
+	nodes, _ := p.publicClient.Nodes(ctx) // a member without a majority reports no lag
 	for _, n := range nodes {
 		if n.Role == "standby" && n.LagSeconds != nil {
 			lag := *n.LagSeconds
@@ -266,5 +266,5 @@ func (p *Page) add(ctx context.Context, pt point) {
 	}
 	p.mu.points = append(p.mu.points, data)
 	p.mu.number++
-	p.news.Notify()
+	p.updated.Notify()
 }

@@ -45,7 +45,7 @@ func (c statusCollector) Collect(all chan<- prometheus.Metric) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), scrapeTimeout)
 	defer cancel()
-	if status, err := console.ReadStatus(ctx, c.page.everybody); err == nil {
+	if status, err := console.ReadStatus(ctx, c.page.publicClient); err == nil {
 		for _, p := range status.Kinds() {
 			problems[series{p.Kind, p.Node, p.Member}] = !p.Note
 		}

@@ -26,7 +26,7 @@ import (
 const (
 	// refreshInterval is how often the page's data is refreshed while a browser is connected. A change of the
 	// cluster state triggers a refresh too.
-	lookInterval = time.Second
+	refreshInterval = time.Second
 	// reportsTimeout is the timeout for fetching reports from the leader. It is short so that the page stays
 	// responsive without a leader.
 	reportsTimeout = 300 * time.Millisecond
@@ -44,30 +44,30 @@ type Deps struct {
 
 // Page is the status page of one member.
 type Page struct {
-	deps      Deps
-	log       *slog.Logger
-	server    *pcp.Server
-	operator  *pcp.Client // client with full access; only for requests with the operator token
-	public    pcp.Deps
-	everybody *pcp.Client // client that sees only public data
-	refused   logthrottle.Throttle
+	deps           Deps
+	log            *slog.Logger
+	server         *pcp.Server
+	operatorClient *pcp.Client // client with full access; only for requests with the operator token
+	public         pcp.Deps
+	publicClient   *pcp.Client // client that sees only public data
+	refused        logthrottle.Throttle
 
-	browsers atomic.Int64    // number of requests that need a current snapshot
-	arrival  notify.Notifier // notified when viewers increases
-	streams  chan struct{}   // semaphore that limits the event streams
+	viewers     atomic.Int64    // number of requests that need a current snapshot
+	viewerAdded notify.Notifier // notified when viewers increases
+	streams     chan struct{}   // semaphore that limits the event streams
 
 	mu struct {
 		sync.Mutex
-		now    state
+		now    snapshot
 		load   Load     // sum over all members
 		points [][]byte // plot points as JSON, oldest first
 		number uint64   // sequence number of the last point, starting at 1
 	}
-	news notify.Notifier // notified when there is a new snapshot or point
+	updated notify.Notifier // notified when there is a new snapshot or point
 }
 
 // snapshot is the encoded status of the cluster at one time.
-type state struct {
+type snapshot struct {
 	at     time.Time
 	number uint64 // incremented whenever json changes
 	json   []byte
@@ -75,7 +75,7 @@ type state struct {
 }
 
 // pageState is the JSON document that the browser renders.
-type shown struct {
+type pageState struct {
 	Member string `json:"member"`
 	// Status is the output of `pgproxy status -o json`.
 	Status console.Status `json:"status"`
@@ -92,7 +92,7 @@ type shown struct {
 // New returns a status page. It does not open a listener; see Handle.
 func New(deps Deps) (*Page, error) {
 	p := &Page{deps: deps, log: deps.Operator.Logger.With("part", "page"), streams: make(chan struct{}, maxStreams)}
-	deps.Operator.Reports = briefly(deps.Operator.Reports)
+	deps.Operator.Reports = withShortTimeout(deps.Operator.Reports)
 	deps.Operator.Registerer = prometheus.NewRegistry() // keep the page's queries out of the operator API metrics
 	var err error
 	if p.server, err = pcp.New(pcp.Config{}, deps.Operator); err != nil {
@@ -104,7 +104,7 @@ func New(deps Deps) (*Page, error) {
 	if err != nil {
 		return nil, err
 	}
-	p.operator, p.everybody = p.server.Local("the status page"), open.Local("the status page")
+	p.operatorClient, p.publicClient = p.server.Local("the status page"), open.Local("the status page")
 	return p, nil
 }
 
@@ -115,7 +115,7 @@ func (p *Page) PrepareToken(token string) (use func(), err error) {
 }
 
 // withShortTimeout limits each call of ask to reportsTimeout, because the leader may just have been lost.
-func briefly(ask func(context.Context) (map[string]cluster.Reported, error)) func(context.Context) (map[string]cluster.Reported, error) {
+func withShortTimeout(ask func(context.Context) (map[string]cluster.Reported, error)) func(context.Context) (map[string]cluster.Reported, error) {
 	return func(ctx context.Context) (map[string]cluster.Reported, error) {
 		ctx, cancel := context.WithTimeout(ctx, reportsTimeout)
 		defer cancel()
@@ -134,14 +134,14 @@ func (p *Page) Run(ctx context.Context) error {
 
 // watch refreshes the snapshot while at least one browser is connected.
 func (p *Page) watch(ctx context.Context) {
-	tick := time.NewTicker(lookInterval)
+	tick := time.NewTicker(refreshInterval)
 	defer tick.Stop()
 	var last time.Time
 	for due := true; ; {
-		changed, arrival := p.deps.Operator.Cluster.Changed(), p.arrival.Next()
-		if due && p.browsers.Load() > 0 {
+		changed, arrival := p.deps.Operator.Cluster.Changed(), p.viewerAdded.Next()
+		if due && p.viewers.Load() > 0 {
 			last = time.Now()
-			if err := p.look(ctx); err != nil && ctx.Err() == nil {
+			if err := p.refresh(ctx); err != nil && ctx.Err() == nil {
 				p.log.Warn("the status page is not up to date", "error", err)
 			}
 		}
@@ -149,7 +149,7 @@ func (p *Page) watch(ctx context.Context) {
 		select {
 		case <-changed:
 		case <-arrival: // rate-limit these refreshes, because unauthenticated clients trigger them
-			due = time.Since(last) >= lookInterval
+			due = time.Since(last) >= refreshInterval
 		case <-tick.C:
 		case <-ctx.Done():
 			return
@@ -159,10 +159,10 @@ func (p *Page) watch(ctx context.Context) {
 
 // read queries the status, events and history. client determines whether the result has full or only public
 // texts.
-func (p *Page) read(ctx context.Context, client *pcp.Client) (shown, error) {
+func (p *Page) read(ctx context.Context, client *pcp.Client) (pageState, error) {
 	status, err := console.ReadStatus(ctx, client)
 	if err != nil {
-		return shown{}, err
+		return pageState{}, err
 	}
 	// Ignore the errors: a member without a majority returns its data together with an error.
 	events, _ := client.Events(ctx)
@@ -173,7 +173,7 @@ func (p *Page) read(ctx context.Context, client *pcp.Client) (shown, error) {
 	for i := range changes {
 		changes[i].Reason = pcp.Brief(changes[i].Reason)
 	}
-	s := shown{
+	s := pageState{
 		Member: p.deps.Operator.Member, Status: status, Events: events, Changes: changes, Token: p.server.HasToken(),
 	}
 	s.Problems, s.Notes = status.Problems()
@@ -181,9 +181,9 @@ func (p *Page) read(ctx context.Context, client *pcp.Client) (shown, error) {
 }
 
 // refresh updates the public snapshot.
-func (p *Page) look(ctx context.Context) error {
+func (p *Page) refresh(ctx context.Context) error {
 	at := time.Now()
-	s, err := p.read(ctx, p.everybody)
+	s, err := p.read(ctx, p.publicClient)
 	if err != nil {
 		return err
 	}
@@ -199,26 +199,26 @@ func (p *Page) look(ctx context.Context) error {
 		now.json = data
 		now.number++
 	}
-	p.news.Notify()
+	p.updated.Notify()
 	return nil
 }
 
 // addViewer keeps the snapshot current until the returned function is called.
-func (p *Page) arrive() (leave func()) {
-	p.browsers.Add(1)
-	p.arrival.Notify()
-	return func() { p.browsers.Add(-1) }
+func (p *Page) addViewer() (leave func()) {
+	p.viewers.Add(1)
+	p.viewerAdded.Notify()
+	return func() { p.viewers.Add(-1) }
 }
 
 // statusText returns the current public output of `pgproxy status`, or "" if it is not available within two
 // seconds.
-func (p *Page) text(ctx context.Context) string {
+func (p *Page) statusText(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	since := time.Now().Add(-lookInterval)
-	defer p.arrive()()
+	since := time.Now().Add(-refreshInterval)
+	defer p.addViewer()()
 	for {
-		news := p.news.Next()
+		news := p.updated.Next()
 		p.mu.Lock()
 		now := p.mu.now
 		p.mu.Unlock()
@@ -240,7 +240,7 @@ var document = template.Must(template.ParseFS(files, "page.html"))
 
 // contentSecurityPolicy allows scripts, styles and connections only from this member, and forbids turning
 // strings into HTML.
-const policy = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; " +
+const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
 
 // Handle registers the page's routes on mux.
@@ -248,7 +248,7 @@ func (p *Page) Handle(mux *http.ServeMux) {
 	handle := func(pattern string, h http.HandlerFunc) {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Cache-Control", "no-store")
-			w.Header().Set("Content-Security-Policy", policy)
+			w.Header().Set("Content-Security-Policy", contentSecurityPolicy)
 			w.Header().Set("Referrer-Policy", "no-referrer")
 			w.Header().Set("X-Content-Type-Options", "nosniff")
 			h(w, r)
@@ -264,7 +264,7 @@ func (p *Page) Handle(mux *http.ServeMux) {
 
 func (p *Page) page(w http.ResponseWriter, r *http.Request) {
 	var page bytes.Buffer
-	if err := document.Execute(&page, struct{ Member, Text string }{p.deps.Operator.Member, p.text(r.Context())}); err != nil {
+	if err := document.Execute(&page, struct{ Member, Text string }{p.deps.Operator.Member, p.statusText(r.Context())}); err != nil {
 		p.log.Error("make status page", "error", err)
 		http.Error(w, "the page cannot be made", http.StatusInternalServerError)
 		return
@@ -291,14 +291,14 @@ func (p *Page) clients(w http.ResponseWriter, r *http.Request) {
 		Sessions []pcp.Session `json:"sessions"`
 		Pools    []pcp.Pool    `json:"pools"`
 		Missing  string        `json:"missing"` // which members did not respond and why; empty if all did
-		Details  *shown        `json:"details,omitempty"`
+		Details  *pageState    `json:"details,omitempty"`
 	}
 	var err error
-	if answer.Sessions, err = p.operator.Sessions(r.Context()); err != nil {
+	if answer.Sessions, err = p.operatorClient.Sessions(r.Context()); err != nil {
 		answer.Missing = err.Error()
 	}
-	answer.Pools, _ = p.operator.Pools(r.Context()) // Missing already lists the members that did not respond
-	if details, err := p.read(r.Context(), p.operator); err == nil {
+	answer.Pools, _ = p.operatorClient.Pools(r.Context()) // Missing already lists the members that did not respond
+	if details, err := p.read(r.Context(), p.operatorClient); err == nil {
 		answer.Details = &details
 	}
 	w.Header().Set("Content-Type", "application/json")

@@ -118,7 +118,7 @@ func (f *fixture) listen() (next func(kind string, into any)) {
 func TestStream(t *testing.T) {
 	f := newFixture(t)
 	next := f.listen()
-	var s shown
+	var s pageState
 	for next("state", &s); s.Load.Clients != 30; next("state", &s) { // wait until the load includes the clients of h2
 	}
 	if s.Member != "h1" || s.Status.Primary != "h1" || len(s.Problems) != 0 || !s.Token {
@@ -148,7 +148,7 @@ func TestStreamsAreBounded(t *testing.T) {
 		t.Errorf("status %d", res.StatusCode)
 	}
 	<-f.page.streams
-	f.listen()("state", new(shown))
+	f.listen()("state", new(pageState))
 }
 
 // slowBrowser is a ResponseWriter that blocks each write until the test reads it.
@@ -176,9 +176,9 @@ func TestSlowBrowser(t *testing.T) {
 		defer f.page.mu.Unlock()
 		f.page.mu.now.json = []byte(`"` + member + `"`)
 		f.page.mu.now.number++
-		f.page.news.Notify()
+		f.page.updated.Notify()
 	}
-	f.page.browsers.Store(-1000) // disable automatic refreshes, so that only the test sets the snapshot
+	f.page.viewers.Store(-1000) // disable automatic refreshes, so that only the test sets the snapshot
 	show("first")
 	for range 1000 {
 		show("between")
@@ -246,7 +246,7 @@ func TestWithoutJavaScript(t *testing.T) {
 		}
 		defer res.Body.Close()
 		body, err := io.ReadAll(res.Body)
-		if err != nil || !strings.HasPrefix(res.Header.Get("Content-Type"), "text/html") || res.Header.Get("Content-Security-Policy") != policy {
+		if err != nil || !strings.HasPrefix(res.Header.Get("Content-Type"), "text/html") || res.Header.Get("Content-Security-Policy") != contentSecurityPolicy {
 			t.Errorf("%v, %v", err, res.Header)
 		}
 		return string(body)

@@ -15,7 +15,7 @@ const (
 	maxStreams = 64
 	// maxSilence is the longest time between two events of a stream. The page marks its data as stale after
 	// five seconds without an event.
-	silence = 2 * time.Second
+	maxSilence = 2 * time.Second
 	// writeTimeout is the time after which a browser that does not read is disconnected.
 	writeTimeout = 10 * time.Second
 )
@@ -29,33 +29,33 @@ func (p *Page) stream(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, fmt.Sprintf("%d browsers have this page open already", maxStreams), http.StatusServiceUnavailable)
 		return
 	}
-	defer p.arrive()()
+	defer p.addViewer()()
 	control := http.NewResponseController(w)
 	_ = control.SetReadDeadline(time.Time{}) // the request has been read, so its deadline must not end the stream
 	w.Header().Set("Content-Type", "text/event-stream")
 
-	began := time.Now().Add(-lookInterval)
-	silent := time.NewTicker(silence)
+	began := time.Now().Add(-refreshInterval)
+	silent := time.NewTicker(maxSilence)
 	defer silent.Stop()
 	var has struct{ state, point uint64 }
 	var out bytes.Buffer
 	out.WriteString("retry: 1000\n\n") // reconnect after 1000 ms, for example when this member restarts
-	clock(&out)
+	writeTimeEvent(&out)
 	for {
-		news := p.news.Next()
+		news := p.updated.Next()
 		p.mu.Lock()
 		if now := &p.mu.now; now.number != has.state && now.at.After(began) {
-			event(&out, "state", now.json)
+			writeEvent(&out, "state", now.json)
 			has.state = now.number
 		}
 		if missing := min(p.mu.number-has.point, uint64(len(p.mu.points))); missing > 0 {
 			all := bytes.Join(p.mu.points[uint64(len(p.mu.points))-missing:], []byte(","))
-			event(&out, "load", slices.Concat([]byte("["), all, []byte("]")))
+			writeEvent(&out, "load", slices.Concat([]byte("["), all, []byte("]")))
 			has.point = p.mu.number
 		}
 		p.mu.Unlock()
 		if out.Len() > 0 {
-			silent.Reset(silence)
+			silent.Reset(maxSilence)
 			if !send(w, control, out.Bytes()) {
 				return
 			}
@@ -64,7 +64,7 @@ func (p *Page) stream(w http.ResponseWriter, r *http.Request) {
 		select {
 		case <-news:
 		case <-silent.C:
-			clock(&out)
+			writeTimeEvent(&out)
 		case <-r.Context().Done():
 			return
 		}
@@ -72,13 +72,13 @@ func (p *Page) stream(w http.ResponseWriter, r *http.Request) {
 }
 
 // writeTimeEvent writes a keepalive event that carries the member's current time.
-func clock(out *bytes.Buffer) {
-	event(out, "time", strconv.AppendInt(nil, time.Now().UnixMilli(), 10))
+func writeTimeEvent(out *bytes.Buffer) {
+	writeEvent(out, "time", strconv.AppendInt(nil, time.Now().UnixMilli(), 10))
 }
 
 // writeEvent writes one server-sent event. data must be a single line, which the output of json.Marshal
 // always is.
-func event(out *bytes.Buffer, kind string, data []byte) {
+func writeEvent(out *bytes.Buffer, kind string, data []byte) {
 	fmt.Fprintf(out, "event: %s\ndata: %s\n\n", kind, data)
 }
 

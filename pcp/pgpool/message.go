@@ -11,7 +11,7 @@ import (
 const maxLength = 259
 
 // commandComplete is the first field of the last message of a successful response.
-const done = "CommandComplete"
+const commandComplete = "CommandComplete"
 
 // readMessage reads one request.
 func readMessage(r io.Reader) (kind byte, payload string, err error) {

@@ -18,13 +18,13 @@ type operator struct {
 }
 
 // handle executes one request and returns the encoded response.
-func (o *operator) answer(ctx context.Context, kind byte, payload string) ([]byte, error) {
+func (o *operator) handle(ctx context.Context, kind byte, payload string) ([]byte, error) {
 	argument, _, _ := strings.Cut(payload, "\x00")
 	argument = strings.TrimSpace(argument)
 	switch kind {
 	case 'L':
 		nodes, err := o.client.Nodes(ctx)
-		return message('l', done, strconv.Itoa(len(nodes))), err
+		return message('l', commandComplete, strconv.Itoa(len(nodes))), err
 	case 'I':
 		return o.nodeInfo(ctx, argument)
 	case 'H':
@@ -36,17 +36,17 @@ func (o *operator) answer(ctx context.Context, kind byte, payload string) ([]byt
 	case 'W':
 		return o.watchdogInfo(ctx, argument)
 	case 'C':
-		return o.order(ctx, 'c', argument, o.client.Attach)
+		return o.nodeCommand(ctx, 'c', argument, o.client.Attach)
 	case 'D', 'd':
-		return o.order(ctx, 'd', argument, func(ctx context.Context, node string) (string, error) {
+		return o.nodeCommand(ctx, 'd', argument, func(ctx context.Context, node string) (string, error) {
 			return o.client.Detach(ctx, node, 0)
 		})
 	case 'O':
-		return o.order(ctx, 'c', argument, func(ctx context.Context, node string) (string, error) {
+		return o.nodeCommand(ctx, 'c', argument, func(ctx context.Context, node string) (string, error) {
 			return o.client.Recover(ctx, node, false, func(pcp.Progress) error { return nil })
 		})
 	case 'J', 'j':
-		return o.order(ctx, 'd', argument, func(ctx context.Context, node string) (string, error) {
+		return o.nodeCommand(ctx, 'd', argument, func(ctx context.Context, node string) (string, error) {
 			return o.client.Promote(ctx, node, 0, func(pcp.Event) error { return nil })
 		})
 	case 'Z':
@@ -54,14 +54,14 @@ func (o *operator) answer(ctx context.Context, kind byte, payload string) ([]byt
 			return nil, errors.New("only one member at a time is asked; each takes a changed file by itself within two seconds")
 		}
 		_, err := o.client.Reload(ctx)
-		return message('z', done), err
+		return message('z', commandComplete), err
 	case 'T':
 		_, err := o.client.Stop(ctx)
-		return message('t', done), err
+		return message('t', commandComplete), err
 	case 't':
 		return nil, errors.New("only one member at a time is asked: systemctl stop pgproxy, on each host")
 	case 'A': // set the client's message level; ignored because only errors are sent
-		return message('a', done), nil
+		return message('a', commandComplete), nil
 	case 'B':
 		return nil, errors.New("there are no parameters of pgpool-II: pgproxy check -c FILE says how the file differs from what runs")
 	case 'G':
@@ -74,21 +74,21 @@ func (o *operator) answer(ctx context.Context, kind byte, payload string) ([]byt
 
 // nodeCommand resolves a node ID to a backend name, calls run with it, and returns a success message of type
 // reply.
-func (o *operator) order(ctx context.Context, reply byte, id string, give func(context.Context, string) (string, error)) ([]byte, error) {
+func (o *operator) nodeCommand(ctx context.Context, reply byte, id string, run func(context.Context, string) (string, error)) ([]byte, error) {
 	nodes, err := o.client.Nodes(ctx)
 	if err != nil {
 		return nil, err
 	}
-	i, err := index(id, len(nodes))
+	i, err := parseIndex(id, len(nodes))
 	if err != nil {
 		return nil, err
 	}
-	_, err = give(ctx, nodes[i].Name)
-	return message(reply, done), err
+	_, err = run(ctx, nodes[i].Name)
+	return message(reply, commandComplete), err
 }
 
 // parseIndex parses a node ID and checks that it is in the range 0 to nodes-1.
-func index(id string, nodes int) (int, error) {
+func parseIndex(id string, nodes int) (int, error) {
 	i, err := strconv.Atoi(id)
 	if err != nil || i < 0 || i >= nodes {
 		return 0, fmt.Errorf("no node %q; there are 0 to %d", id, nodes-1)

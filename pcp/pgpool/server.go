@@ -28,7 +28,7 @@ const (
 )
 
 // reopenDelay is the delay between attempts to open the listener. pgproxy keeps running without it.
-const reopenPause = 5 * time.Second
+const reopenDelay = 5 * time.Second
 
 // Deps connects the server to the rest of the member.
 type Deps struct {
@@ -74,7 +74,7 @@ func (s *Server) Run(ctx context.Context) error {
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(reopenPause):
+		case <-time.After(reopenDelay):
 		}
 	}
 }
@@ -96,13 +96,13 @@ func (s *Server) serve(ctx context.Context, l net.Listener) error {
 		connections.Go(func() {
 			defer conn.Close()
 			defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-			s.answer(ctx, conn.(*halfopen.Conn))
+			s.serveConn(ctx, conn.(*halfopen.Conn))
 		})
 	}
 }
 
 // serveConn authenticates a client and handles its requests until it disconnects.
-func (s *Server) answer(ctx context.Context, conn *halfopen.Conn) {
+func (s *Server) serveConn(ctx context.Context, conn *halfopen.Conn) {
 	name, err := s.login(ctx, conn)
 	if err != nil {
 		if !errors.Is(err, io.EOF) && s.refused.Count("") > 0 {
@@ -118,7 +118,7 @@ func (s *Server) answer(ctx context.Context, conn *halfopen.Conn) {
 		if err != nil || kind == 'X' {
 			return
 		}
-		answer, err := o.answer(ctx, kind, payload)
+		answer, err := o.handle(ctx, kind, payload)
 		if err != nil {
 			answer = pcp.PgpoolError("ERROR", err.Error())
 		}
@@ -147,7 +147,7 @@ func (s *Server) login(ctx context.Context, conn *halfopen.Conn) (name string, e
 	right, err := s.guesses.Try(ctx, halfopen.AddrOf(conn.RemoteAddr()), func() bool {
 		var users Users
 		users, unreadable = ReadUsers(s.cfg.UsersFile)
-		return len(fields) == 3 && users.admit(fields[0], string(salt), fields[1])
+		return len(fields) == 3 && users.verify(fields[0], string(salt), fields[1])
 	})
 	if unreadable != nil {
 		s.log.Error("nobody can log in", "error", unreadable)

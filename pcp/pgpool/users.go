@@ -3,7 +3,7 @@ package pgpool
 import (
 	"bufio"
 	"bytes"
-	"crypto/md5" //nolint:gosec // the protocol has no other
+	"crypto/md5" //nolint:gosec // the PCP protocol requires MD5
 	"crypto/subtle"
 	"encoding/hex"
 	"errors"
@@ -67,13 +67,13 @@ func parseUsers(r io.Reader) (Users, error) {
 }
 
 // verify reports whether digest is the correct response to salt for the named user.
-func (u Users) admit(name, salt, digest string) bool {
+func (u Users) verify(name, salt, digest string) bool {
 	sum, known := u[name]
 	want := md5Hex(md5Hex(sum+name) + salt)
 	return subtle.ConstantTimeCompare([]byte(want), []byte(digest)) == 1 && known
 }
 
 func md5Hex(s string) string {
-	sum := md5.Sum([]byte(s)) //nolint:gosec // as above
+	sum := md5.Sum([]byte(s)) //nolint:gosec // the PCP protocol requires MD5
 	return hex.EncodeToString(sum[:])
 }

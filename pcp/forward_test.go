@@ -46,10 +46,10 @@ func TestClientsInAMixedCluster(t *testing.T) {
 	f.mu.earlier = "h2"
 	f.start()
 	_, err := f.client().Sessions(t.Context())
-	if partial, ok := errors.AsType[*Partial](err); !ok || partial.Absent["h2"] != errEarlier.Error() {
+	if partial, ok := errors.AsType[*Partial](err); !ok || partial.Absent["h2"] != errOldRelease.Error() {
 		t.Errorf("%v", err)
 	}
-	if partial := partialOf(nil); partial == nil || !partial.Alone {
+	if partial := parsePartial(nil); partial == nil || !partial.Alone {
 		t.Errorf("%+v: an answer without the header is of an earlier release", partial)
 	}
 }

@@ -16,11 +16,11 @@ import (
 
 const (
 	// demoWriteInterval is the time between two test writes.
-	demoPace = 50 * time.Millisecond
+	demoWriteInterval = 50 * time.Millisecond
 	// demoGapThreshold is the time between two acknowledged writes above which the gap is reported.
-	demoGap = 300 * time.Millisecond
+	demoGapThreshold = 300 * time.Millisecond
 	// demoPollInterval is how often the hosts are checked for changes of role.
-	demoLook = 200 * time.Millisecond
+	demoPollInterval = 200 * time.Millisecond
 )
 
 // welcome prints the hosts, how to connect, and commands to try.
@@ -55,9 +55,9 @@ func demoStatus(ctx context.Context, c *rig.Cluster, _ *rig.Host, out io.Writer)
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "HOST\tADDRESS\tPOSTGRESQL\tPGPROXY\tVIRTUAL ADDRESS\tLINK")
 	for _, h := range c.Hosts {
-		s := demoLookAt(ctx, c, h)
+		s := inspectHost(ctx, c, h)
 		holds, link := "-", "cut"
-		if s.holds {
+		if s.holdsVIP {
 			holds = c.VIP
 		}
 		if linked, err := h.Net.Linked(); err != nil {
@@ -74,16 +74,16 @@ func demoStatus(ctx context.Context, c *rig.Cluster, _ *rig.Host, out io.Writer)
 }
 
 // hostStatus is the observed state of one host.
-type demoHost struct {
-	server string // state of PostgreSQL, such as "primary", "standby" or "frozen"
-	member string // state of pgproxy, such as leader, follower or frozen
-	holds  bool
+type hostStatus struct {
+	server   string // state of PostgreSQL, such as "primary", "standby" or "frozen"
+	member   string // state of pgproxy, such as leader, follower or frozen
+	holdsVIP bool
 }
 
-func demoLookAt(ctx context.Context, c *rig.Cluster, h *rig.Host) demoHost {
-	ctx, cancel := context.WithTimeout(ctx, demoAskTimeout)
+func inspectHost(ctx context.Context, c *rig.Cluster, h *rig.Host) hostStatus {
+	ctx, cancel := context.WithTimeout(ctx, demoRequestTimeout)
 	defer cancel()
-	s := demoHost{server: "silent", member: "follows"}
+	s := hostStatus{server: "silent", member: "follows"}
 	switch {
 	case !h.ServerRuns():
 		s.server = "gone"
@@ -108,7 +108,7 @@ func demoLookAt(ctx context.Context, c *rig.Cluster, h *rig.Host) demoHost {
 			s.member = "leads"
 		}
 	}
-	s.holds, _ = h.Holds() // an error, as during teardown, counts as not holding the virtual IP
+	s.holdsVIP, _ = h.Holds() // an error, as during teardown, counts as not holding the virtual IP
 	return s
 }
 
@@ -136,12 +136,12 @@ func demoWatch(ctx context.Context, c *rig.Cluster, _ *rig.Host, out io.Writer) 
 
 // demoWatchHosts prints a line whenever the state of a host changes.
 func demoWatchHosts(ctx context.Context, c *rig.Cluster, p *demoPrinter) {
-	before := map[string]demoHost{}
-	tick := time.NewTicker(demoLook)
+	before := map[string]hostStatus{}
+	tick := time.NewTicker(demoPollInterval)
 	defer tick.Stop()
 	for {
 		for _, h := range c.Hosts {
-			s := demoLookAt(ctx, c, h)
+			s := inspectHost(ctx, c, h)
 			if ctx.Err() != nil {
 				return
 			}
@@ -156,9 +156,9 @@ func demoWatchHosts(ctx context.Context, c *rig.Cluster, p *demoPrinter) {
 			if s.member != old.member {
 				p.print("%s: pgproxy %s", h.Name, s.member)
 			}
-			if s.holds != old.holds && s.holds {
+			if s.holdsVIP != old.holdsVIP && s.holdsVIP {
 				p.print("%s: has %s", h.Name, c.VIP)
-			} else if s.holds != old.holds {
+			} else if s.holdsVIP != old.holdsVIP {
 				p.print("%s: has %s no more", h.Name, c.VIP)
 			}
 		}
@@ -174,7 +174,7 @@ func demoWatchHosts(ctx context.Context, c *rig.Cluster, p *demoPrinter) {
 func demoWrite(ctx context.Context, c *rig.Cluster, p *demoPrinter) {
 	var conn *pgx.Conn
 	defer func() { demoClose(conn) }()
-	tick := time.NewTicker(demoPace)
+	tick := time.NewTicker(demoWriteInterval)
 	defer tick.Stop()
 	var last time.Time
 	var server string
@@ -200,7 +200,7 @@ func demoWrite(ctx context.Context, c *rig.Cluster, p *demoPrinter) {
 			}
 			continue
 		}
-		if gap := time.Since(last); !last.IsZero() && (gap > demoGap || by != server) {
+		if gap := time.Since(last); !last.IsZero() && (gap > demoGapThreshold || by != server) {
 			p.print("writer: no row was acknowledged for %.2f s; now %s answers", gap.Seconds(), by)
 		}
 		last, server = time.Now(), by

@@ -12,41 +12,41 @@ import (
 )
 
 // commandFunc runs one command through a client.
-type give func(context.Context, *Client) (string, error)
+type commandFunc func(context.Context, *Client) (string, error)
 
-func attach(node string) give {
+func attach(node string) commandFunc {
 	return func(ctx context.Context, c *Client) (string, error) { return c.Attach(ctx, node) }
 }
 
-func detach(node string) give {
+func detach(node string) commandFunc {
 	return func(ctx context.Context, c *Client) (string, error) { return c.Detach(ctx, node, 0) }
 }
 
-func promote(node string) give {
+func promote(node string) commandFunc {
 	return func(ctx context.Context, c *Client) (string, error) {
 		return c.Promote(ctx, node, 0, func(Event) error { return nil })
 	}
 }
 
-func recovery(node string) give {
+func recovery(node string) commandFunc {
 	return func(ctx context.Context, c *Client) (string, error) {
 		return c.Recover(ctx, node, false, func(Progress) error { return nil })
 	}
 }
 
-func failover(on bool) give {
+func failover(on bool) commandFunc {
 	return func(ctx context.Context, c *Client) (string, error) { return c.SetFailover(ctx, on) }
 }
 
-func move(address, member string) give {
+func move(address, member string) commandFunc {
 	return func(ctx context.Context, c *Client) (string, error) { return c.MoveAddress(ctx, address, member) }
 }
 
-func add(name, address string) give {
+func add(name, address string) commandFunc {
 	return func(ctx context.Context, c *Client) (string, error) { return c.AddMember(ctx, name, address, true) }
 }
 
-func remove(name string) give {
+func remove(name string) commandFunc {
 	return func(ctx context.Context, c *Client) (string, error) { return c.RemoveMember(ctx, name) }
 }
 
@@ -61,7 +61,7 @@ func TestOrders(t *testing.T) {
 	f.start()
 	c := f.client()
 	for _, tt := range []struct {
-		give give
+		give commandFunc
 		want string
 		is   func(*cluster.State) bool
 	}{
@@ -232,7 +232,7 @@ func TestRefused(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
 		setup func(*fixture)
-		give  give
+		give  commandFunc
 		want  string
 	}{
 		{"attach nobody", nil, attach("h9"), `no server "h9"; there are h1, h2, h3, h4`},

@@ -11,23 +11,23 @@ func (s *Server) nodes(ctx context.Context, r *request) error {
 	if r.flag("watch") {
 		return s.watchNodes(ctx, r)
 	}
-	return r.out.value(s.nodesNow(ctx, r.cut))
+	return r.out.value(s.currentNodes(ctx, r.cutOff))
 }
 
 // currentNodes returns the backends as this member sees them. For the passive host of a DRBD disk it adds the
 // state of the disk, which is only available from the agents' reports.
-func (s *Server) nodesNow(ctx context.Context, cut *CutOff) []Node {
+func (s *Server) currentNodes(ctx context.Context, cut *CutOff) []Node {
 	rows, state := s.deps.nodes(cut), s.deps.Cluster.State()
 	if state.Disk == nil || cut != nil {
 		return rows
 	}
 	reports, _ := s.reports(ctx) // without reports, the disk state is omitted
-	holder := diskOf(reports, state.Backend(state.Disk.Holder))
+	holder := diskReport(reports, state.Backend(state.Disk.Holder))
 	for i := range rows {
 		if !state.Passive(rows[i].Name) {
 			continue
 		}
-		if own := diskOf(reports, state.Backend(rows[i].Name)); own != nil {
+		if own := diskReport(reports, state.Backend(rows[i].Name)); own != nil {
 			rows[i].ReplicationState = own.String()
 		} else if holder != nil && !holder.Connected {
 			rows[i].ReplicationState = holder.String()
@@ -37,11 +37,11 @@ func (s *Server) nodesNow(ctx context.Context, cut *CutOff) []Node {
 }
 
 // diskReport returns the DRBD disk state that the agent of b reports, or nil if there is none.
-func diskOf(reports map[string]cluster.Reported, b *cluster.Backend) *cluster.LocalDisk {
+func diskReport(reports map[string]cluster.Reported, b *cluster.Backend) *cluster.LocalDisk {
 	if b == nil {
 		return nil
 	}
-	if l := localOf(reports, b.Agent, b.Name); l != nil {
+	if l := agentReport(reports, b.Agent, b.Name); l != nil {
 		return l.Disk
 	}
 	return nil
@@ -59,15 +59,15 @@ func (s *Server) health(ctx context.Context, r *request) error {
 	observed := s.deps.Observations()
 	state := s.deps.Cluster.State()
 	all := make([]Health, 0, len(state.Backends))
-	for i, n := range s.deps.nodes(r.cut) {
+	for i, n := range s.deps.nodes(r.cutOff) {
 		agent := state.Backends[i].Agent
-		all = append(all, healthOf(n, observed[n.Name], s.deps.Checks(n.Name), localOf(reports, agent, n.Name), agent))
+		all = append(all, healthOf(n, observed[n.Name], s.deps.Checks(n.Name), agentReport(reports, agent, n.Name), agent))
 	}
 	return r.out.value(all)
 }
 
 // agentReport returns the report of the given agent about backend, or nil if there is none.
-func localOf(reports map[string]cluster.Reported, agent, backend string) *cluster.Local {
+func agentReport(reports map[string]cluster.Reported, agent, backend string) *cluster.Local {
 	r, ok := reports[agent]
 	if !ok || r.Local == nil || r.Local.Backend != backend {
 		return nil

@@ -15,23 +15,23 @@ import (
 // followInterval is how often a stream polls data outside the cluster state. keepAliveInterval is the time
 // between two keepalive lines of a stream.
 const (
-	followInterval = time.Second
-	aliveInterval  = 5 * time.Second
+	followInterval    = time.Second
+	keepAliveInterval = 5 * time.Second
 )
 
 // follow calls check immediately, after each change of the cluster state, and every followInterval, until
 // check returns true or an error. It sends keepalive lines meanwhile.
-func (s *Server) follow(ctx context.Context, r *request, look func(*cluster.State) (over bool, err error)) error {
+func (s *Server) follow(ctx context.Context, r *request, check func(*cluster.State) (over bool, err error)) error {
 	tick := time.NewTicker(followInterval)
 	defer tick.Stop()
 	last := time.Now()
 	for {
 		changed := s.deps.Cluster.Changed()
-		if over, err := look(s.deps.Cluster.State()); over || err != nil {
+		if over, err := check(s.deps.Cluster.State()); over || err != nil {
 			return err
 		}
-		if now := time.Now(); now.Sub(last) >= aliveInterval {
-			if err := r.out.alive(); err != nil {
+		if now := time.Now(); now.Sub(last) >= keepAliveInterval {
+			if err := r.out.keepAlive(); err != nil {
 				return err
 			}
 			last = now
@@ -50,7 +50,7 @@ func (s *Server) follow(ctx context.Context, r *request, look func(*cluster.Stat
 func (s *Server) streamEnd(ctx context.Context, r *request) error {
 	switch {
 	case !errors.Is(context.Cause(ctx), errStopping):
-		return errLeft
+		return errClientGone
 	case r.Method == http.MethodPost:
 		return fmt.Errorf("%s stops; what was ordered goes on", s.deps.Member)
 	}
@@ -61,7 +61,7 @@ func (s *Server) streamEnd(ctx context.Context, r *request) error {
 func (s *Server) watchNodes(ctx context.Context, r *request) error {
 	var last []byte
 	return s.follow(ctx, r, func(*cluster.State) (bool, error) {
-		rows := s.nodesNow(ctx, s.deps.cutOff())
+		rows := s.currentNodes(ctx, s.deps.cutOff())
 		data, err := json.Marshal(rows)
 		if err != nil || bytes.Equal(data, last) {
 			return false, err
@@ -73,14 +73,14 @@ func (s *Server) watchNodes(ctx context.Context, r *request) error {
 
 // followEvents streams the stored events and then each new one.
 func (s *Server) followEvents(ctx context.Context, r *request) error {
-	return s.follow(ctx, r, s.sendEvents(r, 0))
+	return s.follow(ctx, r, s.eventSender(r, 0))
 }
 
 // eventSender returns a callback for follow that sends each event later than the epoch after exactly once.
 // Tracking the epoch is enough because all events of one epoch enter the cluster state together.
-func (s *Server) sendEvents(r *request, after uint64) func(*cluster.State) (bool, error) {
+func (s *Server) eventSender(r *request, after uint64) func(*cluster.State) (bool, error) {
 	return func(state *cluster.State) (bool, error) {
-		for _, e := range since(state, after) {
+		for _, e := range eventsAfter(state, after) {
 			if err := r.out.item(newEvent(e)); err != nil {
 				return true, err
 			}
@@ -91,7 +91,7 @@ func (s *Server) sendEvents(r *request, after uint64) func(*cluster.State) (bool
 }
 
 // eventsAfter returns the events of s that are later than epoch.
-func since(s *cluster.State, epoch uint64) []cluster.Event {
+func eventsAfter(s *cluster.State, epoch uint64) []cluster.Event {
 	for i, e := range s.Events {
 		if e.Epoch > epoch {
 			return s.Events[i:]

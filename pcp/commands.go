@@ -24,7 +24,7 @@ const maxExpected = 366 * 24 * time.Hour
 // maxName is the maximum length of a name or address in a request, in bytes.
 const maxName = 255
 
-type nodeOrder struct {
+type nodeRequest struct {
 	Node    string `json:"node"`
 	InPlace bool   `json:"in_place,omitempty"`
 	// Wait is how many seconds promote waits for long transactions on the primary.
@@ -36,42 +36,42 @@ type nodeOrder struct {
 	For float64 `json:"for_seconds,omitempty"`
 }
 
-type failoverOrder struct {
+type failoverRequest struct {
 	On *bool `json:"on"`
 }
 
-type memberOrder struct {
+type memberRequest struct {
 	Name    string `json:"name"`
 	Address string `json:"address,omitempty"`
 	Witness bool   `json:"witness,omitempty"`
 }
 
-type addressOrder struct {
+type addressRequest struct {
 	Address string `json:"address"`
 	Member  string `json:"member"`
 }
 
 // decodeNodeRequest decodes and validates a command for one backend. It fails if the backend does not exist
 // or an option does not apply to the command.
-func (s *Server) node(r *request) (nodeOrder, error) {
-	var o nodeOrder
+func (s *Server) decodeNodeRequest(r *request) (nodeRequest, error) {
+	var o nodeRequest
 	if err := r.decode(&o); err != nil {
 		return o, err
 	}
-	if err := text("node", o.Node); err != nil {
+	if err := checkName("node", o.Node); err != nil {
 		return o, err
 	}
 	if o.InPlace && r.verb != "recover" {
-		return o, refuse(http.StatusBadRequest, "in_place belongs to recover")
+		return o, httpErrorf(http.StatusBadRequest, "in_place belongs to recover")
 	}
 	if o.Wait != 0 && r.verb != "promote" || o.Wait < 0 || o.Wait > maxWait.Seconds() {
-		return o, refuse(http.StatusBadRequest, "wait_seconds %g, want 0 to %g, and for promote", o.Wait, maxWait.Seconds())
+		return o, httpErrorf(http.StatusBadRequest, "wait_seconds %g, want 0 to %g, and for promote", o.Wait, maxWait.Seconds())
 	}
 	if o.AcceptLoss && (r.verb != "promote" || o.Wait != 0) {
-		return o, refuse(http.StatusBadRequest, "accept_loss belongs to promote, without wait_seconds")
+		return o, httpErrorf(http.StatusBadRequest, "accept_loss belongs to promote, without wait_seconds")
 	}
 	if o.For != 0 && r.verb != "detach" {
-		return o, refuse(http.StatusBadRequest, "for_seconds belongs to detach")
+		return o, httpErrorf(http.StatusBadRequest, "for_seconds belongs to detach")
 	}
 	state := s.deps.Cluster.State()
 	if state.Backend(o.Node) != nil {
@@ -86,24 +86,24 @@ func (s *Server) node(r *request) (nodeOrder, error) {
 
 // expectedEnd returns the time at which a detach or pause with the given planned duration should end. It
 // returns the zero time if seconds is 0.
-func until(seconds float64) (time.Time, error) {
+func expectedEnd(seconds float64) (time.Time, error) {
 	if seconds == 0 {
 		return time.Time{}, nil
 	}
 	if seconds < 0 || seconds > maxExpected.Seconds() {
-		return time.Time{}, refuse(http.StatusBadRequest, "for_seconds %g, want 0 to %g", seconds, maxExpected.Seconds())
+		return time.Time{}, httpErrorf(http.StatusBadRequest, "for_seconds %g, want 0 to %g", seconds, maxExpected.Seconds())
 	}
 	return time.Now().Add(time.Duration(seconds * float64(time.Second))).UTC().Round(0), nil
 }
 
 // checkName validates a name or address from a request. The value must be short and printable because it
 // appears in logs and on terminals.
-func text(field, value string) error {
+func checkName(field, value string) error {
 	if value == "" || len(value) > maxName {
-		return refuse(http.StatusBadRequest, "%s of %d bytes, want 1 to %d", field, len(value), maxName)
+		return httpErrorf(http.StatusBadRequest, "%s of %d bytes, want 1 to %d", field, len(value), maxName)
 	}
 	if strings.ContainsFunc(value, func(c rune) bool { return !strconv.IsPrint(c) }) {
-		return refuse(http.StatusBadRequest, "%s %q has characters that cannot be printed", field, value)
+		return httpErrorf(http.StatusBadRequest, "%s %q has characters that cannot be printed", field, value)
 	}
 	return nil
 }
@@ -125,15 +125,15 @@ func (s *Server) propose(ctx context.Context, r *request, c cluster.Command) (ne
 	if tried.Epoch == state.Epoch {
 		return *state, false, nil
 	}
-	if err := s.quorum(); err != nil {
+	if err := s.requireQuorum(); err != nil {
 		return cluster.State{}, false, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, orderTimeout)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	next, err = s.deps.Cluster.Propose(ctx, c)
 	if errors.Is(err, context.DeadlineExceeded) {
-		return next, false, refuse(http.StatusGatewayTimeout,
-			"the leader has not answered within %v; the order may have been taken all the same, see events", orderTimeout)
+		return next, false, httpErrorf(http.StatusGatewayTimeout,
+			"the leader has not answered within %v; the order may have been taken all the same, see events", commandTimeout)
 	}
 	if err != nil {
 		return next, false, fmt.Errorf("the order has failed: %w", err)
@@ -143,19 +143,19 @@ func (s *Server) propose(ctx context.Context, r *request, c cluster.Command) (ne
 
 // requireQuorum returns an error if there is no quorum or no leader, so that a command fails immediately
 // instead of timing out.
-func (s *Server) quorum() error {
+func (s *Server) requireQuorum() error {
 	w := s.deps.Watchdog()
 	switch {
 	case !w.Quorum:
-		return refuse(http.StatusServiceUnavailable, "%s has no quorum of members; nothing was changed", s.deps.Member)
+		return httpErrorf(http.StatusServiceUnavailable, "%s has no quorum of members; nothing was changed", s.deps.Member)
 	case w.Leader == "":
-		return refuse(http.StatusServiceUnavailable, "the members have no leader yet; nothing was changed")
+		return httpErrorf(http.StatusServiceUnavailable, "the members have no leader yet; nothing was changed")
 	}
 	return nil
 }
 
 func (s *Server) attach(ctx context.Context, r *request) error {
-	o, err := s.node(r)
+	o, err := s.decodeNodeRequest(r)
 	if err != nil {
 		return err
 	}
@@ -170,7 +170,7 @@ func (s *Server) attach(ctx context.Context, r *request) error {
 
 // adopt makes the system identifier of a running primary the cluster's system identifier.
 func (s *Server) adopt(ctx context.Context, r *request) error {
-	o, err := s.node(r)
+	o, err := s.decodeNodeRequest(r)
 	if err != nil {
 		return err
 	}
@@ -179,7 +179,7 @@ func (s *Server) adopt(ctx context.Context, r *request) error {
 		return err
 	}
 	b := s.deps.Cluster.State().Backend(o.Node)
-	l := localOf(reports, b.Agent, b.Name)
+	l := agentReport(reports, b.Agent, b.Name)
 	switch {
 	case l == nil:
 		return conflict("%s has no agent that reports", b.Name)
@@ -195,11 +195,11 @@ func (s *Server) adopt(ctx context.Context, r *request) error {
 }
 
 func (s *Server) detach(ctx context.Context, r *request) error {
-	o, err := s.node(r)
+	o, err := s.decodeNodeRequest(r)
 	if err != nil {
 		return err
 	}
-	expected, err := until(o.For)
+	expected, err := expectedEnd(o.For)
 	if err != nil {
 		return err
 	}
@@ -228,17 +228,17 @@ func (s *Server) cannotBePromoted(ctx context.Context, state *cluster.State) boo
 		return true
 	}
 	reports, err := s.deps.Reports(ctx)
-	l := localOf(reports, b.Agent, b.Name)
+	l := agentReport(reports, b.Agent, b.Name)
 	return err == nil && l != nil && l.Operation == state.Operation.ID && l.Failed != ""
 }
 
 func (s *Server) failover(ctx context.Context, r *request) error {
-	var o failoverOrder
+	var o failoverRequest
 	if err := r.decode(&o); err != nil {
 		return err
 	}
 	if o.On == nil {
-		return refuse(http.StatusBadRequest, "on is missing")
+		return httpErrorf(http.StatusBadRequest, "on is missing")
 	}
 	word := map[bool]string{false: "off", true: "on"}[*o.On]
 	_, changed, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindSetFailover, Off: !*o.On})
@@ -253,15 +253,15 @@ func (s *Server) failover(ctx context.Context, r *request) error {
 }
 
 func (s *Server) addMember(ctx context.Context, r *request) error {
-	var o memberOrder
+	var o memberRequest
 	if err := r.decode(&o); err != nil {
 		return err
 	}
-	if err := errors.Join(text("name", o.Name), text("address", o.Address)); err != nil {
-		return refuse(http.StatusBadRequest, "%v", err)
+	if err := errors.Join(checkName("name", o.Name), checkName("address", o.Address)); err != nil {
+		return httpErrorf(http.StatusBadRequest, "%v", err)
 	}
 	if host, port, err := net.SplitHostPort(o.Address); err != nil || host == "" || host == "*" || !isPort(port) {
-		return refuse(http.StatusBadRequest, "address %q is not host:port", o.Address)
+		return httpErrorf(http.StatusBadRequest, "address %q is not host:port", o.Address)
 	}
 	for _, m := range s.members() {
 		switch {
@@ -271,7 +271,7 @@ func (s *Server) addMember(ctx context.Context, r *request) error {
 			return conflict("%s is a member already", o.Name)
 		}
 	}
-	err := s.member(ctx, func(ctx context.Context) error { return s.deps.AddMember(ctx, o.Name, o.Address, o.Witness) })
+	err := s.changeMembership(ctx, func(ctx context.Context) error { return s.deps.AddMember(ctx, o.Name, o.Address, o.Witness) })
 	if err != nil {
 		return err
 	}
@@ -283,21 +283,21 @@ func (s *Server) addMember(ctx context.Context, r *request) error {
 }
 
 func (s *Server) removeMember(ctx context.Context, r *request) error {
-	var o memberOrder
+	var o memberRequest
 	if err := r.decode(&o); err != nil {
 		return err
 	}
-	if err := text("name", o.Name); err != nil {
+	if err := checkName("name", o.Name); err != nil {
 		return err
 	}
 	members := s.members()
 	if !hasMember(members, o.Name) {
-		return noMember(members, o.Name)
+		return unknownMember(members, o.Name)
 	}
 	if len(members) == 1 {
 		return conflict("%s is the only member", o.Name)
 	}
-	if err := s.member(ctx, func(ctx context.Context) error { return s.deps.RemoveMember(ctx, o.Name) }); err != nil {
+	if err := s.changeMembership(ctx, func(ctx context.Context) error { return s.deps.RemoveMember(ctx, o.Name) }); err != nil {
 		return err
 	}
 	for _, p := range s.deps.Cluster.State().Problems {
@@ -312,11 +312,11 @@ func (s *Server) removeMember(ctx context.Context, r *request) error {
 }
 
 // changeMembership calls change with a timeout, after checking that there is a quorum.
-func (s *Server) member(ctx context.Context, change func(context.Context) error) error {
-	if err := s.quorum(); err != nil {
+func (s *Server) changeMembership(ctx context.Context, change func(context.Context) error) error {
+	if err := s.requireQuorum(); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, orderTimeout)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	if err := change(ctx); err != nil {
 		return fmt.Errorf("the order has failed: %w", err)
@@ -326,11 +326,11 @@ func (s *Server) member(ctx context.Context, change func(context.Context) error)
 
 // members returns the members of the cluster, excluding those that are only listed in a configuration file.
 func (s *Server) members() []MemberStatus {
-	return slices.DeleteFunc(slices.Clone(s.deps.Watchdog().Members), func(m MemberStatus) bool { return m.State == stateNone })
+	return slices.DeleteFunc(slices.Clone(s.deps.Watchdog().Members), func(m MemberStatus) bool { return m.State == stateNotMember })
 }
 
 // unknownMember returns the error for an unknown member name. It lists the existing members.
-func noMember(members []MemberStatus, name string) error {
+func unknownMember(members []MemberStatus, name string) error {
 	var names []string
 	for _, m := range members {
 		names = append(names, m.Name)
@@ -348,14 +348,14 @@ func isPort(s string) bool {
 }
 
 func (s *Server) moveAddress(ctx context.Context, r *request) error {
-	var o addressOrder
+	var o addressRequest
 	if err := r.decode(&o); err != nil {
 		return err
 	}
-	if err := errors.Join(text("address", o.Address), text("member", o.Member)); err != nil {
-		return refuse(http.StatusBadRequest, "%v", err)
+	if err := errors.Join(checkName("address", o.Address), checkName("member", o.Member)); err != nil {
+		return httpErrorf(http.StatusBadRequest, "%v", err)
 	}
-	address, err := s.mayMove(ctx, o)
+	address, err := s.checkMove(ctx, o)
 	if err != nil {
 		return err
 	}
@@ -371,7 +371,7 @@ func (s *Server) moveAddress(ctx context.Context, r *request) error {
 
 // checkMove checks that the member can hold the virtual IP (rule S8 in docs/failover.md). It returns the
 // address with its prefix length, which the operator may omit.
-func (s *Server) mayMove(ctx context.Context, o addressOrder) (string, error) {
+func (s *Server) checkMove(ctx context.Context, o addressRequest) (string, error) {
 	address := ""
 	var addresses []string
 	for _, a := range s.deps.Cluster.State().Addresses {
@@ -385,7 +385,7 @@ func (s *Server) mayMove(ctx context.Context, o addressOrder) (string, error) {
 		return "", conflict("no virtual address %q; there are: %s", o.Address, strings.Join(addresses, ", "))
 	}
 	if !hasMember(s.members(), o.Member) {
-		return "", noMember(s.members(), o.Member)
+		return "", unknownMember(s.members(), o.Member)
 	}
 	reports, err := s.reports(ctx)
 	if err != nil {
@@ -420,7 +420,7 @@ func (s *Server) reports(ctx context.Context) (map[string]cluster.Reported, erro
 	defer cancel()
 	reports, err := s.deps.Reports(ctx)
 	if err != nil {
-		return nil, refuse(http.StatusServiceUnavailable, "ask the leader for the members' reports: %v", err)
+		return nil, httpErrorf(http.StatusServiceUnavailable, "ask the leader for the members' reports: %v", err)
 	}
 	now := time.Now()
 	maps.DeleteFunc(reports, func(_ string, r cluster.Reported) bool { return now.Sub(r.At) > staleAfter })

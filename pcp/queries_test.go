@@ -209,7 +209,7 @@ func TestBadRequests(t *testing.T) {
 	before := f.log.State().Epoch
 	for _, tt := range tests {
 		status, answer := f.raw(tt.method, tt.path, tt.body)
-		var l line
+		var l responseLine
 		if err := json.Unmarshal([]byte(answer), &l); err != nil {
 			t.Errorf("%s %s: %v in %q", tt.method, tt.path, err, answer)
 		}
@@ -251,7 +251,7 @@ func FuzzRequest(f *testing.F) {
 		w := httptest.NewRecorder()
 		s.handler().ServeHTTP(w, r)
 		for _, l := range strings.Split(strings.TrimSpace(w.Body.String()), "\n") {
-			var got line
+			var got responseLine
 			if err := json.Unmarshal([]byte(l), &got); err != nil {
 				t.Fatalf("%s %q: %v in %q", verb, body, err, l)
 			}

@@ -32,7 +32,7 @@ func (o *operator) nodeInfo(ctx context.Context, id string) ([]byte, error) {
 	}
 	first, last := 0, len(nodes)-1
 	if id != "-1" {
-		if first, err = index(id, len(nodes)); err != nil {
+		if first, err = parseIndex(id, len(nodes)); err != nil {
 			return nil, err
 		}
 		last = first
@@ -43,7 +43,7 @@ func (o *operator) nodeInfo(ctx context.Context, id string) ([]byte, error) {
 		address, _ := pgaddr.Parse(n.Address) // the address was validated with the configuration
 		status, quarantine := statusNumber(n.Status)
 		fields := []string{
-			"NodeInfo", address.Host, address.Port, status, quarantine, reached(h),
+			"NodeInfo", address.Host, address.Port, status, quarantine, probeStatus(h),
 			fmt.Sprintf("%f", float64(n.Weight)/float64(max(total, 1))*weightScale), roleNumber(n.Role), h.Role,
 		}
 		if o.version != pcp.Pgpool43 {
@@ -52,7 +52,7 @@ func (o *operator) nodeInfo(ctx context.Context, id string) ([]byte, error) {
 		answer = append(answer, message('i', append(fields, strconv.FormatUint(valueOf(n.LagBytes), 10),
 			n.ReplicationState, n.SyncState, strconv.FormatInt(n.Since.Unix(), 10))...)...)
 	}
-	return append(answer, message('i', done)...), nil
+	return append(answer, message('i', commandComplete)...), nil
 }
 
 // nodes returns the backends and their health, in the same order.
@@ -91,7 +91,7 @@ func roleNumber(role string) string {
 
 // probeStatus returns "up", "down" or "unknown" according to the last probe, regardless of the backend's
 // status in the cluster state.
-func reached(h pcp.Health) string {
+func probeStatus(h pcp.Health) string {
 	switch {
 	case h.Ready:
 		return "up"
@@ -106,7 +106,7 @@ func (o *operator) healthChecks(ctx context.Context, id string) ([]byte, error) 
 	if err != nil {
 		return nil, err
 	}
-	i, err := index(id, len(nodes))
+	i, err := parseIndex(id, len(nodes))
 	if err != nil {
 		return nil, err
 	}
@@ -114,7 +114,7 @@ func (o *operator) healthChecks(ctx context.Context, id string) ([]byte, error) 
 	address, _ := pgaddr.Parse(n.Address) // the address was validated with the configuration
 	number := func(n uint64) string { return strconv.FormatUint(n, 10) }
 	milliseconds := func(seconds float64) string { return strconv.FormatInt(int64(seconds*1e3), 10) }
-	return message('h', done, strconv.Itoa(i), address.Host, address.Port, n.Status, n.Role, stamp(&n.Since),
+	return message('h', commandComplete, strconv.Itoa(i), address.Host, address.Port, n.Status, n.Role, stamp(&n.Since),
 		number(c.Total), number(c.Success), number(c.Fail), number(c.Skip), number(c.Retry),
 		fmt.Sprintf("%f", float64(c.Retry)/float64(max(c.Total, 1))), number(c.MaxRetry),
 		milliseconds(c.MaxDuration), milliseconds(c.MinDuration), fmt.Sprintf("%f", c.AverageDuration*1e3),
@@ -133,13 +133,13 @@ func (o *operator) sessions(ctx context.Context) ([]pcp.Session, error) {
 }
 
 // processID returns the low 31 bits of a session ID, because the pcp_* tools expect a process ID.
-func process(c pcp.Session) string { return strconv.FormatUint(c.ID&(1<<31-1), 10) }
+func processID(c pcp.Session) string { return strconv.FormatUint(c.ID&(1<<31-1), 10) }
 
 func (o *operator) processCount(ctx context.Context) ([]byte, error) {
 	all, err := o.sessions(ctx)
-	fields := []string{done, strconv.Itoa(len(all))}
+	fields := []string{commandComplete, strconv.Itoa(len(all))}
 	for _, c := range all {
-		fields = append(fields, process(c))
+		fields = append(fields, processID(c))
 	}
 	return message('n', fields...), err
 }
@@ -158,7 +158,7 @@ func (o *operator) processInfo(ctx context.Context, id string) ([]byte, error) {
 	var rows []byte
 	count := 0
 	for _, c := range all {
-		number := process(c)
+		number := processID(c)
 		if id != "0" && id != number {
 			continue
 		}
@@ -183,7 +183,7 @@ func (o *operator) processInfo(ctx context.Context, id string) ([]byte, error) {
 	if count == 0 && id != "0" {
 		return nil, fmt.Errorf("no process %s", id)
 	}
-	return slices.Concat(message('p', "ArraySize", strconv.Itoa(count)), rows, message('p', done)), nil
+	return slices.Concat(message('p', "ArraySize", strconv.Itoa(count)), rows, message('p', commandComplete)), nil
 }
 
 // processStatus converts a session state to pgpool-II's process status.
@@ -233,7 +233,7 @@ func (o *operator) watchdogInfo(ctx context.Context, id string) ([]byte, error) 
 		return nil, err
 	}
 	members := slices.Clone(known.Members)
-	slices.SortStableFunc(members, func(a, b pcp.Member) int { return own(b, o.Member) - own(a, o.Member) })
+	slices.SortStableFunc(members, func(a, b pcp.Member) int { return selfRank(b, o.Member) - selfRank(a, o.Member) })
 	w := watchdog{
 		RemoteNodeCount: len(members) - 1, MemberRemoteNodeCount: len(members) - 1, NodesRequireForQuorum: len(members)/2 + 1,
 		QuorumStatus: -1, LeaderNodeName: "Not Set", LeaderHostName: "Not Set",
@@ -259,7 +259,7 @@ func (o *operator) watchdogInfo(ctx context.Context, id string) ([]byte, error) 
 		w.WatchdogNodes = append(w.WatchdogNodes, n)
 	}
 	if id != "-1" {
-		i, err := index(id, len(members))
+		i, err := parseIndex(id, len(members))
 		if err != nil {
 			return nil, err
 		}
@@ -267,11 +267,11 @@ func (o *operator) watchdogInfo(ctx context.Context, id string) ([]byte, error) 
 	}
 	w.NodeCount = len(w.WatchdogNodes)
 	data, err := json.Marshal(w)
-	return message('w', done, string(data)), err
+	return message('w', commandComplete, string(data)), err
 }
 
 // selfRank returns 1 if m has the given name and 0 otherwise, to sort this member first.
-func own(m pcp.Member, name string) int {
+func selfRank(m pcp.Member, name string) int {
 	if m.Name == name {
 		return 1
 	}

@@ -37,7 +37,7 @@ func (p *Partial) Error() string {
 
 // parsePartial returns the Partial for the header of an ?all=1 response, or nil if the response covers all
 // members.
-func partialOf(h http.Header) *Partial {
+func parsePartial(h http.Header) *Partial {
 	p := &Partial{}
 	switch {
 	case json.Unmarshal([]byte(h.Get(absentHeader)), &p.Absent) != nil:
@@ -49,23 +49,23 @@ func partialOf(h http.Header) *Partial {
 }
 
 // errOldRelease is the reason for skipping a member whose release cannot handle forwarded requests.
-var errEarlier = errors.New("it runs an earlier release")
+var errOldRelease = errors.New("it runs an earlier release")
 
 // otherMembers returns the other members that serve clients. Each maps to nil if it can be queried, or to the
 // reason why it cannot.
-func (s *Server) others(ctx context.Context) map[string]error {
+func (s *Server) otherMembers(ctx context.Context) map[string]error {
 	reports, reportsErr := s.reports(ctx)
 	all := make(map[string]error)
 	for _, m := range s.deps.Watchdog().Members {
 		r, reported := reports[m.Name]
 		switch {
-		case m.Name == s.deps.Member || m.Witness || r.Witness || m.State == stateNone:
+		case m.Name == s.deps.Member || m.Witness || r.Witness || m.State == stateNotMember:
 		case reportsErr != nil:
 			all[m.Name] = errors.New("the leader does not answer")
 		case !reported:
 			all[m.Name] = errors.New("it does not report")
 		case r.Format < cluster.SecondRelease:
-			all[m.Name] = errEarlier
+			all[m.Name] = errOldRelease
 		default:
 			all[m.Name] = nil
 		}
@@ -81,11 +81,11 @@ func gather[T any](ctx context.Context, s *Server, verb string) (found map[strin
 	found, absent = make(map[string][]T), make(map[string]string)
 	var mu sync.Mutex
 	var asked sync.WaitGroup
-	for member, why := range s.others(ctx) {
+	for member, why := range s.otherMembers(ctx) {
 		asked.Go(func() {
 			var theirs []T
 			if why == nil {
-				why = s.ask(ctx, member, verb, nil, &theirs)
+				why = s.callMember(ctx, member, verb, nil, &theirs)
 			}
 			mu.Lock()
 			defer mu.Unlock()
@@ -99,22 +99,22 @@ func gather[T any](ctx context.Context, s *Server, verb string) (found map[strin
 }
 
 // callMember forwards a request to another member and decodes the response into result.
-func (s *Server) ask(ctx context.Context, member, verb string, order, answer any) error {
-	data, err := json.Marshal(order)
+func (s *Server) callMember(ctx context.Context, member, verb string, payload, result any) error {
+	data, err := json.Marshal(payload)
 	if err != nil {
 		return fmt.Errorf("encode order: %w", err)
 	}
 	if data, err = s.deps.Operate(ctx, member, verb, data); err != nil {
 		return err
 	}
-	if err := json.Unmarshal(data, answer); err != nil {
+	if err := json.Unmarshal(data, result); err != nil {
 		return fmt.Errorf("the answer of %s cannot be understood: %w", member, err)
 	}
 	return nil
 }
 
 // setAbsentHeader lists the members that are missing from the response in absentHeader.
-func (a *response) tellAbsent(absent map[string]string) error {
+func (a *response) setAbsentHeader(absent map[string]string) error {
 	data, err := json.Marshal(absent)
 	if err != nil {
 		return fmt.Errorf("encode answer: %w", err)
@@ -124,7 +124,7 @@ func (a *response) tellAbsent(absent map[string]string) error {
 }
 
 // Answer handles an operator request that another member has forwarded. The result covers only this member.
-func Answer(deps *Deps, verb string, order json.RawMessage) (json.RawMessage, error) {
+func Answer(deps *Deps, verb string, payload json.RawMessage) (json.RawMessage, error) {
 	var answer any
 	switch verb {
 	case "sessions":
@@ -136,8 +136,8 @@ func Answer(deps *Deps, verb string, order json.RawMessage) (json.RawMessage, er
 		defer cancel()
 		answer = deps.Blockers(ctx)
 	case "kill":
-		var o killOrder
-		if err := json.Unmarshal(order, &o); err != nil {
+		var o killRequest
+		if err := json.Unmarshal(payload, &o); err != nil {
 			return nil, fmt.Errorf("the request is malformed: %w", err)
 		}
 		who, err := deps.kill(o.Session)

@@ -9,7 +9,7 @@ import (
 )
 
 // responseLine is one line of a stream, or the entire response to a command.
-type line struct {
+type responseLine struct {
 	Item  json.RawMessage `json:"item,omitempty"`
 	Done  string          `json:"done,omitempty"`
 	Error string          `json:"error,omitempty"`
@@ -24,7 +24,7 @@ type response struct {
 	by      string // name of the operator, for the pgproxy log
 }
 
-func newAnswer(w http.ResponseWriter) *response {
+func newResponse(w http.ResponseWriter) *response {
 	return &response{w: w, control: http.NewResponseController(w)}
 }
 
@@ -63,20 +63,20 @@ func (a *response) item(v any) error {
 	if err != nil {
 		return fmt.Errorf("encode answer: %w", err)
 	}
-	return a.write(http.StatusOK, line{Item: data})
+	return a.write(http.StatusOK, responseLine{Item: data})
 }
 
 // keepAlive sends the line {} to show the client that a stream is still open.
-func (a *response) alive() error { return a.write(http.StatusOK, line{}) }
+func (a *response) keepAlive() error { return a.write(http.StatusOK, responseLine{}) }
 
 // end sends the message that reports the success of a command. It is the last line of a stream.
 func (a *response) end(format string, args ...any) error {
 	a.done = fmt.Sprintf(format, args...)
-	return a.write(http.StatusOK, line{Done: a.done})
+	return a.write(http.StatusOK, responseLine{Done: a.done})
 }
 
 // fail sends err as the response, or as the last line of a stream.
 func (a *response) fail(err error) {
 	// A write error is ignored: the client may have disconnected, and err then already describes that.
-	_ = a.write(statusOf(err), line{Error: oneLine(err.Error())})
+	_ = a.write(statusOf(err), responseLine{Error: oneLine(err.Error())})
 }

@@ -15,15 +15,15 @@ import (
 )
 
 // controlCommands returns the commands that act on the cluster or on a member.
-func (c *console) orders() []*cobra.Command {
+func (c *console) controlCommands() []*cobra.Command {
 	return []*cobra.Command{
 		{
 			Use:   "attach NODE",
 			Short: "Take a detached server into use again",
 			Long: `Take a server that was detached by an operator into use again, as soon as it is seen to
 work. A server that was lost and is back needs no order.`,
-			Args: arguments("NODE"),
-			RunE: c.order(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
+			Args: exactArgs("NODE"),
+			RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
 				return client.Attach(ctx, args[0])
 			}),
 		},
@@ -36,8 +36,8 @@ work. A server that was lost and is back needs no order.`,
 		{
 			Use:   "resume",
 			Short: "End a pause: what was queued runs",
-			Args:  arguments(),
-			RunE: c.order(func(ctx context.Context, client *pcp.Client, _ []string) (string, error) {
+			Args:  exactArgs(),
+			RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, _ []string) (string, error) {
 				return client.Resume(ctx)
 			}),
 		},
@@ -49,13 +49,13 @@ work. A server that was lost and is back needs no order.`,
 			Long: `End a client's session, on any member. SESSION is the ID that sessions shows, with its member
 or without. The answer says whose it was.`,
 			Args: func(cmd *cobra.Command, args []string) error {
-				if err := arguments("SESSION")(cmd, args); err != nil {
+				if err := exactArgs("SESSION")(cmd, args); err != nil {
 					return err
 				}
 				_, _, err := sessionID(args[0])
 				return err
 			},
-			RunE: c.order(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
+			RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
 				member, id, err := sessionID(args[0])
 				if err != nil {
 					return "", err
@@ -70,8 +70,8 @@ or without. The answer says whose it was.`,
 			Long: `Have the pgproxy that is asked read its configuration file, its HBA file and password files
 again, as SIGHUP does. A file with a fault changes nothing. The answer names the keys that
 have changed and those that count only after a restart.`,
-			Args: arguments(),
-			RunE: c.order(func(ctx context.Context, client *pcp.Client, _ []string) (string, error) {
+			Args: exactArgs(),
+			RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, _ []string) (string, error) {
 				return client.Reload(ctx)
 			}),
 		},
@@ -81,8 +81,8 @@ have changed and those that count only after a restart.`,
 			Long: `Stop the pgproxy that is asked: its addresses move to another member, its clients are told
 to leave between their transactions, and leadership is handed over. The PostgreSQL server of
 its host runs on.`,
-			Args: arguments(),
-			RunE: c.order(func(ctx context.Context, client *pcp.Client, _ []string) (string, error) {
+			Args: exactArgs(),
+			RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, _ []string) (string, error) {
 				return client.Stop(ctx)
 			}),
 		},
@@ -102,25 +102,25 @@ func sessionID(text string) (member string, id uint64, err error) {
 }
 
 // runCommand returns a cobra RunE function that creates a client, calls send and prints the result message.
-func (c *console) order(give func(context.Context, *pcp.Client, []string) (string, error)) func(*cobra.Command, []string) error {
+func (c *console) runCommand(send func(context.Context, *pcp.Client, []string) (string, error)) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		client, err := c.client()
 		if err != nil {
 			return err
 		}
 		defer client.Close()
-		if len(args) > 0 && isPgpools(cmd.CalledAs()) {
-			node, err := nodeOf(cmd.Context(), client, args[0])
+		if len(args) > 0 && isPgpoolAlias(cmd.CalledAs()) {
+			node, err := findNode(cmd.Context(), client, args[0])
 			if err != nil {
 				return err
 			}
 			args = []string{node.Name}
 		}
-		sentence, err := give(cmd.Context(), client, args)
+		sentence, err := send(cmd.Context(), client, args)
 		if err != nil {
 			return err
 		}
-		return c.done(sentence)
+		return c.printResult(sentence)
 	}
 }
 
@@ -132,8 +132,8 @@ func (c *console) watchdogCommand() *cobra.Command {
 		Long: `Add a voter to the watchdog. NAME and ADDRESS (host:port) are the name and watchdog.listen
 of its configuration file. Write it into the other members' files too.`,
 		Example: "  pgproxy watchdog add h4 10.77.0.14:9000",
-		Args:    arguments("NAME", "ADDRESS"),
-		RunE: c.order(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
+		Args:    exactArgs("NAME", "ADDRESS"),
+		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
 			return client.AddMember(ctx, args[0], args[1], witness)
 		}),
 	}
@@ -143,9 +143,9 @@ of its configuration file. Write it into the other members' files too.`,
 		Short: "Remove a member",
 		Long: `Remove a member from the watchdog, for good. Stop it first when it still runs. Take it out
 of the other members' files too.`,
-		Args: arguments("NAME"),
-		RunE: c.order(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
-			if err := c.ask.confirm(func() string {
+		Args: exactArgs("NAME"),
+		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
+			if err := c.prompt.confirm(func() string {
 				return printable(fmt.Sprintf("Remove member %s for good? It votes no more, and a majority is one of those that are left.", args[0]))
 			}); err != nil {
 				return "", err
@@ -156,9 +156,9 @@ of the other members' files too.`,
 	watchdog := &cobra.Command{
 		Use:   "watchdog",
 		Short: "Show the members, or add or remove one",
-		Args:  arguments(),
+		Args:  exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return ask(cmd.Context(), c, (*pcp.Client).Watchdog, watchdogTable)
+			return runQuery(cmd.Context(), c, (*pcp.Client).Watchdog, watchdogTable)
 		},
 	}
 	watchdog.AddCommand(add, c.confirmable(remove))
@@ -172,9 +172,9 @@ func (c *console) adoptCommand() *cobra.Command {
 		Long: `Accept the system identifier of NODE, which runs as a primary, as the cluster's: pg_upgrade and a
 restored dump make another one. All other servers are copied from it, and their data of before is
 removed when they stream. It is refused while another server is the primary.`,
-		Args: arguments("NODE"),
-		RunE: c.order(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
-			if err := c.ask.confirm(func() string {
+		Args: exactArgs("NODE"),
+		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
+			if err := c.prompt.confirm(func() string {
 				return printable(fmt.Sprintf("Take the data of %s for the whole cluster? That of all other servers is removed when their copies are there.", args[0]))
 			}); err != nil {
 				return "", err
@@ -198,8 +198,8 @@ func (c *console) vipCommand() *cobra.Command {
 		Short:   "Move a virtual address to another member",
 		Long:    "Move a virtual address, with or without the length of its prefix, to a member. It stays\nthere until that member cannot hold it any more.",
 		Example: "  pgproxy vip move 10.77.0.100 h2",
-		Args:    arguments("ADDRESS", "MEMBER"),
-		RunE: c.order(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
+		Args:    exactArgs("ADDRESS", "MEMBER"),
+		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
 			return client.MoveAddress(ctx, args[0], args[1])
 		}),
 	})
@@ -227,14 +227,14 @@ that has what was committed last. Then nobody takes its place until it is back. 
 has NODE do so, and gives those commits up. Only this order has a standby take the place of a
 server on two hosts.`,
 		Example: "  pgproxy promote h2 --wait 5m",
-		Args:    arguments("NODE"),
-		RunE: c.order(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
+		Args:    exactArgs("NODE"),
+		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
 			if wait < 0 {
 				return "", usage("--wait %v is negative", wait)
 			}
 			see := func(e pcp.Event) error {
 				if c.json() {
-					return c.value(e, "")
+					return c.printJSON(e, "")
 				}
 				return c.print(eventLine(e))
 			}
@@ -242,19 +242,19 @@ server on two hosts.`,
 				if wait != 0 {
 					return "", usage("--wait and --accept-loss exclude each other")
 				}
-				if err := c.ask.confirm(func() string {
+				if err := c.prompt.confirm(func() string {
 					return printable("Make " + args[0] + " the primary, and give up the commits that only the lost one has?")
 				}); err != nil {
 					return "", err
 				}
 				sentence, err := client.AcceptLoss(ctx, args[0], see)
-				return sentence, left(ctx, err, "the failover")
+				return sentence, explainInterruption(ctx, err, "the failover")
 			}
-			if err := c.ask.confirm(func() string { return promoteQuestion(ctx, client, args[0], wait > 0) }); err != nil {
+			if err := c.prompt.confirm(func() string { return promotePrompt(ctx, client, args[0], wait > 0) }); err != nil {
 				return "", err
 			}
 			sentence, err := client.Promote(ctx, args[0], wait, see)
-			return sentence, left(ctx, err, "the switchover")
+			return sentence, explainInterruption(ctx, err, "the switchover")
 		}),
 	}
 	cmd.Flags().DurationVar(&wait, "wait", 0, "wait that long for the transactions that run on the primary, and begin then")
@@ -273,9 +273,9 @@ and promote still works. The setting holds for all members, until it is changed 
 			if len(args) > 0 && args[0] != "on" && args[0] != "off" {
 				return usage("%q, want on or off; promote NODE makes a server the primary", args[0])
 			}
-			return arguments(args[:min(len(args), 1)]...)(cmd, args)
+			return exactArgs(args[:min(len(args), 1)]...)(cmd, args)
 		},
-		RunE: c.order(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
+		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
 			if len(args) == 1 {
 				return client.SetFailover(ctx, args[0] == "on")
 			}
@@ -286,7 +286,7 @@ and promote still works. The setting holds for all members, until it is changed 
 }
 
 // addForFlag adds the --for flag, which sets the planned duration of a detach or pause.
-func expectation(cmd *cobra.Command, expected *time.Duration) {
+func addForFlag(cmd *cobra.Command, expected *time.Duration) {
 	cmd.Flags().DurationVar(expected, "for", 0, "how long it should last, such as 2h: it ends by an order only, and later status counts it as a problem (default 1h)")
 }
 
@@ -299,12 +299,12 @@ func (c *console) detachCommand() *cobra.Command {
 itself runs on. The primary cannot be detached: promote another server first. Where a failover
 waits for a server that is lost, detach gives that up, with all that it alone had.`,
 		Example: "  pgproxy detach h3 --for 2h",
-		Args:    arguments("NODE"),
-		RunE: c.order(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
+		Args:    exactArgs("NODE"),
+		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
 			return client.Detach(ctx, args[0], expected)
 		}),
 	}
-	expectation(cmd, &expected)
+	addForFlag(cmd, &expected)
 	return cmd
 }
 
@@ -320,8 +320,8 @@ waited for hold.timeout is answered 57P03. A failover during a pause works.
 The command returns when the pause is in force on all members and says how many transactions
 still run on the primary, and through whom; with --wait it returns when none does.`,
 		Example: "  pgproxy pause --wait 30s",
-		Args:    arguments(),
-		RunE: c.order(func(ctx context.Context, client *pcp.Client, _ []string) (string, error) {
+		Args:    exactArgs(),
+		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, _ []string) (string, error) {
 			if wait < 0 {
 				return "", usage("--wait %v is negative", wait)
 			}
@@ -331,11 +331,11 @@ still run on the primary, and through whom; with --wait it returns when none doe
 				}
 				return nil
 			})
-			return sentence, left(ctx, err, "the pause")
+			return sentence, explainInterruption(ctx, err, "the pause")
 		}),
 	}
 	cmd.Flags().DurationVar(&wait, "wait", 0, "wait that long for the transactions that run; exit 1 when some still do")
-	expectation(cmd, &expected)
+	addForFlag(cmd, &expected)
 	return cmd
 }
 
@@ -361,8 +361,8 @@ func (c *console) profileCommand() *cobra.Command {
 		Long: `Watch for some seconds where the pgproxy that is asked spends its processor time, which
 costs it a few percent, and write the profile into FILE, for go tool pprof.`,
 		Example: "  pgproxy profile --for 30s cpu.pprof\n  go tool pprof -top cpu.pprof",
-		Args:    arguments("FILE"),
-		RunE: c.order(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
+		Args:    exactArgs("FILE"),
+		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
 			if length <= 0 {
 				return "", usage("--for %v is not positive", length)
 			}
@@ -388,9 +388,9 @@ func (c *console) recoverCommand() *cobra.Command {
 made beside the old one, which is removed only when the new standby streams. The
 configuration files of the server are kept. The command shows how far it is and waits for
 the end; Ctrl-C ends only the waiting.`,
-		Args: arguments("NODE"),
-		RunE: c.order(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
-			if err := c.ask.confirm(func() string { return recoverQuestion(ctx, client, args[0]) }); err != nil {
+		Args: exactArgs("NODE"),
+		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
+			if err := c.prompt.confirm(func() string { return recoverPrompt(ctx, client, args[0]) }); err != nil {
 				return "", err
 			}
 			bar := c.newBar(args[0])
@@ -398,7 +398,7 @@ the end; Ctrl-C ends only the waiting.`,
 			if err := bar.end(); err != nil {
 				return "", err
 			}
-			return sentence, left(ctx, err, "the recovery")
+			return sentence, explainInterruption(ctx, err, "the recovery")
 		}),
 	}
 	cmd.Flags().BoolVar(&inPlace, "in-place", false, "remove the old data first: where there is no room for both, or the directory is a mount point")
@@ -407,7 +407,7 @@ the end; Ctrl-C ends only the waiting.`,
 
 // explainInterruption returns err, unless the wait was interrupted by a signal or a lost connection. In that
 // case it returns an error that explains that the operation continues.
-func left(ctx context.Context, err error, what string) error {
+func explainInterruption(ctx context.Context, err error, what string) error {
 	switch {
 	case err == nil:
 		return nil

@@ -34,7 +34,7 @@ func demoActions() []*cobra.Command {
 		{"freeze-primary", "SIGSTOP of all processes of the primary", false, onPrimary((*rig.Host).FreezeServer,
 			"its processes are frozen; another server is promoted, this one is killed and comes back as a standby")},
 		{"kill-leader", "kill -9 of the pgproxy that leads", false, onLeader((*rig.Host).KillMember,
-			"its pgproxy is killed; another leads, and has the address; it is started again after "+demoRestart.String())},
+			"its pgproxy is killed; another leads, and has the address; it is started again after "+demoRestartDelay.String())},
 		{"freeze-leader", "SIGSTOP of the pgproxy that leads", false, onLeader((*rig.Host).FreezeMember,
 			"its pgproxy is frozen; another leads, and has the address; thaw it by: pgproxy demo thaw HOST")},
 		{"thaw", "SIGCONT of the pgproxy and the server of a host", true, demoThaw},
@@ -84,12 +84,12 @@ func hostNames(c *rig.Cluster) string {
 }
 
 // demoRequestTimeout is the timeout for a request to a host, which may be frozen.
-const demoAskTimeout = time.Second
+const demoRequestTimeout = time.Second
 
 // onPrimary returns an action that applies f to the primary's host and prints what.
 func onPrimary(f func(*rig.Host) error, what string) func(context.Context, *rig.Cluster, *rig.Host, io.Writer) error {
 	return func(ctx context.Context, c *rig.Cluster, _ *rig.Host, out io.Writer) error {
-		ctx, cancel := context.WithTimeout(ctx, demoAskTimeout)
+		ctx, cancel := context.WithTimeout(ctx, demoRequestTimeout)
 		defer cancel()
 		primaries := c.Primaries(ctx)
 		if len(primaries) != 1 {
@@ -141,7 +141,7 @@ func demoWipe(_ context.Context, _ *rig.Cluster, h *rig.Host, out io.Writer) err
 }
 
 // sendCommand runs an operator command on the first member that responds.
-func demoAsk(ctx context.Context, c *rig.Cluster, order func(*pcp.Client) (string, error)) (said string, err error) {
+func sendCommand(ctx context.Context, c *rig.Cluster, command func(*pcp.Client) (string, error)) (result string, err error) {
 	// Try the leader first, because the other members would only forward the command to it.
 	hosts := slices.Clone(c.Hosts)
 	if leader := c.Leader(ctx); leader != nil {
@@ -152,22 +152,22 @@ func demoAsk(ctx context.Context, c *rig.Cluster, order func(*pcp.Client) (strin
 		if clientErr != nil {
 			return "", fmt.Errorf("ask pgproxy on %s: %w", h.Name, clientErr)
 		}
-		asking, cancel := context.WithTimeout(ctx, demoAskTimeout)
+		asking, cancel := context.WithTimeout(ctx, demoRequestTimeout)
 		_, err = client.Watchdog(asking)
 		cancel()
 		if err != nil {
 			client.Close()
 			continue
 		}
-		said, err = order(client)
+		result, err = command(client)
 		client.Close()
-		return said, err
+		return result, err
 	}
 	return "", fmt.Errorf("no pgproxy answers: %w", err)
 }
 
 func demoPromote(ctx context.Context, c *rig.Cluster, h *rig.Host, out io.Writer) error {
-	said, err := demoAsk(ctx, c, func(client *pcp.Client) (string, error) {
+	said, err := sendCommand(ctx, c, func(client *pcp.Client) (string, error) {
 		return client.Promote(ctx, h.Name, 0, func(e pcp.Event) error {
 			_, err := fmt.Fprintln(out, e.Text)
 			return err
@@ -177,7 +177,7 @@ func demoPromote(ctx context.Context, c *rig.Cluster, h *rig.Host, out io.Writer
 }
 
 func demoRecover(ctx context.Context, c *rig.Cluster, h *rig.Host, out io.Writer) error {
-	said, err := demoAsk(ctx, c, func(client *pcp.Client) (string, error) {
+	said, err := sendCommand(ctx, c, func(client *pcp.Client) (string, error) {
 		return client.Recover(ctx, h.Name, false, func(p pcp.Progress) error {
 			done := ""
 			if p.Progress != nil {

@@ -11,7 +11,7 @@ import (
 )
 
 // queryCommands returns the commands that only show information.
-func (c *console) questions() []*cobra.Command {
+func (c *console) queryCommands() []*cobra.Command {
 	watch := false
 	nodes := &cobra.Command{
 		Use:     "nodes",
@@ -29,22 +29,22 @@ of what is read there; - stands for what is not known.
 SYNC says whether commits wait for a standby, and with failover.synchronous since when.
 Sessions with synchronous_commit at off or local wait for none.`,
 		Args: func(cmd *cobra.Command, args []string) error {
-			if isPgpools(cmd.CalledAs()) && len(args) == 1 {
+			if isPgpoolAlias(cmd.CalledAs()) && len(args) == 1 {
 				return nil
 			}
-			return arguments()(cmd, args)
+			return exactArgs()(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if watch {
 				return c.watchNodes(cmd.Context())
 			}
 			if len(args) == 1 {
-				return ask(cmd.Context(), c, func(client *pcp.Client, ctx context.Context) ([]pcp.Node, error) {
-					node, err := nodeOf(ctx, client, args[0])
+				return runQuery(cmd.Context(), c, func(client *pcp.Client, ctx context.Context) ([]pcp.Node, error) {
+					node, err := findNode(ctx, client, args[0])
 					return []pcp.Node{node}, err
 				}, nodesTable)
 			}
-			return ask(cmd.Context(), c, (*pcp.Client).Nodes, func(nodes []pcp.Node, v view) string {
+			return runQuery(cmd.Context(), c, (*pcp.Client).Nodes, func(nodes []pcp.Node, v view) string {
 				return c.nodesOrStatus(cmd.Context(), nodes, v)
 			})
 		},
@@ -56,17 +56,17 @@ Sessions with synchronous_commit at off or local wait for none.`,
 		{
 			Use:   "health",
 			Short: "Show the health checks of the asked member and what the agents report",
-			Args:  arguments(),
+			Args:  exactArgs(),
 			RunE: func(cmd *cobra.Command, _ []string) error {
-				return ask(cmd.Context(), c, (*pcp.Client).Health, healthTable)
+				return runQuery(cmd.Context(), c, (*pcp.Client).Health, healthTable)
 			},
 		},
 		{
 			Use:   "pools",
 			Short: "Show the members' connections to the servers",
-			Args:  arguments(),
+			Args:  exactArgs(),
 			RunE: func(cmd *cobra.Command, _ []string) error {
-				return ask(cmd.Context(), c, (*pcp.Client).Pools, poolsTable)
+				return runQuery(cmd.Context(), c, (*pcp.Client).Pools, poolsTable)
 			},
 		},
 		{
@@ -78,9 +78,9 @@ FOR is how long the state has lasted, or the statement that runs. WAITS FOR says
 something: client (it does not read its answer), lock, or the server's own word. BACKEND and
 PID are the server process (pg_stat_activity.pid). PIN counts what keeps the connection to the
 primary between transactions. kill takes the ID. In a pipe nothing is shortened.`,
-			Args: arguments(),
+			Args: exactArgs(),
 			RunE: func(cmd *cobra.Command, _ []string) error {
-				return ask(cmd.Context(), c, (*pcp.Client).Sessions, sessionsTable)
+				return runQuery(cmd.Context(), c, (*pcp.Client).Sessions, sessionsTable)
 			},
 		},
 		c.eventsCommand(),
@@ -90,35 +90,35 @@ primary between transactions. kill takes the ID. In a pipe nothing is shortened.
 
 // runQuery runs query and prints the result as JSON or with show. If the member has lost its majority,
 // runQuery prints the possibly stale result with a warning and returns an error.
-func ask[T any](ctx context.Context, c *console, question func(*pcp.Client, context.Context) (T, error), show func(T, view) string) error {
+func runQuery[T any](ctx context.Context, c *console, query func(*pcp.Client, context.Context) (T, error), show func(T, view) string) error {
 	client, err := c.client()
 	if err != nil {
 		return err
 	}
 	defer client.Close()
-	answer, err := question(client, ctx)
+	answer, err := query(client, ctx)
 	if partial, ok := errors.AsType[*pcp.Partial](err); ok {
 		c.note(partial.Error())
 		err = nil
 	}
-	cut, old := errors.AsType[*pcp.CutOff](err)
+	cut, isCutOff := errors.AsType[*pcp.CutOff](err)
 	switch {
-	case err != nil && !old:
+	case err != nil && !isCutOff:
 		return err
 	case c.json():
-		if writeErr := c.value(answer, "  "); writeErr != nil {
+		if writeErr := c.printJSON(answer, "  "); writeErr != nil {
 			return writeErr
 		}
 		return err
-	case old:
+	case isCutOff:
 		if err := c.print(cut.Error() + "\n\n"); err != nil {
 			return err
 		}
 	}
-	if err := c.print(show(answer, c.view())); err != nil || !old {
+	if err := c.print(show(answer, c.view())); err != nil || !isCutOff {
 		return err
 	}
-	return saidError{cut}
+	return printedError{cut}
 }
 
 // nodesOrStatus returns the full status output on a terminal. Otherwise it returns only the table, so that
@@ -137,7 +137,7 @@ func (c *console) nodesOrStatus(ctx context.Context, nodes []pcp.Node, v view) s
 		return statusText(s, v)
 	}
 	// Stay silent if there are no problems, because cron mails any output.
-	if trouble := troubleLines(s); trouble != "" {
+	if trouble := problemLines(s); trouble != "" {
 		fmt.Fprint(c.notes, headline(s, v)+"\n"+trouble)
 	}
 	return nodesTable(nodes, v)
@@ -149,7 +149,7 @@ func (c *console) watchNodes(ctx context.Context) error {
 	return c.stream(ctx, func(ctx context.Context, client *pcp.Client) error {
 		return client.WatchNodes(ctx, func(nodes []pcp.Node) error {
 			if c.json() {
-				return c.value(nodes, "")
+				return c.printJSON(nodes, "")
 			}
 			return screen.draw(c.nodesOrStatus(ctx, nodes, c.view()))
 		})
@@ -164,7 +164,7 @@ func (c *console) stream(ctx context.Context, show func(ctx context.Context, cli
 		return err
 	}
 	defer client.Close()
-	ctx, stop := c.untilUnread(ctx)
+	ctx, stop := c.untilReaderGone(ctx)
 	defer stop()
 	if err = show(ctx, client); ctx.Err() != nil && errors.Is(err, context.Cause(ctx)) {
 		return nil

@@ -137,7 +137,7 @@ func TestReaderIsBounded(t *testing.T) {
 			}
 		}
 		// Wait for the write timeout, and for that of the TLS close alert.
-		<-time.After(aliveInterval + writeTimeout + 10*time.Second)
+		<-time.After(keepAliveInterval + writeTimeout + 10*time.Second)
 		_ = raw.SetWriteDeadline(time.Now().Add(time.Minute))
 		if _, err := raw.Write([]byte("x")); !errors.Is(err, io.ErrClosedPipe) {
 			t.Errorf("still connected: %v", err)
@@ -170,7 +170,7 @@ func TestServerIsBounded(t *testing.T) {
 				if !errors.Is(err, ErrInterrupted) || !strings.Contains(err.Error(), "h1 has gone silent") {
 					t.Error(err)
 				}
-				if took := time.Since(began); took > answerTimeout {
+				if took := time.Since(began); took > responseTimeout {
 					t.Errorf("after %v", took)
 				}
 				if answer != "" {
