@@ -62,7 +62,7 @@ func (d *decoder) document(doc *ast.File, c *Config) {
 		if tk := doc.Docs[1].Start; tk != nil {
 			p = position{tk.Position.Line, tk.Position.Column}
 		}
-		d.faultAtPosition(p, "", "a second YAML document begins here; the file must be one")
+		d.faultAtPosition(p, "", "a second YAML document begins here; the file must contain only one")
 	}
 	d.value(doc.Docs[0].Body, "", reflect.ValueOf(c).Elem())
 }
@@ -155,7 +155,7 @@ func (d *decoder) mapping(n ast.Node, path string, v reflect.Value) {
 			continue
 		}
 		if first, again := seen[key]; again {
-			d.faultAtPosition(p, keyPath, "duplicate key; the first is in line %d", first.line)
+			d.faultAtPosition(p, keyPath, "duplicate key; first defined on line %d", first.line)
 			continue
 		}
 		seen[key] = p
@@ -209,9 +209,9 @@ func (d *decoder) string(n ast.Node, path string, v reflect.Value) {
 			v.SetString(n.GetToken().Value) // probably a bare port; validation explains the address format
 			return
 		}
-		d.fault(path, "want a text, got %s; put it in quotes", kindOf(n))
+		d.fault(path, "want a string, got %s; put it in quotes", kindOf(n))
 	default:
-		d.fault(path, "want a text, got %s", kindOf(n))
+		d.fault(path, "want a string, got %s", kindOf(n))
 	}
 }
 
@@ -311,7 +311,7 @@ func kindOf(n ast.Node) string {
 	case *ast.SequenceNode:
 		return "a list"
 	case *ast.StringNode:
-		return "the text " + strconv.Quote(n.Value)
+		return "the string " + strconv.Quote(n.Value)
 	case *ast.IntegerNode, *ast.FloatNode, *ast.InfinityNode, *ast.NanNode:
 		return "the number " + n.GetToken().Value
 	case *ast.BoolNode:

@@ -35,13 +35,13 @@ func (v validator) expandHosts() (from origins) {
 		}
 		v.uniqueName(entry+".name", b.Name, make(map[string]string))
 		if b.Address != "" {
-			v.fault(entry+".address", "goes into each of the hosts")
+			v.fault(entry+".address", "must be set in each entry of hosts instead")
 		}
 		if b.Agent != "" {
-			v.fault(entry+".agent", "goes into each of the hosts")
+			v.fault(entry+".agent", "must be set in each entry of hosts instead")
 		}
 		if b.Storage == "" {
-			v.fault(entry+".hosts", "needs storage: drbd; a server with a disk of its own is an entry of its own")
+			v.fault(entry+".hosts", "requires storage: drbd; list servers with separate disks as separate backends")
 		}
 		for j, h := range b.Hosts {
 			one := b

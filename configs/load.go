@@ -131,40 +131,40 @@ func (f *File) resolvePaths() {
 func (f *File) addWarnings(from origins) {
 	c := f.Config
 	if c.Witness() && len(c.VIP) > 0 {
-		f.AddWarning("vip", "this member is a witness and never holds an address; the section is ignored")
+		f.AddWarning("vip", "this member is a witness and never holds a virtual IP; the section is ignored")
 	}
 	if c.Listen.Driver == proxy.DriverGoroutine {
-		f.AddWarning("listen.driver", "there are no goroutines for each client any more; event loops serve all of them")
+		f.AddWarning("listen.driver", "the goroutine driver no longer exists; event loops serve all clients")
 	}
 	if c.BackendTLS.Mode == backend.SSLPrefer && c.BackendTLS.CAFile != "" {
 		f.AddWarning("backend_tls.ca_file", "in mode prefer, a certificate that fails this check leads to a connection without TLS; use verify-ca")
 	}
 	if c.Balance.Transactions == lb.TransactionsUntilWrite {
-		f.AddWarning("balance.transactions", "this version keeps the reads of a read-write transaction on the primary, as with primary")
+		f.AddWarning("balance.transactions", "until_write is not implemented and behaves like primary: a read-write transaction reads from the primary")
 	}
 	if !c.hasPCPSecret() && c.PCP.Listen != "" && c.PCP.Listen != pcp.Default().Listen {
-		f.AddWarning(pcpListen, "is not opened: it needs watchdog.secret_file or pcp.token_file")
+		f.AddWarning(pcpListen, "is ignored: it requires watchdog.secret_file or pcp.token_file")
 	}
 	c.eachPortConflict(func(l, other Listener) {
 		if l.Key == pcpListen {
-			f.AddWarning(l.Key, "%s has that port already: %s", other.Key, other.Address)
+			f.AddWarning(l.Key, "the port is already used by %s (%s)", other.Key, other.Address)
 		}
 	})
 	managed := slices.ContainsFunc(c.Backends, func(b proxy.BackendConfig) bool { return b.Agent != "" })
 	if c.Watchdog != nil && c.Failover.Mode == failover.ModeManaged && !managed {
-		f.AddWarning("failover.mode", "no backend has an agent, so managed behaves as external: a promotion made by others is followed")
+		f.AddWarning("failover.mode", "no backend has an agent, so managed behaves like external: pgproxy follows a promotion but never performs one")
 	}
 	own := slices.IndexFunc(c.Backends, func(b proxy.BackendConfig) bool { return b.Agent != "" && b.Agent == c.Name })
 	if own >= 0 && c.Agent == nil && c.Failover.Mode == failover.ModeManaged {
-		f.AddWarning(from.path(own, "agent"), "this member, %q, has no section agent: nobody looks after that server", c.Name)
+		f.AddWarning(from.path(own, "agent"), "this member, %q, has no agent section, so the server is not managed", c.Name)
 	}
 	for i, b := range c.Backends { // only a warning, because a new host's server is listed before the host joins
 		if b.Agent != "" && c.Watchdog != nil && len(c.Watchdog.Members) > 0 && !isMember(c.Watchdog.Members, b.Agent) {
-			f.AddWarning(from.path(i, "agent"), "%q is not in watchdog.members: until it is a member, nobody looks after that server", b.Agent)
+			f.AddWarning(from.path(i, "agent"), "%q is not in watchdog.members; the server is not managed until that host becomes a member", b.Agent)
 		}
 	}
 	if c.Watchdog != nil && len(c.Watchdog.Members) == 2 {
-		f.AddWarning("watchdog.members", "two members stop when either is lost; add a witness")
+		f.AddWarning("watchdog.members", "with two members, losing either one loses the majority and stops writes; add a witness")
 	}
 }
 
@@ -184,14 +184,14 @@ func (f *File) syntaxFault(err error) Fault {
 		fault.Line, fault.Column = tk.Position.Line, tk.Position.Column
 		// Some parser messages quote a character, which could be part of a secret.
 		if _, ok := f.secrets.from[fault.Line]; ok {
-			fault.Message = "invalid YAML in a line that may have a secret; secrets are files, and none belongs here"
+			fault.Message = "invalid YAML in a line that may contain a secret; put secrets in separate files"
 		}
 		if strings.Contains(tk.Value, "\u00a0") {
-			fault.Message = "a non-breaking space, as web pages have it, separates nothing; use ordinary ones"
+			fault.Message = "found a non-breaking space, perhaps copied from a web page; replace it with an ordinary space"
 		}
 	}
 	if strings.Contains(e.GetMessage(), "'\t'") {
-		fault.Message = "a tab cannot indent; use spaces"
+		fault.Message = "tabs are not allowed for indentation; use spaces"
 	}
 	return fault
 }

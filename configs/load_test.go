@@ -28,24 +28,24 @@ func TestBadFiles(t *testing.T) {
 			"1:56: agent.replication.user: must not be empty",
 		},
 		"storage": {
-			`3:55: backends[0].storage: want drbd, or nothing for a server that has its data directory to itself, got "ceph"`,
-			"4:44: backends[1].storage: needs agent: somebody has to mount the disk",
-			"5:55: backends[2].storage: want two hosts with the same disk, got 3",
+			`3:55: backends[0].storage: want drbd, or omit the key for a server with its own disk, got "ceph"`,
+			"4:44: backends[1].storage: requires agent, because the agent's member mounts the disk",
+			"5:55: backends[2].storage: want exactly two hosts for a DRBD disk, got 3",
 		},
 		"hosts": {
-			"4:5: backends[0].storage: want two hosts with the same disk, got 3",
-			"5:5: backends[0].address: goes into each of the hosts",
+			"4:5: backends[0].storage: want exactly two hosts for a DRBD disk, got 3",
+			"5:5: backends[0].address: must be set in each entry of hosts instead",
 			"6:5: backends[0].weight: want 0 to 1000000, got -1",
 			`8:21: backends[0].hosts[0].address: want host:port, got "10.77.0.11": missing port in address`,
 			"9:9: backends[0].hosts[1].agent: missing",
 			"10:9: backends[0].hosts[2].address: missing",
 			"10:21: backends[0].hosts[2].adress: unknown key; did you mean address?",
-			`11:6: backends[1].name: "h1" is that of backends[0].hosts[0] already`,
-			`11:16: backends[1].address: "10.77.0.12:5432" is that of backends[0].hosts[1] already`,
+			`11:6: backends[1].name: "h1" is already used by backends[0].hosts[0]`,
+			`11:16: backends[1].address: "10.77.0.12:5432" is already used by backends[0].hosts[1]`,
 			"12:5: backends[2].name: missing",
-			"12:6: backends[2].agent: goes into each of the hosts",
-			"12:17: backends[2].hosts: needs storage: drbd; a server with a disk of its own is an entry of its own",
-			`12:67: backends[2].hosts[1].agent: "h6" is that of backends[2].hosts[0] already`,
+			"12:6: backends[2].agent: must be set in each entry of hosts instead",
+			"12:17: backends[2].hosts: requires storage: drbd; list servers with separate disks as separate backends",
+			`12:67: backends[2].hosts[1].agent: "h6" is already used by backends[2].hosts[0]`,
 		},
 		"root": {"3:9: agent.data_directory: want a directory of the server's own, not /"},
 		"anchor": {
@@ -55,9 +55,9 @@ func TestBadFiles(t *testing.T) {
 		},
 		"backends": {
 			"2:44: backends[0].weight: want 0 to 1000000, got -1",
-			`3:6: backends[1].name: "h1" is that of backends[0] already`,
+			`3:6: backends[1].name: "h1" is already used by backends[0]`,
 			"3:44: backends[1].weight: want 0 to 1000000, got 1000001",
-			`4:16: backends[2].address: "10.77.0.11:5432" is that of backends[0] already`,
+			`4:16: backends[2].address: "10.77.0.11:5432" is already used by backends[0]`,
 			"4:44: backends[2].max_connections: want 0 to 262143, got -5",
 			"5:5: backends[3].name: missing",
 			"6:5: backends[4].address: missing",
@@ -69,12 +69,12 @@ func TestBadFiles(t *testing.T) {
 			`2:48: vip[0].role: want one of primary, standby, replication, got "replica"`,
 			`3:63: vip[1].fallback: want one of primary, none, got "off"`,
 			`4:48: vip[2].fallback: needs role: standby`,
-			`5:48: vip[3].role: replication needs agent in backends, which says where the primary is`,
-			`6:29: listen.read_only: listen.address has that port already: *:9999`,
+			`5:48: vip[3].role: role replication requires backends with an agent, to identify the primary's host`,
+			`6:29: listen.read_only: the port is already used by listen.address (*:9999)`,
 		},
 		"bad-address": {
-			`1:10: listen.address: want host:port, got "9999"; all addresses are "*:9999"`,
-			`2:11: metrics.listen: want host:port, got ":9719"; all addresses are *:9719`,
+			`1:10: listen.address: want host:port, got "9999"; to listen on all addresses, use "*:9999"`,
+			`2:11: metrics.listen: want host:port, got ":9719"; to listen on all addresses, use *:9719`,
 			`3:7: pcp.listen: want a port from 0 to 65535, got "70000"`,
 			`5:16: backends[0].address: want host:port, got "10.77.0.11": missing port in address`,
 			`6:16: backends[1].address: want host:port, got "*:5432": "*" is not a host`,
@@ -117,7 +117,7 @@ func TestBadFiles(t *testing.T) {
 			"4:7: balance.primary_patterns[1]: missing closing ): `(unclosed`",
 			`5:28: balance.read_functions[2]: want the name of a function without schema and arguments, got "pg_catalog.f"`,
 			`5:42: balance.read_functions[3]: want the name of a function without schema and arguments, got "f()"`,
-			`6:21: balance.write_functions[0]: "f" is in read_functions too`,
+			`6:21: balance.write_functions[0]: "f" is also listed in read_functions`,
 			`6:24: balance.write_functions[1]: want the name of a function without schema and arguments, got ""`,
 			`7:26: balance.session_functions[1]: want the name of a function without schema and arguments, got "cron.schedule"`,
 			"10:8: balance.redirects[1].user: missing closing ]: `[`",
@@ -131,14 +131,14 @@ func TestBadFiles(t *testing.T) {
 			`4:1: "odd key\n": unknown key`,
 		},
 		"duplicate-key": {
-			"4:3: log.level: duplicate key; the first is in line 3",
-			"5:1: name: duplicate key; the first is in line 1",
+			"4:3: log.level: duplicate key; first defined on line 3",
+			"5:1: name: duplicate key; first defined on line 1",
 		},
 		"empty-backends": {
 			"2:1: backends: at least one backend is needed",
 		},
 		"empty-text": {
-			"1:1: name: must not be empty; left out, it is the host name",
+			"1:1: name: must not be empty; omit the key to use the host name",
 			"2:1: data_dir: must not be empty",
 			"3:11: monitor.user: must not be empty",
 			"3:21: monitor.database: must not be empty",
@@ -148,15 +148,15 @@ func TestBadFiles(t *testing.T) {
 			"1:1: the file is empty",
 		},
 		"inline-secret": {
-			"1:8: auth.password: secrets are files: use password_file",
-			"4:3: monitor.password: secrets are files: use password_file",
+			"1:8: auth.password: secrets must be in separate files: use password_file",
+			"4:3: monitor.password: secrets must be in separate files: use password_file",
 			`5:1: agent: no backend names this member, "h1", as its agent`,
-			"7:3: agent.connect: secrets are files: let pg_hba.conf admit the local user by peer, or use passfile=",
-			"8:29: agent.replication.Password: secrets are files: use password_file",
-			"8:48: agent.replication.options: secrets are files: use password_file",
-			"9:1: watchdog.secret_file: missing; pgproxy keygen makes a secret",
-			"11:3: watchdog.secret: secrets are files: use secret_file",
-			"14:7: pcp.password: unknown key; secrets are files, and none belongs here",
+			"7:3: agent.connect: must not contain a password: use peer authentication in pg_hba.conf, or passfile=",
+			"8:29: agent.replication.Password: secrets must be in separate files: use password_file",
+			"8:48: agent.replication.options: secrets must be in separate files: use password_file",
+			"9:1: watchdog.secret_file: missing; generate a secret with pgproxy keygen",
+			"11:3: watchdog.secret: secrets must be in separate files: use secret_file",
+			"14:7: pcp.password: unknown key; secrets must be in separate files, not in the configuration",
 		},
 		"invalid-key": {
 			"4:1: found an invalid key for this map",
@@ -170,7 +170,7 @@ func TestBadFiles(t *testing.T) {
 			"3:23: backends[0].address: the path of the socket is longer than 107 bytes: /zzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzz/.s.PGSQL.5432",
 		},
 		"multi-document": {
-			"3:1: a second YAML document begins here; the file must be one",
+			"3:1: a second YAML document begins here; the file must contain only one",
 		},
 		"no-backends": {
 			"1:1: backends: at least one backend is needed",
@@ -182,7 +182,7 @@ func TestBadFiles(t *testing.T) {
 			"9:5: backends[1]: the item is empty",
 		},
 		"nothing-listens": {
-			"1:1: listen: neither address nor unix_socket_dir is set; nobody could connect",
+			"1:1: listen: neither address nor unix_socket_dir is set, so no client could connect",
 		},
 		"only-comments": {
 			"1:1: the file is empty",
@@ -217,11 +217,11 @@ func TestBadFiles(t *testing.T) {
 			"3:32: agent.connect: want keyword=value pairs such as host=/run/postgresql port=5432 user=postgres: invalid port",
 		},
 		"non-breaking": {
-			"3:3: a non-breaking space, as web pages have it, separates nothing; use ordinary ones",
+			"3:3: found a non-breaking space, perhaps copied from a web page; replace it with an ordinary space",
 		},
 		"ports": {
-			"3:11: metrics.listen: listen.address has that port already: *:9719",
-			"4:12: watchdog.listen: listen.address has that port already: *:9719",
+			"3:11: metrics.listen: the port is already used by listen.address (*:9719)",
+			"4:12: watchdog.listen: the port is already used by listen.address (*:9719)",
 		},
 		"scalar": {
 			`1:1: want keys and values, got (hidden: may be secret)`,
@@ -230,10 +230,10 @@ func TestBadFiles(t *testing.T) {
 			"2:1: ',' or '}' must be specified",
 		},
 		"tab": {
-			"2:1: a tab cannot indent; use spaces",
+			"2:1: tabs are not allowed for indentation; use spaces",
 		},
 		"tls-require": {
-			"2:9: listen.tls.mode: require needs cert_file and key_file",
+			"2:9: listen.tls.mode: mode require needs cert_file and key_file",
 			"2:24: listen.tls.client_ca_file: needs cert_file and key_file",
 		},
 		"tls-verify-full": {
@@ -256,37 +256,37 @@ func TestBadFiles(t *testing.T) {
 			"3:5: vip[1].interface: missing",
 			"4:5: vip[2].address: missing",
 			`4:6: vip[2].interface: "a-very-long-interface" cannot be the name of an interface`,
-			`5:6: vip[3].address: "10.77.0.101" is that of vip[1] already`,
+			`5:6: vip[3].address: "10.77.0.101" is already used by vip[1]`,
 		},
 		"watchdog-members": {
-			`3:3: watchdog.listen: want host:port, got ":9000"; all addresses are *:9000`,
-			`5:3: watchdog.members: this member, "h1", is not among them`,
-			`7:8: watchdog.members[1].name: "h2" is that of watchdog.members[0] already`,
-			`7:18: watchdog.members[1].address: "10.77.0.11:9000" is that of watchdog.members[0] already`,
+			`3:3: watchdog.listen: want host:port, got ":9000"; to listen on all addresses, use *:9000`,
+			`5:3: watchdog.members: this member, "h1", is not in the list`,
+			`7:8: watchdog.members[1].name: "h2" is already used by watchdog.members[0]`,
+			`7:18: watchdog.members[1].address: "10.77.0.11:9000" is already used by watchdog.members[0]`,
 			`8:18: watchdog.members[2].address: want host:port, got "*:9000": "*" is not a host`,
 			"9:7: watchdog.members[3].name: missing",
 			"9:7: watchdog.members[3].address: missing",
 		},
 		"watchdog": {
 			"2:1: watchdog.listen: missing",
-			"2:1: watchdog.secret_file: missing; pgproxy keygen makes a secret",
+			"2:1: watchdog.secret_file: missing; generate a secret with pgproxy keygen",
 			"2:12: watchdog.members: missing; list every member, this one included",
 		},
 		"wrong-type-backends": {
 			`1:1: backends: want a list, got the text "10.77.0.11"`,
 		},
 		"wrong-type": {
-			"1:1: name: want a text, got the number 5; put it in quotes",
+			"1:1: name: want a string, got the number 5; put it in quotes",
 			`3:1: listen: want keys and values, got the text "*:9999"`,
 			"5:3: health.interval: want a duration such as 500ms, 10s or 1m30s, got keys and values",
 			`6:3: health.retries: want a whole number, got the text "1"`,
 			"7:8: pool.size: want a whole number, got the number 1.5",
 			`8:11: balance.primary_patterns: want a list, got the text "x"`,
-			"8:49: balance.read_functions[0]: want a text, got the number 1; put it in quotes",
-			"8:52: balance.read_functions[1]: want a text, got a list",
+			"8:49: balance.read_functions[0]: want a string, got the number 1; put it in quotes",
+			"8:52: balance.read_functions[1]: want a string, got a list",
 			`8:70: balance.redirects[0]: want keys and values, got the text "primary"`,
 			"9:1: metrics: want keys and values, got a list",
-			"10:7: log.level: want a text, got true; put it in quotes",
+			"10:7: log.level: want a string, got true; put it in quotes",
 		},
 	}
 	files, err := filepath.Glob("testdata/*.bad.yaml")
@@ -382,10 +382,10 @@ func TestGoodFiles(t *testing.T) {
 			"2:3: backend_tls.ca_file: in mode prefer, a certificate that fails this check leads to a connection without TLS; use verify-ca",
 		}, want: func(c *Config) { c.BackendTLS.CAFile, c.Backends = filepath.Join(testdata, "ca.crt"), one }},
 		"driver": {warnings: []string{
-			"2:3: listen.driver: there are no goroutines for each client any more; event loops serve all of them",
+			"2:3: listen.driver: the goroutine driver no longer exists; event loops serve all clients",
 		}, want: func(c *Config) { c.Listen.Driver, c.Backends = proxy.DriverGoroutine, one }},
 		"balance": {warnings: []string{
-			"5:3: balance.transactions: this version keeps the reads of a read-write transaction on the primary, as with primary",
+			"5:3: balance.transactions: until_write is not implemented and behaves like primary: a read-write transaction reads from the primary",
 		}, want: func(c *Config) {
 			c.Balance = lb.Config{
 				Mode:             lb.ModeSession,
@@ -408,7 +408,7 @@ func TestGoodFiles(t *testing.T) {
 			c.Backends = one
 		}},
 		"new-host": {
-			warnings: []string{`7:44: backends[0].agent: "h4" is not in watchdog.members: until it is a member, nobody looks after that server`},
+			warnings: []string{`7:44: backends[0].agent: "h4" is not in watchdog.members; the server is not managed until that host becomes a member`},
 			want: func(c *Config) {
 				c.Name = "h1"
 				c.Backends = []proxy.BackendConfig{{Name: "h4", Address: "10.77.0.14:5432", Weight: 1, Agent: "h4"}}
@@ -420,8 +420,8 @@ func TestGoodFiles(t *testing.T) {
 		},
 		"unused": {
 			warnings: []string{
-				`2:51: backends[0].agent: this member, "h1", has no section agent: nobody looks after that server`,
-				"3:7: pcp.listen: is not opened: it needs watchdog.secret_file or pcp.token_file",
+				`2:51: backends[0].agent: this member, "h1", has no agent section, so the server is not managed`,
+				"3:7: pcp.listen: is ignored: it requires watchdog.secret_file or pcp.token_file",
 			},
 			want: func(c *Config) {
 				c.Name, c.PCP.Listen = "h1", "*:9898"
@@ -429,7 +429,7 @@ func TestGoodFiles(t *testing.T) {
 			},
 		},
 		"witness-ports": {
-			warnings: []string{"6:7: pcp.listen: metrics.listen has that port already: *:9719"},
+			warnings: []string{"6:7: pcp.listen: the port is already used by metrics.listen (*:9719)"},
 			want: func(c *Config) {
 				c.Name, c.Failover.Mode, c.Listen.Address, c.PCP.Listen = "w", failover.ModeExternal, "*:9719", "*:9719"
 				c.Backends = []proxy.BackendConfig{{Name: "h1", Address: "10.77.0.11:5432", Weight: 1}}
@@ -542,7 +542,7 @@ func TestUnknownKeySuggestions(t *testing.T) {
 		"port":          "unknown key",
 		"ssl":           "unknown key",
 		"unixsocketdir": "unknown key; did you mean unix_socket_dir?",
-		"password":      "unknown key; secrets are files, and none belongs here",
+		"password":      "unknown key; secrets must be in separate files, not in the configuration",
 	}
 	for key, want := range tests {
 		if got := unknownKey(key, section); got != want {

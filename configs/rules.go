@@ -61,7 +61,7 @@ func (v validator) unique(path, value string, seen map[string]string) {
 		return
 	}
 	if first, again := seen[value]; again {
-		v.fault(path, "%q is that of %s already", value, first)
+		v.fault(path, "%q is already used by %s", value, first)
 		return
 	}
 	seen[value] = parent(path)
@@ -123,11 +123,11 @@ func (v validator) optionalListener(path, address string) {
 		return
 	}
 	if strings.HasPrefix(address, ":") {
-		v.fault(path, "want host:port, got %q; all addresses are *%s", address, address)
+		v.fault(path, "want host:port, got %q; to listen on all addresses, use *%s", address, address)
 		return
 	}
 	if checkPort(address, 0) == nil {
-		v.fault(path, `want host:port, got %q; all addresses are "*:%s"`, address, address)
+		v.fault(path, `want host:port, got %q; to listen on all addresses, use "*:%s"`, address, address)
 		return
 	}
 	if port, all := strings.CutPrefix(address, "*:"); all {
@@ -173,10 +173,10 @@ func checkHostPort(address string, leastPort int) error {
 		return fmt.Errorf("want host:port, got %q: %s", address, reason)
 	}
 	if strings.ContainsAny(address, "“”„‘’") {
-		return fmt.Errorf(`want host:port, got %q: its quotes are typographic ones; write " instead`, address)
+		return fmt.Errorf(`want host:port, got %q: it contains typographic quotes; use " instead`, address)
 	}
 	if strings.Contains(address, "$") {
-		return fmt.Errorf("want host:port, got %q: variables are not replaced here", address)
+		return fmt.Errorf("want host:port, got %q: variables are not expanded", address)
 	}
 	if host == "" || strings.ContainsAny(host, " \t\r\n/*\"'") {
 		return fmt.Errorf("want host:port, got %q: %q is not a host", address, host)

@@ -88,7 +88,7 @@ func (s secrets) sprintf(path, format string, args ...any) string {
 	shown := make([]any, len(args))
 	for i, arg := range args {
 		if err, ok := arg.(error); ok && s.files[path] && isMissing(err) {
-			return "no such file or directory; the value must be the name of a file, absolute or relative to this one, and not the secret itself"
+			return "no such file or directory; the value must be a path (absolute, or relative to the configuration file), not the secret itself"
 		}
 		if shown[i] = arg; all || s.repeats(fmt.Sprint(arg)) {
 			shown[i] = hidden

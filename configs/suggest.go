@@ -15,11 +15,11 @@ func unknownKey(key string, section reflect.Type) string {
 	// ordinary value.
 	for _, secret := range []string{"password", "secret"} {
 		if _, ok := fields[secret+"_file"]; ok && strings.EqualFold(key, secret) {
-			return fmt.Sprintf("secrets are files: use %s_file", secret)
+			return fmt.Sprintf("secrets must be in separate files: use %s_file", secret)
 		}
 	}
 	if strings.EqualFold(key, "password") || strings.EqualFold(key, "secret") {
-		return "unknown key; secrets are files, and none belongs here"
+		return "unknown key; secrets must be in separate files, not in the configuration"
 	}
 	names := make([]string, 0, len(fields))
 	for name := range fields {

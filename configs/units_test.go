@@ -46,7 +46,7 @@ watchdog: {listen: "h1:9000", secret_file: /secret, members: [{name: h1, address
 		"failover: {synchronous: yes}":             "failover.synchronous off -> on",
 		"failover: {synchronous: false, mode: no}": "failover.mode managed -> off",
 		"balance: {mode: false}":                   "balance.mode statement -> off",
-		"balance: {mode: true}":                    "balance.mode: want a text, got true",
+		"balance: {mode: true}":                    "balance.mode: want a string, got true",
 		"log: {connections: 2}":                    "log.connections: want true or false, got the number 2",
 		"log: {connections: [yes]}":                "log.connections: want true or false, got a list",
 		"log: {connections: maybe}":                `log.connections: want true or false, got the text "maybe"`,

@@ -41,7 +41,7 @@ type validator struct {
 func (v validator) validate() {
 	switch {
 	case v.Name == "":
-		v.fault("name", "must not be empty; left out, it is the host name")
+		v.fault("name", "must not be empty; omit the key to use the host name")
 	case !nameRule.MatchString(v.Name):
 		v.fault("name", "want at most 63 letters, digits, dots, dashes and underscores, got %q", v.Name)
 	}
@@ -83,7 +83,7 @@ func (v validator) validate() {
 	v.optionalListener("metrics.listen", v.Metrics.Listen)
 	v.eachPortConflict(func(l, other Listener) {
 		if l.Key != pcpListen { // a conflict on pcp.listen is only a warning
-			v.fault(l.Key, "%s has that port already: %s", other.Key, other.Address)
+			v.fault(l.Key, "the port is already used by %s (%s)", other.Key, other.Address)
 		}
 	})
 	oneOf(v, "log.level", v.Log.Level, LogDebug, LogInfo, LogWarn, LogError)
@@ -96,7 +96,7 @@ func (v validator) listen() {
 	v.optionalListener("listen.read_only", l.ReadOnly)
 	oneOf(v, "listen.read_only_fallback", l.ReadOnlyFallback, proxy.FallbackPrimary, proxy.FallbackNone)
 	if l.Address == "" && l.UnixSocketDir == "" && !v.Witness() {
-		v.fault("listen", "neither address nor unix_socket_dir is set; nobody could connect")
+		v.fault("listen", "neither address nor unix_socket_dir is set, so no client could connect")
 	}
 	if l.UnixSocketDir != "" {
 		v.socketPath("listen.unix_socket_dir", l.UnixSocketDir+"/.s.PGSQL.65535")
@@ -105,7 +105,7 @@ func (v validator) listen() {
 	oneOf(v, "listen.tls.mode", l.TLS.Mode, admission.TLSDisable, admission.TLSAllow, admission.TLSRequire)
 	v.keyPair("listen.tls", l.TLS.CertFile, l.TLS.KeyFile)
 	if l.TLS.Mode == admission.TLSRequire && l.TLS.CertFile == "" {
-		v.fault("listen.tls.mode", "require needs cert_file and key_file")
+		v.fault("listen.tls.mode", "mode require needs cert_file and key_file")
 	}
 	if l.TLS.ClientCAFile != "" && l.TLS.CertFile == "" {
 		v.fault("listen.tls.client_ca_file", "needs cert_file and key_file")
@@ -186,20 +186,20 @@ func (v validator) storage() {
 		}
 		hosts, last = hosts+1, path("storage")
 		if b.Storage != "drbd" {
-			v.fault(path("storage"), "want drbd, or nothing for a server that has its data directory to itself, got %q", b.Storage)
+			v.fault(path("storage"), "want drbd, or omit the key for a server with its own disk, got %q", b.Storage)
 		}
 		if b.Agent == "" && v.origins[i].host == "" { // for an entry of hosts, the missing agent is reported elsewhere
-			v.fault(path("storage"), "needs agent: somebody has to mount the disk")
+			v.fault(path("storage"), "requires agent, because the agent's member mounts the disk")
 		}
 	}
 	switch {
 	case hosts == 0:
 	case hosts != 2:
-		v.fault(last, "want two hosts with the same disk, got %d", hosts)
+		v.fault(last, "want exactly two hosts for a DRBD disk, got %d", hosts)
 	case v.Failover.Mode != failover.ModeManaged:
 		v.fault(last, "needs failover.mode: managed")
 	case v.Watchdog == nil || len(v.Watchdog.Members) < 3:
-		v.fault(last, "needs watchdog with three members: two alone cannot tell a lost host from a cut link")
+		v.fault(last, "requires at least three watchdog members, because two cannot distinguish a lost host from a broken link")
 	}
 }
 
@@ -235,7 +235,7 @@ func (v validator) pool() {
 	oneOf(v, "pool.mode", v.Pool.Mode, pool.Session, pool.Transaction)
 	v.between("pool.size", v.Pool.Size, 0, 100_000)
 	if v.Pool.Mode == pool.Transaction && v.Pool.Size == 0 {
-		v.fault("pool.size", "mode transaction needs at least 1")
+		v.fault("pool.size", "must be at least 1 in transaction mode")
 	}
 	v.between("pool.min", v.Pool.Min, 0, max(v.Pool.Size, 0))
 	v.duration("pool.wait", v.Pool.Wait, 0, day)
@@ -273,7 +273,7 @@ func (v validator) balance() {
 		path := fmt.Sprintf("balance.write_functions[%d]", i)
 		v.function(path, name)
 		if reads[name] {
-			v.fault(path, "%q is in read_functions too", name)
+			v.fault(path, "%q is also listed in read_functions", name)
 		}
 	}
 	for i, name := range b.SessionFunctions {
@@ -333,10 +333,10 @@ func (v validator) failover() {
 func (v validator) agent() {
 	a := v.Agent
 	if inlinePassword.MatchString(a.Connect) {
-		v.fault("agent.connect", "secrets are files: let pg_hba.conf admit the local user by peer, or use passfile=")
+		v.fault("agent.connect", "must not contain a password: use peer authentication in pg_hba.conf, or passfile=")
 	}
 	if inlinePassword.MatchString(a.Replication.Options) {
-		v.fault("agent.replication.options", "secrets are files: use password_file")
+		v.fault("agent.replication.options", "secrets must be in separate files: use password_file")
 	}
 	a.Validate(func(key, format string, args ...any) { v.fault("agent."+key, format, args...) })
 	v.duration("agent.timeout", a.Timeout, 100*time.Millisecond, time.Minute)
@@ -345,11 +345,11 @@ func (v validator) agent() {
 		v.fault("agent", "no backend names this member, %q, as its agent", v.Name)
 	}
 	if v.Witness() {
-		v.fault("agent", "this member is a witness; it has no server")
+		v.fault("agent", "not allowed on a witness, which has no server")
 	}
 	own := slices.IndexFunc(v.Backends, func(b proxy.BackendConfig) bool { return b.Agent == v.Name })
 	if own >= 0 && (v.Backends[own].Storage != "") != (a.Storage != nil) {
-		v.fault("agent.storage", "goes together with storage: drbd of %s: one of them is missing", v.origins[own].entry)
+		v.fault("agent.storage", "this key and storage: drbd in %s must be set together, but one is missing", v.origins[own].entry)
 	}
 }
 
@@ -357,7 +357,7 @@ func (v validator) watchdog() {
 	w := v.Watchdog
 	v.requiredListener("watchdog.listen", w.Listen)
 	if w.SecretFile == "" {
-		v.fault("watchdog.secret_file", "missing; pgproxy keygen makes a secret")
+		v.fault("watchdog.secret_file", "missing; generate a secret with pgproxy keygen")
 	}
 	if len(w.Members) == 0 {
 		v.fault("watchdog.members", "missing; list every member, this one included")
@@ -380,7 +380,7 @@ func (v validator) watchdog() {
 	}
 	v.duration("watchdog.lease", w.Lease, 200*time.Millisecond, time.Minute)
 	if !isMember(v.Watchdog.Members, v.Name) {
-		v.fault("watchdog.members", "this member, %q, is not among them", v.Name)
+		v.fault("watchdog.members", "this member, %q, is not in the list", v.Name)
 	}
 }
 
@@ -392,7 +392,7 @@ func (v validator) addresses() {
 			v.unique(fmt.Sprintf("vip[%d].address", i), prefix.Addr().String(), seen)
 		}
 		if a.Role == vip.RoleReplication && !slices.ContainsFunc(v.Backends, func(b proxy.BackendConfig) bool { return b.Agent != "" }) {
-			v.fault(fmt.Sprintf("vip[%d].role", i), "replication needs agent in backends, which says where the primary is")
+			v.fault(fmt.Sprintf("vip[%d].role", i), "role replication requires backends with an agent, to identify the primary's host")
 		}
 	}
 }

@@ -81,9 +81,9 @@ func (s *Server) authenticate(r *http.Request) (by string, err error) {
 			return "", err
 		}
 	case !p.known:
-		return "", httpErrorf(http.StatusForbidden, "the operating system does not say who connects")
+		return "", httpErrorf(http.StatusForbidden, "cannot determine the user ID of the client")
 	case p.uid != 0 && p.uid != os.Geteuid():
-		return "", httpErrorf(http.StatusForbidden, "%s may not: only %s and root", userName(p.uid), userName(os.Geteuid()))
+		return "", httpErrorf(http.StatusForbidden, "permission denied for user %s: only %s and root may connect", userName(p.uid), userName(os.Geteuid()))
 	default:
 		by = userName(p.uid)
 	}

@@ -44,14 +44,14 @@ func TestOtherUsersAreRefused(t *testing.T) {
 		}
 		return strings.TrimSpace(string(out))
 	}
-	want := "connect to " + socket + ": permission denied: only root and the user that pgproxy runs as may"
+	want := "connect to " + socket + ": permission denied: run the command as root or as the user that pgproxy runs as"
 	if got := ask(nobody); got != want {
 		t.Errorf("with the socket's mode: %s, want %s", got, want)
 	}
 	if err := os.Chmod(socket, 0o666); err != nil {
 		t.Fatal(err)
 	}
-	if got, want := ask(nobody), userName(nobody)+" may not: only root and root"; got != want {
+	if got, want := ask(nobody), userName(nobody)+"permission denied for user : only root and root may connect"; got != want {
 		t.Errorf("without it: %s, want %s", got, want)
 	}
 	if f.log.State().Epoch != before {
@@ -60,7 +60,7 @@ func TestOtherUsersAreRefused(t *testing.T) {
 	if got := ask(0); got != "<nil>" {
 		t.Errorf("root: %s", got)
 	}
-	if !strings.Contains(strings.Join(f.logged.all(), "\n"), "operator refused") {
+	if !strings.Contains(strings.Join(f.logged.all(), "\n"), "operator connection rejected") {
 		t.Error("nobody was told")
 	}
 }
@@ -250,7 +250,7 @@ func TestNoWayIn(t *testing.T) {
 	if f.server.mu.addresses["tcp"] != nil {
 		t.Error("the port was opened")
 	}
-	want := "pcp.listen is not opened: it needs watchdog.secret_file or pcp.token_file address=127.0.0.1:0"
+	want := "not listening on pcp.listen: it requires watchdog.secret_file or pcp.token_file address=127.0.0.1:0"
 	if got := strings.Join(f.logged.all(), "\n"); !strings.Contains(got, want) {
 		t.Errorf("logged:\n%s", got)
 	}

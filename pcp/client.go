@@ -23,7 +23,7 @@ const (
 
 // ErrInterrupted is returned if the connection ends before the result of a request arrives. An operation that
 // has already started continues in the cluster.
-var ErrInterrupted = errors.New("the connection to pgproxy has ended")
+var ErrInterrupted = errors.New("the connection to pgproxy was lost")
 
 // Client calls the operator API of one member. It is safe for concurrent use. If the member has lost its
 // majority, a query returns the member's possibly stale data together with a *CutOff error.
@@ -87,7 +87,7 @@ func (c *Client) Recover(ctx context.Context, node string, inPlace bool, fn func
 func (c *Client) Promote(ctx context.Context, node string, wait time.Duration, fn func(Event) error) (string, error) {
 	done, err := stream(ctx, c, http.MethodPost, "promote", nodeRequest{Node: node, Wait: wait.Seconds()}, fn)
 	if isUnknownField(err) {
-		err = errors.New("the asked member runs an earlier release, which waits for no transactions; nothing was changed")
+		err = errors.New("this member runs an earlier release that does not support --wait; nothing was changed")
 	}
 	return done, err
 }
@@ -142,7 +142,7 @@ func (c *Client) command(ctx context.Context, verb string, payload any) (string,
 // fetch sends a request, decodes its single JSON response, and returns the response header. If the member has
 // lost its majority, fetch decodes the response and also returns a *CutOff error.
 func (c *Client) fetch(ctx context.Context, method, path string, payload, into any) (http.Header, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, responseTimeout, fmt.Errorf("%s has not answered within %v", c.server, responseTimeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, responseTimeout, fmt.Errorf("no response from %s within %v", c.server, responseTimeout))
 	defer cancel()
 	res, err := c.send(ctx, method, path, payload)
 	if err != nil {
@@ -154,7 +154,7 @@ func (c *Client) fetch(ctx context.Context, method, path string, payload, into a
 		return nil, c.explainError(ctx, err)
 	}
 	if err := json.Unmarshal(data, into); err != nil {
-		return nil, fmt.Errorf("the answer of %s cannot be understood: %w", c.server, err)
+		return nil, fmt.Errorf("invalid response from %s: %w", c.server, err)
 	}
 	if cut := parseCutOff(res.Header); cut != nil {
 		return res.Header, cut
@@ -169,13 +169,13 @@ func (c *Client) send(ctx context.Context, method, path string, payload any) (*h
 	if payload != nil {
 		data, err := json.Marshal(payload)
 		if err != nil {
-			return nil, fmt.Errorf("encode order: %w", err)
+			return nil, fmt.Errorf("encode request: %w", err)
 		}
 		body = bytes.NewReader(data)
 	}
 	req, err := http.NewRequestWithContext(ctx, method, c.base+"/v1/"+path, body)
 	if err != nil {
-		return nil, fmt.Errorf("make request: %w", err)
+		return nil, fmt.Errorf("create request: %w", err)
 	}
 	if person := os.Getenv("SUDO_USER"); person != "" {
 		req.Header.Set(operatorHeader, person)
@@ -194,7 +194,7 @@ func (c *Client) send(ctx context.Context, method, path string, payload any) (*h
 	var l responseLine
 	data, err := io.ReadAll(io.LimitReader(res.Body, maxBody))
 	if err != nil || json.Unmarshal(data, &l) != nil || l.Error == "" {
-		return nil, fmt.Errorf("%s answers %s", c.server, res.Status)
+		return nil, fmt.Errorf("%s returned HTTP status %s", c.server, res.Status)
 	}
 	if res.StatusCode == http.StatusNotFound {
 		return nil, unknownRequestError{errors.New(oneLine(l.Error))}
@@ -223,7 +223,7 @@ func isUnknownField(err error) bool {
 func stream[T any](ctx context.Context, c *Client, method, path string, body any, fn func(T) error) (string, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	silent := time.AfterFunc(responseTimeout, func() { cancel(fmt.Errorf("%s has gone silent: %w", c.server, ErrInterrupted)) })
+	silent := time.AfterFunc(responseTimeout, func() { cancel(fmt.Errorf("%s stopped responding: %w", c.server, ErrInterrupted)) })
 	defer silent.Stop()
 	res, err := c.send(ctx, method, path, body)
 	if err != nil {
@@ -242,7 +242,7 @@ func stream[T any](ctx context.Context, c *Client, method, path string, body any
 		}
 		var l responseLine
 		if err := json.Unmarshal(data, &l); err != nil {
-			return "", fmt.Errorf("the answer of %s cannot be understood: %w", c.server, err)
+			return "", fmt.Errorf("invalid response from %s: %w", c.server, err)
 		}
 		switch {
 		case l.Error != "":
@@ -252,7 +252,7 @@ func stream[T any](ctx context.Context, c *Client, method, path string, body any
 		case l.Item != nil:
 			var item T
 			if err := json.Unmarshal(l.Item, &item); err != nil {
-				return "", fmt.Errorf("the answer of %s cannot be understood: %w", c.server, err)
+				return "", fmt.Errorf("invalid response from %s: %w", c.server, err)
 			}
 			if err := fn(item); err != nil {
 				return "", err
@@ -273,7 +273,7 @@ func readLine(r *bufio.Reader) ([]byte, error) {
 		case !errors.Is(err, bufio.ErrBufferFull):
 			return nil, err
 		case len(all) > maxResponse:
-			return nil, errors.New("line is too long")
+			return nil, errors.New("response line is too long")
 		}
 	}
 }

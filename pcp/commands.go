@@ -62,16 +62,16 @@ func (s *Server) decodeNodeRequest(r *request) (nodeRequest, error) {
 		return o, err
 	}
 	if o.InPlace && r.verb != "recover" {
-		return o, httpErrorf(http.StatusBadRequest, "in_place belongs to recover")
+		return o, httpErrorf(http.StatusBadRequest, "in_place is only valid for recover")
 	}
 	if o.Wait != 0 && r.verb != "promote" || o.Wait < 0 || o.Wait > maxWait.Seconds() {
-		return o, httpErrorf(http.StatusBadRequest, "wait_seconds %g, want 0 to %g, and for promote", o.Wait, maxWait.Seconds())
+		return o, httpErrorf(http.StatusBadRequest, "invalid wait_seconds %g: must be 0 to %g, and is only valid for promote", o.Wait, maxWait.Seconds())
 	}
 	if o.AcceptLoss && (r.verb != "promote" || o.Wait != 0) {
-		return o, httpErrorf(http.StatusBadRequest, "accept_loss belongs to promote, without wait_seconds")
+		return o, httpErrorf(http.StatusBadRequest, "accept_loss is only valid for promote, and not together with wait_seconds")
 	}
 	if o.For != 0 && r.verb != "detach" {
-		return o, httpErrorf(http.StatusBadRequest, "for_seconds belongs to detach")
+		return o, httpErrorf(http.StatusBadRequest, "for_seconds is only valid for detach")
 	}
 	state := s.deps.Cluster.State()
 	if state.Backend(o.Node) != nil {
@@ -81,7 +81,7 @@ func (s *Server) decodeNodeRequest(r *request) (nodeRequest, error) {
 	for i := range state.Backends {
 		names = append(names, state.Backends[i].Name)
 	}
-	return o, conflict("no server %q; there are %s", o.Node, strings.Join(names, ", "))
+	return o, conflict("unknown server %q; the servers are %s", o.Node, strings.Join(names, ", "))
 }
 
 // expectedEnd returns the time at which a detach or pause with the given planned duration should end. It
@@ -91,7 +91,7 @@ func expectedEnd(seconds float64) (time.Time, error) {
 		return time.Time{}, nil
 	}
 	if seconds < 0 || seconds > maxExpected.Seconds() {
-		return time.Time{}, httpErrorf(http.StatusBadRequest, "for_seconds %g, want 0 to %g", seconds, maxExpected.Seconds())
+		return time.Time{}, httpErrorf(http.StatusBadRequest, "invalid for_seconds %g: must be 0 to %g", seconds, maxExpected.Seconds())
 	}
 	return time.Now().Add(time.Duration(seconds * float64(time.Second))).UTC().Round(0), nil
 }
@@ -100,10 +100,10 @@ func expectedEnd(seconds float64) (time.Time, error) {
 // appears in logs and on terminals.
 func checkName(field, value string) error {
 	if value == "" || len(value) > maxName {
-		return httpErrorf(http.StatusBadRequest, "%s of %d bytes, want 1 to %d", field, len(value), maxName)
+		return httpErrorf(http.StatusBadRequest, "%s is %d bytes long, but must be 1 to %d", field, len(value), maxName)
 	}
 	if strings.ContainsFunc(value, func(c rune) bool { return !strconv.IsPrint(c) }) {
-		return httpErrorf(http.StatusBadRequest, "%s %q has characters that cannot be printed", field, value)
+		return httpErrorf(http.StatusBadRequest, "%s %q contains unprintable characters", field, value)
 	}
 	return nil
 }
@@ -133,10 +133,10 @@ func (s *Server) propose(ctx context.Context, r *request, c cluster.Command) (ne
 	next, err = s.deps.Cluster.Propose(ctx, c)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return next, false, httpErrorf(http.StatusGatewayTimeout,
-			"the leader has not answered within %v; the order may have been taken all the same, see events", commandTimeout)
+			"no response from the leader within %v; the command may still have been applied, see pgproxy events", commandTimeout)
 	}
 	if err != nil {
-		return next, false, fmt.Errorf("the order has failed: %w", err)
+		return next, false, fmt.Errorf("the command failed: %w", err)
 	}
 	return next, true, nil
 }
@@ -147,7 +147,7 @@ func (s *Server) requireQuorum() error {
 	w := s.deps.Watchdog()
 	switch {
 	case !w.Quorum:
-		return httpErrorf(http.StatusServiceUnavailable, "%s has no quorum of members; nothing was changed", s.deps.Member)
+		return httpErrorf(http.StatusServiceUnavailable, "%s is not connected to a majority of the members; nothing was changed", s.deps.Member)
 	case w.Leader == "":
 		return httpErrorf(http.StatusServiceUnavailable, "the members have no leader yet; nothing was changed")
 	}
@@ -160,12 +160,12 @@ func (s *Server) attach(ctx context.Context, r *request) error {
 		return err
 	}
 	if b := s.deps.Cluster.State().Backend(o.Node); b != nil && b.Status != cluster.StatusDetached && b.Rebuild {
-		return conflict("%s is %s and has to be rebuilt: recover %s", b.Name, b.Status, b.Name)
+		return conflict("%s is %s and must be rebuilt: run pgproxy recover %s", b.Name, b.Status, b.Name)
 	}
 	if _, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindAttach, Backend: o.Node}); err != nil {
 		return err
 	}
-	return r.out.end("%s is attached; it is used as soon as it is seen to work", o.Node)
+	return r.out.end("%s is attached and will be used as soon as it passes the health checks", o.Node)
 }
 
 // adopt makes the system identifier of a running primary the cluster's system identifier.
@@ -182,16 +182,16 @@ func (s *Server) adopt(ctx context.Context, r *request) error {
 	l := agentReport(reports, b.Agent, b.Name)
 	switch {
 	case l == nil:
-		return conflict("%s has no agent that reports", b.Name)
+		return conflict("%s has no agent, or its agent does not report to the leader", b.Name)
 	case l.Server != cluster.ServerPrimary:
-		return conflict("%s does not run as a primary: it is %s", b.Name, l.Server)
+		return conflict("%s is not running as a primary: its state is %s", b.Name, l.Server)
 	}
 	if _, _, err := s.propose(ctx, r, cluster.Command{
 		Kind: cluster.KindAdoptPrimary, Backend: b.Name, Timeline: l.Timeline, SystemID: l.SystemID, History: l.History, Renew: true,
 	}); err != nil {
 		return err
 	}
-	return r.out.end("%s is the primary, and the other servers are copied from it", b.Name)
+	return r.out.end("%s is the primary; the other servers will be rebuilt from it", b.Name)
 }
 
 func (s *Server) detach(ctx context.Context, r *request) error {
@@ -215,7 +215,7 @@ func (s *Server) detach(ctx context.Context, r *request) error {
 		return err
 	}
 	if !changed {
-		return conflict("%s is detached already", o.Node)
+		return conflict("%s is already detached", o.Node)
 	}
 	return r.out.end("%s is detached", o.Node)
 }
@@ -238,7 +238,7 @@ func (s *Server) failover(ctx context.Context, r *request) error {
 		return err
 	}
 	if o.On == nil {
-		return httpErrorf(http.StatusBadRequest, "on is missing")
+		return httpErrorf(http.StatusBadRequest, "the field on is missing")
 	}
 	word := map[bool]string{false: "off", true: "on"}[*o.On]
 	_, changed, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindSetFailover, Off: !*o.On})
@@ -246,7 +246,7 @@ func (s *Server) failover(ctx context.Context, r *request) error {
 		return err
 	}
 	if !changed {
-		return r.out.end("failover was %s already", word)
+		return r.out.end("failover was already %s", word)
 	}
 	w := Watchdog{Failover: *o.On, External: !s.deps.Managed}
 	return r.out.end("failover is %s", w.FailoverText())
@@ -268,7 +268,7 @@ func (s *Server) addMember(ctx context.Context, r *request) error {
 		case m.Name != o.Name && m.Address == o.Address:
 			return conflict("%s is the address of member %s", o.Address, m.Name)
 		case m.Name == o.Name && m.Address == o.Address && (m.State == stateLeader || m.State == stateFollower):
-			return conflict("%s is a member already", o.Name)
+			return conflict("%s is already a member", o.Name)
 		}
 	}
 	err := s.changeMembership(ctx, func(ctx context.Context) error { return s.deps.AddMember(ctx, o.Name, o.Address, o.Witness) })
@@ -295,7 +295,7 @@ func (s *Server) removeMember(ctx context.Context, r *request) error {
 		return unknownMember(members, o.Name)
 	}
 	if len(members) == 1 {
-		return conflict("%s is the only member", o.Name)
+		return conflict("cannot remove %s: it is the only member", o.Name)
 	}
 	if err := s.changeMembership(ctx, func(ctx context.Context) error { return s.deps.RemoveMember(ctx, o.Name) }); err != nil {
 		return err
@@ -305,10 +305,10 @@ func (s *Server) removeMember(ctx context.Context, r *request) error {
 			continue
 		}
 		if _, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindFault, Member: p.Member, Problem: p.Kind, Off: true}); err != nil {
-			return fmt.Errorf("%s is no member any more, but what was wrong with it stays in status: %w", o.Name, err)
+			return fmt.Errorf("%s was removed, but its problems could not be cleared from pgproxy status: %w", o.Name, err)
 		}
 	}
-	return r.out.end("%s is no member any more", o.Name)
+	return r.out.end("%s was removed from the cluster", o.Name)
 }
 
 // changeMembership calls change with a timeout, after checking that there is a quorum.
@@ -319,7 +319,7 @@ func (s *Server) changeMembership(ctx context.Context, change func(context.Conte
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	if err := change(ctx); err != nil {
-		return fmt.Errorf("the order has failed: %w", err)
+		return fmt.Errorf("the command failed: %w", err)
 	}
 	return nil
 }
@@ -335,7 +335,7 @@ func unknownMember(members []MemberStatus, name string) error {
 	for _, m := range members {
 		names = append(names, m.Name)
 	}
-	return conflict("no member %q; there are %s", name, strings.Join(names, ", "))
+	return conflict("unknown member %q; the members are %s", name, strings.Join(names, ", "))
 }
 
 func hasMember(members []MemberStatus, name string) bool {
@@ -364,9 +364,9 @@ func (s *Server) moveAddress(ctx context.Context, r *request) error {
 		return err
 	}
 	if !changed {
-		return conflict("%s holds %s already", o.Member, address)
+		return conflict("%s already holds %s", o.Member, address)
 	}
-	return r.out.end("%s moves to %s", address, o.Member)
+	return r.out.end("%s is moving to %s", address, o.Member)
 }
 
 // checkMove checks that the member can hold the virtual IP (rule S8 in docs/failover.md). It returns the
@@ -382,7 +382,7 @@ func (s *Server) checkMove(ctx context.Context, o addressRequest) (string, error
 		}
 	}
 	if address == "" {
-		return "", conflict("no virtual address %q; there are: %s", o.Address, strings.Join(addresses, ", "))
+		return "", conflict("unknown virtual IP %q; the virtual IPs are: %s", o.Address, strings.Join(addresses, ", "))
 	}
 	if !hasMember(s.members(), o.Member) {
 		return "", unknownMember(s.members(), o.Member)
@@ -394,24 +394,24 @@ func (s *Server) checkMove(ctx context.Context, o addressRequest) (string, error
 	report, ok := reports[o.Member]
 	switch {
 	case !ok:
-		return "", conflict("%s is not connected with the leader", o.Member)
+		return "", conflict("%s is not connected to the leader", o.Member)
 	case report.Witness:
-		return "", conflict("%s is a witness", o.Member)
+		return "", conflict("%s is a witness and cannot hold a virtual IP", o.Member)
 	}
 	for _, l := range report.Links {
 		switch {
 		case l.Address != address:
 		case l.Replication:
-			return "", conflict("%s is always on the host of the primary", address)
+			return "", conflict("%s is the virtual IP for replication and always stays on the primary's host", address)
 		case !l.Carrier:
 			return "", conflict("%s has no carrier on the interface of %s", o.Member, address)
 		case !l.Gateway:
-			return "", conflict("%s reaches no address of vip.check", o.Member)
+			return "", conflict("%s cannot reach any address in vip.check", o.Member)
 		default:
 			return address, nil
 		}
 	}
-	return "", conflict("the configuration of %s does not have %s", o.Member, address)
+	return "", conflict("the configuration of %s does not contain the virtual IP %s", o.Member, address)
 }
 
 // reports fetches the members' reports from the leader and drops those older than staleAfter.
@@ -420,7 +420,7 @@ func (s *Server) reports(ctx context.Context) (map[string]cluster.Reported, erro
 	defer cancel()
 	reports, err := s.deps.Reports(ctx)
 	if err != nil {
-		return nil, httpErrorf(http.StatusServiceUnavailable, "ask the leader for the members' reports: %v", err)
+		return nil, httpErrorf(http.StatusServiceUnavailable, "fetch the members' reports from the leader: %v", err)
 	}
 	now := time.Now()
 	maps.DeleteFunc(reports, func(_ string, r cluster.Reported) bool { return now.Sub(r.At) > staleAfter })
@@ -432,5 +432,5 @@ func (s *Server) stop(_ context.Context, r *request) error {
 		return err
 	}
 	defer s.deps.Stop()
-	return r.out.end("%s stops", s.deps.Member)
+	return r.out.end("%s is shutting down", s.deps.Member)
 }

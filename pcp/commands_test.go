@@ -70,7 +70,7 @@ func TestOrders(t *testing.T) {
 			func(s *cluster.State) bool { return s.Backend("h2").Status == cluster.StatusDetached },
 		},
 		{
-			attach("h2"), "h2 is attached; it is used as soon as it is seen to work",
+			attach("h2"), "h2 is attached and will be used as soon as it passes the health checks",
 			func(s *cluster.State) bool { return s.Backend("h2").Status == cluster.StatusWaiting },
 		},
 		{
@@ -81,9 +81,9 @@ func TestOrders(t *testing.T) {
 			func(ctx context.Context, c *Client) (string, error) { return c.Detach(ctx, "h2", 5*time.Hour) }, "h2 is detached",
 			func(s *cluster.State) bool { return expected(s, 5*time.Hour) },
 		},
-		{attach("h2"), "h2 is attached; it is used as soon as it is seen to work", func(s *cluster.State) bool { return len(s.Standing()) == 0 }},
+		{attach("h2"), "h2 is attached and will be used as soon as it passes the health checks", func(s *cluster.State) bool { return len(s.Standing()) == 0 }},
 		{failover(false), "failover is off", func(s *cluster.State) bool { return s.FailoverOff }},
-		{failover(false), "failover was off already", func(s *cluster.State) bool { return s.FailoverOff }},
+		{failover(false), "failover was already off", func(s *cluster.State) bool { return s.FailoverOff }},
 		{failover(true), "failover is on", func(s *cluster.State) bool { return !s.FailoverOff }},
 		{
 			move("10.77.0.100", "h2"), "10.77.0.100/24 moves to h2",
@@ -101,7 +101,7 @@ func TestOrders(t *testing.T) {
 			},
 			"h3 is a member", nil,
 		},
-		{remove("w"), "w is no member any more", nil},
+		{remove("w"), "w was removed from the cluster", nil},
 		{
 			func(ctx context.Context, c *Client) (string, error) { return c.Kill(ctx, "", 7) }, "session h1/7 of alice@app from 10.77.0.1:40000 is ended",
 			func(*cluster.State) bool { return f.killed.Load() == 7 },
@@ -151,7 +151,7 @@ func TestFailoverElsewhere(t *testing.T) {
 	if _, err := c.SetFailover(t.Context(), false); err != nil {
 		t.Fatal(err)
 	}
-	const want = "left to others: failover.mode is not managed"
+	const want = "not handled by pgproxy (failover.mode is not managed)"
 	if done, err := c.SetFailover(t.Context(), true); err != nil || done != "failover is "+want {
 		t.Errorf("%q, %v", done, err)
 	}
@@ -235,22 +235,22 @@ func TestRefused(t *testing.T) {
 		give  commandFunc
 		want  string
 	}{
-		{"attach nobody", nil, attach("h9"), `no server "h9"; there are h1, h2, h3, h4`},
+		{"attach nobody", nil, attach("h9"), `unknown server "h9"; the servers are h1, h2, h3, h4`},
 		{"attach what is up", nil, attach("h2"), "h2 is up, not detached"},
 		{"attach what must be rebuilt", func(f *fixture) {
 			f.apply(cluster.Command{Kind: cluster.KindMarkRebuild, Backend: "h2"})
-		}, attach("h2"), "h2 is quarantine and has to be rebuilt: recover h2"},
-		{"detach nobody", nil, detach("h9"), `no server "h9"; there are h1, h2, h3, h4`},
+		}, attach("h2"), "h2 is quarantine and must be rebuilt: run pgproxy recover h2"},
+		{"detach nobody", nil, detach("h9"), `unknown server "h9"; the servers are h1, h2, h3, h4`},
 		{"detach the primary", nil, detach("h1"), "h1 is the primary"},
 		{"detach twice", func(f *fixture) {
 			f.apply(cluster.Command{Kind: cluster.KindDetach, Backend: "h2"})
-		}, detach("h2"), "h2 is detached already"},
+		}, detach("h2"), "h2 is already detached"},
 		{"detach the target", switching, detach("h3"), "h3 is being promoted"},
-		{"without a quorum", lost, detach("h2"), "h1 has no quorum of members; nothing was changed"},
+		{"without a quorum", lost, detach("h2"), "h1 is not connected to a majority of the members; nothing was changed"},
 		{"without a leader", func(f *fixture) { f.mu.status.Leader = "" }, detach("h2"), "the members have no leader yet; nothing was changed"},
 
-		{"promote nobody", nil, promote("h9"), `no server "h9"; there are h1, h2, h3, h4`},
-		{"promote the primary", nil, promote("h1"), "h1 is the primary already"},
+		{"promote nobody", nil, promote("h9"), `unknown server "h9"; the servers are h1, h2, h3, h4`},
+		{"promote the primary", nil, promote("h1"), "h1 is already the primary"},
 		{"promote without an agent", nil, promote("h4"), "h4 has no agent"},
 		{"promote what is down", down, promote("h2"), "h2 is down and standby, not a standby that is up"},
 		{"promote what is detached", func(f *fixture) {
@@ -260,51 +260,51 @@ func TestRefused(t *testing.T) {
 		{"promote in a switchover", switching, promote("h2"), "a switchover is under way"},
 		{"promote without a primary", func(f *fixture) {
 			f.apply(cluster.Command{Kind: cluster.KindClearPrimary})
-		}, promote("h2"), "there is no primary to take over from"},
+		}, promote("h2"), "cannot switch over: there is no primary"},
 		{
 			"promote where the agent is away", link(func(r *cluster.Reported) { r.Local = nil }), promote("h2"),
-			"the agent of h2, member h2, does not report",
+			"the agent of h2 (member h2) does not report to the leader",
 		},
 		{"promote from where the agent is away", func(f *fixture) {
 			f.report("h1", func(r *cluster.Reported) { r.Local = nil })
-		}, promote("h2"), "the agent of h1, member h1, does not report"},
-		{"promote where another decides", func(f *fixture) { f.deps.Managed = false }, promote("h2"), "pgproxy promotes only with failover.mode: managed"},
+		}, promote("h2"), "the agent of h1 (member h1) does not report to the leader"},
+		{"promote where another decides", func(f *fixture) { f.deps.Managed = false }, promote("h2"), "promote requires failover.mode: managed"},
 		{"promote what does not stream", func(f *fixture) {
 			f.report("h1", func(r *cluster.Reported) { r.Probes = nil })
-		}, promote("h2"), "h2 does not stream from the primary and would not get the last of its log: health says more"},
-		{"promote without a quorum", lost, promote("h2"), "h1 has no quorum of members; nothing was changed"},
+		}, promote("h2"), "h2 does not stream from the primary and would not receive its remaining WAL; see pgproxy health"},
+		{"promote without a quorum", lost, promote("h2"), "h1 is not connected to a majority of the members; nothing was changed"},
 
-		{"recover nobody", nil, recovery("h9"), `no server "h9"; there are h1, h2, h3, h4`},
+		{"recover nobody", nil, recovery("h9"), `unknown server "h9"; the servers are h1, h2, h3, h4`},
 		{"recover the primary", nil, recovery("h1"), "h1 is the primary"},
 		{"recover without an agent", nil, recovery("h4"), "h4 has no agent"},
 		{"recover twice", recovering, recovery("h2"), "h2 is being recovered"},
 		{"recover without a primary", failing, recovery("h2"), "there is no primary to copy from"},
-		{"recover where the agent is away", link(func(r *cluster.Reported) { r.Local = nil }), recovery("h2"), "the agent of h2, member h2, does not report"},
-		{"recover where another decides", func(f *fixture) { f.deps.Managed = false }, recovery("h2"), "pgproxy rebuilds only with failover.mode: managed"},
+		{"recover where the agent is away", link(func(r *cluster.Reported) { r.Local = nil }), recovery("h2"), "the agent of h2 (member h2) does not report to the leader"},
+		{"recover where another decides", func(f *fixture) { f.deps.Managed = false }, recovery("h2"), "recover requires failover.mode: managed"},
 		{"recover without the leader's table", func(f *fixture) {
 			f.deps.Reports = func(context.Context) (map[string]cluster.Reported, error) { return nil, errors.New("no\nleader") }
-		}, recovery("h2"), "ask the leader for the members' reports: no leader"},
+		}, recovery("h2"), "fetch the members' reports from the leader: no leader"},
 
-		{"move an unknown address", nil, move("10.77.0.1", "h2"), `no virtual address "10.77.0.1"; there are: 10.77.0.100/24`},
-		{"move to nobody", nil, move("10.77.0.100", "h9"), `no member "h9"; there are h1, h2, h3, w`},
+		{"move an unknown address", nil, move("10.77.0.1", "h2"), `unknown virtual IP "10.77.0.1"; the virtual IPs are: 10.77.0.100/24`},
+		{"move to nobody", nil, move("10.77.0.100", "h9"), `unknown member "h9"; the members are h1, h2, h3, w`},
 		{"move to where it is", nil, move("10.77.0.100", "h1"), "h1 holds 10.77.0.100/24 already"},
 		{"move to a witness", nil, move("10.77.0.100", "w"), "w is a witness"},
-		{"move to one that is away", func(f *fixture) { delete(f.mu.reports, "h2") }, move("10.77.0.100", "h2"), "h2 is not connected with the leader"},
+		{"move to one that is away", func(f *fixture) { delete(f.mu.reports, "h2") }, move("10.77.0.100", "h2"), "h2 is not connected to the leader"},
 		{"move without carrier", link(func(r *cluster.Reported) { r.Links[0].Carrier = false }), move("10.77.0.100", "h2"), "h2 has no carrier on the interface of 10.77.0.100/24"},
-		{"move without gateway", link(func(r *cluster.Reported) { r.Links[0].Gateway = false }), move("10.77.0.100", "h2"), "h2 reaches no address of vip.check"},
-		{"move to one without it", link(func(r *cluster.Reported) { r.Links = nil }), move("10.77.0.100", "h2"), "the configuration of h2 does not have 10.77.0.100/24"},
+		{"move without gateway", link(func(r *cluster.Reported) { r.Links[0].Gateway = false }), move("10.77.0.100", "h2"), "h2 cannot reach any address in vip.check"},
+		{"move to one without it", link(func(r *cluster.Reported) { r.Links = nil }), move("10.77.0.100", "h2"), "the configuration of h2 does not contain the virtual IP 10.77.0.100/24"},
 
-		{"add twice", nil, add("h2", "10.77.0.12:9000"), "h2 is a member already"},
+		{"add twice", nil, add("h2", "10.77.0.12:9000"), "h2 is already a member"},
 		{"add with another's address", nil, add("h5", "10.77.0.12:9000"), "10.77.0.12:9000 is the address of member h2"},
-		{"add what is refused", nil, add("refused", "10.77.0.17:9000"), "the order has failed: it speaks another format"},
-		{"add without a quorum", lost, add("h5", "10.77.0.16:9000"), "h1 has no quorum of members; nothing was changed"},
-		{"move to one that has not reported of late", func(f *fixture) { f.age("h2", staleAfter) }, move("10.77.0.100", "h2"), "h2 is not connected with the leader"},
-		{"promote where the agent has not reported of late", func(f *fixture) { f.age("h2", staleAfter) }, promote("h2"), "the agent of h2, member h2, does not report"},
-		{"remove who only stands in the file", func(f *fixture) { f.mu.status.Members[2].State = "not a member" }, remove("h3"), `no member "h3"; there are h1, h2, w`},
-		{"remove nobody", nil, remove("h9"), `no member "h9"; there are h1, h2, h3, w`},
-		{"remove the only one", func(f *fixture) { f.mu.status.Members = f.mu.status.Members[:1] }, remove("h1"), "h1 is the only member"},
+		{"add what is refused", nil, add("refused", "10.77.0.17:9000"), "the command failed: it speaks another format"},
+		{"add without a quorum", lost, add("h5", "10.77.0.16:9000"), "h1 is not connected to a majority of the members; nothing was changed"},
+		{"move to one that has not reported of late", func(f *fixture) { f.age("h2", staleAfter) }, move("10.77.0.100", "h2"), "h2 is not connected to the leader"},
+		{"promote where the agent has not reported of late", func(f *fixture) { f.age("h2", staleAfter) }, promote("h2"), "the agent of h2 (member h2) does not report to the leader"},
+		{"remove who only stands in the file", func(f *fixture) { f.mu.status.Members[2].State = "not a member" }, remove("h3"), `unknown member "h3"; the members are h1, h2, w`},
+		{"remove nobody", nil, remove("h9"), `unknown member "h9"; the members are h1, h2, h3, w`},
+		{"remove the only one", func(f *fixture) { f.mu.status.Members = f.mu.status.Members[:1] }, remove("h1"), "cannot remove h1: it is the only member"},
 
-		{"kill nobody", nil, func(ctx context.Context, c *Client) (string, error) { return c.Kill(ctx, "", 9) }, "no session 9; sessions shows those that are there"},
+		{"kill nobody", nil, func(ctx context.Context, c *Client) (string, error) { return c.Kill(ctx, "", 9) }, "session 9 not found; see pgproxy sessions"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel() // some cases wait for a second or two
@@ -339,8 +339,8 @@ func (l *lateCluster) Propose(context.Context, cluster.Command) (cluster.State, 
 // unknown.
 func TestNotTaken(t *testing.T) {
 	for err, want := range map[error]string{
-		cluster.ErrEpoch:         "the order has failed: the cluster state has changed",
-		context.DeadlineExceeded: "the leader has not answered within 10s; the order may have been taken all the same, see events",
+		cluster.ErrEpoch:         "the command failed: the cluster state has changed",
+		context.DeadlineExceeded: "no response from the leader within 10s; the command may still have been applied, see pgproxy events",
 	} {
 		f := newFixture(t)
 		f.deps.Cluster = &lateCluster{f.log, err}
@@ -358,7 +358,7 @@ func TestNotSettled(t *testing.T) {
 	f := newFixture(t)
 	f.deps.Ready = known
 	f.start()
-	const want = "h1 does not know the state of the cluster yet; nothing was changed"
+	const want = "h1 has not caught up with the cluster state yet; nothing was changed"
 	if _, err := f.client().Detach(t.Context(), "h2", 0); err == nil || err.Error() != want {
 		t.Errorf("%v, want %s", err, want)
 	}

@@ -37,18 +37,18 @@ func (c *CutOff) Error() string {
 		return fmt.Sprintf("%s CANNOT SERVE since %s UTC: %s.", c.Member, c.Since.UTC().Format(time.DateTime), c.Fault)
 	}
 	if c.New && len(c.Others) == 0 {
-		return c.Member + " knows no cluster yet, and waits for the other members to take it in."
+		return c.Member + " has not joined a cluster yet: it is waiting for the other members to add it."
 	} else if c.New {
-		return fmt.Sprintf("%s waits for %s: a new cluster begins when all members are there.", c.Member, strings.Join(c.Others, " and "))
+		return fmt.Sprintf("%s is waiting for %s: a new cluster starts when all members are connected.", c.Member, strings.Join(c.Others, " and "))
 	}
 	text := fmt.Sprintf("%s HAS NO MAJORITY since %s UTC: ", c.Member, c.Since.UTC().Format(time.DateTime))
 	if c.Primary != "" {
-		text += fmt.Sprintf("%s was the primary then, another one may have been promoted.", c.Primary)
+		text += fmt.Sprintf("the last known primary is %s, but another server may have been promoted.", c.Primary)
 	} else {
-		text += "there was no primary then, one may have been promoted."
+		text += "there was no primary at that time, but a server may have been promoted since."
 	}
 	if len(c.Others) > 0 {
-		text += " Ask " + strings.Join(c.Others, " or ") + "."
+		text += " Run the command on " + strings.Join(c.Others, " or ") + "."
 	}
 	return text
 }
@@ -72,7 +72,7 @@ func (d *Deps) cutOff() *CutOff {
 func (c *CutOff) setHeader(h http.Header) error {
 	data, err := json.Marshal(c)
 	if err != nil {
-		return fmt.Errorf("encode answer: %w", err)
+		return fmt.Errorf("encode response: %w", err)
 	}
 	h.Set(cutOffHeader, string(data))
 	return nil

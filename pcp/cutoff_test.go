@@ -31,10 +31,10 @@ func TestCutOff(t *testing.T) {
 		}
 	}
 	cut.New = true
-	if text := cut.Error(); text != "h1 waits for h2 and h3 and w: a new cluster begins when all members are there." {
+	if text := cut.Error(); text != "h1 is waiting for h2 and h3 and w: a new cluster starts when all members are connected." {
 		t.Errorf("before a new cluster it says %q", text)
 	}
-	if text := (&CutOff{Member: "h1", New: true}).Error(); text != "h1 knows no cluster yet, and waits for the other members to take it in." {
+	if text := (&CutOff{Member: "h1", New: true}).Error(); text != "h1 has not joined a cluster yet: it is waiting for the other members to add it." {
 		t.Errorf("without its data it says %q", text)
 	}
 	if _, err := c.Events(t.Context()); !errors.As(err, &cut) {
@@ -46,7 +46,7 @@ func TestCutOff(t *testing.T) {
 	if done, err := c.Resume(t.Context()); err == nil { // the member cannot know whether the cluster is paused
 		t.Errorf("resume: %q", done)
 	}
-	if _, err := c.Kill(t.Context(), "", 9); err == nil || !strings.HasPrefix(err.Error(), "no session 9 goes through h1, and it cannot ask the others: h1 HAS NO MAJORITY") {
+	if _, err := c.Kill(t.Context(), "", 9); err == nil || !strings.HasPrefix(err.Error(), "session 9 is not on h1, which cannot query the other members: h1 HAS NO MAJORITY") {
 		t.Errorf("kill: %v", err)
 	}
 }

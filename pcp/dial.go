@@ -80,7 +80,7 @@ func (c *Client) clientTLS(t Target) (*tls.Config, error) {
 	secret := secrets[0]
 	id, err := identity.New([]byte(secret), operatorName(), []byte(secrets[len(secrets)-1]))
 	if err != nil {
-		return nil, fmt.Errorf("use %s: %w", file, err)
+		return nil, fmt.Errorf("load %s: %w", file, err)
 	}
 	config := id.ClientTLS(protocol)
 	if t.TokenFile != "" {
@@ -125,18 +125,18 @@ func (c *Client) explainError(ctx context.Context, err error) error {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
 		return fmt.Errorf("connect to %s: %w: is pgproxy running?", c.server, innermost(err))
 	case errors.Is(err, fs.ErrPermission):
-		return fmt.Errorf("connect to %s: %w: only root and the user that pgproxy runs as may", c.server, innermost(err))
+		return fmt.Errorf("connect to %s: %w: run the command as root or as the user that pgproxy runs as", c.server, innermost(err))
 	case errors.Is(err, io.EOF), errors.Is(err, syscall.ECONNRESET):
 		return fmt.Errorf("%s: %w", c.server, ErrInterrupted)
 	}
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		return fmt.Errorf("%s is not a member with the same secret or token", c.server)
+		return fmt.Errorf("cannot verify %s: it is not a pgproxy member, or it uses a different secret or token", c.server)
 	}
 	// crypto/tls reports an alert from the peer with this Op.
 	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
-		return fmt.Errorf("%s refuses this secret or token: %w", c.server, alert.Err)
+		return fmt.Errorf("%s rejected the secret or token: %w", c.server, alert.Err)
 	}
-	return fmt.Errorf("ask %s: %w", c.server, err)
+	return fmt.Errorf("send request to %s: %w", c.server, err)
 }
 
 // innermost returns the innermost wrapped error, such as "connection refused", so that a message does not

@@ -137,13 +137,13 @@ func unknownLoss(s *cluster.State, c cluster.Change) string {
 	case c.Unknown != "":
 		return Brief(c.Unknown)
 	case c.From == "":
-		return "there was no primary before"
+		return "there was no previous primary"
 	case b == nil:
 		return c.From + " was removed"
 	case b.Agent == "":
-		return c.From + " has no agent that reads its log"
+		return c.From + " has no agent that could read its WAL"
 	case b.Status == cluster.StatusUp:
-		return c.From + " has come back without its old log"
+		return c.From + " came back without its old WAL"
 	}
 	return c.From + " is not back yet"
 }
@@ -178,7 +178,7 @@ func (c *Client) FollowEvents(ctx context.Context, fn func(Event) error) error {
 func (c *Client) History(ctx context.Context) (all []Change, err error) {
 	err = c.get(ctx, "history", &all)
 	if isUnknownRequest(err) {
-		err = errors.New("the asked member runs an earlier release, which keeps no history; events has the last steps")
+		err = errors.New("this member runs an earlier release that keeps no history; use pgproxy events instead")
 	}
 	return all, err
 }

@@ -26,13 +26,13 @@ type Partial struct {
 
 func (p *Partial) Error() string {
 	if p.Alone {
-		return "the asked member runs an earlier release: what goes through the others is not here"
+		return "the list is incomplete: this member runs an earlier release and cannot query the other members"
 	}
 	var all []string
 	for _, member := range slices.Sorted(maps.Keys(p.Absent)) {
 		all = append(all, member+" ("+p.Absent[member]+")")
 	}
-	return "what goes through these members is not here: " + strings.Join(all, ", ")
+	return "the list is incomplete, because these members are missing: " + strings.Join(all, ", ")
 }
 
 // parsePartial returns the Partial for the header of an ?all=1 response, or nil if the response covers all
@@ -49,7 +49,7 @@ func parsePartial(h http.Header) *Partial {
 }
 
 // errOldRelease is the reason for skipping a member whose release cannot handle forwarded requests.
-var errOldRelease = errors.New("it runs an earlier release")
+var errOldRelease = errors.New("runs an earlier release")
 
 // otherMembers returns the other members that serve clients. Each maps to nil if it can be queried, or to the
 // reason why it cannot.
@@ -61,9 +61,9 @@ func (s *Server) otherMembers(ctx context.Context) map[string]error {
 		switch {
 		case m.Name == s.deps.Member || m.Witness || r.Witness || m.State == stateNotMember:
 		case reportsErr != nil:
-			all[m.Name] = errors.New("the leader does not answer")
+			all[m.Name] = errors.New("the leader does not respond")
 		case !reported:
-			all[m.Name] = errors.New("it does not report")
+			all[m.Name] = errors.New("no recent report to the leader")
 		case r.Format < cluster.SecondRelease:
 			all[m.Name] = errOldRelease
 		default:
@@ -102,13 +102,13 @@ func gather[T any](ctx context.Context, s *Server, verb string) (found map[strin
 func (s *Server) callMember(ctx context.Context, member, verb string, payload, result any) error {
 	data, err := json.Marshal(payload)
 	if err != nil {
-		return fmt.Errorf("encode order: %w", err)
+		return fmt.Errorf("encode request: %w", err)
 	}
 	if data, err = s.deps.Operate(ctx, member, verb, data); err != nil {
 		return err
 	}
 	if err := json.Unmarshal(data, result); err != nil {
-		return fmt.Errorf("the answer of %s cannot be understood: %w", member, err)
+		return fmt.Errorf("invalid response from %s: %w", member, err)
 	}
 	return nil
 }
@@ -117,7 +117,7 @@ func (s *Server) callMember(ctx context.Context, member, verb string, payload, r
 func (a *response) setAbsentHeader(absent map[string]string) error {
 	data, err := json.Marshal(absent)
 	if err != nil {
-		return fmt.Errorf("encode answer: %w", err)
+		return fmt.Errorf("encode response: %w", err)
 	}
 	a.w.Header().Set(absentHeader, string(data))
 	return nil
@@ -144,14 +144,14 @@ func Answer(deps *Deps, verb string, payload json.RawMessage) (json.RawMessage, 
 		if err != nil {
 			return nil, err
 		}
-		deps.Logger.Info("operator's order", "part", "pcp", "verb", verb, "by", o.By, "result", who+" is ended")
+		deps.Logger.Info("operator command completed", "part", "pcp", "verb", verb, "by", o.By, "result", who+" was terminated")
 		answer = who
 	default:
 		return nil, fmt.Errorf("unknown request %q", verb)
 	}
 	data, err := json.Marshal(answer)
 	if err != nil {
-		return nil, fmt.Errorf("encode answer: %w", err)
+		return nil, fmt.Errorf("encode response: %w", err)
 	}
 	return data, nil
 }

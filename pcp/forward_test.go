@@ -31,7 +31,7 @@ func TestClientsOfAllMembers(t *testing.T) {
 		}
 	}
 	for member, want := range map[string]string{
-		"h2": "no session 9", "": "no session 9; sessions shows those that are there", "h3": "no route to host", "h9": `no member "h9" has clients; there are h2, h3`,
+		"h2": "session 9", "": "no session 9 not found; see pgproxy sessions", "h3": "no route to host", "h9": `"h9" is not a member that serves clients; the other members are h2, h3`,
 	} {
 		if _, err := c.Kill(t.Context(), member, 9); err == nil || err.Error() != want {
 			t.Errorf("kill %s/9: %v, want %q", member, err, want)

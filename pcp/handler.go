@@ -64,7 +64,7 @@ func (r *request) decode(into any) error {
 		return httpErrorf(http.StatusBadRequest, "the request is malformed: %v", err)
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return httpErrorf(http.StatusBadRequest, "the request is malformed: something follows its end")
+		return httpErrorf(http.StatusBadRequest, "the request is malformed: unexpected data after the JSON value")
 	}
 	return nil
 }
@@ -115,7 +115,7 @@ func (s *Server) awaitState(run verb) verb {
 		case <-s.deps.Ready:
 			return run(ctx, r)
 		case <-late.C:
-			return httpErrorf(http.StatusServiceUnavailable, "%s does not know the state of the cluster yet; nothing was changed", s.deps.Member)
+			return httpErrorf(http.StatusServiceUnavailable, "%s has not caught up with the cluster state yet; nothing was changed", s.deps.Member)
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -212,7 +212,7 @@ func readBody(out *response, r *http.Request) ([]byte, error) {
 func (s *Server) logRequest(r *http.Request, name string, out *response, err error) {
 	if out.status == http.StatusForbidden || out.status == http.StatusUnauthorized || out.status == http.StatusTooManyRequests {
 		if s.refused.Count("") > 0 {
-			s.log.Warn("operator refused", "peer", r.RemoteAddr, "error", err)
+			s.log.Warn("operator connection rejected", "peer", r.RemoteAddr, "error", err)
 		}
 		return
 	}
@@ -220,8 +220,8 @@ func (s *Server) logRequest(r *http.Request, name string, out *response, err err
 		return
 	}
 	if err != nil {
-		s.log.Info("operator's request failed", "verb", name, "by", out.by, "error", err)
+		s.log.Info("operator request failed", "verb", name, "by", out.by, "error", err)
 		return
 	}
-	s.log.Info("operator's order", "verb", name, "by", out.by, "result", out.done)
+	s.log.Info("operator command completed", "verb", name, "by", out.by, "result", out.done)
 }

@@ -71,7 +71,7 @@ func healthOf(n Node, o cluster.Observation, checks Checks, local *cluster.Local
 		case o.Err != nil:
 			h.Error = o.Err.Error()
 		case o.LoginRefused != "":
-			h.Error = "it refuses pgproxy's monitor: " + o.LoginRefused
+			h.Error = "the server refuses the monitor role: " + o.LoginRefused
 		}
 		if o.Ready {
 			h.Role = o.Role.String()

@@ -177,7 +177,7 @@ func TestServerIsBounded(t *testing.T) {
 					return
 				}
 				_, err = c.Nodes(t.Context())
-				if err == nil || err.Error() != "h1 has not answered within 30s" {
+				if err == nil || err.Error() != "no response from h1 within 30s" {
 					t.Error(err)
 				}
 			})

@@ -17,7 +17,7 @@ import (
 func (s *Server) openUnix(ctx context.Context) (net.Listener, error) {
 	// systemd creates the directory (RuntimeDirectory=). Without systemd it may not exist yet.
 	if err := os.MkdirAll(filepath.Dir(s.cfg.UnixSocket), 0o755); err != nil {
-		return nil, fmt.Errorf("make the socket's directory: %w", err)
+		return nil, fmt.Errorf("create the socket directory: %w", err)
 	}
 	return unixsocket.Listen(ctx, s.cfg.UnixSocket, 0o600)
 }

@@ -15,10 +15,10 @@ type metrics struct {
 func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 	m := &metrics{requests: prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "pgproxy_pcp_requests_total",
-		Help: "Requests of operators, by verb and HTTP status; a stream counts when it ends.",
+		Help: "Number of operator API requests, by endpoint (verb) and HTTP status. A streaming request is counted when it ends.",
 	}, []string{"verb", "status"})}
 	if err := reg.Register(m.requests); err != nil {
-		return nil, fmt.Errorf("register metrics of pcp: %w", err)
+		return nil, fmt.Errorf("register pcp metrics: %w", err)
 	}
 	return m, nil
 }

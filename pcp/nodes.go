@@ -78,7 +78,7 @@ func (n *Node) setReason(s *cluster.State, b *cluster.Backend, o cluster.Observa
 	}
 	if b.Status == cluster.StatusDown && o.Ready && o.Role == cluster.RoleStandby && s.Primary != "" && !b.Rebuild {
 		// A standby that streamed would have the status up.
-		n.Why = "it runs again, and does not stream from " + s.Primary
+		n.Why = "the server is running again, but does not stream from " + s.Primary
 		n.Reason = n.Why
 		return
 	}

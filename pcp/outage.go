@@ -66,7 +66,7 @@ func (d *Deps) OwnFault(ctx context.Context) error {
 	if why == "" {
 		return nil
 	}
-	return errors.New("this member cannot serve: " + why)
+	return errors.New("this member cannot serve clients: " + why)
 }
 
 // refusedByAll reports whether no server is ready and at least one refuses the monitor role's login. This

@@ -35,7 +35,7 @@ func (s *Server) pause(ctx context.Context, r *request) error {
 	}
 	wait := time.Duration(o.Wait * float64(time.Second))
 	if o.Wait < 0 || wait > 24*time.Hour {
-		return httpErrorf(http.StatusBadRequest, "wait_seconds %g, want 0 to 86400", o.Wait)
+		return httpErrorf(http.StatusBadRequest, "invalid wait_seconds %g: must be 0 to 86400", o.Wait)
 	}
 	expected, err := expectedEnd(o.For)
 	if err != nil {
@@ -101,17 +101,17 @@ func (r stillRunning) String() string {
 	var through []string
 	for _, member := range slices.Sorted(maps.Keys(r)) {
 		if r[member] == unknownRunning {
-			through = append(through, member+" runs an earlier release and does not tell")
+			through = append(through, member+" runs an earlier release and does not report them")
 			continue
 		}
 		through = append(through, fmt.Sprintf("%d through %s", r[member], member))
 	}
-	what := fmt.Sprintf("%d transactions still run", total)
+	what := fmt.Sprintf("%d transactions are still running", total)
 	switch total {
 	case 0:
-		what = "nobody knows what still runs"
+		what = "transactions may still be running"
 	case 1:
-		what = "1 transaction still runs"
+		what = "1 transaction is still running"
 	}
 	return what + " on the primary: " + strings.Join(through, ", ")
 }
@@ -128,7 +128,7 @@ func (s *Server) awaitPause(ctx context.Context, r *request, epoch uint64, wait 
 	for alive, asked := began, (time.Time{}); ; {
 		state := s.deps.Cluster.State()
 		if state.Epoch >= epoch && state.Paused == nil {
-			return nil, conflict("it was resumed by another order")
+			return nil, conflict("the pause was ended by another resume command")
 		}
 		active, here := s.deps.Paused()
 		if now := time.Now(); active && now.Sub(asked) >= pauseReportInterval {
@@ -150,7 +150,7 @@ func (s *Server) awaitPause(ctx context.Context, r *request, epoch uint64, wait 
 		case len(late) == 0 && (running.total() == 0 || now.Sub(began) >= wait):
 			return running, nil
 		case len(late) > 0 && now.Sub(began) > max(wait, commandTimeout):
-			return nil, fmt.Errorf("paused, but %s has not said after %v that it is in force there", strings.Join(late, ", "), max(wait, commandTimeout))
+			return nil, fmt.Errorf("paused, but %s did not confirm the pause within %v", strings.Join(late, ", "), max(wait, commandTimeout))
 		}
 		if !sent && len(late) == 0 {
 			sent = true
@@ -208,7 +208,7 @@ func (s *Server) resume(ctx context.Context, r *request) error {
 		return err
 	}
 	if !changed {
-		return r.out.end("nothing was paused")
+		return r.out.end("the cluster was not paused")
 	}
 	return r.out.end("resumed after %v", time.Since(paused.Since).Round(time.Second))
 }

@@ -28,13 +28,13 @@ func TestPause(t *testing.T) {
 		want      string // expected text of the result or error
 		paused    bool
 	}{
-		{0, 0, resume, "nothing was paused", false},
-		{2, 0, pause(0), "paused; 2 transactions still run on the primary: 2 through h1", true},
-		{0, 1, pause(0), " UTC; 1 transaction still runs on the primary: 1 through h2", true},
-		{1, 2, pause(time.Millisecond), " UTC, but after 1ms 3 transactions still run on the primary: 1 through h1, 2 through h2", true},
+		{0, 0, resume, "the cluster was not paused", false},
+		{2, 0, pause(0), "paused; 2 transactions are still running on the primary: 2 through h1", true},
+		{0, 1, pause(0), " UTC; 1 transaction is still running on the primary: 1 through h2", true},
+		{1, 2, pause(time.Millisecond), " UTC, but after 1ms 3 transactions are still running on the primary: 1 through h1, 2 through h2", true},
 		{0, 0, pause(0), " UTC; nothing runs on the primary", true},
 		{0, 0, resume, "resumed after ", false},
-		{0, 0, pause(-time.Second), "wait_seconds -1, want 0 to 86400", false},
+		{0, 0, pause(-time.Second), "invalid wait_seconds -1: must be 0 to 86400", false},
 	} {
 		f.running.Store(tt.running)
 		f.elsewhere.Store(tt.elsewhere)
@@ -60,7 +60,7 @@ func TestPauseWaits(t *testing.T) {
 		{func(f *fixture) { f.running.Store(0); f.elsewhere.Store(0) }, "paused; nothing runs on the primary"},
 		{
 			func(f *fixture) { f.apply(cluster.Command{Kind: cluster.KindPause, Off: true}) },
-			"it was resumed by another order",
+			"the pause was ended by another resume command",
 		},
 	} {
 		f := newFixture(t)
@@ -94,7 +94,7 @@ func TestPauseAfterItsEnd(t *testing.T) {
 	epoch := f.apply(cluster.Command{Kind: cluster.KindPause}).Epoch
 	f.apply(cluster.Command{Kind: cluster.KindPause, Off: true})
 	f.start()
-	if _, err := f.server.awaitPause(t.Context(), &request{}, epoch, 0); err == nil || err.Error() != "it was resumed by another order" {
+	if _, err := f.server.awaitPause(t.Context(), &request{}, epoch, 0); err == nil || err.Error() != "the pause was ended by another resume command" {
 		t.Errorf("got %v", err)
 	}
 }
@@ -106,7 +106,7 @@ func TestPauseNotInForce(t *testing.T) {
 	f.mu.unpaused = "h2"
 	f.start()
 	_, err := f.client().Pause(t.Context(), 0, 0, ignoreSessions)
-	if want := "paused, but h2 has not said after 10s that it is in force there"; err == nil || err.Error() != want {
+	if want := "paused, but h2 did not confirm the pause within 10s"; err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
 }
@@ -137,7 +137,7 @@ func TestPauseBesideAnEarlierRelease(t *testing.T) {
 	f := newFixture(t)
 	f.mu.earlier = "h2"
 	f.start()
-	const unknown = "nobody knows what still runs on the primary: h2 runs an earlier release and does not tell"
+	const unknown = "transactions may still be running on the primary: h2 runs an earlier release and does not report them"
 	if got, err := f.client().Pause(t.Context(), 0, 0, ignoreSessions); err != nil || got != "paused; "+unknown {
 		t.Errorf("got %q, %v; want %q", got, err, unknown)
 	}

@@ -40,7 +40,7 @@ func (c *tlsConn) Read(b []byte) (int, error) {
 // which may be empty.
 func pgpoolHint(address string) string {
 	if _, port, err := net.SplitHostPort(address); err == nil {
-		return "this is the port of pgproxy-pcp; for the pcp_ programs it is " + port + " (pcp.pgpool.listen)"
+		return "this port is for pgproxy-pcp; the pcp_* tools must use port " + port + " (pcp.pgpool.listen)"
 	}
-	return "this is the port of pgproxy-pcp; for the pcp_ programs set pcp.pgpool in pgproxy.yaml"
+	return "this port is for pgproxy-pcp; to use the pcp_* tools, set pcp.pgpool in pgproxy.yaml"
 }

@@ -38,7 +38,7 @@ func (d *Deps) Summary(now time.Time) string {
 		text = "primary " + s.Primary
 	}
 	if o := s.Operation; o != nil {
-		text += ", " + o.Kind.String() + " from " + o.Old + " under way"
+		text += ", " + o.Kind.String() + " from " + o.Old + " in progress"
 	}
 	var worst *cluster.Problem
 	for _, p := range s.Standing() {

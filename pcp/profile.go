@@ -24,11 +24,11 @@ func (s *Server) profile(ctx context.Context, r *request) error {
 		return err
 	}
 	if o.Seconds <= 0 || o.Seconds > maxProfile.Seconds() {
-		return httpErrorf(http.StatusBadRequest, "seconds %g, want more than 0 and at most %g", o.Seconds, maxProfile.Seconds())
+		return httpErrorf(http.StatusBadRequest, "invalid profile duration of %g seconds: must be more than 0 and at most %g", o.Seconds, maxProfile.Seconds())
 	}
 	var taken bytes.Buffer
 	if err := pprof.StartCPUProfile(&taken); err != nil {
-		return conflict("another profile of %s is being taken", s.deps.Member)
+		return conflict("%s is already recording a profile", s.deps.Member)
 	}
 	length := time.Duration(o.Seconds * float64(time.Second))
 	err := s.awaitProfile(ctx, r, length)

@@ -30,7 +30,7 @@ func TestProfile(t *testing.T) {
 		t.Errorf("%q, %v: no profile of time", content, err)
 	}
 
-	const taken = "another profile of h1 is being taken"
+	const taken = "h1 is already recording a profile"
 	ctx, leave := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() {

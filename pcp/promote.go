@@ -41,7 +41,7 @@ func (s *Server) promote(ctx context.Context, r *request) error {
 	}
 	op := next.Operation
 	if op == nil {
-		return errors.New("BUG: a switchover has begun and is not under way")
+		return errors.New("BUG: a switchover was started, but the cluster state has no operation")
 	}
 	limit := time.Now().Add(promoteWait)
 	send := s.eventSender(r, op.ID-1)
@@ -56,7 +56,7 @@ func (s *Server) promote(ctx context.Context, r *request) error {
 		case over:
 			return true, nil
 		case time.Now().After(limit):
-			return true, fmt.Errorf("the switchover has not ended after %v and goes on; see events", promoteWait)
+			return true, fmt.Errorf("the switchover is still in progress after %v; see pgproxy events", promoteWait)
 		}
 		return false, nil
 	})
@@ -74,7 +74,7 @@ func (s *Server) promote(ctx context.Context, r *request) error {
 // acknowledged commits. It waits until the standby is the primary.
 func (s *Server) acceptLoss(ctx context.Context, r *request, node string) error {
 	if !s.deps.Managed {
-		return conflict("pgproxy promotes only with failover.mode: managed")
+		return conflict("promote requires failover.mode: managed")
 	}
 	before := s.deps.Cluster.State().Epoch
 	if _, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindAcceptLoss, Backend: node}); err != nil {
@@ -98,7 +98,7 @@ func (s *Server) acceptLoss(ctx context.Context, r *request, node string) error 
 		case state.Primary != "" && state.Backend(state.Primary).Status == cluster.StatusUp:
 			return true, conflict("%s is back, and is the primary", state.Primary)
 		case time.Now().After(limit):
-			return true, fmt.Errorf("%s is not the primary after %v, and the order stays in force; see events", node, promoteWait)
+			return true, fmt.Errorf("%s has not been promoted after %v; the command stays in effect, see pgproxy events", node, promoteWait)
 		}
 		return false, nil
 	})
@@ -141,12 +141,12 @@ func (s *Server) awaitTransactions(ctx context.Context, r *request, wait time.Du
 			if len(running) == 0 {
 				return nil
 			}
-			return conflict("after %v there still runs %s; nothing was changed", wait, strings.Join(running, ", "))
+			return conflict("after %v these sessions still have a running transaction: %s; nothing was changed", wait, strings.Join(running, ", "))
 		}
 		names := strings.Join(running, ", ")
-		kind, now := "transactions_end", "ends unless it is done in time: "+names
+		kind, now := "transactions_end", "these transactions will be aborted unless they finish in time: "+names
 		if wait > 0 {
-			kind, now = "transactions_awaited", "waits for "+names
+			kind, now = "transactions_awaited", "waiting for the transactions of "+names
 		}
 		if now != lastText {
 			lastText = now
@@ -191,7 +191,7 @@ func (s *Server) sendBlockers(ctx context.Context, r *request, node string) erro
 	}
 	return r.out.item(Event{
 		At: time.Now(), Epoch: state.Epoch, Backend: node, Node: node, Kind: "sessions_end", Reason: names,
-		Text: "ends the sessions that its replay waits for: " + names,
+		Text: "these sessions block WAL replay and will be terminated: " + names,
 	})
 }
 
@@ -248,35 +248,35 @@ func (s *Server) awaitFollowers(ctx context.Context, r *request, primary string,
 		if len(missing) == 0 {
 			return true, r.out.end("%s; %s", sentence, describeFollowers(servers))
 		}
-		return true, r.out.end("%s; not seen to follow yet: %s", sentence, strings.Join(missing, ", "))
+		return true, r.out.end("%s; not streaming yet: %s", sentence, strings.Join(missing, ", "))
 	})
 }
 
 // describeFollowers returns the message that lists the servers streaming from the new primary.
 func describeFollowers(servers []string) string {
 	if len(servers) == 1 {
-		return servers[0] + " follows"
+		return servers[0] + " is streaming from it"
 	}
-	return strings.Join(servers, " and ") + " follow"
+	return strings.Join(servers, " and ") + " are streaming from it"
 }
 
 // checkPromote rejects a switchover that cannot be carried out, for example because an agent is missing.
 // cluster.Apply performs the remaining checks on the cluster state.
 func (s *Server) checkPromote(ctx context.Context, node string) error {
 	if !s.deps.Managed {
-		return conflict("pgproxy promotes only with failover.mode: managed")
+		return conflict("promote requires failover.mode: managed")
 	}
 	state := s.deps.Cluster.State()
 	old, target := state.Backend(state.Primary), state.Backend(node)
 	switch {
 	case state.Operation != nil:
-		return conflict("a %s is under way", state.Operation.Kind)
+		return conflict("a %s is already in progress", state.Operation.Kind)
 	case old == nil:
-		return conflict("there is no primary to take over from")
+		return conflict("cannot switch over: there is no primary")
 	case old != target && old.Status == cluster.StatusDown && state.Guarantee.AtStake(old.Name) != "":
-		return conflict("%s is down, and %s; pgproxy promote %s --accept-loss gives that up", old.Name, state.Guarantee.AtStake(old.Name), node)
+		return conflict("%s is down, and %s; to discard those commits, run pgproxy promote %s --accept-loss", old.Name, state.Guarantee.AtStake(old.Name), node)
 	case old == target:
-		return conflict("%s is the primary already", node)
+		return conflict("%s is already the primary", node)
 	}
 	// With a DRBD disk the target runs no server, so there is no streaming to check.
 	if err := s.awaitAgents(ctx, old, target); err != nil || state.OnDisk(old.Name) {
@@ -301,7 +301,7 @@ func (s *Server) requireStreaming(ctx context.Context, node string) error {
 			return nil
 		}
 	}
-	return conflict("%s does not stream from the primary and would not get the last of its log: health says more", node)
+	return conflict("%s does not stream from the primary and would not receive its remaining WAL; see pgproxy health", node)
 }
 
 // awaitAgents returns an error if one of the backends has no agent, or its agent does not report within
@@ -328,7 +328,7 @@ func (s *Server) awaitAgents(ctx context.Context, backends ...*cluster.Backend) 
 		select {
 		case <-again.C:
 		case <-late.C:
-			return conflict("the agent of %s, member %s, does not report", backends[i].Name, backends[i].Agent)
+			return conflict("the agent of %s (member %s) does not report to the leader", backends[i].Name, backends[i].Agent)
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -360,15 +360,15 @@ func switchoverResult(s *cluster.State, id uint64, target string) (over bool, er
 			if e.Backend == target {
 				return true, nil
 			}
-			return true, conflict("the switchover to %s has failed, %s is the primary: %s", target, e.Backend, cmp.Or(why, e.Text()))
+			return true, conflict("the switchover to %s failed, and %s is the primary: %s", target, e.Backend, cmp.Or(why, e.Text()))
 		default:
 		}
 	}
 	switch {
 	case why != "":
-		return true, conflict("the switchover to %s has failed: %s", target, why)
+		return true, conflict("the switchover to %s failed: %s", target, why)
 	case s.Primary == target:
 		return true, nil
 	}
-	return true, conflict("the switchover to %s has ended, the primary is %q", target, s.Primary)
+	return true, conflict("the switchover to %s ended, but the primary is %q", target, s.Primary)
 }

@@ -57,5 +57,5 @@ func (c *publicCluster) Changed() <-chan struct{} { return c.full.Changed() }
 
 // Propose implements Cluster. It refuses every command.
 func (*publicCluster) Propose(context.Context, cluster.Command) (cluster.State, error) {
-	return cluster.State{}, errors.New("only operators may give orders")
+	return cluster.State{}, errors.New("commands require operator authentication")
 }

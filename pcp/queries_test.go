@@ -124,7 +124,7 @@ func TestWhy(t *testing.T) {
 			f.apply(cluster.Command{Kind: cluster.KindSetRole, Backend: "h2", Role: cluster.RoleUnknown})
 			f.apply(cluster.Command{Kind: cluster.KindMarkRebuild, Backend: "h2", Reason: "there was another timeline 3"})
 		}, cluster.Observation{}, "down: no process: it does not run"},
-		{"it runs again", down, standby, "it runs again, and does not stream from h1"},
+		{"it runs again", down, standby, "the server is running again, but does not stream from h1"},
 		{"a lost primary", func(f *fixture) {
 			f.apply(cluster.Command{Kind: cluster.KindBegin, Backend: "h1", Operation: cluster.Failover, Reason: "host lost"})
 			f.advance(cluster.Command{Kind: cluster.KindAdvance, Phase: cluster.PhaseDetach})
@@ -190,18 +190,18 @@ func TestBadRequests(t *testing.T) {
 		{"DELETE", "/v1/nodes", "", 404, "unknown request DELETE /v1/nodes"},
 		{"POST", "/v1/nodes", "", 404, "unknown request POST /v1/nodes"},
 		{"POST", "/v1/attach", "", 400, "the request is malformed: EOF"},
-		{"POST", "/v1/attach", "{}", 400, "node of 0 bytes, want 1 to 255"},
-		{"POST", "/v1/attach", `{"node":"h2"} {}`, 400, "the request is malformed: something follows its end"},
+		{"POST", "/v1/attach", "{}", 400, "node is 0 bytes long, but must be 1 to 255"},
+		{"POST", "/v1/attach", `{"node":"h2"} {}`, 400, "the request is malformed: unexpected data after the JSON value"},
 		{"POST", "/v1/attach", `{"node":"h2","gently":true}`, 400, `the request is malformed: json: unknown field "gently"`},
-		{"POST", "/v1/attach", `{"node":"h2","in_place":true}`, 400, "in_place belongs to recover"},
-		{"POST", "/v1/attach", `{"node":"` + strings.Repeat("h", 256) + `"}`, 400, "node of 256 bytes, want 1 to 255"},
-		{"POST", "/v1/attach", `{"node":"h2\u001b[2J"}`, 400, `node "h2\x1b[2J" has characters that cannot be printed`},
+		{"POST", "/v1/attach", `{"node":"h2","in_place":true}`, 400, "in_place is only valid for recover"},
+		{"POST", "/v1/attach", `{"node":"` + strings.Repeat("h", 256) + `"}`, 400, "node is 256 bytes long, but must be 1 to 255"},
+		{"POST", "/v1/attach", `{"node":"h2\u001b[2J"}`, 400, `node "h2\x1b[2J" contains unprintable characters`},
 		{"POST", "/v1/failover", `{}`, 400, "on is missing"},
-		{"POST", "/v1/watchdog/add", `{"name":"h9"}`, 400, "address of 0 bytes, want 1 to 255"},
+		{"POST", "/v1/watchdog/add", `{"name":"h9"}`, 400, "address is 0 bytes long, but must be 1 to 255"},
 		{"POST", "/v1/watchdog/add", `{"name":"h9","address":"h9"}`, 400, `address "h9" is not host:port`},
 		{"POST", "/v1/watchdog/add", `{"name":"h9","address":":9000"}`, 400, `address ":9000" is not host:port`},
 		{"POST", "/v1/watchdog/add", `{"name":"h9","address":"h9:0"}`, 400, `address "h9:0" is not host:port`},
-		{"POST", "/v1/vip/move", `{}`, 400, "address of 0 bytes, want 1 to 255 member of 0 bytes, want 1 to 255"},
+		{"POST", "/v1/vip/move", `{}`, 400, "address is 0 bytes long, but must be 1 to 255 member is 0 bytes long, but must be 1 to 255"},
 		{"POST", "/v1/kill", `{"session":-1}`, 400, "the request is malformed: json: cannot unmarshal number -1 into Go struct field killOrder.session of type uint64"},
 		{"POST", "/v1/stop", `{"now":true}`, 400, `the request is malformed: json: unknown field "now"`},
 		{"POST", "/v1/detach", strings.Repeat(" ", maxBody+1), 413, "the request is longer than 65536 bytes"},

@@ -25,7 +25,7 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 		return err
 	}
 	if !s.deps.Managed {
-		return conflict("pgproxy rebuilds only with failover.mode: managed")
+		return conflict("recover requires failover.mode: managed")
 	}
 	next, _, err := s.proposeRecovery(ctx, r, o)
 	if err != nil {
@@ -33,7 +33,7 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 	}
 	b := next.Backend(o.Node)
 	if b == nil || b.Recovery == nil {
-		return fmt.Errorf("BUG: the recovery of %s has begun and is not under way", o.Node)
+		return fmt.Errorf("BUG: a rebuild of %s was started, but the cluster state does not have it", o.Node)
 	}
 	id, agent := b.Recovery.ID, b.Agent
 	var done time.Time
@@ -49,7 +49,7 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 		reports, err := s.reports(ctx)
 		switch {
 		case over && (err == nil && streamsAgain(reports, o.Node) || time.Since(done) > followWait):
-			return true, r.out.end("%s is recovered", o.Node)
+			return true, r.out.end("%s was rebuilt", o.Node)
 		case err != nil || over:
 			return false, nil // keep waiting: the leader may be changing, or the server does not stream yet
 		}
@@ -98,7 +98,7 @@ func progressOf(l *cluster.Local, id uint64) Progress {
 	case l == nil:
 		return Progress{Detail: "the agent does not report"}
 	case l.Recovery == id && l.Rebuilt:
-		return Progress{Task: "stream", Detail: "waiting until it streams"}
+		return Progress{Task: "stream", Detail: "waiting for the server to start streaming"}
 	case l.Task == "":
 		return Progress{Detail: "waiting for the agent"}
 	}
@@ -121,9 +121,9 @@ func recoveryResult(s *cluster.State, id uint64, node string) (over bool, err er
 			}
 			switch e.Kind {
 			case cluster.EventNodeDetached:
-				return true, conflict("%s was detached before it was recovered", node)
+				return true, conflict("%s was detached before the rebuild finished", node)
 			case cluster.EventRecoveryFailed:
-				return true, conflict("the recovery of %s has ended: %s", node, e.Reason)
+				return true, conflict("the rebuild of %s was aborted: %s", node, e.Reason)
 			case cluster.EventNodeRecovered:
 				return true, nil
 			default:
@@ -133,12 +133,12 @@ func recoveryResult(s *cluster.State, id uint64, node string) (over bool, err er
 	case b.Recovery.ID != id:
 		for _, e := range eventsAfter(s, id) {
 			if e.Kind == cluster.EventRecoveryFailed && e.Backend == node {
-				return true, conflict("the recovery of %s has failed and another has begun: %s", node, e.Reason)
+				return true, conflict("the rebuild of %s failed and another one has started: %s", node, e.Reason)
 			}
 		}
-		return true, conflict("another recovery of %s has begun", node)
+		return true, conflict("another rebuild of %s has started", node)
 	case b.Recovery.Failed != "":
-		return true, conflict("the recovery of %s has failed: %s", node, b.Recovery.Failed)
+		return true, conflict("the rebuild of %s failed: %s", node, b.Recovery.Failed)
 	}
 	return false, nil
 }

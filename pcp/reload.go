@@ -49,9 +49,9 @@ func (s *Server) reload(ctx context.Context, r *request) error {
 	defer cancel()
 	done, err := s.deps.Reload(ctx)
 	if err != nil {
-		return conflict("not reloaded, the old configuration stays: %s", strings.ReplaceAll(err.Error(), "\n", "; "))
+		return conflict("not reloaded, the old configuration stays in effect: %s", strings.ReplaceAll(err.Error(), "\n", "; "))
 	}
-	sentence := fmt.Sprintf("%s has read its configuration; ", s.deps.Member)
+	sentence := fmt.Sprintf("%s reloaded its configuration; ", s.deps.Member)
 	changed, before := done.Changed, done.Before
 	if done.Differs != "" { // Differs describes the backend changes in more detail, so omit them here
 		isBackend := func(key string) bool { return strings.HasPrefix(key, "backends") }
@@ -61,14 +61,14 @@ func (s *Server) reload(ctx context.Context, r *request) error {
 	case len(changed) > 0:
 		sentence += "changed: " + strings.Join(changed, ", ")
 	case len(before) > 0:
-		sentence += fmt.Sprintf("nothing new since %s UTC, when it took by itself: %s", done.At.UTC().Format(time.DateTime), strings.Join(before, ", "))
+		sentence += fmt.Sprintf("no changes since the automatic reload at %s UTC, which applied: %s", done.At.UTC().Format(time.DateTime), strings.Join(before, ", "))
 	case done.Differs != "":
 		return r.out.end("%s%s", sentence, s.describePendingBackends(ctx, done))
 	default:
-		sentence += "no key has changed, and none of the files that were read again"
+		sentence += "no keys or referenced files have changed"
 	}
 	if len(done.Restart) > 0 {
-		sentence += "; only a restart puts in force: " + strings.Join(done.Restart, ", ")
+		sentence += "; a restart is needed for: " + strings.Join(done.Restart, ", ")
 	}
 	if done.Differs != "" {
 		sentence += "; " + s.describePendingBackends(ctx, done)
@@ -87,9 +87,9 @@ func (s *Server) describePendingBackends(ctx context.Context, done Reloaded) str
 		}
 	}
 	if err != nil || len(other) == 0 {
-		return done.Differs + ": that counts in a moment, when the files of all members say so"
+		return done.Differs + ": this takes effect as soon as the files of all members agree"
 	}
-	return fmt.Sprintf("%s: that waits for the files of %s, which do not say so", done.Differs, strings.Join(other, " and "))
+	return fmt.Sprintf("%s: this takes effect after the same change is made on %s", done.Differs, strings.Join(other, " and "))
 }
 
 // Reload makes the member reload its configuration file.

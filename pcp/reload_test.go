@@ -24,7 +24,7 @@ func TestReloadSaysWhatItWaitsFor(t *testing.T) {
 		if tt.member != "" {
 			f.report(tt.member, func(r *cluster.Reported) { r.Config = "new" })
 		}
-		want := "h1 has read its configuration; weight of h2 is 5 in the file, not 1: " + tt.want
+		want := "h1 reloaded its configuration; weight of h2 is 5 in the file, not 1: " + tt.want
 		if got, err := f.client().Reload(t.Context()); err != nil || got != want {
 			t.Errorf("%q, %v; want %q", got, err, want)
 		}

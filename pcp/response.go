@@ -36,7 +36,7 @@ func (a *response) readDeadline(t time.Time) { _ = a.control.SetReadDeadline(t) 
 func (a *response) write(status int, v any) error {
 	data, err := json.Marshal(v)
 	if err != nil {
-		return fmt.Errorf("encode answer: %w", err)
+		return fmt.Errorf("encode response: %w", err)
 	}
 	_ = a.control.SetWriteDeadline(time.Now().Add(writeTimeout))
 	if a.status == 0 {
@@ -46,10 +46,10 @@ func (a *response) write(status int, v any) error {
 		a.w.WriteHeader(status)
 	}
 	if _, err := a.w.Write(append(data, '\n')); err != nil {
-		return fmt.Errorf("write answer: %w", err)
+		return fmt.Errorf("write response: %w", err)
 	}
 	if err := a.control.Flush(); err != nil && !errors.Is(err, http.ErrNotSupported) {
-		return fmt.Errorf("write answer: %w", err)
+		return fmt.Errorf("write response: %w", err)
 	}
 	return nil
 }
@@ -61,7 +61,7 @@ func (a *response) value(v any) error { return a.write(http.StatusOK, v) }
 func (a *response) item(v any) error {
 	data, err := json.Marshal(v)
 	if err != nil {
-		return fmt.Errorf("encode answer: %w", err)
+		return fmt.Errorf("encode response: %w", err)
 	}
 	return a.write(http.StatusOK, responseLine{Item: data})
 }

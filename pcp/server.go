@@ -46,10 +46,10 @@ const (
 const reopenDelay = 5 * time.Second
 
 // errStopping is the cause with which request contexts are canceled when the member stops.
-var errStopping = errors.New("this member stops")
+var errStopping = errors.New("this member is shutting down")
 
 // errClientGone ends a stream whose client has disconnected.
-var errClientGone = errors.New("the client has left")
+var errClientGone = errors.New("the client disconnected")
 
 // Cluster gives access to the replicated cluster state and proposes changes to it.
 type Cluster interface {
@@ -172,7 +172,7 @@ func serverTLS(members *tls.Config, token, member string) (*tls.Config, error) {
 	if token != "" {
 		id, err := identity.New([]byte(token), member)
 		if err != nil {
-			return nil, fmt.Errorf("use token of pcp.token_file: %w", err)
+			return nil, fmt.Errorf("load pcp.token_file: %w", err)
 		}
 		byToken = id.ServerTLS(tokenProtocol, "http/1.1")
 		byToken.ClientAuth = tls.NoClientCert
@@ -192,7 +192,7 @@ func serverTLS(members *tls.Config, token, member string) (*tls.Config, error) {
 			if byToken != nil {
 				return byToken, nil
 			}
-			return nil, errors.New("the client does not speak " + Protocol)
+			return nil, errors.New("the client does not offer the protocol " + Protocol)
 		},
 	}, nil
 }
@@ -211,7 +211,7 @@ func (s *Server) Run(ctx context.Context) error {
 		if s.cfg.Listen == Default().Listen { // the operator did not configure this address, so do not warn
 			level = slog.LevelDebug
 		}
-		s.log.Log(ctx, level, "pcp.listen is not opened: it needs watchdog.secret_file or pcp.token_file", "address", s.cfg.Listen)
+		s.log.Log(ctx, level, "not listening on pcp.listen: it requires watchdog.secret_file or pcp.token_file", "address", s.cfg.Listen)
 	default:
 		listeners.Go(func() { s.listen(ctx, "tcp", s.openTCP) })
 	}
@@ -234,7 +234,7 @@ func (s *Server) listen(ctx context.Context, network string, open func(context.C
 		}
 		if err != nil && err.Error() != last {
 			last = err.Error()
-			s.log.Error("operator's interface is not open, trying again", "network", network, "error", err)
+			s.log.Error("operator API listener failed, retrying", "network", network, "error", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -244,7 +244,7 @@ func (s *Server) listen(ctx context.Context, network string, open func(context.C
 }
 
 func (s *Server) opened(network string, address net.Addr) {
-	s.log.Info("operator's interface is open", "network", network, "address", address.String())
+	s.log.Info("operator API is listening", "network", network, "address", address.String())
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.addresses[network] = address

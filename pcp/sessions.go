@@ -167,7 +167,7 @@ func (s *Server) addActivity(ctx context.Context, all []Session) {
 		asked.Go(func() {
 			answer, err := s.deps.Activity(ctx, server, pids)
 			if err != nil {
-				s.log.Debug("server does not tell what it does", "error", err)
+				s.log.Debug("cannot query pg_stat_activity for the session list", "error", err)
 			}
 			mu.Lock()
 			defer mu.Unlock()
@@ -219,9 +219,9 @@ func (s *Server) kill(ctx context.Context, r *request) error {
 	}
 	if o.Member == "" {
 		if o.Member = s.findSessionMember(ctx, o.Session); o.Member == "" && r.cutOff != nil {
-			return conflict("no session %d goes through %s, and it cannot ask the others: %v", o.Session, s.deps.Member, r.cutOff)
+			return conflict("session %d is not on %s, which cannot query the other members: %v", o.Session, s.deps.Member, r.cutOff)
 		} else if o.Member == "" {
-			return conflict("no session %d; sessions shows those that are there", o.Session)
+			return conflict("session %d not found; see pgproxy sessions", o.Session)
 		}
 	}
 	if o.Member == s.deps.Member {
@@ -229,21 +229,21 @@ func (s *Server) kill(ctx context.Context, r *request) error {
 		if err != nil {
 			return conflict("%v", err)
 		}
-		return r.out.end("%s is ended", who)
+		return r.out.end("%s was terminated", who)
 	}
 	others := s.otherMembers(ctx)
 	why, known := others[o.Member]
 	switch {
 	case !known:
-		return conflict("no member %q has clients; there are %s", o.Member, strings.Join(slices.Sorted(maps.Keys(others)), ", "))
+		return conflict("%q is not a member that serves clients; the other members are %s", o.Member, strings.Join(slices.Sorted(maps.Keys(others)), ", "))
 	case why != nil:
-		return conflict("%s cannot be asked: %v", o.Member, why)
+		return conflict("cannot forward the command to %s: %v", o.Member, why)
 	}
 	var who string
 	if err := s.callMember(ctx, o.Member, "kill", killRequest{Session: o.Session, By: r.by}, &who); err != nil {
 		return conflict("%v", err)
 	}
-	return r.out.end("%s is ended", who)
+	return r.out.end("%s was terminated", who)
 }
 
 // findSessionMember returns the member that serves the session, or "" if no reachable member does.
@@ -299,7 +299,7 @@ func (c *Client) Kill(ctx context.Context, member string, session uint64) (strin
 	case runningErr != nil:
 		return "", runningErr
 	case asked.Member != member:
-		return "", fmt.Errorf("%s runs an earlier release, which ends its own sessions only: ask %s", asked.Member, member)
+		return "", fmt.Errorf("%s runs an earlier release that can terminate only its own sessions; run the command on %s", asked.Member, member)
 	}
 	return c.command(ctx, "kill", killRequest{Session: session})
 }

@@ -52,9 +52,9 @@ func (s *Server) streamEnd(ctx context.Context, r *request) error {
 	case !errors.Is(context.Cause(ctx), errStopping):
 		return errClientGone
 	case r.Method == http.MethodPost:
-		return fmt.Errorf("%s stops; what was ordered goes on", s.deps.Member)
+		return fmt.Errorf("%s is shutting down; an operation that has started continues in the cluster", s.deps.Member)
 	}
-	return fmt.Errorf("%s stops", s.deps.Member)
+	return fmt.Errorf("%s is shutting down", s.deps.Member)
 }
 
 // watchNodes streams the list of backends, sending it whenever it changes.

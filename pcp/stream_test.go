@@ -84,12 +84,12 @@ func TestPromote(t *testing.T) {
 		{
 			"the old primary is started again",
 			[]cluster.Command{to(cluster.PhaseDrain), to(cluster.PhaseBarrier), to(cluster.PhaseStop), restart, adopt("h1", 3)},
-			"", "the switchover to h2 has failed, h1 is the primary: switchover: restart: h2 has not received the shutdown checkpoint",
+			"", "the switchover to h2 failed, and h1 is the primary: switchover: restart: h2 has not received the shutdown checkpoint",
 		},
 		{
 			"given up",
 			[]cluster.Command{giveUp},
-			"", "the switchover to h2 has failed: switchover given up: statements still run on h1",
+			"", "the switchover to h2 failed: switchover given up: statements still run on h1",
 		},
 		{
 			"abandoned",
@@ -98,7 +98,7 @@ func TestPromote(t *testing.T) {
 				{Kind: cluster.KindAdvance, Phase: cluster.PhasePromote, Backend: "h3"},
 				adopt("h3", 4),
 			},
-			"", "the switchover to h2 has failed, h3 is the primary: its promotion was given up: not promoted within 30s",
+			"", "the switchover to h2 failed, and h3 is the primary: its promotion was given up: not promoted within 30s",
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -121,8 +121,8 @@ func TestPromote(t *testing.T) {
 			if got.sentence != tt.want || (got.err == nil) != (tt.err == "") || got.err != nil && got.err.Error() != tt.err {
 				t.Errorf("%q, %v; want %q, %s", got.sentence, got.err, tt.want, tt.err)
 			}
-			if len(got.items) < 3 || got.items[0] != "ends unless it is done in time: h2/8 bob@app" ||
-				got.items[1] != "h2 ends the sessions that its replay waits for: 31 anna@app psql since 2026-03-01 11:58:00 UTC" ||
+			if len(got.items) < 3 || got.items[0] != "these transactions will be aborted unless they finish in time: h2/8 bob@app" ||
+				got.items[1] != "h2 these sessions block WAL replay and will be terminated: 31 anna@app psql since 2026-03-01 11:58:00 UTC" ||
 				!strings.HasPrefix(got.items[2], "h1 switchover begins: ordered by ") {
 				t.Errorf("shown: %q", got.items)
 			}
@@ -143,7 +143,7 @@ func TestPromoteWaits(t *testing.T) {
 		}
 		return nil
 	})
-	if err == nil || err.Error() != "after 1ms there still runs h2/8 bob@app; nothing was changed" || f.log.State().Operation != nil {
+	if err == nil || err.Error() != "after 1ms these sessions still have a running transaction: h2/8 bob@app; nothing was changed" || f.log.State().Operation != nil {
 		t.Errorf("%v", err)
 	}
 }
@@ -166,7 +166,7 @@ func TestRecover(t *testing.T) {
 		{
 			"failed",
 			cluster.Command{Kind: cluster.KindRecoverFailed, Backend: "h2", Reason: "no space left on device"},
-			"", "the recovery of h2 has failed: no space left on device",
+			"", "the rebuild of h2 failed: no space left on device",
 		},
 		{
 			"removed",
@@ -176,7 +176,7 @@ func TestRecover(t *testing.T) {
 		{
 			"another",
 			cluster.Command{Kind: cluster.KindRecover, Backend: "h2"},
-			"", "another recovery of h2 has begun",
+			"", "another rebuild of h2 has started",
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -200,7 +200,7 @@ func TestRecover(t *testing.T) {
 				t.Errorf("then %q", got)
 			}
 			f.local("h2", cluster.Local{Server: cluster.ServerStandby, Recovery: b.Recovery.ID, Rebuilt: true})
-			if got := <-seen; got != "stream waiting until it streams" {
+			if got := <-seen; got != "stream waiting for the server to start streaming" {
 				t.Errorf("then %q", got)
 			}
 			f.apply(tt.end)
@@ -226,7 +226,7 @@ func TestRecoverIsGivenUp(t *testing.T) {
 	f.apply(cluster.Command{Kind: cluster.KindFormat, Format: cluster.Format})
 	f.apply(cluster.Command{Kind: cluster.KindSetStatus, Backend: "h1", Status: cluster.StatusDown})
 	f.apply(cluster.Command{Kind: cluster.KindDetach, Backend: "h2"})
-	if got := <-ended; got.err == nil || got.err.Error() != "h2 was detached before it was recovered" {
+	if got := <-ended; got.err == nil || got.err.Error() != "h2 was detached before the rebuild finished" {
 		t.Errorf("%q, %v", got.sentence, got.err)
 	}
 }
@@ -253,7 +253,7 @@ func TestRecoverIsLeft(t *testing.T) {
 	}, show, seen)
 	<-seen
 	stop()
-	if got := <-ended; got.err == nil || got.err.Error() != "h1 stops; what was ordered goes on" {
+	if got := <-ended; got.err == nil || got.err.Error() != "h1 is shutting down; an operation that has started continues in the cluster" {
 		t.Errorf("the member stopped: %v", got.err)
 	}
 	for _, name := range []string{"h2", "h3"} {

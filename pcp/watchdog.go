@@ -32,7 +32,7 @@ func (w *Watchdog) FailoverText() string {
 	case !w.Failover:
 		return "off"
 	case w.External:
-		return "left to others: failover.mode is not managed"
+		return "not handled by pgproxy (failover.mode is not managed)"
 	default:
 		return "on"
 	}

@@ -27,22 +27,22 @@ type demoAction struct {
 func demoActions() []*cobra.Command {
 	var all []*cobra.Command
 	for _, a := range []demoAction{
-		{"status", "Show each host: its server, its pgproxy, who holds the address", false, demoStatus},
-		{"watch", "Write a row each 50 ms through the address, and tell when none was acknowledged", false, demoWatch},
-		{"kill-primary", "kill -9 of the primary's postmaster", false, onPrimary((*rig.Host).KillServer,
-			"its postmaster is killed; another server is promoted, this one comes back as a standby")},
-		{"freeze-primary", "SIGSTOP of all processes of the primary", false, onPrimary((*rig.Host).FreezeServer,
-			"its processes are frozen; another server is promoted, this one is killed and comes back as a standby")},
-		{"kill-leader", "kill -9 of the pgproxy that leads", false, onLeader((*rig.Host).KillMember,
-			"its pgproxy is killed; another leads, and has the address; it is started again after "+demoRestartDelay.String())},
-		{"freeze-leader", "SIGSTOP of the pgproxy that leads", false, onLeader((*rig.Host).FreezeMember,
-			"its pgproxy is frozen; another leads, and has the address; thaw it by: pgproxy demo thaw HOST")},
-		{"thaw", "SIGCONT of the pgproxy and the server of a host", true, demoThaw},
-		{"cut", "Cut a host off: its switch port forwards nothing", true, demoCut},
-		{"heal", "End cut", true, demoHeal},
-		{"wipe", "Kill the server of a host and delete its data directory", true, demoWipe},
-		{"promote", "Make the server of a host the primary (pgproxy promote)", true, demoPromote},
-		{"recover", "Build the server of a host anew (pgproxy recover)", true, demoRecover},
+		{"status", "Show the state of PostgreSQL, pgproxy and the virtual IP on each host", false, demoStatus},
+		{"watch", "Write a row through the virtual IP every 50 ms and report any gaps", false, demoWatch},
+		{"kill-primary", "Kill the primary's postmaster with SIGKILL", false, onPrimary((*rig.Host).KillServer,
+			"killed the postmaster; another server will be promoted, and this one will rejoin as a standby")},
+		{"freeze-primary", "Freeze all processes of the primary with SIGSTOP", false, onPrimary((*rig.Host).FreezeServer,
+			"froze PostgreSQL; another server will be promoted, and this one will be killed and rejoin as a standby")},
+		{"kill-leader", "Kill the leader's pgproxy process with SIGKILL", false, onLeader((*rig.Host).KillMember,
+			"killed pgproxy; the other members will take over, and this one will be restarted after "+demoRestartDelay.String())},
+		{"freeze-leader", "Freeze the leader's pgproxy process with SIGSTOP", false, onLeader((*rig.Host).FreezeMember,
+			"froze pgproxy; the other members will take over; to undo, run: pgproxy demo thaw HOST")},
+		{"thaw", "Resume the frozen pgproxy and PostgreSQL of a host with SIGCONT", true, demoThaw},
+		{"cut", "Disconnect a host from the network by blocking its switch port", true, demoCut},
+		{"heal", "Reconnect a host to the network after cut", true, demoHeal},
+		{"wipe", "Kill PostgreSQL on a host and delete its data directory", true, demoWipe},
+		{"promote", "Make the server on a host the primary (pgproxy promote)", true, demoPromote},
+		{"recover", "Rebuild the server on a host from a new base backup (pgproxy recover)", true, demoRecover},
 	} {
 		all = append(all, a.command())
 	}
@@ -67,7 +67,7 @@ func (a demoAction) command() *cobra.Command {
 			var h *rig.Host
 			if a.host {
 				if h = c.Host(args[0]); h == nil {
-					return usageError{fmt.Errorf("no host %q; there are %s", args[0], hostNames(c))}
+					return usageError{fmt.Errorf("unknown host %q; the hosts are %s", args[0], hostNames(c))}
 				}
 			}
 			return a.do(cmd.Context(), c, h, cmd.OutOrStdout())
@@ -104,7 +104,7 @@ func onLeader(f func(*rig.Host) error, what string) func(context.Context, *rig.C
 	return func(ctx context.Context, c *rig.Cluster, _ *rig.Host, out io.Writer) error {
 		leader := c.Leader(ctx)
 		if leader == nil {
-			return errors.New("no pgproxy leads now; see pgproxy demo status")
+			return errors.New("there is currently no leader; see pgproxy demo status")
 		}
 		return announce(out, leader, f(leader), what)
 	}
@@ -125,19 +125,19 @@ func demoThaw(_ context.Context, _ *rig.Cluster, h *rig.Host, out io.Writer) err
 	if len(h.MemberProcesses()) > 0 {
 		err = errors.Join(err, h.ThawMember())
 	}
-	return announce(out, h, err, "what was frozen goes on")
+	return announce(out, h, err, "resumed the frozen processes")
 }
 
 func demoCut(_ context.Context, _ *rig.Cluster, h *rig.Host, out io.Writer) error {
-	return announce(out, h, h.Net.Cut(), "it is cut off; what it had goes to the others; heal it by: pgproxy demo heal "+h.Name)
+	return announce(out, h, h.Net.Cut(), "disconnected from the network; the other hosts will take over; to undo, run: pgproxy demo heal "+h.Name)
 }
 
 func demoHeal(_ context.Context, _ *rig.Cluster, h *rig.Host, out io.Writer) error {
-	return announce(out, h, h.Net.Heal(), "it is linked again; its server rejoins as a standby")
+	return announce(out, h, h.Net.Heal(), "reconnected to the network; its server will rejoin the cluster")
 }
 
 func demoWipe(_ context.Context, _ *rig.Cluster, h *rig.Host, out io.Writer) error {
-	return announce(out, h, h.DeleteData(), "its data directory is gone; build it anew by: pgproxy demo recover "+h.Name)
+	return announce(out, h, h.DeleteData(), "deleted the data directory; to rebuild it, run: pgproxy demo recover "+h.Name)
 }
 
 // sendCommand runs an operator command on the first member that responds.
@@ -150,7 +150,7 @@ func sendCommand(ctx context.Context, c *rig.Cluster, command func(*pcp.Client) 
 	for _, h := range hosts {
 		client, clientErr := pcp.NewClient(pcp.Target{Socket: h.PCPSocket()})
 		if clientErr != nil {
-			return "", fmt.Errorf("ask pgproxy on %s: %w", h.Name, clientErr)
+			return "", fmt.Errorf("connect to pgproxy on %s: %w", h.Name, clientErr)
 		}
 		asking, cancel := context.WithTimeout(ctx, demoRequestTimeout)
 		_, err = client.Watchdog(asking)
@@ -163,7 +163,7 @@ func sendCommand(ctx context.Context, c *rig.Cluster, command func(*pcp.Client) 
 		client.Close()
 		return result, err
 	}
-	return "", fmt.Errorf("no pgproxy answers: %w", err)
+	return "", fmt.Errorf("no pgproxy responds: %w", err)
 }
 
 func demoPromote(ctx context.Context, c *rig.Cluster, h *rig.Host, out io.Writer) error {

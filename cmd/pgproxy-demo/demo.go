@@ -57,7 +57,7 @@ func (c *demoCommand) Run(ctx context.Context) (err error) {
 	}
 	d := &demo{demoCommand: *c}
 	if d.dir, err = os.MkdirTemp("", "pgproxy-demo-"); err != nil {
-		return fmt.Errorf("make directory: %w", err)
+		return fmt.Errorf("create directory: %w", err)
 	}
 	defer func() {
 		if removeErr := os.RemoveAll(d.dir); removeErr != nil {
@@ -108,7 +108,7 @@ func (d *demo) run(ctx context.Context) (err error) {
 	if err := demoWatch(ctx, d.cluster, nil, d.Stdout); err != nil {
 		return err
 	}
-	fmt.Fprintln(d.Stderr, "\ntaking everything down")
+	fmt.Fprintln(d.Stderr, "\nstopping the demo and cleaning up")
 	return nil
 }
 
@@ -145,7 +145,7 @@ func (d *demo) createHosts(ctx context.Context) error {
 		}
 		return nil
 	}
-	return errors.New("start hosts: this machine knows all networks from 10.77.0.0/24 to 10.77.255.0/24")
+	return errors.New("start hosts: all subnets from 10.77.0.0/24 to 10.77.255.0/24 are in use on this machine")
 }
 
 // close stops the hosts and removes the state file.
@@ -165,7 +165,7 @@ func (d *demo) supervise(ctx context.Context, h *rig.Host) {
 			return
 		case <-h.MemberEnded():
 		}
-		fmt.Fprintf(d.Stderr, "pgproxy on %s has ended; it is started again in %s, as by systemd\n", h.Name, demoRestartDelay)
+		fmt.Fprintf(d.Stderr, "pgproxy on %s has exited; restarting it in %s, as systemd would\n", h.Name, demoRestartDelay)
 		restart := time.NewTimer(demoRestartDelay)
 		select {
 		case <-ctx.Done():
@@ -211,7 +211,7 @@ func shellStatus(exit *exec.ExitError) int {
 // that were killed.
 func lockDemos() (unlock func(), err error) {
 	if err := os.MkdirAll(demoStateDir, 0o700); err != nil {
-		return nil, fmt.Errorf("make directory: %w", err)
+		return nil, fmt.Errorf("create directory: %w", err)
 	}
 	f, err := pgserver.LockFile(demoStateDir + "/lock")
 	if err != nil {

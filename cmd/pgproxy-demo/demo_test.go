@@ -183,7 +183,7 @@ exit 3`
 	if status := d.run(t); status != 3 {
 		t.Errorf("status %d, want the command's 3\n%s", status, d.out)
 	}
-	for _, want := range []string{"streaming", "primary", "standby", "leads", "its postmaster is killed", "\n85\n", `no host "h9"; there are h1, h2, h3`} {
+	for _, want := range []string{"streaming", "primary", "standby", "leads", "its postmaster is killed", "\n85\n", `unknown host "h9"; the hosts are h1, h2, h3`} {
 		if !strings.Contains(d.out.String(), want) {
 			t.Errorf("no %q in the output:\n%s", want, d.out)
 		}

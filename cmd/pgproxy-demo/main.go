@@ -79,11 +79,15 @@ func newDemoCommand() *cobra.Command {
 		Use: "pgproxy-demo",
 		// Show the command as users type it and as the manual documents it.
 		Annotations: map[string]string{cobra.CommandDisplayNameAnnotation: "pgproxy demo"},
-		Short:       "Run three hosts with PostgreSQL and pgproxy on this machine, and break them",
-		Long: `Run three hosts in network namespaces on this machine, each with PostgreSQL and pgproxy, and
-one virtual address that clients connect to, until it is interrupted. It needs root.
+		Short:       "Run a three-host demo cluster on this machine and inject failures",
+		Long: `Run a cluster of three hosts in network namespaces on this machine, each with PostgreSQL and
+pgproxy, and one virtual IP for clients. The demo needs root. It runs until you press Ctrl-C,
+and then removes everything that it created.
 
-The other commands are for another terminal: they break the running demo, or look at it.`,
+Run the subcommands in a second terminal to inject failures into the running demo or to inspect
+it.
+
+With --exec, the exit status is that of the given command.`,
 		Version:       buildversion.Text(version),
 		SilenceErrors: true, // report prints errors
 		SilenceUsage:  true,
@@ -103,7 +107,7 @@ The other commands are for another terminal: they break the running demo, or loo
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		return usageError{fmt.Errorf("%w; see %s --help", err, cmd.CommandPath())}
 	})
-	root.Flags().StringVar(&c.Exec, "exec", "", "run this shell command with PGHOST, PGPORT, PGUSER, PGPASSWORD, PGDATABASE and PGPROXY_SOCKET set, then take everything down and exit with its status")
+	root.Flags().StringVar(&c.Exec, "exec", "", "run this shell command with PGHOST, PGPORT, PGUSER, PGPASSWORD, PGDATABASE and PGPROXY_SOCKET set, then stop the demo and exit with the command's status")
 	root.AddCommand(demoActions()...)
 	man := manpage.Command()
 	man.Hidden = true // only used to build the package's manual page
@@ -124,7 +128,7 @@ func proxyProgram() (string, error) {
 	}
 	program, err := exec.LookPath("pgproxy")
 	if err != nil {
-		return "", fmt.Errorf("find the program that the demo runs: %w", err)
+		return "", fmt.Errorf("find the pgproxy binary for the demo: %w", err)
 	}
 	return program, nil
 }

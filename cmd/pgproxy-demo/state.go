@@ -82,9 +82,9 @@ func openDemo() (*rig.Cluster, error) {
 	case err != nil:
 		return nil, err
 	case len(alive) == 0:
-		return nil, errors.New("no demo runs; start one by: pgproxy demo")
+		return nil, errors.New("no demo is running; start one with: pgproxy demo")
 	case len(alive) > 1:
-		return nil, fmt.Errorf("%d demos run; say which one by %s=%s", len(alive), demoStateVariable, alive[0])
+		return nil, fmt.Errorf("%d demos are running; select one with an environment variable, such as %s=%s", len(alive), demoStateVariable, alive[0])
 	}
 	return rig.Open(alive[0])
 }

@@ -31,16 +31,16 @@ func (d *demo) welcome(ctx context.Context) error {
 	c := d.cluster
 	_, err := fmt.Fprintf(d.Stdout, `
 connect    PGPASSWORD=%[1]s psql -h %[2]s -p %[3]d -U %[4]s %[5]s
-           (from a host of its own: ip netns exec %[6]s env PGPASSWORD=... psql ...)
-ask        export PATH=%[9]s:$PATH PGPROXY_SOCKET=%[7]s
+           (from a separate client host: ip netns exec %[6]s env PGPASSWORD=... psql ...)
+query      export PATH=%[9]s:$PATH PGPROXY_SOCKET=%[7]s
            pgproxy status | sessions | history
-look       http://%[2]s:9719/ in a browser: the status page, which follows the cluster
-           pgproxy demo status, and the log of each pgproxy: tail -f %[8]s/h*/pgproxy.log
-break      from another terminal: pgproxy demo kill-primary | freeze-primary | kill-leader |
+inspect    open the live status page at http://%[2]s:9719/
+           run pgproxy demo status, or read the logs: tail -f %[8]s/h*/pgproxy.log
+break      in another terminal: pgproxy demo kill-primary | freeze-primary | kill-leader |
            freeze-leader | thaw HOST | cut HOST | heal HOST | wipe HOST | recover HOST | promote HOST
-watch      here: a row is written through the address each 50 ms, from now on
+watch      the demo writes a row through the virtual IP every 50 ms and reports gaps below
 
-Ctrl-C takes everything down.
+Press Ctrl-C to stop the demo and remove its files.
 
 `, c.Password(pgserver.AppUser), c.VIP, rig.ProxyPort, pgserver.AppUser, pgserver.AppDatabase, c.Client.Namespace(),
 		c.Hosts[0].PCPSocket(), c.Dir(), d.bin)
@@ -53,7 +53,7 @@ Ctrl-C takes everything down.
 // demoStatus prints a table with the state of each host.
 func demoStatus(ctx context.Context, c *rig.Cluster, _ *rig.Host, out io.Writer) error {
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "HOST\tADDRESS\tPOSTGRESQL\tPGPROXY\tVIRTUAL ADDRESS\tLINK")
+	fmt.Fprintln(t, "HOST\tADDRESS\tPOSTGRESQL\tPGPROXY\tVIRTUAL IP\tLINK")
 	for _, h := range c.Hosts {
 		s := inspectHost(ctx, c, h)
 		holds, link := "-", "cut"
@@ -151,15 +151,15 @@ func demoWatchHosts(ctx context.Context, c *rig.Cluster, p *demoPrinter) {
 				continue
 			}
 			if s.server != old.server {
-				p.print("%s: PostgreSQL was %s, is %s", h.Name, old.server, s.server)
+				p.print("%s: PostgreSQL changed from %s to %s", h.Name, old.server, s.server)
 			}
 			if s.member != old.member {
 				p.print("%s: pgproxy %s", h.Name, s.member)
 			}
 			if s.holdsVIP != old.holdsVIP && s.holdsVIP {
-				p.print("%s: has %s", h.Name, c.VIP)
+				p.print("%s: acquired the virtual IP %s", h.Name, c.VIP)
 			} else if s.holdsVIP != old.holdsVIP {
-				p.print("%s: has %s no more", h.Name, c.VIP)
+				p.print("%s: released the virtual IP %s", h.Name, c.VIP)
 			}
 		}
 		select {
@@ -201,7 +201,7 @@ func demoWrite(ctx context.Context, c *rig.Cluster, p *demoPrinter) {
 			continue
 		}
 		if gap := time.Since(last); !last.IsZero() && (gap > demoGapThreshold || by != server) {
-			p.print("writer: no row was acknowledged for %.2f s; now %s answers", gap.Seconds(), by)
+			p.print("writer: no row was acknowledged for %.2f s; writes now go to %s", gap.Seconds(), by)
 		}
 		last, server = time.Now(), by
 	}
@@ -217,7 +217,7 @@ func demoConnect(ctx context.Context, c *rig.Cluster) (*pgx.Conn, error) {
 	_, err = conn.Exec(asking, "CREATE TABLE IF NOT EXISTS demo (id bigserial PRIMARY KEY, at timestamptz DEFAULT clock_timestamp())")
 	if err != nil {
 		demoClose(conn)
-		return nil, fmt.Errorf("make table: %w", err)
+		return nil, fmt.Errorf("create table: %w", err)
 	}
 	return conn, nil
 }

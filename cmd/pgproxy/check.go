@@ -43,12 +43,19 @@ func newCheckCommand() *cobra.Command {
 	var c checkCommand
 	cmd := &cobra.Command{
 		Use:   "check [FILE]",
-		Short: "Check a configuration file and the files that it names",
-		Long: `Check a configuration file and the files that it names, and print every fault with its
-line. Where a pgproxy runs on this host that has the same pcp section, print which keys differ from
-what it has in force, which of them need a restart, and what the servers and the databases in use
-lack, too. With --servers the servers are also asked before pgproxy runs: what they lack for a
-failover, where pgproxy manages them.`,
+		Short: "Validate a configuration file and the files that it refers to",
+		Long: `Validate a configuration file and the files that it refers to, and print every error with its
+line number. Run this command before you start or reload pgproxy.
+
+If a pgproxy with the same pcp settings is running on this host, the command also lists the keys
+that differ from the active configuration, and whether each needs a reload or a restart. It then
+also warns about missing setup on the servers and in the databases in use.
+
+If pgproxy is not running, use --servers to check that the servers accept the monitor role and,
+with failover.mode: managed, that they meet the prerequisites for a failover.
+
+The exit status is 0 if the file is valid, even with warnings, and 1 if it has errors or cannot
+be read.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if !cmd.Flags().Changed("config") && len(args) > 0 {
 				c.ConfigFile, args = args[0], args[1:]
@@ -60,8 +67,8 @@ failover, where pgproxy manages them.`,
 			return c.Run(cmd.Context())
 		},
 	}
-	cmd.Flags().StringVarP(&c.ConfigFile, "config", "c", serviceConfigFile, "the configuration file")
-	cmd.Flags().BoolVar(&c.Servers, "servers", false, "ask the servers what they lack for a failover; takes 5 seconds at most")
+	cmd.Flags().StringVarP(&c.ConfigFile, "config", "c", serviceConfigFile, "path of the configuration file")
+	cmd.Flags().BoolVar(&c.Servers, "servers", false, "also check the servers' prerequisites for a failover; takes at most 5 seconds")
 	return cmd
 }
 
@@ -92,7 +99,7 @@ func (c *checkCommand) Run(ctx context.Context) error {
 	running, err := queryRunning(ctx, f.Config)
 	switch {
 	case err != nil:
-		notices = []string{fmt.Sprintf("the pgproxy that runs was not asked how it differs: %v", err)}
+		notices = []string{fmt.Sprintf("cannot compare the file with the running pgproxy: %v", err)}
 	case running != nil:
 		text += describeDifferences(running, f.Config)
 		notices = running.Notices
@@ -148,10 +155,10 @@ func queryRunning(ctx context.Context, cfg *configs.Config) (*pcp.Running, error
 func describeDifferences(running *pcp.Running, cfg *configs.Config) string {
 	changed, restart := configs.Differ(running.Keys, configs.KeysOf(cfg))
 	if len(changed) == 0 {
-		return fmt.Sprintf("%s runs with it\n", running.Member)
+		return fmt.Sprintf("%s is running with this configuration\n", running.Member)
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s runs with another configuration; what differs counts after\n", running.Member)
+	fmt.Fprintf(&b, "%s is running with a different configuration; the changed keys take effect after:\n", running.Member)
 	for _, path := range changed {
 		needs := "a reload"
 		if slices.Contains(restart, path) {
@@ -172,7 +179,7 @@ type loadedConfig struct {
 // only if the file cannot be read. Validation errors are in the result's Faults.
 func readConfig(path string) (*loadedConfig, error) {
 	if path == "" {
-		return nil, usageError{errors.New("which file? use -c FILE")}
+		return nil, usageError{errors.New("no configuration file given; use -c FILE")}
 	}
 	data, err := readConfigText(path)
 	if err != nil {
@@ -206,7 +213,7 @@ func checkFiles(f *configs.File) {
 		if err != nil {
 			f.AddFault(path, "%v", err)
 		} else if strings.TrimSpace(password) != password {
-			f.AddWarning(path, "the password in %s begins or ends with a blank: take that out if the role's does not", file)
+			f.AddWarning(path, "the password in %s begins or ends with white space; remove it unless it is part of the password", file)
 		}
 	}
 	older := fromFirstRelease(c.DataDir)
@@ -214,7 +221,7 @@ func checkFiles(f *configs.File) {
 		switch {
 		case err == nil:
 		case older && errors.Is(err, errWeakSecret):
-			f.AddWarning(path, "%v; this member takes it still, because the first release has set it up", err)
+			f.AddWarning(path, "%v; accepted only because this member was set up by the first release", err)
 		default:
 			f.AddFault(path, "%v", err)
 		}
@@ -236,7 +243,7 @@ func checkFiles(f *configs.File) {
 	if c.Watchdog != nil && c.Watchdog.SecretFile != "" {
 		keys, err := readMemberKeys(c.Watchdog.SecretFile)
 		if checkSecret("watchdog.secret_file", err); len(keys) > 1 {
-			f.AddWarning("watchdog.secret_file", "has two secrets: members that show either are trusted; take the old one out when all show the new one")
+			f.AddWarning("watchdog.secret_file", "contains two secrets, and both are accepted; remove the old one when all members use the new one")
 		}
 	}
 	if c.Agent != nil {
@@ -251,7 +258,7 @@ func checkFiles(f *configs.File) {
 	checkAuthorities(f, "backend_tls.ca_file", c.BackendTLS.CAFile)
 
 	if older && c.Auth.HBAFile == "" {
-		f.AddWarning("auth.hba_file", "is not set, and this member was set up by the first release: superusers and replication get in from everywhere; a file with the lines of docs/security.md keeps them out")
+		f.AddWarning("auth.hba_file", "is not set, and this member was set up by the first release, so superuser and replication logins are allowed from any host; restrict them with the HBA rules in docs/security.md")
 	}
 	hba, err := openRules(c.Auth.HBAFile, auth.ParseHBA)
 	if err != nil {
@@ -331,7 +338,7 @@ func checkAuthorities(f *configs.File, path, file string) {
 		return
 	}
 	if !x509.NewCertPool().AppendCertsFromPEM(pem) {
-		f.AddFault(path, "%s holds no certificate", file)
+		f.AddFault(path, "%s contains no PEM certificate", file)
 	}
 }
 

@@ -17,5 +17,5 @@ func checkOtherHosts(f *configs.File, hba *auth.HBA) {
 	if err != nil || host == "localhost" || address.IsLoopback() || c.Witness() || hba.NamesOtherHosts() {
 		return
 	}
-	f.AddWarning("auth.hba_file", "%s has no line for other hosts, so no client gets in from there: add one such as \"host all all 10.0.0.0/24 scram-sha-256\"", c.Auth.HBAFile)
+	f.AddWarning("auth.hba_file", "%s has no rule for remote hosts, so remote clients cannot log in; add one such as \"host all all 10.0.0.0/24 scram-sha-256\"", c.Auth.HBAFile)
 }

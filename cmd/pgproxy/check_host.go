@@ -20,7 +20,7 @@ func checkHost(f *configs.File) {
 	c := f.Config
 	for _, l := range c.Listeners() {
 		if host, _, err := net.SplitHostPort(l.Address); err == nil && isNonLocal(host) {
-			f.AddWarning(l.Key, "this host does not have the address %s: pgproxy cannot listen there", host)
+			f.AddWarning(l.Key, "%s is not an address of this host, so pgproxy cannot listen on it", host)
 		}
 	}
 	if info, err := os.Stat(c.DataDir); err == nil && !info.IsDir() {
@@ -32,12 +32,12 @@ func checkHost(f *configs.File) {
 	// Skip the directory of the operator socket, which systemd creates when it starts pgproxy.
 	if dir := c.Listen.UnixSocketDir; dir != "" && dir != filepath.Dir(pcp.DefaultSocket) {
 		if info, err := os.Stat(dir); errors.Is(err, os.ErrNotExist) || err == nil && !info.IsDir() {
-			f.AddWarning("listen.unix_socket_dir", "there is no directory %s: pgproxy cannot listen there", dir)
+			f.AddWarning("listen.unix_socket_dir", "the directory %s does not exist, so pgproxy cannot create its socket", dir)
 		}
 	}
 	for i, address := range c.VIP {
 		if _, err := net.InterfaceByName(address.Interface); err != nil && address.Mode != vip.ModeHooks {
-			f.AddWarning(fmt.Sprintf("vip[%d].interface", i), "this host has no interface %s: it cannot hold the address", address.Interface)
+			f.AddWarning(fmt.Sprintf("vip[%d].interface", i), "this host has no interface %s, so it cannot hold the virtual IP", address.Interface)
 		}
 	}
 }

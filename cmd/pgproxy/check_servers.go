@@ -58,7 +58,7 @@ func monitorRefusals(ctx context.Context, cfg *configs.Config) []string {
 				}
 			}
 			if refused, ok := errors.AsType[*pgconn.PgError](err); ok {
-				all[i] = fmt.Sprintf("%s: it refuses pgproxy's monitor: %s", b.Name, refused.Message)
+				all[i] = fmt.Sprintf("%s: the server refuses the monitor role: %s", b.Name, refused.Message)
 			}
 		})
 	}
@@ -83,7 +83,7 @@ func missingPrerequisites(ctx context.Context, cfg *configs.Config) []string {
 	defer cancel()
 	notices, err := agent.Missing(ctx, *cfg.Agent, cfg.Backends[local].Name, password, backends, newActiveConfig(cfg).agent())
 	if err != nil {
-		notices = append(notices, fmt.Sprintf("the server of this host was not asked what it lacks for a failover: %v", err))
+		notices = append(notices, fmt.Sprintf("cannot check the failover prerequisites of the local server: %v", err))
 	}
 	return notices
 }

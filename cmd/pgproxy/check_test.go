@@ -112,7 +112,7 @@ func TestCheck(t *testing.T) {
 			name:   "warnings",
 			files:  map[string]string{"pgproxy.yaml": backends + "balance:\n  transactions: until_write\n"},
 			stdout: "DIR/pgproxy.yaml: ok\n",
-			stderr: "warning: DIR/pgproxy.yaml:5:3: balance.transactions: this version keeps the reads of a read-write transaction on the primary, as with primary\n",
+			stderr: "warning: DIR/pgproxy.yaml:5:3: balance.transactions: until_write is not implemented and behaves like primary: a read-write transaction reads from the primary\n",
 		},
 		{
 			name: "what an agent will need in a failover",
@@ -141,9 +141,9 @@ func TestCheck(t *testing.T) {
 				"pgproxy.yaml": "pool: {size: many}\nmonitor: {password_file: none}\nbalance: {transactions: until_write}\n" +
 					backends + "hold: {timeout: -1s}\n",
 			},
-			stderr: "warning: DIR/pgproxy.yaml:3:11: balance.transactions: this version keeps the reads of a read-write transaction on the primary, as with primary\n" +
+			stderr: "warning: DIR/pgproxy.yaml:3:11: balance.transactions: until_write is not implemented and behaves like primary: a read-write transaction reads from the primary\n" +
 				"DIR/pgproxy.yaml:1:8: pool.size: want a whole number, got the text \"many\"\n" +
-				"DIR/pgproxy.yaml:2:11: monitor.password_file: no such file or directory; the value must be the name of a file, absolute or relative to this one, and not the secret itself\n" +
+				"DIR/pgproxy.yaml:2:11: monitor.password_file: no such file or directory; the value must be a path (absolute, or relative to the configuration file), not the secret itself\n" +
 				"DIR/pgproxy.yaml:7:8: hold.timeout: want 0 to 24h, got -1s\n",
 			status: 1,
 		},
@@ -154,8 +154,8 @@ func TestCheck(t *testing.T) {
 					"watchdog: {listen: \"*:9000\", secret_file: typed, members: [{name: h1, address: \"10.0.0.1:9000\"}]}\n",
 				"typed": "Winter2026-acme! Winter2026-acme! Winter2026-acme!\n",
 			},
-			stderr: "DIR/pgproxy.yaml:6:7: pcp.token_file: secret file DIR/typed: too easy to guess: only a secret that pgproxy keygen has made is taken\n" +
-				"DIR/pgproxy.yaml:7:30: watchdog.secret_file: secret file DIR/typed: too easy to guess: only a secret that pgproxy keygen has made is taken; put one on a second line to replace it while the members run\n",
+			stderr: "DIR/pgproxy.yaml:6:7: pcp.token_file: secret file DIR/typed: the secret is too easy to guess; generate one with pgproxy keygen\n" +
+				"DIR/pgproxy.yaml:7:30: watchdog.secret_file: secret file DIR/typed: the secret is too easy to guess; generate one with pgproxy keygen; to replace it without downtime, add the new secret on a second line\n",
 			status: 1,
 		},
 		{
@@ -167,9 +167,9 @@ func TestCheck(t *testing.T) {
 				"data/raft.db": "",
 			},
 			stdout: "DIR/pgproxy.yaml: ok\n",
-			stderr: "warning: DIR/pgproxy.yaml:1:1: auth.hba_file: is not set, and this member was set up by the first release: superusers and replication get in from everywhere; a file with the lines of docs/security.md keeps them out\n" +
-				"warning: DIR/pgproxy.yaml:6:7: pcp.token_file: secret file DIR/typed: too easy to guess: only a secret that pgproxy keygen has made is taken; this member takes it still, because the first release has set it up\n" +
-				"warning: DIR/pgproxy.yaml:8:30: watchdog.secret_file: secret file DIR/typed: too easy to guess: only a secret that pgproxy keygen has made is taken; put one on a second line to replace it while the members run; this member takes it still, because the first release has set it up\n",
+			stderr: "warning: DIR/pgproxy.yaml:1:1: auth.hba_file: is not set, and this member was set up by the first release, so superuser and replication logins are allowed from any host; restrict them with the HBA rules in docs/security.md\n" +
+				"warning: DIR/pgproxy.yaml:6:7: pcp.token_file: secret file DIR/typed: the secret is too easy to guess; generate one with pgproxy keygen; accepted only because this member was set up by the first release\n" +
+				"warning: DIR/pgproxy.yaml:8:30: watchdog.secret_file: secret file DIR/typed: the secret is too easy to guess; generate one with pgproxy keygen; put one on a second line to replace it while the members run; accepted only because this member was set up by the first release\n",
 		},
 		{
 			name: "secrets that are too short, one of them on the second line",
@@ -180,8 +180,8 @@ func TestCheck(t *testing.T) {
 				"secret":       clusterSecret + "hunter2\n",
 				"data/raft.db": "", // marks a member of the first release, which accepted weak secrets
 			},
-			stderr: "warning: DIR/pgproxy.yaml:1:1: auth.hba_file: is not set, and this member was set up by the first release: superusers and replication get in from everywhere; a file with the lines of docs/security.md keeps them out\n" +
-				"warning: DIR/pgproxy.yaml:8:30: watchdog.secret_file: has two secrets: members that show either are trusted; take the old one out when all show the new one\n" +
+			stderr: "warning: DIR/pgproxy.yaml:1:1: auth.hba_file: is not set, and this member was set up by the first release, so superuser and replication logins are allowed from any host; restrict them with the HBA rules in docs/security.md\n" +
+				"warning: DIR/pgproxy.yaml:8:30: watchdog.secret_file: contains two secrets, and both are accepted; remove the old one when all members use the new one\n" +
 				"DIR/pgproxy.yaml:6:7: pcp.token_file: secret file DIR/short: secret of 7 bytes is too short: pgproxy keygen makes a good one\n" +
 				"DIR/pgproxy.yaml:8:30: watchdog.secret_file: secret file DIR/secret: secret of 7 bytes is too short: pgproxy keygen makes a good one\n",
 			status: 1,
@@ -197,9 +197,9 @@ func TestCheck(t *testing.T) {
 			},
 			stdout: "DIR/pgproxy.yaml: ok\n",
 			stderr: "warning: DIR/pgproxy.yaml:5:1: data_dir: DIR/file is not a directory: pgproxy cannot start\n" +
-				"warning: DIR/pgproxy.yaml:6:10: listen.unix_socket_dir: there is no directory DIR/none: pgproxy cannot listen there\n" +
-				"warning: DIR/pgproxy.yaml:7:12: watchdog.listen: this host does not have the address 192.0.2.1: pgproxy cannot listen there\n" +
-				"warning: DIR/pgproxy.yaml:9:31: vip[0].interface: this host has no interface none0: it cannot hold the address\n",
+				"warning: DIR/pgproxy.yaml:6:10: listen.unix_socket_dir: the directory DIR/none does not exist, so pgproxy cannot create its socket\n" +
+				"warning: DIR/pgproxy.yaml:7:12: watchdog.listen: 192.0.2.1 is not an address of this host, so pgproxy cannot listen on it\n" +
+				"warning: DIR/pgproxy.yaml:9:31: vip[0].interface: this host has no interface none0, so it cannot hold the virtual IP\n",
 		},
 		{
 			name:   "not YAML",
@@ -231,7 +231,7 @@ func TestCheck(t *testing.T) {
 				"b.key": otherKey,
 			},
 			stderr: "DIR/pgproxy.yaml:1:16: listen.tls.cert_file: tls: private key does not match public key\n" +
-				"DIR/pgproxy.yaml:1:51: listen.tls.client_ca_file: DIR/b.key holds no certificate\n" +
+				"DIR/pgproxy.yaml:1:51: listen.tls.client_ca_file: DIR/b.key contains no PEM certificate\n" +
 				"DIR/pgproxy.yaml:2:15: backend_tls.ca_file: open DIR/none.crt: no such file or directory\n" +
 				"DIR/pgproxy.yaml:2:34: backend_tls.cert_file: open DIR/none.crt: no such file or directory\n",
 			status: 1,
@@ -317,7 +317,7 @@ func TestCheck(t *testing.T) {
 				"passwords":        "# ours \n*:*:*:app:s3cret\t\n",
 			},
 			stdout: "DIR/pgproxy.yaml: ok\n",
-			stderr: "warning: DIR/pgproxy.yaml:4:11: monitor.password_file: the password in DIR/monitor.password begins or ends with a blank: take that out if the role's does not\n" +
+			stderr: "warning: DIR/pgproxy.yaml:4:11: monitor.password_file: the password in DIR/monitor.password begins or ends with white space; remove it unless it is part of the password\n" +
 				"warning: DIR/pgproxy.yaml:5:8: auth.password_file: DIR/passwords:2: the password ends with a blank: take that out if the role's does not\n",
 		},
 		{
@@ -450,8 +450,8 @@ pcp: {unix_socket: pcp.sock}
 	for _, want := range []string{
 		"h2 does not let repl in from h1 (replication): no", "h2 does not let repl in from h1 (database postgres, for pg_rewind): no",
 		"h3 does not let repl in from h1 (replication): no", "h3 does not let repl in from h1 (database postgres, for pg_rewind): no",
-		"h1: it refuses pgproxy's monitor: no", "h3: it refuses pgproxy's monitor: no",
-		"the server of this host was not asked what it lacks for a failover: connect to the local server",
+		"h1: the server refuses the monitor role: no", "h3: the server refuses the monitor role: no",
+		"cannot check the failover prerequisites of the local server: connect to the local server",
 	} {
 		if !strings.Contains(stderr, "warning: "+want) {
 			t.Errorf("no %q in\n%s", want, stderr)

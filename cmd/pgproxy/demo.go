@@ -23,10 +23,12 @@ const demoRunsVariable = "PGPROXY_DEMO_RUNS"
 func newDemoCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "demo",
-		Short: "Run three hosts with PostgreSQL and pgproxy on this machine, and break them",
-		Long: `Run three hosts in network namespaces on this machine, each with PostgreSQL and pgproxy, and one
-virtual address. pgproxy demo --help lists what can be done to them. This starts ` + demoProgram + `, which the package
-of that name has.`,
+		Short: "Run a three-host demo cluster on this machine and inject failures",
+		Long: `Run a cluster of three hosts in network namespaces on this machine, each with PostgreSQL and
+pgproxy, and one virtual IP. Use it to try out failovers. It needs root. "pgproxy demo --help"
+lists the failures that you can inject.
+
+This command runs the separate binary pgproxy-demo, from the package of the same name.`,
 		Args:               cobra.ArbitraryArgs,
 		DisableFlagParsing: true, // pass all flags through to pgproxy-demo
 		ValidArgsFunction:  completeDemo,
@@ -61,7 +63,7 @@ func findDemo() (string, error) {
 	}
 	program, err := exec.LookPath(demoProgram)
 	if err != nil {
-		return "", fmt.Errorf("the demo is a program of its own: install the package %[1]s, or put %[1]s next to pgproxy", demoProgram)
+		return "", fmt.Errorf("the demo is not installed: install the package %[1]s, or put the binary %[1]s next to pgproxy", demoProgram)
 	}
 	return program, nil
 }

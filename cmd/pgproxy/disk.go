@@ -24,12 +24,17 @@ func newDiskCommand() *cobra.Command {
 	var c diskCommand
 	cmd := &cobra.Command{
 		Use:   "disk",
-		Short: "Mount and give up a disk that two hosts have, for the pgproxy of this one",
-		Long: `Promote, mount and give up the disk of agent.storage, whenever the pgproxy of this host asks for it.
-It has to run as root, beside pgproxy run, and does nothing by itself.`,
+		Short: "Run the root service that promotes and mounts the DRBD disk",
+		Long: `Run the service that promotes, mounts, unmounts and demotes the DRBD disk in agent.storage. It
+acts only on request of the pgproxy on this host, which does not have the necessary privileges
+itself.
+
+Run it as root, in addition to "pgproxy run", on both hosts of a DRBD disk. The systemd unit
+pgproxy-disk does this. The service refuses to start if a user other than root can modify the
+configuration file, or if the DRBD settings could lose commits.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return c.Run(cmd.Context()) },
 	}
-	cmd.Flags().StringVarP(&c.ConfigFile, "config", "c", "", "the configuration file")
+	cmd.Flags().StringVarP(&c.ConfigFile, "config", "c", "", "path of the configuration file")
 	return cmd
 }
 
@@ -48,7 +53,7 @@ func (c *diskCommand) Run(ctx context.Context) error {
 	case len(f.Faults) > 0:
 		return f.Faults
 	case f.Config.Agent == nil || f.Config.Agent.Storage == nil:
-		return errors.New("there is no agent.storage in the file: this host has no disk together with another one")
+		return errors.New("agent.storage is not set: pgproxy disk is only needed on a host with a DRBD disk")
 	}
 	storage := *f.Config.Agent.Storage
 	mountPoint, err := safeMountPoint(storage.Mount)
@@ -58,7 +63,7 @@ func (c *diskCommand) Run(ctx context.Context) error {
 	// Check only the configuration files. Unsafe options in the kernel must not prevent the start, because
 	// only a running Service can report them to the cluster.
 	if lacks := storage.LacksInFiles(ctx, drbd.Execute); len(lacks) > 0 {
-		return fmt.Errorf("the disk is not safe yet:\n  %s", strings.Join(lacks, "\n  "))
+		return fmt.Errorf("the DRBD configuration is not safe:\n  %s", strings.Join(lacks, "\n  "))
 	}
 	log, _ := newLogger(f.Config.Log, os.Stderr)
 	in, err := unixsocket.Listen(ctx, drbd.Socket, 0o600)
@@ -68,11 +73,11 @@ func (c *diskCommand) Run(ctx context.Context) error {
 	// The owner of data_dir is the user that pgproxy runs as. Give the socket to that user.
 	info, err := os.Stat(f.Config.DataDir)
 	if err != nil {
-		return fmt.Errorf("find the user of pgproxy: %w", err)
+		return fmt.Errorf("find the owner of data_dir: %w", err)
 	}
 	if owner, ok := info.Sys().(*syscall.Stat_t); ok {
 		if err := os.Lchown(drbd.Socket, int(owner.Uid), -1); err != nil {
-			return fmt.Errorf("give the socket to the user of pgproxy: %w", err)
+			return fmt.Errorf("change the socket's owner to the owner of data_dir: %w", err)
 		}
 	}
 	run := checkBeforeMount(drbd.Execute, storage.Mount, mountPoint)

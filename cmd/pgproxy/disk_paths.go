@@ -109,7 +109,7 @@ func checkOwned(path string, stickyOK bool) error {
 	mode := info.Mode()
 	protected := mode.Perm()&0o022 == 0 || mode&fs.ModeSymlink != 0 || stickyOK && mode.IsDir() && mode&fs.ModeSticky != 0
 	if stat.Uid != 0 && int(stat.Uid) != os.Getuid() || !protected {
-		return fmt.Errorf("others than root may write %[1]s, by which root mounts a disk: use another path, or chown root %[1]s; chmod go-w %[1]s", path)
+		return fmt.Errorf("%[1]s is writable by users other than root, who could redirect the mount; use another path, or run chown root %[1]s; chmod go-w %[1]s", path)
 	}
 	return nil
 }

@@ -14,11 +14,15 @@ import (
 func newFencePeerCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "fence-peer",
-		Short: "Tell DRBD whether this host may go on without the other one",
-		Long: `Tell DRBD whether this host may go on without the other one. DRBD calls it by itself, when its
-configuration names it: handlers { fence-peer "/usr/bin/pgproxy fence-peer"; }. It ends with 4 if a
-majority has recorded that the other disk is out of date, and otherwise with 1, which leaves writes
-frozen until pgproxy lets them go on.`,
+		Short: "DRBD handler: decide whether this host may write without its peer",
+		Long: `Decide whether this host may continue to write after DRBD has lost the connection to its peer.
+Do not run this command yourself. Configure it as a handler in the DRBD resource:
+
+    handlers { fence-peer "/usr/bin/pgproxy fence-peer"; }
+
+Exit status:
+  4  a majority of the members has recorded that the peer's disk is outdated
+  1  there is no such record; DRBD keeps writes frozen until pgproxy resumes them`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			resource, err := handlerResource()
 			if err != nil {
@@ -38,11 +42,14 @@ frozen until pgproxy lets them go on.`,
 func newUnfencePeerCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "unfence-peer",
-		Short: "Tell pgproxy that DRBD has brought the other disk up to date",
-		Long: `Tell pgproxy that DRBD has brought the other disk up to date. DRBD calls it by itself, when its
-configuration names it: handlers { unfence-peer "/usr/bin/pgproxy unfence-peer"; }. The pgproxy of
-this host then looks at the disks at once. If both are up to date it has that recorded, and the
-other host may take over again.`,
+		Short: "DRBD handler: report that the peer's disk is up to date again",
+		Long: `Notify pgproxy that DRBD has resynchronized the peer's disk. Do not run this command yourself.
+Configure it as a handler in the DRBD resource:
+
+    handlers { unfence-peer "/usr/bin/pgproxy unfence-peer"; }
+
+The pgproxy on this host then checks the disks immediately. If both are up to date, it records
+that in the cluster state, and the other host can take over again.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			resource, err := handlerResource()
 			if err != nil {
@@ -58,5 +65,5 @@ func handlerResource() (string, error) {
 	if resource := os.Getenv("DRBD_RESOURCE"); resource != "" {
 		return resource, nil
 	}
-	return "", usageError{errors.New("DRBD_RESOURCE is not set: this command is for DRBD to call")}
+	return "", usageError{errors.New("DRBD_RESOURCE is not set: this command must be run by DRBD as a handler")}
 }

@@ -32,10 +32,10 @@ func writeReleaseFile(dataDir string) error {
 		return nil
 	}
 	if err := os.MkdirAll(dataDir, 0o700); err != nil {
-		return fmt.Errorf("make data_dir: %w", err)
+		return fmt.Errorf("create data_dir: %w", err)
 	}
 	if err := os.WriteFile(filepath.Join(dataDir, releaseFile), []byte(version+"\n"), 0o600); err != nil {
-		return fmt.Errorf("note the release in data_dir: %w", err)
+		return fmt.Errorf("write the release file in data_dir: %w", err)
 	}
 	return nil
 }

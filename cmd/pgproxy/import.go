@@ -34,11 +34,17 @@ func newImportCommand() *cobra.Command {
 	var c importCommand
 	cmd := &cobra.Command{
 		Use:   "import FILE...",
-		Short: "Make a configuration from that of pgpool-II or PgBouncer",
-		Long: `Make a configuration from pgpool.conf or pgbouncer.ini and the files that belong to it:
-pool_hba.conf, pool_passwd and pgpool_node_id, or userlist.txt, the HBA file and those that are included.
-For each host of a cluster there is a directory with what belongs into its /etc/pgproxy. New secrets are
-made. Comments and the summary say what has become of every setting that was not the default.`,
+		Short: "Convert a pgpool-II or PgBouncer configuration",
+		Long: `Convert pgpool.conf or pgbouncer.ini to a pgproxy configuration. The command also reads the
+files that belong to them: pool_hba.conf, pool_passwd and pgpool_node_id for pgpool-II, or
+userlist.txt, the HBA file and included files for PgBouncer.
+
+For a cluster, the output has one directory per host, with the files for /etc/pgproxy on that
+host. New secrets are generated. The summary and the comments in pgproxy.yaml explain what
+happened to each setting that differed from its default.
+
+If an output file already exists and --force is not given, nothing is written and the exit
+status is 1.`,
 		Example: `  pgproxy import /etc/pgpool2/pgpool.conf
   pgproxy import --output /root/pgproxy /etc/pgbouncer/pgbouncer.ini`,
 		Args: cobra.ArbitraryArgs,
@@ -50,8 +56,8 @@ made. Comments and the summary say what has become of every setting that was not
 			return c.Run()
 		},
 	}
-	cmd.Flags().StringVarP(&c.Output, "output", "o", "pgproxy-import", "the directory to write to; it is made")
-	cmd.Flags().BoolVar(&c.Force, "force", false, "replace files that are there; secrets stay")
+	cmd.Flags().StringVarP(&c.Output, "output", "o", "pgproxy-import", "output directory; created if it does not exist")
+	cmd.Flags().BoolVar(&c.Force, "force", false, "overwrite existing files, but keep the existing secrets")
 	return cmd
 }
 
@@ -67,13 +73,13 @@ func (c *importCommand) parseArgs(files []string) error {
 		case slices.Contains(companions, name):
 			c.Others[name] = file
 		case c.Source != "":
-			return usageError{fmt.Errorf("import %s and %s one after the other: each makes a configuration of its own", c.Source, file)}
+			return usageError{fmt.Errorf("%s and %s are separate configurations; import one at a time", c.Source, file)}
 		default:
 			c.Source = file
 		}
 	}
 	if c.Source == "" {
-		return usageError{errors.New("which file? name a pgpool.conf or pgbouncer.ini")}
+		return usageError{errors.New("no input file given; specify a pgpool.conf or pgbouncer.ini")}
 	}
 	return nil
 }
@@ -94,7 +100,7 @@ func (c *importCommand) Run() error {
 	}
 	for _, path := range slices.Sorted(maps.Keys(files)) {
 		if _, err := os.Lstat(path); !c.Force && err == nil {
-			return fmt.Errorf("%s is there already: --force replaces files, --output writes elsewhere", path)
+			return fmt.Errorf("%s already exists; use --force to overwrite it, or --output to choose another directory", path)
 		}
 	}
 	for path, file := range files {
@@ -146,7 +152,7 @@ func (c *importCommand) summary(r *importer.Result) string {
 			taken++
 		}
 	}
-	fmt.Fprintf(&b, "%s: %d settings of %s that are not its defaults are taken over. The comments in pgproxy.yaml name them.\n", c.Source, taken, r.Product)
+	fmt.Fprintf(&b, "%s: imported %d non-default settings of %s. The comments in pgproxy.yaml list them.\n", c.Source, taken, r.Product)
 	for _, group := range importer.Groups {
 		notes := group.Of(r.Notes)
 		if len(notes) == 0 {
@@ -166,9 +172,9 @@ func (c *importCommand) summary(r *importer.Result) string {
 		setup += " --replication " + importer.ReplicationRole
 	}
 	fmt.Fprintf(&b, "\nWritten to %s:\n", c.Output)
-	fmt.Fprintf(&b, "  %-24s for the primary, after %s\n", r.Roles.Name, setup)
+	fmt.Fprintf(&b, "  %-24s run on the primary, after %s\n", r.Roles.Name, setup)
 	for _, host := range r.Hosts {
-		where := "for /etc/pgproxy"
+		where := "copy to /etc/pgproxy"
 		if host.Name != "" {
 			where += " on " + host.Name
 		}
@@ -177,6 +183,6 @@ func (c *importCommand) summary(r *importer.Result) string {
 		}
 		fmt.Fprintf(&b, "  %-24s %s\n", filepath.Join(host.Name, "*"), where)
 	}
-	b.WriteString("\ndocs/moving.md has the next steps.\n")
+	b.WriteString("\nFor the next steps, see docs/migrate-pgpool.md or docs/migrate-pgbouncer.md.\n")
 	return b.String()
 }

@@ -35,7 +35,7 @@ func TestImportIsAccepted(t *testing.T) {
 	if status != exitOK {
 		t.Fatal(stderr)
 	}
-	for _, want := range []string{"memory_cache_enabled = on: there is no cache of results", "node0/*", "node1/*", "roles.sql"} {
+	for _, want := range []string{"memory_cache_enabled = on: there is no query cache", "node0/*", "node1/*", "roles.sql"} {
 		if !strings.Contains(stdout, want) {
 			t.Errorf("%q is missing in\n%s", want, stdout)
 		}
@@ -96,7 +96,7 @@ func TestImportFiles(t *testing.T) {
 		{[]string{elsewhere}, exitUsage, "which file?"},
 		{[]string{config, filepath.Join(dir, "pgbouncer.ini")}, exitUsage, "one after the other"},
 		{[]string{filepath.Join(dir, "none.conf")}, exitFailure, "no such file"},
-		{[]string{elsewhere, config}, exitOK, "for /etc/pgproxy on node1, which is this host"},
+		{[]string{elsewhere, config}, exitOK, "copy to /etc/pgproxy on node1, which is this host"},
 	} {
 		status, stdout, stderr := pgproxy(t, append([]string{"import", "-o", filepath.Join(dir, "new")}, c.args...)...)
 		if status != c.status || !strings.Contains(stdout+stderr, c.want) {

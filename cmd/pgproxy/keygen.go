@@ -21,7 +21,10 @@ type keygenCommand struct {
 func newKeygenCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "keygen",
-		Short: "Print a new secret for watchdog.secret_file",
+		Short: "Generate a secret for watchdog.secret_file or pcp.token_file",
+		Long: `Print a new random secret of 32 bytes in base64. Use it for watchdog.secret_file, which must be
+the same on all members, or for pcp.token_file. Store it in a file that only the user that
+pgproxy runs as can read.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c := keygenCommand{Stdout: cmd.OutOrStdout()}
 			return c.Run()

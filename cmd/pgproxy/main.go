@@ -79,7 +79,26 @@ func (e exitStatus) Error() string { return fmt.Sprintf("exit status %d", int(e)
 func newRootCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:           "pgproxy",
-		Short:         "A PostgreSQL proxy that knows the cluster behind it",
+		Short: "A PostgreSQL proxy with pooling, load balancing and failover",
+		Long: `pgproxy is a PostgreSQL proxy with connection pooling, load balancing and automatic failover.
+The service commands set it up and run it. The operator commands query and control a running
+cluster.
+
+By default, the operator commands connect to the member on this host through its Unix socket,
+which accepts root and the user that pgproxy runs as. With --host or --port they connect over
+TLS, and both sides must have the same secret: either the members' secret (--secret-file,
+watchdog.secret_file) or the operator token (--token-file, pcp.token_file). The environment
+variables PGPROXY_SOCKET and PGPROXY_HOST set defaults for --socket and --host. With -o json
+they print JSON.
+
+You can connect to any member. It forwards commands to the leader and collects data from the
+other members. Only health, profile, reload and stop apply to the one member that you connect
+to.
+
+Exit status, unless the help of a command says otherwise:
+  0  success
+  1  failure; the reason is printed on standard error
+  2  invalid command line`,
 		SilenceErrors: true, // report prints errors
 		SilenceUsage:  true,
 		Args:          cobra.ArbitraryArgs,
@@ -88,11 +107,11 @@ func newRootCommand() *cobra.Command {
 				if err := cmd.Help(); err != nil {
 					return fmt.Errorf("print help: %w", err)
 				}
-				return usageError{errors.New("no command; pgproxy --help lists them")}
+				return usageError{errors.New("no command given; see pgproxy --help")}
 			}
-			err := fmt.Errorf("unknown command %q; pgproxy --help lists them", args[0])
+			err := fmt.Errorf("unknown command %q; see pgproxy --help", args[0])
 			if ours := console.OurWord(args[0]); ours != "" {
-				err = fmt.Errorf("unknown command %q; here it is %s", args[0], ours)
+				err = fmt.Errorf("unknown command %q; pgproxy equivalent: %s", args[0], ours)
 			} else if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
 				err = fmt.Errorf("unknown command %q; did you mean %s?", args[0], near[0])
 			}
@@ -106,7 +125,7 @@ func newRootCommand() *cobra.Command {
 		return usageError{fmt.Errorf("%w; see %s --help", err, cmd.CommandPath())}
 	})
 	const service, operator = "service", "operator"
-	root.AddGroup(&cobra.Group{ID: service, Title: "The service:"}, &cobra.Group{ID: operator, Title: "Ask a running pgproxy, and give it orders:"})
+	root.AddGroup(&cobra.Group{ID: service, Title: "Service commands:"}, &cobra.Group{ID: operator, Title: "Operator commands:"})
 	for _, cmd := range commands() {
 		if cmd.GroupID = service; cmd.Args == nil {
 			cmd.Args = noArgs

@@ -29,10 +29,10 @@ func TestUsage(t *testing.T) {
 		args   []string
 		stderr string
 	}{
-		{[]string{"frobnicate"}, "pgproxy: unknown command \"frobnicate\"; pgproxy --help lists them\n"},
+		{[]string{"frobnicate"}, "pgproxy: unknown command \"frobnicate\"; see pgproxy --help\n"},
 		{[]string{"chekc"}, "pgproxy: unknown command \"chekc\"; did you mean check?\n"},
 		{[]string{"--frobnicate"}, "pgproxy: unknown flag: --frobnicate; see pgproxy --help\n"},
-		{[]string{"run"}, "pgproxy: which file? use -c FILE\n"},
+		{[]string{"run"}, "pgproxy: no configuration file given; use -c FILE\n"},
 		{[]string{"check", "-c"}, "pgproxy: flag needs an argument: 'c' in -c; see pgproxy check --help\n"},
 		{[]string{"check", "--konfig", "x"}, "pgproxy: unknown flag: --konfig; see pgproxy check --help\n"},
 		{[]string{"check", "a.yaml", "b.yaml"}, "pgproxy: unexpected argument \"b.yaml\"; see pgproxy check --help\n"},
@@ -51,7 +51,7 @@ func TestUsage(t *testing.T) {
 // TestNoCommand checks that pgproxy without arguments prints the help.
 func TestNoCommand(t *testing.T) {
 	status, stdout, stderr := pgproxy(t)
-	if status != exitUsage || !strings.Contains(stdout, "Print the version") || stderr != "pgproxy: no command; pgproxy --help lists them\n" {
+	if status != exitUsage || !strings.Contains(stdout, "Print the version") || stderr != "pgproxy: no command given; see pgproxy --help\n" {
 		t.Errorf("status %d, %q, %q", status, stdout, stderr)
 	}
 }
@@ -83,7 +83,7 @@ func TestManPage(t *testing.T) {
 // TestDemoIsNotInstalled checks that the error names the missing package.
 func TestDemoIsNotInstalled(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
-	const want = "pgproxy: the demo is a program of its own: install the package pgproxy-demo, or put pgproxy-demo next to pgproxy\n"
+	const want = "pgproxy: the demo is not installed: install the package pgproxy-demo, or put the binary pgproxy-demo next to pgproxy\n"
 	if status, _, stderr := pgproxy(t, "demo", "--exec", "true"); status != exitFailure || stderr != want {
 		t.Errorf("status %d, %q; want 1 and %q", status, stderr, want)
 	}

@@ -185,7 +185,7 @@ func (m *member) reportLoss(lost *cluster.Loss, unknown string) {
 		return
 	}
 	if err := m.propose(context.Background(), c); err != nil {
-		m.log.Warn("the other members do not know what is discarded", "error", err)
+		m.log.Warn("cannot record the discarded WAL in the cluster state", "error", err)
 	}
 }
 

@@ -158,7 +158,7 @@ func (f *activeConfig) agent() agent.Bounds {
 func (m *member) configure(next *configs.Config) (pcp.Reloaded, error) {
 	old := m.running.Load()
 	if was, is := old.managedBackend(), newActiveConfig(next).managedBackend(); was != is && was != "" && is != "" {
-		return pcp.Reloaded{}, fmt.Errorf("backends: the server of this host is %s, and would be %s: to rename servers, change all files and restart each pgproxy", was, is)
+		return pcp.Reloaded{}, fmt.Errorf("backends: a reload cannot rename this host's server from %s to %s; change the files of all members and restart each pgproxy", was, is)
 	}
 	now := old.afterReload(next)
 	password, err := readSecret("monitor.password_file", now.Monitor.PasswordFile)
@@ -202,7 +202,7 @@ func (m *member) watchTargets(ctx context.Context) error {
 		targets := m.targets(now)
 		if now != last && last != nil || !slices.Equal(targets, watched) {
 			if err := m.monitor.Configure(now.Health, targets); err != nil {
-				return fmt.Errorf("BUG: the monitor refuses what was checked: %w", err)
+				return fmt.Errorf("BUG: the health monitor rejected a validated configuration: %w", err)
 			}
 		}
 		last, watched = now, targets
@@ -237,7 +237,7 @@ func (m *member) addressOf(backend string) (string, error) {
 			return t.Address, nil
 		}
 	}
-	return "", fmt.Errorf("no backend %q", backend)
+	return "", fmt.Errorf("unknown backend %q", backend)
 }
 
 // reloader reloads a member's configuration file on SIGHUP, on pgproxy reload, and when the file changes.
@@ -347,7 +347,7 @@ func (r *reloader) reload() (pcp.Reloaded, error) {
 		r.member.fileStatusChanged.Notify()
 		r.member.watchdog.Nudge()
 		for _, line := range strings.Split(err.Error(), "\n") {
-			r.log.Error("configuration not reloaded, the old one stays", "fault", line)
+			r.log.Error("configuration not reloaded, the old one stays in effect", "fault", line)
 		}
 		return done, err
 	}
@@ -358,7 +358,7 @@ func (r *reloader) reload() (pcp.Reloaded, error) {
 	r.member.fileStatusChanged.Notify()
 	r.log.Info("configuration reloaded", "file", r.path, "changed", strings.Join(done.Changed, ", "))
 	if len(done.Restart) > 0 {
-		r.log.Warn("keys have changed that need a restart", "keys", strings.Join(done.Restart, " "))
+		r.log.Warn("some changed keys take effect only after a restart", "keys", strings.Join(done.Restart, " "))
 	}
 	return done, nil
 }

@@ -23,6 +23,13 @@ func newRunCobraCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run",
 		Short: "Run the proxy",
+		Long: `Run pgproxy in the foreground with the given configuration file. The log goes to standard error.
+
+pgproxy reloads the file when it changes, and on SIGHUP. SIGTERM or SIGINT starts a graceful
+shutdown, and a second signal ends the process immediately.
+
+The exit status is 0 after a graceful shutdown, and 1 if the configuration is invalid or a fatal
+error occurs.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c.Stderr = cmd.ErrOrStderr()
 			hangup := make(chan os.Signal, 1) // one pending signal is enough to trigger a reload
@@ -37,7 +44,7 @@ func newRunCobraCommand() *cobra.Command {
 			return err
 		},
 	}
-	cmd.Flags().StringVarP(&c.ConfigFile, "config", "c", "", "the configuration file (required)")
+	cmd.Flags().StringVarP(&c.ConfigFile, "config", "c", "", "path of the configuration file (required)")
 	return cmd
 }
 

@@ -25,7 +25,7 @@ type secrets struct {
 
 // errWeakSecret rejects a guessable secret. Any client that can connect could test guesses against it
 // offline.
-var errWeakSecret = errors.New("too easy to guess: only a secret that pgproxy keygen has made is taken")
+var errWeakSecret = errors.New("the secret is too easy to guess; generate one with pgproxy keygen")
 
 // readSecrets reads the secret files of a configuration.
 func readSecrets(c *configs.Config) (s secrets, err error) {
@@ -71,7 +71,7 @@ func readMemberKeys(file string) ([]string, error) {
 		err = checkKeys(file, keys...)
 	}
 	if errors.Is(err, errWeakSecret) {
-		err = fmt.Errorf("%w; put one on a second line to replace it while the members run", err)
+		err = fmt.Errorf("%w; to replace it without downtime, add the new secret on a second line", err)
 	}
 	return keys, err
 }
@@ -119,7 +119,7 @@ func (m *member) prepareSecrets(next secrets) (use func(), err error) {
 	useMembers, useToken, usePageToken := func() {}, func() {}, func() {}
 	if !slices.Equal(old.members, next.members) && m.identity != nil && next.members != nil {
 		if useMembers, err = m.identity.Prepare([]byte(next.members[0]), next.alsoTrusted()...); err != nil {
-			return nil, fmt.Errorf("use watchdog.secret_file: %w", err)
+			return nil, fmt.Errorf("load watchdog.secret_file: %w", err)
 		}
 	}
 	if old.token != next.token && m.operator != nil && old.token != "" && next.token != "" {
@@ -136,7 +136,7 @@ func (m *member) prepareSecrets(next secrets) (use func(), err error) {
 	// reads.
 	if old.replication != next.replication && m.agent != nil && old.replication != "" && next.replication != "" {
 		if err := m.agent.UsePassword(next.replication); err != nil {
-			return nil, fmt.Errorf("use agent.replication.password_file: %w", err)
+			return nil, fmt.Errorf("apply agent.replication.password_file: %w", err)
 		}
 	}
 	return func() {

@@ -31,34 +31,35 @@ func newSetupSQLCommand() *cobra.Command {
 	var c setupSQLCommand
 	cmd := &cobra.Command{
 		Use:   "setup-sql",
-		Short: "Print the SQL that makes the monitor role, the lookup function and the event trigger",
-		Long: `Print the SQL that gives the monitor role its rights and makes the function that looks up
-password verifiers. A superuser runs it once on the primary, in the database that
-monitor.database names:
+		Short: "Print the SQL that creates the roles and functions that pgproxy needs",
+		Long: `Print the SQL that creates the monitor role, grants its privileges, and creates the function
+that looks up password verifiers. Run it once as a superuser on the primary, in the database
+monitor.database:
 
     pgproxy setup-sql | psql -h PRIMARY -U postgres -d postgres
 
-It also makes an event trigger that tells pgproxy of schema changes in that database. Each
-further database that clients use gets its own by
+The SQL also creates an event trigger that notifies pgproxy of schema changes in that database.
+Create the trigger in every other database that clients use:
 
     pgproxy setup-sql --trigger-only | psql -h PRIMARY -U postgres -d DATABASE
 
-The log of pgproxy and "pgproxy check" name the databases that lack it. Where it is, PostgreSQL
-refuses PREPARE TRANSACTION in a transaction that has changed the schema.
+The pgproxy log and "pgproxy check" list the databases in which the trigger is missing. In a
+database with the trigger, PostgreSQL rejects PREPARE TRANSACTION for a transaction that has
+changed the schema.
 
-With --replication it also makes the role that the agents' standbys, base backups and
-rewinds connect as (agent.replication.user), and gives it what pg_rewind needs. That is
-looked for in the database postgres.
+With --replication, the SQL also creates the role for standbys, base backups and rewinds
+(agent.replication.user), and grants the privileges that pg_rewind needs. These grants must
+exist in the database postgres.
 
-It may be run again. It sets no password; psql's \password does.`,
+The SQL is safe to run again. It sets no passwords, so set them with \password in psql.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c.Stdout = cmd.OutOrStdout()
 			return c.Run()
 		},
 	}
-	cmd.Flags().StringVar(&c.User, "user", "pgproxy", "the monitor role, as monitor.user has it")
-	cmd.Flags().BoolVar(&c.TriggerOnly, "trigger-only", false, "print only what a further database needs: the event trigger")
-	cmd.Flags().StringVar(&c.Replication, "replication", "", "the replication role, as agent.replication.user has it")
+	cmd.Flags().StringVar(&c.User, "user", "pgproxy", "name of the monitor role (monitor.user)")
+	cmd.Flags().BoolVar(&c.TriggerOnly, "trigger-only", false, "print only the SQL for an additional database: the event trigger and the CONNECT privilege")
+	cmd.Flags().StringVar(&c.Replication, "replication", "", "also create the replication role with this name (agent.replication.user)")
 	return cmd
 }
 
@@ -72,7 +73,7 @@ func (c *setupSQLCommand) Run() error {
 	case len(c.Replication) > maxRoleName:
 		return usageError{fmt.Errorf("--replication is longer than %d bytes", maxRoleName)}
 	case c.TriggerOnly && c.Replication != "":
-		return usageError{errors.New("--trigger-only and --replication exclude each other")}
+		return usageError{errors.New("--trigger-only cannot be combined with --replication")}
 	}
 	sql := setupSQL(c.User)
 	if c.TriggerOnly {
@@ -92,13 +93,13 @@ func (c *setupSQLCommand) Run() error {
 // The lookup function is dropped and recreated each time. This guarantees that the superuser who runs the SQL
 // owns it and that it is granted only to the monitor role.
 func setupSQL(role string) string {
-	return fmt.Sprintf(`-- The rights of pgproxy's monitor role, the function that looks up password verifiers, and the
--- event trigger that tells of schema changes.
--- To be run by a superuser on the primary, in the database that monitor.database names.
--- It may be run again; it sets no password.
+	return fmt.Sprintf(`-- Creates pgproxy's monitor role and its privileges, the function that looks up password
+-- verifiers, and the event trigger that reports schema changes.
+-- Run this as a superuser on the primary, in the database monitor.database.
+-- It is safe to run again. It sets no password.
 %[1]s
 GRANT pg_monitor TO %[2]s;
--- It asks each second, which would fill a log of all statements.
+-- The monitor role runs queries every second, so keep them out of the server log.
 %[4]s
 CREATE SCHEMA IF NOT EXISTS pgproxy;
 ALTER SCHEMA pgproxy OWNER TO CURRENT_USER;
@@ -140,8 +141,8 @@ END
 
 // triggerSQL returns the part of setupSQL that is needed in every database that clients use.
 func triggerSQL(role string) string {
-	return fmt.Sprintf(`-- The right of pgproxy's monitor role to connect to this database, and the event trigger that tells
--- of schema changes in it. To be run by a superuser on the primary. It may be run again.
+	return fmt.Sprintf(`-- Lets pgproxy's monitor role connect to this database, and creates the event trigger that reports
+-- schema changes. Run this as a superuser on the primary. It is safe to run again.
 %s
 %sCOMMIT;
 `, beginSQL(role), proxy.DDLTriggerSQL)
@@ -184,7 +185,7 @@ BEGIN
 END
 `, sqlquote.Literal(role), pgx.Identifier{role}.Sanitize(), sqlquote.Literal(agent.CheckpointRole), pgx.Identifier{agent.CheckpointRole}.Sanitize())
 	return fmt.Sprintf(`
--- The role of standbys, base backups and rewinds.
+-- The role for standbys, base backups and rewinds.
 BEGIN;
 SET LOCAL search_path = pg_catalog, pg_temp;
 DO %s;

@@ -81,6 +81,6 @@ func (m *member) transferLeadership(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, moveWait)
 	defer cancel()
 	if err := m.watchdog.Transfer(ctx); err != nil {
-		m.log.Warn("leadership not handed over", "err", err)
+		m.log.Warn("leadership transfer failed", "err", err)
 	}
 }

@@ -38,7 +38,7 @@ func (m *member) moveServerAtShutdown(ctx context.Context) {
 	}
 	shutdown, err := diskService().ShuttingDown(ctx)
 	if err != nil {
-		m.log.Warn("the server stays here: it is unknown whether the host is shutting down", "err", err)
+		m.log.Warn("cannot determine whether the host is shutting down, so the server is not moved", "err", err)
 	}
 	if !shutdown {
 		return
@@ -74,7 +74,7 @@ func (m *member) moveServer(ctx context.Context, self string) error {
 				return nil
 			}
 		case ordered:
-			return errors.New("the switchover has failed; pgproxy events says why")
+			return errors.New("the switchover failed; see pgproxy events")
 		default:
 			c, err := shutdownSwitchover(s, self, members)
 			if err != nil {
@@ -101,13 +101,13 @@ func shutdownSwitchover(s *cluster.State, self string, members watchdog.Status) 
 	case s.FailoverOff:
 		return cluster.Command{}, errors.New("failover is off")
 	case other == nil:
-		return cluster.Command{}, errors.New("the disk has no other host")
+		return cluster.Command{}, errors.New("the DRBD disk has no second host")
 	case other.Status == cluster.StatusDetached:
 		return cluster.Command{}, fmt.Errorf("%s is detached", other.Name)
 	case !slices.ContainsFunc(members.Members, func(o watchdog.MemberStatus) bool {
 		return o.Name == other.Agent && (o.State == watchdog.StateLeader || o.State == watchdog.StateFollower)
 	}):
-		return cluster.Command{}, fmt.Errorf("the pgproxy of %s does not answer", other.Name)
+		return cluster.Command{}, fmt.Errorf("the pgproxy on %s does not respond", other.Name)
 	}
 	c := cluster.Command{
 		Kind: cluster.KindBegin, At: time.Now(), Backend: self, Operation: cluster.Switchover, Target: other.Name,

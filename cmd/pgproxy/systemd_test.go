@@ -44,7 +44,7 @@ watchdog:
 	if err := systemd.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
 		t.Fatal(err)
 	}
-	const want = "STATUS=h1 waits for h2 and h3: a new cluster begins when all members are there."
+	const want = "STATUS=h1 is waiting for h2 and h3: a new cluster starts when all members are connected."
 	var all []string
 	for buf := make([]byte, 4096); len(all) == 0 || all[len(all)-1] != want; {
 		n, err := systemd.Read(buf)

@@ -21,7 +21,9 @@ type versionCommand struct {
 func newVersionCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "version",
-		Short: "Print the version, the commit, the Go version, and whether io_uring or epoll is used",
+		Short: "Print the version, the commit, the Go version and the I/O driver",
+		Long: `Print the version of this binary, the commit that it was built from, the Go version, and the I/O
+driver (io_uring or epoll) that "listen.driver: auto" selects on this host.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c := versionCommand{Stdout: cmd.OutOrStdout()}
 			return c.Run()

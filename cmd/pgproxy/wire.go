@@ -137,7 +137,7 @@ func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar) (*me
 
 func newReloadSuccess() prometheus.Gauge {
 	g := prometheus.NewGauge(prometheus.GaugeOpts{
-		Name: "pgproxy_config_reload_success", Help: "1 when the configuration was last read without a fault.",
+		Name: "pgproxy_config_reload_success", Help: "1 if the last load of the configuration file succeeded, 0 if it failed.",
 	})
 	g.Set(1)
 	return g
@@ -162,7 +162,7 @@ func (m *member) newWatchdog(registry prometheus.Registerer) (err error) {
 	if m.cfg.Watchdog != nil {
 		cfg = *m.cfg.Watchdog
 		if m.identity, err = identity.New([]byte(m.secrets.members[0]), m.cfg.Name, m.secrets.alsoTrusted()...); err != nil {
-			return fmt.Errorf("use watchdog.secret_file: %w", err)
+			return fmt.Errorf("load watchdog.secret_file: %w", err)
 		}
 	}
 	m.watchdog, err = watchdog.New(cfg, watchdog.Deps{

@@ -19,9 +19,11 @@ func (c *console) controlCommands() []*cobra.Command {
 	return []*cobra.Command{
 		{
 			Use:   "attach NODE",
-			Short: "Take a detached server into use again",
-			Long: `Take a server that was detached by an operator into use again, as soon as it is seen to
-work. A server that was lost and is back needs no order.`,
+			Short: "Put a detached server back into service",
+			Long: `Put a server back into service after "pgproxy detach". pgproxy starts using it as soon as it
+passes the health checks.
+
+A server that failed and has come back does not need this command. It rejoins automatically.`,
 			Args: exactArgs("NODE"),
 			RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
 				return client.Attach(ctx, args[0])
@@ -35,7 +37,9 @@ work. A server that was lost and is back needs no order.`,
 		c.pauseCommand(),
 		{
 			Use:   "resume",
-			Short: "End a pause: what was queued runs",
+			Short: "End a pause and run the queued statements",
+			Long: `End a pause that "pgproxy pause" started. All members then send their queued statements to the
+primary. The command also succeeds if the cluster is not paused.`,
 			Args:  exactArgs(),
 			RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, _ []string) (string, error) {
 				return client.Resume(ctx)
@@ -45,9 +49,12 @@ work. A server that was lost and is back needs no order.`,
 		c.vipCommand(),
 		{
 			Use:   "kill SESSION",
-			Short: "End a client's session",
-			Long: `End a client's session, on any member. SESSION is the ID that sessions shows, with its member
-or without. The answer says whose it was.`,
+			Short: "Terminate a client session",
+			Long: `Terminate a client session on any member, for example one that holds a lock. The running
+statement is canceled, and the client receives SQLSTATE 57P01.
+
+SESSION is an ID from "pgproxy sessions", with or without the member prefix (h3/47 or 47). The
+command prints the user, database and client address of the terminated session.`,
 			Args: func(cmd *cobra.Command, args []string) error {
 				if err := exactArgs("SESSION")(cmd, args); err != nil {
 					return err
@@ -66,10 +73,15 @@ or without. The answer says whose it was.`,
 		c.profileCommand(),
 		{
 			Use:   "reload",
-			Short: "Have the asked member read its configuration file again",
-			Long: `Have the pgproxy that is asked read its configuration file, its HBA file and password files
-again, as SIGHUP does. A file with a fault changes nothing. The answer names the keys that
-have changed and those that count only after a restart.`,
+			Short: "Reload the configuration file of one member",
+			Long: `Make one member reload its configuration file and the HBA, password and certificate files that
+it refers to. SIGHUP does the same. pgproxy also reloads automatically when the configuration
+file itself changes.
+
+The output lists the changed keys, and those that need a restart. A change to the backends takes
+effect when the files of all members contain it.
+
+If a file has an error, the old configuration stays in effect and the exit status is 1.`,
 			Args: exactArgs(),
 			RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, _ []string) (string, error) {
 				return client.Reload(ctx)
@@ -77,10 +89,12 @@ have changed and those that count only after a restart.`,
 		},
 		{
 			Use:   "stop",
-			Short: "Stop the asked member in good order",
-			Long: `Stop the pgproxy that is asked: its addresses move to another member, its clients are told
-to leave between their transactions, and leadership is handed over. The PostgreSQL server of
-its host runs on.`,
+			Short: "Shut down one member gracefully",
+			Long: `Shut down one pgproxy process gracefully, as SIGTERM does. Its virtual IPs move to another
+member, its clients are disconnected between transactions, and it hands over leadership. The
+PostgreSQL server on its host keeps running.
+
+The command returns as soon as the shutdown has begun.`,
 			Args: exactArgs(),
 			RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, _ []string) (string, error) {
 				return client.Stop(ctx)
@@ -96,7 +110,7 @@ func sessionID(text string) (member string, id uint64, err error) {
 		member, number = text[:i], text[i+1:]
 	}
 	if id, err = strconv.ParseUint(number, 10, 64); err != nil {
-		return "", 0, usage("%q is not the number of a session", text)
+		return "", 0, usage("%q is not a session ID; see pgproxy sessions", text)
 	}
 	return member, id, nil
 }
@@ -128,25 +142,30 @@ func (c *console) watchdogCommand() *cobra.Command {
 	witness := false
 	add := &cobra.Command{
 		Use:   "add NAME ADDRESS",
-		Short: "Add a member",
-		Long: `Add a voter to the watchdog. NAME and ADDRESS (host:port) are the name and watchdog.listen
-of its configuration file. Write it into the other members' files too.`,
+		Short: "Add a member to the cluster",
+		Long: `Add a voting member to the cluster. NAME and ADDRESS (host:port) must match name and
+watchdog.listen in the new member's configuration file.
+
+Also add the member to watchdog.members in the configuration files of the other members.`,
 		Example: "  pgproxy watchdog add h4 10.77.0.14:9000",
 		Args:    exactArgs("NAME", "ADDRESS"),
 		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
 			return client.AddMember(ctx, args[0], args[1], witness)
 		}),
 	}
-	add.Flags().BoolVar(&witness, "witness", false, "it votes and probes, and never holds an address")
+	add.Flags().BoolVar(&witness, "witness", false, "add a witness, which votes and probes but serves no clients and holds no virtual IP")
 	remove := &cobra.Command{
 		Use:   "remove NAME",
-		Short: "Remove a member",
-		Long: `Remove a member from the watchdog, for good. Stop it first when it still runs. Take it out
-of the other members' files too.`,
+		Short: "Remove a member from the cluster",
+		Long: `Permanently remove a member from the cluster, for example when you retire its host. If the
+member is still running, stop it first. The majority is then counted among the remaining
+members.
+
+Also remove the member from watchdog.members in the configuration files of the other members.`,
 		Args: exactArgs("NAME"),
 		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
 			if err := c.prompt.confirm(func() string {
-				return printable(fmt.Sprintf("Remove member %s for good? It votes no more, and a majority is one of those that are left.", args[0]))
+				return printable(fmt.Sprintf("Permanently remove member %s? The majority will be counted among the remaining members.", args[0]))
 			}); err != nil {
 				return "", err
 			}
@@ -155,7 +174,16 @@ of the other members' files too.`,
 	}
 	watchdog := &cobra.Command{
 		Use:   "watchdog",
-		Short: "Show the members, or add or remove one",
+		Short: "Show the members of the cluster, or add or remove one",
+		Long: `Show the leader, whether there is a quorum, and one row for each pgproxy member.
+
+Columns:
+  STATE           leader, follower, joining, lost or "not a member"; unknown without a leader
+  KIND            member, or witness (votes, but serves no clients)
+  ADDRESSES HELD  virtual IPs that are assigned to the member
+  CONFIGURATION   "same", or how the member's file differs from the cluster state
+
+Use the subcommands add and remove to change the membership.`,
 		Args:  exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return runQuery(cmd.Context(), c, (*pcp.Client).Watchdog, watchdogTable)
@@ -168,14 +196,17 @@ of the other members' files too.`,
 func (c *console) adoptCommand() *cobra.Command {
 	return c.confirmable(&cobra.Command{
 		Use:   "adopt NODE",
-		Short: "Take the data of a server for the whole cluster, after a major upgrade",
-		Long: `Accept the system identifier of NODE, which runs as a primary, as the cluster's: pg_upgrade and a
-restored dump make another one. All other servers are copied from it, and their data of before is
-removed when they stream. It is refused while another server is the primary.`,
+		Short: "Make one server's data the cluster's data after a major upgrade",
+		Long: `Accept NODE, which must be running as a primary, as the primary of the cluster even though its
+system identifier has changed. Use this command after pg_upgrade or after restoring a dump, both
+of which create a new system identifier.
+
+All other servers are rebuilt from NODE. Their old data is deleted when the rebuilt servers are
+streaming. The command is rejected while another server is the primary.`,
 		Args: exactArgs("NODE"),
 		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
 			if err := c.prompt.confirm(func() string {
-				return printable(fmt.Sprintf("Take the data of %s for the whole cluster? That of all other servers is removed when their copies are there.", args[0]))
+				return printable(fmt.Sprintf("Use the data of %s for the whole cluster? All other servers will be rebuilt from it and their old data deleted.", args[0]))
 			}); err != nil {
 				return "", err
 			}
@@ -187,16 +218,23 @@ removed when they stream. It is refused while another server is the primary.`,
 func (c *console) vipCommand() *cobra.Command {
 	vip := &cobra.Command{
 		Use:   "vip",
-		Short: "Move a virtual address to another member",
+		Short: "Manage the virtual IPs",
+		Long: `Manage the virtual IPs. Use "pgproxy vip move" to move one to another member, and "pgproxy
+watchdog" to see which member holds each one.`,
 		Args:  cobra.ArbitraryArgs,
 		RunE: func(_ *cobra.Command, _ []string) error {
-			return usage("want vip move ADDRESS MEMBER; watchdog shows who holds which")
+			return usage("usage: vip move ADDRESS MEMBER; pgproxy watchdog shows which member holds each virtual IP")
 		},
 	}
 	vip.AddCommand(&cobra.Command{
 		Use:     "move ADDRESS MEMBER",
-		Short:   "Move a virtual address to another member",
-		Long:    "Move a virtual address, with or without the length of its prefix, to a member. It stays\nthere until that member cannot hold it any more.",
+		Short: "Move a virtual IP to another member",
+		Long: `Move a virtual IP to MEMBER, for example before maintenance on the host that holds it. Clients
+that are connected through this IP must reconnect. ADDRESS may be given with or without its
+prefix length.
+
+The IP stays on MEMBER until that member can no longer hold it. A virtual IP for replication
+cannot be moved, because it always follows the primary.`,
 		Example: "  pgproxy vip move 10.77.0.100 h2",
 		Args:    exactArgs("ADDRESS", "MEMBER"),
 		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
@@ -212,20 +250,25 @@ func (c *console) promoteCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "promote NODE",
 		Aliases: []string{"switchover"},
-		Short:   "Make a standby the primary and the primary a standby (switchover)",
-		Long: `Make NODE the primary: statements are queued, the old primary is stopped cleanly, NODE is
-promoted when it has everything, and the old primary follows it. Nothing acknowledged is
-lost. When NODE does not get everything in time, the old primary is started again and the
-command fails. It shows each step and returns when all servers follow; Ctrl-C ends only the waiting.
+		Short: "Make a standby the primary (switchover)",
+		Long: `Perform a switchover to NODE, for example before maintenance on the primary's host. pgproxy
+queues new statements, shuts down the old primary cleanly, promotes NODE when it has received
+all WAL, and makes the old primary a standby. No acknowledged commit is lost. If NODE does not
+receive all WAL in time, the old primary is restarted and the command fails.
 
-Transactions have hold.drain (1 s) to come to their end; the command names those that have run for
-longer already. Sessions on NODE that its replay waits for are named, too, and are ended. With
---wait it begins when no transaction runs, and changes nothing when that takes too long.
+Running transactions have hold.drain (default 1s) to finish and are then aborted. The command
+lists those that have already run for a second or more. With --wait it waits for them first, and
+changes nothing if they do not finish in time. Sessions on NODE that block WAL replay are listed
+and terminated.
 
-With failover.synchronous, or with one disk on two hosts, a lost primary may be the only one
-that has what was committed last. Then nobody takes its place until it is back. --accept-loss
-has NODE do so, and gives those commits up. Only this order has a standby take the place of a
-server on two hosts.`,
+With failover.synchronous or a DRBD disk, a lost primary may be the only server that has the
+latest commits. pgproxy then waits for it instead of failing over. Use --accept-loss to promote
+NODE anyway and discard those commits. This is also the only way for a streaming standby to
+replace a server on a DRBD disk.
+
+The command prints each step. It returns when the other servers stream from NODE, or at most a
+minute after the promotion. Ctrl-C stops the waiting, but not a switchover that has started. The
+exit status is 0 if NODE has become the primary, and 1 if the command failed or was interrupted.`,
 		Example: "  pgproxy promote h2 --wait 5m",
 		Args:    exactArgs("NODE"),
 		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
@@ -240,10 +283,10 @@ server on two hosts.`,
 			}
 			if acceptLoss {
 				if wait != 0 {
-					return "", usage("--wait and --accept-loss exclude each other")
+					return "", usage("--wait cannot be combined with --accept-loss")
 				}
 				if err := c.prompt.confirm(func() string {
-					return printable("Make " + args[0] + " the primary, and give up the commits that only the lost one has?")
+					return printable("Make " + args[0] + " the primary and discard the commits that exist only on the lost primary?")
 				}); err != nil {
 					return "", err
 				}
@@ -257,21 +300,25 @@ server on two hosts.`,
 			return sentence, explainInterruption(ctx, err, "the switchover")
 		}),
 	}
-	cmd.Flags().DurationVar(&wait, "wait", 0, "wait that long for the transactions that run on the primary, and begin then")
-	cmd.Flags().BoolVar(&acceptLoss, "accept-loss", false, "where the primary is lost: take over without commits that only it has")
+	cmd.Flags().DurationVar(&wait, "wait", 0, "wait up to this long for running transactions before starting the switchover")
+	cmd.Flags().BoolVar(&acceptLoss, "accept-loss", false, "replace a lost primary and discard the commits that exist only on it")
 	return c.confirmable(cmd)
 }
 
 func (c *console) failoverCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "failover [on|off]",
-		Short: "Switch failover on or off, or say which it is",
-		Long: `With failover off the cluster does not replace a lost primary. What is under way goes on,
-and promote still works. The setting holds for all members, until it is changed again.`,
+		Short: "Enable, disable or show automatic failover",
+		Long: `Enable or disable automatic failover, or show the current setting if there is no argument. While
+failover is off, pgproxy does not replace a lost primary. A failover that is already in progress
+continues, and "pgproxy promote" still works.
+
+The setting applies to all members and lasts until you change it. This command does not start a
+failover. To change the primary, use "pgproxy promote".`,
 		ValidArgs: []string{"on", "off"},
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 && args[0] != "on" && args[0] != "off" {
-				return usage("%q, want on or off; promote NODE makes a server the primary", args[0])
+				return usage("invalid argument %q: use on or off; to change the primary, use promote NODE", args[0])
 			}
 			return exactArgs(args[:min(len(args), 1)]...)(cmd, args)
 		},
@@ -287,17 +334,21 @@ and promote still works. The setting holds for all members, until it is changed 
 
 // addForFlag adds the --for flag, which sets the planned duration of a detach or pause.
 func addForFlag(cmd *cobra.Command, expected *time.Duration) {
-	cmd.Flags().DurationVar(expected, "for", 0, "how long it should last, such as 2h: it ends by an order only, and later status counts it as a problem (default 1h)")
+	cmd.Flags().DurationVar(expected, "for", 0, "planned duration, after which status reports a problem; nothing is undone automatically (default 1h)")
 }
 
 func (c *console) detachCommand() *cobra.Command {
 	var expected time.Duration
 	cmd := &cobra.Command{
 		Use:   "detach NODE",
-		Short: "Take a standby out of use, for maintenance",
-		Long: `Take a standby out of use until attach: it gets no reads and is no candidate. The server
-itself runs on. The primary cannot be detached: promote another server first. Where a failover
-waits for a server that is lost, detach gives that up, with all that it alone had.`,
+		Short: "Take a standby out of service for maintenance",
+		Long: `Take a standby out of service until you run "pgproxy attach". A detached server receives no
+reads and is never promoted. PostgreSQL itself keeps running.
+
+A running primary cannot be detached. Promote another server first.
+
+If a failover is waiting for a lost server, detaching that server lets the failover proceed.
+Commits that exist only on that server are lost.`,
 		Example: "  pgproxy detach h3 --for 2h",
 		Args:    exactArgs("NODE"),
 		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
@@ -312,13 +363,16 @@ func (c *console) pauseCommand() *cobra.Command {
 	var wait, expected time.Duration
 	cmd := &cobra.Command{
 		Use:   "pause",
-		Short: "Let nothing new begin on the primary, on any member, until resume",
-		Long: `Have statements and transactions that need the primary wait, on every member. What runs
-there goes on, and so do reads on standbys. Clients can connect. A statement that has
-waited for hold.timeout is answered 57P03. A failover during a pause works.
+		Short: "Queue new statements for the primary until resume",
+		Long: `Queue new statements and transactions for the primary on all members, for example during a short
+maintenance. Running transactions and reads on standbys continue, clients can still connect, and
+failover still works. A statement that has waited for hold.timeout fails with SQLSTATE 57P03.
+"pgproxy resume" ends the pause.
 
-The command returns when the pause is in force on all members and says how many transactions
-still run on the primary, and through whom; with --wait it returns when none does.`,
+The command returns when the pause is in effect on all members, and reports how many
+transactions are still running on the primary through each member. With --wait it also waits for
+these transactions. If some remain after that time, the exit status is 1 and the pause stays in
+effect.`,
 		Example: "  pgproxy pause --wait 30s",
 		Args:    exactArgs(),
 		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, _ []string) (string, error) {
@@ -327,14 +381,14 @@ still run on the primary, and through whom; with --wait it returns when none doe
 			}
 			sentence, err := client.Pause(ctx, wait, expected, func(running []pcp.Session) error {
 				if !c.json() {
-					fmt.Fprint(c.notes, "still on the primary:\n"+runningLines(running))
+					fmt.Fprint(c.notes, "still running on the primary:\n"+runningLines(running))
 				}
 				return nil
 			})
 			return sentence, explainInterruption(ctx, err, "the pause")
 		}),
 	}
-	cmd.Flags().DurationVar(&wait, "wait", 0, "wait that long for the transactions that run; exit 1 when some still do")
+	cmd.Flags().DurationVar(&wait, "wait", 0, "wait up to this long for running transactions; exit with 1 if some remain")
 	addForFlag(cmd, &expected)
 	return cmd
 }
@@ -357,9 +411,10 @@ func (c *console) profileCommand() *cobra.Command {
 	var length time.Duration
 	cmd := &cobra.Command{
 		Use:   "profile FILE",
-		Short: "Write what the processor time of the asked member goes into",
-		Long: `Watch for some seconds where the pgproxy that is asked spends its processor time, which
-costs it a few percent, and write the profile into FILE, for go tool pprof.`,
+		Short: "Write a CPU profile of one member to a file",
+		Long: `Record a CPU profile of one member and write it to FILE, in the format of "go tool pprof". Use
+it to find out why pgproxy uses a lot of CPU time. Profiling adds a few percent of CPU load. A
+member can record only one profile at a time.`,
 		Example: "  pgproxy profile --for 30s cpu.pprof\n  go tool pprof -top cpu.pprof",
 		Args:    exactArgs("FILE"),
 		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
@@ -374,7 +429,7 @@ costs it a few percent, and write the profile into FILE, for go tool pprof.`,
 			})
 		}),
 	}
-	cmd.Flags().DurationVar(&length, "for", 10*time.Second, "how long to watch")
+	cmd.Flags().DurationVar(&length, "for", 10*time.Second, "duration of the profile, at most 10m")
 	return cmd
 }
 
@@ -383,11 +438,16 @@ func (c *console) recoverCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "recover NODE",
 		Aliases: []string{"reinit"},
-		Short:   "Rebuild a server as a standby, by a base backup from the primary",
-		Long: `Rebuild the server of NODE with pg_basebackup from the primary. The new data directory is
-made beside the old one, which is removed only when the new standby streams. The
-configuration files of the server are kept. The command shows how far it is and waits for
-the end; Ctrl-C ends only the waiting.`,
+		Short: "Rebuild a server as a standby from a new base backup",
+		Long: `Rebuild NODE as a standby, using pg_basebackup from the primary. Use this command if the
+server's data directory is lost or damaged, or if "pgproxy status" tells you to.
+
+The new data directory is created next to the old one, which is deleted only when the new
+standby is streaming. The server's configuration files are kept.
+
+The command shows the progress and waits for the result. Ctrl-C stops the waiting, but not the
+rebuild. The exit status is 0 if the server was rebuilt, and 1 if the command failed or was
+interrupted.`,
 		Args: exactArgs("NODE"),
 		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
 			if err := c.prompt.confirm(func() string { return recoverPrompt(ctx, client, args[0]) }); err != nil {
@@ -398,10 +458,10 @@ the end; Ctrl-C ends only the waiting.`,
 			if err := bar.end(); err != nil {
 				return "", err
 			}
-			return sentence, explainInterruption(ctx, err, "the recovery")
+			return sentence, explainInterruption(ctx, err, "the rebuild")
 		}),
 	}
-	cmd.Flags().BoolVar(&inPlace, "in-place", false, "remove the old data first: where there is no room for both, or the directory is a mount point")
+	cmd.Flags().BoolVar(&inPlace, "in-place", false, "delete the old data first; use this if disk space is short or the data directory is a mount point")
 	return c.confirmable(cmd)
 }
 
@@ -412,9 +472,9 @@ func explainInterruption(ctx context.Context, err error, what string) error {
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
-		return fmt.Errorf("interrupted: %s goes on if it had begun; events --follow shows how", what)
+		return fmt.Errorf("interrupted: %s continues if it had started; see pgproxy events --follow", what)
 	case errors.Is(err, pcp.ErrInterrupted):
-		return fmt.Errorf("%w: %s goes on if it had begun; events --follow shows how", err, what)
+		return fmt.Errorf("%w: %s continues if it had started; see pgproxy events --follow", err, what)
 	}
 	return err
 }

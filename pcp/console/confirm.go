@@ -30,7 +30,7 @@ var errNotConfirmed = errors.New("nothing was changed")
 
 // confirmable adds the --yes flag to cmd and returns cmd.
 func (c *console) confirmable(cmd *cobra.Command) *cobra.Command {
-	cmd.Flags().BoolVarP(&c.prompt.yes, "yes", "y", false, "do not ask; nobody is asked without a terminal")
+	cmd.Flags().BoolVarP(&c.prompt.yes, "yes", "y", false, "skip the confirmation prompt, which appears only on a terminal")
 	return cmd
 }
 
@@ -84,7 +84,7 @@ func recoverPrompt(ctx context.Context, client *pcp.Client, node string) string 
 	if is == "" {
 		return ""
 	}
-	return printable(fmt.Sprintf("%s is %s. Replace its data by a new copy of %s?", node, is, primary))
+	return printable(fmt.Sprintf("%s is %s. Replace its data with a new base backup from %s?", node, is, primary))
 }
 
 // promotePrompt returns the confirmation prompt for a switchover to node. Unless waits is true, the prompt
@@ -107,7 +107,7 @@ func promotePrompt(ctx context.Context, client *pcp.Client, node string, waits b
 	sessions, _ := client.Sessions(ctx) // a partial list is good enough for the prompt
 	long := slices.DeleteFunc(sessions, func(s pcp.Session) bool { return s.OnPrimary(primary) < time.Second })
 	if len(long) > 0 && !waits {
-		text = "These transactions end unless they are done in time; --wait 5m waits for them:\n" + runningLines(long)
+		text = "These transactions will be aborted unless they finish in time (use --wait 5m to wait for them):\n" + runningLines(long)
 	}
 	return text + printable(fmt.Sprintf("Make %s the primary instead of %s?", node, primary))
 }

@@ -30,12 +30,12 @@ const (
 
 func (c *console) flags(root *cobra.Command) {
 	f := root.PersistentFlags()
-	f.StringVar(&c.target.Socket, "socket", pcp.DefaultSocket, "Unix socket of the member on this host (pcp.unix_socket)")
-	f.StringVar(&c.target.Host, "host", "", "ask the member on this host over TLS; default with --port: localhost")
-	f.IntVar(&c.target.Port, "port", pcp.DefaultPort, "port of --host (pcp.listen)")
-	f.StringVar(&c.target.SecretFile, "secret-file", pcp.DefaultSecretFile, "with --host: file with the members' secret (watchdog.secret_file)")
-	f.StringVar(&c.target.TokenFile, "token-file", "", "with --host: file with the operators' token (pcp.token_file), instead of the secret")
-	f.StringVarP(&c.format, "output", "o", formatTable, "table or json")
+	f.StringVar(&c.target.Socket, "socket", pcp.DefaultSocket, "Unix socket of the local member (pcp.unix_socket)")
+	f.StringVar(&c.target.Host, "host", "", "connect to the member on this host over TLS (localhost if only --port is given)")
+	f.IntVar(&c.target.Port, "port", pcp.DefaultPort, "TCP port of the member (pcp.listen)")
+	f.StringVar(&c.target.SecretFile, "secret-file", pcp.DefaultSecretFile, "file with the members' secret (watchdog.secret_file), for use with --host")
+	f.StringVar(&c.target.TokenFile, "token-file", "", "file with the operator token (pcp.token_file), for use with --host instead of the secret")
+	f.StringVarP(&c.format, "output", "o", formatTable, "output format: table or json")
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		c.program, c.notes = cmd.Root().Name(), cmd.ErrOrStderr()
 		c.prompt = newConfirmer(cmd.InOrStdin(), c.notes, c.prompt.yes)
@@ -49,7 +49,7 @@ func (c *console) checkFlags(given func(flag string) bool) error {
 	if socket, host := os.Getenv("PGPROXY_SOCKET"), os.Getenv("PGPROXY_HOST"); !given("socket") && !given("host") {
 		switch {
 		case socket != "" && host != "" && !remote:
-			return usage("PGPROXY_SOCKET and PGPROXY_HOST are both set; which one is meant?")
+			return usage("PGPROXY_SOCKET and PGPROXY_HOST are both set; unset one, or use --socket or --host")
 		case host != "":
 			c.target.Host, remote = host, true
 		case socket != "":
@@ -58,17 +58,17 @@ func (c *console) checkFlags(given func(flag string) bool) error {
 	}
 	switch {
 	case c.format != formatTable && c.format != formatJSON:
-		return usage("output %q, want table or json", c.format)
+		return usage("invalid output format %q: use table or json", c.format)
 	case remote && given("socket"):
-		return usage("--socket is this host's; --host and --port go without it")
+		return usage("--socket cannot be combined with --host or --port")
 	case given("secret-file") && given("token-file"):
-		return usage("--secret-file and --token-file exclude each other")
+		return usage("--secret-file cannot be combined with --token-file")
 	case !remote && (given("secret-file") || given("token-file")):
-		return usage("--secret-file and --token-file belong to --host")
+		return usage("--secret-file and --token-file require --host or --port")
 	case given("host") && c.target.Host == "" || given("socket") && c.target.Socket == "":
 		return usage("--host and --socket must not be empty")
 	case c.target.Port < 1 || c.target.Port > 65535:
-		return usage("port %d, want 1 to 65535", c.target.Port)
+		return usage("invalid port %d: must be 1 to 65535", c.target.Port)
 	}
 	if remote {
 		c.target.Socket = ""

@@ -52,7 +52,7 @@ func (f eventFilter) checkNode(ctx context.Context, client *pcp.Client, all []pc
 	if len(names) == 0 || slices.Contains(names, f.node) {
 		return nil
 	}
-	return fmt.Errorf("no server %q; there are %s", f.node, strings.Join(names, ", "))
+	return fmt.Errorf("unknown server %q; the servers are %s", f.node, strings.Join(names, ", "))
 }
 
 func (c *console) eventsCommand() *cobra.Command {
@@ -60,9 +60,13 @@ func (c *console) eventsCommand() *cobra.Command {
 	follow := false
 	cmd := &cobra.Command{
 		Use:   "events [NODE]",
-		Short: "Show what has happened and why, oldest first",
-		Long: `Show the last hundred events, or those of one server. They are the same on every member. With
--o json each has kind, node, reason and by (who ordered it) as fields.`,
+		Short: "Show recent cluster events, oldest first",
+		Long: `Show the last 100 events of the cluster, such as failovers, status changes and operator
+commands, each with its reason. With NODE, show only the events of that server. All members have
+the same list.
+
+With -o json, each event has the fields kind, node, reason and by (the operator who caused it),
+where they apply.`,
 		Example: "  pgproxy events --since 12h\n  pgproxy events h2 -n 5",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 1 {
@@ -89,9 +93,9 @@ func (c *console) eventsCommand() *cobra.Command {
 			}, eventLines)
 		},
 	}
-	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "go on with what happens, until Ctrl-C; with -o json one event on each line")
-	cmd.Flags().DurationVar(&f.since, "since", 0, "only those of that time until now, such as 12h")
-	cmd.Flags().IntVarP(&f.last, "last", "n", 0, "only the last ones, that many")
+	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep printing new events until Ctrl-C; with -o json, print one event per line")
+	cmd.Flags().DurationVar(&f.since, "since", 0, "show only events newer than this duration, such as 12h")
+	cmd.Flags().IntVarP(&f.last, "last", "n", 0, "show at most this many of the newest events; ignored with --follow")
 	return cmd
 }
 
@@ -136,14 +140,21 @@ func eventLines(events []pcp.Event, _ view) string {
 func (c *console) historyCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "history",
-		Short: "Show how the primary has changed: why, and what it cost",
-		Long: `Show a line for each change of the primary, oldest first, the last fifty.
+		Short: "Show past failovers, switchovers and outages",
+		Long: `Show the last 50 changes of primary and outages, oldest first. Use it to see how long writes
+were unavailable and whether commits were lost. A row with the same server in FROM and TO is an
+outage after which that server remained the primary.
 
-NO WRITES is for how long nobody took writes, from the first question that the old primary left
-unanswered, or from the order, until the new one took them. LOST are the committed transactions
-that the new one did not get, and the log that is discarded with them. Where that is unknown, as
-until the old primary is back, a line below says why. A change from a server to itself is an
-interruption.`,
+Columns:
+  WHEN       time at which writes were possible again
+  TL         timeline of the new primary
+  NO WRITES  duration of the outage, from the old primary's first missed response or from the
+             operator's command until the new primary accepted writes
+  LOST       committed transactions that the new primary did not receive, and the amount
+             of WAL that was discarded
+
+The loss is usually unknown until the old primary is back. A line below the table then gives the
+reason.`,
 		Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return runQuery(cmd.Context(), c, (*pcp.Client).History, historyTable)
@@ -159,7 +170,7 @@ func changeReason(c pcp.Change) string {
 	case c.Reason != "":
 		return c.Kind + ": " + pcp.Brief(c.Reason)
 	}
-	return "it was found"
+	return "detected as the primary"
 }
 
 func historyTable(changes []pcp.Change, v view) string {
@@ -176,7 +187,7 @@ func historyTable(changes []pcp.Change, v view) string {
 	for i, c := range changes {
 		lost, pause := "unknown", "unknown"
 		if c.From != "" && c.Unknown != "" {
-			unknown += fmt.Sprintf("what the change of %s has lost is unknown: %s\n", timestamp(c.At), printable(c.Unknown))
+			unknown += fmt.Sprintf("data loss for the change at %s is unknown: %s\n", timestamp(c.At), printable(c.Unknown))
 		}
 		if l := c.Lost; l != nil && l.Transactions == 0 {
 			lost = "nothing"

@@ -54,7 +54,7 @@ func findNode(ctx context.Context, client *pcp.Client, id string) (pcp.Node, err
 		i = number
 	}
 	if i < 0 {
-		return pcp.Node{}, usage("no node %q; there are 0 to %d, and nodes shows their names", id, len(nodes)-1)
+		return pcp.Node{}, usage("unknown node %q; use a number from 0 to %d, or a name from pgproxy nodes", id, len(nodes)-1)
 	}
 	return nodes[i], nil
 }

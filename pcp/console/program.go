@@ -89,19 +89,22 @@ func (e usageError) Unwrap() error { return e.error }
 
 func usage(format string, args ...any) error { return usageError{fmt.Errorf(format, args...)} }
 
-const rootHelp = `Show what a running pgproxy knows about its cluster, and give it orders.
+const rootHelp = `Query and control a running pgproxy cluster.
 
-Any member may be asked: what is ordered is forwarded to the leader, and what the others know is
-asked for. health, profile, reload and stop are about the member that is asked.
+You can connect to any member. It forwards commands to the leader and collects data from the
+other members. Only health, profile, reload and stop apply to the one member that you connect
+to.
 
-Without flags the member on this host is asked, on its Unix socket, which serves root
-and the user that pgproxy runs as. PGPROXY_SOCKET and PGPROXY_HOST stand for --socket
-and --host. With --host or --port it is asked over TLS, where
-both sides prove that they have the same secret: --secret-file names the members' own
-(watchdog.secret_file), --token-file one for operators only (pcp.token_file).
+By default, the commands connect to the member on this host through its Unix socket, which
+accepts root and the user that pgproxy runs as. With --host or --port they connect over TLS, and
+both sides must have the same secret: either the members' secret (--secret-file,
+watchdog.secret_file) or the operator token (--token-file, pcp.token_file). The environment
+variables PGPROXY_SOCKET and PGPROXY_HOST set defaults for --socket and --host.
 
-Exit status: 0 done, 1 not done (one line on standard error says why), 2 the command
-line cannot be understood.`
+Exit status, unless the help of a command says otherwise:
+  0  success
+  1  failure; the reason is printed on standard error
+  2  invalid command line`
 
 const rootExample = `  pgproxy nodes --watch
   pgproxy promote h2
@@ -113,8 +116,8 @@ func newRootCommand(program, version string, stdout io.Writer) *cobra.Command {
 	root := &cobra.Command{
 		Use:           program,
 		Version:       buildversion.Text(version),
-		Short:         "The operator's command line of pgproxy",
-		Long:          rootHelp,
+		Short: "Query and control a running pgproxy",
+		Long: rootHelp,
 		Example:       rootExample,
 		SilenceErrors: true, // reportError prints errors
 		SilenceUsage:  true,
@@ -124,15 +127,15 @@ func newRootCommand(program, version string, stdout io.Writer) *cobra.Command {
 				if err := cmd.Help(); err != nil {
 					return fmt.Errorf("print help: %w", err)
 				}
-				return usage("no command; %s --help lists them", program)
+				return usage("no command given; see %s --help", program)
 			}
 			if ours := OurWord(args[0]); ours != "" {
-				return usage("unknown command %q; here it is %s", args[0], ours)
+				return usage("unknown command %q; pgproxy equivalent: %s", args[0], ours)
 			}
 			if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
 				return usage("unknown command %q; did you mean %s?", args[0], near[0])
 			}
-			return usage("unknown command %q; %s --help lists them", args[0], program)
+			return usage("unknown command %q; see %s --help", args[0], program)
 		},
 	}
 	root.SetVersionTemplate("{{.Version}}\n")
@@ -140,7 +143,7 @@ func newRootCommand(program, version string, stdout io.Writer) *cobra.Command {
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		// Users of pgpool-II's tools and psql type -p and -U out of habit.
 		if strings.Contains(err.Error(), "'p'") || strings.Contains(err.Error(), "'U'") {
-			return usage("%w; --host and --port say whom to ask, and there is no user", err)
+			return usage("%w; use --host and --port to select a member; no user name is needed", err)
 		}
 		return usage("%w; see %s --help", err, cmd.CommandPath())
 	})
@@ -163,6 +166,7 @@ func newRootCommand(program, version string, stdout io.Writer) *cobra.Command {
 		root.AddCommand(&cobra.Command{
 			Use:   "version",
 			Short: "Print the version, the commit and the Go version",
+			Long: `Print the version of this binary, the commit that it was built from, and the Go version.`,
 			Args:  exactArgs(),
 			RunE:  func(*cobra.Command, []string) error { return c.print(root.Version + "\n") },
 		})
@@ -172,11 +176,11 @@ func newRootCommand(program, version string, stdout io.Writer) *cobra.Command {
 
 // foreignCommands maps commands of PgBouncer, pgpool-II and Patroni to a hint about the pgproxy equivalent.
 var foreignCommands = map[string]string{
-	"show": "a command of its own, such as pools or sessions", "clients": "sessions", "servers": "nodes", "databases": "pools",
+	"show": "separate commands, such as pools or sessions", "clients": "sessions", "servers": "nodes", "databases": "pools",
 	"stats": "pools", "lists": "pools", "wait": "pause --wait 30s", "enable": "failover on", "disable": "failover off",
 	"members": "watchdog", "leader": "status", "cluster": "status", "info": "status", "log": "events", "topology": "nodes", "restart": "detach NODE, pg_ctl restart, attach NODE", "reconnect": "kill SESSION",
-	"node_count": "nodes", "proc_count": "sessions", "pool_status": "check, which says how the file differs from what runs",
-	"invalidate_query_cache": "not needed: there is no cache of results", "log_rotate": "not needed: the journal has the log",
+	"node_count": "nodes", "proc_count": "sessions", "pool_status": "check, which compares the file with the active configuration",
+	"invalidate_query_cache": "none, because there is no query cache", "log_rotate": "none, because the log goes to standard error",
 }
 
 // OurWord returns a hint about the pgproxy equivalent of a PgBouncer, pgpool-II or Patroni command, or "" if

@@ -125,33 +125,33 @@ func TestUsage(t *testing.T) {
 		args []string
 		want string
 	}{
-		{[]string{"SHOW", "pools"}, `unknown command "SHOW"; here it is a command of its own, such as pools or sessions`},
-		{[]string{"frobnicate"}, `unknown command "frobnicate"; pgproxy-pcp --help lists them`},
+		{[]string{"SHOW", "pools"}, `unknown command "SHOW"; pgproxy equivalent: separate commands, such as pools or sessions`},
+		{[]string{"frobnicate"}, `unknown command "frobnicate"; see pgproxy-pcp --help`},
 		{[]string{"nodse"}, `unknown command "nodse"; did you mean nodes?`},
 		{[]string{"--frobnicate"}, "unknown flag: --frobnicate; see pgproxy-pcp --help"},
 		{[]string{"nodes", "h1"}, `unexpected argument "h1"; see pgproxy-pcp nodes --help`},
-		{[]string{"nodes", "-o", "xml"}, `output "xml", want table or json`},
+		{[]string{"nodes", "-o", "xml"}, `invalid output format "xml": use table or json`},
 		{[]string{"attach"}, "NODE is missing; see pgproxy-pcp attach --help"},
 		{[]string{"detach", "h1", "h2"}, `unexpected argument "h2"; see pgproxy-pcp detach --help`},
 		{[]string{"promote"}, "NODE is missing; see pgproxy-pcp promote --help"},
 		{[]string{"recover"}, "NODE is missing; see pgproxy-pcp recover --help"},
-		{[]string{"failover", "h2"}, `"h2", want on or off; promote NODE makes a server the primary`},
-		{[]string{"pcp_log_rotate"}, `unknown command "pcp_log_rotate"; here it is not needed: the journal has the log`},
-		{[]string{"node_count"}, `unknown command "node_count"; here it is nodes`},
-		{[]string{"-p", "9898", "-U", "postgres", "nodes"}, "unknown shorthand flag: 'p' in -p; --host and --port say whom to ask, and there is no user"},
+		{[]string{"failover", "h2"}, `"h2"invalid argument : use on or off; to change the primary, use promote NODE`},
+		{[]string{"pcp_log_rotate"}, `unknown command "pcp_log_rotate"; pgproxy equivalent: none, because the log goes to standard error`},
+		{[]string{"node_count"}, `unknown command "node_count"; pgproxy equivalent: nodes`},
+		{[]string{"-p", "9898", "-U", "postgres", "nodes"}, "unknown shorthand flag: 'p' in -p; use --host and --port to select a member; no user name is needed"},
 		{[]string{"watchdog", "ad", "h4"}, `unexpected argument "ad"; see pgproxy-pcp watchdog --help`},
 		{[]string{"watchdog", "add", "h4"}, "ADDRESS is missing; see pgproxy-pcp watchdog add --help"},
 		{[]string{"watchdog", "remove"}, "NAME is missing; see pgproxy-pcp watchdog remove --help"},
-		{[]string{"vip"}, "want vip move ADDRESS MEMBER; watchdog shows who holds which"},
+		{[]string{"vip"}, "usage: vip move ADDRESS MEMBER; pgproxy watchdog shows which member holds each virtual IP"},
 		{[]string{"vip", "move", "10.77.0.100"}, "MEMBER is missing; see pgproxy-pcp vip move --help"},
 		{[]string{"kill", "-1"}, "unknown shorthand flag: '1' in -1; see pgproxy-pcp kill --help"},
-		{[]string{"kill", "alice"}, `"alice" is not the number of a session`},
-		{[]string{"--socket", "x", "--host", "h1", "nodes"}, "--socket is this host's; --host and --port go without it"},
+		{[]string{"kill", "alice"}, `"alice" is not a session ID; see pgproxy sessions`},
+		{[]string{"--socket", "x", "--host", "h1", "nodes"}, "--socket cannot be combined with --host or --port"},
 		{[]string{"--socket", "", "nodes"}, "--host and --socket must not be empty"},
 		{[]string{"--host", "", "nodes"}, "--host and --socket must not be empty"},
-		{[]string{"--port", "70000", "nodes"}, "port 70000, want 1 to 65535"},
-		{[]string{"--token-file", "x", "nodes"}, "--secret-file and --token-file belong to --host"},
-		{[]string{"--host", "h1", "--secret-file", "x", "--token-file", "y", "nodes"}, "--secret-file and --token-file exclude each other"},
+		{[]string{"--port", "70000", "nodes"}, "invalid port 70000: must be 1 to 65535"},
+		{[]string{"--token-file", "x", "nodes"}, "--secret-file and --token-file require --host or --port"},
+		{[]string{"--host", "h1", "--secret-file", "x", "--token-file", "y", "nodes"}, "--secret-file cannot be combined with --token-file"},
 		{[]string{"pause", "h1"}, `unexpected argument "h1"; see pgproxy-pcp pause --help`},
 	} {
 		status, stdout, stderr := operate(t.Context(), tt.args...)
@@ -238,7 +238,7 @@ func TestPgpoolWords(t *testing.T) {
 			t.Errorf("%s: status %d, %q, %q", args, status, stdout, stderr)
 		}
 	}
-	if status, _, stderr := operate(t.Context(), "--socket", socket, "detach_node", "2"); status != exitUsage || !strings.Contains(stderr, `no node "2"; there are 0 to 1`) {
+	if status, _, stderr := operate(t.Context(), "--socket", socket, "detach_node", "2"); status != exitUsage || !strings.Contains(stderr, `unknown node "2"; valid node IDs are 0 to 1`) {
 		t.Errorf("a node that is not there: status %d, %q", status, stderr)
 	}
 }
@@ -269,7 +269,7 @@ func TestFailures(t *testing.T) {
 	socket := fakeAPI{
 		"POST /v1/detach":     respondError(`h1 is the primary`),
 		"POST /v1/attach":     respondError(`two\nlines`),
-		"POST /v1/recover":    respondWith(`{"error":"the recovery of h2 has failed: no space left on device"}`),
+		"POST /v1/recover":    respondWith(`{"error":"the rebuild of h2 failed: no space left on device"}`),
 		"POST /v1/promote":    respondWith(`{}`),
 		"GET /v1/health":      respondWith(`<html>`),
 		"GET /v1/events":      respondWith(`[{"backend":"old","text":"removed"}]`),
@@ -279,13 +279,13 @@ func TestFailures(t *testing.T) {
 	for _, tt := range []struct{ args, want string }{
 		{"detach h1", "h1 is the primary"},
 		{"attach h1", "two lines"},
-		{"recover h2", "the recovery of h2 has failed: no space left on device"},
-		{"promote h2", "the connection to pgproxy has ended: the switchover goes on if it had begun; events --follow shows how"},
-		{"health", "the answer of " + socket + " cannot be understood: invalid character '<' looking for beginning of value"},
+		{"recover h2", "the rebuild of h2 failed: no space left on device"},
+		{"promote h2", "the connection to pgproxy has ended: the switchover continues if it had started; see pgproxy events --follow"},
+		{"health", "invalid response from " + socket + ": invalid character '<' looking for beginning of value"},
 		{"pools", socket + " answers 502 Bad Gateway"},
 		{"sessions", "unknown request GET /v1/sessions?all=1"},
-		{"events h9", `no server "h9"; there are h1, h2`},
-		{"events h9 --follow", `no server "h9"; there are h1, h2`},
+		{"events h9", `unknown server "h9"; the servers are h1, h2`},
+		{"events h9 --follow", `unknown server "h9"; the servers are h1, h2`},
 	} {
 		status, stdout, stderr := operate(t.Context(), append([]string{"--socket", socket}, strings.Fields(tt.args)...)...)
 		if status != exitFailure || stdout != "" || stderr != "pgproxy-pcp: "+tt.want+"\n" {
@@ -310,7 +310,7 @@ func TestCutOff(t *testing.T) {
 		w.Header().Set("Pgproxy-Cut-Off", `{"member":"h1","since":"2026-03-01T12:00:00Z","primary":"h1","others":["h2","h3"]}`)
 		respondWith(`[{"name":"h1","address":"10.77.0.11:5432","status":"up","role":"unknown","was":"primary"}]`)(w, r)
 	}}.serve(t)
-	const notice = "h1 HAS NO MAJORITY since 2026-03-01 12:00:00 UTC: h1 was the primary then, another one may have been promoted. Ask h2 or h3.\n"
+	const notice = "h1 HAS NO MAJORITY since 2026-03-01 12:00:00 UTC: the last known primary is h1, but another server may have been promoted. Ask h2 or h3.\n"
 	status, stdout, stderr := operate(t.Context(), "--socket", socket, "nodes")
 	if status != exitFailure || stderr != "" || !strings.HasPrefix(stdout, notice+"\nNAME ") {
 		t.Errorf("nodes: status %d, stdout %q, stderr %q", status, stdout, stderr)
@@ -368,9 +368,9 @@ func TestStatus(t *testing.T) {
 			"GET /v1/health": respondWith("[" + healthy + `,{"name":"h2","status":"up","alive":true,"ready":true}]`), "GET /v1/watchdog": respondWith(`{"quorum":true}`),
 		}, exitFailure, "\nh2: it does not stream from h1; its log says why\n"},
 		{"a server runs again", fakeAPI{
-			"GET /v1/nodes":  respondWith("[" + healthy + `,{"name":"h2","status":"down","role":"standby","why":"it runs again, and does not stream from h1"}]`),
+			"GET /v1/nodes":  respondWith("[" + healthy + `,{"name":"h2","status":"down","role":"standby","why":"the server is running again, but does not stream from h1"}]`),
 			"GET /v1/health": respondWith("[" + healthy + `,{"name":"h2","status":"down","alive":true,"ready":true}]`), "GET /v1/watchdog": respondWith(`{"quorum":true}`),
-		}, exitFailure, "\nh2: it runs again, and does not stream from h1\n"},
+		}, exitFailure, "\nh2: the server is running again, but does not stream from h1\n"},
 		{"silent", fakeAPI{}, exitUnknown, ""},
 	} {
 		socket := tt.server.serve(t)

@@ -16,18 +16,28 @@ func (c *console) queryCommands() []*cobra.Command {
 	nodes := &cobra.Command{
 		Use:     "nodes",
 		Aliases: []string{"list"},
-		Short:   "Show the servers: status, role, lag",
-		Long: `Show the servers as the cluster has agreed on them (status, role, since), and as the
-asked member sees them (timeline, lag, replication).
+		Short: "Show the status, role and lag of each server",
+		Long: `Show one row for each PostgreSQL server. STATUS, ROLE and SINCE come from the cluster state. The
+timeline, lag and replication state come from the health checks of the member that you query. A
+dash means unknown or not applicable.
 
-status: up, waiting (not seen yet), down, detached (by an operator), quarantine (only an
-operator can judge it, or the asked member alone does not reach it), recovering.
-The primary, the address and what needs a person stand around the table, as status shows them; in a
-pipe they go to standard error. WT is the weight for reads, TL the timeline.
-LAG and AGE are the log that a standby has not replayed and an upper bound of the age
-of what is read there; - stands for what is not known.
-SYNC says whether commits wait for a standby, and with failover.synchronous since when.
-Sessions with synchronous_commit at off or local wait for none.`,
+Columns:
+  STATUS  up, waiting (not confirmed to work yet), down, detached (by an operator),
+          recovering (being rebuilt), or quarantine (an operator must inspect the server,
+          or this member cannot reach it)
+  WT      weight for load balancing
+  TL      timeline
+  LAG     amount of WAL that the standby has not replayed
+  AGE     upper bound on the age of the data that a read on the standby returns
+  STATE   replication state, such as streaming
+  SYNC    whether commits wait for this standby; with failover.synchronous, also since when
+  SINCE   time of the last change of status or role
+
+Sessions with synchronous_commit set to off or local never wait for a standby.
+
+On a terminal, the output is the same as that of "pgproxy status". In a pipe, only the table
+goes to standard output, and any problems go to standard error. If the member has no majority,
+the data may be stale and the exit status is 1.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if isPgpoolAlias(cmd.CalledAs()) && len(args) == 1 {
 				return nil
@@ -49,13 +59,24 @@ Sessions with synchronous_commit at off or local wait for none.`,
 			})
 		},
 	}
-	nodes.Flags().BoolVarP(&watch, "watch", "w", false, "show them again at each change, until Ctrl-C; with -o json one array on each line")
+	nodes.Flags().BoolVarP(&watch, "watch", "w", false, "refresh after each change until Ctrl-C; with -o json, print one array per line")
 	return []*cobra.Command{
 		c.statusCommand(),
 		nodes,
 		{
 			Use:   "health",
-			Short: "Show the health checks of the asked member and what the agents report",
+			Short: "Show health check results and agent reports",
+			Long: `Show the results of one member's health checks for each server, and what the server's agent
+reports. Use it to find out why a server is down or slow. Errors and running agent tasks are
+listed below the table.
+
+Columns:
+  LSN          WAL position at the last probe
+  TOOK         duration of the last probe
+  CHECKS       number of health checks by this member
+  FAILED       number of failed health checks
+  LAST FAILED  time of the last failed health check
+  AGENT        state of the server according to its agent`,
 			Args:  exactArgs(),
 			RunE: func(cmd *cobra.Command, _ []string) error {
 				return runQuery(cmd.Context(), c, (*pcp.Client).Health, healthTable)
@@ -63,7 +84,17 @@ Sessions with synchronous_commit at off or local wait for none.`,
 		},
 		{
 			Use:   "pools",
-			Short: "Show the members' connections to the servers",
+			Short: "Show the connection pools of all members",
+			Long: `Show one row for each pool, that is, for each combination of member, server, database and user.
+Use it to see whether clients are waiting for server connections.
+
+Columns:
+  IDLE     server connections that are free
+  USED     server connections that a session is using
+  WAITING  clients that are waiting for a server connection
+  SIZE     maximum number of server connections; a dash means unlimited
+
+If a member does not respond, its pools are omitted and a warning goes to standard error.`,
 			Args:  exactArgs(),
 			RunE: func(cmd *cobra.Command, _ []string) error {
 				return runQuery(cmd.Context(), c, (*pcp.Client).Pools, poolsTable)
@@ -71,13 +102,21 @@ Sessions with synchronous_commit at off or local wait for none.`,
 		},
 		{
 			Use:   "sessions",
-			Short: "Show the clients of all members, and what they do",
-			Long: `Show the clients of all members, those first that have done the same thing for the longest time.
+			Short: "Show the client sessions of all members",
+			Long: `Show the client sessions of all members. Use it to find slow or blocked statements. Busy
+sessions come first, ordered by how long they have been in their current state.
 
-FOR is how long the state has lasted, or the statement that runs. WAITS FOR says who has to do
-something: client (it does not read its answer), lock, or the server's own word. BACKEND and
-PID are the server process (pg_stat_activity.pid). PIN counts what keeps the connection to the
-primary between transactions. kill takes the ID. In a pipe nothing is shortened.`,
+Columns:
+  ID         session ID, as accepted by "pgproxy kill"
+  BACKEND    servers to which the session has a connection
+  PIN        number of reasons why the session keeps its connection to the primary
+             between transactions; the reasons are listed below the table
+  FOR        time in the current state, or in the running statement
+  WAITS FOR  client (it is not reading its results), lock, or a PostgreSQL wait event
+  PID        server process ID (pg_stat_activity.pid)
+
+On a narrow terminal, values are shortened and some columns are omitted. Output to a pipe is
+complete.`,
 			Args: exactArgs(),
 			RunE: func(cmd *cobra.Command, _ []string) error {
 				return runQuery(cmd.Context(), c, (*pcp.Client).Sessions, sessionsTable)

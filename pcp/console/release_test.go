@@ -53,12 +53,12 @@ func TestMemberOfTheFirstRelease(t *testing.T) {
 		{"sessions", exitOK, "  nightly "},
 		{"events -n 1", exitOK, "h1: up: it answers\n"},
 		{"failover", exitOK, "failover is on\n"},
-		{"history", exitFailure, "the asked member runs an earlier release, which keeps no history; events has the last steps\n"},
+		{"history", exitFailure, "this member runs an earlier release that keeps no history; use pgproxy events instead\n"},
 		{"kill 7", exitOK, "session 7 is ended\n"},
 		{"kill h1/7", exitOK, "session 7 is ended\n"},
-		{"kill h2/7", exitFailure, "h1 runs an earlier release, which ends its own sessions only: ask h2\n"},
+		{"kill h2/7", exitFailure, "h1 runs an earlier release that can terminate only its own sessions; run the command on h2\n"},
 		{"promote h2", exitOK, "h2 is the primary on timeline 2\n"},
-		{"promote h2 --wait 5s", exitFailure, "the asked member runs an earlier release, which waits for no transactions; nothing was changed\n"},
+		{"promote h2 --wait 5s", exitFailure, "this member runs an earlier release that does not support --wait; nothing was changed\n"},
 		{"pause", exitOK, "paused; nothing runs on the primary through h1\n"},
 	} {
 		status, stdout, stderr := operate(t.Context(), strings.Fields(tt.args)...)

@@ -63,11 +63,25 @@ func (t statusProblem) String() string {
 func (c *console) statusCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "status",
-		Short: "Show in short how the cluster is, for people and for monitoring",
-		Long: `Show the primary, who holds the address, the servers, and what needs a person.
+		Short: "Show a summary of the cluster and its problems",
+		Long: `Show the primary, the virtual IPs, the servers, and any problems that need an operator. Run this
+command first if something seems wrong. It is also suitable for monitoring scripts. See "pgproxy
+nodes --help" for the columns of the table.
 
-Exit status: 0 all is well, or pgproxy is at work on it; 1 writes fail, or a person is needed;
-2 the asked member cannot tell.`,
+The first line is a summary. It normally begins with "primary NAME" and can contain these
+markers:
+  NO PRIMARY       there is no primary, or the primary is down
+  WRITES FAIL      clients cannot write
+  COMMITS WAIT     commits are waiting for a synchronous standby
+  failover OFF     an operator has disabled automatic failover
+  PAUSED           an operator has paused the cluster
+  HAS NO MAJORITY  the member is cut off from the others, so its data may be stale
+  CANNOT SERVE     a local error keeps the member from working
+
+Exit status:
+  0  the cluster is healthy, or pgproxy is repairing it without help
+  1  writes fail, or a problem needs an operator
+  2  the state is unknown, because the member is unreachable or has no majority`,
 		Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			client, err := c.client()
@@ -220,7 +234,7 @@ func findProblems(s clusterStatus, health []pcp.Health) (all, notes []statusProb
 	operation := s.Watchdog.Operation
 	switch {
 	case operation != nil && time.Since(operation.Since) > operationGrace:
-		all = append(all, statusProblem{Kind: "operation_late", Reason: "the " + operation.Kind + " does not come to its end; events says what it waits for"})
+		all = append(all, statusProblem{Kind: "operation_late", Reason: "the " + operation.Kind + " is taking longer than expected; see pgproxy events"})
 	case operation == nil && s.Primary == "":
 		all = append(all, statusProblem{Kind: "no_primary", Reason: "there is no primary"})
 	}
@@ -247,13 +261,13 @@ func findProblems(s clusterStatus, health []pcp.Health) (all, notes []statusProb
 		case a != nil && a.Trouble != "":
 			t.Kind, t.Reason = "agent", pcp.Brief(a.Trouble)
 		case h.Status == "quarantine" && !h.Alive:
-			t.Kind, t.Reason = "node_quarantined", strings.TrimSuffix("this member does not reach it: "+pcp.Brief(h.Error), ": ")
+			t.Kind, t.Reason = "node_quarantined", strings.TrimSuffix("this member cannot reach the server: "+pcp.Brief(h.Error), ": ")
 		case h.Status == "quarantine":
-			t.Kind, t.Reason = "node_quarantined", "it is not what it should be, and only a person can judge it; events says why"
+			t.Kind, t.Reason = "node_quarantined", "the server is quarantined and an operator must inspect it; see pgproxy events"
 		case h.Status == "down" && h.Ready && t.Reason != "":
 			t.Kind = "node_down"
 		case h.Status == "down":
-			t.Kind, t.Reason = "node_down", strings.TrimSuffix("it is down: "+cmp.Or(t.Reason, pcp.Brief(h.Error)), ": ")
+			t.Kind, t.Reason = "node_down", strings.TrimSuffix("the server is down: "+cmp.Or(t.Reason, pcp.Brief(h.Error)), ": ")
 		case h.Status == "up" && t.Reason != "" && s.Watchdog.Problems == nil:
 			// Members of an earlier release send no list of problems.
 			if t.Kind = "node_trouble"; slow[h.Name] {
@@ -267,7 +281,7 @@ func findProblems(s clusterStatus, health []pcp.Health) (all, notes []statusProb
 	for _, m := range s.Watchdog.Members {
 		switch {
 		case lost[m.Name]:
-			all = append(all, statusProblem{Kind: "member_lost", Member: m.Name, Reason: "the leader does not hear it"})
+			all = append(all, statusProblem{Kind: "member_lost", Member: m.Name, Reason: "the leader has no contact with this member"})
 		case m.Differs != "":
 			all = append(all, statusProblem{Kind: "configuration", Member: m.Name, Reason: m.Differs})
 		}

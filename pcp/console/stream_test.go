@@ -21,7 +21,7 @@ var recoveryLines = []string{
 	`{"item":{"task":"rebuild","progress":0.01,"detail":"0.04 of 4.0 GB"}}`,
 	`{"item":{"task":"rebuild","progress":0.5,"detail":"2.0 of 4.0 GB"}}`,
 	`{"item":{"task":"rebuild","progress":1,"detail":"4.0 of 4.0 GB"}}`,
-	`{"item":{"task":"stream","progress":null,"detail":"waiting until it streams"}}`,
+	`{"item":{"task":"stream","progress":null,"detail":"waiting for the server to start streaming"}}`,
 	`{"done":"h2 is recovered"}`,
 }
 
@@ -123,11 +123,11 @@ func TestInterrupted(t *testing.T) {
 	}{
 		{
 			"recover h2", exitFailure, "h2: waiting for the agent\n",
-			"pgproxy-pcp: interrupted: the recovery goes on if it had begun; events --follow shows how\n",
+			"pgproxy-pcp: interrupted: the recovery continues if it had started; see pgproxy events --follow\n",
 		},
 		{
 			"promote h2", exitFailure, "2026-03-01 12:00:00.000+00  h1: switchover begins\n",
-			"pgproxy-pcp: interrupted: the switchover goes on if it had begun; events --follow shows how\n",
+			"pgproxy-pcp: interrupted: the switchover continues if it had started; see pgproxy events --follow\n",
 		},
 		{"-o json nodes --watch", exitOK, "[]\n", ""},
 		{"events --follow", exitOK, "", ""},

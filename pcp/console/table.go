@@ -187,7 +187,7 @@ func watchdogTable(w pcp.Watchdog, v view) string {
 	text := fmt.Sprintf("%s, term %d, %s, failover %s\n\n", leader, w.Term,
 		map[bool]string{false: "NO QUORUM", true: "quorum"}[w.Quorum], failover)
 	if p := w.Paused; p != nil {
-		text = strings.TrimSuffix(text, "\n") + fmt.Sprintf("PAUSED since %s, %s; resume ends it\n\n", shortTime(p.Since, v.now), printable(p.Reason))
+		text = strings.TrimSuffix(text, "\n") + fmt.Sprintf("PAUSED since %s, %s; run pgproxy resume to continue\n\n", shortTime(p.Since, v.now), printable(p.Reason))
 	}
 	columns := []column{
 		{name: "NAME", minWidth: 8},
@@ -257,7 +257,7 @@ func remarks(h pcp.Health) []string {
 			all = append(all, strings.TrimSpace(taskAndProgress(a)+" "+a.Detail))
 		}
 		if a.DiskSlow {
-			all = append(all, "the disk does not answer in time")
+			all = append(all, "a test write to the disk timed out")
 		}
 		all = append(all, pcp.Brief(a.Trouble))
 	}
@@ -322,7 +322,7 @@ func sessionsTable(sessions []pcp.Session, v view) string {
 	}
 	text := v.table(columns, rows)
 	if footer.Len() > 0 {
-		text += "\nPinned to their connection to the primary:\n" + footer.String()
+		text += "\nSessions that are pinned to their primary connection:\n" + footer.String()
 	}
 	return text
 }

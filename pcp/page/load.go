@@ -256,7 +256,7 @@ func (p *Page) addPoint(ctx context.Context, pt point) {
 	}
 	data, err := json.Marshal(pt)
 	if err != nil {
-		p.log.Error("BUG: a point of the plots is no JSON", "error", err)
+		p.log.Error("BUG: cannot encode a plot point as JSON", "error", err)
 		return
 	}
 	p.mu.Lock()

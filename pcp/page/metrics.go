@@ -14,10 +14,10 @@ const scrapeTimeout = 2 * time.Second
 
 var (
 	problemMetric = prometheus.NewDesc("pgproxy_problem",
-		"1 for each thing that is wrong, as pgproxy status has it, by its kind and the server or member that has it; 0 for a note, which needs nobody.",
+		"1 for each problem that pgproxy status reports, and 0 for each note, which needs no action. Labeled by kind and by the affected server or member.",
 		[]string{"kind", "backend", "member"}, nil)
 	writesMetric = prometheus.NewDesc("pgproxy_writes_available",
-		"1 while clients can write, 0 during an outage or a pause, and on a member that cannot write itself.", nil, nil)
+		"1 if clients can write. 0 during an outage or a pause, or if writes through this member fail.", nil, nil)
 )
 
 // Collector returns the metrics that mirror pgproxy status. Each scrape queries the leader, so the collector

@@ -142,7 +142,7 @@ func (p *Page) watch(ctx context.Context) {
 		if due && p.viewers.Load() > 0 {
 			last = time.Now()
 			if err := p.refresh(ctx); err != nil && ctx.Err() == nil {
-				p.log.Warn("the status page is not up to date", "error", err)
+				p.log.Warn("cannot refresh the status page", "error", err)
 			}
 		}
 		due = true
@@ -265,8 +265,8 @@ func (p *Page) Handle(mux *http.ServeMux) {
 func (p *Page) page(w http.ResponseWriter, r *http.Request) {
 	var page bytes.Buffer
 	if err := document.Execute(&page, struct{ Member, Text string }{p.deps.Operator.Member, p.statusText(r.Context())}); err != nil {
-		p.log.Error("make status page", "error", err)
-		http.Error(w, "the page cannot be made", http.StatusInternalServerError)
+		p.log.Error("cannot render the status page", "error", err)
+		http.Error(w, "cannot render the status page", http.StatusInternalServerError)
 		return
 	}
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
@@ -282,7 +282,7 @@ func (p *Page) clients(w http.ResponseWriter, r *http.Request) {
 	}
 	if !p.server.ShowsToken(r) {
 		if p.refused.Count("") > 0 {
-			p.log.Warn("operator refused", "peer", r.RemoteAddr, "error", "the token is missing or wrong")
+			p.log.Warn("operator connection rejected", "peer", r.RemoteAddr, "error", "the token is missing or wrong")
 		}
 		http.Error(w, "the token is missing or wrong", http.StatusUnauthorized)
 		return

@@ -1,21 +1,21 @@
 'use strict';
-// The page is drawn from three things: the last state and the points of the plots, which the stream /events brings, and
-// the clients, which an operator gets from /clients. Text from them never becomes HTML: node() and put() make all there is.
+// The page has three data sources. The cluster status and the plot points come from the stream /events. Sessions and pools
+// come from /clients, which needs the operator token. Data is never parsed as HTML: it only becomes text nodes and attributes.
 
-let streamed = null;  // the last `state`, as type shown in page.go has it
-let state = null;     // the same, with the full texts for an operator
-let points = [];      // of the plots, as type point in load.go has them
-let clients = null;   // sessions, pools and the full texts; null: nobody has signed in
-let heard = 0;        // when the stream last said something, in ms of this browser's clock
-let ahead = 0;        // by how many ms the member's clock is ahead of this browser's
-let old = false;      // the stream is silent: what is shown may not be so any more
+let streamed = null;  // the latest `state` event; see type pageState in page.go
+let state = null;     // same as streamed, but with the full texts if an operator is signed in
+let points = [];      // plot points; see type point in load.go
+let clients = null;   // sessions, pools and full texts; null until an operator signs in
+let heard = 0;        // time of the last stream event, in ms on the browser's clock
+let ahead = 0;        // offset of the member's clock from the browser's, in ms
+let old = false;      // true if the stream has stopped, so the data may be stale
 
 const $ = selector => document.querySelector(selector);
 const SVG = 'http://www.w3.org/2000/svg';
 
 // ---- Elements ----
 
-// node makes a text, or an element of ['tag.class', {attributes}, ...children]; ['#x'] is the sign x.
+// node creates a text node from a string, or an element from ['tag.class', {attributes}, ...children]. ['#x'] creates the icon x.
 function node(part) {
   if (!Array.isArray(part)) return document.createTextNode(part);
   const [name, ...rest] = part;
@@ -41,7 +41,7 @@ function svg(tag, attributes) {
   return e;
 }
 
-// put changes an element only when its content does, so that nothing flickers and nothing is read out twice.
+// put replaces an element's children only if they have changed. This avoids flicker and repeated screen reader announcements.
 const content = new WeakMap();
 function put(e, ...parts) {
   const key = JSON.stringify(parts);
@@ -50,10 +50,10 @@ function put(e, ...parts) {
   e.replaceChildren(...parts.filter(p => p != null && p !== false).map(node));
 }
 
-// ---- Words ----
+// ---- Formatting ----
 
 const now = () => (Date.now() + ahead) / 1000;
-const seconds = time => Date.parse(time) / 1000; // of a time in JSON
+const seconds = time => Date.parse(time) / 1000; // converts a JSON timestamp to Unix seconds
 const iso = t => new Date(t * 1000).toISOString();
 const clock = t => iso(t).slice(11, 19);
 const when = t => now() - t < 72000 && iso(t).slice(0, 10) === iso(now()).slice(0, 10) ? clock(t) : iso(t).slice(5, 16).replace('T', ' ');
@@ -74,72 +74,73 @@ const sentence = text => text.charAt(0).toUpperCase() + text.slice(1) + (/[.!?]$
 const host = address => address.replace(/:\d+$/, '');
 const pageOf = member => `${location.protocol}//${host(member.address)}${location.port && ':' + location.port}/`;
 
-// ---- What is so ----
+// ---- Interpreting the status ----
 
 const members = () => state.status.watchdog.members || [];
 const primary = () => state.status.nodes.find(n => n.role === 'primary');
 const holders = () => members().filter(m => m.vip.length);
 const STEPS = {checkpoint: 0, drain: 0, barrier: 1, stop: 1, detach: 1, promote: 2, restart: 2};
-// stopped says whether nobody can write, whatever else is wrong.
+// stopped reports whether clients are unable to write, for any reason.
 const stopped = () => !!(state.status.watchdog.outage || state.status.watchdog.paused) || !primary() || primary().status === 'down' ||
   state.problems.some(p => p.kind === 'writes_fail');
-// These problems say why nobody can write, so they come first while that is so.
+// These kinds of problems explain why clients cannot write, so they are listed first during an outage.
 const STOPS = ['not_replaced', 'paused', 'writes_fail', 'no_primary', 'commits_wait', 'operation_late'];
 
-// verdict finds the one sentence, and what goes with it. The first that holds is said.
+// verdict returns the content of the summary banner. It checks the conditions in order of priority and uses the first match.
 function verdict() {
   const {status, member} = state, operation = status.watchdog.operation, cut = status.cut_off;
   const others = members().filter(m => m.name !== member && m.state !== 'not a member');
   const names = others.map(m => m.name);
   if (old) {
-    return {tone: 'bad', sign: 'cut', since: heard / 1000 + ahead / 1000, head: `No news from ${member}.`, go: others,
-      text: 'The page shows what was so then, and keeps trying.', act: names.length ? `Look at ${list(names, 'or')}.` : 'See whether pgproxy runs.'};
+    return {tone: 'bad', sign: 'cut', since: heard / 1000 + ahead / 1000, head: `No updates from ${member}.`, go: others,
+      text: 'The page shows the last known status and keeps trying to reconnect.', act: names.length ? `Open the page of ${list(names, 'or')}.` : 'Check that pgproxy is running.'};
   }
   if (cut && cut.new) {
-    return {tone: 'warn', sign: 'cut', since: seconds(cut.since), head: `${member} waits for ${list(cut.others)}.`, go: [],
-      text: 'A new cluster begins when all members are there.', act: `Start pgproxy on ${list(cut.others)}.`};
+    return {tone: 'warn', sign: 'cut', since: seconds(cut.since), head: `${member} is waiting for ${list(cut.others)}.`, go: [],
+      text: 'A new cluster starts when all members are connected.', act: `Start pgproxy on ${list(cut.others)}.`};
   }
   if (cut && cut.fault) {
-    return {tone: 'bad', sign: 'cut', since: seconds(cut.since), head: `${member} cannot serve.`, go: others, text: sentence(cut.fault), act: 'Repair the disk.'};
+    return {tone: 'bad', sign: 'cut', since: seconds(cut.since), head: `${member} cannot serve clients.`, go: others, text: sentence(cut.fault), act: 'Repair the disk.'};
   }
   if (cut) {
     return {tone: 'bad', sign: 'cut', since: seconds(cut.since), head: `${member} is cut off: it has no majority.`, go: others,
-      text: cut.primary ? `${cut.primary} was the primary then, another one may have been promoted.` : 'There was no primary then, one may have been promoted.',
-      act: `Look at ${list(cut.others, 'or')}.`};
+      text: cut.primary ? `The last known primary is ${cut.primary}, but another server may have been promoted.` :
+        'There was no primary at that time, but a server may have been promoted since.',
+      act: `Open the page of ${list(cut.others, 'or')}.`};
   }
   const stops = stopped(), rank = p => stops && STOPS.includes(p.kind) ? STOPS.indexOf(p.kind) : STOPS.length;
   const [first, ...more] = [...state.problems, ...state.notes.filter(p => p.kind === 'paused')].sort((a, b) => rank(a) - rank(b));
   if (operation && !status.watchdog.outage && !state.problems.some(p => p.kind === 'operation_late')) {
     const {from, to, kind, by} = operation, lost = kind === 'failover';
     return {tone: operation.step === 'checkpoint' && !stops ? 'warn' : 'bad', sign: 'warn', since: seconds(operation.since), more: state.problems,
-      head: lost ? `The primary ${from} is lost${to ? `, ${to} takes its place` : ''}.` : `${to || 'A standby'} takes the place of ${from}.`,
-      text: (by ? `Ordered by ${by}. ` : '') + 'Writes wait, and go on by themselves.', act: 'Nothing to do for a minute.',
-      steps: [lost ? 'noticed' : 'prepare', 'shut out', 'promote', 'done'], step: STEPS[operation.step] ?? 0};
+      head: lost ? `The primary ${from} is lost${to ? `; failing over to ${to}` : ''}.` : `Switching over from ${from} to ${to || 'a standby'}.`,
+      text: (by ? `Requested by ${by}. ` : '') + 'Writes are queued and will resume automatically.', act: 'No action is needed unless this takes over a minute.',
+      steps: [lost ? 'detect' : 'prepare', 'isolate old primary', 'promote', 'done'], step: STEPS[operation.step] ?? 0};
   }
   if (first) {
     const [, text, command] = /^(.*?)(?:: (pgproxy(?:-pcp)? .*))?$/.exec(first.text);
     return {tone: stops ? 'bad' : 'warn', sign: first.kind === 'paused' ? 'pause' : stops ? 'bad' : 'warn', since: first.since && seconds(first.since),
       head: text.startsWith(first.node + ':') ? sentence(text).replace(/^[^:]*/, first.node) : sentence(text), more, command,
-      text: !stops ? 'Reads and writes go on.' : ['paused', 'writes_fail'].includes(first.kind) ? '' : 'Nobody can write.', act: ''};
+      text: !stops ? 'Reads and writes continue.' : ['paused', 'writes_fail'].includes(first.kind) ? '' : 'Clients cannot write.', act: ''};
   }
-  if (stops) return {tone: 'bad', sign: 'bad', head: 'Nobody can write.', more: state.notes, text: 'The primary is down.', act: ''};
+  if (stops) return {tone: 'bad', sign: 'bad', head: 'Clients cannot write.', more: state.notes, text: 'The primary is down.', act: ''};
   const p = primary(), change = state.changes[0], standbys = status.nodes.filter(n => n.role === 'standby' && n.status === 'up');
   const cost = change && change.from && now() - seconds(change.at) < 36000 &&
-    (change.kind === 'outage' ? `Nobody could write for ${change.no_writes_seconds.toFixed(1)} s until ${when(seconds(change.at))}: ${change.reason}.` :
-    `${change.to} took over from ${change.from} at ${when(seconds(change.at))}: nobody could write for ${change.no_writes_seconds.toFixed(1)} s, ` +
-    (change.lost ? change.lost.transactions ? `${change.lost.transactions} transactions were lost.` : 'nothing was lost.' : `what was lost is known when ${change.from} is back.`));
+    (change.kind === 'outage' ? `Writes were unavailable for ${change.no_writes_seconds.toFixed(1)} s until ${when(seconds(change.at))}: ${change.reason}.` :
+    `${change.to} took over from ${change.from} at ${when(seconds(change.at))}. Writes were unavailable for ${change.no_writes_seconds.toFixed(1)} s, and ` +
+    (change.lost ? change.lost.transactions ? `${change.lost.transactions} transactions were lost.` : 'no commits were lost.' : `any data loss is unknown until ${change.from} is back.`));
   const task = status.nodes.find(n => status.tasks[n.name]);
   if (task) {
     const percent = /(\d+)%/.exec(status.tasks[task.name]);
-    return {tone: 'info', sign: 'info', since: seconds(task.since), head: `${task.name} comes back: ${status.tasks[task.name]}.`, more: state.notes,
-      progress: percent && percent[1] / 100, text: cost || 'Reads and writes go on without it.', act: 'Nothing to do.'};
+    return {tone: 'info', sign: 'info', since: seconds(task.since), head: `${task.name} is rejoining: ${status.tasks[task.name]}.`, more: state.notes,
+      progress: percent && percent[1] / 100, text: cost || 'Reads and writes continue without this server.', act: 'No action is needed.'};
   }
-  const ready = standbys.length ? `${list(standbys.map(n => n.name), 'or')} can take its place at any time.` : 'there is no other server.';
-  return {tone: 'ok', sign: 'ok', since: Math.max(...status.nodes.map(n => seconds(n.since))), head: 'All is well.', more: state.notes,
-    text: cost || (p ? `${p.name} takes the writes, and ${ready}` : ''), act: 'Nothing to do.'};
+  const ready = standbys.length ? `${list(standbys.map(n => n.name), 'or')} can take over if it fails.` : 'no standby is available.';
+  return {tone: 'ok', sign: 'ok', since: Math.max(...status.nodes.map(n => seconds(n.since))), head: 'The cluster is healthy.', more: state.notes,
+    text: cost || (p ? `${p.name} is the primary, and ${ready}` : ''), act: 'No action is needed.'};
 }
 
-// ---- The top ----
+// ---- Top bar and summary banner ----
 
 const command = text => ['button.cmd', {type: 'button', 'data-copy': '', title: 'Copy'}, ['.m', text], ['.q', ['#copy'], 'copy']];
 
@@ -157,18 +158,18 @@ function drawTop() {
   const colour = getComputedStyle(document.documentElement).getPropertyValue('--' + v.tone).trim();
   const shape = {ok: '<circle cx="8" cy="8" r="6"', info: '<path d="M8 1l7 7-7 7-7-7z"'}[v.tone] || '<path d="M8 1l8 14H0z"';
   $('#icon').href = 'data:image/svg+xml,' + encodeURIComponent(`<svg xmlns="${SVG}" viewBox="0 0 16 16">${shape} fill="${colour}"/></svg>`);
-  put($('#from'), ['span.q', 'seen from\u00a0'], ...members().map(m => ['a', {href: pageOf(m), ...(m.name === state.member && {'aria-current': 'page'})}, m.name]));
+  put($('#from'), ['span.q', 'view from\u00a0'], ...members().map(m => ['a', {href: pageOf(m), ...(m.name === state.member && {'aria-current': 'page'})}, m.name]));
 
-  // What changes each second is in no live region.
+  // These values change every second, so they are outside the ARIA live regions.
   put($('#live'), old ? ['#no', 'bad'] : ['#ok', 'ok'], old ? ['b.bad', 'Not live'] : 'Live', ['.u', clock(old ? (heard + ahead) / 1000 : now()) + ' UTC']);
   const since = v.since ? now() - v.since : null;
   if (v.progress != null) put($('#since'), ['b', Math.floor(v.progress * 100) + '%'], ['progress', {value: v.progress, max: 1, 'aria-label': 'Progress'}]);
   else if (since == null) put($('#since'));
-  else if (v.steps) put($('#since'), ['b', since.toFixed(0) + ' s'], 'under way');
-  else put($('#since'), ['b', span(since)], (v.tone === 'ok' ? 'like this since ' : 'since ') + when(v.since));
+  else if (v.steps) put($('#since'), ['b', since.toFixed(0) + ' s'], 'in progress');
+  else put($('#since'), ['b', span(since)], (v.tone === 'ok' ? 'unchanged since ' : 'since ') + when(v.since));
 }
 
-// ---- The picture: cards in a grid, and lines between them as they lie ----
+// ---- Cluster diagram: cards in a grid, connected by lines that follow their positions ----
 
 const cards = new Map();
 let drawing = 0;
@@ -187,8 +188,8 @@ function card(id, area, kind, ...rows) {
 
 function memberCard(m) {
   const cut = state.status.cut_off && m.name === state.member;
-  const [text, kind] = m.state === 'lost' ? ['not heard', 'bad'] : cut ? ['no majority', 'bad'] : m.state === 'unknown' ? ['not reached'] :
-    m.state !== 'leader' && m.state !== 'follower' ? [m.state] : m.differs ? ['its file differs', 'warn'] : m.vip.length ? ['has the address'] : m.witness ? ['votes only'] : ['ready'];
+  const [text, kind] = m.state === 'lost' ? ['no contact', 'bad'] : cut ? ['no majority', 'bad'] : m.state === 'unknown' ? ['state unknown'] :
+    m.state !== 'leader' && m.state !== 'follower' ? [m.state] : m.differs ? ['config differs', 'warn'] : m.vip.length ? ['has virtual IP'] : m.witness ? ['votes only'] : ['ready'];
   return ['n v ' + (m.state === 'lost' || m.state === 'unknown' ? 'out' : cut ? 'hurt' : ''),
     ['div', ['b', m.name], m.state === 'leader' && ['.tag.l', 'leader']], ['div.d' + (kind ? '.' + kind : ''), text]];
 }
@@ -199,12 +200,12 @@ function serverCard(n) {
   const trouble = state.problems.some(p => p.node === n.name);
   const sign = task || next ? ['#info', 'q'] : down ? ['#no', 'bad'] : !up ? [n.status === 'detached' ? '#pause' : '#later', 'q'] : trouble ? ['#warn', 'warn'] : ['#ok', 'ok'];
   let detail = n.status;
-  if (next) detail = 'becomes the primary';
+  if (next) detail = 'being promoted';
   else if (task) detail = percent ? null : task;
   else if (n.reason || n.why) detail = n.reason || n.why;
   else if (n.was) detail = 'was ' + n.was;
-  else if (isPrimary) detail = (innerWidth <= 860 ? 'since ' : 'takes writes since ') + when(seconds(state.status.change ? state.status.change.at : n.since));
-  else if (up) detail = (n.lag_seconds == null ? 'lag not known' : n.lag_seconds.toFixed(1) + ' s behind') + (n.sync_state ? ', ' + n.sync_state : '');
+  else if (isPrimary) detail = (innerWidth <= 860 ? 'since ' : 'primary since ') + when(seconds(state.status.change ? state.status.change.at : n.since));
+  else if (up) detail = (n.lag_seconds == null ? 'lag unknown' : n.lag_seconds.toFixed(1) + ' s behind') + (n.sync_state ? ', ' + n.sync_state : '');
   return ['n v ' + (next ? 'next' : down ? 'hurt' : isPrimary ? 'main' : up ? '' : 'out'),
     ['div', sign, ['b', n.name], ['.sr', n.status], isPrimary ? ['.tag.p', 'primary'] : n.role !== 'unknown' && !down && ['.tag', n.role]],
     detail == null ? ['div.d.g', task.replace(percent[0], '').trim(), ['progress', {value: percent[1] / 100, max: 1, 'aria-label': task}]]
@@ -217,17 +218,17 @@ function drawMap() {
   const rows = Math.max(nodes.length, members().length), first = slim ? 4 : 2, all = holders();
   const holder = all[0] || members().find(m => m.name === state.member), known = !status.cut_off;
   const addresses = all.flatMap(m => m.vip).map(a => a.replace(/\/\d+$/, ''));
-  [['Clients', 'your applications', 1], ['Address', 'never changes', 3], ['Members', 'pgproxy on each host', 5], ['Servers', 'PostgreSQL', 7]].forEach(([title, text, column], i) => {
+  [['Clients', 'your applications', 1], ['Virtual IP', 'never changes', 3], ['Members', 'pgproxy on each host', 5], ['Servers', 'PostgreSQL', 7]].forEach(([title, text, column], i) => {
     if (i !== 1 || addresses.length) card('head ' + i, slim ? `3 / ${i > 2 ? 4 : 2}` : `1 / ${column}`, 'hd' + (i < 2 ? ' x' : ''), ['h3', title], ['span', text]);
   });
   card('clients', slim ? '1 / 2 / 2 / 5' : `2 / 1 / ${2 + rows} / 2`, 'n c', ['div', ['b', number(load.clients)], slim ? 'clients' : 'connected'],
-    ['div.d', load.held ? ['.warn', `${load.held} wait`] : `${load.active} active`]);
+    ['div.d', load.held ? ['.warn', `${load.held} waiting`] : `${load.active} active`]);
   if (addresses.length) {
-    card('address', slim ? '2 / 2 / 3 / 5' : `2 / 3 / ${2 + rows} / 4`, 'n a' + (known ? '' : ' out'), ...addresses.map(a => ['div', ['b', a]]), ['div.d', known ? 'on ' + list(all.map(m => m.name)) : 'holder not known']);
+    card('address', slim ? '2 / 2 / 3 / 5' : `2 / 3 / ${2 + rows} / 4`, 'n a' + (known ? '' : ' out'), ...addresses.map(a => ['div', ['b', a]]), ['div.d', known ? 'on ' + list(all.map(m => m.name)) : 'location unknown']);
   }
   members().forEach((m, i) => card('member ' + m.name, `${first + i} / ${slim ? 2 : 5}`, ...memberCard(m)));
   nodes.forEach((n, i) => card('server ' + n.name, `${first + i} / ${slim ? 4 : 7}`, ...serverCard(n)));
-  card('legend', slim ? `${first + rows} / 2 / auto / 6` : `${1 + rows} / 1 / auto / 4`, 'lg', slim && ['.w', 'writes'], slim && ['.r', 'reads'], ['span', slim ? 'replication' : 'standbys follow the primary']);
+  card('legend', slim ? `${first + rows} / 2 / auto / 6` : `${1 + rows} / 1 / auto / 4`, 'lg', slim && ['.w', 'writes'], slim && ['.r', 'reads'], ['span', slim ? 'replication' : 'replication from the primary']);
   for (const [id, e] of cards) {
     if (e.drawing !== drawing) {
       e.remove();
@@ -235,7 +236,7 @@ function drawMap() {
     }
   }
 
-  // Who sends what to whom: [id, from, to, kind, width, label]
+  // Each line shows one flow of traffic: [id, from, to, kind, width, label].
   const lines = [], by = points.length ? points.at(-1).by : {}, sum = Object.values(by).reduce((a, b) => a + b, 0) || 1;
   if (addresses.length) lines.push(['c', 'clients', 'address', 'conn', 2]);
   if (known && holder) {
@@ -243,7 +244,7 @@ function drawMap() {
     for (const m of all) lines.push(['a ' + m.name, 'address', 'member ' + m.name, 'conn', 2]);
     if (!addresses.length) lines.push(['a', 'clients', from, 'conn', 2]);
     const fail = stopped();
-    if (operation) lines.push(['w', from, 'server ' + (operation.to || operation.from), operation.to ? 'wait' : 'cut', 3, operation.to ? 'writes wait' : 'no answer']);
+    if (operation) lines.push(['w', from, 'server ' + (operation.to || operation.from), operation.to ? 'wait' : 'cut', 3, operation.to ? 'writes wait' : 'no response']);
     else if (p) lines.push(['w', from, 'server ' + p.name, status.watchdog.paused ? 'wait' : fail ? 'cut' : 'write', 3, status.watchdog.paused ? 'writes wait' : fail ? 'writes fail' : 'writes']);
     for (const n of nodes) {
       const rate = by[n.name] || 0;
@@ -254,17 +255,17 @@ function drawMap() {
   drawLines(lines, slim);
   const reads = nodes.filter(n => n.role === 'standby' && n.status === 'up' && n.weight > 0).map(n => n.name);
   put($('#mapsay'), `${load.clients} clients are connected${addresses.length ? ' to ' + list(addresses) + (known ? ', on ' + list(all.map(m => m.name)) : '') : ''}. ` +
-    (p ? stopped() ? 'Nobody can write. ' : `Writes go to ${p.name}. ` : 'No primary is known. ') + (reads.length ? `Reads go to ${list(reads)} too.` : ''));
+    (p ? stopped() ? 'Clients cannot write. ' : `Writes go to ${p.name}. ` : 'No primary is known. ') + (reads.length ? `Reads also go to ${list(reads)}.` : ''));
 }
 
-const drawn = new Map(); // lines and their labels, by id
+const drawn = new Map(); // SVG elements of the lines and their labels, by ID
 function drawLines(lines, slim) {
   const map = $('#map').getBoundingClientRect();
   const box = id => {
     const b = cards.get(id).getBoundingClientRect();
     return {left: b.left - map.left, right: b.right - map.left, top: b.top - map.top, bottom: b.bottom - map.top, x: (b.left + b.right) / 2 - map.left, y: (b.top + b.bottom) / 2 - map.top};
   };
-  // Lines that leave or reach the same card lie side by side.
+  // spread returns a vertical offset, so that lines that start or end at the same card do not overlap.
   const spread = (line, end) => {
     const same = lines.filter(l => l[3] !== 'repl' && l[end] === line[end]).sort((a, b) => box(a[3 - end]).y - box(b[3 - end]).y);
     return (same.indexOf(line) - (same.length - 1) / 2) * 13;
@@ -280,7 +281,7 @@ function drawLines(lines, slim) {
   };
   for (const line of lines) {
     const [id, from, to, kind, width, label] = line, a = box(from), b = box(to);
-    let path; // a cubic curve: x, y of its four points
+    let path; // x and y of the four control points of a cubic curve
     if (kind === 'repl') {
       const out = (Math.abs(a.y - b.y) > 100 ? 46 : 32) * (slim ? .6 : 1), side = a.y < b.y ? 1 : -1;
       path = [a.right, a.y + side * 8, a.right + out, a.y + side * 8, b.right + 5 + out, b.y - side * 6, b.right + 5, b.y - side * 6];
@@ -302,7 +303,7 @@ function drawLines(lines, slim) {
     const text = get('label ' + id, 'text', '#labels');
     text.setAttribute('class', 'lb ' + kind);
     text.textContent = label;
-    // Where the line is nearly level; a letter is about 6 wide.
+    // Put the label near the end of the line, which is almost horizontal. A letter is about 6 pixels wide.
     text.style.transform = `translate(${b.left - 18 - label.length * 3}px,${path[7]}px)`;
   }
   for (const [id, e] of drawn) {
@@ -318,11 +319,11 @@ for (const kind of ['conn', 'write', 'read', 'repl', 'wait', 'cut']) {
   $('#map defs').append(end);
 }
 
-// ---- The plots: one drawing with one time axis, so that a change of the primary is one line through all ----
+// ---- Plots: they share one time axis, so a change of primary is one vertical line through all of them ----
 
-const GAP = 12;               // seconds between two points that no line joins
-let shownTime = 900;          // seconds that are shown: fewer while the member is young
-let cursor = null;            // the point that is read; null: the last one
+const GAP = 12;               // points that are more than this many seconds apart are not joined
+let shownTime = 900;          // width of the time axis in seconds; smaller shortly after the member starts
+let cursor = null;            // index of the selected point; null selects the latest
 const nice = v => {
   const e = 10 ** Math.floor(Math.log10(v || 1));
   return [1, 1.5, 2, 3, 4, 5, 6, 8, 10].map(x => x * e).find(x => x >= v);
@@ -330,11 +331,11 @@ const nice = v => {
 
 function drawPlots() {
   const lagging = [...new Set(points.flatMap(p => Object.keys(p.lag)))].sort();
-  const plots = [ // height, format, least maximum, [name, colour, kind, value of a point]...
+  const plots = [ // Each plot is [height, formatter, smallest axis maximum, ...series]. A series is [name, color, style, accessor].
     [3, number, 1, ['To primary / s', 'write', 'area', p => p.w]],
     [3, number, 1, ['To standbys / s', 'read', 'area', p => p.r]],
     [3, brief, .001, ['99% latency', 'ink2', 'line', p => p.p]],
-    [4, number, 5, ['Clients', 'ink2', 'line', p => p.c], ['To servers', 'repl', 'dash', p => p.s]],
+    [4, number, 5, ['Clients', 'ink2', 'line', p => p.c], ['Server conns', 'repl', 'dash', p => p.s]],
     [4, s => s.toFixed(1) + ' s', .5, ...lagging.map((n, i) => ['Lag of ' + n, i ? 'repl' : 'ink2', i ? 'dash' : 'line', p => p.lag[n]])],
   ].filter(p => p.length > 3);
   const area = $('#plot').getBoundingClientRect(), width = area.width, height = area.height, axis = 26;
@@ -357,7 +358,7 @@ function drawPlots() {
     add('path', {d: `M0 ${bottom + .5}H${width}`, stroke: 'var(--line)'});
     add('path', {d: `M0 ${Math.round(top) + .5}H${width}`, stroke: 'var(--line)', 'stroke-dasharray': '2 4'});
     for (const [, colour, kind, value] of series) {
-      const runs = []; // of points that a line joins
+      const runs = []; // sequences of points without a gap
       let last = null;
       for (const p of points) {
         if (value(p) == null || p.t < begin) {
@@ -394,7 +395,7 @@ function drawPlots() {
   if (cursor != null && shown) add('path', {d: `M${x(shown.t)} 0V${height - axis}`, stroke: 'var(--ink)'});
   $('#plot svg').replaceChildren(...out);
   put($('#at'), cursor != null && shown ? clock(shown.t) + ' UTC' : changes.length ? '▲ primary ' + [changes.at(-1).from, ...changes.map(c => c.to).reverse()].join(' → ') : 'all members');
-  $('#plot').setAttribute('aria-label', minutes + '. ' + values() + '. Arrow keys read a moment.');
+  $('#plot').setAttribute('aria-label', minutes + '. ' + values() + '. Use the arrow keys to select a time.');
 }
 const values = () => [...document.querySelectorAll('#legend p')].map(p => p.children[1].textContent + ' ' + p.children[2].textContent).join(', ');
 
@@ -417,9 +418,9 @@ $('#plot').onkeydown = e => {
   put($('#moment'), clock(points[cursor].t) + ': ' + values());
 };
 
-// ---- The tables. Their rows are kept, so that selecting and reading is not disturbed ----
+// ---- Tables: rows are reused, so that updates do not disturb text selection or screen readers ----
 
-// table shows rows of cells, each a list of parts. head has [title, classes of all its cells].
+// table renders rows of cells. Each cell is a list of parts for node(). head has [title, CSS classes] for each column.
 function table(e, head, rows, none) {
   put(e.tHead, ['tr', {role: 'row'}, ...head.map(([title, kind]) => ['th' + kind, {scope: 'col', role: 'columnheader'}, title])]);
   const body = e.tBodies[0];
@@ -435,17 +436,17 @@ function table(e, head, rows, none) {
 function drawEvents() {
   table($('#events table'), [['Time', ''], ['Server', ''], ['What happened', '.w']], state.events.map(e => {
     const reason = e.reason && e.text.endsWith(': ' + e.reason) ? e.reason : '';
-    // The text of this event says that writes go on, which misleads on a page that shows an outage.
-    if (e.kind === 'unprotected') return [[when(seconds(e.at))], [e.node], [['span', 'commits ceased to wait for a synchronous standby'], reason && ['small', reason]]];
+    // Replace the text of this event. It states that writes continue, which is misleading during a later outage.
+    if (e.kind === 'unprotected') return [[when(seconds(e.at))], [e.node], [['span', 'commits stopped waiting for a synchronous standby'], reason && ['small', reason]]];
     return [[when(seconds(e.at))], [e.node || '–'], [['span', reason ? e.text.slice(0, -reason.length - 2) : e.text], reason && ['small', reason]]];
-  }), ['Nothing yet.']);
+  }), ['No events yet.']);
   table($('#changes table'), [['Since', ''], ['Primary', '.w'], ['No writes for', '.r'], ['Lost', '.r']], state.changes.map(c => [
-    [when(seconds(c.at))], [['b', c.to], ['small', c.from ? c.kind + (c.reason ? ': ' + c.reason : '') : 'it was found']], [c.from ? c.no_writes_seconds.toFixed(1) + ' s' : '–'],
-    !c.from ? ['–'] : !c.lost ? ['not known'] : c.lost.transactions ? [['span', c.lost.transactions + ' tx'], ['small', size(c.lost.bytes)]] : ['nothing'],
-  ]), ['It has not changed yet.']);
+    [when(seconds(c.at))], [['b', c.to], ['small', c.from ? c.kind + (c.reason ? ': ' + c.reason : '') : 'detected as the primary']], [c.from ? c.no_writes_seconds.toFixed(1) + ' s' : '–'],
+    !c.from ? ['–'] : !c.lost ? ['unknown'] : c.lost.transactions ? [['span', c.lost.transactions + ' tx'], ['small', size(c.lost.bytes)]] : ['nothing'],
+  ]), ['The primary has not changed yet.']);
 }
 
-const SHOWN = 200; // rows at once
+const SHOWN = 200; // maximum number of rows to show
 let tab = 'sessions';
 function drawClients() {
   const secure = location.protocol === 'https:', e = $('#clients table');
@@ -455,11 +456,11 @@ function drawClients() {
   e.tHead.hidden = !clients;
   e.parentNode.hidden = !$('#enter').hidden;
   if (!clients) {
-    const way = state.token ? [['a.cmd', {href: 'https://' + location.host + '/'}, 'Enter the token over TLS']] : ['On any host, as root:', command('pgproxy ' + tab)];
-    return table(e, [['', '']], [], ['Who is connected is shown to operators only. ', ...way]);
+    const way = state.token ? [['a.cmd', {href: 'https://' + location.host + '/'}, 'Sign in over HTTPS']] : ['Run this as root on any member:', command('pgproxy ' + tab)];
+    return table(e, [['', '']], [], ['Only operators can see sessions and pools. ', ...way]);
   }
   const words = $('#find').value.trim().toLowerCase(), all = clients[tab].filter(c => JSON.stringify(Object.values(c)).toLowerCase().includes(words));
-  const none = [words ? 'Nothing has this in it.' : 'Nobody is connected.'], rows = all.slice(0, SHOWN);
+  const none = [words ? 'No matches.' : tab === 'sessions' ? 'No clients are connected.' : 'There are no pools.'], rows = all.slice(0, SHOWN);
   if (tab === 'sessions') {
     table(e, [['Session', ''], ['User', ''], ['State', ''], ['Waits for', ''], ['Statement', '.e']], rows.map(s => [
       [(s.member ? s.member + '/' : '') + s.id], [['span', {title: s.user + '@' + s.database}, s.user + '@' + s.database], ['small', {title: s.application_name}, s.application_name]],
@@ -468,10 +469,10 @@ function drawClients() {
     ]), none);
   } else {
     table(e, [['Server', ''], ['Database', ''], ['User', ''], ['Idle', '.r'], ['Used', '.r'], ['Size', '.r'], ['Waiting', '.r']], rows.map(p => [
-      [['span', p.backend], p.member && ['small', 'of ' + p.member]], [p.database], [p.user], [p.idle + ''], [p.used + ''], [p.size ? p.size + '' : '–'], [p.waiting ? ['b.warn', p.waiting + ''] : '0'],
+      [['span', p.backend], p.member && ['small', 'on ' + p.member]], [p.database], [p.user], [p.idle + ''], [p.used + ''], [p.size ? p.size + '' : '–'], [p.waiting ? ['b.warn', p.waiting + ''] : '0'],
     ]), none);
   }
-  const rest = [all.length > SHOWN && `${all.length - SHOWN} more: search for what you need.`, clients.missing].filter(Boolean).join(' ');
+  const rest = [all.length > SHOWN && `${all.length - SHOWN} more rows. Use the search to narrow the list.`, clients.missing].filter(Boolean).join(' ');
   if (rest) put(e.tBodies[0].insertRow(), ['td.w.none', {colspan: 7, role: 'cell'}, rest]);
 }
 
@@ -495,7 +496,7 @@ for (const b of document.querySelectorAll('[role=tab]')) {
 }
 $('#find').oninput = drawClients;
 
-// The token is kept until this tab is closed, and goes nowhere but to this member, over TLS.
+// The token is stored until the tab is closed. It is sent only to this member, and only over TLS.
 const KEY = 'pgproxy token';
 let asking = 0;
 async function askClients() {
@@ -508,12 +509,12 @@ async function askClients() {
       if (answer.status === 401) {
         sessionStorage.removeItem(KEY);
         clients = null;
-        put($('#refused'), 'This is not the token.');
+        put($('#refused'), 'The token is wrong.');
       } else if (answer.ok) {
         clients = await answer.json();
         put($('#refused'));
       }
-    } catch { /* the top of the page says that there is no news */ }
+    } catch { /* The banner already reports a member that does not respond. */ }
     draw();
   }
   asking = setTimeout(askClients, 2000);
@@ -528,7 +529,7 @@ $('#enter').onsubmit = e => {
 document.onclick = e => {
   const button = e.target.closest('[data-copy]');
   if (!button) return;
-  const selection = getSelection(), word = button.lastChild.lastChild; // navigator.clipboard needs TLS
+  const selection = getSelection(), word = button.lastChild.lastChild; // use a selection, because navigator.clipboard requires HTTPS
   selection.selectAllChildren(button.firstChild);
   document.execCommand('copy');
   selection.removeAllRanges();
@@ -536,9 +537,10 @@ document.onclick = e => {
   setTimeout(() => word.data = 'copy', 1500);
 };
 
-// ---- News ----
+// ---- Updates ----
 
-// detailed gives an operator the full texts. They come later than the stream, so they count only for the same events and problems.
+// detailed adds the full texts for an operator. They arrive later than the stream, so they are used only if they describe
+// the same events and problems.
 function detailed(s) {
   const key = x => JSON.stringify([x.events?.[0]?.epoch, [...x.problems, ...x.notes].map(p => [p.kind, p.node])]);
   if (!clients?.details || key(clients.details) !== key(s)) return s;
@@ -558,10 +560,11 @@ function draw() {
   drawClients();
 }
 
-// listen follows the stream. One that was refused does not come back by itself, as others do.
+// listen subscribes to the event stream. The browser reconnects after a network error, but not after an HTTP error,
+// so listen retries in that case.
 function listen() {
   const stream = new EventSource('events');
-  let current = false; // the state is of this connection: the one before may have ended long ago
+  let current = false; // true after this connection has delivered a state; an earlier one may be stale
   stream.onopen = () => current = false;
   const on = (kind, act) => stream.addEventListener(kind, e => {
     act(JSON.parse(e.data));
@@ -576,7 +579,7 @@ function listen() {
   on('load', more => points = [...points.filter(p => p.t < more[0].t), ...more].slice(-180));
   on('time', t => ahead = t - Date.now());
   stream.onerror = () => {
-    put($('#wait'), 'This member does not answer, or too many browsers have its page open. Trying again.');
+    put($('#wait'), 'This member does not respond, or too many browsers have its page open. Retrying.');
     if (stream.readyState === EventSource.CLOSED) setTimeout(listen, 2000);
   };
 }

@@ -26,7 +26,7 @@ func (p *Page) stream(w http.ResponseWriter, r *http.Request) {
 	case p.streams <- struct{}{}:
 		defer func() { <-p.streams }()
 	default:
-		http.Error(w, fmt.Sprintf("%d browsers have this page open already", maxStreams), http.StatusServiceUnavailable)
+		http.Error(w, fmt.Sprintf("too many viewers: %d browsers already have this page open", maxStreams), http.StatusServiceUnavailable)
 		return
 	}
 	defer p.addViewer()()

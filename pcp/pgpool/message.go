@@ -21,7 +21,7 @@ func readMessage(r io.Reader) (kind byte, payload string, err error) {
 	}
 	length := binary.BigEndian.Uint32(head[1:])
 	if length < 4 || length > maxLength {
-		return 0, "", fmt.Errorf("message of %d bytes, want 4 to %d", length, maxLength)
+		return 0, "", fmt.Errorf("invalid message length %d: must be 4 to %d", length, maxLength)
 	}
 	data := make([]byte, length-4)
 	if _, err := io.ReadFull(r, data); err != nil {

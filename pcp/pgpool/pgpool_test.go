@@ -128,11 +128,11 @@ func TestOperatorOrders(t *testing.T) {
 	}{
 		{"count", rawMessage('L', ""), 'l', "CommandComplete\x002\x00", cluster.StatusUp},
 		{"detach", message('D', "1"), 'd', "CommandComplete\x00", cluster.StatusDetached},
-		{"detach again", message('D', "1"), 'E', "SERROR\x00CXX000\x00Mpgproxy: h2 is detached already\x00\x00", cluster.StatusDetached},
+		{"detach again", message('D', "1"), 'E', "SERROR\x00CXX000\x00Mpgproxy: h2 is already detached\x00\x00", cluster.StatusDetached},
 		{"attach", message('C', "1"), 'c', "CommandComplete\x00", cluster.StatusWaiting},
 		{"detach the primary", message('d', "0"), 'E', "SERROR\x00CXX000\x00Mpgproxy: h1 is the primary\x00\x00", cluster.StatusWaiting},
 		{"promote", rawMessage('J', "1 \x00s"), 'E', "SERROR\x00CXX000\x00Mpgproxy: pgproxy promotes only with", cluster.StatusWaiting},
-		{"no such node", message('D', "2"), 'E', "SERROR\x00CXX000\x00Mpgproxy: no node \"2\"; there are 0 to 1", cluster.StatusWaiting},
+		{"no such node", message('D', "2"), 'E', "SERROR\x00CXX000\x00Mpgproxy: unknown node \"2\"; valid node IDs are 0 to 1", cluster.StatusWaiting},
 		{"no number", message('D', "-1"), 'E', "SERROR\x00CXX000\x00Mpgproxy: no node", cluster.StatusWaiting},
 		{"nothing", rawMessage('D', ""), 'E', "SERROR\x00CXX000\x00Mpgproxy: no node", cluster.StatusWaiting},
 		{"unknown type", rawMessage('?', "x"), 'E', "SERROR\x00CXX000\x00Mpgproxy: unknown request '?'", cluster.StatusWaiting},
@@ -260,12 +260,12 @@ func TestParseUsers(t *testing.T) {
 	sum := md5Hex("secret")
 	for _, test := range []struct{ content, err string }{
 		{"# a comment\n\nalice:" + sum + "\r\nbob:" + strings.ToUpper(sum), ""},
-		{"", "it names no user"},
-		{"alice\n", "line 1 is not name:md5, as pg_md5 prints it"},
-		{"\nalice:secret", "line 2 is not name:md5, as pg_md5 prints it"},
-		{":" + sum, "line 1 is not name:md5, as pg_md5 prints it"},
-		{"alice:" + sum + "00", "line 1 is not name:md5, as pg_md5 prints it"},
-		{"alice:" + sum + "\nalice:" + sum, "line 2: alice is there already"},
+		{"", "the file contains no users"},
+		{"alice\n", "line 1: want name:md5, with the hash from pg_md5"},
+		{"\nalice:secret", "line 2: want name:md5, with the hash from pg_md5"},
+		{":" + sum, "line 1: want name:md5, with the hash from pg_md5"},
+		{"alice:" + sum + "00", "line 1: want name:md5, with the hash from pg_md5"},
+		{"alice:" + sum + "\nalice:" + sum, "line 2: duplicate user alice"},
 	} {
 		users, err := parseUsers(strings.NewReader(test.content))
 		if test.err == "" && (err != nil || len(users) != 2 || users["bob"] != sum) || test.err != "" && (err == nil || err.Error() != test.err) {

@@ -51,7 +51,7 @@ func (o *operator) handle(ctx context.Context, kind byte, payload string) ([]byt
 		})
 	case 'Z':
 		if argument == "c" {
-			return nil, errors.New("only one member at a time is asked; each takes a changed file by itself within two seconds")
+			return nil, errors.New("cluster scope is not supported; each member reloads a changed file automatically within two seconds")
 		}
 		_, err := o.client.Reload(ctx)
 		return message('z', commandComplete), err
@@ -59,15 +59,15 @@ func (o *operator) handle(ctx context.Context, kind byte, payload string) ([]byt
 		_, err := o.client.Stop(ctx)
 		return message('t', commandComplete), err
 	case 't':
-		return nil, errors.New("only one member at a time is asked: systemctl stop pgproxy, on each host")
+		return nil, errors.New("cluster scope is not supported; run systemctl stop pgproxy on each host")
 	case 'A': // set the client's message level; ignored because only errors are sent
 		return message('a', commandComplete), nil
 	case 'B':
-		return nil, errors.New("there are no parameters of pgpool-II: pgproxy check -c FILE says how the file differs from what runs")
+		return nil, errors.New("pgpool-II parameters are not available; pgproxy check -c FILE compares a file with the active configuration")
 	case 'G':
-		return nil, errors.New("there is no cache of results")
+		return nil, errors.New("there is no query cache")
 	case 'V':
-		return nil, errors.New("there is no log file: the log goes to standard error, and so to the journal")
+		return nil, errors.New("there is no log file to rotate: the log goes to standard error")
 	}
 	return nil, fmt.Errorf("unknown request %q", kind)
 }
@@ -91,7 +91,7 @@ func (o *operator) nodeCommand(ctx context.Context, reply byte, id string, run f
 func parseIndex(id string, nodes int) (int, error) {
 	i, err := strconv.Atoi(id)
 	if err != nil || i < 0 || i >= nodes {
-		return 0, fmt.Errorf("no node %q; there are 0 to %d", id, nodes-1)
+		return 0, fmt.Errorf("unknown node %q; valid node IDs are 0 to %d", id, nodes-1)
 	}
 	return i, nil
 }

@@ -63,7 +63,7 @@ func (o *operator) nodes(ctx context.Context) ([]pcp.Node, []pcp.Health, error) 
 	}
 	checked, err := o.client.Health(ctx)
 	if err == nil && len(checked) != len(nodes) {
-		err = errors.New("the backends change at this moment")
+		err = errors.New("the list of backends is changing; try again")
 	}
 	return nodes, checked, err
 }
@@ -181,7 +181,7 @@ func (o *operator) processInfo(ctx context.Context, id string) ([]byte, error) {
 		}
 	}
 	if count == 0 && id != "0" {
-		return nil, fmt.Errorf("no process %s", id)
+		return nil, fmt.Errorf("process %s not found", id)
 	}
 	return slices.Concat(message('p', "ArraySize", strconv.Itoa(count)), rows, message('p', commandComplete)), nil
 }

@@ -62,7 +62,7 @@ func (s *Server) Run(ctx context.Context) error {
 		l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", strings.Replace(s.cfg.Listen, "*:", ":", 1))
 		if err == nil {
 			last = ""
-			s.log.Info("interface for pgpool-II's programs is open", "address", l.Addr().String())
+			s.log.Info("listening for pgpool-II's pcp_* tools", "address", l.Addr().String())
 			err = s.serve(ctx, l)
 		}
 		if ctx.Err() != nil {
@@ -70,7 +70,7 @@ func (s *Server) Run(ctx context.Context) error {
 		}
 		if err.Error() != last {
 			last = err.Error()
-			s.log.Error("interface for pgpool-II's programs is not open, trying again", "error", err)
+			s.log.Error("listener for pgpool-II's pcp_* tools failed, retrying", "error", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -106,7 +106,7 @@ func (s *Server) serveConn(ctx context.Context, conn *halfopen.Conn) {
 	name, err := s.login(ctx, conn)
 	if err != nil {
 		if !errors.Is(err, io.EOF) && s.refused.Count("") > 0 {
-			s.log.Warn("operator refused", "peer", conn.RemoteAddr().String(), "error", err)
+			s.log.Warn("operator connection rejected", "peer", conn.RemoteAddr().String(), "error", err)
 		}
 		_ = write(conn, pcp.PgpoolError("FATAL", err.Error())) // the client may already have disconnected
 		return
@@ -150,8 +150,8 @@ func (s *Server) login(ctx context.Context, conn *halfopen.Conn) (name string, e
 		return len(fields) == 3 && users.verify(fields[0], string(salt), fields[1])
 	})
 	if unreadable != nil {
-		s.log.Error("nobody can log in", "error", unreadable)
-		return "", errors.New("pcp.pgpool.users_file cannot be read: the log says why")
+		s.log.Error("cannot read pcp.pgpool.users_file, so all logins of the pcp_* tools fail", "error", unreadable)
+		return "", errors.New("cannot read pcp.pgpool.users_file; see the pgproxy log")
 	}
 	if !right {
 		if s.deps.Refused != nil {
@@ -170,7 +170,7 @@ func (s *Server) login(ctx context.Context, conn *halfopen.Conn) (name string, e
 func expect(r io.Reader, want byte) (payload string, err error) {
 	kind, payload, err := readMessage(r)
 	if err == nil && kind != want {
-		return "", fmt.Errorf("message of type %q before the login", kind)
+		return "", fmt.Errorf("unexpected message of type %q before the login", kind)
 	}
 	return payload, err
 }

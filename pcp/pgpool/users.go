@@ -50,10 +50,10 @@ func parseUsers(r io.Reader) (Users, error) {
 		name, sum, _ := strings.Cut(line, ":")
 		sum = strings.ToLower(sum)
 		if data, err := hex.DecodeString(sum); name == "" || err != nil || len(data) != md5.Size {
-			return nil, fmt.Errorf("line %d is not name:md5, as pg_md5 prints it", number)
+			return nil, fmt.Errorf("line %d: want name:md5, with the hash from pg_md5", number)
 		}
 		if _, twice := users[name]; twice {
-			return nil, fmt.Errorf("line %d: %s is there already", number, name)
+			return nil, fmt.Errorf("line %d: duplicate user %s", number, name)
 		}
 		users[name] = sum
 	}
@@ -61,7 +61,7 @@ func parseUsers(r io.Reader) (Users, error) {
 		return nil, fmt.Errorf("read: %w", err)
 	}
 	if len(users) == 0 {
-		return nil, errors.New("it names no user")
+		return nil, errors.New("the file contains no users")
 	}
 	return users, nil
 }
