@@ -17,7 +17,7 @@ import (
 	"go.uber.org/goleak"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
+var rewrite = flag.Bool("rewrite", false, "rewrite the golden files")
 
 // mainEnv makes the test binary run as pgproxy-pcp.
 const mainEnv = "PGPROXY_PCP_TEST_MAIN"
@@ -135,7 +135,7 @@ func TestUsage(t *testing.T) {
 		{[]string{"detach", "h1", "h2"}, `unexpected argument "h2"; see pgproxy-pcp detach --help`},
 		{[]string{"promote"}, "NODE is missing; see pgproxy-pcp promote --help"},
 		{[]string{"recover"}, "NODE is missing; see pgproxy-pcp recover --help"},
-		{[]string{"failover", "h2"}, `"h2"invalid argument : use on or off; to change the primary, use promote NODE`},
+		{[]string{"failover", "h2"}, `invalid argument "h2": use on or off; to change the primary, use promote NODE`},
 		{[]string{"pcp_log_rotate"}, `unknown command "pcp_log_rotate"; pgproxy equivalent: none, because the log goes to standard error`},
 		{[]string{"node_count"}, `unknown command "node_count"; pgproxy equivalent: nodes`},
 		{[]string{"-p", "9898", "-U", "postgres", "nodes"}, "unknown shorthand flag: 'p' in -p; use --host and --port to select a member; no user name is needed"},
@@ -280,9 +280,9 @@ func TestFailures(t *testing.T) {
 		{"detach h1", "h1 is the primary"},
 		{"attach h1", "two lines"},
 		{"recover h2", "the rebuild of h2 failed: no space left on device"},
-		{"promote h2", "the connection to pgproxy has ended: the switchover continues if it had started; see pgproxy events --follow"},
+		{"promote h2", "the connection to pgproxy was lost: the switchover continues if it had started; see pgproxy events --follow"},
 		{"health", "invalid response from " + socket + ": invalid character '<' looking for beginning of value"},
-		{"pools", socket + " answers 502 Bad Gateway"},
+		{"pools", socket + " returned HTTP status 502 Bad Gateway"},
 		{"sessions", "unknown request GET /v1/sessions?all=1"},
 		{"events h9", `unknown server "h9"; the servers are h1, h2`},
 		{"events h9 --follow", `unknown server "h9"; the servers are h1, h2`},
@@ -310,13 +310,14 @@ func TestCutOff(t *testing.T) {
 		w.Header().Set("Pgproxy-Cut-Off", `{"member":"h1","since":"2026-03-01T12:00:00Z","primary":"h1","others":["h2","h3"]}`)
 		respondWith(`[{"name":"h1","address":"10.77.0.11:5432","status":"up","role":"unknown","was":"primary"}]`)(w, r)
 	}}.serve(t)
-	const notice = "h1 HAS NO MAJORITY since 2026-03-01 12:00:00 UTC: the last known primary is h1, but another server may have been promoted. Ask h2 or h3.\n"
+	const notice = "h1 HAS NO MAJORITY since 2026-03-01 12:00:00 UTC: the last known primary is h1, but another server may have been promoted. Run the command on h2 or h3.\n"
 	status, stdout, stderr := operate(t.Context(), "--socket", socket, "nodes")
 	if status != exitFailure || stderr != "" || !strings.HasPrefix(stdout, notice+"\nNAME ") {
 		t.Errorf("nodes: status %d, stdout %q, stderr %q", status, stdout, stderr)
 	}
 	status, stdout, stderr = operate(t.Context(), "--socket", socket, "status")
-	if status != exitUnknown || stderr != "" || !strings.HasPrefix(stdout, strings.TrimSpace(notice)+" No client can write through it.\n\nNAME ") || !strings.Contains(stdout, " was primary ") {
+	summary := strings.Replace(notice, ": the last", "\nThe last", 1) + "No client can write through this member.\n"
+	if status != exitUnknown || stderr != "" || !strings.HasPrefix(stdout, summary+"\nNAME ") || !strings.Contains(stdout, " was primary ") {
 		t.Errorf("status: status %d, stdout %q, stderr %q", status, stdout, stderr)
 	}
 	status, stdout, stderr = operate(t.Context(), "--socket", socket, "-o", "json", "nodes")

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
@@ -81,7 +82,7 @@ markers:
 Exit status:
   0  the cluster is healthy, or pgproxy is repairing it without help
   1  writes fail, or a problem needs an operator
-  2  the state is unknown, because the member is unreachable or has no majority`,
+  2  the state is unknown, because the member is unreachable, has no majority or cannot serve`,
 		Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			client, err := c.client()
@@ -289,54 +290,132 @@ func findProblems(s clusterStatus, health []pcp.Health) (all, notes []statusProb
 	return all, notes
 }
 
-// headline returns the summary above the table: the primary, the virtual IPs and anything unusual.
+// firstLineWidth is the number of columns that the first line of status should fit in.
+const firstLineWidth = 80
+
+// headline returns the summary above the table: the first line, followed by lines with the details.
 func headline(s clusterStatus, v view) string {
-	parts := []string{"NO PRIMARY"}
-	switch c, down := s.Change, slices.ContainsFunc(s.Nodes, func(n pcp.Node) bool { return n.Name == s.Primary && n.Status == "down" }); {
-	case down:
-		parts[0] += fmt.Sprintf(": %s is down since %s", s.Primary, shortTime(*s.Since, v.now))
-	case c != nil && c.From != "": // use the time of the promotion, which a restart in place does not change
-		parts[0] = fmt.Sprintf("primary %s since %s (%s)", s.Primary, shortTime(c.At, v.now), changeReason(withoutErrors(*c)))
-	case s.Primary != "":
-		parts[0] = fmt.Sprintf("primary %s since %s", s.Primary, shortTime(*s.Since, v.now))
+	first, addressesFit := firstLine(s, v)
+	lines := []string{first}
+	w := s.Watchdog
+	if o := w.Outage; o != nil {
+		lines = append(lines, fmt.Sprintf("Writes have been failing since %s: %s", shortTime(o.Since, v.now), o.Text))
 	}
-	if o := s.Watchdog.Outage; o != nil {
-		at := 0
-		if strings.HasPrefix(parts[0], "NO PRIMARY") {
-			at = 1
-		}
-		parts = slices.Insert(parts, at, fmt.Sprintf("WRITES FAIL since %s: %s", shortTime(o.Since, v.now), o.Text))
+	if s.commitsWait() && (w.Outage == nil || !w.Outage.CommitsWait()) { // otherwise the outage line has this cause
+		lines = append(lines, "Commits are waiting for a synchronous standby")
 	}
-	if o := s.Watchdog.Operation; o != nil {
-		text := o.Kind + " from " + o.From
+	if o := w.Operation; o != nil {
+		text := capitalize(o.Kind) + " from " + o.From
 		if o.To != "" {
 			text += " to " + o.To
 		}
-		parts = append(parts, fmt.Sprintf("%s under way since %s: %s", text, shortTime(o.Since, v.now), o.Step))
+		lines = append(lines, fmt.Sprintf("%s in progress since %s, step: %s", text, shortTime(o.Since, v.now), o.Step))
 	}
-	for _, m := range s.Watchdog.Members {
-		for _, address := range m.VIP {
-			parts = append(parts, address+" on "+m.Name)
+	if p := w.Paused; p != nil {
+		lines = append(lines, fmt.Sprintf("Paused since %s, %s", shortTime(p.Since, v.now), p.Reason))
+	}
+	if c := s.Change; c != nil && c.From != "" && !s.primaryDown() {
+		lines = append(lines, "Last change of primary: "+changeReason(withoutErrors(*c)))
+	}
+	if !addressesFit {
+		for _, address := range s.virtualIPs() {
+			lines = append(lines, "Virtual IP "+address)
 		}
 	}
-	waits := s.Watchdog.Outage != nil && s.Watchdog.Outage.CommitsWait()
-	if waits || slices.ContainsFunc(s.Trouble, func(t statusProblem) bool { return t.Kind == "commits_wait" }) {
-		parts = append(parts, "COMMITS WAIT for a synchronous standby")
+	for i := range lines {
+		lines[i] = printable(lines[i])
 	}
-	if !s.Watchdog.Failover {
-		parts = append(parts, "failover OFF")
+	return strings.Join(lines, "\n")
+}
+
+// firstLine returns the first line of status. Scripts read the primary and the capitalized markers, so the line
+// always has them. To fit firstLineWidth it omits, in this order, the virtual IPs, the running operation, the
+// number of problems, and the time since which the primary has had its role or has been down. addressesFit is
+// false if the virtual IPs were omitted.
+func firstLine(s clusterStatus, v view) (line string, addressesFit bool) {
+	w := s.Watchdog
+	var since, operation, count string
+	primary, addresses := "NO PRIMARY", strings.Join(s.virtualIPs(), "; ")
+	switch c := s.Change; {
+	case s.primaryDown():
+		primary, since = primary+": "+s.Primary+" is down", " since "+shortTime(*s.Since, v.now)
+	case c != nil && c.From != "": // use the time of the promotion, which a restart in place does not change
+		primary, since = "primary "+s.Primary, " since "+shortTime(c.At, v.now)
+	case s.Primary != "":
+		primary, since = "primary "+s.Primary, " since "+shortTime(*s.Since, v.now)
 	}
-	if p := s.Watchdog.Paused; p != nil {
-		parts = append(parts, fmt.Sprintf("PAUSED since %s, %s", shortTime(p.Since, v.now), p.Reason))
+	if w.Operation != nil {
+		operation = w.Operation.Kind + " in progress"
 	}
 	switch n := len(s.Trouble); n {
 	case 0:
 	case 1:
-		parts = append(parts, "1 problem")
+		count = "1 problem"
 	default:
-		parts = append(parts, fmt.Sprintf("%d problems", n))
+		count = fmt.Sprintf("%d problems", n)
 	}
-	return printable(strings.Join(parts, "; "))
+	var markers []string
+	if s.commitsWait() {
+		markers = append(markers, "COMMITS WAIT")
+	}
+	if !w.Failover {
+		markers = append(markers, "failover OFF")
+	}
+	if w.Paused != nil {
+		markers = append(markers, "PAUSED")
+	}
+
+	join := func() string {
+		parts := []string{primary + since}
+		if w.Outage != nil && strings.HasPrefix(primary, "NO PRIMARY") {
+			parts = append(parts, "WRITES FAIL")
+		} else if w.Outage != nil {
+			parts = slices.Insert(parts, 0, "WRITES FAIL")
+		}
+		parts = slices.Concat(parts, []string{operation, addresses}, markers, []string{count})
+		return strings.Join(slices.DeleteFunc(parts, func(part string) bool { return part == "" }), "; ")
+	}
+	addressesFit = len(join()) <= firstLineWidth
+	for _, part := range []*string{&addresses, &operation, &count, &since} {
+		if len(join()) > firstLineWidth {
+			*part = ""
+		}
+	}
+	return join(), addressesFit
+}
+
+// primaryDown reports whether the server that has the primary role is down.
+func (s clusterStatus) primaryDown() bool {
+	return slices.ContainsFunc(s.Nodes, func(n pcp.Node) bool { return n.Name == s.Primary && n.Status == "down" })
+}
+
+// commitsWait reports whether commits are waiting for a synchronous standby.
+func (s clusterStatus) commitsWait() bool {
+	return s.Watchdog.Outage != nil && s.Watchdog.Outage.CommitsWait() ||
+		slices.ContainsFunc(s.Trouble, func(p statusProblem) bool { return p.Kind == "commits_wait" })
+}
+
+// virtualIPs returns a text of the form "ADDRESS on MEMBER" for each assigned virtual IP.
+func (s clusterStatus) virtualIPs() (all []string) {
+	for _, m := range s.Watchdog.Members {
+		for _, address := range m.VIP {
+			all = append(all, address+" on "+m.Name)
+		}
+	}
+	return all
+}
+
+// cutOffHeadline returns the summary for a member without a majority. The first line has the condition, and the
+// following lines have the explanation.
+func cutOffHeadline(cut *pcp.CutOff) string {
+	condition, explanation, _ := strings.Cut(cut.Error(), ": ")
+	return condition + "\n" + capitalize(explanation) + "\nNo client can write through this member."
+}
+
+// capitalize converts the first letter of s to upper case.
+func capitalize(s string) string {
+	_, n := utf8.DecodeRuneInString(s)
+	return strings.ToUpper(s[:n]) + s[n:]
 }
 
 // withoutErrors removes driver errors from the reason of a change. It keeps the failure type (a row of the
@@ -356,7 +435,7 @@ func withoutErrors(c pcp.Change) pcp.Change {
 // statusText formats the status: the summary, the table of servers, and then the problems and notes.
 func statusText(s clusterStatus, v view) string {
 	if s.CutOff != nil {
-		return s.CutOff.Error() + " No client can write through it.\n\n" + nodesTable(s.Nodes, v)
+		return cutOffHeadline(s.CutOff) + "\n\n" + nodesTable(s.Nodes, v)
 	}
 	nodes := slices.Clone(s.Nodes)
 	for i := range nodes {

@@ -31,8 +31,74 @@ func TestHeadlineOmitsErrors(t *testing.T) {
 		"unreachable: it runs, and no member that can serve clients reaches it (h2)": "unreachable: it runs, and no member that can serve clients reaches it (h2)",
 	} {
 		s := clusterStatus{Primary: "h2", Change: &pcp.Change{From: "h1", To: "h2", Kind: "failover", Reason: reason}, Watchdog: pcp.Watchdog{Failover: true}}
-		if got := headline(s, view{}); !strings.HasSuffix(got, " (failover: "+want+")") {
-			t.Errorf("the first line is %q, want it to end with %q", got, want)
+		if got := headline(s, view{}); !strings.HasSuffix(got, "\nLast change of primary: failover: "+want) {
+			t.Errorf("the summary is %q, want it to end with %q", got, want)
+		}
+	}
+}
+
+// TestFirstLineFitsTerminal checks every combination of conditions with ordinary names. The first line must fit 80
+// columns and keep the primary and the markers, and the virtual IPs must appear somewhere in the summary.
+func TestFirstLineFitsTerminal(t *testing.T) {
+	const primary, other = "pg-prod-db-01", "pg-prod-db-02"
+	now := testView.now
+	addresses := []string{"192.168.100.200/24", "192.168.100.201/24"}
+	conditions := []struct {
+		marker string
+		set    func(s *clusterStatus)
+	}{
+		{"NO PRIMARY", func(s *clusterStatus) { s.Nodes[0].Status = "down" }},
+		{"WRITES FAIL", func(s *clusterStatus) { s.Watchdog.Outage = &pcp.Outage{Since: now, Text: "cause unknown"} }},
+		{"COMMITS WAIT", func(s *clusterStatus) { s.Trouble = append(s.Trouble, statusProblem{Kind: "commits_wait"}) }},
+		{"failover OFF", func(s *clusterStatus) { s.Watchdog.Failover = false }},
+		{"PAUSED", func(s *clusterStatus) { s.Watchdog.Paused = &pcp.Pause{Since: now, Reason: "ordered by anna"} }},
+		{"", func(s *clusterStatus) {
+			s.Watchdog.Operation = &pcp.Operation{Kind: "switchover", From: primary, To: other, Since: now, Step: "drain"}
+		}},
+		{"", func(s *clusterStatus) {
+			s.Change = &pcp.Change{At: now, From: other, To: primary, Kind: "failover", Reason: strings.Repeat("evidence ", 10)}
+		}},
+	}
+	for combination := range 1 << len(conditions) {
+		s := clusterStatus{
+			Primary: primary, Since: &now, Nodes: []pcp.Node{{Name: primary, Status: "up"}},
+			Watchdog: pcp.Watchdog{Failover: true, Members: []pcp.Member{{Name: other, VIP: addresses}}},
+		}
+		want := []string{primary}
+		for i, c := range conditions {
+			if combination&(1<<i) != 0 {
+				c.set(&s)
+				want = append(want, c.marker)
+			}
+		}
+		summary := headline(s, testView)
+		first, _, _ := strings.Cut(summary, "\n")
+		if len(first) > 80 {
+			t.Errorf("the first line has %d columns: %s", len(first), first)
+		}
+		for _, text := range want {
+			if !strings.Contains(first, text) {
+				t.Errorf("%q is missing from the first line: %s", text, first)
+			}
+		}
+		if !s.primaryDown() && s.Watchdog.Outage == nil && !strings.HasPrefix(first, "primary "+primary) {
+			t.Errorf("the first line does not begin with the primary: %s", first)
+		}
+		for _, address := range addresses {
+			if strings.Count(summary, address+" on "+other) != 1 {
+				t.Errorf("want %s exactly once in:\n%s", address, summary)
+			}
+		}
+	}
+
+	for _, cut := range []pcp.CutOff{
+		{Member: primary, Since: now, Primary: primary, Others: []string{other}},
+		{Member: primary, Since: now, Fault: "its data_dir /var/lib/pgproxy takes no writes"},
+		{Member: primary, New: true, Others: []string{other, "pg-prod-db-03"}},
+		{Member: primary, New: true},
+	} {
+		if first, _, _ := strings.Cut(statusText(clusterStatus{CutOff: &cut}, testView), "\n"); len(first) > 80 {
+			t.Errorf("the first line has %d columns: %s", len(first), first)
 		}
 	}
 }
