@@ -49,7 +49,7 @@ watchdog: {listen: "h1:9000", secret_file: /secret, members: [{name: h1, address
 		"balance: {mode: true}":                    "balance.mode: want a string, got true",
 		"log: {connections: 2}":                    "log.connections: want true or false, got the number 2",
 		"log: {connections: [yes]}":                "log.connections: want true or false, got a list",
-		"log: {connections: maybe}":                `log.connections: want true or false, got the text "maybe"`,
+		"log: {connections: maybe}":                `log.connections: want true or false, got the string "maybe"`,
 	} {
 		plain, f := Parse("f", []byte(servers)), Parse("f", []byte(servers+text))
 		got := fmt.Sprint(f.Faults)

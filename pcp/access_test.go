@@ -51,7 +51,7 @@ func TestOtherUsersAreRefused(t *testing.T) {
 	if err := os.Chmod(socket, 0o666); err != nil {
 		t.Fatal(err)
 	}
-	if got, want := ask(nobody), userName(nobody)+"permission denied for user : only root and root may connect"; got != want {
+	if got, want := ask(nobody), "permission denied for user "+userName(nobody)+": only root and root may connect"; got != want {
 		t.Errorf("without it: %s, want %s", got, want)
 	}
 	if f.log.State().Epoch != before {
@@ -90,8 +90,8 @@ func remoteFixture(t *testing.T, secret, token string) *fixture {
 
 func TestRemote(t *testing.T) {
 	const (
-		noMember = "is not a member with the same secret or token"
-		refused  = "refuses this secret or token"
+		noMember = "it is not a pgproxy member, or it uses a different secret or token"
+		refused  = "rejected the secret or token"
 	)
 	other := strings.Repeat("x", 32)
 	for _, tt := range []struct {
@@ -219,7 +219,7 @@ func TestStrangers(t *testing.T) {
 
 // TestPgpoolPrograms checks that a pcp_* tool on the wrong port is told the right port, or how to enable it.
 func TestPgpoolPrograms(t *testing.T) {
-	for listen, want := range map[string]string{"": "set pcp.pgpool in pgproxy.yaml", "127.0.0.1:9899": "it is 9899 (pcp.pgpool.listen)"} {
+	for listen, want := range map[string]string{"": "set pcp.pgpool in pgproxy.yaml", "127.0.0.1:9899": "must use port 9899 (pcp.pgpool.listen)"} {
 		f := newFixture(t)
 		f.cfg.Listen, f.cfg.Pgpool.Listen, f.deps.Token = "127.0.0.1:0", listen, testToken
 		f.start()

@@ -160,7 +160,7 @@ func (s *Server) attach(ctx context.Context, r *request) error {
 		return err
 	}
 	if b := s.deps.Cluster.State().Backend(o.Node); b != nil && b.Status != cluster.StatusDetached && b.Rebuild {
-		return conflict("%s is %s and must be rebuilt: run pgproxy recover %s", b.Name, b.Status, b.Name)
+		return conflict("%s has status %s and must be rebuilt: run pgproxy recover %s", b.Name, b.Status, b.Name)
 	}
 	if _, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindAttach, Backend: o.Node}); err != nil {
 		return err

@@ -86,11 +86,11 @@ func TestOrders(t *testing.T) {
 		{failover(false), "failover was already off", func(s *cluster.State) bool { return s.FailoverOff }},
 		{failover(true), "failover is on", func(s *cluster.State) bool { return !s.FailoverOff }},
 		{
-			move("10.77.0.100", "h2"), "10.77.0.100/24 moves to h2",
+			move("10.77.0.100", "h2"), "10.77.0.100/24 is moving to h2",
 			func(s *cluster.State) bool { return s.Addresses[0].Holder == "h2" },
 		},
 		{
-			move("10.77.0.100/24", "h3"), "10.77.0.100/24 moves to h3",
+			move("10.77.0.100/24", "h3"), "10.77.0.100/24 is moving to h3",
 			func(s *cluster.State) bool { return s.Addresses[0].Holder == "h3" },
 		},
 		{add("h5", "10.77.0.16:9000"), "h5 is a witness", nil},
@@ -103,11 +103,11 @@ func TestOrders(t *testing.T) {
 		},
 		{remove("w"), "w was removed from the cluster", nil},
 		{
-			func(ctx context.Context, c *Client) (string, error) { return c.Kill(ctx, "", 7) }, "session h1/7 of alice@app from 10.77.0.1:40000 is ended",
+			func(ctx context.Context, c *Client) (string, error) { return c.Kill(ctx, "", 7) }, "session h1/7 of alice@app from 10.77.0.1:40000 was terminated",
 			func(*cluster.State) bool { return f.killed.Load() == 7 },
 		},
 		{
-			func(ctx context.Context, c *Client) (string, error) { return c.Stop(ctx) }, "h1 stops",
+			func(ctx context.Context, c *Client) (string, error) { return c.Stop(ctx) }, "h1 is shutting down",
 			func(*cluster.State) bool { return f.stopped.Load() },
 		},
 	} {
@@ -239,7 +239,7 @@ func TestRefused(t *testing.T) {
 		{"attach what is up", nil, attach("h2"), "h2 is up, not detached"},
 		{"attach what must be rebuilt", func(f *fixture) {
 			f.apply(cluster.Command{Kind: cluster.KindMarkRebuild, Backend: "h2"})
-		}, attach("h2"), "h2 is quarantine and must be rebuilt: run pgproxy recover h2"},
+		}, attach("h2"), "h2 has status quarantine and must be rebuilt: run pgproxy recover h2"},
 		{"detach nobody", nil, detach("h9"), `unknown server "h9"; the servers are h1, h2, h3, h4`},
 		{"detach the primary", nil, detach("h1"), "h1 is the primary"},
 		{"detach twice", func(f *fixture) {
@@ -256,8 +256,8 @@ func TestRefused(t *testing.T) {
 		{"promote what is detached", func(f *fixture) {
 			f.apply(cluster.Command{Kind: cluster.KindDetach, Backend: "h2"})
 		}, promote("h2"), "h2 is detached and standby, not a standby that is up"},
-		{"promote in a failover", failing, promote("h2"), "a failover is under way"},
-		{"promote in a switchover", switching, promote("h2"), "a switchover is under way"},
+		{"promote in a failover", failing, promote("h2"), "a failover is already in progress"},
+		{"promote in a switchover", switching, promote("h2"), "a switchover is already in progress"},
 		{"promote without a primary", func(f *fixture) {
 			f.apply(cluster.Command{Kind: cluster.KindClearPrimary})
 		}, promote("h2"), "cannot switch over: there is no primary"},
@@ -287,8 +287,8 @@ func TestRefused(t *testing.T) {
 
 		{"move an unknown address", nil, move("10.77.0.1", "h2"), `unknown virtual IP "10.77.0.1"; the virtual IPs are: 10.77.0.100/24`},
 		{"move to nobody", nil, move("10.77.0.100", "h9"), `unknown member "h9"; the members are h1, h2, h3, w`},
-		{"move to where it is", nil, move("10.77.0.100", "h1"), "h1 holds 10.77.0.100/24 already"},
-		{"move to a witness", nil, move("10.77.0.100", "w"), "w is a witness"},
+		{"move to where it is", nil, move("10.77.0.100", "h1"), "h1 already holds 10.77.0.100/24"},
+		{"move to a witness", nil, move("10.77.0.100", "w"), "w is a witness and cannot hold a virtual IP"},
 		{"move to one that is away", func(f *fixture) { delete(f.mu.reports, "h2") }, move("10.77.0.100", "h2"), "h2 is not connected to the leader"},
 		{"move without carrier", link(func(r *cluster.Reported) { r.Links[0].Carrier = false }), move("10.77.0.100", "h2"), "h2 has no carrier on the interface of 10.77.0.100/24"},
 		{"move without gateway", link(func(r *cluster.Reported) { r.Links[0].Gateway = false }), move("10.77.0.100", "h2"), "h2 cannot reach any address in vip.check"},

@@ -49,7 +49,7 @@ func parsePartial(h http.Header) *Partial {
 }
 
 // errOldRelease is the reason for skipping a member whose release cannot handle forwarded requests.
-var errOldRelease = errors.New("runs an earlier release")
+var errOldRelease = errors.New("the member runs an earlier release")
 
 // otherMembers returns the other members that serve clients. Each maps to nil if it can be queried, or to the
 // reason why it cannot.

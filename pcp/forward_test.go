@@ -26,12 +26,12 @@ func TestClientsOfAllMembers(t *testing.T) {
 		t.Errorf("%+v, %v", pools, err)
 	}
 	for _, member := range []string{"h2", ""} { // a script may pass the ID without the member
-		if done, err := c.Kill(t.Context(), member, 8); err != nil || done != "session h2/8 of bob@app from  is ended" {
+		if done, err := c.Kill(t.Context(), member, 8); err != nil || done != "session h2/8 of bob@app from  was terminated" {
 			t.Errorf("kill %q: %q, %v", member, done, err)
 		}
 	}
 	for member, want := range map[string]string{
-		"h2": "session 9", "": "no session 9 not found; see pgproxy sessions", "h3": "no route to host", "h9": `"h9" is not a member that serves clients; the other members are h2, h3`,
+		"h2": "session 9", "": "session 9 not found; see pgproxy sessions", "h3": "no route to host", "h9": `"h9" is not a member that serves clients; the other members are h2, h3`,
 	} {
 		if _, err := c.Kill(t.Context(), member, 9); err == nil || err.Error() != want {
 			t.Errorf("kill %s/9: %v, want %q", member, err, want)

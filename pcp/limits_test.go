@@ -167,7 +167,7 @@ func TestServerIsBounded(t *testing.T) {
 				c := &Client{http: &http.Client{Transport: transport}, base: "http://h1", server: "h1"}
 				began := time.Now()
 				_, err := c.Recover(t.Context(), "h2", false, func(Progress) error { return nil })
-				if !errors.Is(err, ErrInterrupted) || !strings.Contains(err.Error(), "h1 has gone silent") {
+				if !errors.Is(err, ErrInterrupted) || !strings.Contains(err.Error(), "h1 stopped responding") {
 					t.Error(err)
 				}
 				if took := time.Since(began); took > responseTimeout {

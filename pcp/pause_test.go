@@ -42,7 +42,7 @@ func TestPause(t *testing.T) {
 		if err != nil {
 			got = err.Error()
 		}
-		if failed := strings.Contains(tt.want, "but after") || strings.Contains(tt.want, "want 0"); (err != nil) != failed || !strings.Contains(got, tt.want) {
+		if failed := strings.Contains(tt.want, "but after") || strings.Contains(tt.want, "must be 0"); (err != nil) != failed || !strings.Contains(got, tt.want) {
 			t.Errorf("%q, %v; want %q", got, err, tt.want)
 		}
 		if is := f.log.State().Paused != nil; is != tt.paused {

@@ -16,10 +16,10 @@ func TestReloadSaysWhatItWaitsFor(t *testing.T) {
 	}
 	f.start()
 	for _, tt := range []struct{ member, want string }{
-		{"", "that waits for the files of h2 and h3 and w, which do not say so"},
-		{"h2", "that waits for the files of h3 and w, which do not say so"},
-		{"h3", "that waits for the files of w, which do not say so"},
-		{"w", "that counts in a moment, when the files of all members say so"},
+		{"", "this takes effect after the same change is made on h2 and h3 and w"},
+		{"h2", "this takes effect after the same change is made on h3 and w"},
+		{"h3", "this takes effect after the same change is made on w"},
+		{"w", "this takes effect as soon as the files of all members agree"},
 	} {
 		if tt.member != "" {
 			f.report(tt.member, func(r *cluster.Reported) { r.Config = "new" })

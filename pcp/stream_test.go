@@ -79,7 +79,7 @@ func TestPromote(t *testing.T) {
 		{
 			"done",
 			[]cluster.Command{to(cluster.PhaseDrain), to(cluster.PhaseBarrier), to(cluster.PhaseStop), promoteH2, adopt("h2", 4), {Kind: cluster.KindSetRole, Backend: "h1", Role: cluster.RoleStandby}},
-			"h2 is the primary on timeline 4; writes waited 0.0s; h1 follows", "",
+			"h2 is the primary on timeline 4; writes waited 0.0s; h1 is streaming from it", "",
 		},
 		{
 			"the old primary is started again",
@@ -138,7 +138,7 @@ func TestPromoteWaits(t *testing.T) {
 	f := newFixture(t)
 	f.start()
 	_, err := f.client().Promote(t.Context(), "h2", time.Millisecond, func(e Event) error {
-		if e.Text != "waits for h2/8 bob@app" {
+		if e.Text != "waiting for the transactions of h2/8 bob@app" {
 			t.Errorf("%+v", e)
 		}
 		return nil
@@ -162,7 +162,7 @@ func TestRecover(t *testing.T) {
 		want string
 		err  string
 	}{
-		{"done", cluster.Command{Kind: cluster.KindRecovered, Backend: "h2", Reason: "it streams"}, "h2 is recovered", ""},
+		{"done", cluster.Command{Kind: cluster.KindRecovered, Backend: "h2", Reason: "it streams"}, "h2 was rebuilt", ""},
 		{
 			"failed",
 			cluster.Command{Kind: cluster.KindRecoverFailed, Backend: "h2", Reason: "no space left on device"},
@@ -306,7 +306,7 @@ func TestFollowEvents(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	stop()
-	if err := <-ended; err == nil || err.Error() != "h1 stops" {
+	if err := <-ended; err == nil || err.Error() != "h1 is shutting down" {
 		t.Errorf("%v", err)
 	}
 }

@@ -183,7 +183,7 @@ exit 3`
 	if status := d.run(t); status != 3 {
 		t.Errorf("status %d, want the command's 3\n%s", status, d.out)
 	}
-	for _, want := range []string{"streaming", "primary", "standby", "leads", "its postmaster is killed", "\n85\n", `unknown host "h9"; the hosts are h1, h2, h3`} {
+	for _, want := range []string{"streaming", "primary", "standby", "leads", "killed the postmaster", "\n85\n", `unknown host "h9"; the hosts are h1, h2, h3`} {
 		if !strings.Contains(d.out.String(), want) {
 			t.Errorf("no %q in the output:\n%s", want, d.out)
 		}
@@ -207,7 +207,7 @@ func TestShellStatus(t *testing.T) {
 func TestDemoLeavesNothingWhenInterrupted(t *testing.T) {
 	for name, text := range map[string]string{
 		"while the hosts start": "starting three hosts",
-		"when it is ready":      "Ctrl-C takes everything down",
+		"when it is ready":      "Press Ctrl-C to stop the demo",
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := newDemoTest(t)

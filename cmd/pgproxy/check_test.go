@@ -142,7 +142,7 @@ func TestCheck(t *testing.T) {
 					backends + "hold: {timeout: -1s}\n",
 			},
 			stderr: "warning: DIR/pgproxy.yaml:3:11: balance.transactions: until_write is not implemented and behaves like primary: a read-write transaction reads from the primary\n" +
-				"DIR/pgproxy.yaml:1:8: pool.size: want a whole number, got the text \"many\"\n" +
+				"DIR/pgproxy.yaml:1:8: pool.size: want a whole number, got the string \"many\"\n" +
 				"DIR/pgproxy.yaml:2:11: monitor.password_file: no such file or directory; the value must be a path (absolute, or relative to the configuration file), not the secret itself\n" +
 				"DIR/pgproxy.yaml:7:8: hold.timeout: want 0 to 24h, got -1s\n",
 			status: 1,
@@ -169,7 +169,7 @@ func TestCheck(t *testing.T) {
 			stdout: "DIR/pgproxy.yaml: ok\n",
 			stderr: "warning: DIR/pgproxy.yaml:1:1: auth.hba_file: is not set, and this member was set up by the first release, so superuser and replication logins are allowed from any host; restrict them with the HBA rules in docs/security.md\n" +
 				"warning: DIR/pgproxy.yaml:6:7: pcp.token_file: secret file DIR/typed: the secret is too easy to guess; generate one with pgproxy keygen; accepted only because this member was set up by the first release\n" +
-				"warning: DIR/pgproxy.yaml:8:30: watchdog.secret_file: secret file DIR/typed: the secret is too easy to guess; generate one with pgproxy keygen; put one on a second line to replace it while the members run; accepted only because this member was set up by the first release\n",
+				"warning: DIR/pgproxy.yaml:8:30: watchdog.secret_file: secret file DIR/typed: the secret is too easy to guess; generate one with pgproxy keygen; to replace it without downtime, add the new secret on a second line; accepted only because this member was set up by the first release\n",
 		},
 		{
 			name: "secrets that are too short, one of them on the second line",
@@ -268,7 +268,7 @@ func TestCheck(t *testing.T) {
 			name:   "the pg_hba.conf that PostgreSQL comes with",
 			files:  map[string]string{"pgproxy.yaml": "auth: {hba_file: hba.conf}\n" + backends, "hba.conf": stockHBA},
 			stdout: "DIR/pgproxy.yaml: ok\n",
-			stderr: "warning: DIR/pgproxy.yaml:1:8: auth.hba_file: DIR/hba.conf has no line for other hosts, so no client gets in from there: " +
+			stderr: "warning: DIR/pgproxy.yaml:1:8: auth.hba_file: DIR/hba.conf has no rule for remote hosts, so remote clients cannot log in; " +
 				"add one such as \"host all all 10.0.0.0/24 scram-sha-256\"\n",
 		},
 		{
@@ -296,7 +296,7 @@ func TestCheck(t *testing.T) {
 				"more.conf":    "host all all samehost scram-sha-256\n",
 			},
 			stdout: "DIR/pgproxy.yaml: ok\n",
-			stderr: "warning: DIR/pgproxy.yaml:1:8: auth.hba_file: DIR/hba.conf has no line for other hosts, so no client gets in from there: " +
+			stderr: "warning: DIR/pgproxy.yaml:1:8: auth.hba_file: DIR/hba.conf has no rule for remote hosts, so remote clients cannot log in; " +
 				"add one such as \"host all all 10.0.0.0/24 scram-sha-256\"\n",
 		},
 		{

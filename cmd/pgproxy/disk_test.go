@@ -30,7 +30,7 @@ func TestOnlyRootWrites(t *testing.T) {
 		t.Fatal(err)
 	}
 	for path, want := range map[string]string{file: file, link: open} {
-		if err := (&diskCommand{ConfigFile: path}).Run(t.Context()); err == nil || !strings.Contains(err.Error(), "others than root may write "+want+",") {
+		if err := (&diskCommand{ConfigFile: path}).Run(t.Context()); err == nil || !strings.Contains(err.Error(), want+" is writable by users other than root") {
 			t.Errorf("%s: %v", path, err)
 		}
 	}
@@ -47,13 +47,13 @@ func TestMountPointIsCheckedBeforeEachMount(t *testing.T) {
 		{name: "link", mount: "link/"},
 		{name: "below a sticky directory", mount: "sticky/own/data"},
 		{"mount point of another user", "srv/data", func() error { return os.Chown("srv/data", nobody, -1) }, ""},
-		{"parent becomes writable", "srv/data", func() error { return os.Chmod("srv", 0o775) }, "srv,"},
-		{"parent becomes sticky", "srv/data", func() error { return os.Chmod("srv", 0o777|os.ModeSticky) }, "srv,"},
-		{"link into another user's directory", "link", func() error { return os.Chown("srv", nobody, -1) }, "srv,"},
-		{"dots behind a link", "link/../data", func() error { return os.Chown("srv/data", nobody, -1) }, "srv/data,"},
-		{"another user's directory in a sticky one", "sticky/own/data", func() error { return os.Chown("sticky/own", nobody, -1) }, "sticky/own,"},
-		{"another user's link in a sticky directory", "sticky/link", func() error { return os.Lchown("sticky/link", nobody, -1) }, "sticky/link,"},
-		{"replaced by a link", "srv/data", func() error { return errors.Join(os.Remove("srv/data"), os.Symlink("../sticky/own", "srv/data")) }, "sticky,"},
+		{"parent becomes writable", "srv/data", func() error { return os.Chmod("srv", 0o775) }, "srv is writable"},
+		{"parent becomes sticky", "srv/data", func() error { return os.Chmod("srv", 0o777|os.ModeSticky) }, "srv is writable"},
+		{"link into another user's directory", "link", func() error { return os.Chown("srv", nobody, -1) }, "srv is writable"},
+		{"dots behind a link", "link/../data", func() error { return os.Chown("srv/data", nobody, -1) }, "srv/data is writable"},
+		{"another user's directory in a sticky one", "sticky/own/data", func() error { return os.Chown("sticky/own", nobody, -1) }, "sticky/own is writable"},
+		{"another user's link in a sticky directory", "sticky/link", func() error { return os.Lchown("sticky/link", nobody, -1) }, "sticky/link is writable"},
+		{"replaced by a link", "srv/data", func() error { return errors.Join(os.Remove("srv/data"), os.Symlink("../sticky/own", "srv/data")) }, "sticky is writable"},
 		{"leads elsewhere", "link", func() error { return errors.Join(os.Remove("link"), os.Symlink("srv", "link")) }, "now leads to"},
 		{"loop", "link", func() error { return errors.Join(os.Remove("link"), os.Symlink("link", "link")) }, "too many levels"},
 	} {

@@ -35,7 +35,7 @@ func TestImportIsAccepted(t *testing.T) {
 	if status != exitOK {
 		t.Fatal(stderr)
 	}
-	for _, want := range []string{"memory_cache_enabled = on: there is no query cache", "node0/*", "node1/*", "roles.sql"} {
+	for _, want := range []string{"memory_cache_enabled = on: there is no cache of results", "node0/*", "node1/*", "roles.sql"} {
 		if !strings.Contains(stdout, want) {
 			t.Errorf("%q is missing in\n%s", want, stdout)
 		}
@@ -70,7 +70,7 @@ func TestImportKeepsFiles(t *testing.T) {
 	if err := os.WriteFile(edited, []byte("mine"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if status, _, stderr := pgproxy(t, "import", "-o", out, config); status != exitFailure || !strings.Contains(stderr, "is there already") || contents("pgproxy.yaml") != "mine" {
+	if status, _, stderr := pgproxy(t, "import", "-o", out, config); status != exitFailure || !strings.Contains(stderr, "already exists") || contents("pgproxy.yaml") != "mine" {
 		t.Errorf("status %d: %s", status, stderr)
 	}
 	if status, _, stderr := pgproxy(t, "import", "-o", out, "--force", config); status != exitOK || contents("pgproxy.yaml") == "mine" {
@@ -92,9 +92,9 @@ func TestImportFiles(t *testing.T) {
 		status int
 		want   string
 	}{
-		{nil, exitUsage, "which file?"},
-		{[]string{elsewhere}, exitUsage, "which file?"},
-		{[]string{config, filepath.Join(dir, "pgbouncer.ini")}, exitUsage, "one after the other"},
+		{nil, exitUsage, "no input file given"},
+		{[]string{elsewhere}, exitUsage, "no input file given"},
+		{[]string{config, filepath.Join(dir, "pgbouncer.ini")}, exitUsage, "import one at a time"},
 		{[]string{filepath.Join(dir, "none.conf")}, exitFailure, "no such file"},
 		{[]string{elsewhere, config}, exitOK, "copy to /etc/pgproxy on node1, which is this host"},
 	} {

@@ -78,7 +78,7 @@ func (e exitStatus) Error() string { return fmt.Sprintf("exit status %d", int(e)
 
 func newRootCommand() *cobra.Command {
 	root := &cobra.Command{
-		Use:           "pgproxy",
+		Use:   "pgproxy",
 		Short: "A PostgreSQL proxy with pooling, load balancing and failover",
 		Long: `pgproxy is a PostgreSQL proxy with connection pooling, load balancing and automatic failover.
 The service commands set it up and run it. The operator commands query and control a running

@@ -40,7 +40,7 @@ A server that failed and has come back does not need this command. It rejoins au
 			Short: "End a pause and run the queued statements",
 			Long: `End a pause that "pgproxy pause" started. All members then send their queued statements to the
 primary. The command also succeeds if the cluster is not paused.`,
-			Args:  exactArgs(),
+			Args: exactArgs(),
 			RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, _ []string) (string, error) {
 				return client.Resume(ctx)
 			}),
@@ -184,7 +184,7 @@ Columns:
   CONFIGURATION   "same", or how the member's file differs from the cluster state
 
 Use the subcommands add and remove to change the membership.`,
-		Args:  exactArgs(),
+		Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return runQuery(cmd.Context(), c, (*pcp.Client).Watchdog, watchdogTable)
 		},
@@ -221,13 +221,13 @@ func (c *console) vipCommand() *cobra.Command {
 		Short: "Manage the virtual IPs",
 		Long: `Manage the virtual IPs. Use "pgproxy vip move" to move one to another member, and "pgproxy
 watchdog" to see which member holds each one.`,
-		Args:  cobra.ArbitraryArgs,
+		Args: cobra.ArbitraryArgs,
 		RunE: func(_ *cobra.Command, _ []string) error {
 			return usage("usage: vip move ADDRESS MEMBER; pgproxy watchdog shows which member holds each virtual IP")
 		},
 	}
 	vip.AddCommand(&cobra.Command{
-		Use:     "move ADDRESS MEMBER",
+		Use:   "move ADDRESS MEMBER",
 		Short: "Move a virtual IP to another member",
 		Long: `Move a virtual IP to MEMBER, for example before maintenance on the host that holds it. Clients
 that are connected through this IP must reconnect. ADDRESS may be given with or without its
@@ -250,7 +250,7 @@ func (c *console) promoteCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "promote NODE",
 		Aliases: []string{"switchover"},
-		Short: "Make a standby the primary (switchover)",
+		Short:   "Make a standby the primary (switchover)",
 		Long: `Perform a switchover to NODE, for example before maintenance on the primary's host. pgproxy
 queues new statements, shuts down the old primary cleanly, promotes NODE when it has received
 all WAL, and makes the old primary a standby. No acknowledged commit is lost. If NODE does not
@@ -438,7 +438,7 @@ func (c *console) recoverCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "recover NODE",
 		Aliases: []string{"reinit"},
-		Short: "Rebuild a server as a standby from a new base backup",
+		Short:   "Rebuild a server as a standby from a new base backup",
 		Long: `Rebuild NODE as a standby, using pg_basebackup from the primary. Use this command if the
 server's data directory is lost or damaged, or if "pgproxy status" tells you to.
 

@@ -52,7 +52,7 @@ func TestQuestions(t *testing.T) {
 	for want, got := range map[string]string{
 		"h2 is a healthy standby, 0 B behind. Replace its data with a new base backup from h1?": recoverPrompt(t.Context(), client, "h2"),
 		"h3 is down. Replace its data with a new base backup from h1?":                          recoverPrompt(t.Context(), client, "h3"),
-		"Make h2 the primary instead of h1?":                                         promotePrompt(t.Context(), client, "h2", true),
+		"Make h2 the primary instead of h1?":                                                    promotePrompt(t.Context(), client, "h2", true),
 		"These transactions will be aborted unless they finish in time (use --wait 5m to wait for them):\n" +
 			"  h3/46 app@app nightly 12.0s INSERT INTO demo\nMake h2 the primary instead of h1?": promotePrompt(t.Context(), client, "h2", false),
 	} {

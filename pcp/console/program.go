@@ -116,8 +116,8 @@ func newRootCommand(program, version string, stdout io.Writer) *cobra.Command {
 	root := &cobra.Command{
 		Use:           program,
 		Version:       buildversion.Text(version),
-		Short: "Query and control a running pgproxy",
-		Long: rootHelp,
+		Short:         "Query and control a running pgproxy",
+		Long:          rootHelp,
 		Example:       rootExample,
 		SilenceErrors: true, // reportError prints errors
 		SilenceUsage:  true,
@@ -166,7 +166,7 @@ func newRootCommand(program, version string, stdout io.Writer) *cobra.Command {
 		root.AddCommand(&cobra.Command{
 			Use:   "version",
 			Short: "Print the version, the commit and the Go version",
-			Long: `Print the version of this binary, the commit that it was built from, and the Go version.`,
+			Long:  `Print the version of this binary, the commit that it was built from, and the Go version.`,
 			Args:  exactArgs(),
 			RunE:  func(*cobra.Command, []string) error { return c.print(root.Version + "\n") },
 		})

@@ -16,7 +16,7 @@ func (c *console) queryCommands() []*cobra.Command {
 	nodes := &cobra.Command{
 		Use:     "nodes",
 		Aliases: []string{"list"},
-		Short: "Show the status, role and lag of each server",
+		Short:   "Show the status, role and lag of each server",
 		Long: `Show one row for each PostgreSQL server. STATUS, ROLE and SINCE come from the cluster state. The
 timeline, lag and replication state come from the health checks of the member that you query. A
 dash means unknown or not applicable.
@@ -77,7 +77,7 @@ Columns:
   FAILED       number of failed health checks
   LAST FAILED  time of the last failed health check
   AGENT        state of the server according to its agent`,
-			Args:  exactArgs(),
+			Args: exactArgs(),
 			RunE: func(cmd *cobra.Command, _ []string) error {
 				return runQuery(cmd.Context(), c, (*pcp.Client).Health, healthTable)
 			},
@@ -95,7 +95,7 @@ Columns:
   SIZE     maximum number of server connections; a dash means unlimited
 
 If a member does not respond, its pools are omitted and a warning goes to standard error.`,
-			Args:  exactArgs(),
+			Args: exactArgs(),
 			RunE: func(cmd *cobra.Command, _ []string) error {
 				return runQuery(cmd.Context(), c, (*pcp.Client).Pools, poolsTable)
 			},

@@ -49,7 +49,7 @@ func TestMemberOfTheFirstRelease(t *testing.T) {
 		{"nodes", exitOK, "\nh3    10.77.1.13:5432  up      primary "},
 		{"watchdog", exitOK, "leader h1, term 5, quorum, failover on\n"},
 		{"health", exitOK, "\nh1    up "},
-		{"pools", exitOK, "what goes through the others is not here\n"},
+		{"pools", exitOK, "this member runs an earlier release and cannot query the other members\n"},
 		{"sessions", exitOK, "  nightly "},
 		{"events -n 1", exitOK, "h1: up: it answers\n"},
 		{"failover", exitOK, "failover is on\n"},

@@ -22,7 +22,7 @@ var recoveryLines = []string{
 	`{"item":{"task":"rebuild","progress":0.5,"detail":"2.0 of 4.0 GB"}}`,
 	`{"item":{"task":"rebuild","progress":1,"detail":"4.0 of 4.0 GB"}}`,
 	`{"item":{"task":"stream","progress":null,"detail":"waiting for the server to start streaming"}}`,
-	`{"done":"h2 is recovered"}`,
+	`{"done":"h2 was rebuilt"}`,
 }
 
 // TestRecoverPlain checks that without a terminal, recover prints a line for each step of progress and not
@@ -123,7 +123,7 @@ func TestInterrupted(t *testing.T) {
 	}{
 		{
 			"recover h2", exitFailure, "h2: waiting for the agent\n",
-			"pgproxy-pcp: interrupted: the recovery continues if it had started; see pgproxy events --follow\n",
+			"pgproxy-pcp: interrupted: the rebuild continues if it had started; see pgproxy events --follow\n",
 		},
 		{
 			"promote h2", exitFailure, "2026-03-01 12:00:00.000+00  h1: switchover begins\n",

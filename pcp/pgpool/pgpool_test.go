@@ -131,12 +131,12 @@ func TestOperatorOrders(t *testing.T) {
 		{"detach again", message('D', "1"), 'E', "SERROR\x00CXX000\x00Mpgproxy: h2 is already detached\x00\x00", cluster.StatusDetached},
 		{"attach", message('C', "1"), 'c', "CommandComplete\x00", cluster.StatusWaiting},
 		{"detach the primary", message('d', "0"), 'E', "SERROR\x00CXX000\x00Mpgproxy: h1 is the primary\x00\x00", cluster.StatusWaiting},
-		{"promote", rawMessage('J', "1 \x00s"), 'E', "SERROR\x00CXX000\x00Mpgproxy: pgproxy promotes only with", cluster.StatusWaiting},
+		{"promote", rawMessage('J', "1 \x00s"), 'E', "SERROR\x00CXX000\x00Mpgproxy: promote requires", cluster.StatusWaiting},
 		{"no such node", message('D', "2"), 'E', "SERROR\x00CXX000\x00Mpgproxy: unknown node \"2\"; valid node IDs are 0 to 1", cluster.StatusWaiting},
-		{"no number", message('D', "-1"), 'E', "SERROR\x00CXX000\x00Mpgproxy: no node", cluster.StatusWaiting},
-		{"nothing", rawMessage('D', ""), 'E', "SERROR\x00CXX000\x00Mpgproxy: no node", cluster.StatusWaiting},
+		{"no number", message('D', "-1"), 'E', "SERROR\x00CXX000\x00Mpgproxy: unknown node", cluster.StatusWaiting},
+		{"nothing", rawMessage('D', ""), 'E', "SERROR\x00CXX000\x00Mpgproxy: unknown node", cluster.StatusWaiting},
 		{"unknown type", rawMessage('?', "x"), 'E', "SERROR\x00CXX000\x00Mpgproxy: unknown request '?'", cluster.StatusWaiting},
-		{"no cache", rawMessage('G', ""), 'E', "SERROR\x00CXX000\x00Mpgproxy: there is no cache", cluster.StatusWaiting},
+		{"no cache", rawMessage('G', ""), 'E', "SERROR\x00CXX000\x00Mpgproxy: there is no query cache", cluster.StatusWaiting},
 	} {
 		kind, payload := c.ask(test.sent)
 		if kind != test.kind || !strings.HasPrefix(payload, test.payload) {
