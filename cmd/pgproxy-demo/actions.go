@@ -86,7 +86,7 @@ func hostNames(c *rig.Cluster) string {
 // demoRequestTimeout is the timeout for a request to a host, which may be frozen.
 const demoRequestTimeout = time.Second
 
-// onPrimary returns an action that applies f to the primary's host and prints what.
+// onPrimary returns an action that applies f to the primary's host and then prints the message in what.
 func onPrimary(f func(*rig.Host) error, what string) func(context.Context, *rig.Cluster, *rig.Host, io.Writer) error {
 	return func(ctx context.Context, c *rig.Cluster, _ *rig.Host, out io.Writer) error {
 		ctx, cancel := context.WithTimeout(ctx, demoRequestTimeout)
@@ -99,7 +99,7 @@ func onPrimary(f func(*rig.Host) error, what string) func(context.Context, *rig.
 	}
 }
 
-// onLeader returns an action that applies f to the leader's host and prints what.
+// onLeader returns an action that applies f to the leader's host and then prints the message in what.
 func onLeader(f func(*rig.Host) error, what string) func(context.Context, *rig.Cluster, *rig.Host, io.Writer) error {
 	return func(ctx context.Context, c *rig.Cluster, _ *rig.Host, out io.Writer) error {
 		leader := c.Leader(ctx)

@@ -244,7 +244,7 @@ func round(all ...*float64) {
 	}
 }
 
-// addPoint adds the standbys' lag to pt and stores it, dropping the oldest point if there are maxPoints.
+// addPoint adds the standbys' lag to pt and stores it, dropping the oldest point if the buffer is full.
 func (p *Page) addPoint(ctx context.Context, pt point) {
 	nodes, _ := p.publicClient.Nodes(ctx) // a member without a majority reports no lag
 	for _, n := range nodes {
