@@ -20,24 +20,26 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/backend"
 )
 
-// File is a configuration file that was read, with the places of its keys.
+// File is a parsed configuration file, with its errors and the positions of its keys.
 type File struct {
-	Name     string
-	Config   *Config // nil when the text is not YAML; where Faults is not empty, not to be used but for finding more
+	Name string
+	// Config is nil if the text could not be parsed as YAML. If Faults is not empty, use it only to find
+	// further errors.
+	Config   *Config
 	Faults   Faults
 	Warnings Faults
 
-	at      map[string]position // of the keys and items that were written, by path
-	secrets secrets
+	positions map[string]position // position of each key and list item in the file, by path
+	secrets   secrets
 }
 
-// position is a place in the file, both from 1.
+// position is a line and column in the file. Both start at 1.
 type position struct{ line, column int }
 
-// Parse completes and checks the text of a file. name is its path: the start of every message, and where
-// relative paths begin.
+// Parse parses and validates a configuration and fills in the defaults. name is the path of the file. It
+// prefixes every message, and relative paths are resolved against its directory.
 func Parse(name string, data []byte) *File {
-	f := &File{Name: name, at: make(map[string]position)}
+	f := &File{Name: name, positions: make(map[string]position)}
 	if len(data) > inputlimit.MaxFile {
 		f.Faults = Faults{{File: name, Message: fmt.Sprintf("the file is longer than %d bytes", inputlimit.MaxFile)}}
 		return f
@@ -65,27 +67,27 @@ func Parse(name string, data []byte) *File {
 	f.resolvePaths()
 
 	v := validator{Config: f.Config, patterns: new(inputlimit.Patterns), warning: f.AddWarning, fault: func(path, format string, args ...any) {
-		// What could not be read was reported already, and its value is only the default.
-		// The hosts of one entry have the same faults in the keys that they share.
-		if !f.Faults.full() && !d.unread(path) && !slices.Contains(f.Faults, f.faultAt(path, format, args...)) {
+		// Skip values that failed to decode, because they were already reported and hold only the default.
+		// Also skip duplicates, which occur because the hosts of one backend entry share keys.
+		if !f.Faults.full() && !d.failed(path) && !slices.Contains(f.Faults, f.faultAt(path, format, args...)) {
 			f.AddFault(path, format, args...)
 		}
 	}}
 	v.origins = v.expandHosts()
 	v.validate()
-	f.warn(v.origins)
+	f.addWarnings(v.origins)
 	return f
 }
 
-// AddFault reports a fault of the key at path, or where the file does not have that
-// key, of the nearest one around it.
+// AddFault records an error for the key at path. If the file does not contain that key, the error gets the
+// position of the nearest enclosing key.
 func (f *File) AddFault(path, format string, args ...any) {
 	if !f.Faults.full() {
 		f.Faults.add(f.faultAt(path, format, args...))
 	}
 }
 
-// AddWarning is AddFault for what may be wrong but need not.
+// AddWarning is like AddFault, but records a warning.
 func (f *File) AddWarning(path, format string, args ...any) {
 	if !f.Warnings.full() {
 		f.Warnings.add(f.faultAt(path, format, args...))
@@ -99,21 +101,23 @@ func (f *File) faultAt(path, format string, args ...any) Fault {
 
 func (f *File) position(path string) position {
 	for ; path != ""; path = parent(path) {
-		if p, ok := f.at[path]; ok {
+		if p, ok := f.positions[path]; ok {
 			return p
 		}
 	}
 	return position{1, 1}
 }
 
-// parent returns the path of what is around: backends[1].name, backends[1], backends, "".
+// parent removes the last element of path. For example, the parent of "backends[1].name" is "backends[1]",
+// whose parent is "backends".
 func parent(path string) string { return path[:max(strings.LastIndexAny(path, ".["), 0)] }
 
-// resolvePaths makes the paths in the file absolute, from the directory of the file.
+// resolvePaths makes the relative paths in the configuration absolute, based on the directory of the file.
 func (f *File) resolvePaths() {
 	base, err := filepath.Abs(filepath.Dir(f.Name))
 	if err != nil {
-		// The working directory is gone; what is relative stays so and fails when opened.
+		// The working directory no longer exists. Relative paths stay as they are and fail when they are
+		// opened.
 		return
 	}
 	for _, p := range f.Config.files() {
@@ -123,51 +127,52 @@ func (f *File) resolvePaths() {
 	}
 }
 
-// warn tells what the file asks for and this version does not do.
-func (f *File) warn(from origins) {
+// addWarnings adds warnings for settings that are valid but have no effect or are risky.
+func (f *File) addWarnings(from origins) {
 	c := f.Config
 	if c.Witness() && len(c.VIP) > 0 {
-		f.AddWarning("vip", "this member is a witness and never holds an address; the section is ignored")
+		f.AddWarning("vip", "this member is a witness and never holds a virtual IP; the section is ignored")
 	}
 	if c.Listen.Driver == proxy.DriverGoroutine {
-		f.AddWarning("listen.driver", "there are no goroutines for each client any more; event loops serve all of them")
+		f.AddWarning("listen.driver", "the goroutine driver no longer exists; event loops serve all clients")
 	}
 	if c.BackendTLS.Mode == backend.SSLPrefer && c.BackendTLS.CAFile != "" {
 		f.AddWarning("backend_tls.ca_file", "in mode prefer, a certificate that fails this check leads to a connection without TLS; use verify-ca")
 	}
 	if c.Balance.Transactions == lb.TransactionsUntilWrite {
-		f.AddWarning("balance.transactions", "this version keeps the reads of a read-write transaction on the primary, as with primary")
+		f.AddWarning("balance.transactions", "until_write is not implemented and behaves like primary: a read-write transaction reads from the primary")
 	}
-	if !c.opensPCP() && c.PCP.Listen != "" && c.PCP.Listen != pcp.Default().Listen {
-		f.AddWarning(pcpListen, "is not opened: it needs watchdog.secret_file or pcp.token_file")
+	if !c.hasPCPSecret() && c.PCP.Listen != "" && c.PCP.Listen != pcp.Default().Listen {
+		f.AddWarning(pcpListen, "is ignored: it requires watchdog.secret_file or pcp.token_file")
 	}
-	c.eachClash(func(l, other Listener) {
+	c.eachPortConflict(func(l, other Listener) {
 		if l.Key == pcpListen {
-			f.AddWarning(l.Key, "%s has that port already: %s", other.Key, other.Address)
+			f.AddWarning(l.Key, "the port is already used by %s (%s)", other.Key, other.Address)
 		}
 	})
 	managed := slices.ContainsFunc(c.Backends, func(b proxy.BackendConfig) bool { return b.Agent != "" })
 	if c.Watchdog != nil && c.Failover.Mode == failover.ModeManaged && !managed {
-		f.AddWarning("failover.mode", "no backend has an agent, so managed behaves as external: a promotion made by others is followed")
+		f.AddWarning("failover.mode", "no backend has an agent, so managed behaves like external: pgproxy follows a promotion but never performs one")
 	}
 	own := slices.IndexFunc(c.Backends, func(b proxy.BackendConfig) bool { return b.Agent != "" && b.Agent == c.Name })
 	if own >= 0 && c.Agent == nil && c.Failover.Mode == failover.ModeManaged {
-		f.AddWarning(from.path(own, "agent"), "this member, %q, has no section agent: nobody looks after that server", c.Name)
+		f.AddWarning(from.path(own, "agent"), "this member, %q, has no agent section, so the server is not managed", c.Name)
 	}
-	for i, b := range c.Backends { // a new host's server comes into the file before the host is a member
+	for i, b := range c.Backends { // only a warning, because a new host's server is listed before the host joins
 		if b.Agent != "" && c.Watchdog != nil && len(c.Watchdog.Members) > 0 && !isMember(c.Watchdog.Members, b.Agent) {
-			f.AddWarning(from.path(i, "agent"), "%q is not in watchdog.members: until it is a member, nobody looks after that server", b.Agent)
+			f.AddWarning(from.path(i, "agent"), "%q is not in watchdog.members; the server is not managed until that host becomes a member", b.Agent)
 		}
 	}
 	if c.Watchdog != nil && len(c.Watchdog.Members) == 2 {
-		f.AddWarning("watchdog.members", "two members stop when either is lost; add a witness")
+		f.AddWarning("watchdog.members", "with two members, losing either one loses the majority and stops writes; add a witness")
 	}
 }
 
 // quotedText matches the part of a parser's message that repeats text of the file.
 var quotedText = regexp.MustCompile(`:? ?"(?:[^"\\]|\\.)*"`)
 
-// syntaxFault turns the parser's error, whose text is made for a terminal and shows lines of the file, into a fault.
+// syntaxFault converts a parser error to a Fault. It does not use the parser's full text, which is formatted
+// for a terminal and quotes lines of the file.
 func (f *File) syntaxFault(err error) Fault {
 	fault := Fault{File: f.Name, Line: 1, Column: 1, Message: "invalid YAML"}
 	var e yaml.Error
@@ -177,15 +182,16 @@ func (f *File) syntaxFault(err error) Fault {
 	fault.Message = quotedText.ReplaceAllString(e.GetMessage(), "")
 	if tk := e.GetToken(); tk != nil && tk.Position != nil {
 		fault.Line, fault.Column = tk.Position.Line, tk.Position.Column
-		if _, ok := f.secrets.from[fault.Line]; ok { // some messages quote one character
-			fault.Message = "invalid YAML in a line that may have a secret; secrets are files, and none belongs here"
+		// Some parser messages quote a character, which could be part of a secret.
+		if _, ok := f.secrets.from[fault.Line]; ok {
+			fault.Message = "invalid YAML in a line that may contain a secret; put secrets in separate files"
 		}
 		if strings.Contains(tk.Value, "\u00a0") {
-			fault.Message = "a non-breaking space, as web pages have it, separates nothing; use ordinary ones"
+			fault.Message = "found a non-breaking space, perhaps copied from a web page; replace it with an ordinary space"
 		}
 	}
 	if strings.Contains(e.GetMessage(), "'\t'") {
-		fault.Message = "a tab cannot indent; use spaces"
+		fault.Message = "tabs are not allowed for indentation; use spaces"
 	}
 	return fault
 }

@@ -14,23 +14,23 @@ import (
 	"time"
 )
 
-// Bounds of what a server may take. Both are above what a server that works needs.
+// These constants limit the time and size of a response. A working server stays below them.
 const (
-	answerTimeout = 30 * time.Second
-	silence       = 3 * aliveInterval // of a stream
-	maxAnswer     = 64 << 20
+	responseTimeout    = 30 * time.Second
+	streamSilenceLimit = 3 * keepAliveInterval // longest wait for the next line of a stream
+	maxResponse        = 64 << 20
 )
 
-// ErrInterrupted is a stream that ended without having said how. What was ordered
-// goes on.
-var ErrInterrupted = errors.New("the connection to pgproxy has ended")
+// ErrInterrupted is returned if the connection ends before the result of a request arrives. An operation that
+// has already started continues in the cluster.
+var ErrInterrupted = errors.New("the connection to pgproxy was lost")
 
-// Client asks one member. It may be used by several goroutines. A question to one that is cut off
-// returns what that member knows, and a *CutOff as the error.
+// Client calls the operator API of one member. It is safe for concurrent use. If the member has lost its
+// majority, a query returns the member's possibly stale data together with a *CutOff error.
 type Client struct {
 	http   *http.Client
 	base   string
-	server string // for messages
+	server string // socket path, address or member name to show in error messages
 	token  string
 }
 
@@ -39,85 +39,88 @@ func (c *Client) Nodes(ctx context.Context) (nodes []Node, err error) {
 	return nodes, c.get(ctx, "nodes", &nodes)
 }
 
-// WatchNodes calls see with the backends, now and when they have changed, until
-// ctx ends, see fails or the server stops.
-func (c *Client) WatchNodes(ctx context.Context, see func([]Node) error) error {
-	_, err := stream(ctx, c, http.MethodGet, "nodes?watch=1", nil, see)
+// WatchNodes calls fn with the current backends, and again whenever they change. It returns when ctx is
+// canceled, fn fails or the server stops.
+func (c *Client) WatchNodes(ctx context.Context, fn func([]Node) error) error {
+	_, err := stream(ctx, c, http.MethodGet, "nodes?watch=1", nil, fn)
 	return err
 }
 
-// Watchdog returns the members.
+// Watchdog returns the members, the leader and the current problems of the cluster.
 func (c *Client) Watchdog(ctx context.Context) (w Watchdog, err error) {
 	return w, c.get(ctx, "watchdog", &w)
 }
 
-// Health returns what is known about each backend.
+// Health returns the health check results and the agent's report for each backend.
 func (c *Client) Health(ctx context.Context) (all []Health, err error) {
 	return all, c.get(ctx, "health", &all)
 }
 
-// Attach takes a detached backend into use again. Like all orders it returns a
-// sentence that says what has happened.
+// Attach puts a detached backend back into service. Like all commands, it returns a message that describes
+// the result.
 func (c *Client) Attach(ctx context.Context, node string) (string, error) {
-	return c.order(ctx, "attach", nodeOrder{Node: node})
+	return c.command(ctx, "attach", nodeRequest{Node: node})
 }
 
-// Adopt makes the data of a running primary the cluster's, although it has another system identifier, as after a major upgrade. All
-// other servers are copied from it.
+// Adopt makes a running primary the source of the cluster's data even though its system identifier differs,
+// for example after a major upgrade. All other servers are rebuilt from it.
 func (c *Client) Adopt(ctx context.Context, node string) (string, error) {
-	return c.order(ctx, "adopt", nodeOrder{Node: node})
+	return c.command(ctx, "adopt", nodeRequest{Node: node})
 }
 
-// Detach takes a backend that is not the primary out of use. That is expected to stay that long; 0: nobody has said.
+// Detach takes a standby, or a primary that is down, out of service. expected is how long the backend is
+// planned to stay detached, or 0 if unspecified.
 func (c *Client) Detach(ctx context.Context, node string, expected time.Duration) (string, error) {
-	return c.order(ctx, "detach", nodeOrder{Node: node, For: expected.Seconds()})
+	return c.command(ctx, "detach", nodeRequest{Node: node, For: expected.Seconds()})
 }
 
-// Recover has a backend rebuilt and waits until it is. Once it has begun it goes
-// on whatever becomes of ctx or the connection.
-func (c *Client) Recover(ctx context.Context, node string, inPlace bool, see func(Progress) error) (string, error) {
-	return stream(ctx, c, http.MethodPost, "recover", nodeOrder{Node: node, InPlace: inPlace}, see)
+// Recover rebuilds a backend from a new base backup, passes progress to fn, and waits for the result. A
+// rebuild that has started continues even if ctx is canceled or the connection is lost.
+func (c *Client) Recover(ctx context.Context, node string, inPlace bool, fn func(Progress) error) (string, error) {
+	return stream(ctx, c, http.MethodPost, "recover", nodeRequest{Node: node, InPlace: inPlace}, fn)
 }
 
-// Promote has a standby and the primary change places and waits until that has ended and the others
-// follow. It begins when no transaction runs any more that has taken longer than a second, after wait at
-// the latest. Once it has begun it goes on whatever becomes of ctx or the connection.
-func (c *Client) Promote(ctx context.Context, node string, wait time.Duration, see func(Event) error) (string, error) {
-	done, err := stream(ctx, c, http.MethodPost, "promote", nodeOrder{Node: node, Wait: wait.Seconds()}, see)
+// Promote performs a switchover to node, passes its events to fn, and waits until the other servers stream
+// from the new primary. If wait is positive, it first waits for transactions that have run for a second or
+// more, and fails if some remain after that time. A switchover that has started continues even if ctx is
+// canceled or the connection is lost.
+func (c *Client) Promote(ctx context.Context, node string, wait time.Duration, fn func(Event) error) (string, error) {
+	done, err := stream(ctx, c, http.MethodPost, "promote", nodeRequest{Node: node, Wait: wait.Seconds()}, fn)
 	if isUnknownField(err) {
-		err = errors.New("the asked member runs an earlier release, which waits for no transactions; nothing was changed")
+		err = errors.New("this member runs an earlier release that does not support --wait; nothing was changed")
 	}
 	return done, err
 }
 
-// AcceptLoss has a standby take the place of a lost primary although it may lack what was acknowledged.
-func (c *Client) AcceptLoss(ctx context.Context, node string, see func(Event) error) (string, error) {
-	return stream(ctx, c, http.MethodPost, "promote", nodeOrder{Node: node, AcceptLoss: true}, see)
+// AcceptLoss promotes a standby after the primary was lost, even though the standby may be missing
+// acknowledged commits.
+func (c *Client) AcceptLoss(ctx context.Context, node string, fn func(Event) error) (string, error) {
+	return stream(ctx, c, http.MethodPost, "promote", nodeRequest{Node: node, AcceptLoss: true}, fn)
 }
 
-// SetFailover switches failover on or off.
+// SetFailover enables or disables automatic failover.
 func (c *Client) SetFailover(ctx context.Context, on bool) (string, error) {
-	return c.order(ctx, "failover", failoverOrder{On: &on})
+	return c.command(ctx, "failover", failoverRequest{On: &on})
 }
 
-// AddMember adds a voter to the watchdog.
+// AddMember adds a voting member to the cluster.
 func (c *Client) AddMember(ctx context.Context, name, address string, witness bool) (string, error) {
-	return c.order(ctx, "watchdog/add", memberOrder{Name: name, Address: address, Witness: witness})
+	return c.command(ctx, "watchdog/add", memberRequest{Name: name, Address: address, Witness: witness})
 }
 
-// RemoveMember removes a member from the watchdog.
+// RemoveMember removes a member from the cluster.
 func (c *Client) RemoveMember(ctx context.Context, name string) (string, error) {
-	return c.order(ctx, "watchdog/remove", memberOrder{Name: name})
+	return c.command(ctx, "watchdog/remove", memberRequest{Name: name})
 }
 
-// MoveAddress gives a virtual address to a member.
+// MoveAddress assigns a virtual IP to a member.
 func (c *Client) MoveAddress(ctx context.Context, address, member string) (string, error) {
-	return c.order(ctx, "vip/move", addressOrder{Address: address, Member: member})
+	return c.command(ctx, "vip/move", addressRequest{Address: address, Member: member})
 }
 
-// Stop stops the asked member in good order.
+// Stop gracefully stops the member that the client is connected to.
 func (c *Client) Stop(ctx context.Context) (string, error) {
-	return c.order(ctx, "stop", struct{}{})
+	return c.command(ctx, "stop", struct{}{})
 }
 
 // Close closes idle connections.
@@ -128,49 +131,51 @@ func (c *Client) get(ctx context.Context, what string, into any) error {
 	return err
 }
 
-func (c *Client) order(ctx context.Context, verb string, order any) (string, error) {
-	var l line
-	if _, err := c.fetch(ctx, http.MethodPost, verb, order, &l); err != nil {
+func (c *Client) command(ctx context.Context, verb string, payload any) (string, error) {
+	var l responseLine
+	if _, err := c.fetch(ctx, http.MethodPost, verb, payload, &l); err != nil {
 		return "", err
 	}
 	return l.Done, nil
 }
 
-// fetch is a request with one answer. It returns what stands beside that, too.
-func (c *Client) fetch(ctx context.Context, method, path string, order, into any) (http.Header, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, answerTimeout, fmt.Errorf("%s has not answered within %v", c.server, answerTimeout))
+// fetch sends a request, decodes its single JSON response, and returns the response header. If the member has
+// lost its majority, fetch decodes the response and also returns a *CutOff error.
+func (c *Client) fetch(ctx context.Context, method, path string, payload, into any) (http.Header, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, responseTimeout, fmt.Errorf("no response from %s within %v", c.server, responseTimeout))
 	defer cancel()
-	res, err := c.send(ctx, method, path, order)
+	res, err := c.send(ctx, method, path, payload)
 	if err != nil {
 		return nil, err
 	}
 	defer res.Body.Close()
-	data, err := io.ReadAll(io.LimitReader(res.Body, maxAnswer))
+	data, err := io.ReadAll(io.LimitReader(res.Body, maxResponse))
 	if err != nil {
-		return nil, c.explain(ctx, err)
+		return nil, c.explainError(ctx, err)
 	}
 	if err := json.Unmarshal(data, into); err != nil {
-		return nil, fmt.Errorf("the answer of %s cannot be understood: %w", c.server, err)
+		return nil, fmt.Errorf("invalid response from %s: %w", c.server, err)
 	}
-	if cut := cutOffOf(res.Header); cut != nil {
+	if cut := parseCutOff(res.Header); cut != nil {
 		return res.Header, cut
 	}
 	return res.Header, nil
 }
 
-// send returns an answer that is no error.
-func (c *Client) send(ctx context.Context, method, path string, order any) (*http.Response, error) {
+// send sends a request and returns the response if its status is 200. It converts any other status to an
+// error.
+func (c *Client) send(ctx context.Context, method, path string, payload any) (*http.Response, error) {
 	var body io.Reader
-	if order != nil {
-		data, err := json.Marshal(order)
+	if payload != nil {
+		data, err := json.Marshal(payload)
 		if err != nil {
-			return nil, fmt.Errorf("encode order: %w", err)
+			return nil, fmt.Errorf("encode request: %w", err)
 		}
 		body = bytes.NewReader(data)
 	}
 	req, err := http.NewRequestWithContext(ctx, method, c.base+"/v1/"+path, body)
 	if err != nil {
-		return nil, fmt.Errorf("make request: %w", err)
+		return nil, fmt.Errorf("create request: %w", err)
 	}
 	if person := os.Getenv("SUDO_USER"); person != "" {
 		req.Header.Set(operatorHeader, person)
@@ -180,52 +185,54 @@ func (c *Client) send(ctx context.Context, method, path string, order any) (*htt
 	}
 	res, err := c.http.Do(req)
 	if err != nil {
-		return nil, c.explain(ctx, err)
+		return nil, c.explainError(ctx, err)
 	}
 	if res.StatusCode == http.StatusOK {
 		return res, nil
 	}
 	defer res.Body.Close()
-	var l line
+	var l responseLine
 	data, err := io.ReadAll(io.LimitReader(res.Body, maxBody))
 	if err != nil || json.Unmarshal(data, &l) != nil || l.Error == "" {
-		return nil, fmt.Errorf("%s answers %s", c.server, res.Status)
+		return nil, fmt.Errorf("%s returned HTTP status %s", c.server, res.Status)
 	}
 	if res.StatusCode == http.StatusNotFound {
-		return nil, unknownError{errors.New(oneLine(l.Error))}
+		return nil, unknownRequestError{errors.New(oneLine(l.Error))}
 	}
 	return nil, errors.New(oneLine(l.Error))
 }
 
-// unknownError is what a member of an earlier release answers to what it does not know.
-type unknownError struct{ error }
+// unknownRequestError is the error for HTTP status 404, which a member of an earlier release returns for an
+// endpoint that it does not have.
+type unknownRequestError struct{ error }
 
-func (e unknownError) Unwrap() error { return e.error }
+func (e unknownRequestError) Unwrap() error { return e.error }
 
-func isUnknown(err error) bool {
-	_, unknown := errors.AsType[unknownError](err)
+func isUnknownRequest(err error) bool {
+	_, unknown := errors.AsType[unknownRequestError](err)
 	return unknown
 }
 
-// isUnknownField reports whether a member of an earlier release has refused an order for what it does not know.
+// isUnknownField reports whether a member rejected a request because of an unknown JSON field, as members of
+// earlier releases do.
 func isUnknownField(err error) bool {
 	return err != nil && strings.HasPrefix(err.Error(), "the request is malformed: json: unknown field")
 }
 
-// stream reads a stream to its end and returns what it ended with.
-func stream[T any](ctx context.Context, c *Client, method, path string, order any, see func(T) error) (string, error) {
+// stream sends a request, calls fn for each item of the streamed response, and returns the final message.
+func stream[T any](ctx context.Context, c *Client, method, path string, body any, fn func(T) error) (string, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	silent := time.AfterFunc(answerTimeout, func() { cancel(fmt.Errorf("%s has gone silent: %w", c.server, ErrInterrupted)) })
+	silent := time.AfterFunc(responseTimeout, func() { cancel(fmt.Errorf("%s stopped responding: %w", c.server, ErrInterrupted)) })
 	defer silent.Stop()
-	res, err := c.send(ctx, method, path, order)
+	res, err := c.send(ctx, method, path, body)
 	if err != nil {
 		return "", err
 	}
 	defer res.Body.Close()
 	lines := bufio.NewReader(res.Body)
 	for {
-		silent.Reset(silence)
+		silent.Reset(streamSilenceLimit)
 		data, err := readLine(lines)
 		if err != nil {
 			if ctx.Err() != nil {
@@ -233,9 +240,9 @@ func stream[T any](ctx context.Context, c *Client, method, path string, order an
 			}
 			return "", ErrInterrupted
 		}
-		var l line
+		var l responseLine
 		if err := json.Unmarshal(data, &l); err != nil {
-			return "", fmt.Errorf("the answer of %s cannot be understood: %w", c.server, err)
+			return "", fmt.Errorf("invalid response from %s: %w", c.server, err)
 		}
 		switch {
 		case l.Error != "":
@@ -245,16 +252,16 @@ func stream[T any](ctx context.Context, c *Client, method, path string, order an
 		case l.Item != nil:
 			var item T
 			if err := json.Unmarshal(l.Item, &item); err != nil {
-				return "", fmt.Errorf("the answer of %s cannot be understood: %w", c.server, err)
+				return "", fmt.Errorf("invalid response from %s: %w", c.server, err)
 			}
-			if err := see(item); err != nil {
+			if err := fn(item); err != nil {
 				return "", err
 			}
 		}
 	}
 }
 
-// readLine reads a line of bounded length.
+// readLine reads one line. It fails if the line grows beyond maxResponse bytes.
 func readLine(r *bufio.Reader) ([]byte, error) {
 	var all []byte
 	for {
@@ -265,8 +272,8 @@ func readLine(r *bufio.Reader) ([]byte, error) {
 			return all, nil
 		case !errors.Is(err, bufio.ErrBufferFull):
 			return nil, err
-		case len(all) > maxAnswer:
-			return nil, errors.New("line is too long")
+		case len(all) > maxResponse:
+			return nil, errors.New("response line is too long")
 		}
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// TestCutOff: a member without a majority says so with each answer, claims no role for any server,
-// and takes no orders.
+// TestCutOff checks that a member without a majority marks every response, reports no roles, and rejects
+// commands.
 func TestCutOff(t *testing.T) {
 	f := newFixture(t)
 	f.start()
@@ -22,19 +22,19 @@ func TestCutOff(t *testing.T) {
 	if !ok || cut.Member != "h1" || cut.Primary != "h1" || time.Since(cut.Since) < time.Minute || strings.Join(cut.Others, " ") != "h2 h3 w" {
 		t.Fatalf("nodes: %v, want a CutOff", err)
 	}
-	if text := cut.Error(); !strings.HasPrefix(text, "h1 HAS NO MAJORITY since ") || !strings.HasSuffix(text, " Ask h2 or h3 or w.") {
+	if text := cut.Error(); !strings.HasPrefix(text, "h1 HAS NO MAJORITY since ") || !strings.HasSuffix(text, " Run the command on h2 or h3 or w.") {
 		t.Errorf("it says %q", text)
 	}
-	for i, want := range []string{"up", "up", "unknown", "unknown"} { // h1 reaches itself and h2
+	for i, want := range []string{"up", "up", "unknown", "unknown"} { // h1 can reach its own server and h2
 		if n := nodes[i]; n.Status != want || n.Role != "unknown" || n.LagBytes != nil {
 			t.Errorf("%s is %s, %s, lag %v; want %s, unknown, nothing", n.Name, n.Status, n.Role, n.LagBytes, want)
 		}
 	}
 	cut.New = true
-	if text := cut.Error(); text != "h1 waits for h2 and h3 and w: a new cluster begins when all members are there." {
+	if text := cut.Error(); text != "h1 is waiting for h2 and h3 and w: a new cluster starts when all members are connected." {
 		t.Errorf("before a new cluster it says %q", text)
 	}
-	if text := (&CutOff{Member: "h1", New: true}).Error(); text != "h1 knows no cluster yet, and waits for the other members to take it in." {
+	if text := (&CutOff{Member: "h1", New: true}).Error(); text != "h1 has not joined a cluster yet: it is waiting for the other members to add it." {
 		t.Errorf("without its data it says %q", text)
 	}
 	if _, err := c.Events(t.Context()); !errors.As(err, &cut) {
@@ -43,10 +43,10 @@ func TestCutOff(t *testing.T) {
 	if _, err := c.SetFailover(t.Context(), false); err == nil || !strings.HasPrefix(err.Error(), "nothing was changed: h1 HAS NO MAJORITY") {
 		t.Errorf("an order: %v", err)
 	}
-	if done, err := c.Resume(t.Context()); err == nil { // it cannot know whether there is a pause
+	if done, err := c.Resume(t.Context()); err == nil { // the member cannot know whether the cluster is paused
 		t.Errorf("resume: %q", done)
 	}
-	if _, err := c.Kill(t.Context(), "", 9); err == nil || !strings.HasPrefix(err.Error(), "no session 9 goes through h1, and it cannot ask the others: h1 HAS NO MAJORITY") {
+	if _, err := c.Kill(t.Context(), "", 9); err == nil || !strings.HasPrefix(err.Error(), "session 9 is not on h1, which cannot query the other members: h1 HAS NO MAJORITY") {
 		t.Errorf("kill: %v", err)
 	}
 }

@@ -12,31 +12,32 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// pauseOrder is the order of pause.
-type pauseOrder struct {
-	Wait float64 `json:"wait_seconds,omitempty"` // for what runs on the primary; 0: not at all
-	For  float64 `json:"for_seconds,omitempty"`  // how long the pause is expected to stay
+// pauseRequest is the body of the pause command.
+type pauseRequest struct {
+	Wait float64 `json:"wait_seconds,omitempty"` // seconds to wait for transactions on the primary; 0 does not wait
+	For  float64 `json:"for_seconds,omitempty"`  // planned duration of the pause in seconds
 }
 
 const (
-	// pauseInterval is how often it is looked whether anything still runs through this member.
+	// pauseInterval is how often pause checks for transactions that still run through this member.
 	pauseInterval = 20 * time.Millisecond
-	// pauseReports is how often the leader is asked about the others, who report four times a second.
-	pauseReports = 200 * time.Millisecond
+	// pauseReportInterval is how often pause fetches the other members' reports from the leader. Members
+	// report four times a second.
+	pauseReportInterval = 200 * time.Millisecond
 )
 
-// pause has nothing new begin on the primary, on any member. It answers when that is
-// so on all of them.
+// pause stops new transactions from starting on the primary. It responds when the pause is in effect on all
+// members.
 func (s *Server) pause(ctx context.Context, r *request) error {
-	var o pauseOrder
+	var o pauseRequest
 	if err := r.decode(&o); err != nil {
 		return err
 	}
 	wait := time.Duration(o.Wait * float64(time.Second))
 	if o.Wait < 0 || wait > 24*time.Hour {
-		return refuse(http.StatusBadRequest, "wait_seconds %g, want 0 to 86400", o.Wait)
+		return httpErrorf(http.StatusBadRequest, "invalid wait_seconds %g: must be 0 to 86400", o.Wait)
 	}
-	expected, err := until(o.For)
+	expected, err := expectedEnd(o.For)
 	if err != nil {
 		return err
 	}
@@ -51,7 +52,7 @@ func (s *Server) pause(ctx context.Context, r *request) error {
 	}
 	running, err := s.awaitPause(ctx, r, next.Epoch, wait)
 	if err == nil && running.total() > 0 {
-		err = s.tellRunning(ctx, r)
+		err = s.sendRunning(ctx, r)
 	}
 	switch {
 	case err != nil:
@@ -60,33 +61,34 @@ func (s *Server) pause(ctx context.Context, r *request) error {
 		return r.out.end("%s; nothing runs on the primary", word)
 	case wait > 0 && running.total() > 0:
 		return conflict("%s, but after %v %s", word, wait, running)
-	case wait > 0: // who waits must not begin because nobody has told
+	case wait > 0: // a member could not report its transactions, so --wait must not signal success
 		return conflict("%s, but %s", word, running)
 	}
 	return r.out.end("%s; %s", word, running)
 }
 
-// pausing is what the stream of a pause tells while it waits, and before it ends.
-type pausing struct {
+// pauseProgress is the stream item of the pause command. It lists the sessions that still run on the primary.
+type pauseProgress struct {
 	Running []Session `json:"running"`
 }
 
-// tellRunning says whose transactions still run on the primary.
-func (s *Server) tellRunning(ctx context.Context, r *request) error {
+// sendRunning streams the list of sessions that still have a transaction or statement running on the primary.
+func (s *Server) sendRunning(ctx context.Context, r *request) error {
 	primary := s.deps.Cluster.State().Primary
 	all, _ := s.allSessions(ctx)
 	all = slices.DeleteFunc(all, func(c Session) bool { return c.OnPrimary(primary) == 0 })
-	s.describe(ctx, all)
-	return r.out.item(pausing{all})
+	s.addActivity(ctx, all)
+	return r.out.item(pauseProgress{all})
 }
 
-// stillRunning counts the transactions on the primary by the member that they go through.
+// stillRunning maps each member to the number of its transactions on the primary.
 type stillRunning map[string]int
 
-// unknownRunning stands for a member of an earlier release: it pauses, and does not tell what runs.
+// unknownRunning is the count for a member of an earlier release, which pauses but does not report its
+// transactions.
 const unknownRunning = -1
 
-// total leaves out members that do not tell.
+// total returns the sum of the known counts.
 func (r stillRunning) total() (n int) {
 	for _, running := range r {
 		n += max(running, 0)
@@ -99,39 +101,39 @@ func (r stillRunning) String() string {
 	var through []string
 	for _, member := range slices.Sorted(maps.Keys(r)) {
 		if r[member] == unknownRunning {
-			through = append(through, member+" runs an earlier release and does not tell")
+			through = append(through, member+" runs an earlier release and does not report them")
 			continue
 		}
 		through = append(through, fmt.Sprintf("%d through %s", r[member], member))
 	}
-	what := fmt.Sprintf("%d transactions still run", total)
+	what := fmt.Sprintf("%d transactions are still running", total)
 	switch total {
 	case 0:
-		what = "nobody knows what still runs"
+		what = "transactions may still be running"
 	case 1:
-		what = "1 transaction still runs"
+		what = "1 transaction is still running"
 	}
 	return what + " on the primary: " + strings.Join(through, ", ")
 }
 
-// awaitPause waits until the pause, which is of that epoch, is in force on all members, and
-// then until nothing runs on the primary any more, for wait at most.
+// awaitPause waits until the pause recorded at epoch is in effect on all members. It then waits until no
+// transaction runs on the primary or wait has elapsed, and returns the remaining transactions.
 func (s *Server) awaitPause(ctx context.Context, r *request, epoch uint64, wait time.Duration) (stillRunning, error) {
 	tick := time.NewTicker(pauseInterval)
 	defer tick.Stop()
 	began := time.Now()
 	var others stillRunning
-	var late []string // others on which it may not be in force yet
-	told := false
+	var late []string // members that have not confirmed the pause yet
+	sent := false
 	for alive, asked := began, (time.Time{}); ; {
 		state := s.deps.Cluster.State()
 		if state.Epoch >= epoch && state.Paused == nil {
-			return nil, conflict("it was resumed by another order")
+			return nil, conflict("the pause was ended by another resume command")
 		}
 		active, here := s.deps.Paused()
-		if now := time.Now(); active && now.Sub(asked) >= pauseReports {
+		if now := time.Now(); active && now.Sub(asked) >= pauseReportInterval {
 			asked = now
-			others, late = s.pausedElsewhere(ctx, epoch)
+			others, late = s.otherMembersPause(ctx, epoch)
 		}
 		if !active {
 			late = []string{s.deps.Member}
@@ -147,18 +149,18 @@ func (s *Server) awaitPause(ctx context.Context, r *request, epoch uint64, wait 
 		switch {
 		case len(late) == 0 && (running.total() == 0 || now.Sub(began) >= wait):
 			return running, nil
-		case len(late) > 0 && now.Sub(began) > max(wait, orderTimeout):
-			return nil, fmt.Errorf("paused, but %s has not said after %v that it is in force there", strings.Join(late, ", "), max(wait, orderTimeout))
+		case len(late) > 0 && now.Sub(began) > max(wait, commandTimeout):
+			return nil, fmt.Errorf("paused, but %s did not confirm the pause within %v", strings.Join(late, ", "), max(wait, commandTimeout))
 		}
-		if !told && len(late) == 0 {
-			told = true
-			if err := s.tellRunning(ctx, r); err != nil {
+		if !sent && len(late) == 0 {
+			sent = true
+			if err := s.sendRunning(ctx, r); err != nil {
 				return nil, err
 			}
 		}
-		if now.Sub(alive) >= aliveInterval {
+		if now.Sub(alive) >= keepAliveInterval {
 			alive = now
-			if err := r.out.alive(); err != nil {
+			if err := r.out.keepAlive(); err != nil {
 				return nil, err
 			}
 		}
@@ -170,9 +172,9 @@ func (s *Server) awaitPause(ctx context.Context, r *request, epoch uint64, wait 
 	}
 }
 
-// pausedElsewhere returns what the other members say of a pause, and those that do not say yet that
-// it is in force. One that reports no more has no lease, so that nothing goes through it.
-func (s *Server) pausedElsewhere(ctx context.Context, epoch uint64) (running stillRunning, late []string) {
+// otherMembersPause returns the transaction counts of the other members, and the members that have not
+// confirmed the pause yet. Lost members are skipped: they have no lease, so they cannot use the primary.
+func (s *Server) otherMembersPause(ctx context.Context, epoch uint64) (running stillRunning, late []string) {
 	reports, err := s.reports(ctx)
 	if err != nil {
 		return nil, []string{"the leader"}
@@ -182,7 +184,7 @@ func (s *Server) pausedElsewhere(ctx context.Context, epoch uint64) (running sti
 		r, reported := reports[m.Name]
 		switch {
 		case m.Name == s.deps.Member || m.Witness || m.State != stateLeader && m.State != stateFollower:
-		case !reported: // to a leader that has just been elected
+		case !reported: // a newly elected leader may have no report from this member yet
 			late = append(late, m.Name)
 		case r.Format < cluster.SecondRelease:
 			running[m.Name] = unknownRunning
@@ -195,7 +197,7 @@ func (s *Server) pausedElsewhere(ctx context.Context, epoch uint64) (running sti
 	return running, late
 }
 
-// resume ends the pause: what clients wait for begins.
+// resume ends the pause, which releases the queued statements.
 func (s *Server) resume(ctx context.Context, r *request) error {
 	if err := r.decode(&struct{}{}); err != nil {
 		return err
@@ -206,19 +208,20 @@ func (s *Server) resume(ctx context.Context, r *request) error {
 		return err
 	}
 	if !changed {
-		return r.out.end("nothing was paused")
+		return r.out.end("the cluster was not paused")
 	}
 	return r.out.end("resumed after %v", time.Since(paused.Since).Round(time.Second))
 }
 
-// Pause has nothing new begin on the primary and waits that long for what runs there.
-// The pause goes on whatever becomes of ctx or the connection. see is called with the sessions that it waits for;
-// a member of an earlier release does not tell of them. It is expected to stay that long; 0: nobody has said.
-func (c *Client) Pause(ctx context.Context, wait, expected time.Duration, see func([]Session) error) (string, error) {
-	return stream(ctx, c, http.MethodPost, "pause", pauseOrder{Wait: wait.Seconds(), For: expected.Seconds()}, func(p pausing) error { return see(p.Running) })
+// Pause stops new transactions from starting on the primary, and waits up to wait for running ones. The pause
+// stays in effect even if ctx is canceled or the connection is lost. fn is called with the sessions that are
+// still running, except by members of an earlier release. expected is the planned duration of the pause, or 0
+// if unspecified.
+func (c *Client) Pause(ctx context.Context, wait, expected time.Duration, fn func([]Session) error) (string, error) {
+	return stream(ctx, c, http.MethodPost, "pause", pauseRequest{Wait: wait.Seconds(), For: expected.Seconds()}, func(p pauseProgress) error { return fn(p.Running) })
 }
 
 // Resume ends a pause.
 func (c *Client) Resume(ctx context.Context) (string, error) {
-	return c.order(ctx, "resume", struct{}{})
+	return c.command(ctx, "resume", struct{}{})
 }

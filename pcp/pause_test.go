@@ -9,32 +9,32 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-func pause(wait time.Duration) give {
-	return func(ctx context.Context, c *Client) (string, error) { return c.Pause(ctx, wait, 0, unseen) }
+func pause(wait time.Duration) commandFunc {
+	return func(ctx context.Context, c *Client) (string, error) { return c.Pause(ctx, wait, 0, ignoreSessions) }
 }
 
 func resume(ctx context.Context, c *Client) (string, error) { return c.Resume(ctx) }
 
-// TestPause: it says what still runs, waits for it where it is told to, and is in force
-// also when the wait was in vain.
+// TestPause checks that pause reports running transactions, waits for them on request, and stays in effect
+// even if the wait times out.
 func TestPause(t *testing.T) {
 	f := newFixture(t)
 	f.start()
 	c := f.client()
 	for _, tt := range []struct {
-		running   int64 // through h1
-		elsewhere int64 // through h2
-		give      give
-		want      string // of the answer or the error
+		running   int64 // transactions through h1
+		elsewhere int64 // transactions through h2
+		give      commandFunc
+		want      string // expected text of the result or error
 		paused    bool
 	}{
-		{0, 0, resume, "nothing was paused", false},
-		{2, 0, pause(0), "paused; 2 transactions still run on the primary: 2 through h1", true},
-		{0, 1, pause(0), " UTC; 1 transaction still runs on the primary: 1 through h2", true},
-		{1, 2, pause(time.Millisecond), " UTC, but after 1ms 3 transactions still run on the primary: 1 through h1, 2 through h2", true},
+		{0, 0, resume, "the cluster was not paused", false},
+		{2, 0, pause(0), "paused; 2 transactions are still running on the primary: 2 through h1", true},
+		{0, 1, pause(0), " UTC; 1 transaction is still running on the primary: 1 through h2", true},
+		{1, 2, pause(time.Millisecond), " UTC, but after 1ms 3 transactions are still running on the primary: 1 through h1, 2 through h2", true},
 		{0, 0, pause(0), " UTC; nothing runs on the primary", true},
 		{0, 0, resume, "resumed after ", false},
-		{0, 0, pause(-time.Second), "wait_seconds -1, want 0 to 86400", false},
+		{0, 0, pause(-time.Second), "invalid wait_seconds -1: must be 0 to 86400", false},
 	} {
 		f.running.Store(tt.running)
 		f.elsewhere.Store(tt.elsewhere)
@@ -42,7 +42,7 @@ func TestPause(t *testing.T) {
 		if err != nil {
 			got = err.Error()
 		}
-		if failed := strings.Contains(tt.want, "but after") || strings.Contains(tt.want, "want 0"); (err != nil) != failed || !strings.Contains(got, tt.want) {
+		if failed := strings.Contains(tt.want, "but after") || strings.Contains(tt.want, "must be 0"); (err != nil) != failed || !strings.Contains(got, tt.want) {
 			t.Errorf("%q, %v; want %q", got, err, tt.want)
 		}
 		if is := f.log.State().Paused != nil; is != tt.paused {
@@ -51,7 +51,7 @@ func TestPause(t *testing.T) {
 	}
 }
 
-// TestPauseWaits: until nothing runs, or somebody else has resumed.
+// TestPauseWaits checks that pause waits until no transaction runs or another operator resumes.
 func TestPauseWaits(t *testing.T) {
 	for _, tt := range []struct {
 		end  func(*fixture)
@@ -60,7 +60,7 @@ func TestPauseWaits(t *testing.T) {
 		{func(f *fixture) { f.running.Store(0); f.elsewhere.Store(0) }, "paused; nothing runs on the primary"},
 		{
 			func(f *fixture) { f.apply(cluster.Command{Kind: cluster.KindPause, Off: true}) },
-			"it was resumed by another order",
+			"the pause was ended by another resume command",
 		},
 	} {
 		f := newFixture(t)
@@ -71,7 +71,7 @@ func TestPauseWaits(t *testing.T) {
 		changed := f.log.Changed()
 		ended := make(chan string, 1)
 		go func() {
-			got, err := c.Pause(t.Context(), time.Hour, 0, unseen)
+			got, err := c.Pause(t.Context(), time.Hour, 0, ignoreSessions)
 			if err != nil {
 				got = err.Error()
 			}
@@ -85,33 +85,33 @@ func TestPauseWaits(t *testing.T) {
 	}
 }
 
-// unseen is for who does not care whom a pause waits for.
-func unseen([]Session) error { return nil }
+// ignoreSessions is a callback for Pause that ignores the running sessions.
+func ignoreSessions([]Session) error { return nil }
 
-// TestPauseAfterItsEnd: somebody else resumes before anybody has looked at the pause.
+// TestPauseAfterItsEnd checks the result if another operator resumes before the pause is confirmed.
 func TestPauseAfterItsEnd(t *testing.T) {
 	f := newFixture(t)
 	epoch := f.apply(cluster.Command{Kind: cluster.KindPause}).Epoch
 	f.apply(cluster.Command{Kind: cluster.KindPause, Off: true})
 	f.start()
-	if _, err := f.server.awaitPause(t.Context(), &request{}, epoch, 0); err == nil || err.Error() != "it was resumed by another order" {
+	if _, err := f.server.awaitPause(t.Context(), &request{}, epoch, 0); err == nil || err.Error() != "the pause was ended by another resume command" {
 		t.Errorf("got %v", err)
 	}
 }
 
-// TestPauseNotInForce: a member that does not say that it has paused may still begin something.
+// TestPauseNotInForce checks that pause does not succeed while a member has not confirmed it, because that
+// member could still start transactions.
 func TestPauseNotInForce(t *testing.T) {
 	f := newFixture(t)
 	f.mu.unpaused = "h2"
 	f.start()
-	_, err := f.client().Pause(t.Context(), 0, 0, unseen)
-	if want := "paused, but h2 has not said after 10s that it is in force there"; err == nil || err.Error() != want {
+	_, err := f.client().Pause(t.Context(), 0, 0, ignoreSessions)
+	if want := "paused, but h2 did not confirm the pause within 10s"; err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
 }
 
-// TestPauseBehindAnElection: a new leader has not heard of all members yet, and something may run
-// through those.
+// TestPauseBehindAnElection checks that pause waits for members that have not yet reported to a new leader.
 func TestPauseBehindAnElection(t *testing.T) {
 	f := newFixture(t)
 	f.mu.Lock()
@@ -119,29 +119,29 @@ func TestPauseBehindAnElection(t *testing.T) {
 	delete(f.mu.reports, "h2")
 	f.mu.Unlock()
 	f.start()
-	if _, late := f.server.pausedElsewhere(t.Context(), 0); len(late) != 1 || late[0] != "h2" {
+	if _, late := f.server.otherMembersPause(t.Context(), 0); len(late) != 1 || late[0] != "h2" {
 		t.Errorf("without a report of h2: late %q, want h2", late)
 	}
 	f.mu.Lock()
 	f.mu.reports["h2"] = h2
 	f.mu.Unlock()
 	f.apply(cluster.Command{Kind: cluster.KindPause})
-	if _, late := f.server.pausedElsewhere(t.Context(), 0); len(late) != 0 {
+	if _, late := f.server.otherMembersPause(t.Context(), 0); len(late) != 0 {
 		t.Errorf("with its report: late %q, want nobody", late)
 	}
 }
 
-// TestPauseBesideAnEarlierRelease: a member that does not tell what runs is named, and not waited for. Who waits until nothing
-// runs is not told that this is so.
+// TestPauseBesideAnEarlierRelease checks that pause names a member that cannot report its transactions and
+// does not wait for it, and that --wait then fails.
 func TestPauseBesideAnEarlierRelease(t *testing.T) {
 	f := newFixture(t)
 	f.mu.earlier = "h2"
 	f.start()
-	const unknown = "nobody knows what still runs on the primary: h2 runs an earlier release and does not tell"
-	if got, err := f.client().Pause(t.Context(), 0, 0, unseen); err != nil || got != "paused; "+unknown {
+	const unknown = "transactions may still be running on the primary: h2 runs an earlier release and does not report them"
+	if got, err := f.client().Pause(t.Context(), 0, 0, ignoreSessions); err != nil || got != "paused; "+unknown {
 		t.Errorf("got %q, %v; want %q", got, err, unknown)
 	}
-	if _, err := f.client().Pause(t.Context(), time.Hour, 0, unseen); err == nil || !strings.HasSuffix(err.Error(), " UTC, but "+unknown) {
+	if _, err := f.client().Pause(t.Context(), time.Hour, 0, ignoreSessions); err == nil || !strings.HasSuffix(err.Error(), " UTC, but "+unknown) {
 		t.Errorf("got %v; want %q", err, unknown)
 	}
 }

@@ -8,27 +8,27 @@ import (
 	"time"
 )
 
-// profileOrder is the order of profile.
-type profileOrder struct {
-	Seconds float64 `json:"seconds"` // how long to look
+// profileRequest is the body of the profile command.
+type profileRequest struct {
+	Seconds float64 `json:"seconds"` // duration of the profile
 }
 
-// maxProfile bounds a profile: it costs a few percent of the processor time.
+// maxProfile is the longest allowed profile. Profiling costs a few percent of CPU time.
 const maxProfile = 10 * time.Minute
 
-// profile sends what this member's processor time goes into. The process has one
-// profiler, so that there is one profile at a time.
+// profile records a CPU profile of this member and sends it. Only one profile can run at a time, because the
+// process has a single profiler.
 func (s *Server) profile(ctx context.Context, r *request) error {
-	var o profileOrder
+	var o profileRequest
 	if err := r.decode(&o); err != nil {
 		return err
 	}
 	if o.Seconds <= 0 || o.Seconds > maxProfile.Seconds() {
-		return refuse(http.StatusBadRequest, "seconds %g, want more than 0 and at most %g", o.Seconds, maxProfile.Seconds())
+		return httpErrorf(http.StatusBadRequest, "invalid profile duration of %g seconds: must be more than 0 and at most %g", o.Seconds, maxProfile.Seconds())
 	}
 	var taken bytes.Buffer
 	if err := pprof.StartCPUProfile(&taken); err != nil {
-		return conflict("another profile of %s is being taken", s.deps.Member)
+		return conflict("%s is already recording a profile", s.deps.Member)
 	}
 	length := time.Duration(o.Seconds * float64(time.Second))
 	err := s.awaitProfile(ctx, r, length)
@@ -45,7 +45,7 @@ func (s *Server) profile(ctx context.Context, r *request) error {
 func (s *Server) awaitProfile(ctx context.Context, r *request, length time.Duration) error {
 	taken := time.NewTimer(length)
 	defer taken.Stop()
-	alive := time.NewTicker(aliveInterval)
+	alive := time.NewTicker(keepAliveInterval)
 	defer alive.Stop()
 	for {
 		select {
@@ -54,15 +54,15 @@ func (s *Server) awaitProfile(ctx context.Context, r *request, length time.Durat
 		case <-taken.C:
 			return nil
 		case <-alive.C:
-			if err := r.out.alive(); err != nil {
+			if err := r.out.keepAlive(); err != nil {
 				return err
 			}
 		}
 	}
 }
 
-// Profile calls see with a profile of the asked member's processor time over that
-// long, as `go tool pprof` reads it. The member stops looking when ctx ends.
-func (c *Client) Profile(ctx context.Context, length time.Duration, see func(profile []byte) error) (string, error) {
-	return stream(ctx, c, http.MethodPost, "profile", profileOrder{Seconds: length.Seconds()}, see)
+// Profile records a CPU profile of the member for the given duration and passes it to fn, in the format of
+// `go tool pprof`. The member stops profiling if ctx is canceled.
+func (c *Client) Profile(ctx context.Context, length time.Duration, fn func(profile []byte) error) (string, error) {
+	return stream(ctx, c, http.MethodPost, "profile", profileRequest{Seconds: length.Seconds()}, fn)
 }

@@ -12,26 +12,27 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// promote is a switchover. It waits until the operation has ended and the other servers follow.
+// promote performs a switchover. It waits until the operation has finished and the other servers stream from
+// the new primary.
 func (s *Server) promote(ctx context.Context, r *request) error {
-	o, err := s.node(r)
+	o, err := s.decodeNodeRequest(r)
 	if err != nil {
 		return err
 	}
 	if o.AcceptLoss {
 		return s.acceptLoss(ctx, r, o.Node)
 	}
-	if err := s.mayPromote(ctx, o.Node); err != nil {
+	if err := s.checkPromote(ctx, o.Node); err != nil {
 		return err
 	}
 	if err := s.awaitTransactions(ctx, r, time.Duration(o.Wait*float64(time.Second))); err != nil {
 		return err
 	}
-	if err := s.tellBlockers(ctx, r, o.Node); err != nil {
+	if err := s.sendBlockers(ctx, r, o.Node); err != nil {
 		return err
 	}
 	state := s.deps.Cluster.State()
-	before := s.following(state)
+	before := s.streamingStandbys(state)
 	next, _, err := s.propose(ctx, r, cluster.Command{
 		Kind: cluster.KindBegin, Backend: state.Primary, Operation: cluster.Switchover, Target: o.Node,
 	})
@@ -40,51 +41,53 @@ func (s *Server) promote(ctx context.Context, r *request) error {
 	}
 	op := next.Operation
 	if op == nil {
-		return errors.New("BUG: a switchover has begun and is not under way")
+		return errors.New("BUG: a switchover was started, but the cluster state has no operation")
 	}
 	limit := time.Now().Add(promoteWait)
-	send := s.sendEvents(r, op.ID-1)
+	send := s.eventSender(r, op.ID-1)
 	err = s.follow(ctx, r, func(state *cluster.State) (bool, error) {
 		if _, err := send(state); err != nil {
 			return true, err
 		}
-		over, err := switched(state, op.ID, o.Node)
+		over, err := switchoverResult(state, op.ID, o.Node)
 		switch {
 		case err != nil:
 			return true, err
 		case over:
 			return true, nil
 		case time.Now().After(limit):
-			return true, fmt.Errorf("the switchover has not ended after %v and goes on; see events", promoteWait)
+			return true, fmt.Errorf("the switchover is still in progress after %v; see pgproxy events", promoteWait)
 		}
 		return false, nil
 	})
 	if err != nil {
 		return err
 	}
-	if !state.Shares(state.Primary, o.Node) { // else the old one has no server now
+	// With a shared DRBD disk, the old host runs no server after the switchover.
+	if !state.Shares(state.Primary, o.Node) {
 		before = append(before, state.Primary)
 	}
 	return s.awaitFollowers(ctx, r, o.Node, before, send)
 }
 
-// acceptLoss has a standby take the place of a lost primary although it may lack what was acknowledged, and waits until it has.
+// acceptLoss promotes a standby after the primary was lost, even though the standby may be missing
+// acknowledged commits. It waits until the standby is the primary.
 func (s *Server) acceptLoss(ctx context.Context, r *request, node string) error {
 	if !s.deps.Managed {
-		return conflict("pgproxy promotes only with failover.mode: managed")
+		return conflict("promote requires failover.mode: managed")
 	}
 	before := s.deps.Cluster.State().Epoch
 	if _, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindAcceptLoss, Backend: node}); err != nil {
 		return err
 	}
 	limit := time.Now().Add(promoteWait)
-	send, said := s.sendEvents(r, before), ""
+	send, lastProblem := s.eventSender(r, before), ""
 	return s.follow(ctx, r, func(state *cluster.State) (bool, error) {
 		if _, err := send(state); err != nil {
 			return true, err
 		}
-		if why := s.diskTrouble(ctx, state, node); why != said && why != "" {
-			said = why
+		if why := s.diskProblem(ctx, state, node); why != lastProblem && why != "" {
+			lastProblem = why
 			if err := r.out.item(Event{At: time.Now(), Epoch: state.Epoch, Backend: node, Node: node, Kind: "trouble", Reason: why, Text: why}); err != nil {
 				return true, err
 			}
@@ -95,39 +98,42 @@ func (s *Server) acceptLoss(ctx context.Context, r *request, node string) error 
 		case state.Primary != "" && state.Backend(state.Primary).Status == cluster.StatusUp:
 			return true, conflict("%s is back, and is the primary", state.Primary)
 		case time.Now().After(limit):
-			return true, fmt.Errorf("%s is not the primary after %v, and the order stays in force; see events", node, promoteWait)
+			return true, fmt.Errorf("%s has not been promoted after %v; the command stays in effect, see pgproxy events", node, promoteWait)
 		}
 		return false, nil
 	})
 }
 
-// diskTrouble returns what keeps a host from using the disk that another one has, too; "" nothing that anybody knows of.
-func (s *Server) diskTrouble(ctx context.Context, state *cluster.State, node string) string {
+// diskProblem returns the reported reason why the host of node cannot use its DRBD disk, or "" if there is
+// none.
+func (s *Server) diskProblem(ctx context.Context, state *cluster.State, node string) string {
 	if !state.OnDisk(node) {
 		return ""
 	}
 	reports, _ := s.reports(ctx)
-	if d := diskOf(reports, state.Backend(node)); d != nil {
+	if d := diskReport(reports, state.Backend(node)); d != nil {
 		return d.Trouble
 	}
 	return ""
 }
 
 const (
-	// longTransaction is what a transaction may take that nobody waits for: so much hold.drain gives it.
+	// longTransaction is the age from which promote reports a transaction or waits for it. It equals the
+	// default of hold.drain.
 	longTransaction = time.Second
-	// transactionsInterval is how often the members are asked what runs.
+	// transactionsInterval is how often promote polls the members for long transactions.
 	transactionsInterval = 500 * time.Millisecond
-	// followWait is how long a server has to follow a new primary until the order ends without it.
+	// followWait is how long promote and recover wait for a standby to start streaming before they return
+	// anyway.
 	followWait = time.Minute
 )
 
-// awaitTransactions names the long transactions on the primary, which a switchover ends, and waits for
-// them.
+// awaitTransactions reports the long transactions on the primary, which a switchover would abort. If wait is
+// positive, it waits for them and fails if some remain after that time.
 func (s *Server) awaitTransactions(ctx context.Context, r *request, wait time.Duration) error {
 	tick := time.NewTicker(transactionsInterval)
 	defer tick.Stop()
-	said, alive := "", time.Now()
+	lastText, alive := "", time.Now()
 	for began := time.Now(); ; {
 		running := s.longTransactions(ctx)
 		over := time.Since(began) >= wait
@@ -135,15 +141,15 @@ func (s *Server) awaitTransactions(ctx context.Context, r *request, wait time.Du
 			if len(running) == 0 {
 				return nil
 			}
-			return conflict("after %v there still runs %s; nothing was changed", wait, strings.Join(running, ", "))
+			return conflict("after %v these sessions still have a running transaction: %s; nothing was changed", wait, strings.Join(running, ", "))
 		}
 		names := strings.Join(running, ", ")
-		kind, now := "transactions_end", "ends unless it is done in time: "+names
+		kind, now := "transactions_end", "these transactions will be aborted unless they finish in time: "+names
 		if wait > 0 {
-			kind, now = "transactions_awaited", "waits for "+names
+			kind, now = "transactions_awaited", "waiting for the transactions of "+names
 		}
-		if now != said {
-			said = now
+		if now != lastText {
+			lastText = now
 			e := Event{At: time.Now(), Epoch: s.deps.Cluster.State().Epoch, Text: now, Kind: kind, Reason: names}
 			if err := r.out.item(e); err != nil {
 				return err
@@ -152,9 +158,9 @@ func (s *Server) awaitTransactions(ctx context.Context, r *request, wait time.Du
 		if over {
 			return nil
 		}
-		if time.Since(alive) >= aliveInterval {
+		if time.Since(alive) >= keepAliveInterval {
 			alive = time.Now()
-			if err := r.out.alive(); err != nil {
+			if err := r.out.keepAlive(); err != nil {
 				return err
 			}
 		}
@@ -166,16 +172,18 @@ func (s *Server) awaitTransactions(ctx context.Context, r *request, wait time.Du
 	}
 }
 
-// tellBlockers names the sessions on the new primary that its replay waits for: they are ended.
-func (s *Server) tellBlockers(ctx context.Context, r *request, node string) error {
+// sendBlockers streams an event that lists the sessions blocking WAL replay on node. The switchover
+// terminates these sessions.
+func (s *Server) sendBlockers(ctx context.Context, r *request, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	state, names := s.deps.Cluster.State(), ""
-	if b := state.Backend(node); b == nil { // it was removed while transactions were waited for
+	if b := state.Backend(node); b == nil { // the backend was removed during the wait for transactions
 		return nil
 	} else if b.Agent == s.deps.Member {
 		names = s.deps.Blockers(ctx)
-	} else if s.ask(ctx, b.Agent, "blockers", nil, &names) != nil { // an earlier release cannot tell
+	} else if s.callMember(ctx, b.Agent, "blockers", nil, &names) != nil {
+		// Members of an earlier release do not support this request.
 		return nil
 	}
 	if names == "" {
@@ -183,11 +191,12 @@ func (s *Server) tellBlockers(ctx context.Context, r *request, node string) erro
 	}
 	return r.out.item(Event{
 		At: time.Now(), Epoch: state.Epoch, Backend: node, Node: node, Kind: "sessions_end", Reason: names,
-		Text: "ends the sessions that its replay waits for: " + names,
+		Text: "these sessions block WAL replay and will be terminated: " + names,
 	})
 }
 
-// longTransactions names what has run on the primary for long.
+// longTransactions returns a description of each session whose transaction or statement has run on the
+// primary for at least longTransaction.
 func (s *Server) longTransactions(ctx context.Context) []string {
 	primary := s.deps.Cluster.State().Primary
 	all, _ := s.allSessions(ctx)
@@ -201,8 +210,8 @@ func (s *Server) longTransactions(ctx context.Context) []string {
 	return long
 }
 
-// following returns the standbys that stream from the primary.
-func (s *Server) following(state *cluster.State) []string {
+// streamingStandbys returns the standbys that stream from the primary.
+func (s *Server) streamingStandbys(state *cluster.State) []string {
 	var all []string
 	observed := s.deps.Observations()
 	for _, b := range state.Backends {
@@ -215,7 +224,8 @@ func (s *Server) following(state *cluster.State) []string {
 	return all
 }
 
-// awaitFollowers ends the order when those servers follow the new primary.
+// awaitFollowers waits up to followWait for servers to stream from the new primary, and then sends the result
+// of the command.
 func (s *Server) awaitFollowers(ctx context.Context, r *request, primary string, servers []string, send func(*cluster.State) (bool, error)) error {
 	servers = slices.DeleteFunc(servers, func(name string) bool { return name == primary })
 	late := time.Now().Add(followWait)
@@ -223,7 +233,7 @@ func (s *Server) awaitFollowers(ctx context.Context, r *request, primary string,
 		if _, err := send(state); err != nil {
 			return true, err
 		}
-		there := s.following(state)
+		there := s.streamingStandbys(state)
 		missing := slices.DeleteFunc(slices.Clone(servers), func(name string) bool { return slices.Contains(there, name) })
 		if len(missing) > 0 && time.Now().Before(late) && state.Primary == primary {
 			return false, nil
@@ -232,68 +242,71 @@ func (s *Server) awaitFollowers(ctx context.Context, r *request, primary string,
 		if c := state.LastChange(); c != nil && c.To == primary {
 			sentence += fmt.Sprintf("; writes waited %.1fs", c.NoWrites.Seconds())
 		}
-		if len(servers) == 0 { // the other host has the disk, and no server
+		if len(servers) == 0 { // no standby is expected, as with two hosts that share a DRBD disk
 			return true, r.out.end("%s", sentence)
 		}
 		if len(missing) == 0 {
-			return true, r.out.end("%s; %s", sentence, followers(servers))
+			return true, r.out.end("%s; %s", sentence, describeFollowers(servers))
 		}
-		return true, r.out.end("%s; not seen to follow yet: %s", sentence, strings.Join(missing, ", "))
+		return true, r.out.end("%s; not streaming yet: %s", sentence, strings.Join(missing, ", "))
 	})
 }
 
-// followers says who follows.
-func followers(servers []string) string {
+// describeFollowers returns the message that lists the servers streaming from the new primary.
+func describeFollowers(servers []string) string {
 	if len(servers) == 1 {
-		return servers[0] + " follows"
+		return servers[0] + " is streaming from it"
 	}
-	return strings.Join(servers, " and ") + " follow"
+	return strings.Join(servers, " and ") + " are streaming from it"
 }
 
-// mayPromote refuses what nobody could carry out. What the State allows is left to
-// cluster.Apply.
-func (s *Server) mayPromote(ctx context.Context, node string) error {
+// checkPromote rejects a switchover that cannot be carried out, for example because an agent is missing.
+// cluster.Apply performs the remaining checks on the cluster state.
+func (s *Server) checkPromote(ctx context.Context, node string) error {
 	if !s.deps.Managed {
-		return conflict("pgproxy promotes only with failover.mode: managed")
+		return conflict("promote requires failover.mode: managed")
 	}
 	state := s.deps.Cluster.State()
 	old, target := state.Backend(state.Primary), state.Backend(node)
 	switch {
 	case state.Operation != nil:
-		return conflict("a %s is under way", state.Operation.Kind)
+		return conflict("a %s is already in progress", state.Operation.Kind)
 	case old == nil:
-		return conflict("there is no primary to take over from")
+		return conflict("cannot switch over: there is no primary")
 	case old != target && old.Status == cluster.StatusDown && state.Guarantee.AtStake(old.Name) != "":
-		return conflict("%s is down, and %s; pgproxy promote %s --accept-loss gives that up", old.Name, state.Guarantee.AtStake(old.Name), node)
+		return conflict("%s is down, and %s; to discard those commits, run pgproxy promote %s --accept-loss", old.Name, state.Guarantee.AtStake(old.Name), node)
 	case old == target:
-		return conflict("%s is the primary already", node)
+		return conflict("%s is already the primary", node)
 	}
-	if err := s.agents(ctx, old, target); err != nil || state.OnDisk(old.Name) { // the other host has no server, and a standby is refused
+	// With a DRBD disk the target runs no server, so there is no streaming to check.
+	if err := s.awaitAgents(ctx, old, target); err != nil || state.OnDisk(old.Name) {
 		return err
 	}
-	return s.streams(ctx, node)
+	return s.requireStreaming(ctx, node)
 }
 
-// streams refuses a target that gets no log: the primary would be stopped, the rest of its log not
-// fetched, and all writes would wait for nothing.
-func (s *Server) streams(ctx context.Context, node string) error {
+// requireStreaming rejects a switchover target that is not receiving WAL. Otherwise the primary would be
+// stopped, the target would never get its remaining WAL, and writes would be blocked for nothing.
+func (s *Server) requireStreaming(ctx context.Context, node string) error {
 	reports, err := s.reports(ctx)
 	if err != nil {
 		return err
 	}
 	for _, r := range reports {
-		if f := r.Outcome.Failing(); f != nil && f.Storage { // no standby may be able to stream, and S5 decides in the end
+		// Failing storage can stop all streaming; rule S5 of docs/failover.md still applies.
+		if f := r.Outcome.Failing(); f != nil && f.Storage {
 			return nil
 		}
 		if slices.ContainsFunc(r.Probes, func(p cluster.ProbeResult) bool { return p.Backend == node && p.Streaming }) {
 			return nil
 		}
 	}
-	return conflict("%s does not stream from the primary and would not get the last of its log: health says more", node)
+	return conflict("%s does not stream from the primary and would not receive its remaining WAL; see pgproxy health", node)
 }
 
-// agents refuses when one of the backends has no agent that answers.
-func (s *Server) agents(ctx context.Context, backends ...*cluster.Backend) error {
+// awaitAgents returns an error if one of the backends has no agent, or its agent does not report within
+// reportWait.
+func (s *Server) awaitAgents(ctx context.Context, backends ...*cluster.Backend) error {
 	for _, b := range backends {
 		if b.Agent == "" {
 			return conflict("%s has no agent", b.Name)
@@ -308,31 +321,32 @@ func (s *Server) agents(ctx context.Context, backends ...*cluster.Backend) error
 		if err != nil {
 			return err
 		}
-		i := slices.IndexFunc(backends, func(b *cluster.Backend) bool { return localOf(reports, b.Agent, b.Name) == nil })
+		i := slices.IndexFunc(backends, func(b *cluster.Backend) bool { return agentReport(reports, b.Agent, b.Name) == nil })
 		if i < 0 {
 			return nil
 		}
 		select {
 		case <-again.C:
 		case <-late.C:
-			return conflict("the agent of %s, member %s, does not report", backends[i].Name, backends[i].Agent)
+			return conflict("the agent of %s (member %s) does not report to the leader", backends[i].Name, backends[i].Agent)
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-// reportWait is how long the agents are awaited: a leader that has just been elected
-// has not heard of all members yet.
+// reportWait is how long a command waits for an agent's report, a majority or the cluster state. For example,
+// a newly elected leader does not have all reports yet.
 const reportWait = 2 * time.Second
 
-// switched reports whether a switchover has ended, and why not well.
-func switched(s *cluster.State, id uint64, target string) (over bool, err error) {
+// switchoverResult reports whether the switchover with the given ID has ended, and returns an error if it
+// failed.
+func switchoverResult(s *cluster.State, id uint64, target string) (over bool, err error) {
 	if s.Epoch < id || s.Operation != nil && s.Operation.ID == id {
 		return false, nil
 	}
 	var why string
-	for _, e := range since(s, id) {
+	for _, e := range eventsAfter(s, id) {
 		switch e.Kind {
 		case cluster.EventSwitchoverStep:
 			if e.Detail == cluster.PhaseRestart.String() {
@@ -346,15 +360,15 @@ func switched(s *cluster.State, id uint64, target string) (over bool, err error)
 			if e.Backend == target {
 				return true, nil
 			}
-			return true, conflict("the switchover to %s has failed, %s is the primary: %s", target, e.Backend, cmp.Or(why, e.Text()))
+			return true, conflict("the switchover to %s failed, and %s is the primary: %s", target, e.Backend, cmp.Or(why, e.Text()))
 		default:
 		}
 	}
 	switch {
 	case why != "":
-		return true, conflict("the switchover to %s has failed: %s", target, why)
+		return true, conflict("the switchover to %s failed: %s", target, why)
 	case s.Primary == target:
 		return true, nil
 	}
-	return true, conflict("the switchover to %s has ended, the primary is %q", target, s.Primary)
+	return true, conflict("the switchover to %s ended, but the primary is %q", target, s.Primary)
 }

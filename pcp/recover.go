@@ -11,21 +11,21 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Progress is how far a recovery has come.
+// Progress describes the progress of a rebuild.
 type Progress struct {
-	Task     string   `json:"task"`     // what the agent does; "" it has not begun
-	Progress *float64 `json:"progress"` // 0 to 1; null: not known
+	Task     string   `json:"task"`     // current task of the agent; empty until it starts
+	Progress *float64 `json:"progress"` // from 0 to 1; null if unknown
 	Detail   string   `json:"detail"`
 }
 
-// recover has a backend rebuilt, and follows until that is done or has failed.
+// recover starts the rebuild of a backend and streams its progress until it succeeds or fails.
 func (s *Server) recover(ctx context.Context, r *request) error {
-	o, err := s.node(r)
+	o, err := s.decodeNodeRequest(r)
 	if err != nil {
 		return err
 	}
 	if !s.deps.Managed {
-		return conflict("pgproxy rebuilds only with failover.mode: managed")
+		return conflict("recover requires failover.mode: managed")
 	}
 	next, _, err := s.proposeRecovery(ctx, r, o)
 	if err != nil {
@@ -33,13 +33,13 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 	}
 	b := next.Backend(o.Node)
 	if b == nil || b.Recovery == nil {
-		return fmt.Errorf("BUG: the recovery of %s has begun and is not under way", o.Node)
+		return fmt.Errorf("BUG: a rebuild of %s was started, but the cluster state does not have it", o.Node)
 	}
 	id, agent := b.Recovery.ID, b.Agent
 	var done time.Time
 	var last []byte
 	return s.follow(ctx, r, func(state *cluster.State) (bool, error) {
-		over, err := recovered(state, id, o.Node)
+		over, err := recoveryResult(state, id, o.Node)
 		switch {
 		case err != nil:
 			return true, err
@@ -48,12 +48,12 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 		}
 		reports, err := s.reports(ctx)
 		switch {
-		case over && (err == nil && usable(reports, o.Node) || time.Since(done) > followWait):
-			return true, r.out.end("%s is recovered", o.Node)
+		case over && (err == nil && streamsAgain(reports, o.Node) || time.Since(done) > followWait):
+			return true, r.out.end("%s was rebuilt", o.Node)
 		case err != nil || over:
-			return false, nil // a change of the leader; the State will tell
+			return false, nil // keep waiting: the leader may be changing, or the server does not stream yet
 		}
-		p := progressOf(localOf(reports, agent, o.Node), id)
+		p := progressOf(agentReport(reports, agent, o.Node), id)
 		data, err := json.Marshal(p)
 		if err != nil || bytes.Equal(data, last) {
 			return false, err
@@ -63,20 +63,22 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 	})
 }
 
-func (s *Server) proposeRecovery(ctx context.Context, r *request, o nodeOrder) (cluster.State, bool, error) {
+func (s *Server) proposeRecovery(ctx context.Context, r *request, o nodeRequest) (cluster.State, bool, error) {
 	c := cluster.Command{Kind: cluster.KindRecover, Backend: o.Node, InPlace: o.InPlace}
-	// The State's objections come first: they are the better reasons.
+	// Check the agent only if the cluster state allows the command, because errors from cluster.Apply are
+	// more helpful.
 	state := s.deps.Cluster.State()
 	if _, err := cluster.Apply(*state, c); err == nil {
-		if err := s.agents(ctx, state.Backend(o.Node)); err != nil {
+		if err := s.awaitAgents(ctx, state.Backend(o.Node)); err != nil {
 			return cluster.State{}, false, err
 		}
 	}
 	return s.propose(ctx, r, c)
 }
 
-// usable reports whether all members see that a server works again: the next order may be to promote it.
-func usable(reports map[string]cluster.Reported, node string) bool {
+// streamsAgain reports whether some member sees node streaming and no member's probe of it fails. recover
+// waits for this because the operator may promote the server next.
+func streamsAgain(reports map[string]cluster.Reported, node string) bool {
 	streams := false
 	for _, r := range reports {
 		for _, p := range r.Probes {
@@ -89,22 +91,22 @@ func usable(reports map[string]cluster.Reported, node string) bool {
 	return streams
 }
 
-// progressOf says what an agent does of a recovery. An agent that has not taken it
-// up yet may report an earlier task.
+// progressOf returns the progress of the rebuild with the given ID from an agent's report. An agent that has
+// not started the rebuild yet may still report an earlier task.
 func progressOf(l *cluster.Local, id uint64) Progress {
 	switch {
 	case l == nil:
 		return Progress{Detail: "the agent does not report"}
 	case l.Recovery == id && l.Rebuilt:
-		return Progress{Task: "stream", Detail: "waiting until it streams"}
+		return Progress{Task: "stream", Detail: "waiting for the server to start streaming"}
 	case l.Task == "":
 		return Progress{Detail: "waiting for the agent"}
 	}
 	return Progress{Task: l.Task, Progress: &l.Progress, Detail: l.Detail}
 }
 
-// recovered reports whether a recovery has ended, and why not well.
-func recovered(s *cluster.State, id uint64, node string) (over bool, err error) {
+// recoveryResult reports whether the rebuild with the given ID has ended, and returns an error if it failed.
+func recoveryResult(s *cluster.State, id uint64, node string) (over bool, err error) {
 	if s.Epoch < id {
 		return false, nil
 	}
@@ -113,15 +115,15 @@ func recovered(s *cluster.State, id uint64, node string) (over bool, err error) 
 	case b == nil:
 		return true, conflict("%s was removed from the configuration", node)
 	case b.Recovery == nil:
-		for _, e := range slices.Backward(since(s, id)) {
+		for _, e := range slices.Backward(eventsAfter(s, id)) {
 			if e.Backend != node {
 				continue
 			}
 			switch e.Kind {
 			case cluster.EventNodeDetached:
-				return true, conflict("%s was detached before it was recovered", node)
+				return true, conflict("%s was detached before the rebuild finished", node)
 			case cluster.EventRecoveryFailed:
-				return true, conflict("the recovery of %s has ended: %s", node, e.Reason)
+				return true, conflict("the rebuild of %s was aborted: %s", node, e.Reason)
 			case cluster.EventNodeRecovered:
 				return true, nil
 			default:
@@ -129,14 +131,14 @@ func recovered(s *cluster.State, id uint64, node string) (over bool, err error) 
 		}
 		return true, nil
 	case b.Recovery.ID != id:
-		for _, e := range since(s, id) {
+		for _, e := range eventsAfter(s, id) {
 			if e.Kind == cluster.EventRecoveryFailed && e.Backend == node {
-				return true, conflict("the recovery of %s has failed and another has begun: %s", node, e.Reason)
+				return true, conflict("the rebuild of %s failed and another one has started: %s", node, e.Reason)
 			}
 		}
-		return true, conflict("another recovery of %s has begun", node)
+		return true, conflict("another rebuild of %s has started", node)
 	case b.Recovery.Failed != "":
-		return true, conflict("the recovery of %s has failed: %s", node, b.Recovery.Failed)
+		return true, conflict("the rebuild of %s failed: %s", node, b.Recovery.Failed)
 	}
 	return false, nil
 }

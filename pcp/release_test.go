@@ -14,7 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestAnswersOfTheFirstRelease: testdata/release has what its members answer. Whatever reads those reads these.
+// TestAnswersOfTheFirstRelease checks that the responses are compatible with those of the first release,
+// which are recorded in testdata/release.
 func TestAnswersOfTheFirstRelease(t *testing.T) {
 	f := newFixture(t)
 	f.apply(cluster.Command{Kind: cluster.KindPause, Reason: "ordered by anna"})
@@ -45,14 +46,14 @@ func TestAnswersOfTheFirstRelease(t *testing.T) {
 		if err := json.Unmarshal(got, &now); err != nil {
 			t.Fatalf("%s: %v", question, err)
 		}
-		for _, lack := range lacks(question, before, now) {
+		for _, lack := range missingFields(question, before, now) {
 			t.Error(lack)
 		}
 	}
 }
 
-// lacks returns what now has not that before has: keys, and kinds of values where both have one.
-func lacks(path string, before, now any) (all []string) {
+// missingFields returns the JSON keys of before that now lacks, and those whose value has a different type.
+func missingFields(path string, before, now any) (all []string) {
 	switch b := before.(type) {
 	case map[string]any:
 		n, ok := now.(map[string]any)
@@ -60,7 +61,7 @@ func lacks(path string, before, now any) (all []string) {
 			if has, there := n[key]; !ok || !there {
 				all = append(all, path+"."+key+" is gone")
 			} else if value != nil && has != nil {
-				all = append(all, lacks(path+"."+key, value, has)...)
+				all = append(all, missingFields(path+"."+key, value, has)...)
 			}
 		}
 	case []any:
@@ -68,7 +69,7 @@ func lacks(path string, before, now any) (all []string) {
 		if !ok {
 			return []string{path + " is no list"}
 		}
-		return lacks(path+"[]", merged(b), merged(n))
+		return missingFields(path+"[]", merged(b), merged(n))
 	default:
 		if fmt.Sprintf("%T", before) != fmt.Sprintf("%T", now) {
 			return []string{fmt.Sprintf("%s is %T, and was %T", path, now, before)}
@@ -77,7 +78,8 @@ func lacks(path string, before, now any) (all []string) {
 	return all
 }
 
-// merged has the keys of all objects of a list: some leave out what is empty.
+// merged returns an object with the keys of all objects in list, because empty fields may be omitted from
+// each one.
 func merged(list []any) map[string]any {
 	all := make(map[string]any)
 	for _, item := range list {

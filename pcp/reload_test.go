@@ -7,7 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestReloadSaysWhatItWaitsFor: backends count when all files have them.
+// TestReloadSaysWhatItWaitsFor checks that reload names the members whose files do not have a backend change
+// yet.
 func TestReloadSaysWhatItWaitsFor(t *testing.T) {
 	f := newFixture(t)
 	f.deps.Reload = func(context.Context) (Reloaded, error) {
@@ -15,15 +16,15 @@ func TestReloadSaysWhatItWaitsFor(t *testing.T) {
 	}
 	f.start()
 	for _, tt := range []struct{ member, want string }{
-		{"", "that waits for the files of h2 and h3 and w, which do not say so"},
-		{"h2", "that waits for the files of h3 and w, which do not say so"},
-		{"h3", "that waits for the files of w, which do not say so"},
-		{"w", "that counts in a moment, when the files of all members say so"},
+		{"", "this takes effect after the same change is made on h2 and h3 and w"},
+		{"h2", "this takes effect after the same change is made on h3 and w"},
+		{"h3", "this takes effect after the same change is made on w"},
+		{"w", "this takes effect as soon as the files of all members agree"},
 	} {
 		if tt.member != "" {
 			f.report(tt.member, func(r *cluster.Reported) { r.Config = "new" })
 		}
-		want := "h1 has read its configuration; weight of h2 is 5 in the file, not 1: " + tt.want
+		want := "h1 reloaded its configuration; weight of h2 is 5 in the file, not 1: " + tt.want
 		if got, err := f.client().Reload(t.Context()); err != nil || got != want {
 			t.Errorf("%q, %v; want %q", got, err, want)
 		}

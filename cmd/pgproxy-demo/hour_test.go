@@ -16,14 +16,15 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// hourEnv makes the test's program the operator of testdata/hour.txt: the command of the demo.
+// hourEnv makes the test binary replay testdata/hour.txt. The demo runs it as the --exec command.
 const hourEnv = "PGPROXY_TEST_HOUR"
 
-// hourPatience is for each answer, on a machine that has other things to do.
-const hourPatience = 2 * time.Minute
+// hourStepTimeout is the timeout for each step of the transcript. It allows for a loaded machine.
+const hourStepTimeout = 2 * time.Minute
 
-// TestHour asks in the demo what an operator asks who is woken at three, and reads testdata/hour.txt. Everything
-// goes through the virtual address, also after the primary was killed, and the command's status is the demo's.
+// TestHour replays the operator session in testdata/hour.txt against the demo and compares the output. It
+// also checks that the virtual IP works after the primary is killed, and that the demo exits with the
+// command's status.
 func TestHour(t *testing.T) {
 	pgtest.Long(t)
 	self, err := os.Executable()
@@ -35,27 +36,28 @@ func TestHour(t *testing.T) {
 	if status := d.run(t); status != 3 {
 		t.Errorf("status %d, want the command's 3\n%s", status, d.out)
 	}
-	t.Log(d.out) // how long each answer has taken
+	t.Log(d.out) // the output shows how long each step took
 }
 
-// question is a command and its answer, which is the same on each of the hosts.
-type question struct {
-	hosts   []string
-	once    bool // $: it must be the first answer. After > it is asked again until it is the answer
+// transcriptStep is a shell command and the output that it must produce on each of the hosts.
+type transcriptStep struct {
+	hosts []string
+	// once is true for a "$" step, whose first output must match. A ">" step is repeated until it matches.
+	once    bool
 	command string
 	answer  string
 }
 
 var prompt = regexp.MustCompile(`^(h\d(?: h\d)*)([>$]) (.+)$`)
 
-// readHour reads the questions of a transcript. A line that begins with # says what happens.
-func readHour(text string) (all []question) {
+// readHour parses the steps of a transcript. Lines that begin with # are comments.
+func readHour(text string) (all []transcriptStep) {
 	said := false
 	for line := range strings.Lines(text) {
 		switch m := prompt.FindStringSubmatch(strings.TrimSuffix(line, "\n")); {
 		case m != nil:
 			said = true
-			all = append(all, question{hosts: strings.Fields(m[1]), once: m[2] == "$", command: m[3]})
+			all = append(all, transcriptStep{hosts: strings.Fields(m[1]), once: m[2] == "$", command: m[3]})
 		case strings.HasPrefix(line, "#"):
 			said = false
 		case said:
@@ -65,8 +67,8 @@ func readHour(text string) (all []question) {
 	return all
 }
 
-// actHour is the process of the operator; it returns 3 when all answers are those of the transcript.
-func actHour() int {
+// replayHour runs all steps of the transcript. It returns 3 if every output matches.
+func replayHour() int {
 	text, err := os.ReadFile("testdata/hour.txt")
 	if err != nil {
 		fmt.Println(err)
@@ -75,7 +77,7 @@ func actHour() int {
 	began := time.Now()
 	for _, q := range readHour(string(text)) {
 		for _, host := range q.hosts {
-			if err := q.ask(host); err != nil {
+			if err := q.check(host); err != nil {
 				fmt.Println(err)
 				return 1
 			}
@@ -85,15 +87,15 @@ func actHour() int {
 	return 3
 }
 
-// ask returns nil when the host has given the answer.
-func (q question) ask(host string) error {
+// check returns nil if the command produces the expected output on host.
+func (q transcriptStep) check(host string) error {
 	once := func(context.Context) error {
-		if got := askHour(host, q.command); plainHour(got) != plainHour(q.answer) {
+		if got := runOnHost(host, q.command); normalizeOutput(got) != normalizeOutput(q.answer) {
 			return fmt.Errorf("%s> %s\n%s\nwant\n%s", host, q.command, got, q.answer)
 		}
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), hourPatience)
+	ctx, cancel := context.WithTimeout(context.Background(), hourStepTimeout)
 	defer cancel()
 	if q.once {
 		return once(ctx)
@@ -101,8 +103,8 @@ func (q question) ask(host string) error {
 	return rig.Poll(ctx, "the answer is right", once)
 }
 
-// askHour runs a shell's command on a host.
-func askHour(host, command string) string {
+// runOnHost runs a shell command against the member on host and returns its output.
+func runOnHost(host, command string) string {
 	cmd := exec.Command("sh", "-c", command)
 	demo := filepath.Dir(filepath.Dir(filepath.Dir(os.Getenv("PGPROXY_SOCKET"))))
 	cmd.Env = append(os.Environ(), "DEMO="+demo, "PGPROXY_SOCKET="+filepath.Join(demo, host, "run", "pcp.sock"))
@@ -119,14 +121,14 @@ var varying = []struct {
 }{
 	{regexp.MustCompile(`\b[\d.]+ k?B\b`), "0 B"},
 	{regexp.MustCompile(`\b[\d.]+[sm]\b`), "0s"},
-	{regexp.MustCompile(`/24 on h\d`), "/24 on hN"}, // chance decides who holds the address
-	{regexp.MustCompile(`(^|[^h\d])\d+`), "${1}0"},  // times, ports, timelines, but not names
+	{regexp.MustCompile(`/24 on h\d`), "/24 on hN"}, // any member may hold the virtual IP
+	{regexp.MustCompile(`(^|[^h\d])\d+`), "${1}0"},  // numbers such as times, ports and timelines, but not host names
 	{regexp.MustCompile(`/tmp/\S+/`), ""},
-	{regexp.MustCompile(` +`), " "}, // columns are as wide as what stands in them
+	{regexp.MustCompile(` +`), " "}, // column widths depend on their content
 }
 
-// plainHour leaves out what is another one each time. A number that stands alone is an answer.
-func plainHour(text string) string {
+// normalizeOutput masks the parts of an output that vary between runs. A line that is only a number is kept.
+func normalizeOutput(text string) string {
 	lines := strings.Split(strings.TrimSpace(text), "\n")
 	for i, line := range lines {
 		if strings.Trim(line, "0123456789") == "" || strings.HasPrefix(line, "[exit ") {

@@ -27,14 +27,14 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/backend"
 )
 
-// serviceConfigFile is the one that the unit and the image run with.
+// serviceConfigFile is the configuration file that the systemd unit and the container image use.
 const serviceConfigFile = "/etc/pgproxy/pgproxy.yaml"
 
-// checkCommand tells everything that is wrong with a configuration file and with the
-// files that it names, and on request what the servers lack for a failover.
+// checkCommand implements pgproxy check. It reports all errors in a configuration file and in the files that
+// it refers to, and optionally checks the servers' prerequisites for a failover.
 type checkCommand struct {
 	ConfigFile string
-	Servers    bool // ask the servers, too
+	Servers    bool // also connect to the servers and check them
 	Stdout     io.Writer
 	Stderr     io.Writer
 }
@@ -43,12 +43,19 @@ func newCheckCommand() *cobra.Command {
 	var c checkCommand
 	cmd := &cobra.Command{
 		Use:   "check [FILE]",
-		Short: "Check a configuration file and the files that it names",
-		Long: `Check a configuration file and the files that it names, and print every fault with its
-line. Where a pgproxy runs on this host that has the same pcp section, print which keys differ from
-what it has in force, which of them need a restart, and what the servers and the databases in use
-lack, too. With --servers the servers are also asked before pgproxy runs: what they lack for a
-failover, where pgproxy manages them.`,
+		Short: "Validate a configuration file and the files that it refers to",
+		Long: `Validate a configuration file and the files that it refers to, and print every error with its
+line number. Run this command before you start or reload pgproxy.
+
+If a pgproxy with the same pcp settings is running on this host, the command also lists the keys
+that differ from the active configuration, and whether each needs a reload or a restart. It then
+also warns about missing setup on the servers and in the databases in use.
+
+If pgproxy is not running, use --servers to check that the servers accept the monitor role and,
+with failover.mode: managed, that they meet the prerequisites for a failover.
+
+The exit status is 0 if the file is valid, even with warnings, and 1 if it has errors or cannot
+be read.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if !cmd.Flags().Changed("config") && len(args) > 0 {
 				c.ConfigFile, args = args[0], args[1:]
@@ -60,15 +67,14 @@ failover, where pgproxy manages them.`,
 			return c.Run(cmd.Context())
 		},
 	}
-	cmd.Flags().StringVarP(&c.ConfigFile, "config", "c", serviceConfigFile, "the configuration file")
-	cmd.Flags().BoolVar(&c.Servers, "servers", false, "ask the servers what they lack for a failover; takes 5 seconds at most")
+	cmd.Flags().StringVarP(&c.ConfigFile, "config", "c", serviceConfigFile, "path of the configuration file")
+	cmd.Flags().BoolVar(&c.Servers, "servers", false, "also check the servers' prerequisites for a failover; takes at most 5 seconds")
 	return cmd
 }
 
-// Run prints the warnings to Stderr and "FILE: ok" to Stdout, or returns the faults.
-// Where a pgproxy runs on this host it prints how the file differs from what that one
-// has in force, too. The unit runs it before each start: without Servers it waits for no
-// other host.
+// Run prints warnings to Stderr and "FILE: ok" to Stdout, or returns the configuration errors. If pgproxy is
+// running on this host, Run also prints how the file differs from the active configuration. The systemd unit
+// runs this check before each start, so it contacts the servers itself only if Servers is set.
 func (c *checkCommand) Run(ctx context.Context) error {
 	f, err := readConfig(c.ConfigFile)
 	if err != nil {
@@ -90,15 +96,15 @@ func (c *checkCommand) Run(ctx context.Context) error {
 	}
 	text := c.ConfigFile + ": ok\n"
 	var notices []string
-	running, err := askRunning(ctx, f.Config)
+	running, err := queryRunning(ctx, f.Config)
 	switch {
 	case err != nil:
-		notices = []string{fmt.Sprintf("the pgproxy that runs was not asked how it differs: %v", err)}
+		notices = []string{fmt.Sprintf("cannot compare the file with the running pgproxy: %v", err)}
 	case running != nil:
-		text += comparison(running, f.Config)
+		text += describeDifferences(running, f.Config)
 		notices = running.Notices
 	case c.Servers:
-		notices = askServers(ctx, f.Config)
+		notices = checkServers(ctx, f.Config)
 	}
 	for _, notice := range notices {
 		fmt.Fprintf(c.Stderr, "warning: %s\n", pcp.Brief(notice))
@@ -109,16 +115,17 @@ func (c *checkCommand) Run(ctx context.Context) error {
 	return nil
 }
 
-// askTimeout bounds the question to a pgproxy that runs.
-const askTimeout = 5 * time.Second
+// requestTimeout is the timeout for short requests to a running pgproxy, to the servers and to the Raft
+// leader.
+const requestTimeout = 5 * time.Second
 
-// askRunning asks the pgproxy that has the operator's interface which the file names;
-// nil: none runs.
-func askRunning(ctx context.Context, cfg *configs.Config) (*pcp.Running, error) {
+// queryRunning fetches the active configuration from the pgproxy that listens on the operator API address in
+// cfg. It returns nil, nil if no pgproxy listens there.
+func queryRunning(ctx context.Context, cfg *configs.Config) (*pcp.Running, error) {
 	target := pcp.Target{Socket: cfg.PCP.UnixSocket}
 	if target.Socket == "" {
 		host, port, err := net.SplitHostPort(cfg.PCP.Listen)
-		n, _ := strconv.Atoi(port) // 0, which nobody listens on, where there is none
+		n, _ := strconv.Atoi(port) // n is 0 if there is no port, which is handled below
 		if target.TokenFile = cfg.PCP.TokenFile; cfg.Watchdog != nil {
 			target.TokenFile, target.SecretFile = "", cfg.Watchdog.SecretFile
 		}
@@ -134,7 +141,7 @@ func askRunning(ctx context.Context, cfg *configs.Config) (*pcp.Running, error) 
 		return nil, err
 	}
 	defer client.Close()
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	running, err := client.Running(ctx)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) {
@@ -143,14 +150,15 @@ func askRunning(ctx context.Context, cfg *configs.Config) (*pcp.Running, error) 
 	return &running, err
 }
 
-// comparison says how a file differs from what a pgproxy has in force.
-func comparison(running *pcp.Running, cfg *configs.Config) string {
+// describeDifferences lists the keys in which cfg differs from the active configuration, and whether each
+// needs a reload or a restart.
+func describeDifferences(running *pcp.Running, cfg *configs.Config) string {
 	changed, restart := configs.Differ(running.Keys, configs.KeysOf(cfg))
 	if len(changed) == 0 {
-		return fmt.Sprintf("%s runs with it\n", running.Member)
+		return fmt.Sprintf("%s is running with this configuration\n", running.Member)
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s runs with another configuration; what differs counts after\n", running.Member)
+	fmt.Fprintf(&b, "%s is running with a different configuration; the changed keys take effect after:\n", running.Member)
 	for _, path := range changed {
 		needs := "a reload"
 		if slices.Contains(restart, path) {
@@ -161,30 +169,31 @@ func comparison(running *pcp.Running, cfg *configs.Config) string {
 	return b.String()
 }
 
-// loaded is a configuration file with its content.
-type loaded struct {
+// loadedConfig is a parsed configuration file together with its raw content.
+type loadedConfig struct {
 	*configs.File
 	data []byte
 }
 
-// readConfig reads and checks a configuration file and the files that it names. The
-// error is about the file as such; what is wrong in it stands in the result.
-func readConfig(path string) (*loaded, error) {
+// readConfig reads and validates a configuration file and the files that it refers to. It returns an error
+// only if the file cannot be read. Validation errors are in the result's Faults.
+func readConfig(path string) (*loadedConfig, error) {
 	if path == "" {
-		return nil, usageError{errors.New("which file? use -c FILE")}
+		return nil, usageError{errors.New("no configuration file given; use -c FILE")}
 	}
 	data, err := readConfigText(path)
 	if err != nil {
 		return nil, fmt.Errorf("read configuration: %w", err)
 	}
-	f := &loaded{File: configs.Parse(path, data), data: data}
+	f := &loadedConfig{File: configs.Parse(path, data), data: data}
 	if f.Config != nil {
 		checkFiles(f.File)
 	}
 	return f, nil
 }
 
-// readConfigText reads a configuration file. It returns the beginning of one that is too long, which configs.Parse refuses.
+// readConfigText reads a configuration file. If the file is too long, it returns the beginning without an
+// error, so that configs.Parse reports the limit.
 func readConfigText(path string) ([]byte, error) {
 	data, err := inputlimit.ReadFile(path, inputlimit.MaxFile)
 	if errors.Is(err, inputlimit.ErrTooLong) {
@@ -193,8 +202,7 @@ func readConfigText(path string) ([]byte, error) {
 	return data, err
 }
 
-// checkFiles opens the files that the configuration names and adds what is wrong with
-// them to f.Faults.
+// checkFiles reads the files that the configuration refers to, and adds their errors and warnings to f.
 func checkFiles(f *configs.File) {
 	c := f.Config
 	secret := func(path, file string) {
@@ -205,15 +213,15 @@ func checkFiles(f *configs.File) {
 		if err != nil {
 			f.AddFault(path, "%v", err)
 		} else if strings.TrimSpace(password) != password {
-			f.AddWarning(path, "the password in %s begins or ends with a blank: take that out if the role's does not", file)
+			f.AddWarning(path, "the password in %s begins or ends with white space; remove it unless it is part of the password", file)
 		}
 	}
 	older := fromFirstRelease(c.DataDir)
-	held := func(path string, err error) {
+	checkSecret := func(path string, err error) {
 		switch {
 		case err == nil:
-		case older && errors.Is(err, errWeak):
-			f.AddWarning(path, "%v; this member takes it still, because the first release has set it up", err)
+		case older && errors.Is(err, errWeakSecret):
+			f.AddWarning(path, "%v; accepted only because this member was set up by the first release", err)
 		default:
 			f.AddFault(path, "%v", err)
 		}
@@ -226,7 +234,7 @@ func checkFiles(f *configs.File) {
 		}
 	}
 	_, err := readToken(c.PCP.TokenFile)
-	held("pcp.token_file", err)
+	checkSecret("pcp.token_file", err)
 	if file := c.PCP.Pgpool.UsersFile; file != "" {
 		if _, err := pgpool.ReadUsers(file); err != nil {
 			f.AddFault("pcp.pgpool.users_file", "%v", err)
@@ -234,8 +242,8 @@ func checkFiles(f *configs.File) {
 	}
 	if c.Watchdog != nil && c.Watchdog.SecretFile != "" {
 		keys, err := readMemberKeys(c.Watchdog.SecretFile)
-		if held("watchdog.secret_file", err); len(keys) > 1 {
-			f.AddWarning("watchdog.secret_file", "has two secrets: members that show either are trusted; take the old one out when all show the new one")
+		if checkSecret("watchdog.secret_file", err); len(keys) > 1 {
+			f.AddWarning("watchdog.secret_file", "contains two secrets, and both are accepted; remove the old one when all members use the new one")
 		}
 	}
 	if c.Agent != nil {
@@ -250,7 +258,7 @@ func checkFiles(f *configs.File) {
 	checkAuthorities(f, "backend_tls.ca_file", c.BackendTLS.CAFile)
 
 	if older && c.Auth.HBAFile == "" {
-		f.AddWarning("auth.hba_file", "is not set, and this member was set up by the first release: superusers and replication get in from everywhere; a file with the lines of docs/security.md keeps them out")
+		f.AddWarning("auth.hba_file", "is not set, and this member was set up by the first release, so superuser and replication logins are allowed from any host; restrict them with the HBA rules in docs/security.md")
 	}
 	hba, err := openRules(c.Auth.HBAFile, auth.ParseHBA)
 	if err != nil {
@@ -286,13 +294,13 @@ func checkFiles(f *configs.File) {
 			f.AddWarning("auth.hba_file", "%v", lack)
 		}
 	}
-	// No fault: the backends may trust this host.
+	// A missing password is only a warning, because the servers may use trust authentication for this host.
 	for _, lack := range hba.LackPasswords(passwords, backends) {
 		f.AddWarning("auth.hba_file", "%v", lack)
 	}
 }
 
-// openRules reads a file of rules for clients; nil: none is named.
+// openRules parses an HBA or ident file. It returns nil, nil if path is empty.
 func openRules[T any](path string, parse func(io.Reader, string) (*T, error)) (*T, error) {
 	if path == "" {
 		return nil, nil
@@ -307,7 +315,7 @@ func openRules[T any](path string, parse func(io.Reader, string) (*T, error)) (*
 
 func checkKeyPair(f *configs.File, section, cert, key string) {
 	if cert == "" || key == "" {
-		return // where only one is missing, validation has said so
+		return // validation has already reported a certificate without a key, or the reverse
 	}
 	file, err := secretfile.Open(key)
 	if err != nil {
@@ -330,11 +338,11 @@ func checkAuthorities(f *configs.File, path, file string) {
 		return
 	}
 	if !x509.NewCertPool().AppendCertsFromPEM(pem) {
-		f.AddFault(path, "%s holds no certificate", file)
+		f.AddFault(path, "%s contains no PEM certificate", file)
 	}
 }
 
-// addEach adds one fault per joined error.
+// addEach adds err to f.Faults. It adds each part of a joined error separately.
 func addEach(f *configs.File, path string, err error) {
 	if joined, ok := err.(interface{ Unwrap() []error }); ok {
 		for _, e := range joined.Unwrap() {

@@ -19,18 +19,19 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/backend"
 )
 
-// askServers asks the servers whether they let the monitor in, and for what the agent of this host would miss in a failover. A pgproxy
-// that runs does so itself.
-func askServers(ctx context.Context, cfg *configs.Config) []string {
+// checkServers checks that the servers accept the monitor role and that this host's server meets the
+// prerequisites for a failover. It returns the warnings. It is used only if pgproxy is not running, because a
+// running pgproxy reports the same.
+func checkServers(ctx context.Context, cfg *configs.Config) []string {
 	var refusals []string
 	var asking sync.WaitGroup
 	asking.Go(func() { refusals = monitorRefusals(ctx, cfg) })
-	lacks := askLacks(ctx, cfg)
+	lacks := missingPrerequisites(ctx, cfg)
 	asking.Wait()
 	return append(refusals, lacks...)
 }
 
-// monitorRefusals says which servers do not let the monitor in.
+// monitorRefusals returns a warning for each server that refuses the monitor role's login.
 func monitorRefusals(ctx context.Context, cfg *configs.Config) []string {
 	password, err := readSecret("monitor.password_file", cfg.Monitor.PasswordFile)
 	if err != nil {
@@ -43,7 +44,7 @@ func monitorRefusals(ctx context.Context, cfg *configs.Config) []string {
 	servers := backend.New(rules, backend.Deps{
 		Dial: new(net.Dialer).DialContext, BelowTLS: func(raw net.Conn) net.Conn { return raw }, Log: slog.New(slog.DiscardHandler),
 	})
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	all := make([]string, len(cfg.Backends))
 	var asking sync.WaitGroup
@@ -57,7 +58,7 @@ func monitorRefusals(ctx context.Context, cfg *configs.Config) []string {
 				}
 			}
 			if refused, ok := errors.AsType[*pgconn.PgError](err); ok {
-				all[i] = fmt.Sprintf("%s: it refuses pgproxy's monitor: %s", b.Name, refused.Message)
+				all[i] = fmt.Sprintf("%s: the server refuses the monitor role: %s", b.Name, refused.Message)
 			}
 		})
 	}
@@ -65,7 +66,7 @@ func monitorRefusals(ctx context.Context, cfg *configs.Config) []string {
 	return slices.DeleteFunc(all, func(s string) bool { return s == "" })
 }
 
-func askLacks(ctx context.Context, cfg *configs.Config) []string {
+func missingPrerequisites(ctx context.Context, cfg *configs.Config) []string {
 	local := slices.IndexFunc(cfg.Backends, func(b proxy.BackendConfig) bool { return b.Agent == cfg.Name })
 	if cfg.Agent == nil || cfg.Failover.Mode != failover.ModeManaged || local < 0 {
 		return nil
@@ -78,11 +79,11 @@ func askLacks(ctx context.Context, cfg *configs.Config) []string {
 	for i, b := range cfg.Backends {
 		backends[i] = cluster.Backend{Name: b.Name, Address: b.Address, Agent: b.Agent, Storage: b.Storage}
 	}
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	notices, err := agent.Missing(ctx, *cfg.Agent, cfg.Backends[local].Name, password, backends, newActiveConfig(cfg).agent())
 	if err != nil {
-		notices = append(notices, fmt.Sprintf("the server of this host was not asked what it lacks for a failover: %v", err))
+		notices = append(notices, fmt.Sprintf("cannot check the failover prerequisites of the local server: %v", err))
 	}
 	return notices
 }

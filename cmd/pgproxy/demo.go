@@ -12,29 +12,33 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// The demo is a program of its own, and a package: database hosts need neither its network namespaces nor what makes
-// servers there.
+// demoProgram is the name of the demo binary and of its package. It is separate so that database hosts do not
+// carry the code that creates network namespaces and test servers.
 const demoProgram = "pgproxy-demo"
 
-// demoRunsVariable tells the demo which pgproxy its hosts run: the one that was asked for a demo.
+// demoRunsVariable is the environment variable that passes the path of this binary to the demo, which runs it
+// on its hosts.
 const demoRunsVariable = "PGPROXY_DEMO_RUNS"
 
 func newDemoCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "demo",
-		Short: "Run three hosts with PostgreSQL and pgproxy on this machine, and break them",
-		Long: `Run three hosts in network namespaces on this machine, each with PostgreSQL and pgproxy, and one
-virtual address. pgproxy demo --help lists what can be done to them. This starts ` + demoProgram + `, which the package
-of that name has.`,
+		Short: "Run a three-host demo cluster on this machine and inject failures",
+		Long: `Run a cluster of three hosts in network namespaces on this machine, each with PostgreSQL and
+pgproxy, and one virtual IP. Use it to try out failovers. It needs root. "pgproxy demo --help"
+lists the failures that you can inject.
+
+This command runs the separate binary pgproxy-demo, from the package of the same name.`,
 		Args:               cobra.ArbitraryArgs,
-		DisableFlagParsing: true, // they are the demo's
+		DisableFlagParsing: true, // pass all flags through to pgproxy-demo
 		ValidArgsFunction:  completeDemo,
-		RunE:               func(_ *cobra.Command, args []string) error { return becomeDemo(args) },
+		RunE:               func(_ *cobra.Command, args []string) error { return execDemo(args) },
 	}
 }
 
-// becomeDemo replaces this process, so that signals and the exit status are the demo's own.
-func becomeDemo(args []string) error {
+// execDemo replaces this process with the demo binary, so that the demo receives signals directly and sets
+// the exit status.
+func execDemo(args []string) error {
 	program, err := findDemo()
 	if err != nil {
 		return err
@@ -49,7 +53,8 @@ func becomeDemo(args []string) error {
 	return nil
 }
 
-// findDemo looks next to this program, where make and the packages put it, and in PATH.
+// findDemo returns the path of the demo binary. It looks in the directory of this binary, where make and the
+// packages install it, and then in PATH.
 func findDemo() (string, error) {
 	if self, err := os.Executable(); err == nil {
 		if program, err := exec.LookPath(filepath.Join(filepath.Dir(self), demoProgram)); err == nil {
@@ -58,12 +63,12 @@ func findDemo() (string, error) {
 	}
 	program, err := exec.LookPath(demoProgram)
 	if err != nil {
-		return "", fmt.Errorf("the demo is a program of its own: install the package %[1]s, or put %[1]s next to pgproxy", demoProgram)
+		return "", fmt.Errorf("the demo is not installed: install the package %[1]s, or put the binary %[1]s next to pgproxy", demoProgram)
 	}
 	return program, nil
 }
 
-// completeDemo asks the demo what a shell can offer after `pgproxy demo`.
+// completeDemo runs the demo binary to get the shell completions for `pgproxy demo`.
 func completeDemo(cmd *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
 	program, err := findDemo()
 	if err != nil {
@@ -74,7 +79,7 @@ func completeDemo(cmd *cobra.Command, args []string, word string) ([]string, cob
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
-	// The last line is a colon and the directive.
+	// The last line of cobra's output is a colon followed by the completion directive.
 	offers := strings.Split(strings.TrimSpace(string(out)), "\n")
 	last := len(offers) - 1
 	directive, err := strconv.Atoi(strings.TrimPrefix(offers[last], ":"))

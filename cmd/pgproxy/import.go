@@ -21,12 +21,12 @@ import (
 // maxImportFile is the size limit of each imported file, in bytes. A userlist.txt with 50,000 SCRAM verifiers fits.
 const maxImportFile = 8 << 20
 
-// importCommand writes pgproxy's configuration from that of pgpool-II or PgBouncer.
+// importCommand implements pgproxy import, which converts a pgpool-II or PgBouncer configuration.
 type importCommand struct {
-	Source string            // pgpool.conf or pgbouncer.ini
-	Others map[string]string // files that belong to it, by their last name
-	Output string            // directory
-	Force  bool              // replace files, but for secrets
+	Source string            // path of pgpool.conf or pgbouncer.ini
+	Others map[string]string // paths of companion files, by base name
+	Output string            // output directory
+	Force  bool              // overwrite existing files, but keep the existing secrets
 	Stdout io.Writer
 }
 
@@ -34,50 +34,58 @@ func newImportCommand() *cobra.Command {
 	var c importCommand
 	cmd := &cobra.Command{
 		Use:   "import FILE...",
-		Short: "Make a configuration from that of pgpool-II or PgBouncer",
-		Long: `Make a configuration from pgpool.conf or pgbouncer.ini and the files that belong to it:
-pool_hba.conf, pool_passwd and pgpool_node_id, or userlist.txt, the HBA file and those that are included.
-For each host of a cluster there is a directory with what belongs into its /etc/pgproxy. New secrets are
-made. Comments and the summary say what has become of every setting that was not the default.`,
+		Short: "Convert a pgpool-II or PgBouncer configuration",
+		Long: `Convert pgpool.conf or pgbouncer.ini to a pgproxy configuration. The command also reads the
+files that belong to them: pool_hba.conf, pool_passwd and pgpool_node_id for pgpool-II, or
+userlist.txt, the HBA file and included files for PgBouncer.
+
+For a cluster, the output has one directory per host, with the files for /etc/pgproxy on that
+host. New secrets are generated. The summary and the comments in pgproxy.yaml explain what
+happened to each setting that differed from its default.
+
+If an output file already exists and --force is not given, nothing is written and the exit
+status is 1.`,
 		Example: `  pgproxy import /etc/pgpool2/pgpool.conf
   pgproxy import --output /root/pgproxy /etc/pgbouncer/pgbouncer.ini`,
 		Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := c.take(args); err != nil {
+			if err := c.parseArgs(args); err != nil {
 				return err
 			}
 			c.Stdout = cmd.OutOrStdout()
 			return c.Run()
 		},
 	}
-	cmd.Flags().StringVarP(&c.Output, "output", "o", "pgproxy-import", "the directory to write to; it is made")
-	cmd.Flags().BoolVar(&c.Force, "force", false, "replace files that are there; secrets stay")
+	cmd.Flags().StringVarP(&c.Output, "output", "o", "pgproxy-import", "output directory; created if it does not exist")
+	cmd.Flags().BoolVar(&c.Force, "force", false, "overwrite existing files, but keep the existing secrets")
 	return cmd
 }
 
-// companions are files that belong to a pgpool.conf or pgbouncer.ini. They are found beside it, and may be named, too.
+// companions are the names of files that accompany a pgpool.conf or pgbouncer.ini. The importer finds them in
+// the same directory, or they can be given on the command line.
 var companions = []string{"pool_hba.conf", "pool_passwd", "pcp.conf", "pgpool_node_id", "userlist.txt", "pg_hba.conf", "hba.conf"}
 
-// take finds the main one of the files on the command line.
-func (c *importCommand) take(files []string) error {
+// parseArgs splits the command line's files into the main configuration file and its companions.
+func (c *importCommand) parseArgs(files []string) error {
 	c.Source, c.Others = "", make(map[string]string)
 	for _, file := range files {
 		switch name := filepath.Base(file); {
 		case slices.Contains(companions, name):
 			c.Others[name] = file
 		case c.Source != "":
-			return usageError{fmt.Errorf("import %s and %s one after the other: each makes a configuration of its own", c.Source, file)}
+			return usageError{fmt.Errorf("%s and %s are separate configurations; import one at a time", c.Source, file)}
 		default:
 			c.Source = file
 		}
 	}
 	if c.Source == "" {
-		return usageError{errors.New("which file? name a pgpool.conf or pgbouncer.ini")}
+		return usageError{errors.New("no input file given; specify a pgpool.conf or pgbouncer.ini")}
 	}
 	return nil
 }
 
-// Run writes the files and prints the summary. Where one of them is there already it writes none.
+// Run writes the files and prints a summary. Unless Force is set, it writes nothing if any of the files
+// exists.
 func (c *importCommand) Run() error {
 	read := func(path string) ([]byte, error) { return inputlimit.ReadFile(path, maxImportFile) }
 	result, err := importer.Import(c.Source, importer.Options{ReadFile: read, Secret: c.secret, Others: c.Others})
@@ -92,7 +100,7 @@ func (c *importCommand) Run() error {
 	}
 	for _, path := range slices.Sorted(maps.Keys(files)) {
 		if _, err := os.Lstat(path); !c.Force && err == nil {
-			return fmt.Errorf("%s is there already: --force replaces files, --output writes elsewhere", path)
+			return fmt.Errorf("%s already exists; use --force to overwrite it, or --output to choose another directory", path)
 		}
 	}
 	for path, file := range files {
@@ -106,9 +114,11 @@ func (c *importCommand) Run() error {
 	return nil
 }
 
-// secret returns a new secret, or the one that an earlier import has made: members and roles may have it already.
+// secret returns the secret with this name from an earlier import, or a new one. An existing secret is reused
+// because members and roles may already use it.
 func (c *importCommand) secret(name string) string {
-	earlier, _ := filepath.Glob(filepath.Join(c.Output, "*", name)) // the pattern is well-formed, but for a strange directory
+	// Glob fails only if the directory name contains pattern syntax.
+	earlier, _ := filepath.Glob(filepath.Join(c.Output, "*", name))
 	for _, path := range append(earlier, filepath.Join(c.Output, name)) {
 		if text, err := secretfile.Read(path); err == nil {
 			return text
@@ -117,7 +127,8 @@ func (c *importCommand) secret(name string) string {
 	return newSecret()
 }
 
-// writeImported writes a file anew, so that it has its mode from the start.
+// writeImported removes and recreates a file, so that it has the right permissions before any data is
+// written.
 func writeImported(path string, file importer.File) error {
 	mode := fs.FileMode(0o644)
 	if file.Secret {
@@ -132,7 +143,7 @@ func writeImported(path string, file importer.File) error {
 	return os.WriteFile(path, file.Data, mode)
 }
 
-// summary says what was written, what has become of the settings, and how to go on.
+// summary describes how the settings were converted, which files were written, and what to do next.
 func (c *importCommand) summary(r *importer.Result) string {
 	var b strings.Builder
 	taken := 0
@@ -141,7 +152,7 @@ func (c *importCommand) summary(r *importer.Result) string {
 			taken++
 		}
 	}
-	fmt.Fprintf(&b, "%s: %d settings of %s that are not its defaults are taken over. The comments in pgproxy.yaml name them.\n", c.Source, taken, r.Product)
+	fmt.Fprintf(&b, "%s: imported %d non-default settings of %s. The comments in pgproxy.yaml list them.\n", c.Source, taken, r.Product)
 	for _, group := range importer.Groups {
 		notes := group.Of(r.Notes)
 		if len(notes) == 0 {
@@ -161,9 +172,9 @@ func (c *importCommand) summary(r *importer.Result) string {
 		setup += " --replication " + importer.ReplicationRole
 	}
 	fmt.Fprintf(&b, "\nWritten to %s:\n", c.Output)
-	fmt.Fprintf(&b, "  %-24s for the primary, after %s\n", r.Roles.Name, setup)
+	fmt.Fprintf(&b, "  %-24s run on the primary, after %s\n", r.Roles.Name, setup)
 	for _, host := range r.Hosts {
-		where := "for /etc/pgproxy"
+		where := "copy to /etc/pgproxy"
 		if host.Name != "" {
 			where += " on " + host.Name
 		}
@@ -172,6 +183,6 @@ func (c *importCommand) summary(r *importer.Result) string {
 		}
 		fmt.Fprintf(&b, "  %-24s %s\n", filepath.Join(host.Name, "*"), where)
 	}
-	b.WriteString("\ndocs/moving.md has the next steps.\n")
+	b.WriteString("\nFor the next steps, see docs/migrate-pgpool.md or docs/migrate-pgbouncer.md.\n")
 	return b.String()
 }

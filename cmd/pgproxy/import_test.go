@@ -26,7 +26,8 @@ memory_cache_enabled = on
 	return dir, config
 }
 
-// TestImportIsAccepted: pgproxy check takes what import has written, with its secrets, as it is.
+// TestImportIsAccepted checks that pgproxy check accepts the unmodified output of import, including its
+// secrets.
 func TestImportIsAccepted(t *testing.T) {
 	dir, config := oldFiles(t)
 	out := filepath.Join(dir, "new")
@@ -49,7 +50,8 @@ func TestImportIsAccepted(t *testing.T) {
 	}
 }
 
-// TestImportKeepsFiles: a second import replaces nothing unasked, and never a secret, which members and roles have.
+// TestImportKeepsFiles checks that a second import overwrites files only with --force, and never changes a
+// secret.
 func TestImportKeepsFiles(t *testing.T) {
 	dir, config := oldFiles(t)
 	out := filepath.Join(dir, "new")
@@ -68,7 +70,7 @@ func TestImportKeepsFiles(t *testing.T) {
 	if err := os.WriteFile(edited, []byte("mine"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if status, _, stderr := pgproxy(t, "import", "-o", out, config); status != exitFailure || !strings.Contains(stderr, "is there already") || contents("pgproxy.yaml") != "mine" {
+	if status, _, stderr := pgproxy(t, "import", "-o", out, config); status != exitFailure || !strings.Contains(stderr, "already exists") || contents("pgproxy.yaml") != "mine" {
 		t.Errorf("status %d: %s", status, stderr)
 	}
 	if status, _, stderr := pgproxy(t, "import", "-o", out, "--force", config); status != exitOK || contents("pgproxy.yaml") == "mine" {
@@ -90,11 +92,11 @@ func TestImportFiles(t *testing.T) {
 		status int
 		want   string
 	}{
-		{nil, exitUsage, "which file?"},
-		{[]string{elsewhere}, exitUsage, "which file?"},
-		{[]string{config, filepath.Join(dir, "pgbouncer.ini")}, exitUsage, "one after the other"},
+		{nil, exitUsage, "no input file given"},
+		{[]string{elsewhere}, exitUsage, "no input file given"},
+		{[]string{config, filepath.Join(dir, "pgbouncer.ini")}, exitUsage, "import one at a time"},
 		{[]string{filepath.Join(dir, "none.conf")}, exitFailure, "no such file"},
-		{[]string{elsewhere, config}, exitOK, "for /etc/pgproxy on node1, which is this host"},
+		{[]string{elsewhere, config}, exitOK, "copy to /etc/pgproxy on node1, which is this host"},
 	} {
 		status, stdout, stderr := pgproxy(t, append([]string{"import", "-o", filepath.Join(dir, "new")}, c.args...)...)
 		if status != c.status || !strings.Contains(stdout+stderr, c.want) {

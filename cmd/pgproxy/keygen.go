@@ -9,11 +9,11 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// secretLength is the length of a new secret in bytes: as long as the keys that are
-// derived from it.
+// secretLength is the length of a new secret in bytes. It matches the length of the keys that are derived
+// from it.
 const secretLength = 32
 
-// keygenCommand prints a new secret, on one line as secret files have it.
+// keygenCommand implements pgproxy keygen, which prints a new secret in the one-line format of secret files.
 type keygenCommand struct {
 	Stdout io.Writer
 }
@@ -21,7 +21,10 @@ type keygenCommand struct {
 func newKeygenCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "keygen",
-		Short: "Print a new secret for watchdog.secret_file",
+		Short: "Generate a secret for watchdog.secret_file or pcp.token_file",
+		Long: `Print a new random secret of 32 bytes in base64. Use it for watchdog.secret_file, which must be
+the same on all members, or for pcp.token_file. Store it in a file that only the user that
+pgproxy runs as can read.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c := keygenCommand{Stdout: cmd.OutOrStdout()}
 			return c.Run()
@@ -37,9 +40,9 @@ func (c *keygenCommand) Run() error {
 	return nil
 }
 
-// newSecret returns a secret as one line of text.
+// newSecret returns a random secret in base64.
 func newSecret() string {
 	var secret [secretLength]byte
-	rand.Read(secret[:]) // never fails; it ends the program instead (crypto/rand)
+	rand.Read(secret[:]) // crypto/rand.Read crashes the process instead of returning an error
 	return base64.StdEncoding.EncodeToString(secret[:])
 }

@@ -1,6 +1,5 @@
-// Command pgproxy is a PostgreSQL proxy that knows the cluster behind it: clients
-// connect to one address, writes go to the primary, reads are spread over the
-// standbys.
+// Command pgproxy is a PostgreSQL proxy with connection pooling, load balancing and failover. Clients connect
+// to one address. Writes go to the primary, and reads are balanced across the standbys.
 package main
 
 import (
@@ -19,7 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/pcp/console"
 )
 
-// Exit statuses.
+// These are the exit statuses of the process.
 const (
 	exitOK      = 0
 	exitFailure = 1
@@ -32,12 +31,12 @@ func main() {
 		os.Exit(console.Main("pgproxy", version))
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	// The first signal ends orderly; the second one at once.
+	// The first signal starts a graceful shutdown. A second signal terminates the process immediately.
 	context.AfterFunc(ctx, stop)
 	os.Exit(run(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
 }
 
-// run is the whole program but for the process: tests call it, also several at once.
+// run executes one command line and returns the exit status. Tests may call it concurrently.
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	root := newRootCommand()
 	root.SetArgs(args)
@@ -47,7 +46,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	return report(root.ExecuteContext(ctx), stderr)
 }
 
-// report tells the user what has gone wrong and returns the exit status.
+// report prints err and returns the corresponding exit status.
 func report(err error, stderr io.Writer) int {
 	if err == nil {
 		return exitOK
@@ -66,12 +65,12 @@ func report(err error, stderr io.Writer) int {
 	return exitFailure
 }
 
-// usageError is a command line that cannot be understood.
+// usageError wraps an error in the command line. It results in exitUsage.
 type usageError struct{ error }
 
 func (e usageError) Unwrap() error { return e.error }
 
-// exitStatus ends the program with that status, and nothing is printed: whoever has called it knows what it means.
+// exitStatus is an error that makes the process exit with the given status without printing a message.
 type exitStatus int
 
 // Error implements error.
@@ -79,9 +78,28 @@ func (e exitStatus) Error() string { return fmt.Sprintf("exit status %d", int(e)
 
 func newRootCommand() *cobra.Command {
 	root := &cobra.Command{
-		Use:           "pgproxy",
-		Short:         "A PostgreSQL proxy that knows the cluster behind it",
-		SilenceErrors: true, // report writes them
+		Use:   "pgproxy",
+		Short: "A PostgreSQL proxy with pooling, load balancing and failover",
+		Long: `pgproxy is a PostgreSQL proxy with connection pooling, load balancing and automatic failover.
+The service commands set it up and run it. The operator commands query and control a running
+cluster.
+
+By default, the operator commands connect to the member on this host through its Unix socket,
+which accepts root and the user that pgproxy runs as. With --host or --port they connect over
+TLS, and both sides must have the same secret: either the members' secret (--secret-file,
+watchdog.secret_file) or the operator token (--token-file, pcp.token_file). The environment
+variables PGPROXY_SOCKET and PGPROXY_HOST set defaults for --socket and --host. With -o json
+they print JSON.
+
+You can connect to any member. It forwards commands to the leader and collects data from the
+other members. Only health, profile, reload and stop apply to the one member that you connect
+to.
+
+Exit status, unless the help of a command says otherwise:
+  0  success
+  1  failure; the reason is printed on standard error
+  2  invalid command line`,
+		SilenceErrors: true, // report prints errors
 		SilenceUsage:  true,
 		Args:          cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -89,11 +107,11 @@ func newRootCommand() *cobra.Command {
 				if err := cmd.Help(); err != nil {
 					return fmt.Errorf("print help: %w", err)
 				}
-				return usageError{errors.New("no command; pgproxy --help lists them")}
+				return usageError{errors.New("no command given; see pgproxy --help")}
 			}
-			err := fmt.Errorf("unknown command %q; pgproxy --help lists them", args[0])
+			err := fmt.Errorf("unknown command %q; see pgproxy --help", args[0])
 			if ours := console.OurWord(args[0]); ours != "" {
-				err = fmt.Errorf("unknown command %q; here it is %s", args[0], ours)
+				err = fmt.Errorf("unknown command %q; pgproxy equivalent: %s", args[0], ours)
 			} else if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
 				err = fmt.Errorf("unknown command %q; did you mean %s?", args[0], near[0])
 			}
@@ -107,7 +125,7 @@ func newRootCommand() *cobra.Command {
 		return usageError{fmt.Errorf("%w; see %s --help", err, cmd.CommandPath())}
 	})
 	const service, operator = "service", "operator"
-	root.AddGroup(&cobra.Group{ID: service, Title: "The service:"}, &cobra.Group{ID: operator, Title: "Ask a running pgproxy, and give it orders:"})
+	root.AddGroup(&cobra.Group{ID: service, Title: "Service commands:"}, &cobra.Group{ID: operator, Title: "Operator commands:"})
 	for _, cmd := range commands() {
 		if cmd.GroupID = service; cmd.Args == nil {
 			cmd.Args = noArgs
@@ -121,7 +139,7 @@ func newRootCommand() *cobra.Command {
 	return root
 }
 
-// noArgs is for commands that need flags only.
+// noArgs is the argument validator for commands that accept only flags.
 func noArgs(cmd *cobra.Command, args []string) error {
 	if len(args) > 0 {
 		return usageError{fmt.Errorf("unexpected argument %q; see %s --help", args[0], cmd.CommandPath())}

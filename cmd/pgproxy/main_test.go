@@ -16,7 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/configs"
 )
 
-// pgproxy runs the program in this process.
+// pgproxy runs a command line in the test process.
 func pgproxy(t *testing.T, args ...string) (status int, stdout, stderr string) {
 	t.Helper()
 	var out, errOut bytes.Buffer
@@ -29,10 +29,10 @@ func TestUsage(t *testing.T) {
 		args   []string
 		stderr string
 	}{
-		{[]string{"frobnicate"}, "pgproxy: unknown command \"frobnicate\"; pgproxy --help lists them\n"},
+		{[]string{"frobnicate"}, "pgproxy: unknown command \"frobnicate\"; see pgproxy --help\n"},
 		{[]string{"chekc"}, "pgproxy: unknown command \"chekc\"; did you mean check?\n"},
 		{[]string{"--frobnicate"}, "pgproxy: unknown flag: --frobnicate; see pgproxy --help\n"},
-		{[]string{"run"}, "pgproxy: which file? use -c FILE\n"},
+		{[]string{"run"}, "pgproxy: no configuration file given; use -c FILE\n"},
 		{[]string{"check", "-c"}, "pgproxy: flag needs an argument: 'c' in -c; see pgproxy check --help\n"},
 		{[]string{"check", "--konfig", "x"}, "pgproxy: unknown flag: --konfig; see pgproxy check --help\n"},
 		{[]string{"check", "a.yaml", "b.yaml"}, "pgproxy: unexpected argument \"b.yaml\"; see pgproxy check --help\n"},
@@ -48,15 +48,16 @@ func TestUsage(t *testing.T) {
 	}
 }
 
-// TestNoCommand: who types the name alone gets the help.
+// TestNoCommand checks that pgproxy without arguments prints the help.
 func TestNoCommand(t *testing.T) {
 	status, stdout, stderr := pgproxy(t)
-	if status != exitUsage || !strings.Contains(stdout, "Print the version") || stderr != "pgproxy: no command; pgproxy --help lists them\n" {
+	if status != exitUsage || !strings.Contains(stdout, "Print the version") || stderr != "pgproxy: no command given; see pgproxy --help\n" {
 		t.Errorf("status %d, %q, %q", status, stdout, stderr)
 	}
 }
 
-// TestManPage: all commands are there, those of operators too, and no line is a request by accident.
+// TestManPage checks that the manual page includes the operator commands, and that no help line is mistaken
+// for a roff request.
 func TestManPage(t *testing.T) {
 	status, stdout, stderr := pgproxy(t, "man")
 	if status != exitOK || stderr != "" {
@@ -79,10 +80,10 @@ func TestManPage(t *testing.T) {
 	}
 }
 
-// TestDemoIsNotInstalled: the answer names what is missing.
+// TestDemoIsNotInstalled checks that the error names the missing package.
 func TestDemoIsNotInstalled(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
-	const want = "pgproxy: the demo is a program of its own: install the package pgproxy-demo, or put pgproxy-demo next to pgproxy\n"
+	const want = "pgproxy: the demo is not installed: install the package pgproxy-demo, or put the binary pgproxy-demo next to pgproxy\n"
 	if status, _, stderr := pgproxy(t, "demo", "--exec", "true"); status != exitFailure || stderr != want {
 		t.Errorf("status %d, %q; want 1 and %q", status, stderr, want)
 	}
@@ -154,7 +155,7 @@ func TestVersion(t *testing.T) {
 	}
 }
 
-// failingWriter is a full disk or a closed pipe.
+// failingWriter simulates a full disk or a closed pipe.
 type failingWriter struct{}
 
 func (failingWriter) Write([]byte) (int, error) { return 0, io.ErrClosedPipe }
@@ -169,7 +170,7 @@ func TestOutputThatCannotBeWritten(t *testing.T) {
 	}
 }
 
-// TestRunConcurrently shows that nothing of a run is shared with another.
+// TestRunConcurrently checks that concurrent calls of run share no state.
 func TestRunConcurrently(t *testing.T) {
 	var wg sync.WaitGroup
 	for i := range 3 {

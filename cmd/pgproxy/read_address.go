@@ -12,7 +12,7 @@ import (
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 
-// readAddresses returns the virtual addresses for read-only sessions.
+// readAddresses returns the configured virtual IPs for reads.
 func readAddresses(c *configs.Config) (all []proxy.ReadAddress) {
 	for i := range c.VIP {
 		if p, err := netip.ParsePrefix(c.VIP[i].Address); err == nil && c.VIP[i].Role == vip.RoleStandby {
@@ -22,17 +22,18 @@ func readAddresses(c *configs.Config) (all []proxy.ReadAddress) {
 	return all
 }
 
-// lateness knows since when the standby of this host has been too late for read-only sessions.
-type lateness struct {
+// lagTracker tracks whether this host's standby lags too much to hold a virtual IP for reads, and for how
+// long.
+type lagTracker struct {
 	mu struct {
 		sync.Mutex
-		since   time.Time // zero: it is not
-		standby time.Time // when the State last had it as a standby
+		since   time.Time // when the lag began to exceed the limit; zero if it does not
+		standby time.Time // last time that the cluster state listed the server as a standby
 	}
 }
 
-// of returns what is to be reported of a standby that is seen so.
-func (l *lateness) of(o cluster.Observation, maxLag time.Duration) cluster.Reads {
+// reads compares the observed lag with maxLag and returns the result for the member's report.
+func (l *lagTracker) reads(o cluster.Observation, maxLag time.Duration) cluster.Reads {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if maxLag <= 0 || o.LagSeconds <= maxLag.Seconds() {
@@ -45,9 +46,10 @@ func (l *lateness) of(o cluster.Observation, maxLag time.Duration) cluster.Reads
 	return cluster.Reads{Late: max(time.Since(l.mu.since), 1)}
 }
 
-// standbyUntil returns when the backend was last a standby, if it is the primary now or may become it. Otherwise it returns
-// the zero time. Any operation counts, because the leader decides about the address in the pass that records the new primary.
-func (l *lateness) standbyUntil(s *cluster.State, backend string) time.Time {
+// standbyUntil returns when the backend was last a standby, if it is the primary or may become the primary.
+// Otherwise it returns the zero time. Any running operation counts, because the leader reassigns the virtual
+// IP in the same pass that records the new primary.
+func (l *lagTracker) standbyUntil(s *cluster.State, backend string) time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	b := s.Backend(backend)
@@ -60,14 +62,14 @@ func (l *lateness) standbyUntil(s *cluster.State, backend string) time.Time {
 	return time.Time{}
 }
 
-// addLateness completes the links of the addresses for read-only sessions.
-func (m *member) addLateness(links []cluster.Link) {
+// addReadStatus sets Link.Reads for each virtual IP for reads.
+func (m *member) addReadStatus(links []cluster.Link) {
 	if !slices.ContainsFunc(m.cfg.VIP, func(c vip.Config) bool { return c.Role == vip.RoleStandby }) {
 		return
 	}
-	reads := m.late.of(m.monitor.Observations()[m.running.Load().managed()], m.running.Load().Balance.MaxLag)
-	standbyUntil := m.late.standbyUntil(m.watchdog.State(), m.running.Load().managed())
-	for i := range links { // in the order of the configuration
+	reads := m.lag.reads(m.monitor.Observations()[m.running.Load().managedBackend()], m.running.Load().Balance.MaxLag)
+	standbyUntil := m.lag.standbyUntil(m.watchdog.State(), m.running.Load().managedBackend())
+	for i := range links { // links and cfg.VIP have the same order
 		if m.cfg.VIP[i].Role == vip.RoleStandby {
 			own := reads
 			own.StandbysOnly = m.cfg.VIP[i].Fallback == vip.FallbackNone

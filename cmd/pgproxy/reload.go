@@ -23,45 +23,47 @@ import (
 	"github.com/pgproxy/pgproxy/proxy"
 )
 
-// fileLook is how often it is looked whether the configuration file was changed. A
-// changed one is taken when it has not changed any more between two looks: whoever
-// writes it may not be done.
-const fileLook = time.Second
+// filePollInterval is how often the configuration file is checked for changes. A changed file is loaded only
+// after it has stayed the same for two checks, because the writer may not have finished.
+const filePollInterval = time.Second
 
-// maxFault bounds what the other members are told of a faulty file, in bytes. The log has all of it.
-const maxFault = 1000
+// maxErrorText limits the configuration error that is reported to other members, in bytes. The pgproxy log
+// has the full text.
+const maxErrorText = 1000
 
-// activeConfig is a configuration by which a member runs. It is immutable.
+// activeConfig is a configuration that is in effect on a member, with values derived from it. It is
+// immutable.
 type activeConfig struct {
 	*configs.Config
-	specs []cluster.Spec // the backends
-	file  string         // stands for specs in reports
-	keys  configs.Keys
-	read  map[string]readFile // what a reload reads again, by key
+	specs       []cluster.Spec // backends in the form that the cluster state uses
+	fingerprint string         // text form of specs and the synchronous settings, for comparison between members
+	keys        configs.Keys
+	files       map[string]fileDigest // referenced files that a reload rereads, by configuration key
 }
 
-// readFile stands for a file as it was when the configuration was loaded.
-type readFile struct {
+// fileDigest records the path and content hash of a file at the time the configuration was loaded.
+type fileDigest struct {
 	path    string
 	content [sha256.Size]byte
 }
 
 func newActiveConfig(cfg *configs.Config) *activeConfig {
-	f := &activeConfig{Config: cfg, keys: configs.KeysOf(cfg), read: readAgain(cfg)}
+	f := &activeConfig{Config: cfg, keys: configs.KeysOf(cfg), files: digestFiles(cfg)}
 	for _, b := range cfg.Backends {
 		f.specs = append(f.specs, cluster.Spec{Name: b.Name, Address: b.Address, Weight: b.Weight, Agent: b.Agent, MaxConnections: b.MaxConnections, Storage: b.Storage})
 	}
-	// Members of the last release, which know no storage, have to report the same.
-	f.file = strings.ReplaceAll(fmt.Sprintf("%+v", f.specs), " Storage:}", "}")
+	// Omit an empty Storage field, so that the fingerprint matches that of members of the previous release,
+	// which do not have the field.
+	f.fingerprint = strings.ReplaceAll(fmt.Sprintf("%+v", f.specs), " Storage:}", "}")
 	if rule := cfg.Failover.Rule(); rule != nil {
-		f.file += fmt.Sprintf(" %+v", *rule)
+		f.fingerprint += fmt.Sprintf(" %+v", *rule)
 	}
 	return f
 }
 
-// readAgain returns the files that a reload reads whether their names have changed or not. One that cannot be read
-// is for those who need it.
-func readAgain(c *configs.Config) map[string]readFile {
+// digestFiles hashes the files that every reload rereads, even if their paths are unchanged. It skips
+// unreadable files, because the code that uses them reports the error.
+func digestFiles(c *configs.Config) map[string]fileDigest {
 	paths := map[string]string{
 		"auth.hba_file": c.Auth.HBAFile, "auth.ident_file": c.Auth.IdentFile, "auth.password_file": c.Auth.PasswordFile,
 		"monitor.password_file": c.Monitor.PasswordFile, "pcp.token_file": c.PCP.TokenFile, "pcp.pgpool.users_file": c.PCP.Pgpool.UsersFile,
@@ -74,17 +76,18 @@ func readAgain(c *configs.Config) map[string]readFile {
 	if c.Agent != nil {
 		paths["agent.replication.password_file"] = c.Agent.Replication.PasswordFile
 	}
-	read := make(map[string]readFile)
+	read := make(map[string]fileDigest)
 	for key, path := range paths {
 		if content, err := inputlimit.ReadFile(path, inputlimit.MaxFile); err == nil {
-			read[key] = readFile{path, sha256.Sum256(content)}
+			read[key] = fileDigest{path, sha256.Sum256(content)}
 		}
 	}
 	return read
 }
 
-// managed returns the server of this host, which its agent controls under that name until pgproxy is restarted; "" none.
-func (f *activeConfig) managed() string {
+// managedBackend returns the name of the backend that this member's agent manages, or "" if there is none.
+// The agent keeps that name until pgproxy restarts.
+func (f *activeConfig) managedBackend() string {
 	i := slices.IndexFunc(f.specs, func(s cluster.Spec) bool { return s.Agent == f.Name })
 	if f.Agent == nil || i < 0 {
 		return ""
@@ -92,11 +95,11 @@ func (f *activeConfig) managed() string {
 	return f.specs[i].Name
 }
 
-// rewritten returns the keys whose files have the same name as before and another content.
+// rewritten returns the keys whose files have the same path as in old but different content.
 func (f *activeConfig) rewritten(old *activeConfig) []string {
 	var keys []string
-	for key, file := range f.read {
-		if before := old.read[key]; before.path == file.path && before.content != file.content {
+	for key, file := range f.files {
+		if before := old.files[key]; before.path == file.path && before.content != file.content {
 			keys = append(keys, key)
 		}
 	}
@@ -104,11 +107,12 @@ func (f *activeConfig) rewritten(old *activeConfig) []string {
 	return keys
 }
 
-// after returns what is in force when next was loaded.
-func (f *activeConfig) after(next *configs.Config) *activeConfig {
+// afterReload returns the configuration that is in effect after next is loaded. Keys that need a restart keep
+// their values from f.
+func (f *activeConfig) afterReload(next *configs.Config) *activeConfig {
 	n := newActiveConfig(configs.AfterReload(f.Config, next))
 	if agent, ok := f.keys["agent"]; ok {
-		n.keys["agent"] = agent // it goes on with the backend that it was started for
+		n.keys["agent"] = agent // the agent keeps managing the backend that it was started with
 	}
 	return n
 }
@@ -133,7 +137,7 @@ func ownRoles(c *configs.Config) []string {
 
 func (f *activeConfig) failover() failover.Settings {
 	s := failover.Settings{
-		Self: f.Name, Backends: f.specs, Config: f.file, Retries: f.Health.Retries,
+		Self: f.Name, Backends: f.specs, Config: f.fingerprint, Retries: f.Health.Retries,
 		Interval: f.Health.Interval, Timeout: f.Health.Timeout, Drain: f.Hold.Drain,
 	}
 	if f.Watchdog != nil {
@@ -149,13 +153,14 @@ func (f *activeConfig) agent() agent.Bounds {
 	}
 }
 
-// configure puts a configuration in force that was checked, or none of it: all that can fail comes first.
+// configure activates a validated configuration. It applies either all of it or nothing, by running every
+// step that can fail first.
 func (m *member) configure(next *configs.Config) (pcp.Reloaded, error) {
 	old := m.running.Load()
-	if was, is := old.managed(), newActiveConfig(next).managed(); was != is && was != "" && is != "" {
-		return pcp.Reloaded{}, fmt.Errorf("backends: the server of this host is %s, and would be %s: to rename servers, change all files and restart each pgproxy", was, is)
+	if was, is := old.managedBackend(), newActiveConfig(next).managedBackend(); was != is && was != "" && is != "" {
+		return pcp.Reloaded{}, fmt.Errorf("backends: a reload cannot rename this host's server from %s to %s; change the files of all members and restart each pgproxy", was, is)
 	}
-	now := old.after(next)
+	now := old.afterReload(next)
 	password, err := readSecret("monitor.password_file", now.Monitor.PasswordFile)
 	if err != nil {
 		return pcp.Reloaded{}, err
@@ -164,7 +169,7 @@ func (m *member) configure(next *configs.Config) (pcp.Reloaded, error) {
 	if err != nil {
 		return pcp.Reloaded{}, err
 	}
-	useProxy, err := m.data.PrepareReload(now.proxy(), password)
+	useProxy, err := m.proxyServer.PrepareReload(now.proxy(), password)
 	if err != nil {
 		return pcp.Reloaded{}, err
 	}
@@ -183,12 +188,11 @@ func (m *member) configure(next *configs.Config) (pcp.Reloaded, error) {
 	changed, restart := configs.Differ(old.keys, configs.KeysOf(next))
 	return pcp.Reloaded{
 		Changed: append(configs.Explain(old.Config, next, changed), now.rewritten(old)...), Restart: restart,
-		Differs: m.backendsDiffer(), Config: now.file,
+		Differs: m.backendsDiffer(), Config: now.fingerprint,
 	}, nil
 }
 
-// watchTargets keeps the monitor in step with the configuration and the State: what only
-// one of them has is probed, too.
+// watchTargets updates the health monitor's targets whenever the configuration or the cluster state changes.
 func (m *member) watchTargets(ctx context.Context) error {
 	var last *activeConfig
 	var watched []health.Target
@@ -198,7 +202,7 @@ func (m *member) watchTargets(ctx context.Context) error {
 		targets := m.targets(now)
 		if now != last && last != nil || !slices.Equal(targets, watched) {
 			if err := m.monitor.Configure(now.Health, targets); err != nil {
-				return fmt.Errorf("BUG: the monitor refuses what was checked: %w", err)
+				return fmt.Errorf("BUG: the health monitor rejected a validated configuration: %w", err)
 			}
 		}
 		last, watched = now, targets
@@ -211,7 +215,8 @@ func (m *member) watchTargets(ctx context.Context) error {
 	}
 }
 
-// targets are the backends of the file, and those of the State that it does not have.
+// targets returns the backends to probe: those in the configuration file, plus those that are only in the
+// cluster state.
 func (m *member) targets(now *activeConfig) []health.Target {
 	var all []health.Target
 	for _, s := range now.specs {
@@ -225,86 +230,85 @@ func (m *member) targets(now *activeConfig) []health.Target {
 	return all
 }
 
-// addressOf returns where the monitor finds a backend.
+// addressOf returns the address at which the health monitor probes a backend.
 func (m *member) addressOf(backend string) (string, error) {
 	for _, t := range m.targets(m.running.Load()) {
 		if t.Name == backend {
 			return t.Address, nil
 		}
 	}
-	return "", fmt.Errorf("no backend %q", backend)
+	return "", fmt.Errorf("unknown backend %q", backend)
 }
 
-// reloader keeps a member in step with its configuration file: on SIGHUP, by an
-// operator's order, and when the file has changed.
+// reloader reloads a member's configuration file on SIGHUP, on pgproxy reload, and when the file changes.
 type reloader struct {
-	member  *member
-	path    string
-	hangup  <-chan os.Signal
-	orders  chan chan<- reloadResult
-	success prometheus.Gauge
-	log     *slog.Logger
+	member   *member
+	path     string
+	hangup   <-chan os.Signal
+	requests chan chan<- reloadResult
+	success  prometheus.Gauge
+	log      *slog.Logger
 
-	// The goroutine of Run owns the rest.
-	taken pcp.Reloaded      // Before and At, for the next order
-	seen  fileStamp         // at the last look
-	tried [sha256.Size]byte // of the content that was read last, whatever came of it
+	// Only the goroutine that calls Run uses the remaining fields.
+	lastAutomatic pcp.Reloaded      // Before and At of the last automatic reload, for pgproxy reload to show
+	lastStamp     fileStamp         // modification time and size at the last poll
+	lastDigest    [sha256.Size]byte // hash of the content that was last read, whether or not it was valid
 }
 
-// reloadResult is how a reload ended.
+// reloadResult is the result of one reload.
 type reloadResult struct {
 	done pcp.Reloaded
 	err  error
 }
 
-// fileStamp tells whether a file was written.
+// fileStamp holds the file attributes that reveal a write.
 type fileStamp struct {
 	mtime time.Time
 	size  int64
 }
 
-// newReloader returns the reloader of a member that was made of f.
-func newReloader(m *member, f *loaded, hangup <-chan os.Signal) *reloader {
+// newReloader returns a reloader for m, which was created from f.
+func newReloader(m *member, f *loadedConfig, hangup <-chan os.Signal) *reloader {
 	return &reloader{
-		member: m, path: f.Name, hangup: hangup, orders: make(chan chan<- reloadResult), success: m.reloadSuccess, log: m.log,
-		tried: sha256.Sum256(f.data),
+		member: m, path: f.Name, hangup: hangup, requests: make(chan chan<- reloadResult), success: m.reloadSuccess, log: m.log,
+		lastDigest: sha256.Sum256(f.data),
 	}
 }
 
-// Run reloads until ctx ends.
+// Run handles reloads until ctx is canceled.
 func (r *reloader) Run(ctx context.Context) error {
-	look := time.NewTicker(fileLook)
+	look := time.NewTicker(filePollInterval)
 	defer look.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-r.hangup:
-			if done, _ := r.reload(); len(done.Changed) > 0 { // what came of it is in the log
-				r.taken = pcp.Reloaded{}
+			if done, _ := r.reload(); len(done.Changed) > 0 { // reload has already logged any error
+				r.lastAutomatic = pcp.Reloaded{}
 			}
-		case reply := <-r.orders:
+		case reply := <-r.requests:
 			done, err := r.reload()
-			done.Before, done.At = r.taken.Before, r.taken.At
+			done.Before, done.At = r.lastAutomatic.Before, r.lastAutomatic.At
 			if len(done.Changed) > 0 {
-				r.taken = pcp.Reloaded{}
+				r.lastAutomatic = pcp.Reloaded{}
 			}
 			reply <- reloadResult{done, err}
 		case <-look.C:
 			if r.changed() {
 				if done, err := r.reload(); err == nil {
-					r.taken = pcp.Reloaded{Before: done.Changed, At: time.Now()}
+					r.lastAutomatic = pcp.Reloaded{Before: done.Changed, At: time.Now()}
 				}
 			}
 		}
 	}
 }
 
-// order has the file read now.
-func (r *reloader) order(ctx context.Context) (pcp.Reloaded, error) {
+// request triggers a reload and waits for its result.
+func (r *reloader) request(ctx context.Context) (pcp.Reloaded, error) {
 	reply := make(chan reloadResult, 1)
 	select {
-	case r.orders <- reply:
+	case r.requests <- reply:
 	case <-ctx.Done():
 		return pcp.Reloaded{}, ctx.Err()
 	}
@@ -316,56 +320,56 @@ func (r *reloader) order(ctx context.Context) (pcp.Reloaded, error) {
 	}
 }
 
-// changed tells whether the file has another content than when it was read last, and
-// is not being written.
+// changed reports whether the file's content differs from what was last read and the file has not been
+// written to since the previous poll.
 func (r *reloader) changed() bool {
 	info, err := os.Stat(r.path)
 	if err != nil {
-		return false // while it is being replaced it may be missing
+		return false // the file may be briefly missing while it is replaced
 	}
 	now := fileStamp{info.ModTime(), info.Size()}
-	if now != r.seen {
-		r.seen = now
+	if now != r.lastStamp {
+		r.lastStamp = now
 		return false
 	}
 	data, err := readConfigText(r.path)
-	return err == nil && sha256.Sum256(data) != r.tried
+	return err == nil && sha256.Sum256(data) != r.lastDigest
 }
 
-// reload reads and checks the file, puts it in force, and logs what came of it.
+// reload reads, validates and activates the configuration file, and logs the result.
 func (r *reloader) reload() (pcp.Reloaded, error) {
 	done, err := r.readAndConfigure()
 	if err != nil {
 		r.success.Set(0)
 		fault := strings.ReplaceAll(err.Error(), "\n", "; ")
-		fault = strings.ToValidUTF8(fault[:min(len(fault), maxFault)], "")
-		r.member.fileFault.Store(&fault)
-		r.member.faultChanged.Notify()
+		fault = strings.ToValidUTF8(fault[:min(len(fault), maxErrorText)], "")
+		r.member.fileError.Store(&fault)
+		r.member.fileStatusChanged.Notify()
 		r.member.watchdog.Nudge()
 		for _, line := range strings.Split(err.Error(), "\n") {
-			r.log.Error("configuration not reloaded, the old one stays", "fault", line)
+			r.log.Error("configuration not reloaded, the old one stays in effect", "fault", line)
 		}
 		return done, err
 	}
 	r.success.Set(1)
-	r.member.fileFault.Store(nil)
+	r.member.fileError.Store(nil)
 	keys := strings.Join(done.Restart, ", ")
 	r.member.restartKeys.Store(&keys)
-	r.member.faultChanged.Notify()
+	r.member.fileStatusChanged.Notify()
 	r.log.Info("configuration reloaded", "file", r.path, "changed", strings.Join(done.Changed, ", "))
 	if len(done.Restart) > 0 {
-		r.log.Warn("keys have changed that need a restart", "keys", strings.Join(done.Restart, " "))
+		r.log.Warn("some changed keys take effect only after a restart", "keys", strings.Join(done.Restart, " "))
 	}
 	return done, nil
 }
 
-// readAndConfigure puts what the file says in force, unless it has faults.
+// readAndConfigure reads the configuration file and activates it if it has no errors.
 func (r *reloader) readAndConfigure() (pcp.Reloaded, error) {
 	f, err := readConfig(r.path)
 	if err != nil {
 		return pcp.Reloaded{}, err
 	}
-	r.tried = sha256.Sum256(f.data)
+	r.lastDigest = sha256.Sum256(f.data)
 	if len(f.Faults) > 0 {
 		return pcp.Reloaded{}, f.Faults
 	}
@@ -375,16 +379,16 @@ func (r *reloader) readAndConfigure() (pcp.Reloaded, error) {
 	return r.member.configure(f.Config)
 }
 
-// reload is for operators.
+// reload implements the reload command of the operator API.
 func (m *member) reload(ctx context.Context) (pcp.Reloaded, error) {
 	if m.reloader == nil {
 		return pcp.Reloaded{}, errors.New("this member has no configuration file")
 	}
-	return m.reloader.order(ctx)
+	return m.reloader.request(ctx)
 }
 
-// runs is for operators.
-func (m *member) runs() pcp.Running {
+// runningConfig returns the digests of the active configuration and the current warnings, for pgproxy check.
+func (m *member) runningConfig() pcp.Running {
 	r := pcp.Running{Member: m.cfg.Name, Keys: m.running.Load().keys}
 	if m.reloader != nil {
 		r.File = m.reloader.path
@@ -394,7 +398,7 @@ func (m *member) runs() pcp.Running {
 		r.Notices = append(r.Notices, m.server.Notices()...)
 	}
 	if m.agent != nil {
-		ctx, cancel := context.WithTimeout(context.Background(), askTimeout/2)
+		ctx, cancel := context.WithTimeout(context.Background(), requestTimeout/2)
 		defer cancel()
 		r.Notices = append(r.Notices, m.agent.Lacks(ctx)...)
 		for _, line := range m.agent.Weaknesses(ctx) {

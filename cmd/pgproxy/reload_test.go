@@ -13,10 +13,10 @@ import (
 	"github.com/pgproxy/pgproxy/proxy"
 )
 
-// clusterSecret is like one of pgproxy keygen.
+// clusterSecret has the format of a secret from pgproxy keygen.
 const clusterSecret = "b2xkIHRva2VuIG9mIHRoaXJ0eS10d28gYnl0ZXMhISE=\n"
 
-// newTestMember makes a member of the files, that runs nothing, and returns what has it read them again.
+// newTestMember creates a member from files without running it, and returns a function that reloads them.
 func newTestMember(t *testing.T, files map[string]string) (m *member, dir string, reload func() (pcp.Reloaded, error)) {
 	t.Helper()
 	dir = writeFiles(t, files)
@@ -31,7 +31,7 @@ func newTestMember(t *testing.T, files map[string]string) (m *member, dir string
 	return m, dir, r.reload
 }
 
-// TestRefusedReload: a secret that cannot be used keeps all of the configuration from being put in force.
+// TestRefusedReload checks that an unusable secret prevents the entire reload.
 func TestRefusedReload(t *testing.T) {
 	const config = `name: h1
 data_dir: data
@@ -47,7 +47,7 @@ monitor: {user: `
 	}
 	monitor := func(want string) {
 		t.Helper()
-		if cfg, err := m.data.MonitorConfig("127.0.0.1:1"); err != nil || cfg.User != want {
+		if cfg, err := m.proxyServer.MonitorConfig("127.0.0.1:1"); err != nil || cfg.User != want {
 			t.Errorf("the monitor is another one than %s, or %v", want, err)
 		}
 	}
@@ -68,7 +68,8 @@ monitor: {user: `
 	monitor("after")
 }
 
-// TestReloadNamesRewrittenFiles: what files hold has changed, and no key.
+// TestReloadNamesRewrittenFiles checks that a reload reports referenced files whose content changed, even if
+// no key did.
 func TestReloadNamesRewrittenFiles(t *testing.T) {
 	_, dir, reload := newTestMember(t, map[string]string{
 		"pgproxy.yaml": "data_dir: data\nbackends: [{name: h1, address: \"127.0.0.1:1\"}]\n" +
@@ -94,7 +95,8 @@ func TestReloadNamesRewrittenFiles(t *testing.T) {
 	}
 }
 
-// TestChangedFile: a file is taken when it is another one and nobody writes to it.
+// TestChangedFile checks that a file is reloaded only if its content changed and it is no longer being
+// written.
 func TestChangedFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "f")
 	write := func(text string) {
@@ -103,7 +105,7 @@ func TestChangedFile(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	r := &reloader{path: path, tried: sha256.Sum256([]byte("first"))}
+	r := &reloader{path: path, lastDigest: sha256.Sum256([]byte("first"))}
 	looks := func(want ...bool) {
 		t.Helper()
 		for i, w := range want {
@@ -118,9 +120,9 @@ func TestChangedFile(t *testing.T) {
 	looks(false)
 	write("half of the second")
 	looks(false, true, true)
-	r.tried = sha256.Sum256([]byte("half of the second"))
+	r.lastDigest = sha256.Sum256([]byte("half of the second"))
 	looks(false)
-	write("half of the second") // with another time, and the same content
+	write("half of the second") // same content with a new modification time
 	looks(false, false)
 	if err := os.Remove(path); err != nil {
 		t.Fatal(err)
@@ -130,16 +132,17 @@ func TestChangedFile(t *testing.T) {
 	looks(false, true)
 }
 
-// Members of the last release compare what they report of their files with this.
+// TestFingerprintOfTheLastRelease checks that the backend fingerprint equals the one that members of the
+// previous release report.
 func TestFingerprintOfTheLastRelease(t *testing.T) {
 	cfg := configs.Default()
 	cfg.Backends = []proxy.BackendConfig{{Name: "h1", Address: "h1:5432", Weight: 1, Agent: "h1"}, {Name: "h2", Address: "h2:5432", MaxConnections: 9}}
 	const want = "[{Name:h1 Address:h1:5432 Weight:1 Agent:h1 MaxConnections:0} {Name:h2 Address:h2:5432 Weight:0 Agent: MaxConnections:9}]"
-	if got := newActiveConfig(cfg).file; got != want {
+	if got := newActiveConfig(cfg).fingerprint; got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
 	cfg.Backends[0].Storage = "drbd"
-	if got := newActiveConfig(cfg).file; got == want {
+	if got := newActiveConfig(cfg).fingerprint; got == want {
 		t.Error("storage does not count")
 	}
 }

@@ -14,16 +14,16 @@ import (
 	"github.com/pgproxy/pgproxy/proxy"
 )
 
-// maxRoleName is the longest name of a role, in bytes; PostgreSQL cuts what is longer
-// (NAMEDATALEN - 1).
+// maxRoleName is the maximum length of a role name in bytes (NAMEDATALEN - 1). PostgreSQL truncates longer
+// names.
 const maxRoleName = 63
 
-// setupSQLCommand prints what a superuser runs once on the primary, in the database
-// that monitor.database names.
+// setupSQLCommand implements pgproxy setup-sql. It prints SQL that a superuser runs once on the primary, in
+// the database monitor.database.
 type setupSQLCommand struct {
-	User        string // monitor.user
-	Replication string // agent.replication.user; "": this host's servers have no agents
-	TriggerOnly bool   // for a further database
+	User        string // name of the monitor role (monitor.user)
+	Replication string // name of the replication role (agent.replication.user); empty to omit it
+	TriggerOnly bool   // print only the SQL for an additional database
 	Stdout      io.Writer
 }
 
@@ -31,34 +31,35 @@ func newSetupSQLCommand() *cobra.Command {
 	var c setupSQLCommand
 	cmd := &cobra.Command{
 		Use:   "setup-sql",
-		Short: "Print the SQL that makes the monitor role, the lookup function and the event trigger",
-		Long: `Print the SQL that gives the monitor role its rights and makes the function that looks up
-password verifiers. A superuser runs it once on the primary, in the database that
-monitor.database names:
+		Short: "Print the SQL that creates the roles and functions that pgproxy needs",
+		Long: `Print the SQL that creates the monitor role, grants its privileges, and creates the function
+that looks up password verifiers. Run it once as a superuser on the primary, in the database
+monitor.database:
 
     pgproxy setup-sql | psql -h PRIMARY -U postgres -d postgres
 
-It also makes an event trigger that tells pgproxy of schema changes in that database. Each
-further database that clients use gets its own by
+The SQL also creates an event trigger that notifies pgproxy of schema changes in that database.
+Create the trigger in every other database that clients use:
 
     pgproxy setup-sql --trigger-only | psql -h PRIMARY -U postgres -d DATABASE
 
-The log of pgproxy and "pgproxy check" name the databases that lack it. Where it is, PostgreSQL
-refuses PREPARE TRANSACTION in a transaction that has changed the schema.
+The pgproxy log and "pgproxy check" list the databases in which the trigger is missing. In a
+database with the trigger, PostgreSQL rejects PREPARE TRANSACTION for a transaction that has
+changed the schema.
 
-With --replication it also makes the role that the agents' standbys, base backups and
-rewinds connect as (agent.replication.user), and gives it what pg_rewind needs. That is
-looked for in the database postgres.
+With --replication, the SQL also creates the role for standbys, base backups and rewinds
+(agent.replication.user), and grants the privileges that pg_rewind needs. These grants must
+exist in the database postgres.
 
-It may be run again. It sets no password; psql's \password does.`,
+The SQL is safe to run again. It sets no passwords, so set them with \password in psql.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c.Stdout = cmd.OutOrStdout()
 			return c.Run()
 		},
 	}
-	cmd.Flags().StringVar(&c.User, "user", "pgproxy", "the monitor role, as monitor.user has it")
-	cmd.Flags().BoolVar(&c.TriggerOnly, "trigger-only", false, "print only what a further database needs: the event trigger")
-	cmd.Flags().StringVar(&c.Replication, "replication", "", "the replication role, as agent.replication.user has it")
+	cmd.Flags().StringVar(&c.User, "user", "pgproxy", "name of the monitor role (monitor.user)")
+	cmd.Flags().BoolVar(&c.TriggerOnly, "trigger-only", false, "print only the SQL for an additional database: the event trigger and the CONNECT privilege")
+	cmd.Flags().StringVar(&c.Replication, "replication", "", "also create the replication role with this name (agent.replication.user)")
 	return cmd
 }
 
@@ -72,7 +73,7 @@ func (c *setupSQLCommand) Run() error {
 	case len(c.Replication) > maxRoleName:
 		return usageError{fmt.Errorf("--replication is longer than %d bytes", maxRoleName)}
 	case c.TriggerOnly && c.Replication != "":
-		return usageError{errors.New("--trigger-only and --replication exclude each other")}
+		return usageError{errors.New("--trigger-only cannot be combined with --replication")}
 	}
 	sql := setupSQL(c.User)
 	if c.TriggerOnly {
@@ -87,19 +88,18 @@ func (c *setupSQLCommand) Run() error {
 	return nil
 }
 
-// setupSQL returns the SQL for that monitor role. It runs on PostgreSQL 13 to 18, any
-// number of times.
+// setupSQL returns the SQL that sets up the monitor role. It is idempotent and works on PostgreSQL 13 to 18.
 //
-// The function is made anew each time, so that it belongs to the superuser who runs
-// this and nobody but the monitor role may call it, whatever was there before.
+// The lookup function is dropped and recreated each time. This guarantees that the superuser who runs the SQL
+// owns it and that it is granted only to the monitor role.
 func setupSQL(role string) string {
-	return fmt.Sprintf(`-- The rights of pgproxy's monitor role, the function that looks up password verifiers, and the
--- event trigger that tells of schema changes.
--- To be run by a superuser on the primary, in the database that monitor.database names.
--- It may be run again; it sets no password.
+	return fmt.Sprintf(`-- Creates pgproxy's monitor role and its privileges, the function that looks up password
+-- verifiers, and the event trigger that reports schema changes.
+-- Run this as a superuser on the primary, in the database monitor.database.
+-- It is safe to run again. It sets no password.
 %[1]s
 GRANT pg_monitor TO %[2]s;
--- It asks each second, which would fill a log of all statements.
+-- The monitor role runs queries every second, so keep them out of the server log.
 %[4]s
 CREATE SCHEMA IF NOT EXISTS pgproxy;
 ALTER SCHEMA pgproxy OWNER TO CURRENT_USER;
@@ -123,7 +123,8 @@ GRANT EXECUTE ON FUNCTION pgproxy.user_lookup(text) TO %[2]s;
 `, beginSQL(role), pgx.Identifier{role}.Sanitize(), proxy.DDLTriggerSQL, quietSQL(role))
 }
 
-// quietSQL keeps what the monitor role asks out of the servers' logs, unless people use that role, too.
+// quietSQL returns SQL that keeps the monitor role's statements out of the server log. It leaves a superuser
+// unchanged, because people are likely to use that role too.
 func quietSQL(role string) string {
 	name := pgx.Identifier{role}.Sanitize()
 	return "DO " + dollarQuote(fmt.Sprintf(`
@@ -138,16 +139,17 @@ END
 `, sqlquote.Literal(role), name)) + ";\n"
 }
 
-// triggerSQL returns the part of setupSQL that each database needs which clients use.
+// triggerSQL returns the part of setupSQL that is needed in every database that clients use.
 func triggerSQL(role string) string {
-	return fmt.Sprintf(`-- The right of pgproxy's monitor role to connect to this database, and the event trigger that tells
--- of schema changes in it. To be run by a superuser on the primary. It may be run again.
+	return fmt.Sprintf(`-- Lets pgproxy's monitor role connect to this database, and creates the event trigger that reports
+-- schema changes. Run this as a superuser on the primary. It is safe to run again.
 %s
 %sCOMMIT;
 `, beginSQL(role), proxy.DDLTriggerSQL)
 }
 
-// beginSQL begins a transaction of a superuser, and makes the role where there is none.
+// beginSQL returns SQL that begins a transaction, verifies that a superuser runs it, creates the role if
+// necessary and grants it CONNECT.
 func beginSQL(role string) string {
 	check := fmt.Sprintf(`
 BEGIN
@@ -168,9 +170,9 @@ DO %s;
 `, dollarQuote(check))
 }
 
-// replicationSQL returns the SQL for the role that standbys and agents connect as to
-// another server, for PostgreSQL 13 to 18 and any number of times. It is run after
-// setupSQL, which has seen that a superuser runs it.
+// replicationSQL returns the SQL that sets up the role with which standbys and agents connect to other
+// servers. It is idempotent and works on PostgreSQL 13 to 18. It must follow setupSQL, which checks for a
+// superuser.
 func replicationSQL(role string) string {
 	do := fmt.Sprintf(`
 BEGIN
@@ -183,7 +185,7 @@ BEGIN
 END
 `, sqlquote.Literal(role), pgx.Identifier{role}.Sanitize(), sqlquote.Literal(agent.CheckpointRole), pgx.Identifier{agent.CheckpointRole}.Sanitize())
 	return fmt.Sprintf(`
--- The role of standbys, base backups and rewinds.
+-- The role for standbys, base backups and rewinds.
 BEGIN;
 SET LOCAL search_path = pg_catalog, pg_temp;
 DO %s;
@@ -191,8 +193,7 @@ DO %s;
 `, dollarQuote(do), agent.SetupSQL(pgx.Identifier{role}.Sanitize()))
 }
 
-// dollarQuote quotes a text by a tag that does not occur in it (PostgreSQL manual,
-// 4.1.2.4).
+// dollarQuote dollar-quotes text with a tag that does not occur in it (PostgreSQL manual, 4.1.2.4).
 func dollarQuote(text string) string {
 	tag := "$do$"
 	for i := 0; strings.Contains(text, tag); i++ {

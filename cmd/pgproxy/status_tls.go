@@ -19,61 +19,62 @@ import (
 	"github.com/pgproxy/pgproxy/internal/certfile"
 )
 
-// tlsHandshake is the first byte of a client that speaks TLS (RFC 8446, 5.1). No HTTP request begins with it.
+// tlsHandshake is the first byte that a TLS client sends (RFC 8446, 5.1). No HTTP request begins with it.
 const tlsHandshake = 22
 
-// eitherListener takes HTTP and HTTPS on one port.
-type eitherListener struct {
+// dualListener accepts both HTTP and HTTPS on one port.
+type dualListener struct {
 	net.Listener
 	tls *tls.Config
 }
 
-// Accept returns an *eitherConn.
-func (l *eitherListener) Accept() (net.Conn, error) {
+// Accept implements net.Listener. It returns a *dualConn.
+func (l *dualListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
-	return &eitherConn{Conn: conn, tls: l.tls}, nil
+	return &dualConn{Conn: conn, tls: l.tls}, nil
 }
 
-// eitherConn speaks TLS when its client does. That is found out by the first Read, under the deadline of the first request.
-type eitherConn struct {
+// dualConn is a connection that uses TLS if the client starts a handshake. The first Read detects this, under
+// the deadline of the first request.
+type dualConn struct {
 	net.Conn
-	tls   *tls.Config
-	begun sync.Once
-	talk  net.Conn // once begun: what both sides say goes through it
+	tls        *tls.Config
+	detectOnce sync.Once
+	stream     net.Conn // plain or TLS connection that carries the data; set by detectTLS
 }
 
-func (c *eitherConn) begin() {
+func (c *dualConn) detectTLS() {
 	first := make([]byte, 1)
-	n, _ := c.Conn.Read(first) // the next one has the same error
-	c.talk = &begunConn{c.Conn, first[:n]}
+	n, _ := c.Conn.Read(first) // a read error recurs on the next Read
+	c.stream = &prefixConn{c.Conn, first[:n]}
 	if n > 0 && first[0] == tlsHandshake {
-		c.talk = tls.Server(c.talk, c.tls)
+		c.stream = tls.Server(c.stream, c.tls)
 	}
 }
 
 // Read implements net.Conn.
-func (c *eitherConn) Read(b []byte) (int, error) {
-	c.begun.Do(c.begin)
-	return c.talk.Read(b)
+func (c *dualConn) Read(b []byte) (int, error) {
+	c.detectOnce.Do(c.detectTLS)
+	return c.stream.Read(b)
 }
 
 // Write implements net.Conn.
-func (c *eitherConn) Write(b []byte) (int, error) {
-	c.begun.Do(c.begin)
-	return c.talk.Write(b)
+func (c *dualConn) Write(b []byte) (int, error) {
+	c.detectOnce.Do(c.detectTLS)
+	return c.stream.Write(b)
 }
 
-// begunConn returns first what was read already.
-type begunConn struct {
+// prefixConn is a net.Conn that first returns bytes that were already read from it.
+type prefixConn struct {
 	net.Conn
 	first []byte
 }
 
 // Read implements net.Conn.
-func (c *begunConn) Read(b []byte) (int, error) {
+func (c *prefixConn) Read(b []byte) (int, error) {
 	if len(c.first) == 0 {
 		return c.Conn.Read(b)
 	}
@@ -88,11 +89,11 @@ func withConn(ctx context.Context, conn net.Conn) context.Context {
 	return context.WithValue(ctx, connKey{}, conn)
 }
 
-// withTLS sets Request.TLS, which net/http does for its own connections only.
+// withTLS sets Request.TLS for a dualConn that uses TLS. net/http sets it only for a *tls.Conn.
 func withTLS(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if c, ok := r.Context().Value(connKey{}).(*eitherConn); ok {
-			if secure, ok := c.talk.(*tls.Conn); ok {
+		if c, ok := r.Context().Value(connKey{}).(*dualConn); ok {
+			if secure, ok := c.stream.(*tls.Conn); ok {
 				state := secure.ConnectionState()
 				r.TLS = &state
 			}
@@ -101,7 +102,8 @@ func withTLS(next http.Handler) http.Handler {
 	})
 }
 
-// pageTLS asks for the certificate at each handshake: a new one counts at once.
+// pageTLS returns a TLS configuration that fetches the certificate for each handshake, so a renewed
+// certificate takes effect immediately.
 func pageTLS(certificate func() (*tls.Certificate, error)) *tls.Config {
 	return &tls.Config{
 		MinVersion:     tls.VersionTLS12,
@@ -110,9 +112,10 @@ func pageTLS(certificate func() (*tls.Certificate, error)) *tls.Config {
 	}
 }
 
-// pageCertificate returns the certificate of listen.tls, or where there is none one that nobody vouches for.
+// pageCertificate returns a function that provides the certificate of listen.tls, or a self-signed one if
+// none is configured.
 func (m *member) pageCertificate() func() (*tls.Certificate, error) {
-	own := sync.OnceValues(func() (*tls.Certificate, error) { return ownCertificate(m.cfg.Name) })
+	own := sync.OnceValues(func() (*tls.Certificate, error) { return selfSignedCertificate(m.cfg.Name) })
 	var current certfile.Current[*tls.Certificate]
 	return func() (*tls.Certificate, error) {
 		files := m.running.Load().Listen.TLS
@@ -129,11 +132,12 @@ func (m *member) pageCertificate() func() (*tls.Certificate, error) {
 	}
 }
 
-// ownCertificate makes a key that nobody else has, not even after the next start. Browsers know no Ed25519.
-func ownCertificate(name string) (*tls.Certificate, error) {
+// selfSignedCertificate creates a certificate with a new key that is never stored. It uses ECDSA because
+// browsers do not support Ed25519.
+func selfSignedCertificate(name string) (*tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("make key: %w", err)
+		return nil, fmt.Errorf("generate key: %w", err)
 	}
 	now := time.Now()
 	template := &x509.Certificate{
@@ -143,7 +147,7 @@ func ownCertificate(name string) (*tls.Certificate, error) {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
-		return nil, fmt.Errorf("make certificate: %w", err)
+		return nil, fmt.Errorf("create certificate: %w", err)
 	}
 	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, nil
 }

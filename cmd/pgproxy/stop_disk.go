@@ -14,27 +14,31 @@ import (
 )
 
 const (
-	// shutdownMoveLimit bounds how long the move of the server delays the shutdown of its host.
+	// shutdownMoveLimit is the longest time for which moving the server may delay the host's shutdown.
 	shutdownMoveLimit = 2 * time.Minute
-	// shutdownQuorumWait bounds the wait for a majority, which does not return when all hosts shut down together.
+	// shutdownQuorumWait is how long to wait for a majority. If all hosts shut down together, the majority
+	// never returns.
 	shutdownQuorumWait = 10 * time.Second
-	// afterMoveLimit is for the rest of the stop. It equals the unit's TimeoutStopSec.
+	// afterMoveLimit is the time allowed for the rest of the shutdown. It equals the systemd unit's
+	// TimeoutStopSec.
 	afterMoveLimit = 30 * time.Second
 )
 
-// moveServerAtShutdown moves a server on a DRBD disk to the other host if this host is shutting down. Otherwise DRBD's own units would
-// disconnect it as the primary, which marks the other disk Outdated and so prevents a failover. A stop of pgproxy alone moves nothing.
+// moveServerAtShutdown moves a server on a DRBD disk to the other host if this host is shutting down.
+// Otherwise DRBD's own units would disconnect the disk while it is primary, which marks the other disk
+// Outdated and prevents a failover. If only pgproxy is stopping, the server stays.
 func (m *member) moveServerAtShutdown(ctx context.Context) {
 	if m.keeper == nil || m.running.Load().Failover.Mode != failover.ModeManaged {
 		return
 	}
-	self, s := m.ownBackend(), m.caughtUp()
-	if !s.OnDisk(self) || s.Disk.Holder != self && s.Operation == nil { // an operation may yet make this host the holder
+	self, s := m.ownBackend(), m.caughtUpState()
+	// A running operation may still make this host the disk owner.
+	if !s.OnDisk(self) || s.Disk.Holder != self && s.Operation == nil {
 		return
 	}
 	shutdown, err := diskService().ShuttingDown(ctx)
 	if err != nil {
-		m.log.Warn("the server stays here: it is unknown whether the host is shutting down", "err", err)
+		m.log.Warn("cannot determine whether the host is shutting down, so the server is not moved", "err", err)
 	}
 	if !shutdown {
 		return
@@ -48,8 +52,8 @@ func (m *member) moveServerAtShutdown(ctx context.Context) {
 	}
 }
 
-// moveServer waits for an operation that is under way, orders one switchover if this host still has the server, and returns nil when
-// this host has given up the disk.
+// moveServer waits for any running operation, and then requests one switchover if this host still owns the
+// disk. It returns nil when this host has released the disk.
 func (m *member) moveServer(ctx context.Context, self string) error {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
@@ -70,16 +74,16 @@ func (m *member) moveServer(ctx context.Context, self string) error {
 				return nil
 			}
 		case ordered:
-			return errors.New("the switchover has failed; pgproxy events says why")
+			return errors.New("the switchover failed; see pgproxy events")
 		default:
 			c, err := shutdownSwitchover(s, self, members)
 			if err != nil {
 				return err
 			}
-			proposing, cancel := context.WithTimeout(ctx, askTimeout)
+			proposing, cancel := context.WithTimeout(ctx, requestTimeout)
 			_, err = m.watchdog.Propose(proposing, c)
 			cancel()
-			ordered = err == nil // otherwise the leader is changing: try again
+			ordered = err == nil // an error usually means a leader change, so retry
 		}
 		select {
 		case <-tick.C:
@@ -89,20 +93,21 @@ func (m *member) moveServer(ctx context.Context, self string) error {
 	}
 }
 
-// shutdownSwitchover returns the command that moves the server away from this host, or why the other host cannot or may not take it.
+// shutdownSwitchover returns the command that moves the server to the other host, or an error if that host
+// cannot or may not take over.
 func shutdownSwitchover(s *cluster.State, self string, members watchdog.Status) (cluster.Command, error) {
 	other := s.Backend(s.Disk.Other(self))
 	switch {
 	case s.FailoverOff:
 		return cluster.Command{}, errors.New("failover is off")
 	case other == nil:
-		return cluster.Command{}, errors.New("the disk has no other host")
+		return cluster.Command{}, errors.New("the DRBD disk has no second host")
 	case other.Status == cluster.StatusDetached:
 		return cluster.Command{}, fmt.Errorf("%s is detached", other.Name)
 	case !slices.ContainsFunc(members.Members, func(o watchdog.MemberStatus) bool {
 		return o.Name == other.Agent && (o.State == watchdog.StateLeader || o.State == watchdog.StateFollower)
 	}):
-		return cluster.Command{}, fmt.Errorf("the pgproxy of %s does not answer", other.Name)
+		return cluster.Command{}, fmt.Errorf("the pgproxy on %s does not respond", other.Name)
 	}
 	c := cluster.Command{
 		Kind: cluster.KindBegin, At: time.Now(), Backend: self, Operation: cluster.Switchover, Target: other.Name,

@@ -32,55 +32,56 @@ import (
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 
-// member is one running pgproxy: every part, and the wires between them.
+// member is one running pgproxy. It owns all components and connects them to each other.
 type member struct {
-	cfg     *configs.Config // that it was started with
+	cfg     *configs.Config // configuration at startup; running has the current one
 	running atomic.Pointer[activeConfig]
 	log     *slog.Logger
-	level   *slog.LevelVar // of log
+	level   *slog.LevelVar // current level of log
 	began   time.Time
 
-	watchdog   *watchdog.Watchdog
-	monitor    *health.Monitor
-	reconciler *failover.Reconciler
-	data       *proxy.Server    // a witness has one, too, which lends the monitor its login
-	server     *proxy.Server    // the same as data, or nil on a witness, which has no clients
-	agent      *agent.Agent     // nil if this host has no PostgreSQL server
-	keeper     *drbd.Keeper     // nil unless the server uses a DRBD disk
-	writes     *outcome.Watcher // nil on a witness
-	reach      *outcome.Reach
-	addresses  *vip.Holder        // nil: none to hold
-	operator   *pcp.Server        // nil: no interface
-	public     pcp.Deps           // the only source for /readyz and systemctl status
-	pgpool     *pgpool.Server     // nil: no interface for pgpool-II's programs
-	status     *statusServer      // nil: none
-	page       *page.Page         // of status
-	reloader   *reloader          // nil: no file to read again
-	secrets    secrets            // in force; of the goroutine that reloads
-	identity   *identity.Identity // nil: alone
+	watchdog    *watchdog.Watchdog
+	monitor     *health.Monitor
+	reconciler  *failover.Reconciler
+	proxyServer *proxy.Server    // exists even on a witness, whose health checks need its login settings
+	server      *proxy.Server    // same as proxyServer, or nil on a witness, which has no clients
+	agent       *agent.Agent     // nil if this host has no PostgreSQL server
+	keeper      *drbd.Keeper     // nil unless the server uses a DRBD disk
+	writes      *outcome.Watcher // nil on a witness
+	reach       *outcome.Reach
+	addresses   *vip.Holder        // nil on a witness or if no virtual IP is configured
+	operator    *pcp.Server        // nil if the operator API is disabled
+	public      pcp.Deps           // public data; the only source for /readyz and systemctl status
+	pgpool      *pgpool.Server     // nil unless pcp.pgpool.listen is set
+	status      *statusServer      // nil unless metrics.listen is set
+	page        *page.Page         // status page; nil if status is nil
+	reloader    *reloader          // nil if the member has no configuration file
+	secrets     secrets            // active secrets; after startup, only the reloader uses them
+	identity    *identity.Identity // nil without a watchdog section
 
-	// primary is what the State named when it was last looked at, and since when.
+	// primary is the primary and timeline that probeResults last saw in the cluster state, and when it first
+	// saw them.
 	primary struct {
 		sync.Mutex
 		name     string
 		timeline uint32
 		since    time.Time
 	}
-	readers       readers
-	leaving       atomic.Bool
-	late          lateness
-	missing       missingAddresses
-	changes       notify.Notifier // of the State and the lease
-	configured    notify.Notifier // of running
-	reloadSuccess prometheus.Gauge
-	fileFault     atomic.Pointer[string] // why the configuration file was not taken; nil: it was
-	restartKeys   atomic.Pointer[string] // what of the file counts after a restart only
-	faultChanged  notify.Notifier        // of fileFault or restartKeys
-	certificates  [2]certfile.Expiry     // of backend_tls and listen.tls; of the goroutine that tells faults
-	stop          context.CancelFunc
+	noReaders         noReadersTracker
+	leaving           atomic.Bool
+	lag               lagTracker
+	missing           missingAddresses
+	changes           notify.Notifier // notified when the cluster state or the lease changes
+	configured        notify.Notifier // notified when running changes
+	reloadSuccess     prometheus.Gauge
+	fileError         atomic.Pointer[string] // error of the last reload; nil if it succeeded
+	restartKeys       atomic.Pointer[string] // changed keys that need a restart, comma-separated
+	fileStatusChanged notify.Notifier        // notified when fileError or restartKeys changes
+	certificates      [2]certfile.Expiry     // expiry of the backend_tls and listen.tls certificates
+	stop              context.CancelFunc
 }
 
-// newMember constructs all parts. None of them has opened a connection or a port.
+// newMember constructs all components. It opens no connections and no ports.
 func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar) (*member, error) {
 	m := &member{cfg: cfg, log: log, level: level, began: time.Now(), stop: func() {}, reloadSuccess: newReloadSuccess()}
 	m.running.Store(newActiveConfig(cfg))
@@ -88,7 +89,7 @@ func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar) (*me
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	registry.MustRegister(m.reloadSuccess)
 
-	if err := noteRelease(cfg.DataDir); err != nil {
+	if err := writeReleaseFile(cfg.DataDir); err != nil {
 		return nil, err
 	}
 	var err error
@@ -104,11 +105,11 @@ func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar) (*me
 	if m.reconciler, err = m.newReconciler(registry); err != nil {
 		return nil, err
 	}
-	if m.data, err = m.newServer(registry); err != nil {
+	if m.proxyServer, err = m.newServer(registry); err != nil {
 		return nil, err
 	}
 	if !cfg.Witness() {
-		m.server = m.data
+		m.server = m.proxyServer
 	}
 	if err := m.newAgent(registry); err != nil {
 		return nil, err
@@ -129,20 +130,20 @@ func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar) (*me
 		}
 		ofStatus := prometheus.NewRegistry()
 		ofStatus.MustRegister(m.page.Collector())
-		m.status = newStatusServer(cfg.Metrics.Listen, prometheus.Gatherers{registry, ofStatus}, m.usable, m.problems, m.page.Handle, m.pageCertificate())
+		m.status = newStatusServer(cfg.Metrics.Listen, prometheus.Gatherers{registry, ofStatus}, m.checkReady, m.problems, m.page.Handle, m.pageCertificate())
 	}
 	return m, nil
 }
 
 func newReloadSuccess() prometheus.Gauge {
 	g := prometheus.NewGauge(prometheus.GaugeOpts{
-		Name: "pgproxy_config_reload_success", Help: "1 when the configuration was last read without a fault.",
+		Name: "pgproxy_config_reload_success", Help: "1 if the last load of the configuration file succeeded, 0 if it failed.",
 	})
 	g.Set(1)
 	return g
 }
 
-// readSecret returns the password in a secret file, "" where none is named.
+// readSecret returns the password in file, or "" if file is empty. key names the setting in errors.
 func readSecret(key, file string) (string, error) {
 	if file == "" {
 		return "", nil
@@ -154,14 +155,14 @@ func readSecret(key, file string) (string, error) {
 	return password, nil
 }
 
-// newWatchdog makes the watchdog, of a lone member too, and the identity that the secret
-// gives.
+// newWatchdog creates the watchdog, which a standalone member also has. If the configuration has a watchdog
+// section, it derives the member's TLS identity from the secret.
 func (m *member) newWatchdog(registry prometheus.Registerer) (err error) {
 	cfg := watchdog.Default()
 	if m.cfg.Watchdog != nil {
 		cfg = *m.cfg.Watchdog
-		if m.identity, err = identity.New([]byte(m.secrets.members[0]), m.cfg.Name, m.secrets.others()...); err != nil {
-			return fmt.Errorf("use watchdog.secret_file: %w", err)
+		if m.identity, err = identity.New([]byte(m.secrets.members[0]), m.cfg.Name, m.secrets.alsoTrusted()...); err != nil {
+			return fmt.Errorf("load watchdog.secret_file: %w", err)
 		}
 	}
 	m.watchdog, err = watchdog.New(cfg, watchdog.Deps{
@@ -175,7 +176,7 @@ func (m *member) newReconciler(registry prometheus.Registerer) (*failover.Reconc
 	return failover.New(m.cfg.Failover, m.running.Load().failover(), leader{m.watchdog}, m.log, registry)
 }
 
-// newAgent makes the agent where this host has a server.
+// newAgent creates the agent if this host has a PostgreSQL server.
 func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 	if m.cfg.Agent == nil {
 		return nil
@@ -188,9 +189,9 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 	m.agent, err = agent.New(*m.cfg.Agent, agent.Deps{
 		Disk:    disk,
 		Backend: backend, DataDir: m.cfg.DataDir, Password: m.secrets.replication,
-		State: m.caughtUp, Changed: m.watchdog.Changed, QuorumUntil: m.watchdog.QuorumUntil,
+		State: m.caughtUpState, Changed: m.watchdog.Changed, QuorumUntil: m.watchdog.QuorumUntil,
 		Confirm: func(ctx context.Context, _ string) error { return m.confirm(ctx, backend) },
-		Nudge:   m.watchdog.Nudge, Observations: m.monitor.Observations, Loss: m.tellLoss, Ended: m.tellEnded,
+		Nudge:   m.watchdog.Nudge, Observations: m.monitor.Observations, Loss: m.reportLoss, Ended: m.reportEndedSessions,
 		Reports: m.watchdog.AllReports,
 		Managed: m.cfg.Failover.Mode == failover.ModeManaged,
 		Bounds:  func() agent.Bounds { return m.running.Load().agent() },
@@ -199,9 +200,9 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 	return err
 }
 
-// caughtUp returns the State, and an empty one until this member has all of what its
-// leader had when they met: the agent must not carry out what is long over.
-func (m *member) caughtUp() *cluster.State {
+// caughtUpState returns the cluster state, or an empty state until this member has caught up with the leader.
+// This keeps the agent from acting on old Raft log entries while they are replayed.
+func (m *member) caughtUpState() *cluster.State {
 	select {
 	case <-m.watchdog.Ready():
 		return m.watchdog.State()
@@ -216,8 +217,8 @@ func (m *member) newAddresses(registry prometheus.Registerer) error {
 	}
 	var err error
 	m.addresses, err = vip.New(m.cfg.VIP, vip.Deps{
-		Wanted: m.wanted, Changed: m.wantedChanged, Leaving: m.addressLeaves, Hardware: m.watchdog.Hardware,
-		Given:  m.givenBefore,
+		Wanted: m.holdUntil, Changed: m.holdChanged, Leaving: m.onAddressMoved, Hardware: m.watchdog.Hardware,
+		Given:  m.assignedBeforeStart,
 		Logger: m.log, Registerer: registry,
 	})
 	return err
@@ -229,7 +230,7 @@ func (m *member) newMonitor(cfg *configs.Config, registry prometheus.Registerer)
 		if err != nil {
 			return nil, err
 		}
-		return m.data.MonitorConfig(address)
+		return m.proxyServer.MonitorConfig(address)
 	}
 	primary := func() (string, uint32) {
 		s := m.watchdog.State()
@@ -262,7 +263,7 @@ func (m *member) newServer(registry prometheus.Registerer) (*proxy.Server, error
 		Observations:        m.monitor.Observations,
 		ObservationsChanged: m.monitor.Changed,
 		RequestProbe:        m.monitor.RequestProbe,
-		GoesOn:              m.goesOn,
+		GoesOn:              m.serverStillRunning,
 		Sampler:             m.monitor.Sampler(),
 		HealthStats:         m.healthStats,
 		Version:             versionText(),
@@ -272,15 +273,14 @@ func (m *member) newServer(registry prometheus.Registerer) (*proxy.Server, error
 	})
 }
 
-// cancel is what other members ask for whose clients have sent them a cancel key of
-// this one's sessions.
+// cancel handles a cancel request for one of this member's sessions that a client sent to another member.
 func (m *member) cancel(ctx context.Context, pid uint32, secret []byte) bool {
 	return m.server != nil && m.server.CancelHere(ctx, pid, secret)
 }
 
-// goesOn tells whether a server that has ended a connection goes on: it takes clients,
-// and is not another run of it.
-func (m *member) goesOn(ctx context.Context, backend string, began uint64) bool {
+// serverStillRunning reports whether a server accepts logins and has not restarted. began is the postmaster
+// start time to compare with, in Unix microseconds, or 0 for the last observed one.
+func (m *member) serverStillRunning(ctx context.Context, backend string, began uint64) bool {
 	ctx, done := context.WithTimeout(ctx, 2*m.running.Load().Health.Timeout)
 	defer done()
 	before := m.monitor.Observations()[backend].PostmasterAt
@@ -301,8 +301,9 @@ func (m *member) healthStats(backend string) proxy.HealthStats {
 	}
 }
 
-// usable returns an error if this member cannot serve clients. /readyz shows its text without authentication.
-func (m *member) usable() error {
+// checkReady returns an error if this member cannot serve clients. /readyz shows the error without
+// authentication.
+func (m *member) checkReady() error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	if err := m.public.OwnFault(ctx); err != nil {
@@ -328,44 +329,43 @@ func (m *member) usable() error {
 	return errors.New("no backend is up")
 }
 
-// run runs all parts until ctx ends, or an operator stops this member: first the
-// addresses go elsewhere, then the clients' side stops, then leadership is handed
-// over, and last goes what all of that stands on. The first part that fails takes all
-// others along.
+// run runs all components until ctx is canceled or an operator stops the member. A shutdown first moves the
+// virtual IPs, then stops serving clients, then transfers leadership, and finally stops the remaining
+// components. If one component fails, all others are stopped.
 func (m *member) run(ctx context.Context) error {
 	ctx, m.stop = context.WithCancel(ctx)
 	defer m.stop()
-	under, stop := context.WithCancel(context.WithoutCancel(ctx))
+	background, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
-	parts, under := errgroup.WithContext(under)
+	parts, background := errgroup.WithContext(background)
 	start := func(name string, run func(context.Context) error) {
 		parts.Go(func() error {
-			if err := run(under); err != nil {
+			if err := run(background); err != nil {
 				return fmt.Errorf("%s: %w", name, err)
 			}
 			return nil
 		})
 	}
-	holding, release := context.WithCancel(under)
+	holding, release := context.WithCancel(background)
 	released := make(chan struct{})
-	parts.Go(func() error { // first, for it takes leftover addresses away
+	parts.Go(func() error { // start this first, because it removes virtual IPs left by an earlier process
 		defer close(released)
-		return m.hold(holding)
+		return m.holdAddresses(holding)
 	})
 	start("watchdog", m.watchdog.Run)
 	start("health", m.monitor.Run)
 	start("backends", m.watchTargets)
 	start("failover", m.reconciler.Run)
-	start("report", m.tellChanges)
-	start("changes", m.joinChanges)
-	start("systemd", m.tellSystemd)
+	start("report", m.nudgeOnProbeChange)
+	start("changes", m.forwardChanges)
+	start("systemd", m.updateSystemdStatus)
 	start("reach", m.reach.Run)
 	if m.writes != nil {
 		start("writes", m.writes.Run)
 	}
 	if m.reloader != nil {
 		start("reload", m.reloader.Run)
-		start("faults", m.tellFaults)
+		start("faults", m.reportFileProblems)
 	}
 	if m.agent != nil {
 		start("agent", m.agent.Run)
@@ -374,7 +374,7 @@ func (m *member) run(ctx context.Context) error {
 		start("disk", m.keeper.Run)
 	}
 	if m.addresses != nil {
-		start("links", m.tellLinks)
+		start("links", m.nudgeOnLinkChange)
 	}
 	if m.operator != nil {
 		start("pcp", m.operator.Run)
@@ -390,23 +390,23 @@ func (m *member) run(ctx context.Context) error {
 	defer release()
 	clients, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	defer context.AfterFunc(under, cancel)()
+	defer context.AfterFunc(background, cancel)()
 	parts.Go(func() error {
 		defer stop()
 		err := m.serve(clients)
-		m.handOver(under)
+		m.transferLeadership(background)
 		return err
 	})
 	parts.Go(func() error {
 		select {
 		case <-ctx.Done():
-			m.moveServerAtShutdown(under)
-			if m.leave(under) {
+			m.moveServerAtShutdown(background)
+			if m.releaseAddresses(background) {
 				release()
 				<-released
 			}
 			cancel()
-		case <-under.Done():
+		case <-background.Done():
 		}
 		return nil
 	})
@@ -421,8 +421,8 @@ func (m *member) run(ctx context.Context) error {
 	return parts.Wait()
 }
 
-// hold holds the virtual addresses until ctx ends.
-func (m *member) hold(ctx context.Context) error {
+// holdAddresses manages the virtual IPs until ctx is canceled.
+func (m *member) holdAddresses(ctx context.Context) error {
 	if m.addresses == nil {
 		return nil
 	}
@@ -432,17 +432,17 @@ func (m *member) hold(ctx context.Context) error {
 	return nil
 }
 
-// serve serves clients until ctx ends; a witness only waits.
+// serve serves clients until ctx is canceled. On a witness it only waits.
 func (m *member) serve(ctx context.Context) error {
 	if m.server == nil {
 		<-ctx.Done()
 		return nil
 	}
-	known := time.NewTimer(firstState)
+	known := time.NewTimer(firstStateWait)
 	defer known.Stop()
 	select {
 	case <-m.watchdog.Ready():
-	case <-known.C: // there is no leader; who comes is queued
+	case <-known.C: // there is no leader yet, so accept clients and queue their statements
 	case <-ctx.Done():
 		return nil
 	}
@@ -452,7 +452,8 @@ func (m *member) serve(ctx context.Context) error {
 	return nil
 }
 
-// serving is closed when this member does its work.
+// serving returns a channel that is closed when the member accepts clients or, on a witness, knows the
+// cluster state.
 func (m *member) serving() <-chan struct{} {
 	if m.server == nil {
 		return m.watchdog.Ready()
@@ -460,6 +461,6 @@ func (m *member) serving() <-chan struct{} {
 	return m.server.Ready()
 }
 
-// firstState bounds how long clients are not let in because the State is not known:
-// before it no server is, and they would be refused.
-const firstState = 2 * time.Second
+// firstStateWait is how long a starting member waits for the cluster state before it accepts clients. Without
+// the state it knows no servers and would refuse them.
+const firstStateWait = 2 * time.Second

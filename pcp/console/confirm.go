@@ -16,34 +16,35 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// asker asks before what cannot be taken back, and only a person: a script goes on.
-type asker struct {
-	in     io.Reader
-	out    io.Writer
-	person bool // both are a terminal
-	yes    bool // --yes: the answer is given
+// confirmer prompts for confirmation before an irreversible command. It prompts only on a terminal, so
+// scripts are never blocked.
+type confirmer struct {
+	in          io.Reader
+	out         io.Writer
+	interactive bool // true if both in and out are terminals
+	yes         bool // true if --yes was given
 }
 
-// errNotConfirmed ends an order that its operator did not mean.
+// errNotConfirmed is returned if the operator declines the prompt.
 var errNotConfirmed = errors.New("nothing was changed")
 
-// confirmable gives a command the flag that answers its question.
+// confirmable adds the --yes flag to cmd and returns cmd.
 func (c *console) confirmable(cmd *cobra.Command) *cobra.Command {
-	cmd.Flags().BoolVarP(&c.ask.yes, "yes", "y", false, "do not ask; nobody is asked without a terminal")
+	cmd.Flags().BoolVarP(&c.prompt.yes, "yes", "y", false, "skip the confirmation prompt, which appears only on a terminal")
 	return cmd
 }
 
-// newAsker is about the process's own terminal.
-func newAsker(in io.Reader, out io.Writer, yes bool) asker {
+// newConfirmer returns a confirmer that is interactive if both in and out are terminals.
+func newConfirmer(in io.Reader, out io.Writer, yes bool) confirmer {
 	i, _ := in.(*os.File)
 	o, _ := out.(*os.File)
-	return asker{in: in, out: out, person: terminalWidth(i) > 0 && terminalWidth(o) > 0, yes: yes}
+	return confirmer{in: in, out: out, interactive: terminalWidth(i) > 0 && terminalWidth(o) > 0, yes: yes}
 }
 
-// confirm asks what question returns. Where that is "", there is nothing to ask: the order itself
-// will say what is wrong.
-func (a *asker) confirm(question func() string) error {
-	if a.yes || !a.person {
+// confirm shows the prompt that question returns, and returns errNotConfirmed unless the operator agrees. It
+// skips an empty prompt, which means that the command itself will report an error.
+func (a *confirmer) confirm(question func() string) error {
+	if a.yes || !a.interactive {
 		return nil
 	}
 	text := question()
@@ -51,7 +52,7 @@ func (a *asker) confirm(question func() string) error {
 		return nil
 	}
 	fmt.Fprint(a.out, text+" [y/N] ")
-	answer, _ := bufio.NewReader(a.in).ReadString('\n') // no answer is no
+	answer, _ := bufio.NewReader(a.in).ReadString('\n') // a read error leaves an empty reply, which means no
 	switch strings.ToLower(strings.TrimSpace(answer)) {
 	case "y", "yes":
 		return nil
@@ -59,8 +60,9 @@ func (a *asker) confirm(question func() string) error {
 	return errNotConfirmed
 }
 
-// recoverQuestion says what a recovery removes.
-func recoverQuestion(ctx context.Context, client *pcp.Client, node string) string {
+// recoverPrompt returns the confirmation prompt for rebuilding node. It returns "" if node is unknown or the
+// primary, or if the query fails.
+func recoverPrompt(ctx context.Context, client *pcp.Client, node string) string {
 	nodes, err := client.Nodes(ctx)
 	if err != nil {
 		return ""
@@ -82,11 +84,12 @@ func recoverQuestion(ctx context.Context, client *pcp.Client, node string) strin
 	if is == "" {
 		return ""
 	}
-	return printable(fmt.Sprintf("%s is %s. Replace its data by a new copy of %s?", node, is, primary))
+	return printable(fmt.Sprintf("%s is %s. Replace its data with a new base backup from %s?", node, is, primary))
 }
 
-// promoteQuestion names what a switchover ends.
-func promoteQuestion(ctx context.Context, client *pcp.Client, node string, waits bool) string {
+// promotePrompt returns the confirmation prompt for a switchover to node. Unless waits is true, the prompt
+// lists the long transactions that the switchover would abort.
+func promotePrompt(ctx context.Context, client *pcp.Client, node string, waits bool) string {
 	nodes, err := client.Nodes(ctx)
 	if err != nil {
 		return ""
@@ -101,10 +104,10 @@ func promoteQuestion(ctx context.Context, client *pcp.Client, node string, waits
 		return ""
 	}
 	text := ""
-	sessions, _ := client.Sessions(ctx) // those that are known
+	sessions, _ := client.Sessions(ctx) // a partial list is good enough for the prompt
 	long := slices.DeleteFunc(sessions, func(s pcp.Session) bool { return s.OnPrimary(primary) < time.Second })
 	if len(long) > 0 && !waits {
-		text = "These transactions end unless they are done in time; --wait 5m waits for them:\n" + runningLines(long)
+		text = "These transactions will be aborted unless they finish in time (use --wait 5m to wait for them):\n" + runningLines(long)
 	}
 	return text + printable(fmt.Sprintf("Make %s the primary instead of %s?", node, primary))
 }

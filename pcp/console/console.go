@@ -12,17 +12,17 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// console is what all commands share: whom they ask and how they answer.
+// console holds the state that all commands share: the member to connect to and the output settings.
 type console struct {
 	program string
 	out     io.Writer
-	notes   io.Writer // standard error, for what is no part of the answer
-	ask     asker
+	notes   io.Writer // standard error, for messages that are not part of the result
+	prompt  confirmer
 	target  pcp.Target
 	format  string
 }
 
-// The output formats.
+// These are the values of --output.
 const (
 	formatTable = "table"
 	formatJSON  = "json"
@@ -30,26 +30,26 @@ const (
 
 func (c *console) flags(root *cobra.Command) {
 	f := root.PersistentFlags()
-	f.StringVar(&c.target.Socket, "socket", pcp.DefaultSocket, "Unix socket of the member on this host (pcp.unix_socket)")
-	f.StringVar(&c.target.Host, "host", "", "ask the member on this host over TLS; default with --port: localhost")
-	f.IntVar(&c.target.Port, "port", pcp.DefaultPort, "port of --host (pcp.listen)")
-	f.StringVar(&c.target.SecretFile, "secret-file", pcp.DefaultSecretFile, "with --host: file with the members' secret (watchdog.secret_file)")
-	f.StringVar(&c.target.TokenFile, "token-file", "", "with --host: file with the operators' token (pcp.token_file), instead of the secret")
-	f.StringVarP(&c.format, "output", "o", formatTable, "table or json")
+	f.StringVar(&c.target.Socket, "socket", pcp.DefaultSocket, "Unix socket of the local member (pcp.unix_socket)")
+	f.StringVar(&c.target.Host, "host", "", "connect to the member on this host over TLS (localhost if only --port is given)")
+	f.IntVar(&c.target.Port, "port", pcp.DefaultPort, "TCP port of the member (pcp.listen)")
+	f.StringVar(&c.target.SecretFile, "secret-file", pcp.DefaultSecretFile, "file with the members' secret (watchdog.secret_file), for use with --host")
+	f.StringVar(&c.target.TokenFile, "token-file", "", "file with the operator token (pcp.token_file), for use with --host instead of the secret")
+	f.StringVarP(&c.format, "output", "o", formatTable, "output format: table or json")
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		c.program, c.notes = cmd.Root().Name(), cmd.ErrOrStderr()
-		c.ask = newAsker(cmd.InOrStdin(), c.notes, c.ask.yes)
-		return c.check(cmd.Flags().Changed)
+		c.prompt = newConfirmer(cmd.InOrStdin(), c.notes, c.prompt.yes)
+		return c.checkFlags(cmd.Flags().Changed)
 	}
 }
 
-// check refuses flags that do not go together, and makes the target whole.
-func (c *console) check(given func(flag string) bool) error {
+// checkFlags rejects conflicting flags and completes c.target from the environment and the defaults.
+func (c *console) checkFlags(given func(flag string) bool) error {
 	remote := given("host") || given("port")
 	if socket, host := os.Getenv("PGPROXY_SOCKET"), os.Getenv("PGPROXY_HOST"); !given("socket") && !given("host") {
 		switch {
 		case socket != "" && host != "" && !remote:
-			return usage("PGPROXY_SOCKET and PGPROXY_HOST are both set; which one is meant?")
+			return usage("PGPROXY_SOCKET and PGPROXY_HOST are both set; unset one, or use --socket or --host")
 		case host != "":
 			c.target.Host, remote = host, true
 		case socket != "":
@@ -58,17 +58,17 @@ func (c *console) check(given func(flag string) bool) error {
 	}
 	switch {
 	case c.format != formatTable && c.format != formatJSON:
-		return usage("output %q, want table or json", c.format)
+		return usage("invalid output format %q: use table or json", c.format)
 	case remote && given("socket"):
-		return usage("--socket is this host's; --host and --port go without it")
+		return usage("--socket cannot be combined with --host or --port")
 	case given("secret-file") && given("token-file"):
-		return usage("--secret-file and --token-file exclude each other")
+		return usage("--secret-file cannot be combined with --token-file")
 	case !remote && (given("secret-file") || given("token-file")):
-		return usage("--secret-file and --token-file belong to --host")
+		return usage("--secret-file and --token-file require --host or --port")
 	case given("host") && c.target.Host == "" || given("socket") && c.target.Socket == "":
 		return usage("--host and --socket must not be empty")
 	case c.target.Port < 1 || c.target.Port > 65535:
-		return usage("port %d, want 1 to 65535", c.target.Port)
+		return usage("invalid port %d: must be 1 to 65535", c.target.Port)
 	}
 	if remote {
 		c.target.Socket = ""
@@ -79,12 +79,12 @@ func (c *console) check(given func(flag string) bool) error {
 	return nil
 }
 
-// client makes the client that the flags describe.
+// client returns a client for the member that the flags select.
 func (c *console) client() (*pcp.Client, error) { return pcp.NewClient(c.target) }
 
 func (c *console) json() bool { return c.format == formatJSON }
 
-// print writes lines.
+// print writes text to standard output.
 func (c *console) print(text string) error {
 	if _, err := io.WriteString(c.out, text); err != nil {
 		return fmt.Errorf("write output: %w", err)
@@ -92,22 +92,23 @@ func (c *console) print(text string) error {
 	return nil
 }
 
-// note says something about an answer beside it.
+// note writes a warning about the result to standard error.
 func (c *console) note(text string) {
 	fmt.Fprintf(c.notes, "%s: %s\n", c.program, printable(text))
 }
 
-// view is how tables are shown here: never shortened into a pipe.
+// view returns the table layout for standard output. Tables are shortened only on a terminal, and never below
+// 80 columns.
 func (c *console) view() view {
 	v := view{now: time.Now()}
-	if width := terminalWidth(c.file()); width > 0 {
+	if width := terminalWidth(c.outputFile()); width > 0 {
 		v.width = max(width, 80)
 	}
 	return v
 }
 
-// value writes one JSON value, readable unless it is one line of many.
-func (c *console) value(v any, indent string) error {
+// printJSON writes v as JSON. With an empty indent it writes a single line.
+func (c *console) printJSON(v any, indent string) error {
 	e := json.NewEncoder(c.out)
 	e.SetEscapeHTML(false)
 	e.SetIndent("", indent)
@@ -117,16 +118,16 @@ func (c *console) value(v any, indent string) error {
 	return nil
 }
 
-// done writes the sentence that an order ended with.
-func (c *console) done(sentence string) error {
+// printResult writes the result message of a command in the selected format.
+func (c *console) printResult(sentence string) error {
 	if c.json() {
-		return c.value(map[string]string{"done": sentence}, "")
+		return c.printJSON(map[string]string{"done": sentence}, "")
 	}
 	return c.print(printable(sentence) + "\n")
 }
 
-// file returns standard output when it is a file, or nil.
-func (c *console) file() *os.File {
+// outputFile returns standard output if it is an *os.File, or nil.
+func (c *console) outputFile() *os.File {
 	f, _ := c.out.(*os.File)
 	return f
 }

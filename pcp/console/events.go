@@ -13,22 +13,22 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// eventFilter is which events are shown.
+// eventFilter selects the events to show.
 type eventFilter struct {
-	node  string        // "" all
-	since time.Duration // 0: all
-	last  int           // 0: all
+	node  string        // server name; empty selects all servers
+	since time.Duration // maximum age; 0 means no limit
+	last  int           // maximum number of events; 0 means no limit
 }
 
-// takes reports whether an event is shown that has just happened, or is listed.
-func (f eventFilter) takes(e pcp.Event, now time.Time) bool {
+// matches reports whether e satisfies the node and since conditions of the filter.
+func (f eventFilter) matches(e pcp.Event, now time.Time) bool {
 	return (f.node == "" || e.Backend == f.node) && (f.since == 0 || now.Sub(e.At) <= f.since)
 }
 
-func (f eventFilter) choose(all []pcp.Event, now time.Time) []pcp.Event {
+func (f eventFilter) apply(all []pcp.Event, now time.Time) []pcp.Event {
 	chosen := []pcp.Event{}
 	for _, e := range all {
-		if f.takes(e, now) {
+		if f.matches(e, now) {
 			chosen = append(chosen, e)
 		}
 	}
@@ -38,13 +38,13 @@ func (f eventFilter) choose(all []pcp.Event, now time.Time) []pcp.Event {
 	return chosen
 }
 
-// checkNode refuses the name of a server that there is not, and that no event is about. One that was removed has events, and so has
-// a member whose file had a fault.
+// checkNode returns an error if f.node is neither an existing server nor the subject of an event. Events can
+// also name a removed server, or a member whose configuration file had an error.
 func (f eventFilter) checkNode(ctx context.Context, client *pcp.Client, all []pcp.Event) error {
 	if f.node == "" || slices.ContainsFunc(all, func(e pcp.Event) bool { return e.Backend == f.node }) {
 		return nil
 	}
-	nodes, _ := client.Nodes(ctx) // who is cut off knows them, too
+	nodes, _ := client.Nodes(ctx) // a member without a majority returns the names along with an error
 	names := make([]string, len(nodes))
 	for i, n := range nodes {
 		names[i] = n.Name
@@ -52,7 +52,7 @@ func (f eventFilter) checkNode(ctx context.Context, client *pcp.Client, all []pc
 	if len(names) == 0 || slices.Contains(names, f.node) {
 		return nil
 	}
-	return fmt.Errorf("no server %q; there are %s", f.node, strings.Join(names, ", "))
+	return fmt.Errorf("unknown server %q; the servers are %s", f.node, strings.Join(names, ", "))
 }
 
 func (c *console) eventsCommand() *cobra.Command {
@@ -60,15 +60,19 @@ func (c *console) eventsCommand() *cobra.Command {
 	follow := false
 	cmd := &cobra.Command{
 		Use:   "events [NODE]",
-		Short: "Show what has happened and why, oldest first",
-		Long: `Show the last hundred events, or those of one server. They are the same on every member. With
--o json each has kind, node, reason and by (who ordered it) as fields.`,
+		Short: "Show recent cluster events, oldest first",
+		Long: `Show the last 100 events of the cluster, such as failovers, status changes and operator
+commands, each with its reason. With NODE, show only the events of that server. All members have
+the same list.
+
+With -o json, each event has the fields kind, node, reason and by (the operator who caused it),
+where they apply.`,
 		Example: "  pgproxy events --since 12h\n  pgproxy events h2 -n 5",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 1 {
 				return nil
 			}
-			return arguments()(cmd, args)
+			return exactArgs()(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if f.since < 0 || f.last < 0 {
@@ -80,18 +84,18 @@ func (c *console) eventsCommand() *cobra.Command {
 			if follow {
 				return c.followEvents(cmd.Context(), f)
 			}
-			return ask(cmd.Context(), c, func(client *pcp.Client, ctx context.Context) ([]pcp.Event, error) {
+			return runQuery(cmd.Context(), c, func(client *pcp.Client, ctx context.Context) ([]pcp.Event, error) {
 				all, err := client.Events(ctx)
 				if unknown := f.checkNode(ctx, client, all); unknown != nil {
 					return nil, unknown
 				}
-				return f.choose(all, time.Now()), err
+				return f.apply(all, time.Now()), err
 			}, eventLines)
 		},
 	}
-	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "go on with what happens, until Ctrl-C; with -o json one event on each line")
-	cmd.Flags().DurationVar(&f.since, "since", 0, "only those of that time until now, such as 12h")
-	cmd.Flags().IntVarP(&f.last, "last", "n", 0, "only the last ones, that many")
+	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep printing new events until Ctrl-C; with -o json, print one event per line")
+	cmd.Flags().DurationVar(&f.since, "since", 0, "show only events newer than this duration, such as 12h")
+	cmd.Flags().IntVarP(&f.last, "last", "n", 0, "show at most this many of the newest events; ignored with --follow")
 	return cmd
 }
 
@@ -106,17 +110,17 @@ func (c *console) followEvents(ctx context.Context, f eventFilter) error {
 		}
 		return client.FollowEvents(ctx, func(e pcp.Event) error {
 			switch {
-			case !f.takes(e, began):
+			case !f.matches(e, began):
 				return nil
 			case c.json():
-				return c.value(e, "")
+				return c.printJSON(e, "")
 			}
 			return c.print(eventLine(e))
 		})
 	})
 }
 
-// eventLine is one event.
+// eventLine formats an event as one line with its timestamp.
 func eventLine(e pcp.Event) string {
 	subject := e.Backend
 	if subject != "" {
@@ -136,57 +140,65 @@ func eventLines(events []pcp.Event, _ view) string {
 func (c *console) historyCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "history",
-		Short: "Show how the primary has changed: why, and what it cost",
-		Long: `Show a line for each change of the primary, oldest first, the last fifty.
+		Short: "Show past failovers, switchovers and outages",
+		Long: `Show the last 50 changes of primary and outages, oldest first. Use it to see how long writes
+were unavailable and whether commits were lost. A row with the same server in FROM and TO is an
+outage after which that server remained the primary.
 
-NO WRITES is for how long nobody took writes, from the first question that the old primary left
-unanswered, or from the order, until the new one took them. LOST are the committed transactions
-that the new one did not get, and the log that is discarded with them. Where that is unknown, as
-until the old primary is back, a line below says why. A change from a server to itself is an
-interruption.`,
-		Args: arguments(),
+Columns:
+  WHEN       time at which writes were possible again
+  TL         timeline of the new primary
+  NO WRITES  duration of the outage, from the old primary's first missed response or from the
+             operator's command until the new primary accepted writes
+  LOST       committed transactions that the new primary did not receive, and the amount
+             of WAL that was discarded
+
+The loss is usually unknown until the old primary is back. A line below the table then gives the
+reason.`,
+		Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return ask(cmd.Context(), c, (*pcp.Client).History, historyTable)
+			return runQuery(cmd.Context(), c, (*pcp.Client).History, historyTable)
 		},
 	}
 }
 
-// whyChanged says in short what led to a change of the primary.
-func whyChanged(c pcp.Change) string {
+// changeReason returns a short description of the cause of a history entry.
+func changeReason(c pcp.Change) string {
 	switch {
 	case c.By != "":
 		return c.Kind + " by " + c.By
 	case c.Reason != "":
 		return c.Kind + ": " + pcp.Brief(c.Reason)
 	}
-	return "it was found"
+	return "detected as the primary"
 }
 
 func historyTable(changes []pcp.Change, v view) string {
 	columns := []column{
 		{name: "WHEN"},
-		{name: "FROM", least: 6},
-		{name: "TO", least: 6},
-		{name: "TL", right: true, drop: 1},
-		{name: "NO WRITES", right: true},
-		{name: "LOST", right: true},
-		{name: "WHY", least: 30, text: true},
+		{name: "FROM", minWidth: 6},
+		{name: "TO", minWidth: 6},
+		{name: "TL", alignRight: true, dropOrder: 1},
+		{name: "NO WRITES", alignRight: true},
+		{name: "LOST", alignRight: true},
+		{name: "WHY", minWidth: 30, cutAtEnd: true},
 	}
 	rows, unknown := make([][]string, len(changes)), ""
 	for i, c := range changes {
 		lost, pause := "unknown", "unknown"
 		if c.From != "" && c.Unknown != "" {
-			unknown += fmt.Sprintf("what the change of %s has lost is unknown: %s\n", stamp(c.At), printable(c.Unknown))
+			unknown += fmt.Sprintf("data loss for the change at %s is unknown: %s\n", timestamp(c.At), printable(c.Unknown))
 		}
 		if l := c.Lost; l != nil && l.Transactions == 0 {
 			lost = "nothing"
 		} else if l != nil {
 			lost = fmt.Sprintf("%d (%s)", l.Transactions, size(l.Bytes))
 		}
-		if c.From != "" && (c.Kind != "unknown" || c.NoWrites > 0) { // else nobody saw when the old one stopped
+		// Otherwise pgproxy did not observe when writes stopped.
+		if c.From != "" && (c.Kind != "unknown" || c.NoWrites > 0) {
 			pause = seconds(c.NoWrites)
 		}
-		rows[i] = []string{stamp(c.At), cmp.Or(c.From, "none"), c.To, decimal(c.Timeline), pause, lost, whyChanged(c)}
+		rows[i] = []string{timestamp(c.At), cmp.Or(c.From, "none"), c.To, decimal(c.Timeline), pause, lost, changeReason(c)}
 	}
 	if unknown != "" {
 		unknown = "\n" + unknown

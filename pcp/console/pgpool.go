@@ -9,20 +9,20 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// pgpoolPrefix begins the names of pgpool-II's programs.
+// pgpoolPrefix is the common prefix of the names of pgpool-II's pcp_* tools.
 const pgpoolPrefix = "pcp_"
 
-// pgpoolWords are pgpool-II's programs that do the same as a command here, by the name of that.
-var pgpoolWords = map[string]string{
+// pgpoolAliases maps a command to the name of the equivalent pgpool-II tool, without pgpoolPrefix.
+var pgpoolAliases = map[string]string{
 	"nodes": "node_info", "health": "health_check_stats", "sessions": "proc_info", "watchdog": "watchdog_info",
 	"attach": "attach_node", "detach": "detach_node", "promote": "promote_node", "recover": "recovery_node",
 	"reload": "reload_config", "stop": "stop_pgpool",
 }
 
-// isPgpools reports that a command was called by pgpool-II's word.
-func isPgpools(word string) bool {
+// isPgpoolAlias reports whether word is one of pgpoolAliases, with or without pgpoolPrefix.
+func isPgpoolAlias(word string) bool {
 	word = strings.TrimPrefix(word, pgpoolPrefix)
-	for _, theirs := range pgpoolWords {
+	for _, theirs := range pgpoolAliases {
 		if word == theirs {
 			return true
 		}
@@ -30,9 +30,10 @@ func isPgpools(word string) bool {
 	return false
 }
 
-// fromPgpool takes the flag for a node's number out of a command line for one of pgpool-II's programs: here it is an argument.
-func fromPgpool(args []string) []string {
-	if !slices.ContainsFunc(args, isPgpools) {
+// stripNodeFlag removes -n and --node-id from a command line that uses a pgpool-II alias, so that the node
+// number becomes a positional argument.
+func stripNodeFlag(args []string) []string {
+	if !slices.ContainsFunc(args, isPgpoolAlias) {
 		return args
 	}
 	args = slices.DeleteFunc(slices.Clone(args), func(a string) bool { return a == "-n" || a == "--node-id" })
@@ -42,8 +43,8 @@ func fromPgpool(args []string) []string {
 	return args
 }
 
-// nodeOf returns a node by its name or, as pgpool-II has it, by its number.
-func nodeOf(ctx context.Context, client *pcp.Client, id string) (pcp.Node, error) {
+// findNode returns the backend with the given name or, as in pgpool-II, with the given index.
+func findNode(ctx context.Context, client *pcp.Client, id string) (pcp.Node, error) {
 	nodes, err := client.Nodes(ctx)
 	if err != nil {
 		return pcp.Node{}, err
@@ -53,7 +54,7 @@ func nodeOf(ctx context.Context, client *pcp.Client, id string) (pcp.Node, error
 		i = number
 	}
 	if i < 0 {
-		return pcp.Node{}, usage("no node %q; there are 0 to %d, and nodes shows their names", id, len(nodes)-1)
+		return pcp.Node{}, usage("unknown node %q; use a number from 0 to %d, or a name from pgproxy nodes", id, len(nodes)-1)
 	}
 	return nodes[i], nil
 }

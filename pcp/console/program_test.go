@@ -17,9 +17,9 @@ import (
 	"go.uber.org/goleak"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
+var rewrite = flag.Bool("rewrite", false, "rewrite the golden files")
 
-// mainEnv makes the test's program pgproxy-pcp itself.
+// mainEnv makes the test binary run as pgproxy-pcp.
 const mainEnv = "PGPROXY_PCP_TEST_MAIN"
 
 func TestMain(m *testing.M) {
@@ -30,11 +30,11 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// answers is a server of the API that says what a test wants, by method and path.
-type answers map[string]http.HandlerFunc
+// fakeAPI is an operator API server with fixed handlers, keyed by method and path.
+type fakeAPI map[string]http.HandlerFunc
 
-// serve answers on a Unix socket until the test ends.
-func (a answers) serve(t *testing.T) (socket string) {
+// serve serves the API on a Unix socket until the test ends.
+func (a fakeAPI) serve(t *testing.T) (socket string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "pcp")
 	if err != nil {
@@ -59,7 +59,7 @@ func (a answers) serve(t *testing.T) (socket string) {
 	return socket
 }
 
-func (a answers) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (a fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if h := a[r.Method+" "+r.URL.RequestURI()]; h != nil {
 		h(w, r)
 		return
@@ -67,8 +67,8 @@ func (a answers) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	http.Error(w, `{"error":"unknown request `+r.Method+" "+r.URL.RequestURI()+`"}`, http.StatusNotFound)
 }
 
-// says answers with that text.
-func says(lines ...string) http.HandlerFunc {
+// respondWith returns a handler that writes and flushes the given lines.
+func respondWith(lines ...string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		for _, l := range lines {
 			_, _ = io.WriteString(w, l+"\n")
@@ -77,26 +77,26 @@ func says(lines ...string) http.HandlerFunc {
 	}
 }
 
-// fails answers with an error.
-func fails(text string) http.HandlerFunc {
+// respondError returns a handler that responds with an error.
+func respondError(text string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		http.Error(w, `{"error":"`+text+`"}`, http.StatusConflict)
 	}
 }
 
-// wants answers with done to a request with that body.
-func wants(body, done string) http.HandlerFunc {
+// expectBody returns a handler that responds with done if the request has the given body.
+func expectBody(body, done string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		got, err := io.ReadAll(r.Body)
 		if err != nil || string(got) != body {
 			http.Error(w, fmt.Sprintf(`{"error":"body %q, %v"}`, got, err), http.StatusBadRequest)
 			return
 		}
-		says(`{"done":"`+done+`"}`)(w, r)
+		respondWith(`{"done":"`+done+`"}`)(w, r)
 	}
 }
 
-// operate runs the program in this process.
+// operate runs a command line in the test process.
 func operate(ctx context.Context, args ...string) (status int, stdout, stderr string) {
 	var out, errOut bytes.Buffer
 	status = run(ctx, "pgproxy-pcp", "", args, &out, &errOut)
@@ -125,33 +125,33 @@ func TestUsage(t *testing.T) {
 		args []string
 		want string
 	}{
-		{[]string{"SHOW", "pools"}, `unknown command "SHOW"; here it is a command of its own, such as pools or sessions`},
-		{[]string{"frobnicate"}, `unknown command "frobnicate"; pgproxy-pcp --help lists them`},
+		{[]string{"SHOW", "pools"}, `unknown command "SHOW"; pgproxy equivalent: separate commands, such as pools or sessions`},
+		{[]string{"frobnicate"}, `unknown command "frobnicate"; see pgproxy-pcp --help`},
 		{[]string{"nodse"}, `unknown command "nodse"; did you mean nodes?`},
 		{[]string{"--frobnicate"}, "unknown flag: --frobnicate; see pgproxy-pcp --help"},
 		{[]string{"nodes", "h1"}, `unexpected argument "h1"; see pgproxy-pcp nodes --help`},
-		{[]string{"nodes", "-o", "xml"}, `output "xml", want table or json`},
+		{[]string{"nodes", "-o", "xml"}, `invalid output format "xml": use table or json`},
 		{[]string{"attach"}, "NODE is missing; see pgproxy-pcp attach --help"},
 		{[]string{"detach", "h1", "h2"}, `unexpected argument "h2"; see pgproxy-pcp detach --help`},
 		{[]string{"promote"}, "NODE is missing; see pgproxy-pcp promote --help"},
 		{[]string{"recover"}, "NODE is missing; see pgproxy-pcp recover --help"},
-		{[]string{"failover", "h2"}, `"h2", want on or off; promote NODE makes a server the primary`},
-		{[]string{"pcp_log_rotate"}, `unknown command "pcp_log_rotate"; here it is not needed: the journal has the log`},
-		{[]string{"node_count"}, `unknown command "node_count"; here it is nodes`},
-		{[]string{"-p", "9898", "-U", "postgres", "nodes"}, "unknown shorthand flag: 'p' in -p; --host and --port say whom to ask, and there is no user"},
+		{[]string{"failover", "h2"}, `invalid argument "h2": use on or off; to change the primary, use promote NODE`},
+		{[]string{"pcp_log_rotate"}, `unknown command "pcp_log_rotate"; pgproxy equivalent: none, because the log goes to standard error`},
+		{[]string{"node_count"}, `unknown command "node_count"; pgproxy equivalent: nodes`},
+		{[]string{"-p", "9898", "-U", "postgres", "nodes"}, "unknown shorthand flag: 'p' in -p; use --host and --port to select a member; no user name is needed"},
 		{[]string{"watchdog", "ad", "h4"}, `unexpected argument "ad"; see pgproxy-pcp watchdog --help`},
 		{[]string{"watchdog", "add", "h4"}, "ADDRESS is missing; see pgproxy-pcp watchdog add --help"},
 		{[]string{"watchdog", "remove"}, "NAME is missing; see pgproxy-pcp watchdog remove --help"},
-		{[]string{"vip"}, "want vip move ADDRESS MEMBER; watchdog shows who holds which"},
+		{[]string{"vip"}, "usage: vip move ADDRESS MEMBER; pgproxy watchdog shows which member holds each virtual IP"},
 		{[]string{"vip", "move", "10.77.0.100"}, "MEMBER is missing; see pgproxy-pcp vip move --help"},
 		{[]string{"kill", "-1"}, "unknown shorthand flag: '1' in -1; see pgproxy-pcp kill --help"},
-		{[]string{"kill", "alice"}, `"alice" is not the number of a session`},
-		{[]string{"--socket", "x", "--host", "h1", "nodes"}, "--socket is this host's; --host and --port go without it"},
+		{[]string{"kill", "alice"}, `"alice" is not a session ID; see pgproxy sessions`},
+		{[]string{"--socket", "x", "--host", "h1", "nodes"}, "--socket cannot be combined with --host or --port"},
 		{[]string{"--socket", "", "nodes"}, "--host and --socket must not be empty"},
 		{[]string{"--host", "", "nodes"}, "--host and --socket must not be empty"},
-		{[]string{"--port", "70000", "nodes"}, "port 70000, want 1 to 65535"},
-		{[]string{"--token-file", "x", "nodes"}, "--secret-file and --token-file belong to --host"},
-		{[]string{"--host", "h1", "--secret-file", "x", "--token-file", "y", "nodes"}, "--secret-file and --token-file exclude each other"},
+		{[]string{"--port", "70000", "nodes"}, "invalid port 70000: must be 1 to 65535"},
+		{[]string{"--token-file", "x", "nodes"}, "--secret-file and --token-file require --host or --port"},
+		{[]string{"--host", "h1", "--secret-file", "x", "--token-file", "y", "nodes"}, "--secret-file cannot be combined with --token-file"},
 		{[]string{"pause", "h1"}, `unexpected argument "h1"; see pgproxy-pcp pause --help`},
 	} {
 		status, stdout, stderr := operate(t.Context(), tt.args...)
@@ -161,7 +161,7 @@ func TestUsage(t *testing.T) {
 	}
 }
 
-// TestHelp: every command explains itself, within 100 columns.
+// TestHelp checks that every command has a help text that fits 100 columns.
 func TestHelp(t *testing.T) {
 	root := newRootCommand("pgproxy-pcp", "", io.Discard)
 	all := append(root.Commands(), root)
@@ -190,20 +190,20 @@ func TestHelp(t *testing.T) {
 }
 
 func TestOrders(t *testing.T) {
-	socket := answers{
-		"POST /v1/attach":          wants(`{"node":"h2"}`, "attached"),
-		"POST /v1/detach":          wants(`{"node":"h2"}`, "detached"),
-		"POST /v1/promote":         wants(`{"node":"h2"}`, "promoted"),
-		"POST /v1/recover":         wants(`{"node":"h2","in_place":true}`, "recovered"),
-		"POST /v1/failover":        wants(`{"on":false}`, "off"),
-		"POST /v1/watchdog/add":    wants(`{"name":"h4","address":"h4:9000","witness":true}`, "added"),
-		"POST /v1/watchdog/remove": wants(`{"name":"h4"}`, "removed"),
-		"POST /v1/vip/move":        wants(`{"address":"10.77.0.100","member":"h2"}`, "moved"),
-		"POST /v1/pause":           wants(`{"wait_seconds":90}`, "paused"),
-		"POST /v1/resume":          wants(`{}`, "resumed"),
-		"POST /v1/reload":          wants(`{}`, "reloaded"),
-		"POST /v1/kill":            wants(`{"session":7}`, "killed"),
-		"POST /v1/stop":            wants(`{}`, "stopped"),
+	socket := fakeAPI{
+		"POST /v1/attach":          expectBody(`{"node":"h2"}`, "attached"),
+		"POST /v1/detach":          expectBody(`{"node":"h2"}`, "detached"),
+		"POST /v1/promote":         expectBody(`{"node":"h2"}`, "promoted"),
+		"POST /v1/recover":         expectBody(`{"node":"h2","in_place":true}`, "recovered"),
+		"POST /v1/failover":        expectBody(`{"on":false}`, "off"),
+		"POST /v1/watchdog/add":    expectBody(`{"name":"h4","address":"h4:9000","witness":true}`, "added"),
+		"POST /v1/watchdog/remove": expectBody(`{"name":"h4"}`, "removed"),
+		"POST /v1/vip/move":        expectBody(`{"address":"10.77.0.100","member":"h2"}`, "moved"),
+		"POST /v1/pause":           expectBody(`{"wait_seconds":90}`, "paused"),
+		"POST /v1/resume":          expectBody(`{}`, "resumed"),
+		"POST /v1/reload":          expectBody(`{}`, "reloaded"),
+		"POST /v1/kill":            expectBody(`{"session":7}`, "killed"),
+		"POST /v1/stop":            expectBody(`{}`, "stopped"),
 	}.serve(t)
 	for want, args := range map[string]string{
 		"attached": "attach h2", "detached": "detach h2", "promoted": "promote h2", "recovered": "recover h2 --in-place",
@@ -221,12 +221,13 @@ func TestOrders(t *testing.T) {
 	}
 }
 
-// TestPgpoolWords: the names of pgpool-II's programs and its numbers of nodes do what they do there.
+// TestPgpoolWords checks that the names of pgpool-II's tools and its node numbers work as they do in
+// pgpool-II.
 func TestPgpoolWords(t *testing.T) {
-	socket := answers{
-		"GET /v1/nodes":   says(`[{"name":"h1"},{"name":"h2"}]`),
-		"POST /v1/attach": wants(`{"node":"h2"}`, "attached"),
-		"POST /v1/reload": wants(`{}`, "reloaded"),
+	socket := fakeAPI{
+		"GET /v1/nodes":   respondWith(`[{"name":"h1"},{"name":"h2"}]`),
+		"POST /v1/attach": expectBody(`{"node":"h2"}`, "attached"),
+		"POST /v1/reload": expectBody(`{}`, "reloaded"),
 	}.serve(t)
 	for args, want := range map[string]string{
 		"attach_node 1": "attached", "pcp_attach_node -n 1": "attached", "attach_node h2": "attached", "pcp_reload_config": "reloaded",
@@ -237,16 +238,16 @@ func TestPgpoolWords(t *testing.T) {
 			t.Errorf("%s: status %d, %q, %q", args, status, stdout, stderr)
 		}
 	}
-	if status, _, stderr := operate(t.Context(), "--socket", socket, "detach_node", "2"); status != exitUsage || !strings.Contains(stderr, `no node "2"; there are 0 to 1`) {
+	if status, _, stderr := operate(t.Context(), "--socket", socket, "detach_node", "2"); status != exitUsage || !strings.Contains(stderr, `unknown node "2"; valid node IDs are 0 to 1`) {
 		t.Errorf("a node that is not there: status %d, %q", status, stderr)
 	}
 }
 
-// TestProfile: the profile goes into the file, and what was done to standard output.
+// TestProfile checks that the profile is written to the file and the result message to standard output.
 func TestProfile(t *testing.T) {
-	socket := answers{"POST /v1/profile": func(w http.ResponseWriter, r *http.Request) {
+	socket := fakeAPI{"POST /v1/profile": func(w http.ResponseWriter, r *http.Request) {
 		if body, _ := io.ReadAll(r.Body); string(body) == `{"seconds":2.5}` {
-			says(`{"item":"cHByb2Y="}`, `{"done":"profiled"}`)(w, r)
+			respondWith(`{"item":"cHByb2Y="}`, `{"done":"profiled"}`)(w, r)
 		}
 	}}.serve(t)
 	file := filepath.Join(t.TempDir(), "cpu.pprof")
@@ -262,28 +263,29 @@ func TestProfile(t *testing.T) {
 	}
 }
 
-// TestFailures: one line on standard error, nothing on standard output, status 1.
+// TestFailures checks that a failure prints one line on standard error, nothing on standard output, and exits
+// with 1.
 func TestFailures(t *testing.T) {
-	socket := answers{
-		"POST /v1/detach":     fails(`h1 is the primary`),
-		"POST /v1/attach":     fails(`two\nlines`),
-		"POST /v1/recover":    says(`{"error":"the recovery of h2 has failed: no space left on device"}`),
-		"POST /v1/promote":    says(`{}`),
-		"GET /v1/health":      says(`<html>`),
-		"GET /v1/events":      says(`[{"backend":"old","text":"removed"}]`),
-		"GET /v1/nodes":       says(`[{"name":"h1"},{"name":"h2"}]`),
+	socket := fakeAPI{
+		"POST /v1/detach":     respondError(`h1 is the primary`),
+		"POST /v1/attach":     respondError(`two\nlines`),
+		"POST /v1/recover":    respondWith(`{"error":"the rebuild of h2 failed: no space left on device"}`),
+		"POST /v1/promote":    respondWith(`{}`),
+		"GET /v1/health":      respondWith(`<html>`),
+		"GET /v1/events":      respondWith(`[{"backend":"old","text":"removed"}]`),
+		"GET /v1/nodes":       respondWith(`[{"name":"h1"},{"name":"h2"}]`),
 		"GET /v1/pools?all=1": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) },
 	}.serve(t)
 	for _, tt := range []struct{ args, want string }{
 		{"detach h1", "h1 is the primary"},
 		{"attach h1", "two lines"},
-		{"recover h2", "the recovery of h2 has failed: no space left on device"},
-		{"promote h2", "the connection to pgproxy has ended: the switchover goes on if it had begun; events --follow shows how"},
-		{"health", "the answer of " + socket + " cannot be understood: invalid character '<' looking for beginning of value"},
-		{"pools", socket + " answers 502 Bad Gateway"},
+		{"recover h2", "the rebuild of h2 failed: no space left on device"},
+		{"promote h2", "the connection to pgproxy was lost: the switchover continues if it had started; see pgproxy events --follow"},
+		{"health", "invalid response from " + socket + ": invalid character '<' looking for beginning of value"},
+		{"pools", socket + " returned HTTP status 502 Bad Gateway"},
 		{"sessions", "unknown request GET /v1/sessions?all=1"},
-		{"events h9", `no server "h9"; there are h1, h2`},
-		{"events h9 --follow", `no server "h9"; there are h1, h2`},
+		{"events h9", `unknown server "h9"; the servers are h1, h2`},
+		{"events h9 --follow", `unknown server "h9"; the servers are h1, h2`},
 	} {
 		status, stdout, stderr := operate(t.Context(), append([]string{"--socket", socket}, strings.Fields(tt.args)...)...)
 		if status != exitFailure || stdout != "" || stderr != "pgproxy-pcp: "+tt.want+"\n" {
@@ -301,19 +303,21 @@ func TestFailures(t *testing.T) {
 	}
 }
 
-// TestCutOff: a member without a majority says so first, and the exit status is 1.
+// TestCutOff checks that the output of a member without a majority begins with a warning, and that the exit
+// status is not 0.
 func TestCutOff(t *testing.T) {
-	socket := answers{"GET /v1/nodes": func(w http.ResponseWriter, r *http.Request) {
+	socket := fakeAPI{"GET /v1/nodes": func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Pgproxy-Cut-Off", `{"member":"h1","since":"2026-03-01T12:00:00Z","primary":"h1","others":["h2","h3"]}`)
-		says(`[{"name":"h1","address":"10.77.0.11:5432","status":"up","role":"unknown","was":"primary"}]`)(w, r)
+		respondWith(`[{"name":"h1","address":"10.77.0.11:5432","status":"up","role":"unknown","was":"primary"}]`)(w, r)
 	}}.serve(t)
-	const notice = "h1 HAS NO MAJORITY since 2026-03-01 12:00:00 UTC: h1 was the primary then, another one may have been promoted. Ask h2 or h3.\n"
+	const notice = "h1 HAS NO MAJORITY since 2026-03-01 12:00:00 UTC: the last known primary is h1, but another server may have been promoted. Run the command on h2 or h3.\n"
 	status, stdout, stderr := operate(t.Context(), "--socket", socket, "nodes")
 	if status != exitFailure || stderr != "" || !strings.HasPrefix(stdout, notice+"\nNAME ") {
 		t.Errorf("nodes: status %d, stdout %q, stderr %q", status, stdout, stderr)
 	}
 	status, stdout, stderr = operate(t.Context(), "--socket", socket, "status")
-	if status != exitUnknown || stderr != "" || !strings.HasPrefix(stdout, strings.TrimSpace(notice)+" No client can write through it.\n\nNAME ") || !strings.Contains(stdout, " was primary ") {
+	summary := strings.Replace(notice, ": the last", "\nThe last", 1) + "No client can write through this member.\n"
+	if status != exitUnknown || stderr != "" || !strings.HasPrefix(stdout, summary+"\nNAME ") || !strings.Contains(stdout, " was primary ") {
 		t.Errorf("status: status %d, stdout %q, stderr %q", status, stdout, stderr)
 	}
 	status, stdout, stderr = operate(t.Context(), "--socket", socket, "-o", "json", "nodes")
@@ -322,12 +326,13 @@ func TestCutOff(t *testing.T) {
 	}
 }
 
-// TestNodesInAPipe: the table alone is on standard output, and what matters beside it.
+// TestNodesInAPipe checks that in a pipe, standard output has only the table and problems go to standard
+// error.
 func TestNodesInAPipe(t *testing.T) {
 	const primary = `{"name":"h1","address":"h1:5432","status":"up","role":"primary","since":"2026-03-01T12:00:00Z"}`
-	socket := answers{
-		"GET /v1/nodes": says("[" + primary + "]"), "GET /v1/health": says("[" + primary + "]"),
-		"GET /v1/watchdog": says(`{"leader":"h1","quorum":true,"failover":false,"members":[{"name":"h3","state":"lost"}]}`),
+	socket := fakeAPI{
+		"GET /v1/nodes": respondWith("[" + primary + "]"), "GET /v1/health": respondWith("[" + primary + "]"),
+		"GET /v1/watchdog": respondWith(`{"leader":"h1","quorum":true,"failover":false,"members":[{"name":"h3","state":"lost"}]}`),
 	}.serve(t)
 	status, stdout, stderr := operate(t.Context(), "--socket", socket, "nodes")
 	if status != exitOK || !strings.HasPrefix(stdout, "NAME ") || strings.Count(stdout, "\n") != 2 ||
@@ -336,38 +341,38 @@ func TestNodesInAPipe(t *testing.T) {
 	}
 }
 
-// TestStatus: 0 all is well, 1 a person is needed, 2 nobody can tell.
+// TestStatus checks the exit status: 0 if healthy, 1 if an operator is needed, and 2 if the state is unknown.
 func TestStatus(t *testing.T) {
 	answer := func(name string) http.HandlerFunc {
 		data, err := os.ReadFile(filepath.Join("..", "testdata", name))
 		if err != nil {
 			t.Fatal(err)
 		}
-		return says(string(data))
+		return respondWith(string(data))
 	}
 	const healthy = `{"name":"h1","address":"h1:5432","status":"up","role":"primary","since":"2026-03-01T12:00:00Z"}`
 	for _, tt := range []struct {
 		name    string
-		server  answers
+		server  fakeAPI
 		status  int
 		contain string
 	}{
-		{"well", answers{
-			"GET /v1/nodes": says("[" + healthy + "]"), "GET /v1/health": says("[" + healthy + "]"),
-			"GET /v1/watchdog": says(`{"leader":"h1","quorum":true,"failover":true,"members":[{"name":"h1","state":"leader","vip":["10.77.0.100/24"]}]}`),
+		{"well", fakeAPI{
+			"GET /v1/nodes": respondWith("[" + healthy + "]"), "GET /v1/health": respondWith("[" + healthy + "]"),
+			"GET /v1/watchdog": respondWith(`{"leader":"h1","quorum":true,"failover":true,"members":[{"name":"h1","state":"leader","vip":["10.77.0.100/24"]}]}`),
 		}, exitOK, "; 10.77.0.100/24 on h1\n"},
-		{"trouble", answers{
+		{"trouble", fakeAPI{
 			"GET /v1/nodes": answer("nodes.json"), "GET /v1/health": answer("health.json"), "GET /v1/watchdog": answer("watchdog.json"),
 		}, exitFailure, "\nmember h3 is lost\n"},
-		{"a standby does not stream", answers{
-			"GET /v1/nodes":  says("[" + healthy + `,{"name":"h2","status":"up","role":"standby","why":"it does not stream from h1; its log says why"}]`),
-			"GET /v1/health": says("[" + healthy + `,{"name":"h2","status":"up","alive":true,"ready":true}]`), "GET /v1/watchdog": says(`{"quorum":true}`),
+		{"a standby does not stream", fakeAPI{
+			"GET /v1/nodes":  respondWith("[" + healthy + `,{"name":"h2","status":"up","role":"standby","why":"it does not stream from h1; its log says why"}]`),
+			"GET /v1/health": respondWith("[" + healthy + `,{"name":"h2","status":"up","alive":true,"ready":true}]`), "GET /v1/watchdog": respondWith(`{"quorum":true}`),
 		}, exitFailure, "\nh2: it does not stream from h1; its log says why\n"},
-		{"a server runs again", answers{
-			"GET /v1/nodes":  says("[" + healthy + `,{"name":"h2","status":"down","role":"standby","why":"it runs again, and does not stream from h1"}]`),
-			"GET /v1/health": says("[" + healthy + `,{"name":"h2","status":"down","alive":true,"ready":true}]`), "GET /v1/watchdog": says(`{"quorum":true}`),
-		}, exitFailure, "\nh2: it runs again, and does not stream from h1\n"},
-		{"silent", answers{}, exitUnknown, ""},
+		{"a server runs again", fakeAPI{
+			"GET /v1/nodes":  respondWith("[" + healthy + `,{"name":"h2","status":"down","role":"standby","why":"the server is running again, but does not stream from h1"}]`),
+			"GET /v1/health": respondWith("[" + healthy + `,{"name":"h2","status":"down","alive":true,"ready":true}]`), "GET /v1/watchdog": respondWith(`{"quorum":true}`),
+		}, exitFailure, "\nh2: the server is running again, but does not stream from h1\n"},
+		{"silent", fakeAPI{}, exitUnknown, ""},
 	} {
 		socket := tt.server.serve(t)
 		t.Setenv("PGPROXY_SOCKET", socket)
@@ -378,13 +383,13 @@ func TestStatus(t *testing.T) {
 	}
 }
 
-// TestOtherWords: what people type who come from patronictl.
+// TestOtherWords checks the aliases for users of patronictl.
 func TestOtherWords(t *testing.T) {
-	t.Setenv("PGPROXY_SOCKET", answers{
-		"GET /v1/nodes":    says(`[{"name":"h2","role":"standby"}]`),
-		"GET /v1/watchdog": says(`{"failover":true}`),
-		"POST /v1/promote": wants(`{"node":"h2"}`, "promoted"),
-		"POST /v1/recover": wants(`{"node":"h2"}`, "recovered"),
+	t.Setenv("PGPROXY_SOCKET", fakeAPI{
+		"GET /v1/nodes":    respondWith(`[{"name":"h2","role":"standby"}]`),
+		"GET /v1/watchdog": respondWith(`{"failover":true}`),
+		"POST /v1/promote": expectBody(`{"node":"h2"}`, "promoted"),
+		"POST /v1/recover": expectBody(`{"node":"h2"}`, "recovered"),
 	}.serve(t))
 	for args, want := range map[string]string{"list": "NAME ", "switchover h2": "promoted\n", "failover": "failover is on\n", "reinit h2": "recovered\n", "--version": "pgproxy ", "version": "pgproxy "} {
 		if status, stdout, stderr := operate(t.Context(), strings.Fields(args)...); status != exitOK || !strings.HasPrefix(stdout, want) {

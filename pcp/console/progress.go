@@ -9,62 +9,62 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// step is how far a recovery goes between two plain lines.
-const step = 0.05
+// progressStep is the minimum progress between two lines if the output is not a terminal.
+const progressStep = 0.05
 
-// bar shows how far a recovery is: one line that is drawn again on a terminal,
-// plain lines elsewhere, objects with -o json.
-type bar struct {
+// progressBar shows the progress of a rebuild. On a terminal it redraws one line. Otherwise it prints
+// separate lines, or JSON objects with -o json.
+type progressBar struct {
 	console *console
 	node    string
-	width   int // of the terminal in columns; 0: it is none
+	width   int // terminal width in columns; 0 if the output is not a terminal
 	drawn   bool
 	last    pcp.Progress
 	lines   int
 }
 
-func (c *console) newBar(node string) *bar {
-	return &bar{console: c, node: node, width: terminalWidth(c.file())}
+func (c *console) newBar(node string) *progressBar {
+	return &progressBar{console: c, node: node, width: terminalWidth(c.outputFile())}
 }
 
-// show draws it again.
-func (b *bar) show(p pcp.Progress) error {
+// show displays p.
+func (b *progressBar) show(p pcp.Progress) error {
 	switch {
 	case b.console.json():
-		return b.console.value(p, "")
+		return b.console.printJSON(p, "")
 	case b.width > 0:
 		b.drawn = true
 		return b.console.print("\r" + b.line(p, b.width-1) + "\x1b[K")
-	case b.lines > 0 && !b.worth(p):
+	case b.lines > 0 && !b.worthPrinting(p):
 		return nil
 	}
 	b.lines++
 	b.last = p
-	return b.console.print(plain(b.node, p) + "\n")
+	return b.console.print(plainProgress(b.node, p) + "\n")
 }
 
-// worth reports whether there is enough news for a plain line.
-func (b *bar) worth(p pcp.Progress) bool {
+// worthPrinting reports whether p differs enough from the last printed progress to justify another line.
+func (b *progressBar) worthPrinting(p pcp.Progress) bool {
 	if p.Task != b.last.Task || (p.Progress == nil) != (b.last.Progress == nil) {
 		return true
 	}
 	if p.Progress == nil {
 		return p.Detail != b.last.Detail
 	}
-	return math.Abs(*p.Progress-*b.last.Progress) >= step || *p.Progress >= 1 && *b.last.Progress < 1
+	return math.Abs(*p.Progress-*b.last.Progress) >= progressStep || *p.Progress >= 1 && *b.last.Progress < 1
 }
 
-// end leaves the cursor on a line of its own.
-func (b *bar) end() error {
+// end moves the cursor to a new line if a bar was drawn.
+func (b *progressBar) end() error {
 	if !b.drawn {
 		return nil
 	}
 	return b.console.print("\n")
 }
 
-// line is the bar in that many columns.
-func (b *bar) line(p pcp.Progress, width int) string {
-	text := plain(b.node, p)
+// line formats the bar for p in at most width columns.
+func (b *progressBar) line(p pcp.Progress, width int) string {
+	text := plainProgress(b.node, p)
 	if p.Progress != nil {
 		const cells = 30
 		full := int(math.Round(cells * min(max(*p.Progress, 0), 1)))
@@ -78,8 +78,8 @@ func (b *bar) line(p pcp.Progress, width int) string {
 	return text
 }
 
-// plain says it without a bar.
-func plain(node string, p pcp.Progress) string {
+// plainProgress formats p as text without a bar.
+func plainProgress(node string, p pcp.Progress) string {
 	parts := []string{node + ":"}
 	for _, part := range []string{p.Task, optional(p.Progress, percent), p.Detail} {
 		if part != "" && part != "-" {

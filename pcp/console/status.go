@@ -8,43 +8,48 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// exitUnknown is the exit status of status when nobody can tell how the cluster is.
+// exitUnknown is the exit status of the status command if it cannot determine the state of the cluster.
 const exitUnknown = 2
 
-// clusterStatus is what status shows, and with -o json writes.
+// clusterStatus is the result of the status command, and its JSON output.
 type clusterStatus struct {
-	Primary  string       `json:"primary"` // "" none
-	Since    *time.Time   `json:"since"`   // when it became the primary
+	Primary  string       `json:"primary"` // empty if there is no primary
+	Since    *time.Time   `json:"since"`   // when the primary's status or role last changed
 	Watchdog pcp.Watchdog `json:"watchdog"`
 	Nodes    []pcp.Node   `json:"nodes"`
-	// Change is how the primary became it; null: not known.
+	// Change is the history entry that made Primary the primary, or null if there is none.
 	Change *pcp.Change `json:"change"`
-	// Tasks is what agents do to the servers, such as "rewind 60%", by server.
+	// Tasks maps a server to the task that its agent is running, such as "rewind 60%".
 	Tasks map[string]string `json:"tasks"`
-	// Trouble is what needs a person, Notes what only may.
-	Trouble []trouble `json:"trouble"`
-	Notes   []trouble `json:"notes"`
-	// CutOff tells that the asked member cannot know; null: it does.
+	// Trouble lists the problems that need an operator. Notes lists conditions that do not need one yet.
+	Trouble []statusProblem `json:"trouble"`
+	Notes   []statusProblem `json:"notes"`
+	// CutOff is set if the responding member has lost its majority, so the other fields may be stale.
 	CutOff *pcp.CutOff `json:"cut_off"`
 }
 
-// trouble is one thing that does not mend itself.
-type trouble struct {
-	Kind   string `json:"kind"` // no_primary, operation_late, node_down, node_quarantined, node_slow, node_trouble, agent, member_lost, configuration
+// statusProblem is one problem or note in the status output.
+type statusProblem struct {
+	// Kind is no_primary, operation_late, node_down, node_quarantined, node_slow, node_trouble, agent,
+	// member_lost, configuration, or the Kind of a pcp.Problem.
+	Kind   string `json:"kind"`
 	Node   string `json:"node,omitempty"`
 	Member string `json:"member,omitempty"`
 	Reason string `json:"reason"`
 
-	problem string // the kind in pgproxy_problem where it differs from Kind, which earlier releases have fixed
+	// problem is the kind label for the pgproxy_problem metric, or empty to use Kind. The two can differ
+	// because Kind keeps the values of earlier releases.
+	problem string
 }
 
-func (t trouble) String() string {
+func (t statusProblem) String() string {
 	switch {
 	case t.Kind == "member_lost":
 		return "member " + t.Member + " is lost"
@@ -59,24 +64,38 @@ func (t trouble) String() string {
 func (c *console) statusCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "status",
-		Short: "Show in short how the cluster is, for people and for monitoring",
-		Long: `Show the primary, who holds the address, the servers, and what needs a person.
+		Short: "Show a summary of the cluster and its problems",
+		Long: `Show the primary, the virtual IPs, the servers, and any problems that need an operator. Run this
+command first if something seems wrong. It is also suitable for monitoring scripts. See "pgproxy
+nodes --help" for the columns of the table.
 
-Exit status: 0 all is well, or pgproxy is at work on it; 1 writes fail, or a person is needed;
-2 the asked member cannot tell.`,
-		Args: arguments(),
+The first line is a summary. It normally begins with "primary NAME" and can contain these
+markers:
+  NO PRIMARY       there is no primary, or the primary is down
+  WRITES FAIL      clients cannot write
+  COMMITS WAIT     commits are waiting for a synchronous standby
+  failover OFF     an operator has disabled automatic failover
+  PAUSED           an operator has paused the cluster
+  HAS NO MAJORITY  the member is cut off from the others, so its data may be stale
+  CANNOT SERVE     a local error keeps the member from working
+
+Exit status:
+  0  the cluster is healthy, or pgproxy is repairing it without help
+  1  writes fail, or a problem needs an operator
+  2  the state is unknown, because the member is unreachable, has no majority or cannot serve`,
+		Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			client, err := c.client()
 			if err != nil {
-				return statusError{err}
+				return unknownStatusError{err}
 			}
 			defer client.Close()
 			s, err := readStatus(cmd.Context(), client)
 			if err != nil {
-				return statusError{err}
+				return unknownStatusError{err}
 			}
 			if c.json() {
-				err = c.value(s, "  ")
+				err = c.printJSON(s, "  ")
 			} else {
 				err = c.print(statusText(s, c.view()))
 			}
@@ -84,26 +103,27 @@ Exit status: 0 all is well, or pgproxy is at work on it; 1 writes fail, or a per
 			case err != nil:
 				return err
 			case s.CutOff != nil:
-				return saidError{statusError{s.CutOff}}
+				return printedError{unknownStatusError{s.CutOff}}
 			case len(s.Trouble) > 0:
-				return saidError{errors.New(s.Trouble[0].String())}
+				return printedError{errors.New(s.Trouble[0].String())}
 			}
 			return nil
 		},
 	}
 }
 
-// statusError is why status cannot tell.
-type statusError struct{ error }
+// unknownStatusError wraps an error that prevents status from determining the state of the cluster. It
+// results in exitUnknown.
+type unknownStatusError struct{ error }
 
-func (e statusError) Unwrap() error { return e.error }
+func (e unknownStatusError) Unwrap() error { return e.error }
 
-// readStatus asks for all of it.
+// readStatus queries the member for everything that the status command shows.
 func readStatus(ctx context.Context, client *pcp.Client) (s clusterStatus, err error) {
 	nodes, err := client.Nodes(ctx)
 	if cut, ok := errors.AsType[*pcp.CutOff](err); ok {
-		s = clusterStatus{Nodes: nodes, Tasks: map[string]string{}, Trouble: []trouble{}, Notes: []trouble{}, CutOff: cut}
-		s.Watchdog, _ = client.Watchdog(ctx) // what it still knows of the members
+		s = clusterStatus{Nodes: nodes, Tasks: map[string]string{}, Trouble: []statusProblem{}, Notes: []statusProblem{}, CutOff: cut}
+		s.Watchdog, _ = client.Watchdog(ctx) // use the member's last known membership, even though it may be stale
 		return s, nil
 	}
 	if err != nil {
@@ -112,7 +132,7 @@ func readStatus(ctx context.Context, client *pcp.Client) (s clusterStatus, err e
 	return statusFor(ctx, client, nodes)
 }
 
-// statusFor adds to the servers what else matters.
+// statusFor builds the status for nodes by querying the members, the health checks and the history.
 func statusFor(ctx context.Context, client *pcp.Client, nodes []pcp.Node) (s clusterStatus, err error) {
 	s.Nodes, s.Tasks = nodes, make(map[string]string)
 	if s.Watchdog, err = client.Watchdog(ctx); err != nil {
@@ -136,19 +156,21 @@ func statusFor(ctx context.Context, client *pcp.Client, nodes []pcp.Node) (s clu
 			s.Tasks[h.Name] = task
 		}
 	}
-	changes, _ := client.History(ctx) // an earlier release keeps none
+	changes, _ := client.History(ctx) // members of an earlier release have no history
 	changes = slices.DeleteFunc(changes, func(c pcp.Change) bool { return c.Kind == pcp.KindOutage })
 	if n := len(changes); n > 0 && changes[n-1].To == s.Primary {
 		s.Change = &changes[n-1]
 	}
-	s.Trouble, s.Notes = troubles(s, health)
+	s.Trouble, s.Notes = findProblems(s, health)
 	return s, nil
 }
 
-// startingFor is how long a server that runs again may take until it is used.
-const startingFor = 30 * time.Second
+// startingGrace is how long after it was marked down a server that is running again is shown as "starting"
+// instead of as a problem.
+const startingGrace = 30 * time.Second
 
-// taskAndProgress names what an agent does, and how far it is. Most tasks never tell that.
+// taskAndProgress returns the agent's task, followed by a percentage if the task reports progress. Most tasks
+// do not.
 func taskAndProgress(a *pcp.Agent) string {
 	if a.Progress == nil || *a.Progress == 0 {
 		return a.Task
@@ -156,7 +178,8 @@ func taskAndProgress(a *pcp.Agent) string {
 	return a.Task + " " + percent(*a.Progress)
 }
 
-// taskOf says what happens to a server that is not up, by itself; "" nothing does.
+// taskOf returns the automatic activity on a server, such as an agent task or "starting", or "" if there is
+// none. since is the time of the server's last status change.
 func taskOf(h pcp.Health, since time.Time) string {
 	a := h.Agent
 	switch {
@@ -166,20 +189,22 @@ func taskOf(h pcp.Health, since time.Time) string {
 		return taskAndProgress(a)
 	case h.Status != "down":
 		return ""
-	case a.Server == "starting", (a.Server == "standby" || a.Server == "primary") && time.Since(since) < startingFor:
+	case a.Server == "starting", (a.Server == "standby" || a.Server == "primary") && time.Since(since) < startingGrace:
 		return "starting"
 	}
 	return ""
 }
 
-// operationFor is how long a failover or switchover takes at most when nothing is wrong.
-const operationFor = time.Minute
+// operationGrace is how long a failover or switchover may take before status reports it as a problem.
+const operationGrace = time.Minute
 
-// told are the kinds of problems that are known by other ways, too: why a server is down, and how a file differs.
-var told = []string{"not_replaced", "file_faulty"}
+// reportedElsewhere lists the problem kinds that findProblems skips because the same information appears as a
+// server's reason for being down or as a member's configuration difference.
+var reportedElsewhere = []string{"not_replaced", "file_faulty"}
 
-// kindOf returns the kind of trouble that a problem has had since before there was a list of them.
-func kindOf(p pcp.Problem) string {
+// legacyKind returns the kind that status reports for p. Three kinds map to the names that earlier releases
+// used.
+func legacyKind(p pcp.Problem) string {
 	switch p.Kind {
 	case "slow":
 		return "node_slow"
@@ -189,18 +214,18 @@ func kindOf(p pcp.Problem) string {
 	return p.Kind
 }
 
-// troubles names what does not mend itself, and what may be worth to know.
-func troubles(s clusterStatus, health []pcp.Health) (all, notes []trouble) {
-	all, notes = []trouble{}, []trouble{}
-	said := make(map[string]bool) // by the list, of what their agents say, too
+// findProblems returns the problems that need an operator, and the notes that do not.
+func findProblems(s clusterStatus, health []pcp.Health) (all, notes []statusProblem) {
+	all, notes = []statusProblem{}, []statusProblem{}
+	agentErrorListed := make(map[string]bool) // servers whose agent error is already covered by a listed problem
 	for _, p := range s.Watchdog.Problems {
-		t := trouble{Kind: kindOf(p), Node: p.Node, Member: p.Member, Reason: p.Text, problem: p.Kind}
+		t := statusProblem{Kind: legacyKind(p), Node: p.Node, Member: p.Member, Reason: p.Text, problem: p.Kind}
 		if p.Kind == "recovery_waits" || p.Kind == "agent_locked_out" {
-			said[p.Node] = true
+			agentErrorListed[p.Node] = true
 		}
 		switch {
-		case p.Kind == "recovery_waits" && s.Tasks[p.Node] != "": // it is tried again
-		case slices.Contains(told, p.Kind):
+		case p.Kind == "recovery_waits" && s.Tasks[p.Node] != "": // the agent is retrying the rebuild
+		case slices.Contains(reportedElsewhere, p.Kind):
 		case p.Note:
 			notes = append(notes, t)
 		default:
@@ -209,10 +234,10 @@ func troubles(s clusterStatus, health []pcp.Health) (all, notes []trouble) {
 	}
 	operation := s.Watchdog.Operation
 	switch {
-	case operation != nil && time.Since(operation.Since) > operationFor:
-		all = append(all, trouble{Kind: "operation_late", Reason: "the " + operation.Kind + " does not come to its end; events says what it waits for"})
+	case operation != nil && time.Since(operation.Since) > operationGrace:
+		all = append(all, statusProblem{Kind: "operation_late", Reason: "the " + operation.Kind + " is taking longer than expected; see pgproxy events"})
 	case operation == nil && s.Primary == "":
-		all = append(all, trouble{Kind: "no_primary", Reason: "there is no primary"})
+		all = append(all, statusProblem{Kind: "no_primary", Reason: "there is no primary"})
 	}
 	lost := make(map[string]bool)
 	for _, m := range s.Watchdog.Members {
@@ -220,31 +245,32 @@ func troubles(s clusterStatus, health []pcp.Health) (all, notes []trouble) {
 	}
 	why, slow := make(map[string]string), make(map[string]bool)
 	for _, n := range s.Nodes {
-		why[n.Name] = cmp.Or(n.Reason, n.Why) // an earlier release has no reason
+		why[n.Name] = cmp.Or(n.Reason, n.Why) // members of an earlier release send only Why
 		slow[n.Name] = n.OnlySlow()
 	}
 	for _, h := range health {
 		if s.Tasks[h.Name] != "" || operation != nil && operation.From == h.Name {
-			continue // it is being worked on
+			continue // an agent task or the current operation is handling this server
 		}
-		if operation != nil && operation.To == h.Name && h.Status == "waiting" && time.Since(operation.Since) <= operationFor {
-			continue // it takes over the disk of the other host
+		if operation != nil && operation.To == h.Name && h.Status == "waiting" && time.Since(operation.Since) <= operationGrace {
+			continue // this host is taking over the DRBD disk
 		}
-		t := trouble{Node: h.Name, Reason: why[h.Name]}
+		t := statusProblem{Node: h.Name, Reason: why[h.Name]}
 		switch a := h.Agent; {
-		case said[h.Name]:
+		case agentErrorListed[h.Name]:
 			continue
 		case a != nil && a.Trouble != "":
 			t.Kind, t.Reason = "agent", pcp.Brief(a.Trouble)
 		case h.Status == "quarantine" && !h.Alive:
-			t.Kind, t.Reason = "node_quarantined", strings.TrimSuffix("this member does not reach it: "+pcp.Brief(h.Error), ": ")
+			t.Kind, t.Reason = "node_quarantined", strings.TrimSuffix("this member cannot reach the server: "+pcp.Brief(h.Error), ": ")
 		case h.Status == "quarantine":
-			t.Kind, t.Reason = "node_quarantined", "it is not what it should be, and only a person can judge it; events says why"
+			t.Kind, t.Reason = "node_quarantined", "the server is quarantined and an operator must inspect it; see pgproxy events"
 		case h.Status == "down" && h.Ready && t.Reason != "":
 			t.Kind = "node_down"
 		case h.Status == "down":
-			t.Kind, t.Reason = "node_down", strings.TrimSuffix("it is down: "+cmp.Or(t.Reason, pcp.Brief(h.Error)), ": ")
-		case h.Status == "up" && t.Reason != "" && s.Watchdog.Problems == nil: // an earlier release
+			t.Kind, t.Reason = "node_down", strings.TrimSuffix("the server is down: "+cmp.Or(t.Reason, pcp.Brief(h.Error)), ": ")
+		case h.Status == "up" && t.Reason != "" && s.Watchdog.Problems == nil:
+			// Members of an earlier release send no list of problems.
 			if t.Kind = "node_trouble"; slow[h.Name] {
 				t.Kind = "node_slow"
 			}
@@ -256,82 +282,160 @@ func troubles(s clusterStatus, health []pcp.Health) (all, notes []trouble) {
 	for _, m := range s.Watchdog.Members {
 		switch {
 		case lost[m.Name]:
-			all = append(all, trouble{Kind: "member_lost", Member: m.Name, Reason: "the leader does not hear it"})
+			all = append(all, statusProblem{Kind: "member_lost", Member: m.Name, Reason: "the leader has no contact with this member"})
 		case m.Differs != "":
-			all = append(all, trouble{Kind: "configuration", Member: m.Name, Reason: m.Differs})
+			all = append(all, statusProblem{Kind: "configuration", Member: m.Name, Reason: m.Differs})
 		}
 	}
 	return all, notes
 }
 
-// headline says in one line who is the primary, and what is out of the ordinary.
+// firstLineWidth is the number of columns that the first line of status should fit in.
+const firstLineWidth = 80
+
+// headline returns the summary above the table: the first line, followed by lines with the details.
 func headline(s clusterStatus, v view) string {
-	parts := []string{"NO PRIMARY"}
-	switch c, down := s.Change, slices.ContainsFunc(s.Nodes, func(n pcp.Node) bool { return n.Name == s.Primary && n.Status == "down" }); {
-	case down:
-		parts[0] += fmt.Sprintf(": %s is down since %s", s.Primary, when(*s.Since, v.now))
-	case c != nil && c.From != "": // a server that was started again in its place is the primary for longer than it is up
-		parts[0] = fmt.Sprintf("primary %s since %s (%s)", s.Primary, when(c.At, v.now), whyChanged(withoutErrors(*c)))
-	case s.Primary != "":
-		parts[0] = fmt.Sprintf("primary %s since %s", s.Primary, when(*s.Since, v.now))
+	first, addressesFit := firstLine(s, v)
+	lines := []string{first}
+	w := s.Watchdog
+	if o := w.Outage; o != nil {
+		lines = append(lines, fmt.Sprintf("Writes have been failing since %s: %s", shortTime(o.Since, v.now), o.Text))
 	}
-	if o := s.Watchdog.Outage; o != nil {
-		at := 0
-		if strings.HasPrefix(parts[0], "NO PRIMARY") {
-			at = 1
-		}
-		parts = slices.Insert(parts, at, fmt.Sprintf("WRITES FAIL since %s: %s", when(o.Since, v.now), o.Text))
+	if s.commitsWait() && (w.Outage == nil || !w.Outage.CommitsWait()) { // otherwise the outage line has this cause
+		lines = append(lines, "Commits are waiting for a synchronous standby")
 	}
-	if o := s.Watchdog.Operation; o != nil {
-		text := o.Kind + " from " + o.From
+	if o := w.Operation; o != nil {
+		text := capitalize(o.Kind) + " from " + o.From
 		if o.To != "" {
 			text += " to " + o.To
 		}
-		parts = append(parts, fmt.Sprintf("%s under way since %s: %s", text, when(o.Since, v.now), o.Step))
+		lines = append(lines, fmt.Sprintf("%s in progress since %s, step: %s", text, shortTime(o.Since, v.now), o.Step))
 	}
-	for _, m := range s.Watchdog.Members {
-		for _, address := range m.VIP {
-			parts = append(parts, address+" on "+m.Name)
+	if p := w.Paused; p != nil {
+		lines = append(lines, fmt.Sprintf("Paused since %s, %s", shortTime(p.Since, v.now), p.Reason))
+	}
+	if c := s.Change; c != nil && c.From != "" && !s.primaryDown() {
+		lines = append(lines, "Last change of primary: "+changeReason(withoutErrors(*c)))
+	}
+	if !addressesFit {
+		for _, address := range s.virtualIPs() {
+			lines = append(lines, "Virtual IP "+address)
 		}
 	}
-	waits := s.Watchdog.Outage != nil && s.Watchdog.Outage.CommitsWait()
-	if waits || slices.ContainsFunc(s.Trouble, func(t trouble) bool { return t.Kind == "commits_wait" }) {
-		parts = append(parts, "COMMITS WAIT for a synchronous standby")
+	for i := range lines {
+		lines[i] = printable(lines[i])
 	}
-	if !s.Watchdog.Failover {
-		parts = append(parts, "failover OFF")
+	return strings.Join(lines, "\n")
+}
+
+// firstLine returns the first line of status. Scripts read the primary and the capitalized markers, so the line
+// always has them. To fit firstLineWidth it omits, in this order, the virtual IPs, the running operation, the
+// number of problems, and the time since which the primary has had its role or has been down. addressesFit is
+// false if the virtual IPs were omitted.
+func firstLine(s clusterStatus, v view) (line string, addressesFit bool) {
+	w := s.Watchdog
+	var since, operation, count string
+	primary, addresses := "NO PRIMARY", strings.Join(s.virtualIPs(), "; ")
+	switch c := s.Change; {
+	case s.primaryDown():
+		primary, since = primary+": "+s.Primary+" is down", " since "+shortTime(*s.Since, v.now)
+	case c != nil && c.From != "": // use the time of the promotion, which a restart in place does not change
+		primary, since = "primary "+s.Primary, " since "+shortTime(c.At, v.now)
+	case s.Primary != "":
+		primary, since = "primary "+s.Primary, " since "+shortTime(*s.Since, v.now)
 	}
-	if p := s.Watchdog.Paused; p != nil {
-		parts = append(parts, fmt.Sprintf("PAUSED since %s, %s", when(p.Since, v.now), p.Reason))
+	if w.Operation != nil {
+		operation = w.Operation.Kind + " in progress"
 	}
 	switch n := len(s.Trouble); n {
 	case 0:
 	case 1:
-		parts = append(parts, "1 problem")
+		count = "1 problem"
 	default:
-		parts = append(parts, fmt.Sprintf("%d problems", n))
+		count = fmt.Sprintf("%d problems", n)
 	}
-	return printable(strings.Join(parts, "; "))
+	var markers []string
+	if s.commitsWait() {
+		markers = append(markers, "COMMITS WAIT")
+	}
+	if !w.Failover {
+		markers = append(markers, "failover OFF")
+	}
+	if w.Paused != nil {
+		markers = append(markers, "PAUSED")
+	}
+
+	join := func() string {
+		parts := []string{primary + since}
+		if w.Outage != nil && strings.HasPrefix(primary, "NO PRIMARY") {
+			parts = append(parts, "WRITES FAIL")
+		} else if w.Outage != nil {
+			parts = slices.Insert(parts, 0, "WRITES FAIL")
+		}
+		parts = slices.Concat(parts, []string{operation, addresses}, markers, []string{count})
+		return strings.Join(slices.DeleteFunc(parts, func(part string) bool { return part == "" }), "; ")
+	}
+	addressesFit = len(join()) <= firstLineWidth
+	for _, part := range []*string{&addresses, &operation, &count, &since} {
+		if len(join()) > firstLineWidth {
+			*part = ""
+		}
+	}
+	return join(), addressesFit
 }
 
-// withoutErrors removes the drivers' errors from the reason of a change, and keeps the row of the table and its evidence.
-// The history has the errors.
+// primaryDown reports whether the server that has the primary role is down.
+func (s clusterStatus) primaryDown() bool {
+	return slices.ContainsFunc(s.Nodes, func(n pcp.Node) bool { return n.Name == s.Primary && n.Status == "down" })
+}
+
+// commitsWait reports whether commits are waiting for a synchronous standby.
+func (s clusterStatus) commitsWait() bool {
+	return s.Watchdog.Outage != nil && s.Watchdog.Outage.CommitsWait() ||
+		slices.ContainsFunc(s.Trouble, func(p statusProblem) bool { return p.Kind == "commits_wait" })
+}
+
+// virtualIPs returns a text of the form "ADDRESS on MEMBER" for each assigned virtual IP.
+func (s clusterStatus) virtualIPs() (all []string) {
+	for _, m := range s.Watchdog.Members {
+		for _, address := range m.VIP {
+			all = append(all, address+" on "+m.Name)
+		}
+	}
+	return all
+}
+
+// cutOffHeadline returns the summary for a member without a majority. The first line has the condition, and the
+// following lines have the explanation.
+func cutOffHeadline(cut *pcp.CutOff) string {
+	condition, explanation, _ := strings.Cut(cut.Error(), ": ")
+	return condition + "\n" + capitalize(explanation) + "\nNo client can write through this member."
+}
+
+// capitalize converts the first letter of s to upper case.
+func capitalize(s string) string {
+	_, n := utf8.DecodeRuneInString(s)
+	return strings.ToUpper(s[:n]) + s[n:]
+}
+
+// withoutErrors removes driver errors from the reason of a change. It keeps the failure type (a row of the
+// table in docs/failover.md) and its evidence. The history command shows the full reason.
 func withoutErrors(c pcp.Change) pcp.Change {
 	separator := " ("
 	switch {
 	case strings.HasPrefix(c.Reason, "not seen by "):
 		separator = ": "
-	case strings.HasPrefix(c.Reason, "unreachable: "): // its parentheses hold members
+	case strings.HasPrefix(c.Reason, "unreachable: "): // the parentheses in this reason list members, not errors
 		return c
 	}
 	c.Reason, _, _ = strings.Cut(c.Reason, separator)
 	return c
 }
 
-// statusText shows a status: a line above the servers, and what is wrong below.
+// statusText formats the status: the summary, the table of servers, and then the problems and notes.
 func statusText(s clusterStatus, v view) string {
 	if s.CutOff != nil {
-		return s.CutOff.Error() + " No client can write through it.\n\n" + nodesTable(s.Nodes, v)
+		return cutOffHeadline(s.CutOff) + "\n\n" + nodesTable(s.Nodes, v)
 	}
 	nodes := slices.Clone(s.Nodes)
 	for i := range nodes {
@@ -341,12 +445,12 @@ func statusText(s clusterStatus, v view) string {
 	}
 	text := headline(s, v) + "\n\n" + nodesTable(nodes, v)
 	if len(s.Trouble)+len(s.Notes) > 0 {
-		text += "\n" + troubleLines(s)
+		text += "\n" + problemLines(s)
 	}
 	return text
 }
 
-func troubleLines(s clusterStatus) string {
+func problemLines(s clusterStatus) string {
 	text := ""
 	for _, t := range s.Trouble {
 		text += printable(t.String()) + "\n"

@@ -21,14 +21,14 @@ var recoveryLines = []string{
 	`{"item":{"task":"rebuild","progress":0.01,"detail":"0.04 of 4.0 GB"}}`,
 	`{"item":{"task":"rebuild","progress":0.5,"detail":"2.0 of 4.0 GB"}}`,
 	`{"item":{"task":"rebuild","progress":1,"detail":"4.0 of 4.0 GB"}}`,
-	`{"item":{"task":"stream","progress":null,"detail":"waiting until it streams"}}`,
-	`{"done":"h2 is recovered"}`,
+	`{"item":{"task":"stream","progress":null,"detail":"waiting for the server to start streaming"}}`,
+	`{"done":"h2 was rebuilt"}`,
 }
 
-// TestRecoverPlain: without a terminal there is a line for each step, and not for
-// each report.
+// TestRecoverPlain checks that without a terminal, recover prints a line for each step of progress and not
+// for each report.
 func TestRecoverPlain(t *testing.T) {
-	socket := answers{"POST /v1/recover": says(recoveryLines...)}.serve(t)
+	socket := fakeAPI{"POST /v1/recover": respondWith(recoveryLines...)}.serve(t)
 	status, stdout, stderr := operate(t.Context(), "--socket", socket, "recover", "h2")
 	if status != exitOK || stderr != "" {
 		t.Errorf("status %d, %q", status, stderr)
@@ -41,8 +41,8 @@ func TestRecoverPlain(t *testing.T) {
 	golden(t, "recover.json", stdout)
 }
 
-// terminal returns a pseudo terminal of 72 columns, and what is written to it
-// after it was closed (pty(7)).
+// terminal returns a pseudoterminal of 72 columns, and a function that closes it and returns its output
+// (pty(7)).
 func terminal(t *testing.T) (tty *os.File, shown func() string) {
 	t.Helper()
 	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
@@ -71,7 +71,7 @@ func terminal(t *testing.T) (tty *os.File, shown func() string) {
 	}
 	text := make(chan string, 1)
 	go func() {
-		data, _ := io.ReadAll(master) // ends with EIO when the last one has closed the terminal
+		data, _ := io.ReadAll(master) // the read ends with EIO when the terminal is closed
 		_ = master.Close()
 		text <- string(data)
 	}()
@@ -81,9 +81,9 @@ func terminal(t *testing.T) (tty *os.File, shown func() string) {
 	}
 }
 
-// TestRecoverOnATerminal: one line that is drawn again.
+// TestRecoverOnATerminal checks that on a terminal, recover redraws a single line.
 func TestRecoverOnATerminal(t *testing.T) {
-	socket := answers{"POST /v1/recover": says(recoveryLines...)}.serve(t)
+	socket := fakeAPI{"POST /v1/recover": respondWith(recoveryLines...)}.serve(t)
 	tty, shown := terminal(t)
 	if status := run(t.Context(), "pgproxy-pcp", "", []string{"--socket", socket, "recover", "h2"}, tty, os.Stderr); status != exitOK {
 		t.Errorf("status %d", status)
@@ -97,24 +97,24 @@ func TestRecoverOnATerminal(t *testing.T) {
 	}
 }
 
-// waits sends lines and then nothing until the client leaves.
-func waits(asked chan<- struct{}, lines ...string) http.HandlerFunc {
+// respondAndHang returns a handler that sends lines and then blocks until the client disconnects.
+func respondAndHang(asked chan<- struct{}, lines ...string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		says(lines...)(w, r)
+		respondWith(lines...)(w, r)
 		asked <- struct{}{}
 		<-r.Context().Done()
 	}
 }
 
-// TestInterrupted: Ctrl-C ends the waiting and says what goes on, and is the way to
-// end what only shows.
+// TestInterrupted checks that Ctrl-C stops waiting for a command and reports that it continues, and that
+// Ctrl-C ends a streaming query normally.
 func TestInterrupted(t *testing.T) {
 	asked := make(chan struct{})
-	socket := answers{
-		"POST /v1/recover":        waits(asked, recoveryLines[0]),
-		"POST /v1/promote":        waits(asked, `{"item":{"at":"2026-03-01T12:00:00Z","epoch":9,"backend":"h1","text":"switchover begins"}}`),
-		"GET /v1/nodes?watch=1":   waits(asked, `{"item":[]}`),
-		"GET /v1/events?follow=1": waits(asked),
+	socket := fakeAPI{
+		"POST /v1/recover":        respondAndHang(asked, recoveryLines[0]),
+		"POST /v1/promote":        respondAndHang(asked, `{"item":{"at":"2026-03-01T12:00:00Z","epoch":9,"backend":"h1","text":"switchover begins"}}`),
+		"GET /v1/nodes?watch=1":   respondAndHang(asked, `{"item":[]}`),
+		"GET /v1/events?follow=1": respondAndHang(asked),
 	}.serve(t)
 	for _, tt := range []struct {
 		args           string
@@ -123,11 +123,11 @@ func TestInterrupted(t *testing.T) {
 	}{
 		{
 			"recover h2", exitFailure, "h2: waiting for the agent\n",
-			"pgproxy-pcp: interrupted: the recovery goes on if it had begun; events --follow shows how\n",
+			"pgproxy-pcp: interrupted: the rebuild continues if it had started; see pgproxy events --follow\n",
 		},
 		{
 			"promote h2", exitFailure, "2026-03-01 12:00:00.000+00  h1: switchover begins\n",
-			"pgproxy-pcp: interrupted: the switchover goes on if it had begun; events --follow shows how\n",
+			"pgproxy-pcp: interrupted: the switchover continues if it had started; see pgproxy events --follow\n",
 		},
 		{"-o json nodes --watch", exitOK, "[]\n", ""},
 		{"events --follow", exitOK, "", ""},
@@ -137,8 +137,7 @@ func TestInterrupted(t *testing.T) {
 			<-asked
 			interrupt()
 		}()
-		// What was sent before is read before the interrupt is seen only where it was
-		// flushed; says does.
+		// The client reads the lines before it sees the interrupt only because respondWith flushes them.
 		status, stdout, stderr := operate(ctx, append([]string{"--socket", socket}, strings.Fields(tt.args)...)...)
 		if status != tt.status || stdout != tt.stdout && stdout != "" || stderr != tt.stderr {
 			t.Errorf("%s: status %d, %q, %q; want %d, %q, %q", tt.args, status, stdout, stderr, tt.status, tt.stdout, tt.stderr)
@@ -146,13 +145,13 @@ func TestInterrupted(t *testing.T) {
 	}
 }
 
-// TestWatch: tables one after the other in a file, in place on a terminal.
+// TestWatch checks that tables are appended in a file and redrawn on a terminal.
 func TestWatch(t *testing.T) {
 	row := func(status string) string {
 		return `{"item":[{"name":"h1","address":"h1:5432","status":"` + status + `","role":"primary","weight":1,"timeline":1,` +
 			`"lag_bytes":0,"lag_seconds":0,"replication_state":"","sync_state":"","since":"2026-03-01T12:00:00Z"}]}`
 	}
-	socket := answers{"GET /v1/nodes?watch=1": says(row("up"), row("down"), `{"error":"h1 stops"}`)}.serve(t)
+	socket := fakeAPI{"GET /v1/nodes?watch=1": respondWith(row("up"), row("down"), `{"error":"h1 stops"}`)}.serve(t)
 	status, stdout, stderr := operate(t.Context(), "--socket", socket, "nodes", "--watch")
 	if status != exitFailure || stderr != "pgproxy-pcp: h1 stops\n" {
 		t.Errorf("status %d, %q", status, stderr)
@@ -165,14 +164,14 @@ func TestWatch(t *testing.T) {
 	golden(t, "watch-terminal.txt", strings.ReplaceAll(shown(), "\x1b", "<ESC>"))
 }
 
-// TestProcess runs the program as a process: its exit status, a signal, and a pipe
-// that nobody reads any more.
+// TestProcess runs the binary as a process, to check its exit status and its handling of a signal and a
+// closed pipe.
 func TestProcess(t *testing.T) {
 	asked := make(chan struct{})
-	socket := answers{
-		"GET /v1/nodes":         says(`[]`),
-		"POST /v1/detach":       fails("h1 is the primary"),
-		"GET /v1/nodes?watch=1": waits(asked, `{"item":[]}`),
+	socket := fakeAPI{
+		"GET /v1/nodes":         respondWith(`[]`),
+		"POST /v1/detach":       respondError("h1 is the primary"),
+		"GET /v1/nodes?watch=1": respondAndHang(asked, `{"item":[]}`),
 	}.serve(t)
 	start := func(args ...string) (*exec.Cmd, io.ReadCloser) {
 		t.Helper()

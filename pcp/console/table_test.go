@@ -15,7 +15,7 @@ import (
 
 var testView = view{now: time.Date(2026, 3, 1, 18, 0, 0, 0, time.UTC), width: 100}
 
-// read takes what the server's own test says that it answers.
+// read decodes a golden response from the tests of package pcp.
 func read[T any](t *testing.T, name string) T {
 	t.Helper()
 	data, err := os.ReadFile(filepath.Join("..", "testdata", name))
@@ -56,13 +56,13 @@ func TestTables(t *testing.T) {
 	} {
 		golden(t, name, text)
 		if strings.HasPrefix(name, "health") {
-			text, _, _ = strings.Cut(text, "\n\n") // remarks are shown in full
+			text, _, _ = strings.Cut(text, "\n\n") // remarks are never shortened
 		}
 		fits(t, name, text)
 	}
 }
 
-// TestWideTables: everything is as long as it gets.
+// TestWideTables checks the tables with very long values.
 func TestWideTables(t *testing.T) {
 	long := "database-server-17.frankfurt.example.com"
 	lag, age, timeline, progress, took := uint64(1<<63), 1e9, uint32(4294967295), 0.5, 60.0
@@ -92,7 +92,7 @@ func TestWideTables(t *testing.T) {
 	} {
 		golden(t, name, text)
 		if strings.HasPrefix(name, "health") {
-			text, _, _ = strings.Cut(text, "\n\n") // remarks are shown in full
+			text, _, _ = strings.Cut(text, "\n\n") // remarks are never shortened
 		}
 		fits(t, name, text)
 	}
@@ -114,30 +114,31 @@ func TestUnits(t *testing.T) {
 	}
 }
 
-// statusOf shows what the server's own test answers.
+// statusOf returns the status output for the golden responses of package pcp.
 func statusOf(t *testing.T) string {
 	t.Helper()
 	nodes := read[[]pcp.Node](t, "nodes.json")
 	s := clusterStatus{Primary: nodes[0].Name, Since: &nodes[0].Since, Nodes: nodes, Watchdog: read[pcp.Watchdog](t, "watchdog.json")}
-	s.Trouble, s.Notes = troubles(s, read[[]pcp.Health](t, "health.json"))
+	s.Trouble, s.Notes = findProblems(s, read[[]pcp.Health](t, "health.json"))
 	return statusText(s, testView)
 }
 
-// TestStatusProblems: what needs a person is trouble, what only may is a note.
+// TestStatusProblems checks that conditions that need an operator are listed as problems, and the others as
+// notes.
 func TestStatusProblems(t *testing.T) {
 	s := clusterStatus{Primary: "h1", Since: &testView.now, Watchdog: pcp.Watchdog{Quorum: true, Failover: true, Problems: []pcp.Problem{
 		{Kind: "writes_fail", Node: "h1", Text: "no client can write: its disk is full"},
 		{Kind: "not_replaced", Node: "h1", Text: "told by its status"},
 		{Kind: "paused", Text: "nobody can write", Note: true},
 	}}}
-	s.Trouble, s.Notes = troubles(s, nil)
+	s.Trouble, s.Notes = findProblems(s, nil)
 	_, text, _ := strings.Cut(statusText(s, testView), "\n\n")
 	if !strings.HasSuffix(text, "\nh1: no client can write: its disk is full\nnote: nobody can write\n") || len(s.Trouble) != 1 || len(s.Notes) != 1 {
 		t.Errorf("%+v, %+v\n%s", s.Trouble, s.Notes, text)
 	}
 }
 
-// busySessions are what a slow evening looks like.
+// busySessions returns two blocked sessions and an idle one.
 func busySessions() []pcp.Session {
 	slow, long, idle := 9.0, 130.0, 3600.0
 	began := testView.now.Add(-time.Hour)
@@ -154,7 +155,7 @@ func busySessions() []pcp.Session {
 	}
 }
 
-// TestPipe: nothing is shortened, and no column left out, where a program reads.
+// TestPipe checks that output to a pipe has all columns at full width.
 func TestPipe(t *testing.T) {
 	golden(t, "clients-pipe.txt", sessionsTable(busySessions(), view{now: testView.now}))
 }
@@ -172,14 +173,15 @@ func testChanges() []pcp.Change {
 	}
 }
 
-// TestHeadline: a server that is down is called no primary, and one that was started again is it since it became it.
+// TestHeadline checks that a primary that is down is shown as NO PRIMARY, and that a restarted primary shows
+// the time of its promotion.
 func TestHeadline(t *testing.T) {
 	up, became := testView.now.Add(-time.Minute), testView.now.Add(-time.Hour)
 	s := clusterStatus{Primary: "h1", Since: &up, Nodes: []pcp.Node{{Name: "h1", Status: "down"}}, Watchdog: pcp.Watchdog{Failover: true}}
 	s.Change = &pcp.Change{At: became, From: "h2", To: "h1", Kind: "switchover", By: "anna"}
 	for status, want := range map[string]string{
-		"down": "NO PRIMARY: h1 is down since " + when(up, testView.now),
-		"up":   "primary h1 since " + when(became, testView.now) + " (switchover by anna)",
+		"down": "NO PRIMARY: h1 is down since " + shortTime(up, testView.now),
+		"up":   "primary h1 since " + shortTime(became, testView.now) + "\nLast change of primary: switchover by anna",
 	} {
 		if s.Nodes[0].Status = status; headline(s, testView) != want {
 			t.Errorf("%q, want %q", headline(s, testView), want)
@@ -201,17 +203,18 @@ func TestBrief(t *testing.T) {
 	}
 }
 
-// TestStatusNamesWhatATakeoverWaitsFor: a host that takes a disk over has its time, and then what keeps it from that is for a person.
+// TestStatusNamesWhatATakeoverWaitsFor checks that an error on a host that takes over a DRBD disk becomes a
+// problem only after operationGrace.
 func TestStatusNamesWhatATakeoverWaitsFor(t *testing.T) {
 	for _, c := range []struct {
 		status string
 		since  time.Duration
 		want   bool
-	}{{"waiting", time.Second, false}, {"waiting", 2 * operationFor, true}, {"up", time.Second, true}} {
+	}{{"waiting", time.Second, false}, {"waiting", 2 * operationGrace, true}, {"up", time.Second, true}} {
 		s := clusterStatus{Watchdog: pcp.Watchdog{Operation: &pcp.Operation{Kind: "failover", From: "h1", To: "h2", Since: time.Now().Add(-c.since)}}}
 		health := []pcp.Health{{Name: "h2", Status: c.status, Agent: &pcp.Agent{Trouble: "to use its disk run here: drbdadm"}}}
-		all, _ := troubles(s, health)
-		if got := slices.ContainsFunc(all, func(p trouble) bool { return p.Node == "h2" }); got != c.want {
+		all, _ := findProblems(s, health)
+		if got := slices.ContainsFunc(all, func(p statusProblem) bool { return p.Node == "h2" }); got != c.want {
 			t.Errorf("%s after %v: named %t, want %t: %+v", c.status, c.since, got, c.want, all)
 		}
 	}

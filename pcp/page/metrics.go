@@ -9,19 +9,19 @@ import (
 	"github.com/pgproxy/pgproxy/pcp/console"
 )
 
-// scrapeTimeout bounds the questions to the leader during a scrape.
+// scrapeTimeout limits how long a Prometheus scrape waits for the leader.
 const scrapeTimeout = 2 * time.Second
 
 var (
 	problemMetric = prometheus.NewDesc("pgproxy_problem",
-		"1 for each thing that is wrong, as pgproxy status has it, by its kind and the server or member that has it; 0 for a note, which needs nobody.",
+		"1 for each problem that pgproxy status reports, and 0 for each note, which needs no action. Labeled by kind and by the affected server or member.",
 		[]string{"kind", "backend", "member"}, nil)
 	writesMetric = prometheus.NewDesc("pgproxy_writes_available",
-		"1 while clients can write, 0 during an outage or a pause, and on a member that cannot write itself.", nil, nil)
+		"1 if clients can write. 0 during an outage or a pause, or if writes through this member fail.", nil, nil)
 )
 
-// Collector returns the metrics that show what pgproxy status shows. A scrape asks the leader, as that command does, so the
-// collector must not be registered with Deps.Metrics, which the page reads every second.
+// Collector returns the metrics that mirror pgproxy status. Each scrape queries the leader, so the collector
+// must not be registered with Deps.Metrics, which the page reads every second.
 func (p *Page) Collector() prometheus.Collector { return statusCollector{p} }
 
 type statusCollector struct{ page *Page }
@@ -39,12 +39,13 @@ func (c statusCollector) Collect(all chan<- prometheus.Metric) {
 
 	type series struct{ kind, backend, member string }
 	problems, now := make(map[series]bool), time.Now()
-	for _, p := range operator.Cluster.State().Standing() { // a member without a majority still shows what it last knew
+	// A member without a majority still exports its last known problems.
+	for _, p := range operator.Cluster.State().Standing() {
 		problems[series{p.Kind.String(), p.Backend, p.Member}] = !p.Note(now)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), scrapeTimeout)
 	defer cancel()
-	if status, err := console.ReadStatus(ctx, c.page.everybody); err == nil {
+	if status, err := console.ReadStatus(ctx, c.page.publicClient); err == nil {
 		for _, p := range status.Kinds() {
 			problems[series{p.Kind, p.Node, p.Member}] = !p.Note
 		}

@@ -7,11 +7,11 @@ import (
 	"strings"
 )
 
-// maxLength bounds the length of a request, as in pgpool-II.
+// maxLength is the maximum length of a request, as in pgpool-II.
 const maxLength = 259
 
-// done begins the last message of every answer that is no error.
-const done = "CommandComplete"
+// commandComplete is the first field of the last message of a successful response.
+const commandComplete = "CommandComplete"
 
 // readMessage reads one request.
 func readMessage(r io.Reader) (kind byte, payload string, err error) {
@@ -21,7 +21,7 @@ func readMessage(r io.Reader) (kind byte, payload string, err error) {
 	}
 	length := binary.BigEndian.Uint32(head[1:])
 	if length < 4 || length > maxLength {
-		return 0, "", fmt.Errorf("message of %d bytes, want 4 to %d", length, maxLength)
+		return 0, "", fmt.Errorf("invalid message length %d: must be 4 to %d", length, maxLength)
 	}
 	data := make([]byte, length-4)
 	if _, err := io.ReadFull(r, data); err != nil {
@@ -30,7 +30,7 @@ func readMessage(r io.Reader) (kind byte, payload string, err error) {
 	return head[0], string(data), nil
 }
 
-// message makes one of strings.
+// message encodes a message whose payload is the given fields, each terminated by a zero byte.
 func message(kind byte, fields ...string) []byte {
 	var b strings.Builder
 	for _, f := range fields {

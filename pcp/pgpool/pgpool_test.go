@@ -25,7 +25,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// start serves a cluster of h1, the primary, and h2 on a port, which it returns. alice has the password secret.
+// start serves a cluster with the primary h1 and the standby h2, and returns the listener's address. The user
+// alice has the password "secret".
 func start(t *testing.T, version pcp.PgpoolVersion) (address string, log *clustertest.Log) {
 	t.Helper()
 	log = clustertest.NewLog(cluster.State{Format: cluster.Format})
@@ -90,7 +91,7 @@ func dial(t *testing.T, address string) client {
 	return client{t, conn}
 }
 
-// ask sends a message and returns the type and the payload of the next one from the server.
+// ask sends a message and returns the type and payload of the server's next message.
 func (c client) ask(sent []byte) (kind byte, payload string) {
 	c.Helper()
 	if _, err := c.Write(sent); err != nil {
@@ -122,20 +123,20 @@ func TestOperatorOrders(t *testing.T) {
 		name       string
 		sent       []byte
 		kind       byte
-		payload    string // or its beginning
+		payload    string // expected payload, or its prefix
 		afterwards cluster.Status
 	}{
 		{"count", rawMessage('L', ""), 'l', "CommandComplete\x002\x00", cluster.StatusUp},
 		{"detach", message('D', "1"), 'd', "CommandComplete\x00", cluster.StatusDetached},
-		{"detach again", message('D', "1"), 'E', "SERROR\x00CXX000\x00Mpgproxy: h2 is detached already\x00\x00", cluster.StatusDetached},
+		{"detach again", message('D', "1"), 'E', "SERROR\x00CXX000\x00Mpgproxy: h2 is already detached\x00\x00", cluster.StatusDetached},
 		{"attach", message('C', "1"), 'c', "CommandComplete\x00", cluster.StatusWaiting},
 		{"detach the primary", message('d', "0"), 'E', "SERROR\x00CXX000\x00Mpgproxy: h1 is the primary\x00\x00", cluster.StatusWaiting},
-		{"promote", rawMessage('J', "1 \x00s"), 'E', "SERROR\x00CXX000\x00Mpgproxy: pgproxy promotes only with", cluster.StatusWaiting},
-		{"no such node", message('D', "2"), 'E', "SERROR\x00CXX000\x00Mpgproxy: no node \"2\"; there are 0 to 1", cluster.StatusWaiting},
-		{"no number", message('D', "-1"), 'E', "SERROR\x00CXX000\x00Mpgproxy: no node", cluster.StatusWaiting},
-		{"nothing", rawMessage('D', ""), 'E', "SERROR\x00CXX000\x00Mpgproxy: no node", cluster.StatusWaiting},
+		{"promote", rawMessage('J', "1 \x00s"), 'E', "SERROR\x00CXX000\x00Mpgproxy: promote requires", cluster.StatusWaiting},
+		{"no such node", message('D', "2"), 'E', "SERROR\x00CXX000\x00Mpgproxy: unknown node \"2\"; valid node IDs are 0 to 1", cluster.StatusWaiting},
+		{"no number", message('D', "-1"), 'E', "SERROR\x00CXX000\x00Mpgproxy: unknown node", cluster.StatusWaiting},
+		{"nothing", rawMessage('D', ""), 'E', "SERROR\x00CXX000\x00Mpgproxy: unknown node", cluster.StatusWaiting},
 		{"unknown type", rawMessage('?', "x"), 'E', "SERROR\x00CXX000\x00Mpgproxy: unknown request '?'", cluster.StatusWaiting},
-		{"no cache", rawMessage('G', ""), 'E', "SERROR\x00CXX000\x00Mpgproxy: there is no cache", cluster.StatusWaiting},
+		{"no cache", rawMessage('G', ""), 'E', "SERROR\x00CXX000\x00Mpgproxy: there is no query cache", cluster.StatusWaiting},
 	} {
 		kind, payload := c.ask(test.sent)
 		if kind != test.kind || !strings.HasPrefix(payload, test.payload) {
@@ -151,7 +152,8 @@ func TestOperatorOrders(t *testing.T) {
 	}
 }
 
-// TestNodeInfoHasTheFormOfTheVersion: since 4.4 a field before the delay says what that is in.
+// TestNodeInfoHasTheFormOfTheVersion checks that from version 4.4 on, the replication delay is preceded by a
+// field with its unit.
 func TestNodeInfoHasTheFormOfTheVersion(t *testing.T) {
 	for version, delay := range map[pcp.PgpoolVersion]string{pcp.Pgpool43: "0", pcp.Pgpool44: "0 0"} {
 		address, log := start(t, version)
@@ -202,7 +204,7 @@ func TestStrangersAreRefused(t *testing.T) {
 	}
 }
 
-// pipeListener accepts one end of a pipe, then nothing until it is closed.
+// pipeListener accepts one end of a pipe and then blocks until it is closed.
 type pipeListener struct {
 	conns  chan net.Conn
 	closed context.Context
@@ -225,7 +227,8 @@ func (l pipeListener) Close() error {
 
 func (l pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
 
-// TestSilentClientIsLeft: a client that sends nothing, or half a message, has its connection closed in time.
+// TestSilentClientIsLeft checks that a client that sends nothing, or half a message, is disconnected after
+// the timeout.
 func TestSilentClientIsLeft(t *testing.T) {
 	for _, sent := range []string{"", "M\x00\x00"} {
 		synctest.Test(t, func(t *testing.T) {
@@ -257,12 +260,12 @@ func TestParseUsers(t *testing.T) {
 	sum := md5Hex("secret")
 	for _, test := range []struct{ content, err string }{
 		{"# a comment\n\nalice:" + sum + "\r\nbob:" + strings.ToUpper(sum), ""},
-		{"", "it names no user"},
-		{"alice\n", "line 1 is not name:md5, as pg_md5 prints it"},
-		{"\nalice:secret", "line 2 is not name:md5, as pg_md5 prints it"},
-		{":" + sum, "line 1 is not name:md5, as pg_md5 prints it"},
-		{"alice:" + sum + "00", "line 1 is not name:md5, as pg_md5 prints it"},
-		{"alice:" + sum + "\nalice:" + sum, "line 2: alice is there already"},
+		{"", "the file contains no users"},
+		{"alice\n", "line 1: want name:md5, with the hash from pg_md5"},
+		{"\nalice:secret", "line 2: want name:md5, with the hash from pg_md5"},
+		{":" + sum, "line 1: want name:md5, with the hash from pg_md5"},
+		{"alice:" + sum + "00", "line 1: want name:md5, with the hash from pg_md5"},
+		{"alice:" + sum + "\nalice:" + sum, "line 2: duplicate user alice"},
 	} {
 		users, err := parseUsers(strings.NewReader(test.content))
 		if test.err == "" && (err != nil || len(users) != 2 || users["bob"] != sum) || test.err != "" && (err == nil || err.Error() != test.err) {
@@ -300,7 +303,7 @@ func TestOperatorsAreLimited(t *testing.T) {
 	if _, err := first.Write(rawMessage('X', "")); err != nil {
 		t.Fatal(err)
 	}
-	_, _ = io.ReadAll(first) // until the server has closed it
+	_, _ = io.ReadAll(first) // read until the server closes the connection
 	if kind, text := dial(t, address).login("alice", "secret"); kind != 'r' {
 		t.Errorf("login after another one has ended: %q", text)
 	}

@@ -18,30 +18,30 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// Bounds of what a client may take.
+// These constants limit the resources that a client can use.
 const (
-	maxConnections = 64              // of strangers
-	maxOperators   = 256             // connections that have logged in
-	loginTimeout   = 5 * time.Second // until it has logged in
-	idleTimeout    = 2 * time.Minute // between its requests
+	maxConnections = 64              // unauthenticated connections
+	maxOperators   = 256             // authenticated connections
+	loginTimeout   = 5 * time.Second // time allowed for the login
+	idleTimeout    = 2 * time.Minute // time allowed between two requests
 	writeTimeout   = 10 * time.Second
 )
 
-// reopenPause is between two attempts to open the listener, without which pgproxy goes on.
-const reopenPause = 5 * time.Second
+// reopenDelay is the delay between attempts to open the listener. pgproxy keeps running without it.
+const reopenDelay = 5 * time.Second
 
-// Deps is whom the server asks.
+// Deps connects the server to the rest of the member.
 type Deps struct {
-	Member string // name of this one
-	Port   string // where it listens for PostgreSQL's clients; "" nowhere
-	// Operator returns a client of this member for an operator of that name.
+	Member string // name of this member
+	Port   string // TCP port for PostgreSQL clients; empty if there is none
+	// Operator returns a client of this member's operator API that acts under the given name.
 	Operator func(name string) *pcp.Client
 	Logger   *slog.Logger
-	// Refused is called for each login that fails for its password. It may be nil.
+	// Refused is called for each failed password check. It may be nil.
 	Refused func()
 }
 
-// Server answers pgpool-II's programs.
+// Server serves pgpool-II's pcp_* tools.
 type Server struct {
 	cfg     pcp.PgpoolConfig
 	deps    Deps
@@ -50,19 +50,19 @@ type Server struct {
 	guesses halfopen.Guesses
 }
 
-// New makes a server. It opens nothing.
+// New returns a server. It does not open the listener.
 func New(cfg pcp.PgpoolConfig, deps Deps) *Server {
 	return &Server{cfg: cfg, deps: deps, log: deps.Logger.With("part", "pgpool")}
 }
 
-// Run serves until ctx ends.
+// Run serves clients until ctx is canceled.
 func (s *Server) Run(ctx context.Context) error {
 	last := ""
 	for {
 		l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", strings.Replace(s.cfg.Listen, "*:", ":", 1))
 		if err == nil {
 			last = ""
-			s.log.Info("interface for pgpool-II's programs is open", "address", l.Addr().String())
+			s.log.Info("listening for pgpool-II's pcp_* tools", "address", l.Addr().String())
 			err = s.serve(ctx, l)
 		}
 		if ctx.Err() != nil {
@@ -70,16 +70,16 @@ func (s *Server) Run(ctx context.Context) error {
 		}
 		if err.Error() != last {
 			last = err.Error()
-			s.log.Error("interface for pgpool-II's programs is not open, trying again", "error", err)
+			s.log.Error("listener for pgpool-II's pcp_* tools failed, retrying", "error", err)
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(reopenPause):
+		case <-time.After(reopenDelay):
 		}
 	}
 }
 
-// serve answers on a listener until that fails or ctx ends, and closes it.
+// serve accepts connections until l fails or ctx is canceled, and then closes l.
 func (s *Server) serve(ctx context.Context, l net.Listener) error {
 	var connections sync.WaitGroup
 	defer connections.Wait()
@@ -96,19 +96,19 @@ func (s *Server) serve(ctx context.Context, l net.Listener) error {
 		connections.Go(func() {
 			defer conn.Close()
 			defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-			s.answer(ctx, conn.(*halfopen.Conn))
+			s.serveConn(ctx, conn.(*halfopen.Conn))
 		})
 	}
 }
 
-// answer lets a client in and answers until it leaves.
-func (s *Server) answer(ctx context.Context, conn *halfopen.Conn) {
+// serveConn authenticates a client and handles its requests until it disconnects.
+func (s *Server) serveConn(ctx context.Context, conn *halfopen.Conn) {
 	name, err := s.login(ctx, conn)
 	if err != nil {
 		if !errors.Is(err, io.EOF) && s.refused.Count("") > 0 {
-			s.log.Warn("operator refused", "peer", conn.RemoteAddr().String(), "error", err)
+			s.log.Warn("operator connection rejected", "peer", conn.RemoteAddr().String(), "error", err)
 		}
-		_ = write(conn, pcp.PgpoolError("FATAL", err.Error())) // it may have left
+		_ = write(conn, pcp.PgpoolError("FATAL", err.Error())) // the client may already have disconnected
 		return
 	}
 	o := operator{Deps: s.deps, client: s.deps.Operator(name), version: s.cfg.Version}
@@ -118,7 +118,7 @@ func (s *Server) answer(ctx context.Context, conn *halfopen.Conn) {
 		if err != nil || kind == 'X' {
 			return
 		}
-		answer, err := o.answer(ctx, kind, payload)
+		answer, err := o.handle(ctx, kind, payload)
 		if err != nil {
 			answer = pcp.PgpoolError("ERROR", err.Error())
 		}
@@ -128,10 +128,10 @@ func (s *Server) answer(ctx context.Context, conn *halfopen.Conn) {
 	}
 }
 
-// login returns who the client has proved to be.
+// login authenticates the client and returns its user name.
 func (s *Server) login(ctx context.Context, conn *halfopen.Conn) (name string, err error) {
 	salt := make([]byte, 4)
-	_, _ = rand.Read(salt) // it never fails
+	_, _ = rand.Read(salt) // crypto/rand.Read never returns an error
 	if _, err := expect(conn, 'M'); err != nil {
 		return "", err
 	}
@@ -147,11 +147,11 @@ func (s *Server) login(ctx context.Context, conn *halfopen.Conn) (name string, e
 	right, err := s.guesses.Try(ctx, halfopen.AddrOf(conn.RemoteAddr()), func() bool {
 		var users Users
 		users, unreadable = ReadUsers(s.cfg.UsersFile)
-		return len(fields) == 3 && users.admit(fields[0], string(salt), fields[1])
+		return len(fields) == 3 && users.verify(fields[0], string(salt), fields[1])
 	})
 	if unreadable != nil {
-		s.log.Error("nobody can log in", "error", unreadable)
-		return "", errors.New("pcp.pgpool.users_file cannot be read: the log says why")
+		s.log.Error("cannot read pcp.pgpool.users_file, so all logins of the pcp_* tools fail", "error", unreadable)
+		return "", errors.New("cannot read pcp.pgpool.users_file; see the pgproxy log")
 	}
 	if !right {
 		if s.deps.Refused != nil {
@@ -166,11 +166,11 @@ func (s *Server) login(ctx context.Context, conn *halfopen.Conn) (name string, e
 	return fields[0], err
 }
 
-// expect reads a message of that type.
+// expect reads one message and returns an error if its type is not want.
 func expect(r io.Reader, want byte) (payload string, err error) {
 	kind, payload, err := readMessage(r)
 	if err == nil && kind != want {
-		return "", fmt.Errorf("message of type %q before the login", kind)
+		return "", fmt.Errorf("unexpected message of type %q before the login", kind)
 	}
 	return payload, err
 }

@@ -3,7 +3,7 @@ package pgpool
 import (
 	"bufio"
 	"bytes"
-	"crypto/md5" //nolint:gosec // the protocol has no other
+	"crypto/md5" //nolint:gosec // the PCP protocol requires MD5
 	"crypto/subtle"
 	"encoding/hex"
 	"errors"
@@ -18,10 +18,10 @@ import (
 // maxUsersFile is the size limit of a pcp.conf, in bytes. It is read at each login.
 const maxUsersFile = 1 << 20
 
-// Users are the operators: the md5 sum of the password, in hexadecimal, by name.
+// Users maps each user name to the hexadecimal MD5 hash of its password.
 type Users map[string]string
 
-// ReadUsers reads a pcp.conf, which only its owner may read.
+// ReadUsers reads a file in the format of pcp.conf. The file must have the permissions of a secret file.
 func ReadUsers(path string) (Users, error) {
 	f, err := secretfile.Open(path)
 	if err != nil {
@@ -50,10 +50,10 @@ func parseUsers(r io.Reader) (Users, error) {
 		name, sum, _ := strings.Cut(line, ":")
 		sum = strings.ToLower(sum)
 		if data, err := hex.DecodeString(sum); name == "" || err != nil || len(data) != md5.Size {
-			return nil, fmt.Errorf("line %d is not name:md5, as pg_md5 prints it", number)
+			return nil, fmt.Errorf("line %d: want name:md5, with the hash from pg_md5", number)
 		}
 		if _, twice := users[name]; twice {
-			return nil, fmt.Errorf("line %d: %s is there already", number, name)
+			return nil, fmt.Errorf("line %d: duplicate user %s", number, name)
 		}
 		users[name] = sum
 	}
@@ -61,19 +61,19 @@ func parseUsers(r io.Reader) (Users, error) {
 		return nil, fmt.Errorf("read: %w", err)
 	}
 	if len(users) == 0 {
-		return nil, errors.New("it names no user")
+		return nil, errors.New("the file contains no users")
 	}
 	return users, nil
 }
 
-// admit reports whether the digest proves the password of that user.
-func (u Users) admit(name, salt, digest string) bool {
+// verify reports whether digest is the correct response to salt for the named user.
+func (u Users) verify(name, salt, digest string) bool {
 	sum, known := u[name]
 	want := md5Hex(md5Hex(sum+name) + salt)
 	return subtle.ConstantTimeCompare([]byte(want), []byte(digest)) == 1 && known
 }
 
 func md5Hex(s string) string {
-	sum := md5.Sum([]byte(s)) //nolint:gosec // as above
+	sum := md5.Sum([]byte(s)) //nolint:gosec // the PCP protocol requires MD5
 	return hex.EncodeToString(sum[:])
 }

@@ -15,15 +15,15 @@ import (
 )
 
 const (
-	// demoPace is the time between two rows of the writer.
-	demoPace = 50 * time.Millisecond
-	// demoGap is how long a write may take before it is worth a line.
-	demoGap = 300 * time.Millisecond
-	// demoLook is the time between two looks at who is who.
-	demoLook = 200 * time.Millisecond
+	// demoWriteInterval is the time between two test writes.
+	demoWriteInterval = 50 * time.Millisecond
+	// demoGapThreshold is the time between two acknowledged writes above which the gap is reported.
+	demoGapThreshold = 300 * time.Millisecond
+	// demoPollInterval is how often the hosts are checked for changes of role.
+	demoPollInterval = 200 * time.Millisecond
 )
 
-// welcome tells how to connect and what to try.
+// welcome prints the hosts, how to connect, and commands to try.
 func (d *demo) welcome(ctx context.Context) error {
 	if err := demoStatus(ctx, d.cluster, nil, d.Stdout); err != nil {
 		return err
@@ -31,16 +31,16 @@ func (d *demo) welcome(ctx context.Context) error {
 	c := d.cluster
 	_, err := fmt.Fprintf(d.Stdout, `
 connect    PGPASSWORD=%[1]s psql -h %[2]s -p %[3]d -U %[4]s %[5]s
-           (from a host of its own: ip netns exec %[6]s env PGPASSWORD=... psql ...)
-ask        export PATH=%[9]s:$PATH PGPROXY_SOCKET=%[7]s
+           (from a separate client host: ip netns exec %[6]s env PGPASSWORD=... psql ...)
+query      export PATH=%[9]s:$PATH PGPROXY_SOCKET=%[7]s
            pgproxy status | sessions | history
-look       http://%[2]s:9719/ in a browser: the status page, which follows the cluster
-           pgproxy demo status, and the log of each pgproxy: tail -f %[8]s/h*/pgproxy.log
-break      from another terminal: pgproxy demo kill-primary | freeze-primary | kill-leader |
+inspect    open the live status page at http://%[2]s:9719/
+           run pgproxy demo status, or read the logs: tail -f %[8]s/h*/pgproxy.log
+break      in another terminal: pgproxy demo kill-primary | freeze-primary | kill-leader |
            freeze-leader | thaw HOST | cut HOST | heal HOST | wipe HOST | recover HOST | promote HOST
-watch      here: a row is written through the address each 50 ms, from now on
+watch      the demo writes a row through the virtual IP every 50 ms and reports gaps below
 
-Ctrl-C takes everything down.
+Press Ctrl-C to stop the demo and remove its files.
 
 `, c.Password(pgserver.AppUser), c.VIP, rig.ProxyPort, pgserver.AppUser, pgserver.AppDatabase, c.Client.Namespace(),
 		c.Hosts[0].PCPSocket(), c.Dir(), d.bin)
@@ -50,14 +50,14 @@ Ctrl-C takes everything down.
 	return nil
 }
 
-// demoStatus shows each host. What is frozen or cut off says nothing, and is shown so.
+// demoStatus prints a table with the state of each host.
 func demoStatus(ctx context.Context, c *rig.Cluster, _ *rig.Host, out io.Writer) error {
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "HOST\tADDRESS\tPOSTGRESQL\tPGPROXY\tVIRTUAL ADDRESS\tLINK")
+	fmt.Fprintln(t, "HOST\tADDRESS\tPOSTGRESQL\tPGPROXY\tVIRTUAL IP\tLINK")
 	for _, h := range c.Hosts {
-		s := demoLookAt(ctx, c, h)
+		s := inspectHost(ctx, c, h)
 		holds, link := "-", "cut"
-		if s.holds {
+		if s.holdsVIP {
 			holds = c.VIP
 		}
 		if linked, err := h.Net.Linked(); err != nil {
@@ -73,17 +73,17 @@ func demoStatus(ctx context.Context, c *rig.Cluster, _ *rig.Host, out io.Writer)
 	return nil
 }
 
-// demoHost is what a host looks like.
-type demoHost struct {
-	server string // primary, standby, frozen, gone, silent
-	member string // leads, follows, frozen, gone
-	holds  bool
+// hostStatus is the observed state of one host.
+type hostStatus struct {
+	server   string // state of PostgreSQL, such as "primary", "standby" or "frozen"
+	member   string // state of pgproxy, such as leader, follower or frozen
+	holdsVIP bool
 }
 
-func demoLookAt(ctx context.Context, c *rig.Cluster, h *rig.Host) demoHost {
-	ctx, cancel := context.WithTimeout(ctx, demoAskTimeout)
+func inspectHost(ctx context.Context, c *rig.Cluster, h *rig.Host) hostStatus {
+	ctx, cancel := context.WithTimeout(ctx, demoRequestTimeout)
 	defer cancel()
-	s := demoHost{server: "silent", member: "follows"}
+	s := hostStatus{server: "silent", member: "follows"}
 	switch {
 	case !h.ServerRuns():
 		s.server = "gone"
@@ -91,7 +91,7 @@ func demoLookAt(ctx context.Context, c *rig.Cluster, h *rig.Host) demoHost {
 		s.server = "frozen"
 	default:
 		switch standby, err := h.Query(ctx, "SELECT pg_is_in_recovery()"); {
-		case err != nil: // it starts or stops
+		case err != nil: // the server is probably starting or stopping
 		case standby == "t":
 			s.server = "standby"
 		default:
@@ -108,11 +108,11 @@ func demoLookAt(ctx context.Context, c *rig.Cluster, h *rig.Host) demoHost {
 			s.member = "leads"
 		}
 	}
-	s.holds, _ = h.Holds() // a host that is being taken down holds nothing
+	s.holdsVIP, _ = h.Holds() // an error, as during teardown, counts as not holding the virtual IP
 	return s
 }
 
-// demoPrinter writes lines with the time before them.
+// demoPrinter prints timestamped lines. It is safe for concurrent use.
 type demoPrinter struct {
 	out io.Writer
 	mu  sync.Mutex
@@ -124,7 +124,7 @@ func (p *demoPrinter) print(format string, args ...any) {
 	fmt.Fprintf(p.out, "%s  %s\n", time.Now().Format("15:04:05.000"), fmt.Sprintf(format, args...))
 }
 
-// demoWatch writes rows through the address and tells what happens, until ctx ends.
+// demoWatch writes rows through the virtual IP and prints write gaps and host changes until ctx is canceled.
 func demoWatch(ctx context.Context, c *rig.Cluster, _ *rig.Host, out io.Writer) error {
 	p := &demoPrinter{out: out}
 	var both sync.WaitGroup
@@ -134,14 +134,14 @@ func demoWatch(ctx context.Context, c *rig.Cluster, _ *rig.Host, out io.Writer) 
 	return nil
 }
 
-// demoWatchHosts tells each change of who is who.
+// demoWatchHosts prints a line whenever the state of a host changes.
 func demoWatchHosts(ctx context.Context, c *rig.Cluster, p *demoPrinter) {
-	before := map[string]demoHost{}
-	tick := time.NewTicker(demoLook)
+	before := map[string]hostStatus{}
+	tick := time.NewTicker(demoPollInterval)
 	defer tick.Stop()
 	for {
 		for _, h := range c.Hosts {
-			s := demoLookAt(ctx, c, h)
+			s := inspectHost(ctx, c, h)
 			if ctx.Err() != nil {
 				return
 			}
@@ -151,15 +151,15 @@ func demoWatchHosts(ctx context.Context, c *rig.Cluster, p *demoPrinter) {
 				continue
 			}
 			if s.server != old.server {
-				p.print("%s: PostgreSQL was %s, is %s", h.Name, old.server, s.server)
+				p.print("%s: PostgreSQL changed from %s to %s", h.Name, old.server, s.server)
 			}
 			if s.member != old.member {
 				p.print("%s: pgproxy %s", h.Name, s.member)
 			}
-			if s.holds != old.holds && s.holds {
-				p.print("%s: has %s", h.Name, c.VIP)
-			} else if s.holds != old.holds {
-				p.print("%s: has %s no more", h.Name, c.VIP)
+			if s.holdsVIP != old.holdsVIP && s.holdsVIP {
+				p.print("%s: acquired the virtual IP %s", h.Name, c.VIP)
+			} else if s.holdsVIP != old.holdsVIP {
+				p.print("%s: released the virtual IP %s", h.Name, c.VIP)
 			}
 		}
 		select {
@@ -170,11 +170,11 @@ func demoWatchHosts(ctx context.Context, c *rig.Cluster, p *demoPrinter) {
 	}
 }
 
-// demoWrite writes a row each demoPace, on one connection as long as that lasts.
+// demoWrite inserts a row every demoWriteInterval. It reconnects only if the connection is lost.
 func demoWrite(ctx context.Context, c *rig.Cluster, p *demoPrinter) {
 	var conn *pgx.Conn
 	defer func() { demoClose(conn) }()
-	tick := time.NewTicker(demoPace)
+	tick := time.NewTicker(demoWriteInterval)
 	defer tick.Stop()
 	var last time.Time
 	var server string
@@ -200,8 +200,8 @@ func demoWrite(ctx context.Context, c *rig.Cluster, p *demoPrinter) {
 			}
 			continue
 		}
-		if gap := time.Since(last); !last.IsZero() && (gap > demoGap || by != server) {
-			p.print("writer: no row was acknowledged for %.2f s; now %s answers", gap.Seconds(), by)
+		if gap := time.Since(last); !last.IsZero() && (gap > demoGapThreshold || by != server) {
+			p.print("writer: no row was acknowledged for %.2f s; writes now go to %s", gap.Seconds(), by)
 		}
 		last, server = time.Now(), by
 	}
@@ -217,17 +217,17 @@ func demoConnect(ctx context.Context, c *rig.Cluster) (*pgx.Conn, error) {
 	_, err = conn.Exec(asking, "CREATE TABLE IF NOT EXISTS demo (id bigserial PRIMARY KEY, at timestamptz DEFAULT clock_timestamp())")
 	if err != nil {
 		demoClose(conn)
-		return nil, fmt.Errorf("make table: %w", err)
+		return nil, fmt.Errorf("create table: %w", err)
 	}
 	return conn, nil
 }
 
-// demoClose ends a session without waiting for who does not answer.
+// demoClose closes conn, waiting at most one second for a peer that does not respond.
 func demoClose(conn *pgx.Conn) {
 	if conn == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	_ = conn.Close(ctx) // its rows have been answered
+	_ = conn.Close(ctx) // no write is pending, so an error does not matter
 }

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestClientsOfAllMembers: an operator need not know through whom his clients come.
+// TestClientsOfAllMembers checks that any member can list and terminate the sessions of the other members.
 func TestClientsOfAllMembers(t *testing.T) {
 	f := newFixture(t)
 	f.start()
@@ -25,13 +25,13 @@ func TestClientsOfAllMembers(t *testing.T) {
 	if _, ok := errors.AsType[*Partial](err); !ok || len(pools) != 2 || pools[0].Member != "h1" || pools[1].Member != "h2" {
 		t.Errorf("%+v, %v", pools, err)
 	}
-	for _, member := range []string{"h2", ""} { // a script may have the ID alone
-		if done, err := c.Kill(t.Context(), member, 8); err != nil || done != "session h2/8 of bob@app from  is ended" {
+	for _, member := range []string{"h2", ""} { // a script may pass the ID without the member
+		if done, err := c.Kill(t.Context(), member, 8); err != nil || done != "session h2/8 of bob@app from  was terminated" {
 			t.Errorf("kill %q: %q, %v", member, done, err)
 		}
 	}
 	for member, want := range map[string]string{
-		"h2": "no session 9", "": "no session 9; sessions shows those that are there", "h3": "no route to host", "h9": `no member "h9" has clients; there are h2, h3`,
+		"h2": "session 9", "": "session 9 not found; see pgproxy sessions", "h3": "no route to host", "h9": `"h9" is not a member that serves clients; the other members are h2, h3`,
 	} {
 		if _, err := c.Kill(t.Context(), member, 9); err == nil || err.Error() != want {
 			t.Errorf("kill %s/9: %v, want %q", member, err, want)
@@ -39,17 +39,17 @@ func TestClientsOfAllMembers(t *testing.T) {
 	}
 }
 
-// TestClientsInAMixedCluster: a member of the first release is asked nothing, and one that is
-// asked tells of itself.
+// TestClientsInAMixedCluster checks that no request is forwarded to a member of the first release, and that
+// such a member returns only its own sessions.
 func TestClientsInAMixedCluster(t *testing.T) {
 	f := newFixture(t)
 	f.mu.earlier = "h2"
 	f.start()
 	_, err := f.client().Sessions(t.Context())
-	if partial, ok := errors.AsType[*Partial](err); !ok || partial.Absent["h2"] != errEarlier.Error() {
+	if partial, ok := errors.AsType[*Partial](err); !ok || partial.Absent["h2"] != errOldRelease.Error() {
 		t.Errorf("%v", err)
 	}
-	if partial := partialOf(nil); partial == nil || !partial.Alone {
+	if partial := parsePartial(nil); partial == nil || !partial.Alone {
 		t.Errorf("%+v: an answer without the header is of an earlier release", partial)
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// await waits until the State is as wanted.
+// await waits until the cluster state satisfies is, and returns that state.
 func (f *fixture) await(is func(*cluster.State) bool) *cluster.State {
 	f.Helper()
 	late := time.After(time.Minute)
@@ -28,14 +28,14 @@ func (f *fixture) await(is func(*cluster.State) bool) *cluster.State {
 	}
 }
 
-// outcome is how an order ended.
+// outcome is the result of a command.
 type outcome struct {
 	sentence string
 	err      error
 	items    []string
 }
 
-// inBackground gives a long order and returns the channel of its end.
+// inBackground starts a streaming command and returns a channel that receives its result.
 func inBackground[T any](ctx context.Context, give func(context.Context, func(T) error) (string, error), show func(T) string, seen chan<- string) <-chan outcome {
 	ended := make(chan outcome, 1)
 	go func() {
@@ -79,17 +79,17 @@ func TestPromote(t *testing.T) {
 		{
 			"done",
 			[]cluster.Command{to(cluster.PhaseDrain), to(cluster.PhaseBarrier), to(cluster.PhaseStop), promoteH2, adopt("h2", 4), {Kind: cluster.KindSetRole, Backend: "h1", Role: cluster.RoleStandby}},
-			"h2 is the primary on timeline 4; writes waited 0.0s; h1 follows", "",
+			"h2 is the primary on timeline 4; writes waited 0.0s; h1 is streaming from it", "",
 		},
 		{
 			"the old primary is started again",
 			[]cluster.Command{to(cluster.PhaseDrain), to(cluster.PhaseBarrier), to(cluster.PhaseStop), restart, adopt("h1", 3)},
-			"", "the switchover to h2 has failed, h1 is the primary: switchover: restart: h2 has not received the shutdown checkpoint",
+			"", "the switchover to h2 failed, and h1 is the primary: switchover: restart: h2 has not received the shutdown checkpoint",
 		},
 		{
 			"given up",
 			[]cluster.Command{giveUp},
-			"", "the switchover to h2 has failed: switchover given up: statements still run on h1",
+			"", "the switchover to h2 failed: switchover given up: statements still run on h1",
 		},
 		{
 			"abandoned",
@@ -98,14 +98,14 @@ func TestPromote(t *testing.T) {
 				{Kind: cluster.KindAdvance, Phase: cluster.PhasePromote, Backend: "h3"},
 				adopt("h3", 4),
 			},
-			"", "the switchover to h2 has failed, h3 is the primary: its promotion was given up: not promoted within 30s",
+			"", "the switchover to h2 failed, and h3 is the primary: its promotion was given up: not promoted within 30s",
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			f := newFixture(t)
 			f.deps.Observations = func() map[string]cluster.Observation {
 				seen := testObservations()
-				if o, s := seen["h1"], f.log.State(); s.Primary == "h2" { // it has come back
+				if o, s := seen["h1"], f.log.State(); s.Primary == "h2" { // the old primary has rejoined as a standby
 					o.Role, o.Timeline, o.Streaming = cluster.RoleStandby, s.Timeline, true
 					seen["h1"] = o
 				}
@@ -121,8 +121,8 @@ func TestPromote(t *testing.T) {
 			if got.sentence != tt.want || (got.err == nil) != (tt.err == "") || got.err != nil && got.err.Error() != tt.err {
 				t.Errorf("%q, %v; want %q, %s", got.sentence, got.err, tt.want, tt.err)
 			}
-			if len(got.items) < 3 || got.items[0] != "ends unless it is done in time: h2/8 bob@app" ||
-				got.items[1] != "h2 ends the sessions that its replay waits for: 31 anna@app psql since 2026-03-01 11:58:00 UTC" ||
+			if len(got.items) < 3 || got.items[0] != "these transactions will be aborted unless they finish in time: h2/8 bob@app" ||
+				got.items[1] != "h2 these sessions block WAL replay and will be terminated: 31 anna@app psql since 2026-03-01 11:58:00 UTC" ||
 				!strings.HasPrefix(got.items[2], "h1 switchover begins: ordered by ") {
 				t.Errorf("shown: %q", got.items)
 			}
@@ -133,22 +133,22 @@ func TestPromote(t *testing.T) {
 	}
 }
 
-// TestPromoteWaits: a transaction that goes on is not ended, and nothing changes.
+// TestPromoteWaits checks that promote --wait fails without changing anything if a transaction keeps running.
 func TestPromoteWaits(t *testing.T) {
 	f := newFixture(t)
 	f.start()
 	_, err := f.client().Promote(t.Context(), "h2", time.Millisecond, func(e Event) error {
-		if e.Text != "waits for h2/8 bob@app" {
+		if e.Text != "waiting for the transactions of h2/8 bob@app" {
 			t.Errorf("%+v", e)
 		}
 		return nil
 	})
-	if err == nil || err.Error() != "after 1ms there still runs h2/8 bob@app; nothing was changed" || f.log.State().Operation != nil {
+	if err == nil || err.Error() != "after 1ms these sessions still have a running transaction: h2/8 bob@app; nothing was changed" || f.log.State().Operation != nil {
 		t.Errorf("%v", err)
 	}
 }
 
-// TestRecover follows a recovery through its progress to its end.
+// TestRecover follows the progress of a rebuild until it ends.
 func TestRecover(t *testing.T) {
 	show := func(p Progress) string {
 		if p.Progress == nil {
@@ -162,11 +162,11 @@ func TestRecover(t *testing.T) {
 		want string
 		err  string
 	}{
-		{"done", cluster.Command{Kind: cluster.KindRecovered, Backend: "h2", Reason: "it streams"}, "h2 is recovered", ""},
+		{"done", cluster.Command{Kind: cluster.KindRecovered, Backend: "h2", Reason: "it streams"}, "h2 was rebuilt", ""},
 		{
 			"failed",
 			cluster.Command{Kind: cluster.KindRecoverFailed, Backend: "h2", Reason: "no space left on device"},
-			"", "the recovery of h2 has failed: no space left on device",
+			"", "the rebuild of h2 failed: no space left on device",
 		},
 		{
 			"removed",
@@ -176,11 +176,11 @@ func TestRecover(t *testing.T) {
 		{
 			"another",
 			cluster.Command{Kind: cluster.KindRecover, Backend: "h2"},
-			"", "another recovery of h2 has begun",
+			"", "another rebuild of h2 has started",
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			t.Parallel() // some wait for a second or two
+			t.Parallel() // some cases wait for a second or two
 			f := newFixture(t)
 			f.start()
 			c := f.client()
@@ -200,7 +200,7 @@ func TestRecover(t *testing.T) {
 				t.Errorf("then %q", got)
 			}
 			f.local("h2", cluster.Local{Server: cluster.ServerStandby, Recovery: b.Recovery.ID, Rebuilt: true})
-			if got := <-seen; got != "stream waiting until it streams" {
+			if got := <-seen; got != "stream waiting for the server to start streaming" {
 				t.Errorf("then %q", got)
 			}
 			f.apply(tt.end)
@@ -212,7 +212,8 @@ func TestRecover(t *testing.T) {
 	}
 }
 
-// TestRecoverIsGivenUp: the primary that is copied is lost, and an operator detaches the copy's server.
+// TestRecoverIsGivenUp checks the result if the source primary is lost and an operator detaches the server
+// that is being rebuilt.
 func TestRecoverIsGivenUp(t *testing.T) {
 	f := newFixture(t)
 	f.start()
@@ -225,13 +226,13 @@ func TestRecoverIsGivenUp(t *testing.T) {
 	f.apply(cluster.Command{Kind: cluster.KindFormat, Format: cluster.Format})
 	f.apply(cluster.Command{Kind: cluster.KindSetStatus, Backend: "h1", Status: cluster.StatusDown})
 	f.apply(cluster.Command{Kind: cluster.KindDetach, Backend: "h2"})
-	if got := <-ended; got.err == nil || got.err.Error() != "h2 was detached before it was recovered" {
+	if got := <-ended; got.err == nil || got.err.Error() != "h2 was detached before the rebuild finished" {
 		t.Errorf("%q, %v", got.sentence, got.err)
 	}
 }
 
-// TestRecoverIsLeft: the recovery goes on without the one who ordered it, and
-// without the member that was asked.
+// TestRecoverIsLeft checks that a rebuild continues after the client disconnects or the member that received
+// the command stops.
 func TestRecoverIsLeft(t *testing.T) {
 	f := newFixture(t)
 	stop := f.start()
@@ -252,7 +253,7 @@ func TestRecoverIsLeft(t *testing.T) {
 	}, show, seen)
 	<-seen
 	stop()
-	if got := <-ended; got.err == nil || got.err.Error() != "h1 stops; what was ordered goes on" {
+	if got := <-ended; got.err == nil || got.err.Error() != "h1 is shutting down; an operation that has started continues in the cluster" {
 		t.Errorf("the member stopped: %v", got.err)
 	}
 	for _, name := range []string{"h2", "h3"} {
@@ -305,7 +306,7 @@ func TestFollowEvents(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	stop()
-	if err := <-ended; err == nil || err.Error() != "h1 stops" {
+	if err := <-ended; err == nil || err.Error() != "h1 is shutting down" {
 		t.Errorf("%v", err)
 	}
 }

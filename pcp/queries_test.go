@@ -21,7 +21,7 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
 
-// golden compares with a file of testdata.
+// golden compares got with a file in testdata.
 func golden(t *testing.T, name, got string) {
 	t.Helper()
 	path := filepath.Join("testdata", name)
@@ -39,7 +39,7 @@ func golden(t *testing.T, name, got string) {
 	}
 }
 
-// raw asks without the client.
+// raw sends a request without using Client's methods.
 func (f *fixture) raw(method, path, body string) (status int, answer string) {
 	f.Helper()
 	socket := f.address("unix").String()
@@ -63,7 +63,8 @@ func (f *fixture) raw(method, path, body string) (status int, answer string) {
 	return res.StatusCode, string(data)
 }
 
-// TestAnswers holds the names of the contract: tools read them.
+// TestAnswers compares the JSON responses with golden files, because external tools depend on the field
+// names.
 func TestAnswers(t *testing.T) {
 	f := newFixture(t)
 	f.apply(cluster.Command{Kind: cluster.KindRecover, Backend: "h2", Reason: "ordered by root"})
@@ -82,7 +83,8 @@ func TestAnswers(t *testing.T) {
 	}
 }
 
-// TestAnswersOfALoneMember: nobody observes, reports or holds anything yet.
+// TestAnswersOfALoneMember checks the responses of a standalone member that has no observations, reports or
+// virtual IPs yet.
 func TestAnswersOfALoneMember(t *testing.T) {
 	f := newFixture(t)
 	f.deps.Cluster = clustertest.NewLog(cluster.State{Format: cluster.Format})
@@ -103,8 +105,8 @@ func TestAnswersOfALoneMember(t *testing.T) {
 	}
 }
 
-// TestWhy: the reason of a status is what has led to it, and not what has happened since. A server that runs again is not said to
-// be gone.
+// TestWhy checks that a backend's reason is the event that caused its status and not a later one, and that a
+// restarted server is not described as lost.
 func TestWhy(t *testing.T) {
 	down := func(f *fixture) {
 		f.apply(cluster.Command{Kind: cluster.KindSetStatus, Backend: "h2", Status: cluster.StatusDown, Reason: "no process: it does not run"})
@@ -122,7 +124,7 @@ func TestWhy(t *testing.T) {
 			f.apply(cluster.Command{Kind: cluster.KindSetRole, Backend: "h2", Role: cluster.RoleUnknown})
 			f.apply(cluster.Command{Kind: cluster.KindMarkRebuild, Backend: "h2", Reason: "there was another timeline 3"})
 		}, cluster.Observation{}, "down: no process: it does not run"},
-		{"it runs again", down, standby, "it runs again, and does not stream from h1"},
+		{"it runs again", down, standby, "the server is running again, but does not stream from h1"},
 		{"a lost primary", func(f *fixture) {
 			f.apply(cluster.Command{Kind: cluster.KindBegin, Backend: "h1", Operation: cluster.Failover, Reason: "host lost"})
 			f.advance(cluster.Command{Kind: cluster.KindAdvance, Phase: cluster.PhaseDetach})
@@ -153,8 +155,7 @@ func TestWhy(t *testing.T) {
 	}
 }
 
-// TestNodesOfAnotherServer: an observation of an address that the backend has not
-// any more says nothing about it.
+// TestNodesOfAnotherServer checks that an observation of a backend's previous address is ignored.
 func TestNodesOfAnotherServer(t *testing.T) {
 	f := newFixture(t)
 	observed := testObservations()
@@ -165,7 +166,7 @@ func TestNodesOfAnotherServer(t *testing.T) {
 	if n.Timeline != nil || n.LagBytes != nil || n.ReplicationState != "" || n.Status != "up" {
 		t.Errorf("%+v", n)
 	}
-	// On another timeline a distance in bytes means nothing.
+	// Lag in bytes is meaningless on another timeline.
 	o.Address, o.Timeline = "10.77.0.12:5432", 2
 	observed["h2"] = o
 	if n := Nodes(f.log.State(), observed)[1]; n.LagBytes != nil || n.LagSeconds != nil || n.Timeline == nil || *n.Timeline != 2 {
@@ -189,18 +190,18 @@ func TestBadRequests(t *testing.T) {
 		{"DELETE", "/v1/nodes", "", 404, "unknown request DELETE /v1/nodes"},
 		{"POST", "/v1/nodes", "", 404, "unknown request POST /v1/nodes"},
 		{"POST", "/v1/attach", "", 400, "the request is malformed: EOF"},
-		{"POST", "/v1/attach", "{}", 400, "node of 0 bytes, want 1 to 255"},
-		{"POST", "/v1/attach", `{"node":"h2"} {}`, 400, "the request is malformed: something follows its end"},
+		{"POST", "/v1/attach", "{}", 400, "node is 0 bytes long, but must be 1 to 255"},
+		{"POST", "/v1/attach", `{"node":"h2"} {}`, 400, "the request is malformed: unexpected data after the JSON value"},
 		{"POST", "/v1/attach", `{"node":"h2","gently":true}`, 400, `the request is malformed: json: unknown field "gently"`},
-		{"POST", "/v1/attach", `{"node":"h2","in_place":true}`, 400, "in_place belongs to recover"},
-		{"POST", "/v1/attach", `{"node":"` + strings.Repeat("h", 256) + `"}`, 400, "node of 256 bytes, want 1 to 255"},
-		{"POST", "/v1/attach", `{"node":"h2\u001b[2J"}`, 400, `node "h2\x1b[2J" has characters that cannot be printed`},
+		{"POST", "/v1/attach", `{"node":"h2","in_place":true}`, 400, "in_place is only valid for recover"},
+		{"POST", "/v1/attach", `{"node":"` + strings.Repeat("h", 256) + `"}`, 400, "node is 256 bytes long, but must be 1 to 255"},
+		{"POST", "/v1/attach", `{"node":"h2\u001b[2J"}`, 400, `node "h2\x1b[2J" contains unprintable characters`},
 		{"POST", "/v1/failover", `{}`, 400, "on is missing"},
-		{"POST", "/v1/watchdog/add", `{"name":"h9"}`, 400, "address of 0 bytes, want 1 to 255"},
+		{"POST", "/v1/watchdog/add", `{"name":"h9"}`, 400, "address is 0 bytes long, but must be 1 to 255"},
 		{"POST", "/v1/watchdog/add", `{"name":"h9","address":"h9"}`, 400, `address "h9" is not host:port`},
 		{"POST", "/v1/watchdog/add", `{"name":"h9","address":":9000"}`, 400, `address ":9000" is not host:port`},
 		{"POST", "/v1/watchdog/add", `{"name":"h9","address":"h9:0"}`, 400, `address "h9:0" is not host:port`},
-		{"POST", "/v1/vip/move", `{}`, 400, "address of 0 bytes, want 1 to 255 member of 0 bytes, want 1 to 255"},
+		{"POST", "/v1/vip/move", `{}`, 400, "address is 0 bytes long, but must be 1 to 255 member is 0 bytes long, but must be 1 to 255"},
 		{"POST", "/v1/kill", `{"session":-1}`, 400, "the request is malformed: json: cannot unmarshal number -1 into Go struct field killOrder.session of type uint64"},
 		{"POST", "/v1/stop", `{"now":true}`, 400, `the request is malformed: json: unknown field "now"`},
 		{"POST", "/v1/detach", strings.Repeat(" ", maxBody+1), 413, "the request is longer than 65536 bytes"},
@@ -208,7 +209,7 @@ func TestBadRequests(t *testing.T) {
 	before := f.log.State().Epoch
 	for _, tt := range tests {
 		status, answer := f.raw(tt.method, tt.path, tt.body)
-		var l line
+		var l responseLine
 		if err := json.Unmarshal([]byte(answer), &l); err != nil {
 			t.Errorf("%s %s: %v in %q", tt.method, tt.path, err, answer)
 		}
@@ -221,8 +222,7 @@ func TestBadRequests(t *testing.T) {
 	}
 }
 
-// FuzzRequest: whatever comes is answered with JSON, and what is not an order of
-// the contract changes nothing.
+// FuzzRequest checks that every request gets a JSON response, and that only valid commands change anything.
 func FuzzRequest(f *testing.F) {
 	f.Add("attach", []byte(`{"node":"h2"}`))
 	f.Add("detach", []byte(`{"node":"h2"}`))
@@ -235,7 +235,7 @@ func FuzzRequest(f *testing.F) {
 	f.Add("recover", []byte(`{"node":"h1","in_place":true}`))
 	f.Fuzz(func(t *testing.T, verb string, body []byte) {
 		if strings.ContainsFunc(verb, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune("%?#", r) }) {
-			return // no path of a request
+			return // not a valid request path
 		}
 		fx := newFixture(t)
 		fx.deps.Reports = func(context.Context) (map[string]cluster.Reported, error) { return nil, context.DeadlineExceeded }
@@ -244,14 +244,14 @@ func FuzzRequest(f *testing.F) {
 			t.Fatal(err)
 		}
 		before := *fx.log.State()
-		// Streams end at once: their client is gone.
+		// Cancel the context, so that streams end immediately.
 		ctx, cancel := context.WithCancel(context.WithValue(t.Context(), peerKey{}, peer{uid: 0, known: true, admit: func() bool { return true }}))
 		cancel()
 		r := httptest.NewRequestWithContext(ctx, "POST", "/v1/"+verb, bytes.NewReader(body))
 		w := httptest.NewRecorder()
 		s.handler().ServeHTTP(w, r)
 		for _, l := range strings.Split(strings.TrimSpace(w.Body.String()), "\n") {
-			var got line
+			var got responseLine
 			if err := json.Unmarshal([]byte(l), &got); err != nil {
 				t.Fatalf("%s %q: %v in %q", verb, body, err, l)
 			}

@@ -1,0 +1,436 @@
+package pcp
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// maxWait is the longest time that promote can be asked to wait for transactions.
+const maxWait = 24 * time.Hour
+
+// maxExpected is the longest planned duration that detach and pause accept.
+const maxExpected = 366 * 24 * time.Hour
+
+// maxName is the maximum length of a name or address in a request, in bytes.
+const maxName = 255
+
+type nodeRequest struct {
+	Node    string `json:"node"`
+	InPlace bool   `json:"in_place,omitempty"`
+	// Wait is how many seconds promote waits for long transactions on the primary.
+	Wait float64 `json:"wait_seconds,omitempty"`
+	// AcceptLoss allows promote to replace a lost primary with a standby that may be missing acknowledged
+	// commits.
+	AcceptLoss bool `json:"accept_loss,omitempty"`
+	// For is the planned duration of a detach, in seconds.
+	For float64 `json:"for_seconds,omitempty"`
+}
+
+type failoverRequest struct {
+	On *bool `json:"on"`
+}
+
+type memberRequest struct {
+	Name    string `json:"name"`
+	Address string `json:"address,omitempty"`
+	Witness bool   `json:"witness,omitempty"`
+}
+
+type addressRequest struct {
+	Address string `json:"address"`
+	Member  string `json:"member"`
+}
+
+// decodeNodeRequest decodes and validates a command for one backend. It fails if the backend does not exist
+// or an option does not apply to the command.
+func (s *Server) decodeNodeRequest(r *request) (nodeRequest, error) {
+	var o nodeRequest
+	if err := r.decode(&o); err != nil {
+		return o, err
+	}
+	if err := checkName("node", o.Node); err != nil {
+		return o, err
+	}
+	if o.InPlace && r.verb != "recover" {
+		return o, httpErrorf(http.StatusBadRequest, "in_place is only valid for recover")
+	}
+	if o.Wait != 0 && r.verb != "promote" || o.Wait < 0 || o.Wait > maxWait.Seconds() {
+		return o, httpErrorf(http.StatusBadRequest, "invalid wait_seconds %g: must be 0 to %g, and is only valid for promote", o.Wait, maxWait.Seconds())
+	}
+	if o.AcceptLoss && (r.verb != "promote" || o.Wait != 0) {
+		return o, httpErrorf(http.StatusBadRequest, "accept_loss is only valid for promote, and not together with wait_seconds")
+	}
+	if o.For != 0 && r.verb != "detach" {
+		return o, httpErrorf(http.StatusBadRequest, "for_seconds is only valid for detach")
+	}
+	state := s.deps.Cluster.State()
+	if state.Backend(o.Node) != nil {
+		return o, nil
+	}
+	var names []string
+	for i := range state.Backends {
+		names = append(names, state.Backends[i].Name)
+	}
+	return o, conflict("unknown server %q; the servers are %s", o.Node, strings.Join(names, ", "))
+}
+
+// expectedEnd returns the time at which a detach or pause with the given planned duration should end. It
+// returns the zero time if seconds is 0.
+func expectedEnd(seconds float64) (time.Time, error) {
+	if seconds == 0 {
+		return time.Time{}, nil
+	}
+	if seconds < 0 || seconds > maxExpected.Seconds() {
+		return time.Time{}, httpErrorf(http.StatusBadRequest, "invalid for_seconds %g: must be 0 to %g", seconds, maxExpected.Seconds())
+	}
+	return time.Now().Add(time.Duration(seconds * float64(time.Second))).UTC().Round(0), nil
+}
+
+// checkName validates a name or address from a request. The value must be short and printable because it
+// appears in logs and on terminals.
+func checkName(field, value string) error {
+	if value == "" || len(value) > maxName {
+		return httpErrorf(http.StatusBadRequest, "%s is %d bytes long, but must be 1 to %d", field, len(value), maxName)
+	}
+	if strings.ContainsFunc(value, func(c rune) bool { return !strconv.IsPrint(c) }) {
+		return httpErrorf(http.StatusBadRequest, "%s %q contains unprintable characters", field, value)
+	}
+	return nil
+}
+
+// propose submits c to the Raft log. It first applies c to this member's cluster state, so an invalid command
+// is rejected with its reason without contacting the leader. changed is false if c would have no effect, in
+// which case nothing is submitted.
+func (s *Server) propose(ctx context.Context, r *request, c cluster.Command) (next cluster.State, changed bool, err error) {
+	c.At = time.Now()
+	c.Reason = "ordered by " + r.by
+	state := s.deps.Cluster.State()
+	tried, err := cluster.Apply(*state, c)
+	if err != nil {
+		if inner := errors.Unwrap(err); inner != nil {
+			err = inner // drop the prefix that names the command
+		}
+		return cluster.State{}, false, conflict("%v", err)
+	}
+	if tried.Epoch == state.Epoch {
+		return *state, false, nil
+	}
+	if err := s.requireQuorum(); err != nil {
+		return cluster.State{}, false, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	next, err = s.deps.Cluster.Propose(ctx, c)
+	if errors.Is(err, context.DeadlineExceeded) {
+		return next, false, httpErrorf(http.StatusGatewayTimeout,
+			"no response from the leader within %v; the command may still have been applied, see pgproxy events", commandTimeout)
+	}
+	if err != nil {
+		return next, false, fmt.Errorf("the command failed: %w", err)
+	}
+	return next, true, nil
+}
+
+// requireQuorum returns an error if there is no quorum or no leader, so that a command fails immediately
+// instead of timing out.
+func (s *Server) requireQuorum() error {
+	w := s.deps.Watchdog()
+	switch {
+	case !w.Quorum:
+		return httpErrorf(http.StatusServiceUnavailable, "%s is not connected to a majority of the members; nothing was changed", s.deps.Member)
+	case w.Leader == "":
+		return httpErrorf(http.StatusServiceUnavailable, "the members have no leader yet; nothing was changed")
+	}
+	return nil
+}
+
+func (s *Server) attach(ctx context.Context, r *request) error {
+	o, err := s.decodeNodeRequest(r)
+	if err != nil {
+		return err
+	}
+	if b := s.deps.Cluster.State().Backend(o.Node); b != nil && b.Status != cluster.StatusDetached && b.Rebuild {
+		return conflict("%s has status %s and must be rebuilt: run pgproxy recover %s", b.Name, b.Status, b.Name)
+	}
+	if _, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindAttach, Backend: o.Node}); err != nil {
+		return err
+	}
+	return r.out.end("%s is attached and will be used as soon as it passes the health checks", o.Node)
+}
+
+// adopt makes the system identifier of a running primary the cluster's system identifier.
+func (s *Server) adopt(ctx context.Context, r *request) error {
+	o, err := s.decodeNodeRequest(r)
+	if err != nil {
+		return err
+	}
+	reports, err := s.reports(ctx)
+	if err != nil {
+		return err
+	}
+	b := s.deps.Cluster.State().Backend(o.Node)
+	l := agentReport(reports, b.Agent, b.Name)
+	switch {
+	case l == nil:
+		return conflict("%s has no agent, or its agent does not report to the leader", b.Name)
+	case l.Server != cluster.ServerPrimary:
+		return conflict("%s is not running as a primary: its state is %s", b.Name, l.Server)
+	}
+	if _, _, err := s.propose(ctx, r, cluster.Command{
+		Kind: cluster.KindAdoptPrimary, Backend: b.Name, Timeline: l.Timeline, SystemID: l.SystemID, History: l.History, Renew: true,
+	}); err != nil {
+		return err
+	}
+	return r.out.end("%s is the primary; the other servers will be rebuilt from it", b.Name)
+}
+
+func (s *Server) detach(ctx context.Context, r *request) error {
+	o, err := s.decodeNodeRequest(r)
+	if err != nil {
+		return err
+	}
+	expected, err := expectedEnd(o.For)
+	if err != nil {
+		return err
+	}
+	// An operation keeps waiting for a candidate that cannot be promoted, because the candidate may hold
+	// acknowledged commits. By detaching it, the operator abandons that candidate.
+	if state := s.deps.Cluster.State(); state.Operation != nil && state.Operation.Candidate == o.Node && s.cannotBePromoted(ctx, state) {
+		if _, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindAbandon, Backend: o.Node, Expect: state.Epoch}); err != nil {
+			return err
+		}
+	}
+	_, changed, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindDetach, Backend: o.Node, Until: expected})
+	if err != nil {
+		return err
+	}
+	if !changed {
+		return conflict("%s is already detached", o.Node)
+	}
+	return r.out.end("%s is detached", o.Node)
+}
+
+// cannotBePromoted reports whether the candidate of the current operation is down, or its agent has reported
+// a failure in this operation.
+func (s *Server) cannotBePromoted(ctx context.Context, state *cluster.State) bool {
+	b := state.Backend(state.Operation.Candidate)
+	if b.Status == cluster.StatusDown {
+		return true
+	}
+	reports, err := s.deps.Reports(ctx)
+	l := agentReport(reports, b.Agent, b.Name)
+	return err == nil && l != nil && l.Operation == state.Operation.ID && l.Failed != ""
+}
+
+func (s *Server) failover(ctx context.Context, r *request) error {
+	var o failoverRequest
+	if err := r.decode(&o); err != nil {
+		return err
+	}
+	if o.On == nil {
+		return httpErrorf(http.StatusBadRequest, "the field on is missing")
+	}
+	word := map[bool]string{false: "off", true: "on"}[*o.On]
+	_, changed, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindSetFailover, Off: !*o.On})
+	if err != nil {
+		return err
+	}
+	if !changed {
+		return r.out.end("failover was already %s", word)
+	}
+	w := Watchdog{Failover: *o.On, External: !s.deps.Managed}
+	return r.out.end("failover is %s", w.FailoverText())
+}
+
+func (s *Server) addMember(ctx context.Context, r *request) error {
+	var o memberRequest
+	if err := r.decode(&o); err != nil {
+		return err
+	}
+	if err := errors.Join(checkName("name", o.Name), checkName("address", o.Address)); err != nil {
+		return httpErrorf(http.StatusBadRequest, "%v", err)
+	}
+	if host, port, err := net.SplitHostPort(o.Address); err != nil || host == "" || host == "*" || !isPort(port) {
+		return httpErrorf(http.StatusBadRequest, "address %q is not host:port", o.Address)
+	}
+	for _, m := range s.members() {
+		switch {
+		case m.Name != o.Name && m.Address == o.Address:
+			return conflict("%s is the address of member %s", o.Address, m.Name)
+		case m.Name == o.Name && m.Address == o.Address && (m.State == stateLeader || m.State == stateFollower):
+			return conflict("%s is already a member", o.Name)
+		}
+	}
+	err := s.changeMembership(ctx, func(ctx context.Context) error { return s.deps.AddMember(ctx, o.Name, o.Address, o.Witness) })
+	if err != nil {
+		return err
+	}
+	kind := "a member"
+	if o.Witness {
+		kind = "a witness"
+	}
+	return r.out.end("%s is %s", o.Name, kind)
+}
+
+func (s *Server) removeMember(ctx context.Context, r *request) error {
+	var o memberRequest
+	if err := r.decode(&o); err != nil {
+		return err
+	}
+	if err := checkName("name", o.Name); err != nil {
+		return err
+	}
+	members := s.members()
+	if !hasMember(members, o.Name) {
+		return unknownMember(members, o.Name)
+	}
+	if len(members) == 1 {
+		return conflict("cannot remove %s: it is the only member", o.Name)
+	}
+	if err := s.changeMembership(ctx, func(ctx context.Context) error { return s.deps.RemoveMember(ctx, o.Name) }); err != nil {
+		return err
+	}
+	for _, p := range s.deps.Cluster.State().Problems {
+		if p.Member != o.Name { // a removed member cannot clear its own problems, so clear them here
+			continue
+		}
+		if _, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindFault, Member: p.Member, Problem: p.Kind, Off: true}); err != nil {
+			return fmt.Errorf("%s was removed, but its problems could not be cleared from pgproxy status: %w", o.Name, err)
+		}
+	}
+	return r.out.end("%s was removed from the cluster", o.Name)
+}
+
+// changeMembership calls change with a timeout, after checking that there is a quorum.
+func (s *Server) changeMembership(ctx context.Context, change func(context.Context) error) error {
+	if err := s.requireQuorum(); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	if err := change(ctx); err != nil {
+		return fmt.Errorf("the command failed: %w", err)
+	}
+	return nil
+}
+
+// members returns the members of the cluster, excluding those that are only listed in a configuration file.
+func (s *Server) members() []MemberStatus {
+	return slices.DeleteFunc(slices.Clone(s.deps.Watchdog().Members), func(m MemberStatus) bool { return m.State == stateNotMember })
+}
+
+// unknownMember returns the error for an unknown member name. It lists the existing members.
+func unknownMember(members []MemberStatus, name string) error {
+	var names []string
+	for _, m := range members {
+		names = append(names, m.Name)
+	}
+	return conflict("unknown member %q; the members are %s", name, strings.Join(names, ", "))
+}
+
+func hasMember(members []MemberStatus, name string) bool {
+	return slices.ContainsFunc(members, func(m MemberStatus) bool { return m.Name == name })
+}
+
+func isPort(s string) bool {
+	n, err := strconv.ParseUint(s, 10, 16)
+	return err == nil && n > 0
+}
+
+func (s *Server) moveAddress(ctx context.Context, r *request) error {
+	var o addressRequest
+	if err := r.decode(&o); err != nil {
+		return err
+	}
+	if err := errors.Join(checkName("address", o.Address), checkName("member", o.Member)); err != nil {
+		return httpErrorf(http.StatusBadRequest, "%v", err)
+	}
+	address, err := s.checkMove(ctx, o)
+	if err != nil {
+		return err
+	}
+	_, changed, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindHold, Address: address, Member: o.Member})
+	if err != nil {
+		return err
+	}
+	if !changed {
+		return conflict("%s already holds %s", o.Member, address)
+	}
+	return r.out.end("%s is moving to %s", address, o.Member)
+}
+
+// checkMove checks that the member can hold the virtual IP (rule S8 in docs/failover.md). It returns the
+// address with its prefix length, which the operator may omit.
+func (s *Server) checkMove(ctx context.Context, o addressRequest) (string, error) {
+	address := ""
+	var addresses []string
+	for _, a := range s.deps.Cluster.State().Addresses {
+		addresses = append(addresses, a.Address)
+		bare, _, _ := strings.Cut(a.Address, "/")
+		if a.Address == o.Address || bare == o.Address {
+			address = a.Address
+		}
+	}
+	if address == "" {
+		return "", conflict("unknown virtual IP %q; the virtual IPs are: %s", o.Address, strings.Join(addresses, ", "))
+	}
+	if !hasMember(s.members(), o.Member) {
+		return "", unknownMember(s.members(), o.Member)
+	}
+	reports, err := s.reports(ctx)
+	if err != nil {
+		return "", err
+	}
+	report, ok := reports[o.Member]
+	switch {
+	case !ok:
+		return "", conflict("%s is not connected to the leader", o.Member)
+	case report.Witness:
+		return "", conflict("%s is a witness and cannot hold a virtual IP", o.Member)
+	}
+	for _, l := range report.Links {
+		switch {
+		case l.Address != address:
+		case l.Replication:
+			return "", conflict("%s is the virtual IP for replication and always stays on the primary's host", address)
+		case !l.Carrier:
+			return "", conflict("%s has no carrier on the interface of %s", o.Member, address)
+		case !l.Gateway:
+			return "", conflict("%s cannot reach any address in vip.check", o.Member)
+		default:
+			return address, nil
+		}
+	}
+	return "", conflict("the configuration of %s does not contain the virtual IP %s", o.Member, address)
+}
+
+// reports fetches the members' reports from the leader and drops those older than staleAfter.
+func (s *Server) reports(ctx context.Context) (map[string]cluster.Reported, error) {
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	defer cancel()
+	reports, err := s.deps.Reports(ctx)
+	if err != nil {
+		return nil, httpErrorf(http.StatusServiceUnavailable, "fetch the members' reports from the leader: %v", err)
+	}
+	now := time.Now()
+	maps.DeleteFunc(reports, func(_ string, r cluster.Reported) bool { return now.Sub(r.At) > staleAfter })
+	return reports, nil
+}
+
+func (s *Server) stop(_ context.Context, r *request) error {
+	if err := r.decode(&struct{}{}); err != nil {
+		return err
+	}
+	defer s.deps.Stop()
+	return r.out.end("%s is shutting down", s.deps.Member)
+}

@@ -1,0 +1,157 @@
+package pcp
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// absentHeader is the response header that lists the members missing from an ?all=1 response. Its value is a
+// JSON object that maps each member to the reason. Members of the first release never send it.
+const absentHeader = "Pgproxy-Absent"
+
+// Partial is the error that accompanies a cluster-wide result from which some members are missing.
+type Partial struct {
+	Absent map[string]string // reason why each missing member is missing
+	Alone  bool              // true if the member runs an earlier release and returned only its own data
+}
+
+func (p *Partial) Error() string {
+	if p.Alone {
+		return "the list is incomplete: this member runs an earlier release and cannot query the other members"
+	}
+	var all []string
+	for _, member := range slices.Sorted(maps.Keys(p.Absent)) {
+		all = append(all, member+" ("+p.Absent[member]+")")
+	}
+	return "the list is incomplete, because these members are missing: " + strings.Join(all, ", ")
+}
+
+// parsePartial returns the Partial for the header of an ?all=1 response, or nil if the response covers all
+// members.
+func parsePartial(h http.Header) *Partial {
+	p := &Partial{}
+	switch {
+	case json.Unmarshal([]byte(h.Get(absentHeader)), &p.Absent) != nil:
+		p.Alone = true
+	case len(p.Absent) == 0:
+		return nil
+	}
+	return p
+}
+
+// errOldRelease is the reason for skipping a member whose release cannot handle forwarded requests.
+var errOldRelease = errors.New("the member runs an earlier release")
+
+// otherMembers returns the other members that serve clients. Each maps to nil if it can be queried, or to the
+// reason why it cannot.
+func (s *Server) otherMembers(ctx context.Context) map[string]error {
+	reports, reportsErr := s.reports(ctx)
+	all := make(map[string]error)
+	for _, m := range s.deps.Watchdog().Members {
+		r, reported := reports[m.Name]
+		switch {
+		case m.Name == s.deps.Member || m.Witness || r.Witness || m.State == stateNotMember:
+		case reportsErr != nil:
+			all[m.Name] = errors.New("the leader does not respond")
+		case !reported:
+			all[m.Name] = errors.New("no recent report to the leader")
+		case r.Format < cluster.SecondRelease:
+			all[m.Name] = errOldRelease
+		default:
+			all[m.Name] = nil
+		}
+	}
+	return all
+}
+
+// gather sends the query verb to all other members concurrently. found has the results by member, and absent
+// has the reason for each member that returned none.
+func gather[T any](ctx context.Context, s *Server, verb string) (found map[string][]T, absent map[string]string) {
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	defer cancel()
+	found, absent = make(map[string][]T), make(map[string]string)
+	var mu sync.Mutex
+	var asked sync.WaitGroup
+	for member, why := range s.otherMembers(ctx) {
+		asked.Go(func() {
+			var theirs []T
+			if why == nil {
+				why = s.callMember(ctx, member, verb, nil, &theirs)
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			if found[member] = theirs; why != nil {
+				absent[member] = oneLine(why.Error())
+			}
+		})
+	}
+	asked.Wait()
+	return found, absent
+}
+
+// callMember forwards a request to another member and decodes the response into result.
+func (s *Server) callMember(ctx context.Context, member, verb string, payload, result any) error {
+	data, err := json.Marshal(payload)
+	if err != nil {
+		return fmt.Errorf("encode request: %w", err)
+	}
+	if data, err = s.deps.Operate(ctx, member, verb, data); err != nil {
+		return err
+	}
+	if err := json.Unmarshal(data, result); err != nil {
+		return fmt.Errorf("invalid response from %s: %w", member, err)
+	}
+	return nil
+}
+
+// setAbsentHeader lists the members that are missing from the response in absentHeader.
+func (a *response) setAbsentHeader(absent map[string]string) error {
+	data, err := json.Marshal(absent)
+	if err != nil {
+		return fmt.Errorf("encode response: %w", err)
+	}
+	a.w.Header().Set(absentHeader, string(data))
+	return nil
+}
+
+// Answer handles an operator request that another member has forwarded. The result covers only this member.
+func Answer(deps *Deps, verb string, payload json.RawMessage) (json.RawMessage, error) {
+	var answer any
+	switch verb {
+	case "sessions":
+		answer = deps.Sessions()
+	case "pools":
+		answer = deps.Pools()
+	case "blockers":
+		ctx, cancel := context.WithTimeout(context.Background(), reportTimeout)
+		defer cancel()
+		answer = deps.Blockers(ctx)
+	case "kill":
+		var o killRequest
+		if err := json.Unmarshal(payload, &o); err != nil {
+			return nil, fmt.Errorf("the request is malformed: %w", err)
+		}
+		who, err := deps.kill(o.Session)
+		if err != nil {
+			return nil, err
+		}
+		deps.Logger.Info("operator command completed", "part", "pcp", "verb", verb, "by", o.By, "result", who+" was terminated")
+		answer = who
+	default:
+		return nil, fmt.Errorf("unknown request %q", verb)
+	}
+	data, err := json.Marshal(answer)
+	if err != nil {
+		return nil, fmt.Errorf("encode response: %w", err)
+	}
+	return data, nil
+}
