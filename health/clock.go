@@ -5,9 +5,9 @@ import "time"
 const (
 	// maxClockOff is how far a standby's clock may be from the primary's. A row that says when it
 	// was written takes longer to be read elsewhere.
-	maxClockOff = 5 * time.Millisecond
+	maxClockOffset = 5 * time.Millisecond
 	// maxClockDoubt is how inexact the measurement may be, half of its range.
-	maxClockDoubt = 25 * time.Millisecond
+	maxClockUncertainty = 25 * time.Millisecond
 	// clockDrift is by how much of the time that has passed two clocks may have moved apart.
 	clockDrift = 1.0 / 5000
 )
@@ -21,8 +21,8 @@ type clockRange struct {
 }
 
 // with adds an answer: what the server's clock said between two moments of ours.
-func (c clockRange) with(said, asked, answered time.Duration) clockRange {
-	next := clockRange{low: said - answered, high: said - asked, at: answered}
+func (c clockRange) withSample(serverTime, asked, answered time.Duration) clockRange {
+	next := clockRange{low: serverTime - answered, high: serverTime - asked, at: answered}
 	if c.at == 0 {
 		return next
 	}
@@ -35,11 +35,11 @@ func (c clockRange) with(said, asked, answered time.Duration) clockRange {
 }
 
 // off reports that the two clocks are not known to be alike.
-func (c clockRange) off(primary clockRange) bool {
+func (c clockRange) mayDifferFrom(primary clockRange) bool {
 	if c.at == 0 || primary.at == 0 {
 		return true
 	}
 	low, high := c.low-primary.high, c.high-primary.low
 	middle := (low + high) / 2
-	return middle.Abs() > maxClockOff || high-low > 2*maxClockDoubt
+	return middle.Abs() > maxClockOffset || high-low > 2*maxClockUncertainty
 }

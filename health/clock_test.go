@@ -10,7 +10,7 @@ func TestClockRange(t *testing.T) {
 	measure := func(ahead time.Duration, took ...time.Duration) (c clockRange) {
 		now := time.Second
 		for _, d := range took {
-			c = c.with(now+d/3+ahead, now, now+d) // it is not asked in the middle
+			c = c.withSample(now+d/3+ahead, now, now+d) // it is not asked in the middle
 			now += time.Second
 		}
 		return c
@@ -28,9 +28,9 @@ func TestClockRange(t *testing.T) {
 		{"a slow answer says nothing", measure(time.Hour, 200*ms), true},
 		{"a quick one before it does", measure(time.Hour, 2*ms, 200*ms, 300*ms), false},
 		{"and one behind it", measure(time.Hour, 200*ms, 2*ms), false},
-		{"it was set meanwhile", measure(time.Hour, 2*ms).with(10*time.Second+time.Hour-2*time.Second, 10*time.Second, 10*time.Second+2*ms), true},
+		{"it was set meanwhile", measure(time.Hour, 2*ms).withSample(10*time.Second+time.Hour-2*time.Second, 10*time.Second, 10*time.Second+2*ms), true},
 	} {
-		if got := c.standby.off(primary); got != c.off {
+		if got := c.standby.mayDifferFrom(primary); got != c.off {
 			t.Errorf("%s: off is %t (%+v, the primary's %+v)", c.name, got, c.standby, primary)
 		}
 	}

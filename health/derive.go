@@ -9,13 +9,13 @@ import (
 
 // lastProbe is the last result of one backend's prober.
 type lastProbe struct {
-	obs   cluster.Observation // without what derive adds
-	facts *facts              // of the last Ready probe, nil before it
-	seen  bool                // it was Alive once
+	obs  cluster.Observation // without what derive adds
+	info *serverInfo         // of the last Ready probe, nil before it
+	seen bool                // it was Alive once
 
 	// The Monitor adds these:
-	clock   clockRange
-	current currency // of a standby
+	clock    clockRange
+	caughtUp caughtUp // of a standby
 }
 
 // standby reports whether the probe succeeded and found a standby.
@@ -26,39 +26,39 @@ const trackLength = 64
 
 // reference is what the standbys are compared with: this member's last successful probe of the
 // last primary. It stays while there is no primary.
-type reference struct {
+type primaryReference struct {
 	name  string
-	facts *facts
-	track []position // oldest first, one timeline
+	info  *serverInfo
+	track []walPosition // oldest first, one timeline
 	sync  cluster.SyncWatch
 }
 
 // position is where a primary's log ended.
-type position struct {
+type walPosition struct {
 	at  time.Time
 	lsn cluster.LSN
 }
 
 // observe returns r after a Ready probe of the backend that the cluster calls its
 // primary; probes are the last ones of all. It makes a new track, so that older snapshots may be kept.
-func (r reference) observe(s lastProbe, probes []lastProbe) reference {
-	next := reference{name: s.obs.Backend, facts: s.facts}
-	if r.facts != nil && r.name == next.name && r.facts.timeline == next.facts.timeline {
+func (r primaryReference) observe(s lastProbe, probes []lastProbe) primaryReference {
+	next := primaryReference{name: s.obs.Backend, info: s.info}
+	if r.info != nil && r.name == next.name && r.info.timeline == next.info.timeline {
 		next.track, next.sync = r.track, r.sync
 		if n := len(next.track); n >= trackLength {
 			next.track = next.track[n-trackLength+1:]
 		}
 	}
-	next.track = append(next.track[:len(next.track):len(next.track)], position{s.obs.At, next.facts.insert})
-	if names, err := cluster.ParseSyncNames(next.facts.syncNames); err == nil { // else it is a form that is not known here
-		next.sync = next.sync.Next(names, next.facts.insert, syncStandbys(next.name, next.facts.replicas, probes))
+	next.track = append(next.track[:len(next.track):len(next.track)], walPosition{s.obs.At, next.info.insert})
+	if names, err := cluster.ParseSyncNames(next.info.syncNames); err == nil { // else it is a form that is not known here
+		next.sync = next.sync.Next(names, next.info.insert, syncStandbys(next.name, next.info.replicas, probes))
 	}
 	return next
 }
 
 // streamed returns where the primary's log ended three seconds before it was last seen, or when it was first seen if that is
 // later. A standby that streams has that much, also under load.
-func (r reference) streamed() cluster.LSN {
+func (r primaryReference) streamedLSN() cluster.LSN {
 	last := len(r.track) - 1
 	for i := last; i > 0; i-- {
 		if r.track[last].at.Sub(r.track[i].at) >= streamDelay {
@@ -70,7 +70,7 @@ func (r reference) streamed() cluster.LSN {
 
 // derive returns the observations of all backends with what only several servers
 // together tell: lag, replication state, compatibility.
-func derive(probes []lastProbe, ref reference, wal *primaryWAL) map[string]cluster.Observation {
+func derive(probes []lastProbe, ref primaryReference, wal *primaryWAL) map[string]cluster.Observation {
 	primaryReady := false
 	var clock clockRange
 	for _, s := range probes {
@@ -91,15 +91,15 @@ func derive(probes []lastProbe, ref reference, wal *primaryWAL) map[string]clust
 			age, _ := wal.lag(s)
 			o.LagBytes, o.LagSeconds = wal.lagBytes(s), age.Seconds()
 		}
-		if s.standby() && ref.facts != nil {
-			o.Incompatible = incompatible(s.facts, ref.facts)
-			o.ClockOff = s.clock.off(clock)
-			if rep := replicaOf(probes, i, ref.facts.replicas); rep != nil && primaryReady {
+		if s.standby() && ref.info != nil {
+			o.Incompatible = incompatibility(s.info, ref.info)
+			o.ClockOff = s.clock.mayDifferFrom(clock)
+			if rep := replicaOf(probes, i, ref.info.replicas); rep != nil && primaryReady {
 				o.ReplicaState, o.SyncState = rep.state, rep.syncState
 			}
 		}
-		if o.Ready && s.facts != nil {
-			o.Unslotted = unslotted(s.facts.replicas, probes)
+		if o.Ready && s.info != nil {
+			o.Unslotted = receiversWithoutSlot(s.info.replicas, probes)
 		}
 		out[o.Backend] = o
 	}
@@ -111,7 +111,7 @@ func derive(probes []lastProbe, ref reference, wal *primaryWAL) map[string]clust
 }
 
 // unslotted names the receivers that follow a server without a slot and are none of the backends. A backup ends by itself.
-func unslotted(replicas []replica, probes []lastProbe) []string {
+func receiversWithoutSlot(replicas []replica, probes []lastProbe) []string {
 	var all []string
 	for j := range replicas {
 		r := &replicas[j]
@@ -146,7 +146,7 @@ func syncStandbys(primary string, replicas []replica, probes []lastProbe) []clus
 
 // incompatible returns why the answers of a standby could differ from those of
 // the primary, "" when they do not.
-func incompatible(standby, primary *facts) string {
+func incompatibility(standby, primary *serverInfo) string {
 	if standby.timeline != primary.timeline {
 		return fmt.Sprintf("timeline %d, the primary's is %d", standby.timeline, primary.timeline)
 	}
@@ -174,13 +174,13 @@ func incompatible(standby, primary *facts) string {
 //  3. an application_name that is its name in the configuration
 //  4. the address that its probe is connected to, unless another backend has it
 func replicaOf(probes []lastProbe, i int, replicas []replica) *replica {
-	self := probes[i].facts
+	self := probes[i].info
 	if self == nil {
-		self = &facts{} // it has not answered yet
+		self = &serverInfo{} // it has not answered yet
 	}
-	shared := func(same func(*facts) bool) bool {
+	shared := func(same func(*serverInfo) bool) bool {
 		for j := range probes {
-			if f := probes[j].facts; j != i && f != nil && same(f) {
+			if f := probes[j].info; j != i && f != nil && same(f) {
 				return true
 			}
 		}
@@ -203,7 +203,7 @@ func replicaOf(probes []lastProbe, i int, replicas []replica) *replica {
 			return r
 		}
 	}
-	if name := self.appName; name != "" && !shared(func(f *facts) bool { return f.appName == name }) {
+	if name := self.appName; name != "" && !shared(func(f *serverInfo) bool { return f.appName == name }) {
 		if r := only(func(r *replica) bool { return r.appName == name }); r != nil {
 			return r
 		}
@@ -212,7 +212,7 @@ func replicaOf(probes []lastProbe, i int, replicas []replica) *replica {
 	if r := only(func(r *replica) bool { return r.appName == name }); r != nil {
 		return r
 	}
-	if self.remote.IsValid() && !shared(func(f *facts) bool { return f.remote == self.remote }) {
+	if self.remote.IsValid() && !shared(func(f *serverInfo) bool { return f.remote == self.remote }) {
 		return only(func(r *replica) bool { return r.addr == self.remote })
 	}
 	return nil

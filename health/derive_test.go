@@ -30,45 +30,45 @@ func TestTrimHeader(t *testing.T) {
 
 // What a lost primary wrote last is no reason to take a standby that streams for one that is far behind.
 func TestStreamed(t *testing.T) {
-	var ref reference
+	var ref primaryReference
 	for i, want := range []cluster.LSN{0, 0, 0, 0, 1, 2} {
-		s := lastProbe{obs: cluster.Observation{Backend: "p", At: time.Unix(int64(i), 0)}, facts: &facts{timeline: 1, insert: cluster.LSN(i)}}
-		if ref = ref.observe(s, nil); ref.streamed() != want {
-			t.Errorf("after %d s: %s, want %s", i, ref.streamed(), want)
+		s := lastProbe{obs: cluster.Observation{Backend: "p", At: time.Unix(int64(i), 0)}, info: &serverInfo{timeline: 1, insert: cluster.LSN(i)}}
+		if ref = ref.observe(s, nil); ref.streamedLSN() != want {
+			t.Errorf("after %d s: %s, want %s", i, ref.streamedLSN(), want)
 		}
 	}
 }
 
 func TestTrackIsBounded(t *testing.T) {
-	var ref reference
+	var ref primaryReference
 	for i := range 3 * trackLength {
-		s := lastProbe{obs: cluster.Observation{Backend: "p", At: time.Unix(int64(i), 0)}, facts: &facts{timeline: 1, insert: cluster.LSN(i)}}
+		s := lastProbe{obs: cluster.Observation{Backend: "p", At: time.Unix(int64(i), 0)}, info: &serverInfo{timeline: 1, insert: cluster.LSN(i)}}
 		ref = ref.observe(s, nil)
 	}
 	if n := len(ref.track); n != trackLength || ref.track[n-1].lsn != 3*trackLength-1 {
 		t.Errorf("%d positions, the last at %s", n, ref.track[n-1].lsn)
 	}
-	s := lastProbe{obs: cluster.Observation{Backend: "p"}, facts: &facts{timeline: 2}}
+	s := lastProbe{obs: cluster.Observation{Backend: "p"}, info: &serverInfo{timeline: 2}}
 	if ref = ref.observe(s, nil); len(ref.track) != 1 {
 		t.Errorf("%d positions of two timelines", len(ref.track))
 	}
 }
 
 func TestIncompatible(t *testing.T) {
-	make2 := func(change func(*facts)) *facts {
-		f := &facts{timeline: 1, version: 150018, collation: "libc 2.36", settings: make([]string, len(outputSettings))}
+	make2 := func(change func(*serverInfo)) *serverInfo {
+		f := &serverInfo{timeline: 1, version: 150018, collation: "libc 2.36", settings: make([]string, len(outputSettings))}
 		change(f)
 		return f
 	}
-	primary := make2(func(*facts) {})
-	for want, f := range map[string]*facts{
-		"":                                make2(func(f *facts) { f.version = 150002 }),
-		"timeline 2, the primary's is 1":  make2(func(f *facts) { f.timeline = 2 }),
-		"version 16, the primary's is 15": make2(func(f *facts) { f.version = 160000 }),
-		`collation versions "libc 2.31", the primary's are "libc 2.36"`: make2(func(f *facts) { f.collation = "libc 2.31" }),
-		`DateStyle is "German", the primary's is ""`:                    make2(func(f *facts) { f.settings[1] = "German" }),
+	primary := make2(func(*serverInfo) {})
+	for want, f := range map[string]*serverInfo{
+		"":                                make2(func(f *serverInfo) { f.version = 150002 }),
+		"timeline 2, the primary's is 1":  make2(func(f *serverInfo) { f.timeline = 2 }),
+		"version 16, the primary's is 15": make2(func(f *serverInfo) { f.version = 160000 }),
+		`collation versions "libc 2.31", the primary's are "libc 2.36"`: make2(func(f *serverInfo) { f.collation = "libc 2.31" }),
+		`DateStyle is "German", the primary's is ""`:                    make2(func(f *serverInfo) { f.settings[1] = "German" }),
 	} {
-		if got := incompatible(f, primary); got != want {
+		if got := incompatibility(f, primary); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}
@@ -76,11 +76,11 @@ func TestIncompatible(t *testing.T) {
 
 func TestReplicaOf(t *testing.T) {
 	a, b := netip.MustParseAddr("10.0.0.2"), netip.MustParseAddr("10.0.0.3")
-	probes := func(s2, s3 facts) []lastProbe {
+	probes := func(s2, s3 serverInfo) []lastProbe {
 		return []lastProbe{
-			{obs: cluster.Observation{Backend: "h1"}, facts: &facts{remote: netip.MustParseAddr("10.0.0.1")}},
-			{obs: cluster.Observation{Backend: "h2"}, facts: &s2},
-			{obs: cluster.Observation{Backend: "h3"}, facts: &s3},
+			{obs: cluster.Observation{Backend: "h1"}, info: &serverInfo{remote: netip.MustParseAddr("10.0.0.1")}},
+			{obs: cluster.Observation{Backend: "h2"}, info: &s2},
+			{obs: cluster.Observation{Backend: "h3"}, info: &s3},
 		}
 	}
 	for _, c := range []struct {
@@ -89,22 +89,22 @@ func TestReplicaOf(t *testing.T) {
 		rows   []replica
 		want   string // state of the row of h2
 	}{
-		{"slot", probes(facts{slot: "s2", appName: "x"}, facts{}), []replica{{appName: "x", state: "1"}, {slot: "s2", state: "2"}}, "2"},
-		{"its own application name", probes(facts{appName: "two"}, facts{appName: "three"}), []replica{{appName: "three", state: "3"}, {appName: "two", state: "2"}}, "2"},
+		{"slot", probes(serverInfo{slot: "s2", appName: "x"}, serverInfo{}), []replica{{appName: "x", state: "1"}, {slot: "s2", state: "2"}}, "2"},
+		{"its own application name", probes(serverInfo{appName: "two"}, serverInfo{appName: "three"}), []replica{{appName: "three", state: "3"}, {appName: "two", state: "2"}}, "2"},
 		{
-			"a shared application name, addresses", probes(facts{appName: "15/main", remote: a}, facts{appName: "15/main", remote: b}),
+			"a shared application name, addresses", probes(serverInfo{appName: "15/main", remote: a}, serverInfo{appName: "15/main", remote: b}),
 			[]replica{{appName: "15/main", addr: b, state: "3"}, {appName: "15/main", addr: a, state: "2"}},
 			"2",
 		},
 		{
-			"a shared name and address: unknown", probes(facts{appName: "15/main", remote: a}, facts{appName: "15/main", remote: a}),
+			"a shared name and address: unknown", probes(serverInfo{appName: "15/main", remote: a}, serverInfo{appName: "15/main", remote: a}),
 			[]replica{{appName: "15/main", addr: a, state: "3"}, {appName: "15/main", addr: a, state: "2"}},
 			"",
 		},
-		{"the name in the configuration", probes(facts{}, facts{}), []replica{{appName: "h3", state: "3"}, {appName: "h2", state: "2"}}, "2"},
-		{"a base backup under the same name", probes(facts{remote: a}, facts{}), []replica{{appName: "h2", addr: a, state: "backup"}, {appName: "h2", addr: a, state: "streaming"}}, ""},
-		{"a copy is made with its slot", probes(facts{slot: "s2", remote: a}, facts{}), []replica{{appName: "h2", slot: "s2", addr: a, state: "copy", receiver: true}}, ""},
-		{"nothing fits", probes(facts{remote: a}, facts{}), []replica{{appName: "z", addr: b, state: "3"}}, ""},
+		{"the name in the configuration", probes(serverInfo{}, serverInfo{}), []replica{{appName: "h3", state: "3"}, {appName: "h2", state: "2"}}, "2"},
+		{"a base backup under the same name", probes(serverInfo{remote: a}, serverInfo{}), []replica{{appName: "h2", addr: a, state: "backup"}, {appName: "h2", addr: a, state: "streaming"}}, ""},
+		{"a copy is made with its slot", probes(serverInfo{slot: "s2", remote: a}, serverInfo{}), []replica{{appName: "h2", slot: "s2", addr: a, state: "copy", receiver: true}}, ""},
+		{"nothing fits", probes(serverInfo{remote: a}, serverInfo{}), []replica{{appName: "z", addr: b, state: "3"}}, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			got := ""
@@ -131,9 +131,9 @@ func TestSyncStandbys(t *testing.T) {
 	}
 	var probes []lastProbe
 	for _, name := range []string{"h1", "h2", "h3", "h4", "h5", "h6"} {
-		probes = append(probes, lastProbe{obs: cluster.Observation{Backend: name}, facts: &facts{}})
+		probes = append(probes, lastProbe{obs: cluster.Observation{Backend: name}, info: &serverInfo{}})
 	}
-	probes[4].facts = nil // it has never answered this member
+	probes[4].info = nil // it has never answered this member
 	want := []cluster.SyncStandby{{Backend: "h2", Flush: 7}, {Backend: "h4"}, {}, {Backend: "h5"}}
 	if got := syncStandbys("h1", replicas, probes); !slices.Equal(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)

@@ -9,13 +9,13 @@ import (
 
 // remember notes what the outcome of a probe says about the host and the server, for
 // evidence.
-func (p *prober) remember(a outcome) {
+func (p *prober) recordEvidence(a outcome) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
 	case errors.Is(a.err, errSkipped):
 		return
-	case a.err == nil || answered(a.err):
+	case a.err == nil || isServerResponse(a.err):
 		p.mu.answered, p.mu.failed, p.mu.unreached = a.done, time.Time{}, time.Time{}
 		return
 	case p.mu.failed.IsZero():
@@ -30,7 +30,7 @@ func (p *prober) remember(a outcome) {
 
 // evidence returns what is known beside the last probe, as of now. seen is what the backend
 // said last; nil: nothing.
-func (p *prober) evidence(now time.Time, seen *facts) *cluster.Evidence {
+func (p *prober) evidence(now time.Time, seen *serverInfo) *cluster.Evidence {
 	p.mu.Lock()
 	answered, asked, unreached, noLogin := p.mu.answered, p.mu.failed, p.mu.unreached, p.mu.noLogin
 	p.mu.Unlock()
@@ -45,8 +45,8 @@ func (p *prober) evidence(now time.Time, seen *facts) *cluster.Evidence {
 		e.Unacknowledged = c.Unacknowledged()
 	}
 	e.Answered, e.Unanswered = since(now, answered), since(now, asked)
-	if seen != nil && seen.role == cluster.RoleStandby && seen.heard >= 0 {
-		e.Heard = since(now, seen.answered.Add(-time.Duration(seen.heard*float64(time.Second))))
+	if seen != nil && seen.role == cluster.RoleStandby && seen.lastMessageAge >= 0 {
+		e.Heard = since(now, seen.respondedAt.Add(-time.Duration(seen.lastMessageAge*float64(time.Second))))
 	}
 	return e
 }

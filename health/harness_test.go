@@ -92,7 +92,7 @@ func (f *fakeServer) config(string) (*pgconn.Config, error) {
 		client, server := net.Pipe()
 		go func() {
 			defer server.Close()
-			b := pgproto3.NewBackend(ears{f, server}, server)
+			b := pgproto3.NewBackend(pausableConn{f, server}, server)
 			if _, err := b.ReceiveStartupMessage(); err != nil {
 				return
 			}
@@ -112,12 +112,12 @@ func (f *fakeServer) config(string) (*pgconn.Config, error) {
 }
 
 // ears is a connection of a server that may be deaf.
-type ears struct {
+type pausableConn struct {
 	f *fakeServer
 	net.Conn
 }
 
-func (e ears) Read(b []byte) (int, error) {
+func (e pausableConn) Read(b []byte) (int, error) {
 	n, err := e.Conn.Read(b)
 	e.f.listen()
 	return n, err

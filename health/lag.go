@@ -26,7 +26,7 @@ const streamDelay = 3 * time.Second
 type primaryWAL struct {
 	backend  string
 	timeline uint32
-	track    []position    // oldest first; trackLength at most
+	track    []walPosition // oldest first; trackLength at most
 	validFor time.Duration // after this time without a newer position, the last one no longer counts as the end of the WAL
 	up       bool          // the primary may be writing
 }
@@ -42,7 +42,7 @@ func (w *primaryWAL) add(o cluster.Observation) {
 	if len(w.track) >= trackLength {
 		w.track = slices.Delete(w.track, 0, 1)
 	}
-	w.track = append(w.track, position{o.At, o.LSN})
+	w.track = append(w.track, walPosition{o.At, o.LSN})
 }
 
 // update takes in this member's last probe of the recorded primary, and what the cluster knows. c may be nil.
@@ -78,8 +78,8 @@ func (w *primaryWAL) lastSeen() time.Time {
 
 // before returns the positions with which a standby's probe can be compared. Positions after the probe are left out,
 // because what was written in between is no lag. The first one counts in any case.
-func (w *primaryWAL) before(s lastProbe) []position {
-	if s.facts.timeline != w.timeline {
+func (w *primaryWAL) positionsBefore(s lastProbe) []walPosition {
+	if s.info.timeline != w.timeline {
 		return nil
 	}
 	n := len(w.track)
@@ -91,15 +91,15 @@ func (w *primaryWAL) before(s lastProbe) []position {
 
 // lagBytes returns how much of what the primary had written before a standby's probe the standby had not replayed.
 func (w *primaryWAL) lagBytes(s lastProbe) uint64 {
-	track := w.before(s)
+	track := w.positionsBefore(s)
 	if len(track) == 0 {
 		return 0
 	}
-	return uint64(max(track[len(track)-1].lsn, s.facts.replayed) - s.facts.replayed)
+	return uint64(max(track[len(track)-1].lsn, s.info.replayed) - s.info.replayed)
 }
 
 // currency is the last moment at which a standby is known to have had all of the primary's WAL. It outlasts the track.
-type currency struct {
+type caughtUp struct {
 	at    time.Time
 	known bool // if false, at is the time of the standby's first probe
 }
@@ -114,31 +114,31 @@ type currency struct {
 //     age of the last commit that it replayed, by the clocks of both servers.
 //
 // While a primary is up, it proves nothing that a standby has replayed all that it received: its stream may be dead.
-func (w *primaryWAL) lag(s lastProbe) (time.Duration, currency) {
-	current, track := s.current, w.before(s)
+func (w *primaryWAL) lag(s lastProbe) (time.Duration, caughtUp) {
+	current, track := s.caughtUp, w.positionsBefore(s)
 	if current.at.IsZero() {
 		current.at = s.obs.At
 	}
 	for _, p := range slices.Backward(track) {
-		if p.lsn <= s.facts.replayed {
+		if p.lsn <= s.info.replayed {
 			if !current.known || p.at.After(current.at) {
-				current = currency{p.at, true}
+				current = caughtUp{p.at, true}
 			}
 			break
 		}
 	}
 	age := max(s.obs.At.Sub(current.at), 0)
-	if commit := time.Duration(s.facts.xactAge * float64(time.Second)); commit >= 0 && (commit < age || !current.known) {
+	if commit := time.Duration(s.info.xactAge * float64(time.Second)); commit >= 0 && (commit < age || !current.known) {
 		age = commit
 	}
 	level, unseen := len(track) > 0 && w.lagBytes(s) == 0, max(s.obs.At.Sub(w.lastSeen()), 0)
 	switch {
 	case w.up && level && unseen <= w.validFor:
 		return 0, current
-	case w.up, !level && s.facts.replayed < s.facts.received:
+	case w.up, !level && s.info.replayed < s.info.received:
 		return age, current
 	case !level && len(track) > 0 && age-unseen > streamDelay:
 		return age - unseen, current
 	}
-	return 0, currency{s.obs.At, true} // the time without a primary does not count later, either
+	return 0, caughtUp{s.obs.At, true} // the time without a primary does not count later, either
 }

@@ -15,8 +15,8 @@ func second(n int) time.Time { return time.Unix(int64(n), 0) }
 // seen returns a probe of a standby at that second.
 func seen(at int, received, replayed cluster.LSN, xactAge float64) lastProbe {
 	return lastProbe{
-		obs:   cluster.Observation{Backend: "s", At: second(at), Alive: true, Ready: true, Role: cluster.RoleStandby},
-		facts: &facts{role: cluster.RoleStandby, timeline: 1, received: received, replayed: replayed, xactAge: xactAge},
+		obs:  cluster.Observation{Backend: "s", At: second(at), Alive: true, Ready: true, Role: cluster.RoleStandby},
+		info: &serverInfo{role: cluster.RoleStandby, timeline: 1, received: received, replayed: replayed, xactAge: xactAge},
 	}
 }
 
@@ -32,7 +32,7 @@ func TestLag(t *testing.T) {
 		wal.add(primaryAt(i, cluster.LSN(100*i)))
 	}
 	other := seen(10, 500, 500, 3)
-	other.facts.timeline = 2
+	other.info.timeline = 2
 	for _, c := range []struct {
 		name    string
 		s       lastProbe

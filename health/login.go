@@ -18,15 +18,15 @@ const (
 	loginTimeout = 10 * time.Second
 	// loginAlone is for how long a prober waits to be asked to log in. Then it logs in by itself
 	// every loginAge: there is no leader, or one with an older program that does not ask.
-	loginAlone = time.Minute
-	loginAge   = 10 * time.Second
+	loginRequestTimeout   = time.Minute
+	unrequestedLoginEvery = 10 * time.Second
 )
 
 // login is an attempt to log in, and to read the facts by that.
 type login struct {
 	began time.Time
 	done  chan struct{} // closed when the fields below are set
-	facts *facts
+	info  *serverInfo
 	err   error
 }
 
@@ -36,19 +36,19 @@ const maxLogins = 3
 // login logs in and waits for the answer. The login goes on when ctx ends. If another one is under way it
 // waits for that instead. alone: no kept connection answers, so only a new login would tell that the server
 // is back, and there may be up to maxLogins.
-func (p *prober) login(ctx context.Context, last *facts, alone bool) (*facts, error) {
+func (p *prober) login(ctx context.Context, last *serverInfo, noConnection bool) (*serverInfo, error) {
 	p.mu.Lock()
 	l := p.mu.login
-	if l == nil || alone && p.mu.logins < maxLogins {
+	if l == nil || noConnection && p.mu.logins < maxLogins {
 		l = &login{began: time.Now(), done: make(chan struct{})}
 		p.mu.login, p.mu.loggedIn = l, l.began
 		p.mu.logins++
-		p.queries.Go(func() { p.logIn(p.base, l, last) })
+		p.queries.Go(func() { p.runLogin(p.base, l, last) })
 	}
 	p.mu.Unlock()
 	select {
 	case <-l.done:
-		return l.facts, l.err
+		return l.info, l.err
 	case <-ctx.Done():
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -68,7 +68,7 @@ func (p *prober) noteLateLogin(l *login) {
 var errNoLogin = errors.New("no new server process answers")
 
 // logIn makes a connection for the probes to come.
-func (p *prober) logIn(ctx context.Context, l *login, last *facts) {
+func (p *prober) runLogin(ctx context.Context, l *login, last *serverInfo) {
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
 	defer close(l.done)
@@ -76,7 +76,7 @@ func (p *prober) logIn(ctx context.Context, l *login, last *facts) {
 	l.err = err
 	if err == nil {
 		c := pgprobe.Keep(pg, raw, p.request)
-		if l.facts, l.err = askFacts(ctx, c, prepareFacts+runFacts, last); l.err == nil || ctx.Err() != nil {
+		if l.info, l.err = queryServerInfo(ctx, c, prepareInfoSQL+executeInfoSQL, last); l.err == nil || ctx.Err() != nil {
 			p.retain(c)
 		} else {
 			c.Close()
@@ -88,10 +88,10 @@ func (p *prober) logIn(ctx context.Context, l *login, last *facts) {
 		p.mu.login = nil
 	}
 	switch {
-	case err == nil || answered(err):
+	case err == nil || isServerResponse(err):
 		p.mu.loginAnswered, p.mu.noLogin = time.Now(), time.Time{}
 		p.mu.answered = p.mu.loginAnswered
-		if !full(err) && !stopping(err) { // else it has not looked at who comes
+		if !serverFull(err) && !startingOrStopping(err) { // else it has not looked at who comes
 			p.mu.loginRefused = loginRefused(err)
 		}
 	case refused(err) || unreached(err) || errors.Is(err, errSkipped):
@@ -105,8 +105,8 @@ func (p *prober) logIn(ctx context.Context, l *login, last *facts) {
 func (p *prober) loginDue() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	alone := p.mu.loginRefused != "" || time.Since(p.mu.wanted) >= loginAlone // who is refused finds out itself when that is over
-	return !p.mu.noLogin.IsZero() || alone && time.Since(p.mu.loggedIn) >= loginAge
+	alone := p.mu.loginRefused != "" || time.Since(p.mu.loginRequestedAt) >= loginRequestTimeout // who is refused finds out itself when that is over
+	return !p.mu.noLogin.IsZero() || alone && time.Since(p.mu.loggedIn) >= unrequestedLoginEvery
 }
 
 func (p *prober) loginRefused() string {
@@ -119,7 +119,7 @@ func (p *prober) loginRefused() string {
 // pg_hba.conf, a CONNECTION LIMIT, a library that is not there. "" it is something else.
 func loginRefused(err error) string {
 	e, ok := errors.AsType[*pgconn.PgError](err)
-	if !ok || full(err) || pgerrcode.IsOperatorIntervention(e.Code) {
+	if !ok || serverFull(err) || pgerrcode.IsOperatorIntervention(e.Code) {
 		return ""
 	}
 	return fmt.Sprintf("%s (SQLSTATE %s)", e.Message, e.Code)
@@ -127,7 +127,7 @@ func loginRefused(err error) string {
 
 // full reports whether a server has no room for another session. It serves those that it
 // has. A role and a database have limits of their own, which their routines check.
-func full(err error) bool {
+func serverFull(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && e.Code == pgerrcode.TooManyConnections && e.Routine != "InitializeSessionUserId" && e.Routine != "CheckMyDatabase"
 }

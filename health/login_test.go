@@ -80,7 +80,7 @@ func TestLoginRefused(t *testing.T) {
 		}
 		want("pg_hba.conf has no line", true, true, true)
 		f.be(answer(primaryRows()...))
-		pass(loginAge + time.Second)
+		pass(unrequestedLoginEvery + time.Second)
 		want("it has, and nobody asked for a login", true, true, false)
 	})
 }

@@ -24,11 +24,11 @@ func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 		lagBytes:   gauge("replication_lag_bytes", "Write-ahead log that the standby has not replayed, in bytes."),
 		lagSeconds: gauge("replication_lag_seconds", "Upper bound of the age of the standby's data, in seconds."),
 	}
-	var faults []error
+	var errs []error
 	for _, c := range []prometheus.Collector{m.up, m.primary, m.lagBytes, m.lagSeconds} {
-		faults = append(faults, reg.Register(c))
+		errs = append(errs, reg.Register(c))
 	}
-	if err := errors.Join(faults...); err != nil {
+	if err := errors.Join(errs...); err != nil {
 		return nil, fmt.Errorf("register metrics of health: %w", err)
 	}
 	return m, nil

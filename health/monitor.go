@@ -51,7 +51,7 @@ type Monitor struct {
 		sync.Mutex
 		lastProbes []lastProbe    // in the order of the configuration
 		index      map[string]int // of a backend in lastProbes
-		ref        reference
+		ref        primaryReference
 		wal        primaryWAL
 	}
 	changed  notify.Notifier // when observations are
@@ -116,8 +116,8 @@ func (m *Monitor) Configure(cfg Config, backends []Target) error {
 	m.sampler.configure(cfg.Timeout, backends)
 	for name, p := range next {
 		if p == old[name] {
-			p.next(true) // the password may be another one
-			p.request()  // and the interval
+			p.nextResult(true) // the password may be another one
+			p.request()        // and the interval
 		}
 	}
 	return nil
@@ -194,12 +194,12 @@ func (m *Monitor) ProbeLogin(ctx context.Context, backend string) (cluster.Obser
 	return m.probe(ctx, backend, true)
 }
 
-func (m *Monitor) probe(ctx context.Context, backend string, anew bool) (cluster.Observation, error) {
+func (m *Monitor) probe(ctx context.Context, backend string, forceLogin bool) (cluster.Observation, error) {
 	p := (*m.probers.Load())[backend]
 	if p == nil {
 		return cluster.Observation{}, fmt.Errorf("probe backend %q: no such backend", backend)
 	}
-	posted := p.next(anew)
+	posted := p.nextResult(forceLogin)
 	p.request()
 	select {
 	case <-posted:
@@ -230,7 +230,7 @@ func (m *Monitor) ProbeResults() []cluster.ProbeResult {
 			Seen: s.seen, Alive: o.Alive, Ready: o.Ready, Refused: o.Refused, Failures: o.Failures,
 			Role: o.Role, SystemID: o.SystemID, Timeline: o.Timeline, LSN: o.LSN, LagBytes: o.LagBytes,
 			PostmasterAt: o.PostmasterAt, Streaming: o.Streaming || o.ReplicaState == "streaming",
-			SyncState: o.SyncState, SyncNames: o.SyncNames, CommitWaits: o.CommitWaits, LoginRefused: o.LoginRefused, Evidence: probers[o.Backend].evidence(now, s.facts),
+			SyncState: o.SyncState, SyncNames: o.SyncNames, CommitWaits: o.CommitWaits, LoginRefused: o.LoginRefused, Evidence: probers[o.Backend].evidence(now, s.info),
 		}
 		if o.Err != nil {
 			r.Error = o.Err.Error()
@@ -238,7 +238,7 @@ func (m *Monitor) ProbeResults() []cluster.ProbeResult {
 		if o.Ready && o.Role == cluster.RolePrimary {
 			r.Sync = &o.Sync
 		} else if ref := m.mu.ref; !o.Ready && o.Backend == ref.name {
-			r.Timeline, r.LSN = ref.facts.timeline, ref.streamed() // a new leader has nobody else to tell it
+			r.Timeline, r.LSN = ref.info.timeline, ref.streamedLSN() // a new leader has nobody else to tell it
 		}
 		probes = append(probes, r)
 	}
@@ -266,9 +266,9 @@ func (m *Monitor) post(p *prober, s lastProbe) {
 	}
 	i := m.mu.index[s.obs.Backend]
 	before := m.mu.lastProbes[i]
-	s.clock, s.current = before.clock, before.current
-	if f := s.facts; f != nil && f != before.facts && f.clock != 0 {
-		s.clock = s.clock.with(time.Duration(f.clock)*time.Microsecond, f.asked.Sub(m.begin), f.answered.Sub(m.begin))
+	s.clock, s.caughtUp = before.clock, before.caughtUp
+	if f := s.info; f != nil && f != before.info && f.clock != 0 {
+		s.clock = s.clock.withSample(time.Duration(f.clock)*time.Microsecond, f.queriedAt.Sub(m.begin), f.respondedAt.Sub(m.begin))
 	}
 	m.mu.lastProbes[i] = s
 	if s.obs.Backend == primary && s.obs.Ready && s.obs.Role == cluster.RolePrimary {
@@ -280,7 +280,7 @@ func (m *Monitor) post(p *prober, s lastProbe) {
 	}
 	m.mu.wal.update(ofPrimary, m.cluster, m.cfg.Load().Interval)
 	if s.standby() {
-		_, m.mu.lastProbes[i].current = m.mu.wal.lag(s)
+		_, m.mu.lastProbes[i].caughtUp = m.mu.wal.lag(s)
 	}
 	now := derive(m.mu.lastProbes, m.mu.ref, &m.mu.wal)
 	old := *m.observations.Swap(&now)
@@ -288,7 +288,7 @@ func (m *Monitor) post(p *prober, s lastProbe) {
 	m.mu.Unlock()
 	m.changed.Notify()
 
-	if !s.obs.Ready || restarted(before.facts, s.facts) {
+	if !s.obs.Ready || restarted(before.info, s.info) {
 		m.sampler.invalidate(s.obs.Backend)
 	}
 	for name, o := range now {
@@ -301,6 +301,6 @@ func (m *Monitor) post(p *prober, s lastProbe) {
 }
 
 // restarted reports whether a server was started again between two answers.
-func restarted(a, b *facts) bool {
+func restarted(a, b *serverInfo) bool {
 	return a != nil && b != nil && !a.startedAt.Equal(b.startedAt)
 }

@@ -23,7 +23,7 @@ const (
 
 // errSoon is why a question is not asked: the connection could not be opened a
 // moment ago.
-var errSoon = errors.New("sample: too soon after a failed connection")
+var errReconnectBackoff = errors.New("sample: too soon after a failed connection")
 
 // positionReader keeps a connection to one backend and reads its log position, as the
 // primary or as a standby, whichever it is to the cluster at that moment. Its
@@ -60,7 +60,7 @@ func (a *positionReader) run(ctx context.Context) {
 		if !again {
 			a.waitIdle(ctx)
 		}
-		if !a.pause(ctx, sampleGap) {
+		if !a.pause(ctx, minSampleGap) {
 			return
 		}
 		select {
@@ -76,7 +76,7 @@ func (a *positionReader) readOnce(ctx context.Context) bool {
 	if a.connGeneration != a.s.generationOf(a) {
 		a.close()
 	}
-	if !a.s.wanted() {
+	if !a.s.recentlyRequested() {
 		return false // woken to close its connection
 	}
 	a.started = time.Now()
@@ -85,7 +85,7 @@ func (a *positionReader) readOnce(ctx context.Context) bool {
 	primary, _ := a.s.primary()
 	connected := a.conn != nil
 	if err := a.read(ctx, a.name == primary); err != nil {
-		if errors.Is(err, errSoon) || errors.Is(ctx.Err(), context.Canceled) {
+		if errors.Is(err, errReconnectBackoff) || errors.Is(ctx.Err(), context.Canceled) {
 			return false
 		}
 		if a.conn == nil || a.conn.IsClosed() {
@@ -166,8 +166,8 @@ func (a *positionReader) open(ctx context.Context) error {
 	if a.conn != nil {
 		return nil
 	}
-	if !a.failed.IsZero() && time.Since(a.failed) < sampleWait {
-		return errSoon
+	if !a.failed.IsZero() && time.Since(a.failed) < reconnectDelay {
+		return errReconnectBackoff
 	}
 	generation := a.s.generationOf(a) // before: what is dropped while it connects closes it again
 	conn, err := a.connect(ctx)

@@ -26,7 +26,7 @@ var errSkipped = errors.New("probe not possible")
 
 // maxUnderWay bounds the probes of one backend that are under way at once. The second
 // is for a request that comes while the first waits for a server that hangs.
-const maxUnderWay = 2
+const maxConcurrentProbes = 2
 
 // prober probes one backend. Its goroutine owns the fields below outcomes.
 type prober struct {
@@ -46,9 +46,9 @@ type prober struct {
 
 	mu struct {
 		sync.Mutex
-		posted chan struct{} // closed when a probe that has not been sent yet is posted; nil: nobody waits
-		anew   bool          // that probe is to log in
-		wanted time.Time     // when somebody last asked for a login
+		posted           chan struct{} // closed when a probe that has not been sent yet is posted; nil: nobody waits
+		forceLogin       bool          // that probe is to log in
+		loginRequestedAt time.Time     // when somebody last asked for a login
 
 		login         *login    // the last one that is under way; nil: none
 		logins        int       // how many are
@@ -73,7 +73,7 @@ type prober struct {
 
 // outcome is how a probe ended.
 type outcome struct {
-	facts         *facts
+	info          *serverInfo
 	err           error
 	started, done time.Time
 	posted        chan struct{} // to be closed; nil: nobody waits
@@ -82,9 +82,9 @@ type outcome struct {
 func newProber(t Target, cfg *atomic.Pointer[Config], conn ConnConfig, log *slog.Logger, post func(*prober, lastProbe)) *prober {
 	p := &prober{
 		target: t, cfg: cfg, conn: conn, log: log.With("backend", t.Name), post: post,
-		requested: make(chan struct{}, 1), ended: make(chan struct{}), outcomes: make(chan outcome, maxUnderWay),
+		requested: make(chan struct{}, 1), ended: make(chan struct{}), outcomes: make(chan outcome, maxConcurrentProbes),
 	}
-	p.mu.wanted = time.Now()
+	p.mu.loginRequestedAt = time.Now()
 	p.stats.Store(&Stats{})
 	p.last.obs = cluster.Observation{Backend: t.Name, Address: t.Address}
 	return p
@@ -100,11 +100,11 @@ func (p *prober) request() {
 
 // next returns a channel that is closed when a probe has been posted that is sent
 // after this call; anew: one that has a new server process answer.
-func (p *prober) next(anew bool) <-chan struct{} {
+func (p *prober) nextResult(forceLogin bool) <-chan struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if anew {
-		p.mu.anew, p.mu.wanted = true, time.Now()
+	if forceLogin {
+		p.mu.forceLogin, p.mu.loginRequestedAt = true, time.Now()
 	}
 	if p.mu.posted == nil {
 		p.mu.posted = make(chan struct{})
@@ -177,22 +177,22 @@ func (p *prober) probe(ctx context.Context) error {
 	gap := time.NewTimer(minProbeGap)
 	defer gap.Stop()
 	var err error
-	rested := false // minProbeGap is over
-	for underWay := 1; underWay > 0; {
+	gapElapsed := false // minProbeGap is over
+	for inFlight := 1; inFlight > 0; {
 		var requested <-chan struct{}
-		if rested && underWay < maxUnderWay {
+		if gapElapsed && inFlight < maxConcurrentProbes {
 			requested = p.requested
 		}
 		select {
 		case a := <-p.outcomes:
-			underWay--
+			inFlight--
 			err = p.record(ctx, a)
 		case <-gap.C:
-			rested = true
+			gapElapsed = true
 		case <-requested:
 			p.send(ctx)
-			underWay++
-			rested = false
+			inFlight++
+			gapElapsed = false
 			gap.Reset(minProbeGap)
 		}
 	}
@@ -203,14 +203,14 @@ func (p *prober) probe(ctx context.Context) error {
 func (p *prober) send(ctx context.Context) {
 	due := p.loginDue()
 	p.mu.Lock()
-	posted, anew := p.mu.posted, p.mu.anew || due
-	p.mu.posted, p.mu.anew = nil, false
+	posted, forceLogin := p.mu.posted, p.mu.forceLogin || due
+	p.mu.posted, p.mu.forceLogin = nil, false
 	p.mu.Unlock()
-	started, last := time.Now(), p.last.facts
+	started, last := time.Now(), p.last.info
 	p.started = started
 	p.queries.Go(func() {
-		f, err := p.query(ctx, last, anew)
-		p.outcomes <- outcome{facts: f, err: err, started: started, done: time.Now(), posted: posted}
+		f, err := p.query(ctx, last, forceLogin)
+		p.outcomes <- outcome{info: f, err: err, started: started, done: time.Now(), posted: posted}
 	})
 }
 
@@ -226,11 +226,11 @@ func (p *prober) record(ctx context.Context, a outcome) error {
 		return a.err
 	}
 	p.recorded = a.started
-	p.remember(a)
+	p.recordEvidence(a)
 	p.last.obs = p.observation(a)
 	p.last.seen = p.last.seen || p.last.obs.Alive
 	if a.err == nil {
-		p.last.facts = a.facts
+		p.last.info = a.info
 	}
 	p.failures.probed(p.log, a.err)
 	p.post(p, p.last)
@@ -242,13 +242,13 @@ func (p *prober) observation(a outcome) cluster.Observation {
 		Backend: p.target.Name, Address: p.target.Address,
 		At: a.done, ProbeDuration: a.done.Sub(a.started), Err: a.err, LoginRefused: p.loginRefused(),
 	}
-	switch f := a.facts; {
+	switch f := a.info; {
 	case a.err == nil:
 		o.Alive, o.Ready = true, true
 		o.Role, o.SystemID, o.Timeline = f.role, f.systemID, f.timeline
 		o.PostmasterAt = f.startedAt
-		o.SyncNames, o.Streaming, o.CommitWaits, o.KeepsLog = f.syncNames, f.streaming, f.waits, f.keepsLog
-		o.Slots, o.FreeSlots = f.slots, f.slots-f.clients
+		o.SyncNames, o.Streaming, o.CommitWaits, o.KeepsLog = f.syncNames, f.streaming, f.commitStillWaiting, f.replicationSlots
+		o.Slots, o.FreeSlots = f.connectionSlots, f.connectionSlots-f.clients
 		if f.role == cluster.RolePrimary {
 			o.LSN, o.ReplayLSN = f.insert, f.insert
 		} else {
@@ -256,7 +256,7 @@ func (p *prober) observation(a outcome) cluster.Observation {
 		}
 	case errors.Is(a.err, errSkipped):
 		o.Alive, o.Failures = p.last.obs.Alive, p.last.obs.Failures
-	case answered(a.err):
+	case isServerResponse(a.err):
 		o.Alive = true
 	default:
 		o.Failures, o.Refused = p.last.obs.Failures+1, refused(a.err)
@@ -270,31 +270,31 @@ func (p *prober) observation(a outcome) cluster.Observation {
 // A login costs a server a hundred times what a question costs, so the question goes to the
 // connection that is kept. One that is not answered there is waited for by the next probe, too:
 // another session would only add to the load.
-func (p *prober) query(ctx context.Context, last *facts, anew bool) (*facts, error) {
+func (p *prober) query(ctx context.Context, last *serverInfo, forceLogin bool) (*serverInfo, error) {
 	timeout := p.cfg.Load().Timeout
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	var kept *facts
+	var kept *serverInfo
 	if c := p.retained.Load(); c != nil && stuck(c, timeout) {
 		c.Remind()
 	} else if c != nil {
 		var err error
-		if kept, err = askFacts(ctx, c, runFacts, last); err == nil && !anew || ctx.Err() != nil {
+		if kept, err = queryServerInfo(ctx, c, executeInfoSQL, last); err == nil && !forceLogin || ctx.Err() != nil {
 			return kept, err
 		}
 	}
 	f, err := p.login(ctx, last, kept == nil)
-	if stopping(err) {
+	if startingOrStopping(err) {
 		p.retain(nil) // a smart shutdown waits for it
 	}
-	if kept != nil && (full(err) || loginRefused(err) != "" || errors.Is(err, errSkipped)) {
+	if kept != nil && (serverFull(err) || loginRefused(err) != "" || errors.Is(err, errSkipped)) {
 		return kept, nil
 	}
 	return f, err
 }
 
 // stopping reports that a server lets nobody in because it starts or shuts down.
-func stopping(err error) bool {
+func startingOrStopping(err error) bool {
 	pgErr, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && pgErr.Code == pgerrcode.CannotConnectNow
 }
@@ -320,7 +320,7 @@ func (p *prober) retain(c *pgprobe.Conn) {
 // answered reports whether err came from a PostgreSQL server: an ErrorResponse
 // (57P03 starting up, 53300 too many connections, 28P01 ...), or a certificate
 // that we do not accept. Such a server is alive, though of no use.
-func answered(err error) bool {
+func isServerResponse(err error) bool {
 	var pgErr *pgconn.PgError
 	var certErr *tls.CertificateVerificationError
 	return errors.As(err, &pgErr) || errors.As(err, &certErr)

@@ -15,11 +15,11 @@ const maxRounds = 1000
 type sampleHistory struct {
 	primary  string
 	timeline uint32
-	all      []sampled
+	all      []roundPosition
 }
 
 // sampled is where the primary's log ended in a round.
-type sampled struct {
+type roundPosition struct {
 	round uint64
 	lsn   cluster.LSN
 }
@@ -36,7 +36,7 @@ func (r sampleHistory) add(primary string, timeline uint32, round uint64, lsn cl
 	if len(r.all) >= maxRounds {
 		r.all = slices.Delete(r.all, 0, maxRounds/4)
 	}
-	r.all = append(r.all, sampled{round, lsn})
+	r.all = append(r.all, roundPosition{round, lsn})
 	return r
 }
 
@@ -46,7 +46,7 @@ func (r sampleHistory) replayedBy(s cluster.Replayed) uint64 {
 	if s.Timeline != r.timeline {
 		return 0
 	}
-	i, found := slices.BinarySearchFunc(r.all, s.LSN, func(e sampled, lsn cluster.LSN) int {
+	i, found := slices.BinarySearchFunc(r.all, s.LSN, func(e roundPosition, lsn cluster.LSN) int {
 		switch {
 		case e.lsn < lsn:
 			return -1

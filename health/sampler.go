@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	sampleGap  = 10 * time.Millisecond  // between the starts of two questions to a backend
-	samplePoll = 2 * time.Second        // after the last Request a standby that lags is still asked
-	sampleWait = 500 * time.Millisecond // after a connection could not be opened
+	minSampleGap     = 10 * time.Millisecond  // between the starts of two questions to a backend
+	samplePollWindow = 2 * time.Second        // after the last Request a standby that lags is still asked
+	reconnectDelay   = 500 * time.Millisecond // after a connection could not be opened
 )
 
 // Sampler reads log positions on demand, shared by all sessions.
@@ -48,7 +48,7 @@ type Sampler struct {
 func newSampler(timeout time.Duration, backends []Target, conn ConnConfig, primary PrimaryFunc, requestProbe func(string)) *Sampler {
 	s := &Sampler{conn: conn, primary: primary, requestProbe: requestProbe, begin: time.Now()}
 	s.samples.Store(&cluster.Samples{})
-	s.requested.Store(int64(-samplePoll)) // nobody has asked
+	s.requested.Store(int64(-samplePollWindow)) // nobody has asked
 	s.readers.Store(new([]*positionReader))
 	s.configure(timeout, backends)
 	return s
@@ -101,8 +101,8 @@ func (s *Sampler) run(ctx context.Context) {
 }
 
 // wanted reports whether somebody asked a short time ago.
-func (s *Sampler) wanted() bool {
-	return time.Since(s.begin)-time.Duration(s.requested.Load()) < samplePoll
+func (s *Sampler) recentlyRequested() bool {
+	return time.Since(s.begin)-time.Duration(s.requested.Load()) < samplePollWindow
 }
 
 // invalidate drops what was said by a backend that may have started anew since: it

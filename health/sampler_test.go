@@ -159,7 +159,7 @@ func TestRequestsShareRounds(t *testing.T) {
 		n := w.mu.asked["p primary"]
 		w.mu.Unlock()
 		if n < 99 || n > 102 {
-			t.Errorf("%d rounds in a second, want one each %v", n, sampleGap)
+			t.Errorf("%d rounds in a second, want one each %v", n, minSampleGap)
 		}
 		if uint64(n) != w.Mark() {
 			t.Errorf("%d rounds were started, Mark says %d", n, w.Mark())
@@ -176,7 +176,7 @@ func TestLaggingStandbyIsPolled(t *testing.T) {
 		w.Request()
 		pass(time.Second)
 		w.set(200, 200)
-		pass(2 * sampleGap)
+		pass(2 * minSampleGap)
 		if r := replayed(w.Samples(), "s"); r.LSN != 200 || r.Timeline != 3 {
 			t.Errorf("%+v", r)
 		}
@@ -187,7 +187,7 @@ func TestLaggingStandbyIsPolled(t *testing.T) {
 		}
 		w.set(300, 200)
 		w.Request()
-		pass(samplePoll + sampleGap)
+		pass(samplePollWindow + minSampleGap)
 		was = w.asked()
 		pass(time.Minute)
 		if got := w.asked(); got != was {
@@ -213,7 +213,7 @@ func TestSamplesAreForgotten(t *testing.T) {
 		if known() {
 			t.Error("not forgotten")
 		}
-		pass(sampleGap)
+		pass(minSampleGap)
 		w.Request()
 		synctest.Wait()
 		if !known() || w.s.dials.Load() != 2 {
@@ -222,7 +222,7 @@ func TestSamplesAreForgotten(t *testing.T) {
 		w.mu.Lock()
 		w.mu.promoted = true
 		w.mu.Unlock()
-		pass(sampleGap)
+		pass(minSampleGap)
 		w.Request()
 		synctest.Wait()
 		if known() {
@@ -241,13 +241,13 @@ func TestUnreachableStandbyIsLeftAlone(t *testing.T) {
 		for range 200 {
 			mark := w.Mark()
 			w.Request()
-			pass(sampleGap)
+			pass(minSampleGap)
 			if w.Samples().Round <= mark {
-				t.Fatalf("no sample after %v", sampleGap)
+				t.Fatalf("no sample after %v", minSampleGap)
 			}
 		}
 		if n := w.s.dials.Load(); n < 3 || n > 5 {
-			t.Errorf("%d attempts in 2 s, want one each %v", n, sampleWait)
+			t.Errorf("%d attempts in 2 s, want one each %v", n, reconnectDelay)
 		}
 	})
 }

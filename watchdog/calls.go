@@ -30,7 +30,7 @@ type memberConn struct{ *tls.Conn }
 // bounds are there for what is broken, not for strangers.
 func (w *Watchdog) serve(ctx context.Context, in net.Listener) {
 	server := &http.Server{
-		Handler:           w.verbs(),
+		Handler:           w.callHandler(),
 		ReadHeaderTimeout: 5 * time.Second,
 		ReadTimeout:       10 * time.Second,
 		WriteTimeout:      time.Minute, // a probe waits for a server that hangs
@@ -54,48 +54,52 @@ func (w *Watchdog) serve(ctx context.Context, in net.Listener) {
 
 // verbs are the calls. What becomes part of the truth is read strictly; a report of a
 // newer program may say more than this one understands.
-func (w *Watchdog) verbs() http.Handler {
+func (w *Watchdog) callHandler() http.Handler {
 	mux := http.NewServeMux()
-	on(mux, "hello", lenient, func(_ context.Context, member string, q handshakeRequest) (memberInfo, error) {
+	handleCall(mux, "hello", lenient, func(_ context.Context, member string, q helloRequest) (memberInfo, error) {
 		if q.Stranded {
 			w.noteStranded(member)
 		}
 		return w.info()
 	})
-	on(mux, "hears", lenient, func(ctx context.Context, _ string, _ struct{}) (hearsAnswer, error) { return w.hears(ctx), nil })
-	on(mux, "nonce", strict, func(_ context.Context, _ string, q nonceRequest) (nonceAnswer, error) { return w.echoNonce(q) })
-	on(mux, "probe", lenient, func(ctx context.Context, _ string, q probeRequest) (leaseRequest, error) { return w.probeHere(ctx, q) })
-	on(mux, "cancel", lenient, func(ctx context.Context, _ string, q cancelRequest) (cancelAnswer, error) {
-		return w.cancelHere(ctx, q), nil
+	handleCall(mux, "hears", lenient, func(ctx context.Context, _ string, _ struct{}) (reachableResponse, error) {
+		return w.reachableMembers(ctx), nil
 	})
-	on(mux, "operate", strict, func(ctx context.Context, member string, q operateRequest) (json.RawMessage, error) {
-		if err := w.node.Load().mayOrder(member, "operate"); err != nil {
+	handleCall(mux, "nonce", strict, func(_ context.Context, _ string, q nonceRequest) (nonceResponse, error) { return w.echoNonce(q) })
+	handleCall(mux, "probe", lenient, func(ctx context.Context, _ string, q probeRequest) (leaseRequest, error) {
+		return w.handleProbe(ctx, q)
+	})
+	handleCall(mux, "cancel", lenient, func(ctx context.Context, _ string, q cancelRequest) (cancelResponse, error) {
+		return w.handleCancel(ctx, q), nil
+	})
+	handleCall(mux, "operate", strict, func(ctx context.Context, member string, q operateRequest) (json.RawMessage, error) {
+		if err := w.node.Load().requireMember(member, "operate"); err != nil {
 			return nil, err
 		}
-		return w.operateHere(ctx, q)
+		return w.handleOperate(ctx, q)
 	})
-	leader(w, mux, "lease", lenient, func(ctx context.Context, l *leadership, member string, q leaseRequest) (leaseAnswer, error) {
+	handleLeaderCall(w, mux, "lease", lenient, func(ctx context.Context, l *leadership, member string, q leaseRequest) (leaseResponse, error) {
 		return l.lease(ctx, member, q)
 	})
-	leader(w, mux, "reports", lenient, func(_ context.Context, l *leadership, _ string, _ struct{}) (reportsAnswer, error) {
+	handleLeaderCall(w, mux, "reports", lenient, func(_ context.Context, l *leadership, _ string, _ struct{}) (reportsResponse, error) {
 		return l.agedReports(), nil
 	})
-	leader(w, mux, "status", lenient, func(_ context.Context, l *leadership, _ string, _ struct{}) (Status, error) {
+	handleLeaderCall(w, mux, "status", lenient, func(_ context.Context, l *leadership, _ string, _ struct{}) (Status, error) {
 		return l.status(), nil
 	})
-	order(w, mux, "propose", strict, func(ctx context.Context, l *leadership, _ string, q proposeRequest) (proposeAnswer, error) {
+	handleLeaderCommand(w, mux, "propose", strict, func(ctx context.Context, l *leadership, _ string, q proposeRequest) (proposeResponse, error) {
 		return l.propose(ctx, q)
 	})
-	order(w, mux, "confirm", strict, func(ctx context.Context, l *leadership, _ string, q Check) (struct{}, error) {
+	handleLeaderCommand(w, mux, "confirm", strict, func(ctx context.Context, l *leadership, _ string, q Check) (struct{}, error) {
 		return struct{}{}, l.check(ctx, q)
 	})
-	leader(w, mux, "join", strict, func(_ context.Context, l *leadership, member string, q joinRequest) (struct{}, error) {
+	handleLeaderCall(w, mux, "join", strict, func(_ context.Context, l *leadership, member string, q joinRequest) (struct{}, error) {
 		return struct{}{}, l.join(member, q)
 	})
-	order(w, mux, "add", strict, func(ctx context.Context, l *leadership, _ string, q Member) (struct{}, error) {
+	handleLeaderCommand(w, mux, "add", strict, func(ctx context.Context, l *leadership, _ string, q Member) (struct{}, error) {
 		return struct{}{}, l.add(ctx, q)
 	})
-	order(w, mux, "remove", strict, func(ctx context.Context, l *leadership, _ string, q Member) (struct{}, error) {
+	handleLeaderCommand(w, mux, "remove", strict, func(ctx context.Context, l *leadership, _ string, q Member) (struct{}, error) {
 		return struct{}{}, l.remove(ctx, q.Name)
 	})
 	return mux
@@ -108,7 +112,7 @@ const (
 )
 
 // on registers a call. do is told the name of the member that calls.
-func on[Q, A any](mux *http.ServeMux, verb string, strict bool, do func(ctx context.Context, member string, q Q) (A, error)) {
+func handleCall[Q, A any](mux *http.ServeMux, verb string, strict bool, do func(ctx context.Context, member string, q Q) (A, error)) {
 	mux.HandleFunc("POST /"+verb, func(rw http.ResponseWriter, r *http.Request) {
 		var q Q
 		err := readBody(http.MaxBytesReader(rw, r.Body, maxRequest), strict, &q)
@@ -127,8 +131,8 @@ func on[Q, A any](mux *http.ServeMux, verb string, strict bool, do func(ctx cont
 }
 
 // leader registers a call that only the leader answers.
-func leader[Q, A any](w *Watchdog, mux *http.ServeMux, verb string, strict bool, do func(context.Context, *leadership, string, Q) (A, error)) {
-	on(mux, verb, strict, func(ctx context.Context, member string, q Q) (A, error) {
+func handleLeaderCall[Q, A any](w *Watchdog, mux *http.ServeMux, verb string, strict bool, do func(context.Context, *leadership, string, Q) (A, error)) {
+	handleCall(mux, verb, strict, func(ctx context.Context, member string, q Q) (A, error) {
 		l := w.leader.Load()
 		if l == nil {
 			var none A
@@ -139,9 +143,9 @@ func leader[Q, A any](w *Watchdog, mux *http.ServeMux, verb string, strict bool,
 }
 
 // order registers a call by which a member has the leader change something.
-func order[Q, A any](w *Watchdog, mux *http.ServeMux, verb string, strict bool, do func(context.Context, *leadership, string, Q) (A, error)) {
-	leader(w, mux, verb, strict, func(ctx context.Context, l *leadership, member string, q Q) (A, error) {
-		if err := l.n.mayOrder(member, verb); err != nil {
+func handleLeaderCommand[Q, A any](w *Watchdog, mux *http.ServeMux, verb string, strict bool, do func(context.Context, *leadership, string, Q) (A, error)) {
+	handleLeaderCall(w, mux, verb, strict, func(ctx context.Context, l *leadership, member string, q Q) (A, error) {
+		if err := l.n.requireMember(member, verb); err != nil {
 			var none A
 			return none, err
 		}
@@ -150,7 +154,7 @@ func order[Q, A any](w *Watchdog, mux *http.ServeMux, verb string, strict bool, 
 }
 
 // mayOrder refuses whom this server does not know as a member. One that was removed knows the secret still.
-func (n *node) mayOrder(member, verb string) error {
+func (n *node) requireMember(member, verb string) error {
 	if n != nil && slices.ContainsFunc(n.servers(), func(s raft.Server) bool { return nameOf(s.ID) == member }) {
 		return nil
 	}
@@ -184,7 +188,7 @@ func respond(rw http.ResponseWriter, status int, body any) {
 }
 
 // ask has the leader do something: here when this member leads, else by a call.
-func ask[A any](ctx context.Context, w *Watchdog, verb string, q any, here func(context.Context, *leadership) (A, error)) (A, error) {
+func callLeader[A any](ctx context.Context, w *Watchdog, verb string, q any, here func(context.Context, *leadership) (A, error)) (A, error) {
 	var answer A
 	if l := w.leader.Load(); l != nil {
 		return here(ctx, l)
@@ -201,12 +205,12 @@ func ask[A any](ctx context.Context, w *Watchdog, verb string, q any, here func(
 }
 
 // askPatiently is ask that waits for a leader, at most findTimeout.
-func askPatiently[A any](ctx context.Context, w *Watchdog, verb string, q any, here func(context.Context, *leadership) (A, error)) (A, error) {
-	find := time.NewTimer(findTimeout)
+func callLeaderWithRetry[A any](ctx context.Context, w *Watchdog, verb string, q any, here func(context.Context, *leadership) (A, error)) (A, error) {
+	find := time.NewTimer(findLeaderTimeout)
 	defer find.Stop()
 	for {
 		changed := w.leaderChanged.Next()
-		answer, err := ask(ctx, w, verb, q, here)
+		answer, err := callLeader(ctx, w, verb, q, here)
 		if !errors.Is(err, ErrNoLeader) && !errors.Is(err, ErrNotLeader) {
 			return answer, err
 		}
@@ -228,6 +232,6 @@ func askPatiently[A any](ctx context.Context, w *Watchdog, verb string, q any, h
 }
 
 const (
-	findTimeout   = 3 * time.Second // for an election, with room
-	retryInterval = 50 * time.Millisecond
+	findLeaderTimeout = 3 * time.Second // for an election, with room
+	retryInterval     = 50 * time.Millisecond
 )

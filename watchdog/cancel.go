@@ -17,7 +17,7 @@ type cancelRequest struct {
 	Secret []byte `json:"secret"` // never logged
 }
 
-type cancelAnswer struct {
+type cancelResponse struct {
 	Known bool `json:"known"`
 }
 
@@ -41,7 +41,7 @@ func (w *Watchdog) CancelElsewhere(ctx context.Context, pid uint32, secret []byt
 			continue
 		}
 		open++
-		asked.Go(func() { answers <- w.cancelAt(ctx, s, cancelRequest{PID: pid, Secret: secret}) })
+		asked.Go(func() { answers <- w.cancelOnMember(ctx, s, cancelRequest{PID: pid, Secret: secret}) })
 	}
 	for ; open > 0; open-- {
 		if <-answers { // comes when ctx ends at the latest
@@ -53,8 +53,8 @@ func (w *Watchdog) CancelElsewhere(ctx context.Context, pid uint32, secret []byt
 
 // cancelAt asks one member. One of an older program does not know the question, and
 // one that is gone has no sessions any more: why there is no answer does not matter.
-func (w *Watchdog) cancelAt(ctx context.Context, s raft.Server, q cancelRequest) bool {
-	v, _ := w.cancels.LoadOrStore(nameOf(s.ID), make(chan struct{}, maxCancels))
+func (w *Watchdog) cancelOnMember(ctx context.Context, s raft.Server, q cancelRequest) bool {
+	v, _ := w.cancelSlots.LoadOrStore(nameOf(s.ID), make(chan struct{}, maxCancels))
 	slots := v.(chan struct{})
 	select {
 	case slots <- struct{}{}:
@@ -62,11 +62,11 @@ func (w *Watchdog) cancelAt(ctx context.Context, s raft.Server, q cancelRequest)
 	case <-ctx.Done():
 		return false
 	}
-	var a cancelAnswer
+	var a cancelResponse
 	return w.caller.call(ctx, s.Address, "cancel", q, &a) == nil && a.Known
 }
 
 // cancelHere answers another member.
-func (w *Watchdog) cancelHere(ctx context.Context, q cancelRequest) cancelAnswer {
-	return cancelAnswer{Known: w.deps.Cancel != nil && w.deps.Cancel(ctx, q.PID, q.Secret)}
+func (w *Watchdog) handleCancel(ctx context.Context, q cancelRequest) cancelResponse {
+	return cancelResponse{Known: w.deps.Cancel != nil && w.deps.Cancel(ctx, q.PID, q.Secret)}
 }

@@ -44,7 +44,7 @@ const (
 )
 
 // alone reports whether there is no watchdog.
-func (c *Config) alone() bool { return c.Listen == "" && len(c.Members) == 0 }
+func (c *Config) standalone() bool { return c.Listen == "" && len(c.Members) == 0 }
 
 // member returns the entry of that name, or nil.
 func (c *Config) member(name string) *Member {
@@ -58,37 +58,37 @@ func (c *Config) member(name string) *Member {
 
 // Validate returns every fault of the section for the member of that name, joined.
 func (c *Config) Validate(self string) error {
-	var faults []error
-	fault := func(format string, args ...any) { faults = append(faults, fmt.Errorf(format, args...)) }
+	var errs []error
+	addError := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	if c.Heartbeat < minHeartbeat || c.Heartbeat > maxHeartbeat {
-		fault("heartbeat: %v is not between %v and %v", c.Heartbeat, minHeartbeat, maxHeartbeat)
+		addError("heartbeat: %v is not between %v and %v", c.Heartbeat, minHeartbeat, maxHeartbeat)
 	}
 	if c.LeaderLease != 0 && (c.LeaderLease < minLeaderLease || c.LeaderLease > c.Heartbeat) {
-		fault("leader_lease: %v is not between %v and heartbeat (%v)", c.LeaderLease, minLeaderLease, c.Heartbeat)
+		addError("leader_lease: %v is not between %v and heartbeat (%v)", c.LeaderLease, minLeaderLease, c.Heartbeat)
 	}
 	if c.Lease < minLease || c.Lease > maxLease {
-		fault("lease: %v is not between %v and %v", c.Lease, minLease, maxLease)
+		addError("lease: %v is not between %v and %v", c.Lease, minLease, maxLease)
 	}
-	if c.alone() {
-		return errors.Join(faults...)
+	if c.standalone() {
+		return errors.Join(errs...)
 	}
 	if c.Listen == "" {
-		fault("listen: missing")
+		addError("listen: missing")
 	}
 	if c.member(self) == nil {
-		fault("members: this member, %q, is not among them", self)
+		addError("members: this member, %q, is not among them", self)
 	}
 	names, addresses := map[string]bool{}, map[string]bool{}
 	for i, m := range c.Members {
 		if err := checkMember(m.Name, m.Address); err != nil {
-			fault("members[%d]: %w", i, err)
+			addError("members[%d]: %w", i, err)
 		}
 		if names[m.Name] || addresses[m.Address] {
-			fault("members[%d]: name or address is that of another", i)
+			addError("members[%d]: name or address is that of another", i)
 		}
 		names[m.Name], addresses[m.Address] = true, true
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 // checkMember tells what is wrong with a member's name or address.

@@ -18,7 +18,7 @@ import (
 
 // abstainTime is how long a member does not stand for election after a write to its Raft log has failed. It is bounded
 // because only a leader, or a follower of one, writes again and so finds out that the disk has been repaired.
-const abstainTime = 5 * time.Second
+const ineligibleFor = 5 * time.Second
 
 // diskWatch observes whether writes to the Raft log succeed. It is safe for concurrent use.
 type diskWatch struct {
@@ -102,10 +102,10 @@ func (w *Watchdog) DiskFault() string {
 func (w *Watchdog) LastMajority() time.Time { return w.disk.lastWrite }
 
 // mayStand returns an error while this member should not become the leader.
-func (d *diskWatch) mayStand() error {
+func (d *diskWatch) checkEligible() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if time.Since(d.mu.failed) < abstainTime {
+	if time.Since(d.mu.failed) < ineligibleFor {
 		return errors.New("this member cannot write its data_dir")
 	}
 	return nil
@@ -156,7 +156,7 @@ type candidateTransport struct {
 
 // RequestPreVote implements raft.WithPreVote.
 func (t candidateTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, q *raft.RequestPreVoteRequest, a *raft.RequestPreVoteResponse) error {
-	if err := t.disk.mayStand(); err != nil {
+	if err := t.disk.checkEligible(); err != nil {
 		return err
 	}
 	return t.NetworkTransport.RequestPreVote(id, to, q, a)

@@ -19,11 +19,11 @@ type fsm struct {
 	publish func(cluster.State)
 	state   func() *cluster.State
 	fail    func(error) // ends Run
-	stuck   atomic.Bool // an entry or snapshot was met that this program does not know
+	halted  atomic.Bool // an entry or snapshot was met that this program does not know
 }
 
 // applied is what became of one entry.
-type applied struct {
+type applyResult struct {
 	state cluster.State
 	err   error
 }
@@ -31,32 +31,32 @@ type applied struct {
 // Apply applies an entry. One that this program does not know ends it: to skip an
 // entry would fork the truth. Every entry after it is left alone too.
 func (f *fsm) Apply(entry *raft.Log) any {
-	if f.stuck.Load() {
-		return applied{err: errors.New("the log was left at an entry that this program does not know")}
+	if f.halted.Load() {
+		return applyResult{err: errors.New("the log was left at an entry that this program does not know")}
 	}
 	c, err := cluster.DecodeCommand(entry.Data)
 	if err != nil {
-		return f.stop(fmt.Errorf("entry %d of the log: %w", entry.Index, err))
+		return f.halt(fmt.Errorf("entry %d of the log: %w", entry.Index, err))
 	}
 	next, err := cluster.Apply(*f.state(), c)
 	if errors.Is(err, cluster.ErrUnknown) {
-		return f.stop(fmt.Errorf("entry %d of the log: %w", entry.Index, err))
+		return f.halt(fmt.Errorf("entry %d of the log: %w", entry.Index, err))
 	}
 	if err == nil && next.Epoch != f.state().Epoch {
 		f.publish(next)
 	}
-	return applied{state: next, err: err}
+	return applyResult{state: next, err: err}
 }
 
-func (f *fsm) stop(err error) applied {
-	f.stuck.Store(true)
+func (f *fsm) halt(err error) applyResult {
+	f.halted.Store(true)
 	f.fail(fmt.Errorf("written by a newer pgproxy or damaged: %w", err))
-	return applied{err: err}
+	return applyResult{err: err}
 }
 
 // Snapshot implements raft.FSM.
 func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
-	if f.stuck.Load() {
+	if f.halted.Load() {
 		return nil, errors.New("there is an entry that this program does not know")
 	}
 	return snapshot{*f.state()}, nil
@@ -73,7 +73,7 @@ func (f *fsm) Restore(from io.ReadCloser) error {
 	}
 	s, err := cluster.DecodeState(data)
 	if err != nil {
-		return f.stop(fmt.Errorf("snapshot: %w", err)).err
+		return f.halt(fmt.Errorf("snapshot: %w", err)).err
 	}
 	f.publish(s)
 	return nil

@@ -11,23 +11,23 @@ import (
 
 // strandedStays is for how long a member counts as looking for a leader after it has said so. It says so
 // again when the others have answered, or their time for that is over.
-const strandedStays = discoverTimeout + 2*discoverInterval
+const strandedTTL = discoverTimeout + 2*discoverInterval
 
 // handshakeRequest is what a member says when it asks another one who that is.
-type handshakeRequest struct {
+type helloRequest struct {
 	// Stranded: it has a cluster and knows no leader. Members of older programs do not say so.
 	Stranded bool `json:"stranded,omitempty"`
 }
 
 // hearsAnswer names the members that answer this one.
-type hearsAnswer struct {
+type reachableResponse struct {
 	Members []string `json:"members"`
 }
 
 // seekLeader asks the other members while this one knows no leader: where only two hosts are cut from
 // each other, a third member tells the leader who it is that it does not hear.
 func (w *Watchdog) seekLeader(ctx context.Context) {
-	if w.cfg.alone() {
+	if w.cfg.standalone() {
 		return
 	}
 	n := w.node.Load()
@@ -37,7 +37,7 @@ func (w *Watchdog) seekLeader(ctx context.Context) {
 		// A member may get the leader's heartbeats and still be unable to connect to the leader for a lease.
 		unleased := !w.LeaseEnd().IsZero() && time.Since(w.LeaseEnd()) >= w.cfg.Lease && w.DiskFault() == ""
 		if (w.leaderAddress() == "" || unleased) && len(n.servers()) > 0 {
-			w.askState(ctx, n)
+			w.confirmPrimaryWithPeers(ctx, n)
 			again = time.After(discoverInterval)
 		}
 		select {
@@ -51,12 +51,12 @@ func (w *Watchdog) seekLeader(ctx context.Context) {
 
 // askState asks the others for the State while nobody leads here. One that has a leader and the same
 // primary vouches for this member's.
-func (w *Watchdog) askState(ctx context.Context, n *node) {
+func (w *Watchdog) confirmPrimaryWithPeers(ctx context.Context, n *node) {
 	asked := time.Now()
 	state := w.State()
-	for _, h := range w.discoverMembers(ctx, handshakeRequest{Stranded: true}) {
-		if h.Leader != "" && h.Cluster == n.cluster() && h.Epoch >= state.Epoch && h.Primary == state.Primary && h.Timeline == state.Timeline {
-			w.vouched.Store(&asked)
+	for _, h := range w.discoverMembers(ctx, helloRequest{Stranded: true}) {
+		if h.Leader != "" && h.Cluster == n.clusterID() && h.Epoch >= state.Epoch && h.Primary == state.Primary && h.Timeline == state.Timeline {
+			w.confirmedByPeer.Store(&asked)
 		}
 	}
 }
@@ -65,7 +65,7 @@ func (w *Watchdog) askState(ctx context.Context, n *node) {
 // last had the same primary, whichever is later. A primary is not fenced before that (S7).
 func (w *Watchdog) QuorumUntil() time.Time {
 	end := w.LeaseEnd()
-	if v := w.vouched.Load(); v != nil && v.After(end) {
+	if v := w.confirmedByPeer.Load(); v != nil && v.After(end) {
 		return *v
 	}
 	return end
@@ -80,10 +80,10 @@ func (w *Watchdog) noteStranded(member string) {
 }
 
 // stranded returns the members that look for a leader and reach this one.
-func (w *Watchdog) stranded() []string {
+func (w *Watchdog) strandedMembers() []string {
 	var names []string
 	w.strandedAt.Range(func(name, at any) bool {
-		if time.Since(at.(time.Time)) < strandedStays {
+		if time.Since(at.(time.Time)) < strandedTTL {
 			names = append(names, name.(string))
 		}
 		return true
@@ -93,11 +93,11 @@ func (w *Watchdog) stranded() []string {
 }
 
 // hears returns the members that answer this one now.
-func (w *Watchdog) hears(ctx context.Context) hearsAnswer {
+func (w *Watchdog) reachableMembers(ctx context.Context) reachableResponse {
 	ctx, cancel := context.WithTimeout(ctx, w.cfg.Lease/3)
 	defer cancel()
-	var a hearsAnswer
-	for name := range w.discoverMembers(ctx, handshakeRequest{}) {
+	var a reachableResponse
+	for name := range w.discoverMembers(ctx, helloRequest{}) {
 		a.Members = append(a.Members, name)
 	}
 	return a
@@ -110,7 +110,7 @@ func (l *leadership) runHandover(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case member := <-l.better:
+		case member := <-l.handoverCandidate:
 			if err := l.handOver(ctx, member); err != nil && ctx.Err() == nil {
 				l.w.log.Warn("watchdog: hand over the leadership", "to", member, "err", err)
 			}
@@ -130,13 +130,13 @@ func (l *leadership) handOver(ctx context.Context, member string) error {
 			}
 		}
 	}
-	own := l.heard(voters)
+	own := l.connectedVoters(voters)
 	if to == nil || len(own) == len(voters) {
 		return nil
 	}
 	asking, cancel := context.WithTimeout(ctx, l.w.cfg.Lease/2)
 	defer cancel()
-	var answer hearsAnswer
+	var answer reachableResponse
 	if err := l.w.caller.call(asking, to.Address, "hears", struct{}{}, &answer); err != nil {
 		return fmt.Errorf("ask whom it hears: %w", err)
 	}
@@ -150,7 +150,7 @@ func (l *leadership) handOver(ctx context.Context, member string) error {
 
 // heard returns those of the voters that this leader hears, itself included. On a busy machine members
 // are late, most of all when a leader is new: to hand over then would only add to that.
-func (l *leadership) heard(voters []string) []string {
+func (l *leadership) connectedVoters(voters []string) []string {
 	within := l.w.cfg.Lease
 	if time.Since(l.since) < 2*within {
 		return voters
@@ -159,6 +159,6 @@ func (l *leadership) heard(voters []string) []string {
 	defer l.mu.Unlock()
 	return slices.DeleteFunc(slices.Clone(voters), func(name string) bool {
 		h := l.mu.members[name]
-		return name != l.w.deps.Name && (h == nil || time.Since(h.connected) >= within)
+		return name != l.w.deps.Name && (h == nil || time.Since(h.lastRequestAt) >= within)
 	})
 }

@@ -39,7 +39,7 @@ func TestOneThatIsCutOffIsVouchedForByNobody(t *testing.T) {
 		lost := g.followers(leader)[0]
 		lost.cutOff()
 		g.until("it looks for a leader", func() bool { return lost.leaderAddress() == "" })
-		lost.askState(t.Context(), lost.node.Load())
+		lost.confirmPrimaryWithPeers(t.Context(), lost.node.Load())
 		if lost.QuorumUntil() != lost.LeaseEnd() {
 			t.Error("somebody has vouched for it")
 		}
@@ -53,15 +53,15 @@ func TestNobodyVouchesForAnotherPrimary(t *testing.T) {
 		m := g.followers(leader)[0]
 		n := m.node.Load()
 		g.until("the others, that have the same primary and a leader, vouch for it", func() bool {
-			m.askState(t.Context(), n)
-			return m.vouched.Load() != nil
+			m.confirmPrimaryWithPeers(t.Context(), n)
+			return m.confirmedByPeer.Load() != nil
 		})
-		m.vouched.Store(nil)
+		m.confirmedByPeer.Store(nil)
 		old := *m.State()
 		old.Primary = "b"
 		m.state.Store(&old)
-		m.askState(t.Context(), n)
-		if m.vouched.Load() != nil {
+		m.confirmPrimaryWithPeers(t.Context(), n)
+		if m.confirmedByPeer.Load() != nil {
 			t.Error("a primary is vouched for that is none")
 		}
 	})
@@ -76,11 +76,11 @@ func TestLeaderHandsOverToOthersOnly(t *testing.T) {
 		l := leader.newLeadership(leader.node.Load(), over.Done(), end)
 		for _, m := range g.running() {
 			_, _ = l.lease(over, m.name, leaseRequest{ID: m.node.Load().id, Boot: "b", Seq: 1, Stranded: []string{"h9"}}) // this leadership is over
-			if asked := len(l.better) == 1; asked != (m != leader) {
+			if asked := len(l.handoverCandidate) == 1; asked != (m != leader) {
 				t.Errorf("%s leads; whether %s hears more is asked: %t", leader.name, m.name, asked)
 			}
-			for len(l.better) > 0 {
-				<-l.better
+			for len(l.handoverCandidate) > 0 {
+				<-l.handoverCandidate
 			}
 		}
 	})

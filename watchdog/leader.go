@@ -20,24 +20,24 @@ const (
 	// writeGrace is the part of it that is kept for a second look.
 	writeGrace = 500 * time.Millisecond
 	// aloneWait is how long a member that is alone waits before it says again that its disk hangs.
-	aloneWait = time.Minute
+	standaloneWriteTimeout = time.Minute
 	// writeInterval is how often an idle leader writes something to find that out.
 	writeInterval = 3 * time.Second
 )
 
 // leadership is one time that this member leads. All of it is forgotten when it ends.
 type leadership struct {
-	w      *Watchdog
-	n      *node
-	term   uint64
-	since  time.Time // when others could first report to it
-	over   <-chan struct{}
-	end    context.CancelFunc
-	wg     sync.WaitGroup
-	quorum quorumRounds
-	work   chan struct{} // capacity 1: membership may have to change
-	better chan string   // capacity 1: a member that hears another one which this leader may not hear
-	wrote  bool          // an entry of this leadership was committed and applied; of run
+	w                 *Watchdog
+	n                 *node
+	term              uint64
+	since             time.Time // when others could first report to it
+	done              <-chan struct{}
+	end               context.CancelFunc
+	wg                sync.WaitGroup
+	quorum            quorumRounds
+	membershipWake    chan struct{} // capacity 1: membership may have to change
+	handoverCandidate chan string   // capacity 1: a member that hears another one which this leader may not hear
+	wrote             bool          // an entry of this leadership was committed and applied; of run
 
 	mu struct {
 		sync.Mutex
@@ -50,14 +50,14 @@ type leadership struct {
 
 // memberContact is what a leader has from one member.
 type memberContact struct {
-	report    cluster.Reported
-	id        string
-	address   string // where it says that it listens
-	boot      string
-	seq       uint64 // of its last request
-	reportSeq uint64 // of report
-	previous  string // boot of the process before, whose late requests are dropped
-	connected time.Time
+	report         cluster.Reported
+	id             string
+	address        string // where it says that it listens
+	bootID         string
+	seq            uint64 // of its last request
+	reportSeq      uint64 // of report
+	previousBootID string // boot of the process before, whose late requests are dropped
+	lastRequestAt  time.Time
 }
 
 // followLeader keeps up with who leads. It reads what raft tells at once: raft waits
@@ -82,7 +82,7 @@ func (w *Watchdog) followLeader(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case leads := <-n.notify:
+		case leads := <-n.leadershipCh:
 			stop()
 			if leads {
 				leading, end := context.WithCancel(ctx)
@@ -90,7 +90,7 @@ func (w *Watchdog) followLeader(ctx context.Context) {
 				starting.Go(func() { begun.run(leading) })
 				l = begun
 			}
-		case <-n.observed:
+		case <-n.leaderObservations:
 			_, id := n.raft.LeaderWithID()
 			if name := nameOf(id); name != known {
 				known = name
@@ -115,8 +115,8 @@ func (w *Watchdog) logLeader(name string, term uint64) {
 
 func (w *Watchdog) newLeadership(n *node, over <-chan struct{}, end context.CancelFunc) *leadership {
 	l := &leadership{
-		w: w, n: n, over: over, end: end, term: n.raft.CurrentTerm(),
-		work: make(chan struct{}, 1), better: make(chan string, 1),
+		w: w, n: n, done: over, end: end, term: n.raft.CurrentTerm(),
+		membershipWake: make(chan struct{}, 1), handoverCandidate: make(chan string, 1),
 	}
 	l.quorum.wake = make(chan struct{}, 1)
 	l.mu.grantor = lease.NewGrantor(w.cfg.Lease, l.term, time.Now())
@@ -164,13 +164,13 @@ func (l *leadership) run(ctx context.Context) {
 // paused finds its timer over at once, so it tries once more before it believes that.
 // A member that is alone waits for its disk: its clients would have nobody else.
 func (l *leadership) canWrite(ctx context.Context) bool {
-	ok, hangs := l.write(ctx, writeTimeout-writeGrace)
+	ok, hangs := l.commitBarrier(ctx, writeTimeout-writeGrace)
 	if hangs {
-		ok, hangs = l.write(ctx, writeGrace)
+		ok, hangs = l.commitBarrier(ctx, writeGrace)
 	}
 	for hangs && len(l.n.servers()) < 2 {
 		l.w.log.Warn("watchdog: the disk of data_dir takes no writes")
-		ok, hangs = l.write(ctx, aloneWait)
+		ok, hangs = l.commitBarrier(ctx, standaloneWriteTimeout)
 	}
 	if hangs {
 		l.w.fail(fmt.Errorf("this member leads, and could not write to its log within %v", writeTimeout))
@@ -179,7 +179,7 @@ func (l *leadership) canWrite(ctx context.Context) bool {
 }
 
 // write commits an entry; hangs: it was not committed in time, and raft still leads.
-func (l *leadership) write(ctx context.Context, within time.Duration) (ok, hangs bool) {
+func (l *leadership) commitBarrier(ctx context.Context, within time.Duration) (ok, hangs bool) {
 	done := make(chan error, 1)
 	// Not waited for at the end: it may hang with the disk. Shutdown of raft ends it.
 	go func() { done <- l.n.write(func() raft.Future { return l.n.raft.Barrier(within) }) }()
@@ -201,7 +201,7 @@ func (l *leadership) write(ctx context.Context, within time.Duration) (ok, hangs
 			case <-ctx.Done():
 				return false, false
 			case <-time.After(l.w.cfg.Heartbeat):
-				return l.write(ctx, within)
+				return l.commitBarrier(ctx, within)
 			}
 		case !errors.Is(err, raft.ErrEnqueueTimeout):
 			return false, false // raft says so itself soon

@@ -28,7 +28,7 @@ type leaseRequest struct {
 }
 
 // leaseAnswer grants one.
-type leaseAnswer struct {
+type leaseResponse struct {
 	Grant    lease.Grant `json:"grant"`
 	Hardware []string    `json:"hardware,omitempty"` // addresses of all members' links
 	// WritesFail says that a member reports failing writes, so that every member should try for itself.
@@ -45,7 +45,7 @@ func (w *Watchdog) requestLeases(ctx context.Context) {
 	defer t.Stop()
 	nudge := true
 	for {
-		asked := w.sleep.now()
+		asked := w.suspendClock.now()
 		err := w.requestLease(ctx, nudge, asked)
 		next := interval
 		if err == nil {
@@ -77,18 +77,18 @@ func (w *Watchdog) requestLease(ctx context.Context, nudge bool, asked instant) 
 	defer cancel()
 	watch.Go(func() { w.cancelOnNewLeader(ctx, cancel, to) })
 	n := w.node.Load()
-	q := leaseRequest{ID: n.id, Boot: w.boot, Seq: w.seq.Add(1), Nudge: nudge, Report: w.report(), Stranded: w.stranded()}
+	q := leaseRequest{ID: n.id, Boot: w.bootID, Seq: w.seq.Add(1), Nudge: nudge, Report: w.report(), Stranded: w.strandedMembers()}
 	if m := w.cfg.member(w.deps.Name); m != nil {
 		q.Address = m.Address
 	}
-	answer, err := ask(ctx, w, "lease", q, func(ctx context.Context, l *leadership) (leaseAnswer, error) {
+	answer, err := callLeader(ctx, w, "lease", q, func(ctx context.Context, l *leadership) (leaseResponse, error) {
 		return l.lease(ctx, w.deps.Name, q)
 	})
 	w.logRemoval(err)
 	if err != nil {
 		return err
 	}
-	w.hardware.Store(&answer.Hardware)
+	w.hardwareAddrs.Store(&answer.Hardware)
 	w.writesFail.Store(answer.WritesFail)
 	w.notePrimaryProbe(answer.Primary, asked.Time)
 	w.acceptGrant(answer.Grant, asked)
@@ -137,19 +137,19 @@ func (w *Watchdog) report() cluster.Report {
 // acceptGrant takes a grant. One whose epoch is not applied yet gives the right to hold
 // addresses now, and the primary when the epoch comes.
 func (w *Watchdog) acceptGrant(g lease.Grant, asked instant) {
-	if w.sleep.sleptSince(asked, time.Now()) {
+	if w.suspendClock.suspendedSince(asked, time.Now()) {
 		return
 	}
 	w.mu.Lock()
 	s := w.state.Load()
 	before := *w.holder.Load()
 	after := before
-	if w.sleep.sleptSince(*w.asked.Load(), time.Now()) {
+	if w.suspendClock.suspendedSince(*w.grantRequestedAt.Load(), time.Now()) {
 		after = after.Expire()
 	}
 	after = after.Accept(g, asked.Time, s)
 	w.holder.Store(&after)
-	w.asked.Store(&asked)
+	w.grantRequestedAt.Store(&asked)
 	known := s.Epoch >= g.Epoch
 	if known {
 		w.mu.pending = nil
@@ -157,7 +157,7 @@ func (w *Watchdog) acceptGrant(g lease.Grant, asked instant) {
 		w.mu.pending = &pendingGrant{g, asked.Time}
 		// A member that cannot store the Raft log gets no lease, but need not fence a primary that the leader still names (S7).
 		if g.Primary != "" && g.Primary == s.Primary && g.Timeline == s.Timeline {
-			w.vouched.Store(&asked.Time)
+			w.confirmedByPeer.Store(&asked.Time)
 		}
 	}
 	w.mu.Unlock()
@@ -172,11 +172,11 @@ func (w *Watchdog) acceptGrant(g lease.Grant, asked instant) {
 // Left returns how long this member may still use that backend as the primary; none, if it is
 // not positive. It is to be asked each time bytes are handed over, and after each receive (S1).
 func (w *Watchdog) Left(backend string) time.Duration {
-	asked := w.asked.Load() // before holder: a grant that comes in between is the newer one
+	asked := w.grantRequestedAt.Load() // before holder: a grant that comes in between is the newer one
 	h := w.holder.Load()
 	primary, timeline := h.Primary()
 	now := time.Now() // once, and after all else: it is asked for each statement
-	if primary != backend || w.sleep.sleptSince(*asked, now) {
+	if primary != backend || w.suspendClock.suspendedSince(*asked, now) {
 		return 0
 	}
 	return h.Until(backend, timeline).Sub(now)
@@ -185,9 +185,9 @@ func (w *Watchdog) Left(backend string) time.Duration {
 // LeaseEnd returns when this member's lease itself ends, with or without a primary. Until then it may
 // hold virtual addresses.
 func (w *Watchdog) LeaseEnd() time.Time {
-	asked := w.asked.Load() // as in Left
+	asked := w.grantRequestedAt.Load() // as in Left
 	end := w.holder.Load().End()
-	if w.sleep.sleptSince(*asked, time.Now()) && end.After(asked.Time) {
+	if w.suspendClock.suspendedSince(*asked, time.Now()) && end.After(asked.Time) {
 		return asked.Time // it has ended while the machine slept
 	}
 	return end
@@ -203,7 +203,7 @@ func (w *Watchdog) Nudge() { wake(w.nudged) }
 // Hardware returns the hardware addresses of all members' links, as the leader knows
 // them.
 func (w *Watchdog) Hardware() []string {
-	if p := w.hardware.Load(); p != nil {
+	if p := w.hardwareAddrs.Load(); p != nil {
 		return *p
 	}
 	return nil
@@ -211,36 +211,36 @@ func (w *Watchdog) Hardware() []string {
 
 // lease answers a member's request (S1): after a round that began after the request
 // came in, and with the State that is applied after it.
-func (l *leadership) lease(ctx context.Context, member string, q leaseRequest) (leaseAnswer, error) {
-	if err := l.admit(member, q); err != nil {
-		return leaseAnswer{}, err
+func (l *leadership) lease(ctx context.Context, member string, q leaseRequest) (leaseResponse, error) {
+	if err := l.acceptLeaseRequest(member, q); err != nil {
+		return leaseResponse{}, err
 	}
 	if len(q.Stranded) > 0 && member != l.w.deps.Name { // it hears no more than itself
 		select {
-		case l.better <- member:
+		case l.handoverCandidate <- member:
 		default:
 		}
 	}
 	r, err := l.confirmQuorum(ctx)
 	if err != nil {
-		return leaseAnswer{}, err
+		return leaseResponse{}, err
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if h := l.mu.members[member]; h == nil || h.boot != q.Boot || h.seq != q.Seq {
-		return leaseAnswer{}, fmt.Errorf("a later request of %s has come", member)
+	if h := l.mu.members[member]; h == nil || h.bootID != q.Boot || h.seq != q.Seq {
+		return leaseResponse{}, fmt.Errorf("a later request of %s has come", member)
 	}
 	g, err := l.mu.grantor.Grant(member, l.w.State(), r.sent, time.Now())
 	if err != nil {
-		return leaseAnswer{}, err
+		return leaseResponse{}, err
 	}
-	return leaseAnswer{Grant: g, Hardware: l.mu.hardware, Primary: l.latestPrimaryProbe(l.w.State()), WritesFail: l.writesFail()}, nil
+	return leaseResponse{Grant: g, Hardware: l.mu.hardware, Primary: l.latestPrimaryProbe(l.w.State()), WritesFail: l.writesFail()}, nil
 }
 
 // writesFail reports whether the write probes of a connected member fail. The caller holds l.mu.
 func (l *leadership) writesFail() bool {
 	for _, h := range l.mu.members {
-		if f := h.report.Outcome.Failing(); f != nil && f.Step.Probed() && time.Since(h.connected) < l.w.cfg.Lease {
+		if f := h.report.Outcome.Failing(); f != nil && f.Step.Probed() && time.Since(h.lastRequestAt) < l.w.cfg.Lease {
 			return true
 		}
 	}
@@ -252,28 +252,28 @@ func (w *Watchdog) WritesFail() bool { return w.writesFail.Load() }
 
 // admit takes the report of a request, unless it is no member's or a later one came
 // before it.
-func (l *leadership) admit(member string, q leaseRequest) error {
-	if l.n.server(q.ID) == nil || nameOf(q.ID) != member && !l.w.cfg.alone() {
+func (l *leadership) acceptLeaseRequest(member string, q leaseRequest) error {
+	if l.n.server(q.ID) == nil || nameOf(q.ID) != member && !l.w.cfg.standalone() {
 		return fmt.Errorf("%s: %w", q.ID, ErrNotMember)
 	}
 	q.Report.Member = member
 	l.mu.Lock()
 	h := l.mu.members[member]
 	if h == nil {
-		h = &memberContact{boot: q.Boot}
+		h = &memberContact{bootID: q.Boot}
 		l.mu.members[member] = h
 	}
-	if h.boot != q.Boot && q.Boot != h.previous {
-		h.previous, h.boot, h.seq, h.reportSeq = h.boot, q.Boot, 0, 0
+	if h.bootID != q.Boot && q.Boot != h.previousBootID {
+		h.previousBootID, h.bootID, h.seq, h.reportSeq = h.bootID, q.Boot, 0, 0
 	}
-	if h.boot != q.Boot || q.Seq <= h.seq {
+	if h.bootID != q.Boot || q.Seq <= h.seq {
 		l.mu.Unlock()
 		return fmt.Errorf("a later request of %s has come", member)
 	}
-	news := q.Nudge || hasNews(h.report.Report, q.Report)
+	news := q.Nudge || reportChanged(h.report.Report, q.Report)
 	moved := h.id != q.ID || h.address != q.Address
 	now := time.Now()
-	h.seq, h.id, h.address, h.connected = q.Seq, q.ID, q.Address, now
+	h.seq, h.id, h.address, h.lastRequestAt = q.Seq, q.ID, q.Address, now
 	if q.Seq > h.reportSeq {
 		h.reportSeq = q.Seq
 		h.report = cluster.Reported{Report: q.Report, At: now}
@@ -285,7 +285,7 @@ func (l *leadership) admit(member string, q leaseRequest) error {
 		l.w.reportsChanged.Notify()
 	}
 	if moved {
-		wake(l.work)
+		wake(l.membershipWake)
 	}
 	return nil
 }

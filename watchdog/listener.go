@@ -37,23 +37,23 @@ type listener struct {
 	tls  *tls.Config
 	log  *slog.Logger
 	// strangers counts who speaks TLS here and does not know the secret.
-	strangers prometheus.Counter
-	unknown   logthrottle.Throttle
+	authFailures prometheus.Counter
+	warnThrottle logthrottle.Throttle
 
-	raft  *handedOver
-	calls *handedOver
+	raft  *connQueue
+	calls *connQueue
 	wg    sync.WaitGroup
 
-	open conns // of both protocols, and those that are in their handshake
+	open connSet // of both protocols, and those that are in their handshake
 }
 
 // newListener serves port, which it closes in the end.
-func newListener(port net.Listener, id *identity.Identity, strangers prometheus.Counter, log *slog.Logger) *listener {
+func newListener(port net.Listener, id *identity.Identity, authFailures prometheus.Counter, log *slog.Logger) *listener {
 	return &listener{
 		// Who only connects gives way to members, who begin the handshake at once.
 		port: halfopen.Listen(port, halfopen.Limits{Max: maxHandshakes}),
-		tls:  id.ServerTLS(protocolRaft, protocolCall), log: log, strangers: strangers,
-		raft: newHandedOver(port.Addr()), calls: newHandedOver(port.Addr()),
+		tls:  id.ServerTLS(protocolRaft, protocolCall), log: log, authFailures: authFailures,
+		raft: newConnQueue(port.Addr()), calls: newConnQueue(port.Addr()),
 	}
 }
 
@@ -88,21 +88,21 @@ func (l *listener) run(ctx context.Context) error {
 }
 
 // admit completes the handshake and hands conn over. known is called when it is a member's.
-func (l *listener) admit(ctx context.Context, conn net.Conn, known func()) {
+func (l *listener) admit(ctx context.Context, conn net.Conn, onAuthenticated func()) {
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
 	c := tls.Server(conn, l.tls)
 	if err := c.HandshakeContext(ctx); err != nil {
 		conn.Close()
-		l.refused(conn.RemoteAddr(), err)
+		l.logHandshakeFailure(conn.RemoteAddr(), err)
 		return
 	}
-	known()
+	onAuthenticated()
 	given := false
 	if c.ConnectionState().NegotiatedProtocol == protocolRaft {
-		given = l.raft.handOver(ctx, c)
+		given = l.raft.push(ctx, c)
 	} else {
-		given = l.calls.handOver(ctx, memberConn{c})
+		given = l.calls.push(ctx, memberConn{c})
 	}
 	if !given {
 		conn.Close()
@@ -111,7 +111,7 @@ func (l *listener) admit(ctx context.Context, conn net.Conn, known func()) {
 
 // refused logs why a connection is not a member's. Port scans and health checks are not worth a warning, but who
 // speaks TLS is a member with another secret, or somebody who tries to be one.
-func (l *listener) refused(from net.Addr, err error) {
+func (l *listener) logHandshakeFailure(from net.Addr, err error) {
 	_, foreign := errors.AsType[tls.RecordHeaderError](err)
 	_, timeout := errors.AsType[net.Error](err)
 	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
@@ -121,8 +121,8 @@ func (l *listener) refused(from net.Addr, err error) {
 		l.log.Debug("watchdog: connection refused", "from", from.String(), "err", err)
 		return
 	}
-	l.strangers.Inc()
-	if n := l.unknown.Count("unknown"); n > 0 {
+	l.authFailures.Inc()
+	if n := l.warnThrottle.Count("unknown"); n > 0 {
 		l.log.Warn("watchdog: refused a connection that does not know the members' secret", "from", from.String(), "times", n, "err", err)
 	}
 }
@@ -135,19 +135,19 @@ func (l *listener) close() {
 }
 
 // handedOver is a net.Listener for connections that have been accepted already.
-type handedOver struct {
+type connQueue struct {
 	addr net.Addr
 	ch   chan net.Conn
 	once sync.Once
 	done chan struct{}
 }
 
-func newHandedOver(addr net.Addr) *handedOver {
-	return &handedOver{addr: addr, ch: make(chan net.Conn), done: make(chan struct{})}
+func newConnQueue(addr net.Addr) *connQueue {
+	return &connQueue{addr: addr, ch: make(chan net.Conn), done: make(chan struct{})}
 }
 
 // handOver hands c to the next Accept.
-func (a *handedOver) handOver(ctx context.Context, c net.Conn) bool {
+func (a *connQueue) push(ctx context.Context, c net.Conn) bool {
 	select {
 	case a.ch <- c:
 		return true
@@ -158,7 +158,7 @@ func (a *handedOver) handOver(ctx context.Context, c net.Conn) bool {
 }
 
 // Accept implements net.Listener.
-func (a *handedOver) Accept() (net.Conn, error) {
+func (a *connQueue) Accept() (net.Conn, error) {
 	select {
 	case c := <-a.ch:
 		return c, nil
@@ -168,10 +168,10 @@ func (a *handedOver) Accept() (net.Conn, error) {
 }
 
 // Close implements net.Listener.
-func (a *handedOver) Close() error {
+func (a *connQueue) Close() error {
 	a.once.Do(func() { close(a.done) })
 	return nil
 }
 
 // Addr implements net.Listener.
-func (a *handedOver) Addr() net.Addr { return a.addr }
+func (a *connQueue) Addr() net.Addr { return a.addr }

@@ -36,17 +36,17 @@ func newRaftLogger(log *slog.Logger) hclog.Logger {
 }
 
 // ordinary are warnings of raft about what each start and each change of the leader have. That there is no leader this package says.
-var ordinary = []string{"heartbeat timeout reached, starting election", "appendEntries rejected, sending older logs"}
+var routineWarnings = []string{"heartbeat timeout reached, starting election", "appendEntries rejected, sending older logs"}
 
 // Accept implements hclog.SinkAdapter.
 func (s *raftSink) Accept(_ string, level hclog.Level, msg string, args ...any) {
-	if level < hclog.Warn || slices.Contains(ordinary, msg) {
+	if level < hclog.Warn || slices.Contains(routineWarnings, msg) {
 		if s.log.Enabled(context.Background(), slog.LevelDebug) {
-			s.log.Debug("raft: "+msg, plain(args)...)
+			s.log.Debug("raft: "+msg, formatArgs(args)...)
 		}
 		return
 	}
-	args = plain(args)
+	args = formatArgs(args)
 	if n := s.throttle(msg + fmt.Sprint(withoutCounts(args)...)).Count(""); n > 0 {
 		s.log.Warn("raft: "+msg, append(args, "times", n)...)
 	}
@@ -79,7 +79,7 @@ func (s *raftSink) throttle(line string) *logthrottle.Throttle {
 }
 
 // plain turns hclog's own kinds of values into text.
-func plain(args []any) []any {
+func formatArgs(args []any) []any {
 	out := make([]any, len(args))
 	for i, a := range args {
 		if f, ok := a.(hclog.Format); ok && len(f) > 0 {

@@ -119,7 +119,7 @@ func (m *member) start() {
 	}
 	deps := m.deps
 	deps.Name, deps.DataDir, deps.Identity = m.name, m.dir, id
-	if cfg.alone() {
+	if cfg.standalone() {
 		deps.Identity = nil
 	}
 	deps.Logger, deps.Registerer = testLogger(m.name), prometheus.NewRegistry()

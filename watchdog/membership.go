@@ -16,7 +16,7 @@ const (
 	membershipInterval = 5 * time.Second // how often the leader looks when nothing asked for it
 	discoverTimeout    = time.Second
 	discoverInterval   = 250 * time.Millisecond // how often an empty member asks the others
-	quietWait          = 3 * time.Second        // for this long it does not say why it waits
+	warnDelay          = 3 * time.Second        // for this long it does not say why it waits
 	warnInterval       = 30 * time.Second       // how often it says so then
 )
 
@@ -43,17 +43,17 @@ type joinRequest struct {
 func (w *Watchdog) info() (memberInfo, error) {
 	n, s := w.node.Load(), w.State()
 	h := memberInfo{
-		ID: n.id, Empty: n.empty(), Members: w.cfg.list(), Leader: w.leaderAddress(),
+		ID: n.id, Empty: n.empty(), Members: w.cfg.memberList(), Leader: w.leaderAddress(),
 		Epoch: s.Epoch, Primary: s.Primary, Timeline: s.Timeline,
 	}
 	if !h.Empty {
-		h.Cluster = n.cluster()
+		h.Cluster = n.clusterID()
 	}
 	return h, nil
 }
 
 // list returns the members in one line, sorted, to compare two files by.
-func (c *Config) list() string {
+func (c *Config) memberList() string {
 	var all []string
 	for _, m := range c.Members {
 		all = append(all, m.Name+"="+m.Address)
@@ -64,7 +64,7 @@ func (c *Config) list() string {
 
 // discoverMembers asks all other members of the file for their memberInfo and returns the
 // answers.
-func (w *Watchdog) discoverMembers(ctx context.Context, q handshakeRequest) map[string]memberInfo {
+func (w *Watchdog) discoverMembers(ctx context.Context, q helloRequest) map[string]memberInfo {
 	ctx, cancel := context.WithTimeout(ctx, discoverTimeout)
 	defer cancel()
 	type answer struct {
@@ -96,12 +96,12 @@ func (w *Watchdog) discoverMembers(ctx context.Context, q handshakeRequest) map[
 // watchMembers brings an empty member into a cluster, and later compares the file with
 // what raft has.
 func (w *Watchdog) watchMembers(ctx context.Context) {
-	if w.cfg.alone() {
+	if w.cfg.standalone() {
 		return
 	}
 	n := w.node.Load()
-	var said string
-	var since, saidAt time.Time // of the text
+	var lastText string
+	var since, loggedAt time.Time // of the text
 	t := time.NewTimer(0)
 	defer t.Stop()
 	for {
@@ -118,12 +118,12 @@ func (w *Watchdog) watchMembers(ctx context.Context) {
 			text = w.compareMembers(ctx, n)
 		}
 		now := time.Now()
-		if text != said {
-			said, since, saidAt = text, now, time.Time{}
+		if text != lastText {
+			lastText, since, loggedAt = text, now, time.Time{}
 		}
-		if text != "" && now.Sub(since) >= quietWait && (saidAt.IsZero() || waiting && now.Sub(saidAt) > warnInterval) {
+		if text != "" && now.Sub(since) >= warnDelay && (loggedAt.IsZero() || waiting && now.Sub(loggedAt) > warnInterval) {
 			w.log.Warn("watchdog: " + text)
-			saidAt = now
+			loggedAt = now
 		}
 		if waiting {
 			t.Reset(discoverInterval)
@@ -137,9 +137,9 @@ func (w *Watchdog) watchMembers(ctx context.Context) {
 // its leader. If all members of the file are empty a new one begins. It returns why the member
 // still waits.
 func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
-	others := w.discoverMembers(ctx, handshakeRequest{})
+	others := w.discoverMembers(ctx, helloRequest{})
 	var absent []string // nil where there is a cluster
-	defer func() { w.absent.Store(&absent) }()
+	defer func() { w.absentMembers.Store(&absent) }()
 	for _, name := range slices.Sorted(maps.Keys(others)) {
 		if h := others[name]; h.Leader != "" {
 			q := joinRequest{ID: n.id, Address: w.cfg.member(w.deps.Name).Address}
@@ -172,7 +172,7 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 		switch {
 		case m.Name == w.deps.Name:
 			continue
-		case h.Members != w.cfg.list():
+		case h.Members != w.cfg.memberList():
 			return fmt.Sprintf("waits without a vote: the file of %s lists other members: %s", m.Name, h.Members)
 		}
 		servers = append(servers, raft.Server{ID: raft.ServerID(h.ID), Address: serverAddress(h.ID, m.Address)})
@@ -195,8 +195,8 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 // that belongs to another cluster ends this one: both would lead the same backends.
 func (w *Watchdog) compareMembers(ctx context.Context, n *node) string {
 	if w.leaderAddress() == "" {
-		for name, h := range w.discoverMembers(ctx, handshakeRequest{}) {
-			if h.Leader != "" && h.Cluster == n.cluster() && !strings.HasPrefix(string(h.Leader), n.id+"@") {
+		for name, h := range w.discoverMembers(ctx, helloRequest{}) {
+			if h.Leader != "" && h.Cluster == n.clusterID() && !strings.HasPrefix(string(h.Leader), n.id+"@") {
 				return fmt.Sprintf("%s has a leader and this member has none: it was removed, or %s does not reach it", name, nameOf(h.Leader))
 			}
 		}
@@ -230,18 +230,18 @@ func (w *Watchdog) compareMembers(ctx context.Context, n *node) string {
 // refuseForeignClusters ends this member when the file lists another one whose data is of
 // another cluster: two clusters would both act on the same servers. A group that has a
 // leader goes on, and the member that comes to it ends.
-func (w *Watchdog) refuseForeignClusters(ctx context.Context, n *node, missing []string) (said []string) {
-	others := w.discoverMembers(ctx, handshakeRequest{})
+func (w *Watchdog) refuseForeignClusters(ctx context.Context, n *node, missing []string) (warnings []string) {
+	others := w.discoverMembers(ctx, helloRequest{})
 	for _, name := range missing {
-		if h := others[name]; h.Cluster != "" && h.Cluster != n.cluster() {
+		if h := others[name]; h.Cluster != "" && h.Cluster != n.clusterID() {
 			if len(n.servers()) > 1 && w.leaderAddress() != "" {
-				said = append(said, fmt.Sprintf("%s of the file belongs to another cluster: remove its data_dir and add it", name))
+				warnings = append(warnings, fmt.Sprintf("%s of the file belongs to another cluster: remove its data_dir and add it", name))
 				continue
 			}
 			w.fail(fmt.Errorf("member %s of the file belongs to another cluster: stop all, keep data_dir of one member, remove it on the others, start them and add them", name))
 		}
 	}
-	return said
+	return warnings
 }
 
 // runMembership does what members asked for, and keeps addresses right, until ctx ends.
@@ -256,7 +256,7 @@ func (l *leadership) runMembership(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-t.C:
-		case <-l.work:
+		case <-l.membershipWake:
 		}
 	}
 }
@@ -274,7 +274,7 @@ func (l *leadership) applyMembership() error {
 	}
 	l.mu.Unlock()
 	for _, q := range joining {
-		if err := l.replace(q); err != nil {
+		if err := l.installVoter(q); err != nil {
 			return err
 		}
 	}
@@ -286,7 +286,7 @@ func (l *leadership) applyMembership() error {
 		_, now := splitAddress(s.Address)
 		at, known := addresses[string(s.ID)]
 		if known && s.Suffrage != raft.Voter { // an earlier leader began to take it in
-			if err := l.replace(joinRequest{ID: string(s.ID), Address: at}); err != nil {
+			if err := l.installVoter(joinRequest{ID: string(s.ID), Address: at}); err != nil {
 				return err
 			}
 			continue
@@ -318,34 +318,34 @@ func (l *leadership) join(member string, q joinRequest) error {
 	defer l.mu.Unlock()
 	// Two hosts with one name: the one that works stays.
 	h := l.mu.members[member]
-	if member == l.w.deps.Name || h != nil && h.id != q.ID && time.Since(h.connected) < 2*l.w.cfg.Lease {
+	if member == l.w.deps.Name || h != nil && h.id != q.ID && time.Since(h.lastRequestAt) < 2*l.w.cfg.Lease {
 		return fmt.Errorf("%s: a member of that name is alive", member)
 	}
 	l.mu.joining[member] = q
-	wake(l.work)
+	wake(l.membershipWake)
 	return nil
 }
 
 // replace makes an incarnation a voter in the place of all others of its name. It is added
 // without a vote before they are removed, so that a leader that takes over in between finds it
 // and can do all of it again.
-func (l *leadership) replace(q joinRequest) error {
+func (l *leadership) installVoter(q joinRequest) error {
 	id, address := raft.ServerID(q.ID), serverAddress(q.ID, q.Address)
 	if s := l.n.server(q.ID); s != nil && s.Suffrage == raft.Voter && s.Address == address {
 		return nil
 	}
 	member := nameOf(id)
-	if err := l.change(func() raft.Future { return l.n.raft.AddNonvoter(id, address, 0, writeTimeout) }); err != nil {
+	if err := l.changeConfiguration(func() raft.Future { return l.n.raft.AddNonvoter(id, address, 0, writeTimeout) }); err != nil {
 		return fmt.Errorf("take in %s: %w", id, err)
 	}
 	for _, s := range l.n.servers() {
 		if nameOf(s.ID) == member && s.ID != id {
-			if err := l.change(func() raft.Future { return l.n.raft.RemoveServer(s.ID, 0, writeTimeout) }); err != nil {
+			if err := l.changeConfiguration(func() raft.Future { return l.n.raft.RemoveServer(s.ID, 0, writeTimeout) }); err != nil {
 				return fmt.Errorf("remove %s: %w", s.ID, err)
 			}
 		}
 	}
-	if err := l.change(func() raft.Future { return l.n.raft.AddVoter(id, address, 0, writeTimeout) }); err != nil {
+	if err := l.changeConfiguration(func() raft.Future { return l.n.raft.AddVoter(id, address, 0, writeTimeout) }); err != nil {
 		return fmt.Errorf("give %s a vote: %w", id, err)
 	}
 	l.w.reportsChanged.Notify() // there is one more to be heard
@@ -354,7 +354,7 @@ func (l *leadership) replace(q joinRequest) error {
 }
 
 // change writes a step of replace. ErrNotLeader: the next leader is to begin anew, whatever became of it.
-func (l *leadership) change(begin func() raft.Future) error {
+func (l *leadership) changeConfiguration(begin func() raft.Future) error {
 	err := l.n.write(begin)
 	if errors.Is(err, raft.ErrLeadershipLost) || errors.Is(err, raft.ErrNotLeader) || errors.Is(err, raft.ErrLeadershipTransferInProgress) {
 		return ErrNotLeader
@@ -368,7 +368,7 @@ func (w *Watchdog) Add(ctx context.Context, name, address string, witness bool) 
 		return err
 	}
 	q := Member{Name: name, Address: address, Witness: witness}
-	_, err := askPatiently(ctx, w, "add", q, func(ctx context.Context, l *leadership) (struct{}, error) {
+	_, err := callLeaderWithRetry(ctx, w, "add", q, func(ctx context.Context, l *leadership) (struct{}, error) {
 		return struct{}{}, l.add(ctx, q)
 	})
 	return err
@@ -378,7 +378,7 @@ func (l *leadership) add(ctx context.Context, m Member) error {
 	if err := checkMember(m.Name, m.Address); err != nil {
 		return err
 	}
-	if l.w.cfg.alone() {
+	if l.w.cfg.standalone() {
 		return errors.New("this member is alone: its file has no section watchdog")
 	}
 	ctx, cancel := context.WithTimeout(ctx, discoverTimeout)
@@ -392,16 +392,16 @@ func (l *leadership) add(ctx context.Context, m Member) error {
 		return fmt.Errorf("add %s: at %s is member %s", m.Name, m.Address, nameOf(h.ID))
 	case l.n.server(h.ID) != nil && l.n.server(h.ID).Suffrage == raft.Voter:
 		return fmt.Errorf("add %s: it is a member already", m.Name)
-	case !h.Empty && (h.Cluster != l.n.cluster() || l.n.server(h.ID) == nil):
+	case !h.Empty && (h.Cluster != l.n.clusterID() || l.n.server(h.ID) == nil):
 		return fmt.Errorf("add %s: it has a data_dir of its own; stop it, remove that, start it and add it again", m.Name)
 	}
-	return l.replace(joinRequest{ID: h.ID, Address: m.Address})
+	return l.installVoter(joinRequest{ID: h.ID, Address: m.Address})
 }
 
 // Remove takes a member out, whether it answers or not.
 func (w *Watchdog) Remove(ctx context.Context, name string) error {
 	q := Member{Name: name}
-	_, err := askPatiently(ctx, w, "remove", q, func(ctx context.Context, l *leadership) (struct{}, error) {
+	_, err := callLeaderWithRetry(ctx, w, "remove", q, func(ctx context.Context, l *leadership) (struct{}, error) {
 		return struct{}{}, l.remove(ctx, name)
 	})
 	return err

@@ -21,7 +21,7 @@ func TestNewClusterNeedsAllMembers(t *testing.T) {
 		g.until("both look around", func() bool {
 			for _, m := range g.running() {
 				n := m.node.Load()
-				if n == nil || n.raft == nil || len(m.discoverMembers(t.Context(), handshakeRequest{})) != 1 {
+				if n == nil || n.raft == nil || len(m.discoverMembers(t.Context(), helloRequest{})) != 1 {
 					return false
 				}
 			}
@@ -419,10 +419,10 @@ func TestConfig(t *testing.T) {
 // TestFullDiskIsNoDamage: nobody is to remove what a member has promised because its disk was full.
 func TestFullDiskIsNoDamage(t *testing.T) {
 	full := &os.PathError{Op: "write", Path: "raft.db", Err: syscall.ENOSPC}
-	if err := damaged("/data", full); !errors.Is(err, syscall.ENOSPC) || strings.Contains(err.Error(), "remove") {
+	if err := dataDirError("/data", full); !errors.Is(err, syscall.ENOSPC) || strings.Contains(err.Error(), "remove") {
 		t.Error(err)
 	}
-	if err := damaged("/data", errors.New("invalid database")); !strings.Contains(err.Error(), "remove raft.db") {
+	if err := dataDirError("/data", errors.New("invalid database")); !strings.Contains(err.Error(), "remove raft.db") {
 		t.Error(err)
 	}
 }

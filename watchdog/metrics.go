@@ -10,7 +10,7 @@ import (
 type metrics struct {
 	leader, quorum prometheus.GaugeFunc
 	rounds         *prometheus.CounterVec
-	strangers      prometheus.Counter
+	authFailures   prometheus.Counter
 }
 
 func newMetrics(reg prometheus.Registerer, leads, quorum func() bool) (*metrics, error) {
@@ -29,14 +29,14 @@ func newMetrics(reg prometheus.Registerer, leads, quorum func() bool) (*metrics,
 			Namespace: "pgproxy", Name: "watchdog_rounds_total",
 			Help: "Quorum rounds of this member as the leader, by whether a majority answered.",
 		}, []string{"result"}),
-		strangers: prometheus.NewCounter(prometheus.CounterOpts{
+		authFailures: prometheus.NewCounter(prometheus.CounterOpts{
 			Namespace: "pgproxy", Name: "watchdog_strangers_total",
 			Help: "Connections to the members' port that did not know the secret.",
 		}),
 	}
 	m.rounds.WithLabelValues(roundConfirmed) // shown as 0
 	m.rounds.WithLabelValues(roundRefused)
-	for _, c := range []prometheus.Collector{m.leader, m.quorum, m.rounds, m.strangers} {
+	for _, c := range []prometheus.Collector{m.leader, m.quorum, m.rounds, m.authFailures} {
 		if err := reg.Register(c); err != nil {
 			return nil, fmt.Errorf("register metrics of watchdog: %w", err)
 		}

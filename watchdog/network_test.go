@@ -20,7 +20,7 @@ type network struct {
 }
 
 type port struct {
-	*handedOver
+	*connQueue
 	host string
 }
 
@@ -33,7 +33,7 @@ func (n *network) listener(host string) func(context.Context, string, string) (n
 	return func(_ context.Context, _, hostport string) (net.Listener, error) {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		p := port{newHandedOver(address(hostport)), host}
+		p := port{newConnQueue(raftAddr(hostport)), host}
 		n.ports[hostport] = p
 		return p, nil
 	}
@@ -46,10 +46,10 @@ func (n *network) dialer(host string) func(context.Context, string, string) (net
 		p, open := n.ports[hostport]
 		there, back := n.stream(host, p.host), n.stream(p.host, host)
 		n.mu.Unlock()
-		if !open || !p.handOver(ctx, &memoryConn{there, back, address(hostport), address(host)}) {
+		if !open || !p.push(ctx, &memoryConn{there, back, raftAddr(hostport), raftAddr(host)}) {
 			return nil, syscall.ECONNREFUSED
 		}
-		return &memoryConn{back, there, address(host), address(hostport)}, nil
+		return &memoryConn{back, there, raftAddr(host), raftAddr(hostport)}, nil
 	}
 }
 
@@ -93,7 +93,7 @@ func (n *network) stream(from, to string) *stream {
 // memoryConn is one end of a connection.
 type memoryConn struct {
 	in, out       *stream
-	local, remote address
+	local, remote raftAddr
 }
 
 func (c *memoryConn) Read(b []byte) (int, error) {

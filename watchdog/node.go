@@ -38,15 +38,15 @@ const (
 
 // node is raft and its files.
 type node struct {
-	id       string
-	raft     *raft.Raft
-	store    *raftboltdb.BoltStore
-	network  *raft.NetworkTransport // nil: alone
-	notify   chan bool              // raft waits until it is read
-	observed chan raft.Observation  // of leaders; filled without waiting
-	address  raft.ServerAddress
-	started  chan struct{}       // closed when raft is there
-	writing  *semaphore.Weighted // each write holds one until raft has answered it, close has all in the end
+	id                 string
+	raft               *raft.Raft
+	store              *raftboltdb.BoltStore
+	network            *raft.NetworkTransport // nil: alone
+	leadershipCh       chan bool              // raft waits until it is read
+	leaderObservations chan raft.Observation  // of leaders; filled without waiting
+	address            raft.ServerAddress
+	started            chan struct{}       // closed when raft is there
+	pendingWrites      *semaphore.Weighted // each write holds one until raft has answered it, close has all in the end
 }
 
 // open opens the files and starts raft.
@@ -54,7 +54,7 @@ func (w *Watchdog) open(in *listener) (n *node, err error) {
 	defer func() {
 		// bbolt panics on pages that make no sense.
 		if r := recover(); r != nil {
-			err = damaged(w.deps.DataDir, fmt.Errorf("%v", r))
+			err = dataDirError(w.deps.DataDir, fmt.Errorf("%v", r))
 		}
 		if err != nil && n != nil {
 			n.closeConnections()
@@ -73,11 +73,11 @@ func (w *Watchdog) open(in *listener) (n *node, err error) {
 	case errors.Is(err, os.ErrPermission):
 		return nil, fmt.Errorf("open data_dir: %w", err)
 	case err != nil:
-		return nil, damaged(w.deps.DataDir, err)
+		return nil, dataDirError(w.deps.DataDir, err)
 	}
 	n = &node{
-		store: store, notify: make(chan bool, 1), observed: make(chan raft.Observation, 16),
-		started: make(chan struct{}), writing: semaphore.NewWeighted(math.MaxInt64),
+		store: store, leadershipCh: make(chan bool, 1), leaderObservations: make(chan raft.Observation, 16),
+		started: make(chan struct{}), pendingWrites: semaphore.NewWeighted(math.MaxInt64),
 	}
 	if err := w.start(n, in); err != nil {
 		return n, errors.Join(err, store.Close())
@@ -87,7 +87,7 @@ func (w *Watchdog) open(in *listener) (n *node, err error) {
 
 // damaged says what an operator can do: nothing is lost while the others have it. What the system refuses says nothing about the
 // files: the disk may be full.
-func damaged(dir string, err error) error {
+func dataDirError(dir string, err error) error {
 	if _, refused := errors.AsType[syscall.Errno](err); refused {
 		return fmt.Errorf("open data_dir %s: %w", dir, err)
 	}
@@ -105,7 +105,7 @@ func (w *Watchdog) start(n *node, in *listener) error {
 	if err != nil {
 		return fmt.Errorf("open snapshots in data_dir: %w", err)
 	}
-	if err := w.identify(n, snapshots); err != nil {
+	if err := w.loadOrCreateID(n, snapshots); err != nil {
 		return err
 	}
 	var transport raft.Transport
@@ -116,9 +116,9 @@ func (w *Watchdog) start(n *node, in *listener) error {
 		n.address = serverAddress(n.id, w.cfg.member(w.deps.Name).Address)
 		dialing, stop := context.WithCancel(context.Background())
 		network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-			Stream: &streams{
+			Stream: &streamLayer{
 				in: in.raft, address: n.address, dial: w.raftDial, dialing: dialing, stopDialing: stop,
-				cluster: n.cluster, checkHandshake: n.checkHandshake,
+				clusterID: n.clusterID, checkHandshake: n.checkHandshake,
 			},
 			// With more in flight raft may stop to replicate to a member, and never end (hashicorp/raft#612).
 			MaxPool: 3, MaxRPCsInFlight: 1, Timeout: raftTimeout, Logger: logger,
@@ -128,7 +128,7 @@ func (w *Watchdog) start(n *node, in *listener) error {
 	f := &fsm{publish: w.publish, state: w.State, fail: w.fail}
 	cfg := w.raftConfig(n)
 	cfg.Logger = logger
-	if n.raft, err = raft.NewRaft(cfg, f, watchedLog{w.logStore(n.store), w.disk}, termStore{n.store, w.fail, w.deps.DataDir, n.started}, snapshots, transport); err != nil || f.stuck.Load() {
+	if n.raft, err = raft.NewRaft(cfg, f, watchedLog{w.logStore(n.store), w.disk}, termStore{n.store, w.fail, w.deps.DataDir, n.started}, snapshots, transport); err != nil || f.halted.Load() {
 		if n.raft != nil {
 			err = errors.Join(err, n.raft.Shutdown().Error())
 		}
@@ -136,16 +136,16 @@ func (w *Watchdog) start(n *node, in *listener) error {
 		case stuck := <-w.failed:
 			return fmt.Errorf("open data_dir %s: %w", w.deps.DataDir, stuck)
 		default:
-			return damaged(w.deps.DataDir, err)
+			return dataDirError(w.deps.DataDir, err)
 		}
 	}
 	close(n.started)
-	n.raft.RegisterObserver(raft.NewObserver(n.observed, false, func(o *raft.Observation) bool {
+	n.raft.RegisterObserver(raft.NewObserver(n.leaderObservations, false, func(o *raft.Observation) bool {
 		_, leader := o.Data.(raft.LeaderObservation)
 		return leader
 	}))
 	if in == nil {
-		return w.startAlone(n)
+		return w.startStandalone(n)
 	}
 	return nil
 }
@@ -157,7 +157,7 @@ func (w *Watchdog) raftConfig(n *node) *raft.Config {
 	c.LocalID = raft.ServerID(n.id)
 	c.HeartbeatTimeout, c.ElectionTimeout = w.cfg.Heartbeat, w.cfg.Heartbeat
 	c.LeaderLeaseTimeout = cmp.Or(w.cfg.LeaderLease, w.cfg.Heartbeat)
-	c.NotifyCh = n.notify
+	c.NotifyCh = n.leadershipCh
 	c.CommitTimeout = commitTimeout
 	c.ShutdownOnRemove = false // a leader that was removed is a member without a vote, as others are
 	c.SnapshotThreshold, c.TrailingLogs = 2048, 1024
@@ -168,20 +168,20 @@ func (w *Watchdog) raftConfig(n *node) *raft.Config {
 // identify reads the id of this incarnation, or begins one in an empty directory.
 // What is there must fit together: if the log begins after the end of the last
 // snapshot, what was between them is lost.
-func (w *Watchdog) identify(n *node, snapshots raft.SnapshotStore) error {
+func (w *Watchdog) loadOrCreateID(n *node, snapshots raft.SnapshotStore) error {
 	list, err := snapshots.List()
 	if err != nil {
-		return damaged(w.deps.DataDir, err)
+		return dataDirError(w.deps.DataDir, err)
 	}
 	first, err := n.store.FirstIndex()
 	if err != nil {
-		return damaged(w.deps.DataDir, err)
+		return dataDirError(w.deps.DataDir, err)
 	}
 	id, err := n.store.Get(keyID)
 	switch {
 	case errors.Is(err, raftboltdb.ErrKeyNotFound):
 		if len(list) > 0 || first > 0 {
-			return damaged(w.deps.DataDir, errors.New("there are snapshots or a log, and raft.db does not say whose"))
+			return dataDirError(w.deps.DataDir, errors.New("there are snapshots or a log, and raft.db does not say whose"))
 		}
 		n.id = newID(w.deps.Name)
 		if err := n.store.Set(keyID, []byte(n.id)); err != nil {
@@ -189,20 +189,20 @@ func (w *Watchdog) identify(n *node, snapshots raft.SnapshotStore) error {
 		}
 		return nil
 	case err != nil:
-		return damaged(w.deps.DataDir, err)
+		return dataDirError(w.deps.DataDir, err)
 	}
 	if first > 1 && (len(list) == 0 || list[0].Index+1 < first) {
-		return damaged(w.deps.DataDir, fmt.Errorf("the log begins at entry %d, and no snapshot holds what was before", first))
+		return dataDirError(w.deps.DataDir, fmt.Errorf("the log begins at entry %d, and no snapshot holds what was before", first))
 	}
 	n.id = string(id)
-	if name := nameOf(n.id); name != w.deps.Name && !w.cfg.alone() {
+	if name := nameOf(n.id); name != w.deps.Name && !w.cfg.standalone() {
 		return fmt.Errorf("data_dir %s belongs to member %s, this is %s", w.deps.DataDir, name, w.deps.Name)
 	}
 	return nil
 }
 
 // startAlone makes a member without others lead itself.
-func (w *Watchdog) startAlone(n *node) error {
+func (w *Watchdog) startStandalone(n *node) error {
 	servers := n.servers()
 	if len(servers) > 1 {
 		return errors.Join(
@@ -227,7 +227,7 @@ func (n *node) bootstrap(c raft.Configuration) error {
 }
 
 // cluster returns what tells the cluster of this data_dir from all others; "" none.
-func (n *node) cluster() string {
+func (n *node) clusterID() string {
 	id, err := n.store.Get(keyCluster)
 	if err != nil {
 		return ""
@@ -246,7 +246,7 @@ func (n *node) checkHandshake(g raftHandshake) error {
 	if g.To != n.id {
 		return fmt.Errorf("the connection is for %s, this is %s", g.To, n.id)
 	}
-	switch ours := n.cluster(); {
+	switch ours := n.clusterID(); {
 	case g.Cluster == "":
 		return errors.New("the connection is from no cluster")
 	case ours == g.Cluster:
@@ -289,8 +289,8 @@ func (n *node) leads(term uint64) bool {
 // write returns when raft has committed what begin asks of it and applied it here, or
 // will not. All writes but the first configuration go through it.
 func (n *node) write(begin func() raft.Future) error {
-	_ = n.writing.Acquire(context.Background(), 1) // never fails
-	defer n.writing.Release(1)
+	_ = n.pendingWrites.Acquire(context.Background(), 1) // never fails
+	defer n.pendingWrites.Release(1)
 	return begin().Error()
 }
 
@@ -304,7 +304,7 @@ func (n *node) closeConnections() {
 }
 
 // errHung is returned by close when the disk does not answer.
-var errHung = errors.New("close data_dir: the disk does not answer")
+var errDiskHung = errors.New("close data_dir: the disk does not answer")
 
 // close stops raft and closes the files, unless the disk hangs.
 func (n *node) close() error {
@@ -315,7 +315,7 @@ func (n *node) close() error {
 	go func() { // raft's last word about its leadership may come before it sees the end
 		for {
 			select {
-			case <-n.notify:
+			case <-n.leadershipCh:
 			case <-drain:
 				return
 			}
@@ -326,18 +326,18 @@ func (n *node) close() error {
 		// Raft answers every write, but forgets those that it has still to apply when it
 		// is shut down. A leader that hears nobody gives up what it cannot commit.
 		giveUp := time.AfterFunc(closeTimeout/4, n.closeConnections)
-		_ = n.writing.Acquire(context.Background(), math.MaxInt64)
+		_ = n.pendingWrites.Acquire(context.Background(), math.MaxInt64)
 		giveUp.Stop()
 		ended := n.raft.Shutdown()
 		n.closeConnections() // else it waits for answers of a host that is lost
 		err := ended.Error()
-		n.writing.Release(math.MaxInt64)
+		n.pendingWrites.Release(math.MaxInt64)
 		done <- errors.Join(err, n.store.Close())
 	}()
 	select {
 	case err := <-done:
 		return err
 	case <-ctx.Done():
-		return errHung
+		return errDiskHung
 	}
 }

@@ -32,7 +32,7 @@ func (w *Watchdog) Operate(ctx context.Context, member, verb string, order json.
 }
 
 // operateHere answers another member.
-func (w *Watchdog) operateHere(ctx context.Context, q operateRequest) (json.RawMessage, error) {
+func (w *Watchdog) handleOperate(ctx context.Context, q operateRequest) (json.RawMessage, error) {
 	if w.deps.Operate == nil {
 		return nil, errors.New("this member takes no operator's requests")
 	}

@@ -21,7 +21,7 @@ type proposeRequest struct {
 }
 
 // proposeAnswer carries the State that the command made.
-type proposeAnswer struct {
+type proposeResponse struct {
 	State json.RawMessage `json:"state"`
 
 	state *cluster.State // the same where it did not cross the network
@@ -36,10 +36,10 @@ func (w *Watchdog) Propose(ctx context.Context, c cluster.Command) (cluster.Stat
 	if err != nil {
 		return cluster.State{}, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, findTimeout+applyTimeout)
+	ctx, cancel := context.WithTimeout(ctx, findLeaderTimeout+applyTimeout)
 	defer cancel()
 	q := proposeRequest{Command: data}
-	answer, err := askPatiently(ctx, w, "propose", q, func(ctx context.Context, l *leadership) (proposeAnswer, error) {
+	answer, err := callLeaderWithRetry(ctx, w, "propose", q, func(ctx context.Context, l *leadership) (proposeResponse, error) {
 		return l.propose(ctx, q)
 	})
 	if err != nil {
@@ -96,16 +96,16 @@ func (w *Watchdog) waitEpoch(ctx context.Context, epoch uint64) error {
 
 // propose writes the command to the log. What Apply refuses on the present State is
 // not written; above all nothing that the members' programs would stop at.
-func (l *leadership) propose(ctx context.Context, q proposeRequest) (proposeAnswer, error) {
+func (l *leadership) propose(ctx context.Context, q proposeRequest) (proposeResponse, error) {
 	c, err := cluster.DecodeCommand(q.Command)
 	if err != nil {
-		return proposeAnswer{}, err
+		return proposeResponse{}, err
 	}
 	if _, err := cluster.Apply(*l.w.State(), c); err != nil {
-		return proposeAnswer{}, err
+		return proposeResponse{}, err
 	}
 	done := make(chan error, 1)
-	var result applied
+	var result applyResult
 	go func() { // ends with raft at the latest
 		var future raft.ApplyFuture
 		err := l.n.write(func() raft.Future {
@@ -113,28 +113,28 @@ func (l *leadership) propose(ctx context.Context, q proposeRequest) (proposeAnsw
 			return future
 		})
 		if err == nil {
-			result, _ = future.Response().(applied)
+			result, _ = future.Response().(applyResult)
 		}
 		done <- err
 	}()
 	select {
 	case <-ctx.Done():
-		return proposeAnswer{}, fmt.Errorf("write the log: %w", ctx.Err())
+		return proposeResponse{}, fmt.Errorf("write the log: %w", ctx.Err())
 	case err = <-done:
 	}
 	switch {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
-		return proposeAnswer{}, ErrNotLeader // refused before it was written
+		return proposeResponse{}, ErrNotLeader // refused before it was written
 	case err != nil:
-		return proposeAnswer{}, fmt.Errorf("write the log: %w", err)
+		return proposeResponse{}, fmt.Errorf("write the log: %w", err)
 	case result.err != nil:
-		return proposeAnswer{}, result.err
+		return proposeResponse{}, result.err
 	}
 	// A follower learns that an entry is committed from the next one.
 	go l.n.write(func() raft.Future { return l.n.raft.Barrier(time.Second) })
 	s := result.state
 	data, err := cluster.EncodeState(s)
-	return proposeAnswer{State: data, state: &s}, err
+	return proposeResponse{State: data, state: &s}, err
 }
 
 // Check is what must still be so for a step that cannot be undone (S3).
@@ -155,17 +155,17 @@ type Check struct {
 // round of its own. nil: it was so at an instant within the call, which took less than
 // L; the caller takes its step at once.
 func (w *Watchdog) Confirm(ctx context.Context, c Check) error {
-	asked := w.sleep.now()
+	asked := w.suspendClock.now()
 	ctx, cancel := context.WithTimeout(ctx, w.cfg.Lease)
 	defer cancel()
-	_, err := ask(ctx, w, "confirm", c, func(ctx context.Context, l *leadership) (struct{}, error) {
+	_, err := callLeader(ctx, w, "confirm", c, func(ctx context.Context, l *leadership) (struct{}, error) {
 		return struct{}{}, l.check(ctx, c)
 	})
 	switch took := time.Since(asked.Time); {
 	case err != nil:
 	case took >= w.cfg.Lease:
 		err = fmt.Errorf("the answer took %v", took)
-	case w.sleep.sleptSince(asked, time.Now()):
+	case w.suspendClock.suspendedSince(asked, time.Now()):
 		err = errors.New("the machine has slept meanwhile")
 	}
 	if err != nil {
@@ -178,11 +178,11 @@ func (l *leadership) check(ctx context.Context, c Check) error {
 	if _, err := l.confirmQuorum(ctx); err != nil {
 		return err
 	}
-	return c.in(l.w.State())
+	return c.verify(l.w.State())
 }
 
 // in returns what of c is not so in s.
-func (c Check) in(s *cluster.State) error {
+func (c Check) verify(s *cluster.State) error {
 	o := s.Operation
 	switch {
 	case c.Operation == 0 && !c.Idle && c.Primary == "" && !c.Vacant && c.Backend == "":

@@ -12,11 +12,11 @@ import (
 )
 
 // errRound is returned when no majority confirmed the leadership in time.
-var errRound = errors.New("no majority confirms that this member leads")
+var errNoQuorum = errors.New("no majority confirms that this member leads")
 
 // maxAsked bounds the questions to one member that have no answer yet. One that is
 // gone answers none.
-const maxAsked = 4
+const maxPendingNonces = 4
 
 // quorumRounds are the rounds of S1 in which a majority confirms the leader. A round
 // answers all requests that came before it began. Later ones wait for the next round.
@@ -27,7 +27,7 @@ type quorumRounds struct {
 		sync.Mutex
 		waiting []chan<- quorumResult
 	}
-	asked sync.Map // server id -> *atomic.Int32
+	pendingNonces sync.Map // server id -> *atomic.Int32
 }
 
 // quorumResult is the result of one round.
@@ -44,7 +44,7 @@ type nonceRequest struct {
 }
 
 // nonceAnswer is the echo.
-type nonceAnswer struct {
+type nonceResponse struct {
 	Nonce string `json:"nonce"`
 }
 
@@ -58,7 +58,7 @@ func (l *leadership) confirmQuorum(ctx context.Context) (quorumResult, error) {
 	select {
 	case r := <-done:
 		return r, r.err
-	case <-l.over:
+	case <-l.done:
 		return quorumResult{}, ErrNotLeader
 	case <-ctx.Done():
 		return quorumResult{}, fmt.Errorf("confirm the leadership: %w", ctx.Err())
@@ -76,7 +76,7 @@ func (l *leadership) runQuorumRounds(ctx context.Context) {
 		waiting := l.quorum.mu.waiting
 		l.quorum.mu.waiting = nil
 		l.quorum.mu.Unlock()
-		r := l.askQuorum(ctx)
+		r := l.runQuorumRound(ctx)
 		if r.err == nil {
 			l.w.metrics.rounds.WithLabelValues(roundConfirmed).Inc()
 		} else {
@@ -90,7 +90,7 @@ func (l *leadership) runQuorumRounds(ctx context.Context) {
 
 // askQuorum makes one round: a fresh nonce goes to every voter, and a majority, this
 // server counted directly, must echo it. It does not wait for the others.
-func (l *leadership) askQuorum(ctx context.Context) quorumResult {
+func (l *leadership) runQuorumRound(ctx context.Context) quorumResult {
 	r := quorumResult{sent: time.Now()}
 	ctx, cancel := context.WithTimeout(ctx, l.w.cfg.Lease/2)
 	nonce := newNonce()
@@ -109,7 +109,7 @@ func (l *leadership) askQuorum(ctx context.Context) quorumResult {
 			continue
 		}
 		open++
-		asked.Go(func() { echoes <- l.askVoter(ctx, s, nonce) })
+		asked.Go(func() { echoes <- l.sendNonce(ctx, s, nonce) })
 	}
 	l.wg.Go(func() { // the slow ones
 		asked.Wait()
@@ -117,7 +117,7 @@ func (l *leadership) askQuorum(ctx context.Context) quorumResult {
 	})
 	for need := voters/2 + 1; votes < need; open-- {
 		if votes+open < need {
-			r.err = fmt.Errorf("%w: %w", errRound, errors.Join(refusals...))
+			r.err = fmt.Errorf("%w: %w", errNoQuorum, errors.Join(refusals...))
 			return r
 		}
 		// Comes when ctx ends at the latest.
@@ -134,19 +134,19 @@ func (l *leadership) askQuorum(ctx context.Context) quorumResult {
 }
 
 // askVoter asks one voter, which must return this round's nonce.
-func (l *leadership) askVoter(ctx context.Context, s raft.Server, nonce string) error {
-	v, _ := l.quorum.asked.LoadOrStore(string(s.ID), new(atomic.Int32))
+func (l *leadership) sendNonce(ctx context.Context, s raft.Server, nonce string) error {
+	v, _ := l.quorum.pendingNonces.LoadOrStore(string(s.ID), new(atomic.Int32))
 	count := v.(*atomic.Int32)
 	defer count.Add(-1)
-	if count.Add(1) > maxAsked {
-		return errRound
+	if count.Add(1) > maxPendingNonces {
+		return errNoQuorum
 	}
-	var a nonceAnswer
+	var a nonceResponse
 	if err := l.w.caller.call(ctx, s.Address, "nonce", nonceRequest{To: string(s.ID), Term: l.term, Nonce: nonce}, &a); err != nil {
 		return err
 	}
 	if a.Nonce != nonce {
-		return errRound
+		return errNoQuorum
 	}
 	return nil
 }
@@ -154,16 +154,16 @@ func (l *leadership) askVoter(ctx context.Context, s raft.Server, nonce string) 
 // echoNonce answers a leader's nonce: only while no term higher than the leader's is
 // known here, read after the question arrived. A voter raises its term, on disk too,
 // before it votes; so the echo says that it had not voted for a newer leader.
-func (w *Watchdog) echoNonce(q nonceRequest) (nonceAnswer, error) {
+func (w *Watchdog) echoNonce(q nonceRequest) (nonceResponse, error) {
 	n := w.node.Load()
 	if q.To != n.id {
-		return nonceAnswer{}, fmt.Errorf("the nonce is for %s, this is %s", q.To, n.id)
+		return nonceResponse{}, fmt.Errorf("the nonce is for %s, this is %s", q.To, n.id)
 	}
 	if !n.voter() {
-		return nonceAnswer{}, fmt.Errorf("%s has no vote", n.id)
+		return nonceResponse{}, fmt.Errorf("%s has no vote", n.id)
 	}
 	if term := n.raft.CurrentTerm(); term > q.Term {
-		return nonceAnswer{}, fmt.Errorf("term is %d, the nonce has %d: %w", term, q.Term, ErrNotLeader)
+		return nonceResponse{}, fmt.Errorf("term is %d, the nonce has %d: %w", term, q.Term, ErrNotLeader)
 	}
-	return nonceAnswer{Nonce: q.Nonce}, nil
+	return nonceResponse{Nonce: q.Nonce}, nil
 }

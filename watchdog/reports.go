@@ -41,7 +41,7 @@ func (w *Watchdog) ReportsChanged() <-chan struct{} { return w.reportsChanged.Ne
 
 // reportsAnswer is the leader's reports on their way. Ages, not times, cross the
 // network.
-type reportsAnswer struct {
+type reportsResponse struct {
 	Reports []agedReport `json:"reports"`
 }
 
@@ -52,7 +52,7 @@ type agedReport struct {
 
 // AllReports returns the leader's Reports at any member, At by this member's clock.
 func (w *Watchdog) AllReports(ctx context.Context) (map[string]cluster.Reported, error) {
-	answer, err := ask(ctx, w, "reports", struct{}{}, func(_ context.Context, l *leadership) (reportsAnswer, error) {
+	answer, err := callLeader(ctx, w, "reports", struct{}{}, func(_ context.Context, l *leadership) (reportsResponse, error) {
 		return l.agedReports(), nil
 	})
 	if err != nil {
@@ -66,8 +66,8 @@ func (w *Watchdog) AllReports(ctx context.Context) (map[string]cluster.Reported,
 	return out, nil
 }
 
-func (l *leadership) agedReports() reportsAnswer {
-	var answer reportsAnswer
+func (l *leadership) agedReports() reportsResponse {
+	var answer reportsResponse
 	now := time.Now()
 	for _, r := range l.reports() {
 		answer.Reports = append(answer.Reports, agedReport{r.Report, now.Sub(r.At)})
@@ -161,7 +161,7 @@ func (l *leadership) probe(ctx context.Context, s raft.Server, backend string, k
 	var answer leaseRequest
 	var err error
 	if string(s.ID) == l.n.id {
-		answer, err = l.w.probeHere(ctx, q)
+		answer, err = l.w.handleProbe(ctx, q)
 	} else {
 		err = l.w.caller.call(ctx, s.Address, "probe", q, &answer)
 	}
@@ -173,7 +173,7 @@ func (l *leadership) probe(ctx context.Context, s raft.Server, backend string, k
 }
 
 // probeHere is the member's side of ProbeAll.
-func (w *Watchdog) probeHere(ctx context.Context, q probeRequest) (leaseRequest, error) {
+func (w *Watchdog) handleProbe(ctx context.Context, q probeRequest) (leaseRequest, error) {
 	n := w.node.Load()
 	if q.To != n.id {
 		return leaseRequest{}, fmt.Errorf("the question is for %s, this is %s", q.To, n.id)
@@ -185,7 +185,7 @@ func (w *Watchdog) probeHere(ctx context.Context, q probeRequest) (leaseRequest,
 		return leaseRequest{}, errors.New("the look was not finished in time")
 	}
 	seq := w.seq.Add(1)
-	return leaseRequest{ID: n.id, Boot: w.boot, Seq: seq, Report: w.report()}, nil
+	return leaseRequest{ID: n.id, Boot: w.bootID, Seq: seq, Report: w.report()}, nil
 }
 
 // storeReport keeps a report that came as an answer. It says nothing about leases: its
@@ -195,10 +195,10 @@ func (l *leadership) storeReport(member string, q leaseRequest) {
 	l.mu.Lock()
 	h := l.mu.members[member]
 	if h == nil {
-		h = &memberContact{boot: q.Boot, id: q.ID}
+		h = &memberContact{bootID: q.Boot, id: q.ID}
 		l.mu.members[member] = h
 	}
-	newer := h.boot == q.Boot && q.Seq > h.reportSeq
+	newer := h.bootID == q.Boot && q.Seq > h.reportSeq
 	if newer {
 		h.reportSeq = q.Seq
 		h.report = cluster.Reported{Report: q.Report, At: time.Now()}
@@ -211,7 +211,7 @@ func (l *leadership) storeReport(member string, q leaseRequest) {
 
 // hasNews reports whether a report says something that the last one did not. Ages,
 // durations, and positions and counts that only grow, are no news.
-func hasNews(a, b cluster.Report) bool {
+func reportChanged(a, b cluster.Report) bool {
 	return !reflect.DeepEqual(withoutCounters(a), withoutCounters(b))
 }
 

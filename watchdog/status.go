@@ -42,7 +42,7 @@ const (
 func (w *Watchdog) Status(ctx context.Context) Status {
 	ctx, cancel := context.WithTimeout(ctx, discoverTimeout)
 	defer cancel()
-	s, err := ask(ctx, w, "status", struct{}{}, func(_ context.Context, l *leadership) (Status, error) {
+	s, err := callLeader(ctx, w, "status", struct{}{}, func(_ context.Context, l *leadership) (Status, error) {
 		return l.status(), nil
 	})
 	if err == nil {
@@ -62,7 +62,7 @@ func (l *leadership) status() Status {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		h := l.mu.members[l.w.memberOf(id)]
-		if h == nil || h.id != id || now.Sub(h.connected) > l.w.cfg.Lease {
+		if h == nil || h.id != id || now.Sub(h.lastRequestAt) > l.w.cfg.Lease {
 			return StateLost
 		}
 		return StateFollower
@@ -94,7 +94,7 @@ func (w *Watchdog) status(n *node, leader string, state func(id string) MemberSt
 		listed[name] = true
 		s.Members = append(s.Members, m)
 	}
-	absent := w.absent.Load()
+	absent := w.absentMembers.Load()
 	for _, m := range w.cfg.Members {
 		state := StateNoMember
 		if len(listed) == 0 && absent != nil && slices.Contains(*absent, m.Name) {

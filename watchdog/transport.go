@@ -61,20 +61,20 @@ func readRaftHandshake(r io.Reader) (raftHandshake, error) {
 
 // streams is raft's network: the connections of its protocol that the listener let
 // in, and those that it dials.
-type streams struct {
-	in             *handedOver
+type streamLayer struct {
+	in             *connQueue
 	address        raft.ServerAddress // of this server, as the others know it
 	dial           dialFunc
 	dialing        context.Context // ends attempts to connect with stopDialing
 	stopDialing    context.CancelFunc
-	cluster        func() string             // that this server belongs to; "" none yet
+	clusterID      func() string             // that this server belongs to; "" none yet
 	checkHandshake func(raftHandshake) error // of an incoming connection: whether it is for this server
-	dialed         conns
+	dialed         connSet
 }
 
 // Accept implements raft.StreamLayer. A dialer that is mistaken is turned away by
 // raftConn when raft reads from it first.
-func (s *streams) Accept() (net.Conn, error) {
+func (s *streamLayer) Accept() (net.Conn, error) {
 	c, err := s.in.Accept()
 	if err != nil {
 		return nil, err
@@ -84,17 +84,17 @@ func (s *streams) Accept() (net.Conn, error) {
 
 // Close implements raft.StreamLayer. The port belongs to the listener, and so does
 // what came in by it.
-func (s *streams) Close() error {
+func (s *streamLayer) Close() error {
 	s.stopDialing()
 	s.dialed.close()
 	return s.in.Close()
 }
 
 // Addr implements raft.StreamLayer.
-func (s *streams) Addr() net.Addr { return address(s.address) }
+func (s *streamLayer) Addr() net.Addr { return raftAddr(s.address) }
 
 // Dial implements raft.StreamLayer.
-func (s *streams) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+func (s *streamLayer) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(s.dialing, timeout)
 	defer cancel()
 	id, hostport := splitAddress(to)
@@ -104,7 +104,7 @@ func (s *streams) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, 
 	}
 	err = errors.Join(
 		c.SetWriteDeadline(time.Now().Add(timeout)),
-		raftHandshake{To: id, Cluster: s.cluster()}.write(c),
+		raftHandshake{To: id, Cluster: s.clusterID()}.write(c),
 		c.SetWriteDeadline(time.Time{}))
 	if err != nil {
 		c.Close()
@@ -149,13 +149,13 @@ func (c *raftConn) handshake() error {
 }
 
 // address is a server's address as a net.Addr.
-type address string
+type raftAddr string
 
 // Network implements net.Addr.
-func (address) Network() string { return "pgproxy" }
+func (raftAddr) Network() string { return "pgproxy" }
 
 // String implements net.Addr.
-func (a address) String() string { return string(a) }
+func (a raftAddr) String() string { return string(a) }
 
 // dial connects to a member: where the file says that it is, else at hostport,
 // where raft knows it.

@@ -59,34 +59,34 @@ type Watchdog struct {
 	log     *slog.Logger
 	metrics *metrics
 	caller  *caller
-	boot    string // of this process, so that its requests can be told from those of the one before
+	bootID  string // of this process, so that its requests can be told from those of the one before
 
 	// How connections are made and accepted, how raft makes its own, and where its log is. Tests replace them to
 	// have a network of their own, and faults.
-	dialer     func(ctx context.Context, network, address string) (net.Conn, error)
-	listenPort func(ctx context.Context, network, address string) (net.Listener, error)
-	raftDial   dialFunc
-	logStore   func(raft.LogStore) raft.LogStore
-	sleep      sleepClock
+	dialer       func(ctx context.Context, network, address string) (net.Conn, error)
+	listenPort   func(ctx context.Context, network, address string) (net.Listener, error)
+	raftDial     dialFunc
+	logStore     func(raft.LogStore) raft.LogStore
+	suspendClock suspendClock
 
-	node       atomic.Pointer[node]       // nil before Run has opened it
-	leader     atomic.Pointer[leadership] // nil: this member does not lead, or may not act on it yet
-	state      atomic.Pointer[cluster.State]
-	holder     atomic.Pointer[lease.Holder]
-	asked      atomic.Pointer[instant] // when the last accepted grant was asked for
-	hardware   atomic.Pointer[[]string]
-	absent     atomic.Pointer[[]string] // members that a new cluster waits for; nil: not looked yet
-	writesFail atomic.Bool              // see WritesFail
-	disk       *diskWatch
-	removed    atomic.Bool               // the leader says that this is no member
-	vouched    atomic.Pointer[time.Time] // when another member last had the same primary, and a leader; nil: never
-	strandedAt sync.Map                  // member -> time.Time: when it last looked for a leader here
-	ready      chan struct{}
-	readyOnce  sync.Once
-	failed     chan error    // the first reason to end
-	nudged     chan struct{} // capacity 1
-	seq        atomic.Uint64 // of the reports of this process
-	cancels    sync.Map      // member -> chan struct{}: questions of CancelElsewhere under way
+	node             atomic.Pointer[node]       // nil before Run has opened it
+	leader           atomic.Pointer[leadership] // nil: this member does not lead, or may not act on it yet
+	state            atomic.Pointer[cluster.State]
+	holder           atomic.Pointer[lease.Holder]
+	grantRequestedAt atomic.Pointer[instant] // when the last accepted grant was asked for
+	hardwareAddrs    atomic.Pointer[[]string]
+	absentMembers    atomic.Pointer[[]string] // members that a new cluster waits for; nil: not looked yet
+	writesFail       atomic.Bool              // see WritesFail
+	disk             *diskWatch
+	removed          atomic.Bool               // the leader says that this is no member
+	confirmedByPeer  atomic.Pointer[time.Time] // when another member last had the same primary, and a leader; nil: never
+	strandedAt       sync.Map                  // member -> time.Time: when it last looked for a leader here
+	ready            chan struct{}
+	readyOnce        sync.Once
+	failed           chan error    // the first reason to end
+	nudged           chan struct{} // capacity 1
+	seq              atomic.Uint64 // of the reports of this process
+	cancelSlots      sync.Map      // member -> chan struct{}: questions of CancelElsewhere under way
 
 	primaryProbe atomic.Pointer[cluster.Observation] // from the leader; nil until it has sent one
 
@@ -102,8 +102,8 @@ type Watchdog struct {
 
 // pendingGrant is a grant and the instant at which it was asked for.
 type pendingGrant struct {
-	grant lease.Grant
-	asked time.Time
+	grant       lease.Grant
+	requestedAt time.Time
 }
 
 // New returns a member that has opened nothing yet.
@@ -114,11 +114,11 @@ func New(cfg Config, deps Deps) (*Watchdog, error) {
 	if err := cfg.Validate(deps.Name); err != nil {
 		return nil, fmt.Errorf("watchdog: %w", err)
 	}
-	if cfg.alone() != (deps.Identity == nil) {
+	if cfg.standalone() != (deps.Identity == nil) {
 		return nil, errors.New("watchdog: an identity is for those who are not alone")
 	}
 	w := &Watchdog{
-		cfg: cfg, deps: deps, log: deps.Logger, boot: newNonce(),
+		cfg: cfg, deps: deps, log: deps.Logger, bootID: newNonce(),
 		ready: make(chan struct{}), failed: make(chan error, 1), nudged: make(chan struct{}, 1),
 		logStore: func(s raft.LogStore) raft.LogStore { return s },
 	}
@@ -129,8 +129,8 @@ func New(cfg Config, deps Deps) (*Watchdog, error) {
 	w.caller = newCaller(w.dial)
 	w.state.Store(&cluster.State{})
 	w.holder.Store(&lease.Holder{})
-	w.asked.Store(&instant{})
-	w.sleep = newSleepClock()
+	w.grantRequestedAt.Store(&instant{})
+	w.suspendClock = newSuspendClock()
 	var err error
 	w.metrics, err = newMetrics(deps.Registerer, func() bool { return w.leader.Load() != nil }, w.quorum)
 	return w, err
@@ -142,11 +142,11 @@ func New(cfg Config, deps Deps) (*Watchdog, error) {
 func (w *Watchdog) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	under, stop := context.WithCancel(context.WithoutCancel(ctx))
+	networkCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 
 	var wg sync.WaitGroup
-	in, err := w.listen(under, &wg)
+	in, err := w.listen(networkCtx, &wg)
 	if err != nil {
 		return err
 	}
@@ -158,7 +158,7 @@ func (w *Watchdog) Run(ctx context.Context) error {
 	}
 	w.node.Store(n)
 	if in != nil {
-		wg.Go(func() { w.serve(under, in.calls) })
+		wg.Go(func() { w.serve(networkCtx, in.calls) })
 	}
 	var parts sync.WaitGroup
 	for _, part := range []func(context.Context){w.followLeader, w.requestLeases, w.watchMembers, w.seekLeader} {
@@ -175,7 +175,7 @@ func (w *Watchdog) Run(ctx context.Context) error {
 	// raft goes first: what it does needs the connections. It is not waited for when
 	// its disk does not answer.
 	closed := n.close()
-	if !errors.Is(closed, errHung) {
+	if !errors.Is(closed, errDiskHung) {
 		parts.Wait()
 	}
 	stop()
@@ -186,14 +186,14 @@ func (w *Watchdog) Run(ctx context.Context) error {
 
 // listen opens the port and starts to accept. nil: this member is alone.
 func (w *Watchdog) listen(ctx context.Context, wg *sync.WaitGroup) (*listener, error) {
-	if w.cfg.alone() {
+	if w.cfg.standalone() {
 		return nil, nil
 	}
 	port, err := w.listenPort(ctx, "tcp", listenAddress(w.cfg.Listen))
 	if err != nil {
 		return nil, fmt.Errorf("open watchdog.listen: %w", err)
 	}
-	in := newListener(port, w.deps.Identity, w.metrics.strangers, w.log)
+	in := newListener(port, w.deps.Identity, w.metrics.authFailures, w.log)
 	wg.Go(func() {
 		if err := in.run(ctx); err != nil {
 			w.fail(err)
@@ -239,7 +239,7 @@ func (w *Watchdog) publish(s cluster.State) {
 	w.state.Store(&s)
 	if p := w.mu.pending; p != nil && s.Epoch >= p.grant.Epoch {
 		w.mu.pending = nil
-		after = after.Accept(p.grant, p.asked, &s)
+		after = after.Accept(p.grant, p.requestedAt, &s)
 		w.holder.Store(&after)
 	}
 	w.mu.Unlock()

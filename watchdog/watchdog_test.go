@@ -306,7 +306,7 @@ func TestMemberThatIsAloneWaitsForItsDisk(t *testing.T) {
 		case err := <-h1.ended:
 			h1.ended = nil
 			t.Fatalf("ended with %v", err)
-		case <-time.After(2 * aloneWait):
+		case <-time.After(2 * standaloneWriteTimeout):
 		}
 		disk.hangs.Store(false)
 		close(disk.release)

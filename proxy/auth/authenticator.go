@@ -35,7 +35,7 @@ type Authenticator struct {
 	mockSecret []byte
 	hasher     *hasher
 	rand       io.Reader
-	keptOut    keptOut
+	rejected   rejectedClients
 }
 
 // clientRules are what connections are let in by.
@@ -81,21 +81,21 @@ func (x *Exchange) Prompt() bool {
 	case expectSASLInitial, expectSASLFirst:
 		return true
 	case expectSASLFinal:
-		return x.refusal() == "" // else the role is looked up again
+		return x.loginDenial() == "" // else the role is looked up again
 	case expectNothing:
-		return x.startsPromptly()
+		return x.startIsNonBlocking()
 	case expectPassword, expectMD5:
 	}
 	return false
 }
 
 // startsPromptly is Prompt for Start. It finds the rule for it, where nothing has to be looked up for that.
-func (x *Exchange) startsPromptly() bool {
-	if x.now.Fresh == nil || !x.auth.store.fresh(x.now.Asked) {
+func (x *Exchange) startIsNonBlocking() bool {
+	if x.current.Fresh == nil || !x.auth.store.fresh(x.current.Asked) {
 		return false
 	}
-	v := x.rules.hba.visit(context.Background(), x.conn, x.now, Directory{})
-	v.prompt = true
+	v := x.rules.hba.visit(context.Background(), x.conn, x.current, Directory{})
+	v.nonBlocking = true
 	rule, err := v.rule()
 	if err != nil || rule.ClientCert != ClientCertNone {
 		return false
@@ -104,7 +104,7 @@ func (x *Exchange) startsPromptly() bool {
 	case MethodPeer, MethodCert, MethodUnknown: // the system's users, and maps of names, may be anywhere
 		return false
 	case MethodTrust, MethodMD5, MethodSCRAM:
-		x.role = x.auth.store.renew(x.conn.User, x.now) // when Start looks it may be too old
+		x.role = x.auth.store.storeFresh(x.conn.User, x.current) // when Start looks it may be too old
 	case MethodPassword, MethodLDAP, MethodReject:
 	}
 	x.Rule = rule
@@ -119,22 +119,22 @@ func (x *Exchange) Concludes() bool {
 // Know tells what the client's role is now. It may be called again before each call of Start or
 // Next: what a client proves of a role's password lets it in as that role only, though another
 // one may have taken its name.
-func (x *Exchange) Know(now Present) { x.now = now }
+func (x *Exchange) Know(now Present) { x.current = now }
 
 // lookUp fetches the client's role, unless that was done.
-func (x *Exchange) lookUp(ctx context.Context) *Error {
+func (x *Exchange) loadRole(ctx context.Context) *Error {
 	if x.role.user != "" {
 		return nil
 	}
-	if x.now.Remembered { // it must not enter the cache, which serves logins to databases too
-		x.role = cachedRole{user: x.conn.User, role: *x.now.Fresh, at: x.now.Asked}
+	if x.current.Remembered { // it must not enter the cache, which serves logins to databases too
+		x.role = cachedRole{user: x.conn.User, role: *x.current.Fresh, at: x.current.Asked}
 		return nil
 	}
-	if x.now.Fresh != nil && x.auth.store.fresh(x.now.Asked) {
-		x.role = x.auth.store.renew(x.conn.User, x.now)
+	if x.current.Fresh != nil && x.auth.store.fresh(x.current.Asked) {
+		x.role = x.auth.store.storeFresh(x.conn.User, x.current)
 		return nil
 	}
-	c, err := x.auth.store.get(ctx, x.conn.User, x.now)
+	c, err := x.auth.store.get(ctx, x.conn.User, x.current)
 	if err != nil {
 		return x.authQueryError(ctx, err)
 	}
@@ -146,7 +146,7 @@ func (x *Exchange) lookUp(ctx context.Context) *Error {
 // away, which passes, or the auth query does not work, which an operator mends.
 func (x *Exchange) authQueryError(ctx context.Context, err error) *Error {
 	if ctx.Err() != nil {
-		return ended(ctx)
+		return contextError(ctx)
 	}
 	reason := "the auth query did not answer"
 	if errors.Is(err, ErrNoServer) {
@@ -168,7 +168,7 @@ func (x *Exchange) authQueryError(ctx context.Context, err error) *Error {
 }
 
 // ended is the error for a context that ended, with PostgreSQL's texts.
-func ended(ctx context.Context) *Error {
+func contextError(ctx context.Context) *Error {
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return &Error{Code: pgerrcode.QueryCanceled, Message: "canceling authentication due to timeout", Err: context.Cause(ctx)}
 	}

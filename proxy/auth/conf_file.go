@@ -80,22 +80,22 @@ type confReader struct {
 	quotable func(fields [][]token) quotable
 	each     func(l confLine, fields [][]token) // is given the lines in their order
 
-	faults       inputlimit.Faults
+	errs         inputlimit.Faults
 	includes     inputlimit.Includes
 	patterns     inputlimit.Patterns
 	rules, words int
 }
 
 // at records an error in a line. Only at and stop may format text of the file, because they hide secrets.
-func (r *confReader) at(l confLine, format string, args ...any) {
-	r.faults.Add(l.place(), l.quotable.sprintf(format, args...))
+func (r *confReader) errorf(l confLine, format string, args ...any) {
+	r.errs.Add(l.place(), l.quotable.sprintf(format, args...))
 }
 
 // stop records that a limit is exceeded, which ends the reading. The limit's error quotes nothing.
-func (r *confReader) stop(l confLine, limit error) { r.faults.Stop(l.place(), limit.Error()) }
+func (r *confReader) stop(l confLine, limit error) { r.errs.Stop(l.place(), limit.Error()) }
 
 // faultCount returns the number of errors so far.
-func (r *confReader) faultCount() int { return len(r.faults.List()) }
+func (r *confReader) errorCount() int { return len(r.errs.List()) }
 
 // lines calls each for the lines of a file that have fields. from is the line that names the file.
 func (r *confReader) lines(from confLine, name, text string, each func(l confLine, fields [][]token)) {
@@ -105,7 +105,7 @@ func (r *confReader) lines(from confLine, name, text string, each func(l confLin
 	}
 	defer r.includes.Leave()
 	for number, line := range splitLines(text) {
-		if r.faults.Stopped() {
+		if r.errs.Stopped() {
 			return
 		}
 		l := confLine{file: name, number: number}
@@ -114,7 +114,7 @@ func (r *confReader) lines(from confLine, name, text string, each func(l confLin
 		case errors.Is(err, errTooManyWords):
 			r.stop(l, err)
 		case err != nil:
-			r.at(l, "%s", word(err.Error()))
+			r.errorf(l, "%s", publicText(err.Error()))
 		case len(fields) > 0:
 			each(l, fields)
 		}
@@ -124,18 +124,18 @@ func (r *confReader) lines(from confLine, name, text string, each func(l confLin
 // line handles a rule or an include directive.
 func (r *confReader) line(l confLine, fields [][]token) {
 	l.quotable = r.quotable(fields)
-	if field, text, mark := typeset(fields); mark != "" {
-		subject := word(text) // the reader may quote this line
+	if field, text, mark := findTypographicChar(fields); mark != "" {
+		subject := publicText(text) // the reader may quote this line
 		if !l.quotable.all {
-			subject = word(fmt.Sprint("field ", field))
+			subject = publicText(fmt.Sprint("field ", field))
 		}
-		r.at(l, "%s has %s, as word processors and web pages have it: replace it by an ordinary one", subject, mark)
+		r.errorf(l, "%s has %s, as word processors and web pages have it: replace it by an ordinary one", subject, mark)
 		return
 	}
-	switch directive := word(fields[0][0].text); directive {
+	switch directive := publicText(fields[0][0].text); directive {
 	case "include", "include_if_exists", "include_dir":
 		if len(fields) != 2 || len(fields[1]) != 1 {
-			r.at(l, "%s needs the name of one file or directory", directive)
+			r.errorf(l, "%s needs the name of one file or directory", directive)
 			return
 		}
 		r.include(l, directive, fields[1][0].text)
@@ -145,29 +145,29 @@ func (r *confReader) line(l confLine, fields [][]token) {
 		r.stop(l, errTooManyRules)
 		return
 	}
-	before := r.faultCount()
+	before := r.errorCount()
 	for i := range fields {
 		was := fields[i][0].text
 		fields[i] = r.expand(l, fields[i])
-		if len(fields[i]) == 0 && r.faultCount() == before && i != 1 && i != 2 { // no databases, no users: the line is for nobody
-			r.at(l, "list %s is empty", was)
+		if len(fields[i]) == 0 && r.errorCount() == before && i != 1 && i != 2 { // no databases, no users: the line is for nobody
+			r.errorf(l, "list %s is empty", was)
 		}
 	}
-	if r.faultCount() == before {
+	if r.errorCount() == before {
 		l.quotable = r.quotable(fields) // a list may have brought a secret
 		r.each(l, fields)
 	}
 }
 
 // include reads the lines of the files that a line includes.
-func (r *confReader) include(l confLine, directive word, name string) {
+func (r *confReader) include(l confLine, directive publicText, name string) {
 	failed := func(err error) {
 		if !l.quotable.all { // the error contains the name
 			err = errors.New("the file or directory cannot be read")
 		}
-		r.at(l, "%s: %s", directive, word(err.Error()))
+		r.errorf(l, "%s: %s", directive, publicText(err.Error()))
 	}
-	path := beside(l.file, name)
+	path := resolvePath(l.file, name)
 	paths := []string{path}
 	if directive == "include_dir" {
 		names, err := r.files.list(path)
@@ -184,7 +184,7 @@ func (r *confReader) include(l confLine, directive word, name string) {
 		r.countFiles(l, 1+len(names)-len(paths))
 	}
 	for _, p := range paths {
-		if r.faults.Stopped() {
+		if r.errs.Stopped() {
 			return
 		}
 		switch text, err := r.files.read(p); {
@@ -213,17 +213,17 @@ func (r *confReader) expand(l confLine, field []token) []token {
 	}
 	var out []token
 	for _, t := range field {
-		if r.faults.Stopped() {
+		if r.errs.Stopped() {
 			break
 		}
 		if !isFile(t) {
 			out = append(out, t)
 			continue
 		}
-		path := beside(l.file, t.text[1:])
+		path := resolvePath(l.file, t.text[1:])
 		text, err := r.files.read(path)
 		if err != nil {
-			r.at(l, "read list %s: %v", t.text, err)
+			r.errorf(l, "read list %s: %v", t.text, err)
 			continue
 		}
 		r.lines(l, path, string(text), func(inner confLine, fields [][]token) {
@@ -239,7 +239,7 @@ func (r *confReader) expand(l confLine, field []token) []token {
 }
 
 // beside returns the path of a file that another one names.
-func beside(from, name string) string {
+func resolvePath(from, name string) string {
 	if filepath.IsAbs(name) {
 		return name
 	}
@@ -370,7 +370,7 @@ func nextToken(s string) (tok *token, rest string, comma bool, err error) {
 
 // typeset finds a character that looks like a quote or a blank and is none. PostgreSQL would take it for a part of the name.
 // It returns the number of the field, from 1, the token, and a name for the character, which is "" if there is none.
-func typeset(fields [][]token) (field int, text string, mark word) {
+func findTypographicChar(fields [][]token) (field int, text string, mark publicText) {
 	for i, f := range fields {
 		for _, t := range f {
 			switch {

@@ -30,7 +30,7 @@ var publicOptions = []string{
 }
 
 // word is an argument of an error message that the program has chosen. It is never hidden.
-type word string
+type publicText string
 
 // quotable says what the error messages about one line may quote. The zero value allows nothing.
 type quotable struct {
@@ -77,7 +77,7 @@ func (q quotable) sprintf(format string, args ...any) string {
 	explains := false
 	for i, arg := range args {
 		switch arg.(type) {
-		case word:
+		case publicText:
 		case error:
 			if !explains {
 				args[i] = hidden

@@ -68,7 +68,7 @@ func NewPasswordCredential(password string) *Credential {
 
 func newSCRAMCredential(keys SCRAMKeys) *Credential {
 	c := &Credential{Kind: CredentialSCRAM}
-	c.remember(keys)
+	c.cacheKeys(keys)
 	return c
 }
 
@@ -123,7 +123,7 @@ func (c *Credential) Equal(o *Credential) bool {
 }
 
 // remember keeps the keys, in place of the oldest ones where there are too many.
-func (c *Credential) remember(keys SCRAMKeys) {
+func (c *Credential) cacheKeys(keys SCRAMKeys) {
 	c.keys.Lock()
 	defer c.keys.Unlock()
 	if len(c.keys.known) >= maxKeys {
@@ -132,11 +132,11 @@ func (c *Credential) remember(keys SCRAMKeys) {
 	c.keys.known = append(c.keys.known, keys)
 }
 
-func (c *Credential) remembered(salt []byte, iterations int) (SCRAMKeys, bool) {
+func (c *Credential) cachedKeys(salt []byte, iterations int) (SCRAMKeys, bool) {
 	c.keys.Lock()
 	defer c.keys.Unlock()
 	for _, keys := range c.keys.known {
-		if keys.of(salt, iterations) {
+		if keys.matches(salt, iterations) {
 			return keys, true
 		}
 	}
@@ -145,7 +145,7 @@ func (c *Credential) remembered(salt []byte, iterations int) (SCRAMKeys, bool) {
 
 // keysFor returns the keys for a server's verifier.
 func (c *Credential) keysFor(salt []byte, iterations int) (SCRAMKeys, error) {
-	if keys, ok := c.remembered(salt, iterations); ok {
+	if keys, ok := c.cachedKeys(salt, iterations); ok {
 		return keys, nil
 	}
 	if c.Kind == CredentialSCRAM {
@@ -157,7 +157,7 @@ func (c *Credential) keysFor(salt []byte, iterations int) (SCRAMKeys, error) {
 	if c.hasher != nil {
 		c.hasher.slots <- struct{}{}
 		defer func() { <-c.hasher.slots }()
-		if keys, ok := c.remembered(salt, iterations); ok { // another login had the slot before
+		if keys, ok := c.cachedKeys(salt, iterations); ok { // another login had the slot before
 			return keys, nil
 		}
 	}
@@ -165,6 +165,6 @@ func (c *Credential) keysFor(salt []byte, iterations int) (SCRAMKeys, error) {
 	if err != nil {
 		return SCRAMKeys{}, err
 	}
-	c.remember(keys)
+	c.cacheKeys(keys)
 	return keys, nil
 }

@@ -49,12 +49,12 @@ func (e *Error) Encode() []byte {
 }
 
 // violation is an error for a message that breaks the protocol, as that routine of PostgreSQL raises it.
-func violation(routine, message string) *Error {
+func protocolViolation(routine, message string) *Error {
 	return &Error{Code: pgerrcode.ProtocolViolation, Message: message, Routine: routine}
 }
 
 // internal is an error that is nobody's fault outside.
-func internal(message string, err error) *Error {
+func internalError(message string, err error) *Error {
 	return &Error{Code: pgerrcode.InternalError, Message: message, Err: err}
 }
 
@@ -64,5 +64,5 @@ func asError(err error) *Error {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e
 	}
-	return internal("could not generate random nonce", err)
+	return internalError("could not generate random nonce", err)
 }

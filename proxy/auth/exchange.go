@@ -33,16 +33,16 @@ type Step struct {
 type Exchange struct {
 	Rule Rule // the line that decides; set by Start
 
-	auth    *Authenticator
-	rules   *clientRules
-	visit   *visit // through the rules, which has found Rule; nil: Prompt has, and no name is to be mapped
-	conn    ConnInfo
-	now     Present    // of the client's name
-	role    cachedRole // user is "" until it was looked up
-	expect  expectation
-	md5Salt [md5SaltLen]byte
-	scram   *SCRAMServer
-	doomed  string // why the SCRAM exchange is a mock, for the log
+	auth       *Authenticator
+	rules      *clientRules
+	lookup     *hbaLookup // through the rules, which has found Rule; nil: Prompt has, and no name is to be mapped
+	conn       ConnInfo
+	current    Present    // of the client's name
+	role       cachedRole // user is "" until it was looked up
+	expect     expectation
+	md5Salt    [md5SaltLen]byte
+	scram      *SCRAMServer
+	mockReason string // why the SCRAM exchange is a mock, for the log
 }
 
 // expectation is the message that the client sends next.
@@ -60,15 +60,15 @@ const (
 // Start applies the rule (PostgreSQL, ClientAuthentication).
 func (x *Exchange) Start(ctx context.Context) Step {
 	if x.Rule.Method == MethodUnknown { // Prompt has not found it
-		x.visit = x.rules.hba.visit(ctx, x.conn, x.now, x.auth.directory)
+		x.lookup = x.rules.hba.visit(ctx, x.conn, x.current, x.auth.directory)
 		var err error
-		if x.Rule, err = x.visit.rule(); err != nil {
+		if x.Rule, err = x.lookup.rule(); err != nil {
 			return Step{Fail: x.authQueryError(ctx, err)}
 		}
 	}
 	if x.Rule.Method == MethodReject {
 		if x.Rule.Hint != "" {
-			x.auth.keptOut.note(x.conn)
+			x.auth.rejected.record(x.conn)
 		}
 		return Step{Fail: x.Rule.reject(x.conn)}
 	}
@@ -83,7 +83,7 @@ func (x *Exchange) Start(ctx context.Context) Step {
 		if peer == "" {
 			return x.failed("the operating system does not tell the user")
 		}
-		if may, why := x.visit.mayBe(ctx, x.rules.maps, x.Rule.Map, peer); !may {
+		if may, why := x.lookup.checkUserMap(ctx, x.rules.maps, x.Rule.Map, peer); !may {
 			return x.failed(why)
 		}
 		return x.finish(ctx, nil, &Credential{Kind: CredentialNone})
@@ -108,13 +108,13 @@ func (x *Exchange) peer() string {
 // startChallenge asks by what the role has: md5 only where the line allows it
 // and the role's verifier is md5, else SCRAM (PostgreSQL, CheckPWChallengeAuth).
 func (x *Exchange) startChallenge(ctx context.Context) Step {
-	if err := x.lookUp(ctx); err != nil {
+	if err := x.loadRole(ctx); err != nil {
 		return Step{Fail: err}
 	}
 	v, _, _ := x.verifier()
 	if x.Rule.Method == MethodMD5 && v.Kind == VerifierMD5 {
 		if _, err := io.ReadFull(x.auth.rand, x.md5Salt[:]); err != nil {
-			return Step{Fail: internal("could not generate random MD5 salt", err)}
+			return Step{Fail: internalError("could not generate random MD5 salt", err)}
 		}
 		x.expect = expectMD5
 		return Step{Send: mustEncode(&pgproto3.AuthenticationMD5Password{Salt: x.md5Salt}), Wait: true, MaxBody: maxPasswordBody}
@@ -153,7 +153,7 @@ func (x *Exchange) Next(ctx context.Context, typ byte, body []byte) Step {
 		return x.checkPassword(ctx, password)
 	case expectSASLInitial, expectSASLFirst, expectSASLFinal:
 		if typ != 'p' {
-			return Step{Fail: violation("CheckSASLAuth", fmt.Sprintf("expected SASL response, got message type %d", typ))}
+			return Step{Fail: protocolViolation("CheckSASLAuth", fmt.Sprintf("expected SASL response, got message type %d", typ))}
 		}
 		switch expect {
 		case expectSASLInitial:
@@ -183,10 +183,10 @@ func (x *Exchange) Oversized() *Error {
 // readPassword reads a PasswordMessage (PostgreSQL, recv_password_packet).
 func readPassword(typ byte, body []byte) (string, *Error) {
 	if typ != 'p' {
-		return "", violation("recv_password_packet", fmt.Sprintf("expected password response, got message type %d", typ))
+		return "", protocolViolation("recv_password_packet", fmt.Sprintf("expected password response, got message type %d", typ))
 	}
 	if bytes.IndexByte(body, 0) != len(body)-1 || len(body) == 0 {
-		return "", violation("recv_password_packet", "invalid password packet size")
+		return "", protocolViolation("recv_password_packet", "invalid password packet size")
 	}
 	if len(body) == 1 {
 		return "", &Error{Code: pgerrcode.InvalidPassword, Message: "empty password returned by client", Routine: "recv_password_packet"}
@@ -197,7 +197,7 @@ func readPassword(typ byte, body []byte) (string, *Error) {
 // checkPassword checks a plaintext password. With a verifier from the cache
 // that does not fit, a fresh one is tried: it may have been changed.
 func (x *Exchange) checkPassword(ctx context.Context, password string) Step {
-	if err := x.lookUp(ctx); err != nil {
+	if err := x.loadRole(ctx); err != nil {
 		return Step{Fail: err}
 	}
 	for {
@@ -205,9 +205,9 @@ func (x *Exchange) checkPassword(ctx context.Context, password string) Step {
 		cred, err := x.auth.hasher.check(ctx, v, x.conn.User, password)
 		switch {
 		case ctx.Err() != nil:
-			return Step{Fail: ended(ctx)}
+			return Step{Fail: contextError(ctx)}
 		case err != nil:
-			return Step{Fail: internal("could not compute server key", err)}
+			return Step{Fail: internalError("could not compute server key", err)}
 		case cred != nil && !doomed:
 			return x.finish(ctx, nil, cred)
 		}
@@ -229,7 +229,7 @@ func (x *Exchange) checkLDAP(ctx context.Context, password string) Step {
 	}
 	if err := x.Rule.ldap.verify(ctx, x.auth.directory, x.conn.User, password); err != nil {
 		if ctx.Err() != nil {
-			return Step{Fail: ended(ctx)}
+			return Step{Fail: contextError(ctx)}
 		}
 		return x.failed(err.Error())
 	}
@@ -257,10 +257,10 @@ func (x *Exchange) checkMD5(ctx context.Context, response string) Step {
 // an exchange but for a password that changes all the time: a fresh role is
 // younger than minRefreshAge.
 func (x *Exchange) refresh(ctx context.Context) (changed bool, fail *Error) {
-	if x.now.Remembered {
+	if x.current.Remembered {
 		return false, nil
 	}
-	c, changed, err := x.auth.store.refresh(ctx, x.role, x.now)
+	c, changed, err := x.auth.store.refresh(ctx, x.role, x.current)
 	if err != nil {
 		return false, x.authQueryError(ctx, err)
 	}
@@ -273,7 +273,7 @@ func (x *Exchange) refresh(ctx context.Context) (changed bool, fail *Error) {
 func (x *Exchange) saslInitial(body []byte) Step {
 	mechanism, rest, ok := bytes.Cut(body, []byte{0})
 	if !ok {
-		return Step{Fail: violation("pq_getmsgrawstring", "invalid string in message")}
+		return Step{Fail: protocolViolation("pq_getmsgrawstring", "invalid string in message")}
 	}
 	v, doomed, why := x.verifier()
 	if !doomed && v.Kind != VerifierSCRAM {
@@ -284,9 +284,9 @@ func (x *Exchange) saslInitial(body []byte) Step {
 	if x.scram, err = NewSCRAMServer(v.SCRAM, doomed, string(mechanism), x.conn.Binding, x.auth.rand); err != nil {
 		return Step{Fail: asError(err)}
 	}
-	x.doomed = why
+	x.mockReason = why
 	if len(rest) < 4 {
-		return Step{Fail: violation("pq_copymsgbytes", "insufficient data left in message")}
+		return Step{Fail: protocolViolation("pq_copymsgbytes", "insufficient data left in message")}
 	}
 	n, rest := int64(int32(binary.BigEndian.Uint32(rest))), rest[4:]
 	switch {
@@ -294,9 +294,9 @@ func (x *Exchange) saslInitial(body []byte) Step {
 		x.expect = expectSASLFirst
 		return Step{Send: mustEncode(&pgproto3.AuthenticationSASLContinue{}), Wait: true, MaxBody: maxSASLBody}
 	case n < -1 || n > int64(len(rest)):
-		return Step{Fail: violation("pq_getmsgbytes", "insufficient data left in message")}
+		return Step{Fail: protocolViolation("pq_getmsgbytes", "insufficient data left in message")}
 	case n < int64(len(rest)):
-		return Step{Fail: violation("pq_getmsgend", "invalid message format")}
+		return Step{Fail: protocolViolation("pq_getmsgend", "invalid message format")}
 	}
 	return x.saslFirst(rest)
 }
@@ -316,7 +316,7 @@ func (x *Exchange) saslFinal(ctx context.Context, message []byte) Step {
 	answer, keys, err := x.scram.Final(message)
 	if errors.Is(err, errInvalidProof) {
 		x.auth.store.Invalidate(x.conn.User)
-		return x.failed(x.doomed)
+		return x.failed(x.mockReason)
 	}
 	if err != nil {
 		return Step{Fail: asError(err)}
@@ -329,27 +329,27 @@ func (x *Exchange) saslFinal(ctx context.Context, message []byte) Step {
 // may log in (InitializeSessionUserId).
 func (x *Exchange) finish(ctx context.Context, send []byte, cred *Credential) Step {
 	if x.Rule.ClientCert == ClientCertVerifyFull {
-		if why := x.wrongCert(ctx); why != "" {
+		if why := x.certMismatch(ctx); why != "" {
 			step := x.failed(why)
 			step.Send = send
 			return step
 		}
 	}
-	if err := x.lookUp(ctx); err != nil {
+	if err := x.loadRole(ctx); err != nil {
 		return Step{Send: send, Fail: err}
 	}
-	refused := x.refusal()
-	if refused != "" && x.now.is(x.role.role) { // unless the role was made, or allowed in, a moment ago
+	refused := x.loginDenial()
+	if refused != "" && x.current.matches(x.role.role) { // unless the role was made, or allowed in, a moment ago
 		if _, fail := x.refresh(ctx); fail != nil {
 			return Step{Send: send, Fail: fail}
 		}
-		refused = x.refusal()
+		refused = x.loginDenial()
 	}
-	if !x.now.is(x.role.role) {
+	if !x.current.matches(x.role.role) {
 		return x.failed("the name has passed to another role meanwhile, whose password was not asked for")
 	}
 	if refused == "" {
-		x.auth.store.proved(x.role, cred)
+		x.auth.store.recordProof(x.role, cred)
 		return Step{Send: send, Done: cred}
 	}
 	return Step{
@@ -359,7 +359,7 @@ func (x *Exchange) finish(ctx context.Context, send []byte, cred *Credential) St
 }
 
 // wrongCert says why the client's certificate is not one of its user. It returns "" if it is.
-func (x *Exchange) wrongCert(ctx context.Context) string {
+func (x *Exchange) certMismatch(ctx context.Context) string {
 	name := commonName(x.conn.ClientCert)
 	if x.Rule.ClientName == ClientNameDN {
 		name = distinguishedName(x.conn.ClientCert)
@@ -367,7 +367,7 @@ func (x *Exchange) wrongCert(ctx context.Context) string {
 	if name == "" {
 		return "it has no name"
 	}
-	if may, why := x.visit.mayBe(ctx, x.rules.maps, x.Rule.Map, name); !may {
+	if may, why := x.lookup.checkUserMap(ctx, x.rules.maps, x.Rule.Map, name); !may {
 		return why
 	}
 	return ""
@@ -375,8 +375,8 @@ func (x *Exchange) wrongCert(ctx context.Context) string {
 
 // refusal says why the role may not log in, whatever it has proved. An auth query of the
 // operator's own may refuse roles that the server lets in.
-func (x *Exchange) refusal() string {
-	role, now := x.role.role, x.now
+func (x *Exchange) loginDenial() string {
+	role, now := x.role.role, x.current
 	switch {
 	case !role.Exists || now.Known && now.OID == 0:
 		return fmt.Sprintf("role \"%s\" does not exist", x.conn.User)

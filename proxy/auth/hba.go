@@ -149,10 +149,10 @@ const (
 	nameRegex
 	nameSameUser
 	nameReplication
-	nameMember     // +role: a member of the role
-	nameSameRole   // a member of the role that is called like the database
-	nameOwn        // a role that is pgproxy's own, unless it is a superuser; only in the built-in rules
-	namePrivileged // who can read or copy everything; only in the built-in rules
+	nameMember      // +role: a member of the role
+	nameSameRole    // a member of the role that is called like the database
+	namePgproxyRole // a role that is pgproxy's own, unless it is a superuser; only in the built-in rules
+	namePrivileged  // who can read or copy everything; only in the built-in rules
 )
 
 // addressKind is the kind of the address field.

@@ -30,7 +30,7 @@ host   all          all         all          scram-sha-256`
 func DefaultHBA(own ...string) *HBA {
 	ours := make([]nameMatch, len(own))
 	for i, name := range own {
-		ours[i] = nameMatch{kind: nameOwn, name: name}
+		ours[i] = nameMatch{kind: namePgproxyRole, name: name}
 	}
 	h := builtinHBA(defaultRules)
 	for i := range h.entries {
@@ -62,15 +62,15 @@ func builtinHBA(text string) *HBA {
 }
 
 // maxKeptOut bounds how many clients keptOut remembers.
-const maxKeptOut = 20
+const maxRejectedClients = 20
 
 // keptOut remembers whom the built-in rules have refused, for an operator who wonders.
-type keptOut struct {
+type rejectedClients struct {
 	mu    sync.Mutex
 	lines []string // that would let them in, in the syntax of pg_hba.conf
 }
 
-func (k *keptOut) note(c ConnInfo) {
+func (k *rejectedClients) record(c ConnInfo) {
 	if !Queryable(c.User) || strings.ContainsFunc(c.User, unicode.IsControl) {
 		return // it is no role's name, or would break the line
 	}
@@ -86,17 +86,17 @@ func (k *keptOut) note(c ConnInfo) {
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if len(k.lines) < maxKeptOut && !slices.Contains(k.lines, line) {
+	if len(k.lines) < maxRejectedClients && !slices.Contains(k.lines, line) {
 		k.lines = append(k.lines, line)
 	}
 }
 
 // Notices says whom the built-in rules have refused since the start, and what lets them in.
 func (a *Authenticator) Notices() []string {
-	a.keptOut.mu.Lock()
-	defer a.keptOut.mu.Unlock()
+	a.rejected.mu.Lock()
+	defer a.rejected.mu.Unlock()
 	var out []string
-	for _, line := range a.keptOut.lines {
+	for _, line := range a.rejected.lines {
 		out = append(out, "the built-in rules have refused a client; to let it in, put this line into a file for auth.hba_file, and the rules for all others after it: "+line)
 	}
 	return out

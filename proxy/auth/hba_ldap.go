@@ -27,11 +27,11 @@ var ldapScopes = map[string]int{
 // ldapOption notes an option (PostgreSQL, parse_hba_auth_opt).
 func (p *hbaParser) ldapOption(given ldapOptions, name, value string) {
 	if len(value) > maxLDAPValue {
-		p.fault("the value of %s is longer than %s bytes", name, word(strconv.Itoa(maxLDAPValue)))
+		p.errorf("the value of %s is longer than %s bytes", name, publicText(strconv.Itoa(maxLDAPValue)))
 		return
 	}
 	if name != "ldapbindpasswd" && strings.Contains(value, "ldapbindpasswd") { // failed logins log these values
-		p.fault("ldapbindpasswd is part of another option's value: check the quotes and blanks in front of it")
+		p.errorf("ldapbindpasswd is part of another option's value: check the quotes and blanks in front of it")
 		return
 	}
 	switch name {
@@ -40,19 +40,19 @@ func (p *hbaParser) ldapOption(given ldapOptions, name, value string) {
 		return
 	case "ldapport":
 		if n, err := strconv.Atoi(value); err != nil || n < 1 || n > 65535 {
-			p.fault("invalid LDAP port number: %q", value)
+			p.errorf("invalid LDAP port number: %q", value)
 		}
 	case "ldapscheme":
 		if value != "ldap" && value != "ldaps" {
-			p.fault("invalid ldapscheme value: %q: ldap or ldaps", value)
+			p.errorf("invalid ldapscheme value: %q: ldap or ldaps", value)
 		}
 	case "ldaptls":
 		if value != "0" && value != "1" {
-			p.fault("invalid value for ldaptls: %q: 0 or 1", value)
+			p.errorf("invalid value for ldaptls: %q: 0 or 1", value)
 		}
 	case "ldapserver", "ldapprefix", "ldapsuffix", "ldapbasedn", "ldapbinddn", "ldapbindpasswd", "ldapsearchattribute", "ldapsearchfilter":
 	default:
-		p.fault("authentication option %q is not supported", name)
+		p.errorf("authentication option %q is not supported", name)
 	}
 	given[name] = value
 }
@@ -61,23 +61,23 @@ func (p *hbaParser) ldapOption(given ldapOptions, name, value string) {
 func (p *hbaParser) ldapURL(given ldapOptions, text string) {
 	u, err := url.Parse(text)
 	if err != nil || u.Opaque != "" {
-		p.fault("could not parse LDAP URL %q", text)
+		p.errorf("could not parse LDAP URL %q", text)
 		return
 	}
 	if u.Scheme != "ldap" && u.Scheme != "ldaps" {
-		p.fault("unsupported LDAP URL scheme: %q: ldap or ldaps", u.Scheme)
+		p.errorf("unsupported LDAP URL scheme: %q: ldap or ldaps", u.Scheme)
 		return
 	}
 	parts := strings.Split(u.RawQuery, "?")
 	for i := range parts {
 		if parts[i], err = url.PathUnescape(parts[i]); err != nil {
-			p.fault("could not parse LDAP URL %q", text)
+			p.errorf("could not parse LDAP URL %q", text)
 			return
 		}
 	}
 	parts = append(parts, "", "", "")
 	if _, ok := ldapScopes[parts[1]]; !ok {
-		p.fault("invalid scope %q in LDAP URL: base, one or sub", parts[1])
+		p.errorf("invalid scope %q in LDAP URL: base, one or sub", parts[1])
 	}
 	attribute, _, _ := strings.Cut(parts[0], ",")
 	given["ldapscheme"], given["ldapscope"] = u.Scheme, parts[1]
@@ -104,11 +104,11 @@ func (p *hbaParser) ldap(given ldapOptions) *ldapDirectory {
 	}
 	l := &ldapDirectory{
 		servers: strings.Fields(given["ldapserver"]), port: given["ldapport"],
-		prefix: given["ldapprefix"], suffix: given["ldapsuffix"], slots: make(chan struct{}, ldapAtOnce), patience: ldapTimeout,
+		prefix: given["ldapprefix"], suffix: given["ldapsuffix"], slots: make(chan struct{}, ldapMaxConcurrent), timeout: ldapTimeout,
 	}
 	switch {
 	case given["ldapscheme"] == "ldaps" && given["ldaptls"] == "1":
-		p.fault("cannot use ldaptls together with ldapscheme ldaps, which is encrypted from the start")
+		p.errorf("cannot use ldaptls together with ldapscheme ldaps, which is encrypted from the start")
 	case given["ldapscheme"] == "ldaps":
 		l.secure = ldapTLS
 	case given["ldaptls"] == "1":
@@ -122,21 +122,21 @@ func (p *hbaParser) ldap(given ldapOptions) *ldapDirectory {
 	}
 	for _, s := range l.servers {
 		if _, err := netip.ParseAddr(s); err != nil && !isHostName(s) {
-			p.fault("invalid name in ldapserver: %q: names or addresses, with blanks between them; ldapport has the port", s)
+			p.errorf("invalid name in ldapserver: %q: names or addresses, with blanks between them; ldapport has the port", s)
 		}
 	}
 	switch {
 	case !has("ldapprefix", "ldapsuffix") && !has("ldapbasedn"):
-		p.fault(`authentication method ldap requires argument "ldapbasedn", "ldapprefix", or "ldapsuffix" to be set`)
+		p.errorf(`authentication method ldap requires argument "ldapbasedn", "ldapprefix", or "ldapsuffix" to be set`)
 	case !has("ldapprefix", "ldapsuffix"):
 		l.search = p.ldapSearch(given, has)
 		if len(l.servers) == 0 && ldapDomain(l.search.baseDN) == "" {
-			p.fault("ldapserver is needed: ldapbasedn does not end in a domain (dc=...) whose servers DNS could tell")
+			p.errorf("ldapserver is needed: ldapbasedn does not end in a domain (dc=...) whose servers DNS could tell")
 		}
 	case has("ldapbasedn", "ldapbinddn", "ldapbindpasswd", "ldapsearchattribute", "ldapsearchfilter"):
-		p.fault("cannot mix options for simple bind (ldapprefix, ldapsuffix) and search+bind (ldapbasedn, ldapbinddn, ldapbindpasswd, ldapsearchattribute, ldapsearchfilter)")
+		p.errorf("cannot mix options for simple bind (ldapprefix, ldapsuffix) and search+bind (ldapbasedn, ldapbinddn, ldapbindpasswd, ldapsearchattribute, ldapsearchfilter)")
 	case len(l.servers) == 0:
-		p.fault("ldapserver is needed with ldapprefix or ldapsuffix")
+		p.errorf("ldapserver is needed with ldapprefix or ldapsuffix")
 	}
 	return l
 }
@@ -151,7 +151,7 @@ func (p *hbaParser) ldapSearch(given ldapOptions, has func(...string) bool) *lda
 	}
 	switch {
 	case has("ldapsearchattribute") && has("ldapsearchfilter"):
-		p.fault("cannot use ldapsearchattribute together with ldapsearchfilter")
+		p.errorf("cannot use ldapsearchattribute together with ldapsearchfilter")
 		return s
 	case has("ldapsearchattribute"):
 		s.filter = "(" + given["ldapsearchattribute"] + "=" + ldapUserName + ")"
@@ -161,7 +161,7 @@ func (p *hbaParser) ldapSearch(given ldapOptions, has func(...string) bool) *lda
 		s.filter = "(" + s.filter + ")"
 	}
 	if _, err := ldap.CompileFilter(strings.ReplaceAll(s.filter, ldapUserName, "x")); err != nil {
-		p.fault("invalid LDAP search filter %s: %v", s.filter, err)
+		p.errorf("invalid LDAP search filter %s: %v", s.filter, err)
 	}
 	return s
 }

@@ -42,39 +42,39 @@ type Resolver interface {
 
 // visit is one connection on its way through the rules. What was looked up for one rule counts for those
 // that follow.
-type visit struct {
-	hba  *HBA
-	ctx  context.Context
-	from ConnInfo
-	addr netip.Addr
-	now  Present
-	dir  Directory
+type hbaLookup struct {
+	hba     *HBA
+	ctx     context.Context
+	conn    ConnInfo
+	addr    netip.Addr
+	current Present
+	dir     Directory
 
-	prompt bool     // what has to be looked up is an error
-	groups []string // nil: not asked for
-	host   string   // the name of addr; "": it has none
-	named  bool     // host was looked up
-	err    error    // why it cannot be told who the client is; no rule holds then
+	nonBlocking  bool     // what has to be looked up is an error
+	groups       []string // nil: not asked for
+	host         string   // the name of addr; "": it has none
+	hostResolved bool     // host was looked up
+	err          error    // why it cannot be told who the client is; no rule holds then
 }
 
 // errLookUp ends a visit that is to be prompt.
-var errLookUp = errors.New("a rule depends on something that has to be looked up")
+var errWouldBlock = errors.New("a rule depends on something that has to be looked up")
 
 // errRoleUnknown says that no server tells what a role is.
 var errRoleUnknown = fmt.Errorf("look up what the role may do: %w", ErrNoServer)
 
 // visit begins to match a connection. now is what is known of its role.
-func (h *HBA) visit(ctx context.Context, c ConnInfo, now Present, dir Directory) *visit {
-	return &visit{hba: h, ctx: ctx, from: c, now: now, dir: dir}
+func (h *HBA) visit(ctx context.Context, c ConnInfo, now Present, dir Directory) *hbaLookup {
+	return &hbaLookup{hba: h, ctx: ctx, conn: c, current: now, dir: dir}
 }
 
 // rule returns the first rule for the connection. The error tells that a rule depends on something that
 // nobody can be asked about.
-func (v *visit) rule() (Rule, error) {
-	v.addr = v.from.Remote.Unmap().WithZone("") // not in HBA.visit, which is inlined so that a prompt visit stays on the stack
+func (v *hbaLookup) rule() (Rule, error) {
+	v.addr = v.conn.Remote.Unmap().WithZone("") // not in HBA.visit, which is inlined so that a prompt visit stays on the stack
 	for i := range v.hba.entries {
 		e := &v.hba.entries[i]
-		matches := e.transport.matches(v.from) && v.matchAddress(e.address) &&
+		matches := e.transport.matches(v.conn) && v.matchAddress(e.address) &&
 			slices.ContainsFunc(e.databases, v.matchDatabase) && slices.ContainsFunc(e.users, v.matchUser)
 		if v.err != nil {
 			return Rule{}, v.err
@@ -99,59 +99,59 @@ func (h *HBA) WantCertificates() []error {
 }
 
 // mustNotWait reports that nothing may be looked up, and ends the visit then.
-func (v *visit) mustNotWait() bool {
-	if v.prompt {
-		v.err = errLookUp
+func (v *hbaLookup) abortIfNonBlocking() bool {
+	if v.nonBlocking {
+		v.err = errWouldBlock
 	}
-	return v.prompt
+	return v.nonBlocking
 }
 
-func (v *visit) matchDatabase(m nameMatch) bool {
+func (v *hbaLookup) matchDatabase(m nameMatch) bool {
 	// Physical replication has no database, so only its own word matches.
-	if v.from.Replication != (m.kind == nameReplication) {
+	if v.conn.Replication != (m.kind == nameReplication) {
 		return false
 	}
 	switch m.kind {
 	case nameAll, nameReplication:
 		return true
 	case nameSameUser:
-		return v.from.Database == v.from.User
+		return v.conn.Database == v.conn.User
 	case nameSameRole:
-		return v.memberOf(v.from.Database)
+		return v.memberOf(v.conn.Database)
 	case nameExact:
-		return m.name == v.from.Database
+		return m.name == v.conn.Database
 	case nameRegex:
-		return m.regex.MatchString(v.from.Database)
-	case nameUnknown, nameMember, nameOwn, namePrivileged:
+		return m.regex.MatchString(v.conn.Database)
+	case nameUnknown, nameMember, namePgproxyRole, namePrivileged:
 	}
 	return false
 }
 
-func (v *visit) matchUser(m nameMatch) bool {
+func (v *hbaLookup) matchUser(m nameMatch) bool {
 	switch m.kind {
 	case nameAll:
 		return true
 	case nameExact:
-		return m.name == v.from.User
+		return m.name == v.conn.User
 	case nameRegex:
-		return m.regex.MatchString(v.from.User)
+		return m.regex.MatchString(v.conn.User)
 	case nameMember:
 		return v.memberOf(m.name)
-	case nameOwn:
-		return m.name == v.from.User && !v.now.Super
+	case namePgproxyRole:
+		return m.name == v.conn.User && !v.current.Super
 	case namePrivileged:
-		if !v.now.Known {
+		if !v.current.Known {
 			v.err = errRoleUnknown
 		}
-		return v.now.Super || v.now.Replicates || v.now.ReadsVerifiers
+		return v.current.Super || v.current.Replicates || v.current.ReadsVerifiers
 	case nameUnknown, nameSameUser, nameSameRole, nameReplication:
 	}
 	return false
 }
 
 // memberOf tells if the client's role is a member of another one (PostgreSQL, is_member of hba.c).
-func (v *visit) memberOf(role string) bool {
-	if v.mustNotWait() {
+func (v *hbaLookup) memberOf(role string) bool {
+	if v.abortIfNonBlocking() {
 		return false
 	}
 	if v.groups == nil && v.err == nil {
@@ -159,7 +159,7 @@ func (v *visit) memberOf(role string) bool {
 			v.err = errRoleUnknown
 			return false
 		}
-		groups, err := v.dir.Groups(v.ctx, v.from.User)
+		groups, err := v.dir.Groups(v.ctx, v.conn.User)
 		if err != nil {
 			v.err = err
 			return false
@@ -169,7 +169,7 @@ func (v *visit) memberOf(role string) bool {
 	return slices.Contains(v.groups, role)
 }
 
-func (v *visit) matchAddress(m addressMatch) bool {
+func (v *hbaLookup) matchAddress(m addressMatch) bool {
 	switch m.kind {
 	case addressNone, addressAll:
 		return true
@@ -178,7 +178,7 @@ func (v *visit) matchAddress(m addressMatch) bool {
 	case addressName:
 		return v.matchHost(m.name)
 	case addressSameHost, addressSameNet:
-		if v.mustNotWait() {
+		if v.abortIfNonBlocking() {
 			return false
 		}
 		// Without the list nothing matches, as in PostgreSQL.
@@ -201,13 +201,13 @@ func (v *visit) matchAddress(m addressMatch) bool {
 
 // matchHost tells if the client's address has that name, and the name that address: whoever owns an address
 // may give it any name (PostgreSQL, check_hostname). Where that cannot be looked up the rule does not hold.
-func (v *visit) matchHost(want string) bool {
-	if v.mustNotWait() {
+func (v *hbaLookup) matchHost(want string) bool {
+	if v.abortIfNonBlocking() {
 		return false
 	}
-	if !v.named {
+	if !v.hostResolved {
 		resolver := v.dir.resolver()
-		v.named = true
+		v.hostResolved = true
 		names, err := resolver.LookupAddr(v.ctx, v.addr.String())
 		if err != nil || len(names) == 0 {
 			return false

@@ -43,7 +43,7 @@ func parseLines(r io.Reader, name string, files confFiles, quotable func([][]tok
 	c := confReader{files: files, quotable: quotable}
 	c.each = func(l confLine, fields [][]token) { parse(&hbaParser{reader: &c, line: l}, fields) }
 	c.lines(confLine{file: name, number: 1}, name, string(text), c.line)
-	return c.faults.Err()
+	return c.errs.Err()
 }
 
 // hbaParser parses one line.
@@ -52,11 +52,11 @@ type hbaParser struct {
 	line   confLine
 }
 
-func (p *hbaParser) fault(format string, args ...any) { p.reader.at(p.line, format, args...) }
+func (p *hbaParser) errorf(format string, args ...any) { p.reader.errorf(p.line, format, args...) }
 
 // entry parses one line. It reports all faults of the line.
 func (p *hbaParser) entry(fields [][]token) (entry, bool) {
-	before := p.reader.faultCount()
+	before := p.reader.errorCount()
 	e := entry{rule: Rule{File: p.line.file, Line: p.line.number}}
 	e.transport = p.transport(fields[0])
 	if e.transport == transportUnknown {
@@ -65,7 +65,7 @@ func (p *hbaParser) entry(fields [][]token) (entry, bool) {
 	fields = fields[1:]
 	for _, what := range []string{"database", "user"} {
 		if len(fields) == 0 {
-			p.fault("end of line before the %s field", word(what))
+			p.errorf("end of line before the %s field", publicText(what))
 			return e, false
 		}
 		list := p.names(fields[0], what)
@@ -83,7 +83,7 @@ func (p *hbaParser) entry(fields [][]token) (entry, bool) {
 		}
 	}
 	if len(fields) == 0 {
-		p.fault("end of line before the authentication method")
+		p.errorf("end of line before the authentication method")
 		return e, false
 	}
 	e.rule.Method = p.method(fields[0], e.transport)
@@ -95,18 +95,18 @@ func (p *hbaParser) entry(fields [][]token) (entry, bool) {
 			p.option(&e, directory, number, t)
 		}
 	}
-	if e.rule.Method == MethodLDAP && p.reader.faultCount() == before {
+	if e.rule.Method == MethodLDAP && p.reader.errorCount() == before {
 		e.rule.ldap = p.ldap(directory)
 	}
 	if e.rule.Method == MethodCert {
 		e.rule.ClientCert = ClientCertVerifyFull
 	}
-	return e, p.reader.faultCount() == before
+	return e, p.reader.errorCount() == before
 }
 
 func (p *hbaParser) transport(field []token) transport {
 	if len(field) > 1 {
-		p.fault("one connection type is needed, not a list")
+		p.errorf("one connection type is needed, not a list")
 		return transportUnknown
 	}
 	switch t := field[0].text; t {
@@ -121,7 +121,7 @@ func (p *hbaParser) transport(field []token) transport {
 	case "hostgssenc":
 		return transportHostGSSEnc
 	default:
-		p.fault("invalid connection type %q: local, host, hostssl or hostnossl", t)
+		p.errorf("invalid connection type %q: local, host, hostssl or hostnossl", t)
 	}
 	return transportUnknown
 }
@@ -156,11 +156,11 @@ func (p *hbaParser) names(field []token, what string) []nameMatch {
 // address parses the address and, if it stands alone, the mask field.
 func (p *hbaParser) address(fields [][]token) (m addressMatch, rest [][]token, ok bool) {
 	if len(fields) == 0 {
-		p.fault("end of line before the address field")
+		p.errorf("end of line before the address field")
 		return m, nil, false
 	}
 	if len(fields[0]) > 1 {
-		p.fault("one address is needed, not a list: write one line for each")
+		p.errorf("one address is needed, not a list: write one line for each")
 		return m, nil, false
 	}
 	t, rest := fields[0][0], fields[1:]
@@ -177,9 +177,9 @@ func (p *hbaParser) address(fields [][]token) (m addressMatch, rest [][]token, o
 		if err != nil {
 			host, _, _ := strings.Cut(t.text, "/")
 			if _, err := netip.ParseAddr(host); err != nil && isHostName(host) {
-				p.fault("invalid address %q: a host name has no mask", t.text)
+				p.errorf("invalid address %q: a host name has no mask", t.text)
 			} else {
-				p.fault("invalid CIDR mask in address %q", t.text)
+				p.errorf("invalid CIDR mask in address %q", t.text)
 			}
 			return m, nil, false
 		}
@@ -190,24 +190,24 @@ func (p *hbaParser) address(fields [][]token) (m addressMatch, rest [][]token, o
 		return addressMatch{kind: addressName, name: t.text}, rest, true
 	}
 	if err != nil || base.Zone() != "" {
-		p.fault("invalid address %q", t.text)
+		p.errorf("invalid address %q", t.text)
 		return m, nil, false
 	}
 	if len(rest) == 0 {
-		p.fault("end of line before the netmask field: give the address in CIDR notation or a mask after it")
+		p.errorf("end of line before the netmask field: give the address in CIDR notation or a mask after it")
 		return m, nil, false
 	}
 	if len(rest[0]) > 1 {
-		p.fault("one netmask is needed, not a list")
+		p.errorf("one netmask is needed, not a list")
 		return m, nil, false
 	}
 	mask, err := netip.ParseAddr(rest[0][0].text)
 	if err != nil || mask.Zone() != "" {
-		p.fault("invalid netmask %q; one host alone is %s/%d", rest[0][0].text, base, base.BitLen())
+		p.errorf("invalid netmask %q; one host alone is %s/%d", rest[0][0].text, base, base.BitLen())
 		return m, nil, false
 	}
 	if mask.BitLen() != base.BitLen() {
-		p.fault("the address %s and the netmask %s are not of one family", base, mask)
+		p.errorf("the address %s and the netmask %s are not of one family", base, mask)
 		return m, nil, false
 	}
 	return addressMatch{kind: addressRange, base: base, mask: mask}, rest[1:], true
@@ -234,26 +234,26 @@ func maskOf(p netip.Prefix) netip.Addr {
 
 func (p *hbaParser) method(field []token, t transport) Method {
 	if len(field) > 1 {
-		p.fault("one authentication method is needed, not a list")
+		p.errorf("one authentication method is needed, not a list")
 		return MethodUnknown
 	}
 	name := field[0].text
 	m := Method(max(slices.Index(methodNames, name), 0))
 	switch {
 	case m == MethodCert && t != transportHostSSL:
-		p.fault("method cert needs a hostssl line")
+		p.errorf("method cert needs a hostssl line")
 	case name == "ident" && t != transportLocal:
-		p.fault("method ident is supported on local lines only, where it is peer")
+		p.errorf("method ident is supported on local lines only, where it is peer")
 	case m == MethodPeer && t != transportLocal:
-		p.fault("method peer needs a local line")
+		p.errorf("method peer needs a local line")
 	case name == "ident":
 		return MethodPeer
 	case m != MethodUnknown:
 		return m
 	case slices.Contains([]string{"gss", "sspi", "radius", "pam", "bsd", "oauth"}, name):
-		p.fault("method not supported: %s", name)
+		p.errorf("method not supported: %s", name)
 	default:
-		p.fault("invalid authentication method %q", name)
+		p.errorf("invalid authentication method %q", name)
 	}
 	return MethodUnknown
 }
@@ -262,7 +262,7 @@ func (p *hbaParser) option(e *entry, directory ldapOptions, number int, t token)
 	name, value, ok := strings.Cut(t.text, "=")
 	if !ok {
 		// It is never quoted: it may be a password whose name is missing.
-		p.fault("authentication option number %s is not in the form name=value; a value with a blank or a comma needs double quotes", word(strconv.Itoa(number)))
+		p.errorf("authentication option number %s is not in the form name=value; a value with a blank or a comma needs double quotes", publicText(strconv.Itoa(number)))
 		return
 	}
 	switch name {
@@ -270,7 +270,7 @@ func (p *hbaParser) option(e *entry, directory ldapOptions, number int, t token)
 		p.clientCert(e, value)
 	case "clientname":
 		if e.transport != transportHostSSL {
-			p.fault("clientname needs a hostssl line")
+			p.errorf("clientname needs a hostssl line")
 			return
 		}
 		switch value {
@@ -279,20 +279,20 @@ func (p *hbaParser) option(e *entry, directory ldapOptions, number int, t token)
 		case "DN":
 			e.rule.ClientName = ClientNameDN
 		default:
-			p.fault("invalid value for clientname: %q: CN or DN", value)
+			p.errorf("invalid value for clientname: %q: CN or DN", value)
 		}
 	case "map":
 		if e.rule.Method != MethodCert && e.rule.Method != MethodPeer {
-			p.fault("authentication option map needs method peer, ident or cert")
+			p.errorf("authentication option map needs method peer, ident or cert")
 			return
 		}
 		e.rule.Map = value
 	default:
 		switch {
 		case !strings.HasPrefix(name, "ldap"):
-			p.fault("authentication option %q is not supported", name)
+			p.errorf("authentication option %q is not supported", name)
 		case e.rule.Method != MethodLDAP:
-			p.fault("authentication option %s needs method ldap", name)
+			p.errorf("authentication option %s needs method ldap", name)
 		default:
 			p.ldapOption(directory, name, value)
 		}
@@ -301,7 +301,7 @@ func (p *hbaParser) option(e *entry, directory ldapOptions, number int, t token)
 
 func (p *hbaParser) clientCert(e *entry, value string) {
 	if e.transport != transportHostSSL {
-		p.fault("clientcert needs a hostssl line")
+		p.errorf("clientcert needs a hostssl line")
 		return
 	}
 	switch value {
@@ -309,11 +309,11 @@ func (p *hbaParser) clientCert(e *entry, value string) {
 		e.rule.ClientCert = ClientCertVerifyFull
 	case "verify-ca":
 		if e.rule.Method == MethodCert {
-			p.fault("clientcert can only be verify-full with method cert")
+			p.errorf("clientcert can only be verify-full with method cert")
 			return
 		}
 		e.rule.ClientCert = ClientCertVerifyCA
 	default:
-		p.fault("invalid value for clientcert: %q: verify-ca or verify-full", value)
+		p.errorf("invalid value for clientcert: %q: verify-ca or verify-full", value)
 	}
 }

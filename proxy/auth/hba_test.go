@@ -140,7 +140,7 @@ func TestHBA(t *testing.T) {
 						e := r.reject(c)
 						fmt.Fprintf(&out, "%s -> %s %s\n", line, e.Code, e.Message)
 					case r.Method == MethodPeer:
-						may, why := v.mayBe(t.Context(), maps, r.Map, c.PeerUser())
+						may, why := v.checkUserMap(t.Context(), maps, r.Map, c.PeerUser())
 						fmt.Fprintf(&out, "%s -> line %d %s %v %s\n", line, r.Line, r.Method, may, why)
 					default:
 						fmt.Fprintf(&out, "%s -> line %d %s\n", line, r.Line, r.Method)
@@ -209,7 +209,7 @@ func (h *HBA) describe() string {
 				out = append(out, "<member of "+m.name+">")
 			case nameSameRole:
 				out = append(out, "<samerole>")
-			case nameOwn:
+			case namePgproxyRole:
 				out = append(out, "<own "+m.name+">")
 			case namePrivileged:
 				out = append(out, "<privileged>")

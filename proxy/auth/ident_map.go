@@ -43,16 +43,16 @@ func parseIdentMap(r io.Reader, name string, files confFiles) (*IdentMap, error)
 
 func (p *hbaParser) identLine(fields [][]token) (l identLine, ok bool) {
 	if len(fields) != 3 {
-		p.fault("three fields are needed: the map, the system's user, the role")
+		p.errorf("three fields are needed: the map, the system's user, the role")
 		return l, false
 	}
 	for _, f := range fields {
 		if len(f) != 1 {
-			p.fault("one name is needed in each field, not a list")
+			p.errorf("one name is needed in each field, not a list")
 			return l, false
 		}
 	}
-	before := p.reader.faultCount()
+	before := p.reader.errorCount()
 	l.name = fields[0][0].text
 	l.system = nameMatch{kind: nameExact, name: fields[1][0].text}
 	if pattern, is := strings.CutPrefix(l.system.name, "/"); is {
@@ -63,9 +63,9 @@ func (p *hbaParser) identLine(fields [][]token) (l identLine, ok bool) {
 	}
 	if l.system.kind == nameRegex && l.role.kind == nameExact && strings.Contains(l.role.name, `\1`) &&
 		l.system.regex != nil && l.system.regex.NumSubexp() == 0 {
-		p.fault(`regular expression %q has nothing in parentheses for the \1 in %q`, l.system.name[1:], l.role.name)
+		p.errorf(`regular expression %q has nothing in parentheses for the \1 in %q`, l.system.name[1:], l.role.name)
 	}
-	return l, p.reader.faultCount() == before
+	return l, p.reader.errorCount() == before
 }
 
 // regex compiles a regular expression. It returns nil if there is a fault.
@@ -74,7 +74,7 @@ func (p *hbaParser) regex(pattern string) *regexp.Regexp {
 	if errors.Is(err, inputlimit.ErrPatterns) {
 		p.reader.stop(p.line, err)
 	} else if err != nil {
-		p.fault("invalid regular expression %q: %v", pattern, err)
+		p.errorf("invalid regular expression %q: %v", pattern, err)
 	}
 	return re
 }
@@ -98,10 +98,10 @@ func (h *HBA) LackMaps(m *IdentMap) []error {
 
 // mayBe tells if a user of a system, or the owner of a certificate, may log in as the client's role
 // (PostgreSQL, check_usermap). why is for the log where not.
-func (v *visit) mayBe(ctx context.Context, m *IdentMap, name, system string) (may bool, why string) {
+func (v *hbaLookup) checkUserMap(ctx context.Context, m *IdentMap, name, system string) (may bool, why string) {
 	v.ctx = ctx
 	if name == "" {
-		return system == v.from.User, fmt.Sprintf("the authenticated name is %q", system)
+		return system == v.conn.User, fmt.Sprintf("the authenticated name is %q", system)
 	}
 	if m != nil {
 		for i := range m.lines {
@@ -113,7 +113,7 @@ func (v *visit) mayBe(ctx context.Context, m *IdentMap, name, system string) (ma
 	return false, fmt.Sprintf("no line of the user name map %q lets %q in", name, system)
 }
 
-func (v *visit) matchIdent(l *identLine, system string) bool {
+func (v *hbaLookup) matchIdent(l *identLine, system string) bool {
 	if l.system.kind != nameRegex {
 		return l.system.name == system && v.matchUser(l.role)
 	}

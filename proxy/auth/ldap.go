@@ -15,9 +15,9 @@ import (
 
 // Bounds of what a directory may cost.
 const (
-	ldapTimeout = 10 * time.Second // of one login, with its wait for a place
-	ldapAtOnce  = 32               // logins that ask at the same time, by one line of pg_hba.conf
-	ldapMaxRead = 256 << 10        // bytes that a directory may send for one login, certificates too
+	ldapTimeout       = 10 * time.Second // of one login, with its wait for a place
+	ldapMaxConcurrent = 32               // logins that ask at the same time, by one line of pg_hba.conf
+	ldapMaxRead       = 256 << 10        // bytes that a directory may send for one login, certificates too
 )
 
 // ldapDirectory is who answers for the passwords of a line with method ldap (PostgreSQL, CheckLDAPAuth). It
@@ -30,8 +30,8 @@ type ldapDirectory struct {
 	prefix, suffix string      // around the user's name, to bind as; without search
 	search         *ldapSearch // nil: the name that the user binds as is known
 
-	slots    chan struct{}
-	patience time.Duration // with one login
+	slots   chan struct{}
+	timeout time.Duration // with one login
 }
 
 // ldapSecurity is how a connection to a directory is encrypted.
@@ -63,7 +63,7 @@ func (l *ldapDirectory) verify(ctx context.Context, dir Directory, user, passwor
 	if user == "" || password == "" {
 		return errors.New("without a name and a password a directory lets everybody in") // RFC 4513, 5.1.2
 	}
-	ctx, cancel := context.WithTimeout(ctx, l.patience)
+	ctx, cancel := context.WithTimeout(ctx, l.timeout)
 	defer cancel()
 	select {
 	case l.slots <- struct{}{}:
@@ -76,7 +76,7 @@ func (l *ldapDirectory) verify(ctx context.Context, dir Directory, user, passwor
 		return err
 	}
 	defer conn.end()
-	defer conn.endWith(ctx)()
+	defer conn.abortOnCancel(ctx)()
 	name := l.prefix + ldap.EscapeDN(user) + l.suffix
 	if l.search != nil {
 		if name, err = l.search.find(conn.Conn, user); err != nil {
@@ -122,7 +122,7 @@ type ldapConn struct {
 }
 
 // endWith has everything on the connection fail when ctx ends, until the function is called that it returns.
-func (c *ldapConn) endWith(ctx context.Context) (release func()) {
+func (c *ldapConn) abortOnCancel(ctx context.Context) (release func()) {
 	stop := context.AfterFunc(ctx, func() { _ = c.socket.SetDeadline(time.Unix(1, 0)) })
 	return func() { stop() }
 }
@@ -136,26 +136,26 @@ func (l *ldapDirectory) connect(ctx context.Context, dir Directory) (*ldapConn, 
 		return nil, err
 	}
 	deadline, _ := ctx.Deadline()
-	var faults []error
+	var errs []error
 	for i, address := range addresses {
 		share := time.Until(deadline) / time.Duration(len(addresses)-i+1) // one is for the questions
 		conn, err := l.dial(ctx, address, share, dir.Authorities)
 		if err == nil {
 			return conn, nil
 		}
-		faults = append(faults, fmt.Errorf("connect to the LDAP server %s: %w", address, err))
+		errs = append(errs, fmt.Errorf("connect to the LDAP server %s: %w", address, err))
 	}
-	return nil, errors.Join(faults...)
+	return nil, errors.Join(errs...)
 }
 
-func (l *ldapDirectory) dial(ctx context.Context, address string, patience time.Duration, authorities *x509.CertPool) (*ldapConn, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func (l *ldapDirectory) dial(ctx context.Context, address string, timeout time.Duration, authorities *x509.CertPool) (*ldapConn, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	socket, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return nil, err
 	}
-	socket = &boundedConn{Conn: socket, left: ldapMaxRead}
+	socket = &limitedConn{Conn: socket, left: ldapMaxRead}
 	host, _, _ := net.SplitHostPort(address)
 	config := &tls.Config{ServerName: host, RootCAs: authorities}
 	on := socket
@@ -170,7 +170,7 @@ func (l *ldapDirectory) dial(ctx context.Context, address string, patience time.
 	conn := &ldapConn{Conn: ldap.NewConn(on, l.secure == ldapTLS), socket: socket}
 	conn.Start()
 	if l.secure == ldapStartTLS {
-		release := conn.endWith(ctx)
+		release := conn.abortOnCancel(ctx)
 		err := conn.StartTLS(config)
 		release()
 		if err == nil {
@@ -225,12 +225,12 @@ func ldapDomain(dn string) string {
 }
 
 // boundedConn fails when the peer has sent too much.
-type boundedConn struct {
+type limitedConn struct {
 	net.Conn
 	left int
 }
 
-func (c *boundedConn) Read(b []byte) (int, error) {
+func (c *limitedConn) Read(b []byte) (int, error) {
 	if c.left <= 0 {
 		return 0, errors.New("the answer is too long")
 	}

@@ -130,7 +130,7 @@ func (m *mockLDAP) rule(options string) *HBA {
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	h.entries[0].rule.ldap.patience = time.Minute // this host may be busy
+	h.entries[0].rule.ldap.timeout = time.Minute // this host may be busy
 	return h
 }
 
@@ -234,10 +234,10 @@ func TestLDAPCostsBounded(t *testing.T) {
 	l := silent.rule(`ldapserver=127.0.0.1 ldapport=PORT ldapprefix=""`).entries[0].rule.ldap
 	ctx, cancel := context.WithCancel(t.Context())
 	results := make(chan error)
-	for range ldapAtOnce {
+	for range ldapMaxConcurrent {
 		go func() { results <- l.verify(ctx, Directory{}, "alice", "secret") }()
 	}
-	for range ldapAtOnce {
+	for range ldapMaxConcurrent {
 		<-silent.asked
 	}
 	late, cancelLate := context.WithTimeout(ctx, time.Millisecond)
@@ -246,7 +246,7 @@ func TestLDAPCostsBounded(t *testing.T) {
 		t.Errorf("one more than may ask: got %v", err)
 	}
 	cancel()
-	for range ldapAtOnce {
+	for range ldapMaxConcurrent {
 		if err := <-results; err == nil {
 			t.Error("let in without an answer")
 		}
@@ -254,7 +254,7 @@ func TestLDAPCostsBounded(t *testing.T) {
 	if n := len(l.slots); n != 0 {
 		t.Errorf("%d places are still taken", n)
 	}
-	l.patience = time.Millisecond
+	l.timeout = time.Millisecond
 	if err := l.verify(t.Context(), Directory{}, "alice", "secret"); err == nil {
 		t.Error("let in by a directory that is silent")
 	}
@@ -302,7 +302,7 @@ func TestLDAPLogin(t *testing.T) {
 		}
 	}
 	done := login("alice", "secret").Done
-	if done == nil || len(done.Candidates()) != 1 || store.keysOf(cachedRole{user: "alice"}).credential() != nil {
+	if done == nil || len(done.Candidates()) != 1 || store.roleKeysFor(cachedRole{user: "alice"}).credential() != nil {
 		t.Fatalf("got %v; the directory's password must not pass for the role's", done)
 	}
 	if strings.Contains(fmt.Sprintf("%v %+v %#v", done, done, a.rules.Load().hba.entries[0].rule), "secret") {

@@ -98,7 +98,7 @@ var ErrUnproven = errors.New("the server has not proved who it is (by backend_tl
 
 var errUnexpectedRequest = errors.New("read authentication request: out of order")
 
-func (l *Login) lacks(method string) error {
+func (l *Login) noCredentialError(method string) error {
 	if l.credential.Kind == CredentialNone {
 		return fmt.Errorf("%w: %s, and auth.password_file has no entry for user %q", ErrNoCredential, method, l.user)
 	}
@@ -114,7 +114,7 @@ func (l *Login) cleartext() ([]byte, error) {
 		return nil, errUnexpectedRequest
 	}
 	if l.credential.Kind != CredentialPassword && l.credential.Kind != CredentialLDAP {
-		return nil, l.lacks("password")
+		return nil, l.noCredentialError("password")
 	}
 	if l.trust < TrustAll {
 		return nil, fmt.Errorf("%w and asks for the password of %q in the clear", ErrUnproven, l.user)
@@ -137,7 +137,7 @@ func (l *Login) md5(rest []byte) ([]byte, error) {
 	case CredentialPassword, CredentialLDAP:
 		verifier = md5Verifier(l.credential.password, l.user)
 	case CredentialNone, CredentialSCRAM, CredentialUnknown:
-		return nil, l.lacks("md5")
+		return nil, l.noCredentialError("md5")
 	}
 	if l.trust < TrustMD5 {
 		return nil, fmt.Errorf("%w and asks for the password of %q by md5", ErrUnproven, l.user)
@@ -162,7 +162,7 @@ func (l *Login) sasl(rest []byte) ([]byte, error) {
 	switch l.credential.Kind {
 	case CredentialSCRAM, CredentialPassword, CredentialLDAP:
 	case CredentialNone, CredentialMD5, CredentialUnknown:
-		return nil, l.lacks("scram-sha-256")
+		return nil, l.noCredentialError("scram-sha-256")
 	}
 	var err error
 	if l.scram, err = NewSCRAMClient(plus, l.binding, l.credential.keysFor, rand.Reader); err != nil {

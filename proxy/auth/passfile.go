@@ -19,12 +19,12 @@ import (
 // Host is compared as text with the host of the backend's address, be it a
 // name, an address, or the directory of a Unix socket.
 type Passfile struct {
-	entries []passEntry
-	blanks  []error
+	entries        []passEntry
+	trailingBlanks []error
 }
 
 // Blanks names each line that ends with a blank, which is part of its password, as in libpq, but seldom of the role's.
-func (p *Passfile) Blanks() []error { return p.blanks }
+func (p *Passfile) Blanks() []error { return p.trailingBlanks }
 
 type passEntry struct {
 	fields     [4]passField // host, port, database, user
@@ -56,7 +56,7 @@ func ParsePassfile(r io.Reader, name string) (*Passfile, error) {
 		return nil, err
 	}
 	p, h := new(Passfile), newHasher(0)
-	var faults inputlimit.Faults
+	var errs inputlimit.Faults
 	number := 0
 	for line := range strings.Lines(string(text)) {
 		number++
@@ -65,23 +65,23 @@ func ParsePassfile(r io.Reader, name string) (*Passfile, error) {
 			continue
 		}
 		if len(p.entries) == maxConfRules {
-			faults.Stop(fmt.Sprintf("%s:%d", name, number), errTooManyRules.Error())
+			errs.Stop(fmt.Sprintf("%s:%d", name, number), errTooManyRules.Error())
 		}
-		if faults.Stopped() {
+		if errs.Stopped() {
 			break
 		}
 		e, err := parsePassEntry(line)
 		if err != nil {
-			faults.Add(fmt.Sprintf("%s:%d", name, number), err.Error())
+			errs.Add(fmt.Sprintf("%s:%d", name, number), err.Error())
 			continue
 		}
 		if strings.TrimRight(line, " \t") != line {
-			p.blanks = append(p.blanks, fmt.Errorf("%s:%d: the password ends with a blank: take that out if the role's does not", name, number))
+			p.trailingBlanks = append(p.trailingBlanks, fmt.Errorf("%s:%d: the password ends with a blank: take that out if the role's does not", name, number))
 		}
 		e.credential.hasher = h
 		p.entries = append(p.entries, e)
 	}
-	if err := faults.Err(); err != nil {
+	if err := errs.Err(); err != nil {
 		return nil, err
 	}
 	return p, nil
@@ -200,7 +200,7 @@ func (e *entry) covered(p *Passfile, host, port string, user nameMatch) bool {
 			database = &word
 		case nameSameUser:
 			database = name
-		case nameAll, nameRegex, nameSameRole, nameMember, nameOwn, namePrivileged, nameUnknown:
+		case nameAll, nameRegex, nameSameRole, nameMember, namePgproxyRole, namePrivileged, nameUnknown:
 		}
 		if p.find(host, port, database, name) == nil {
 			return false

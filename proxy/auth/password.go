@@ -57,7 +57,7 @@ func (h *hasher) check(ctx context.Context, v Verifier, user, password string) (
 		}
 		cred = NewPasswordCredential(password)
 		cred.hasher = h
-		cred.remember(keys)
+		cred.cacheKeys(keys)
 		return cred, nil
 	case VerifierNone:
 	}

@@ -20,7 +20,7 @@ type roleKeys struct {
 }
 
 // learn takes a credential that was proved, and reports whether it has taken the place of another one.
-func (k *roleKeys) learn(c *Credential, at time.Time) (changed bool) {
+func (k *roleKeys) update(c *Credential, at time.Time) (changed bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.mu.newest != nil && !at.After(k.mu.at) {
@@ -62,7 +62,7 @@ func (c *Credential) NoteRefusal(refused bool) {
 }
 
 // keysOf returns what is shared by all who log in as a role.
-func (s *Store) keysOf(c cachedRole) *roleKeys {
+func (s *Store) roleKeysFor(c cachedRole) *roleKeys {
 	of := roleID{oid: c.role.OID}
 	if of.oid == 0 {
 		of.name = c.user
@@ -87,13 +87,13 @@ type roleID struct {
 }
 
 // proved notes what a client has proved to know of its role.
-func (s *Store) proved(c cachedRole, cred *Credential) {
+func (s *Store) recordProof(c cachedRole, cred *Credential) {
 	if cred.Kind == CredentialNone || cred.Kind == CredentialLDAP {
 		return
 	}
-	k := s.keysOf(c)
+	k := s.roleKeysFor(c)
 	cred.role.Store(k)
-	if k.learn(cred, c.at) && s.cfg.KeyChanged != nil {
+	if k.update(cred, c.at) && s.cfg.KeyChanged != nil {
 		s.cfg.KeyChanged(c.user)
 	}
 }

@@ -47,12 +47,12 @@ func (k SCRAMKeys) GoString() string { return "auth.SCRAMKeys(hidden)" }
 func (k SCRAMKeys) LogValue() slog.Value { return slog.StringValue(k.String()) }
 
 // of tells if the keys belong to this salt and count.
-func (k SCRAMKeys) of(salt []byte, iterations int) bool {
+func (k SCRAMKeys) matches(salt []byte, iterations int) bool {
 	return k.Iterations == iterations && slices.Equal(k.Salt, salt)
 }
 
 func (k SCRAMKeys) equal(o SCRAMKeys) bool {
-	return k.of(o.Salt, o.Iterations) &&
+	return k.matches(o.Salt, o.Iterations) &&
 		subtle.ConstantTimeCompare(k.ClientKey[:], o.ClientKey[:])&
 			subtle.ConstantTimeCompare(k.ServerKey[:], o.ServerKey[:]) == 1
 }
@@ -117,7 +117,7 @@ func mockVerifier(secret []byte, user string) SCRAMVerifier {
 
 // malformed is the error for a SCRAM message that breaks the grammar, as that routine of PostgreSQL raises it.
 func malformed(routine, format string, args ...any) *Error {
-	e := violation(routine, "malformed SCRAM message")
+	e := protocolViolation(routine, "malformed SCRAM message")
 	e.Detail = fmt.Sprintf(format, args...)
 	return e
 }

@@ -64,7 +64,7 @@ func NewSCRAMServer(v SCRAMVerifier, doomed bool, mechanism string, binding Chan
 	case mechanism == mechSCRAMPlus && binding != nil:
 		s.plus = true
 	default:
-		return nil, violation("scram_init", "client selected an invalid SASL authentication mechanism")
+		return nil, protocolViolation("scram_init", "client selected an invalid SASL authentication mechanism")
 	}
 	return s, nil
 }
@@ -171,7 +171,7 @@ func (s *SCRAMServer) readFirst(text string) (nonce string, err error) {
 		return "", err
 	}
 	if !isPrintable(nonce) {
-		return "", violation(readFirstRoutine, "non-printable characters in SCRAM nonce")
+		return "", protocolViolation(readFirstRoutine, "non-printable characters in SCRAM nonce")
 	}
 	for r.peek() != 0 { // optional extensions are ignored
 		if _, _, err := r.next(); err != nil {
@@ -211,7 +211,7 @@ func (s *SCRAMServer) readBindingFlag(r *attrReader) error {
 			return err
 		}
 		if name != endpointBindingName {
-			return violation(readFirstRoutine, "unsupported SCRAM channel-binding type \""+sanitizeString(name)+"\"")
+			return protocolViolation(readFirstRoutine, "unsupported SCRAM channel-binding type \""+sanitizeString(name)+"\"")
 		}
 	default:
 		return malformed(readFirstRoutine, "Unexpected channel-binding flag \"%s\".", sanitizeChar(flag))
@@ -257,7 +257,7 @@ func (s *SCRAMServer) readFinal(text string) (withoutProof, nonce string, proof 
 func (s *SCRAMServer) checkBinding(value string) error {
 	if !s.plus {
 		if value != base64.StdEncoding.EncodeToString([]byte{s.bindingFlag, ',', ','}) {
-			return violation(readFinalRoutine, "unexpected SCRAM channel-binding attribute in client-final-message")
+			return protocolViolation(readFinalRoutine, "unexpected SCRAM channel-binding attribute in client-final-message")
 		}
 		return nil
 	}

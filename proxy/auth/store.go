@@ -71,22 +71,22 @@ type Store struct {
 
 // cachedRole is a role and when its query began.
 type cachedRole struct {
-	user   string
-	role   Role
-	at     time.Time
-	proved *atomic.Pointer[Credential] // of the last one who has proved the password; nil: it is not kept
+	user           string
+	role           Role
+	at             time.Time
+	lastCredential *atomic.Pointer[Credential] // of the last one who has proved the password; nil: it is not kept
 }
 
 // credential is what logs in whoever has those keys: one for all who log in while the
 // role is cached.
 func (c cachedRole) credential(keys SCRAMKeys) *Credential {
-	if c.proved == nil {
+	if c.lastCredential == nil {
 		return newSCRAMCredential(keys)
 	}
-	cred := c.proved.Load()
+	cred := c.lastCredential.Load()
 	if cred == nil || !cred.keys.known[0].equal(keys) {
 		cred = newSCRAMCredential(keys)
-		c.proved.Store(cred)
+		c.lastCredential.Store(cred)
 	}
 	return cred
 }
@@ -166,7 +166,7 @@ func (s *Store) get(ctx context.Context, user string, now Present) (cachedRole, 
 }
 
 // renew takes a role that a server has just told of.
-func (s *Store) renew(user string, now Present) cachedRole {
+func (s *Store) storeFresh(user string, now Present) cachedRole {
 	c := cachedRole{user: user, role: *now.Fresh, at: now.Asked}
 	s.mu.Lock()
 	if e := s.mu.entries[user]; e != nil {
@@ -176,12 +176,12 @@ func (s *Store) renew(user string, now Present) cachedRole {
 			return old
 		}
 		if old.role.OID == c.role.OID && old.role.Verifier.equal(c.role.Verifier) {
-			c.proved = old.proved
+			c.lastCredential = old.lastCredential
 		}
 	}
 	s.mu.Unlock()
-	if c.proved == nil {
-		c.proved = new(atomic.Pointer[Credential])
+	if c.lastCredential == nil {
+		c.lastCredential = new(atomic.Pointer[Credential])
 	}
 	s.insert(c)
 	return c
@@ -201,7 +201,7 @@ func (s *Store) query(ctx context.Context, user string) (cachedRole, error) {
 	if err != nil {
 		return cachedRole{}, err
 	}
-	c := cachedRole{user: user, role: role, at: at, proved: new(atomic.Pointer[Credential])}
+	c := cachedRole{user: user, role: role, at: at, lastCredential: new(atomic.Pointer[Credential])}
 	s.insert(c)
 	return c, nil
 }
@@ -214,7 +214,7 @@ func (s *Store) cached(user string, now Present) (cachedRole, bool) {
 		return cachedRole{}, false
 	}
 	c := e.Value.(cachedRole)
-	if !s.fresh(c.at) || !now.is(c.role) || now.CanLogin && !c.role.CanLogin { // it may have been let in since
+	if !s.fresh(c.at) || !now.matches(c.role) || now.CanLogin && !c.role.CanLogin { // it may have been let in since
 		s.remove(e)
 		return cachedRole{}, false
 	}

@@ -162,7 +162,7 @@ type Present struct {
 }
 
 // is reports that a cached role is still the one of that name.
-func (p Present) is(r Role) bool { return !p.Known || r.Exists && r.OID == 0 || r.OID == p.OID }
+func (p Present) matches(r Role) bool { return !p.Known || r.Exists && r.OID == 0 || r.OID == p.OID }
 
 // expired tells if the password has lost its validity.
 func (r Role) expired(now time.Time) bool {

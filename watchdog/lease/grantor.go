@@ -21,22 +21,22 @@ type Grantor struct {
 	// lastBarrier is the ID of the last operation that BarrierPassed was asked about: a State
 	// from before its barrier names nobody any more, whoever still has it in hand.
 	lastBarrier uint64
-	table       map[string]entry // by member, removed ones too; only what named a primary
+	granted     map[string]grantedLease // by member, removed ones too; only what named a primary
 }
 
 // entry is the last lease of one member that named a primary.
-type entry struct {
-	primary      string
-	end          time.Time // by the leader's clock, drift included
-	other        time.Time // end of one that it may still hold on another server: its answer may be lost
-	epoch        uint64    // no operation up to this one can have closed connections of this lease
-	acknowledged uint64    // ID of the operation for which the connections are closed since
+type grantedLease struct {
+	primary         string
+	end             time.Time // by the leader's clock, drift included
+	otherPrimaryEnd time.Time // end of one that it may still hold on another server: its answer may be lost
+	epoch           uint64    // no operation up to this one can have closed connections of this lease
+	acknowledged    uint64    // ID of the operation for which the connections are closed since
 }
 
 // NewGrantor returns the Grantor of the leadership of that term; length is L, and
 // began is when this process saw that it leads.
 func NewGrantor(length time.Duration, term uint64, began time.Time) *Grantor {
-	return &Grantor{length: length, term: term, began: began, table: map[string]entry{}}
+	return &Grantor{length: length, term: term, began: began, granted: map[string]grantedLease{}}
 }
 
 // Grant answers a member's request. s is the State that the leader has applied,
@@ -53,33 +53,33 @@ func (g *Grantor) Grant(member string, s *cluster.State, sent, now time.Time) (G
 		return Grant{}, fmt.Errorf("grant a lease to %s: nonce sent %v ago: %w", member, now.Sub(sent), ErrRound)
 	}
 	grant := Grant{Term: g.term, Epoch: s.Epoch, Length: left}
-	if !g.mayName(s) {
+	if !g.mayNamePrimary(s) {
 		return grant, nil
 	}
-	for name, e := range g.table {
+	for name, e := range g.granted {
 		if !now.Before(e.end) {
-			delete(g.table, name)
-		} else if name != member && (e.primary != s.Primary && e.acknowledged == 0 || now.Before(e.other)) {
+			delete(g.granted, name)
+		} else if name != member && (e.primary != s.Primary && e.acknowledged == 0 || now.Before(e.otherPrimaryEnd)) {
 			return grant, nil
 		}
 	}
 	grant.Primary, grant.Timeline, grant.Holding = s.Primary, s.Timeline, s.Holding()
 	// The member counts from before now, so its lease ends before this. An earlier
 	// one, still running, may end later: its round was younger.
-	old := g.table[member]
-	next := entry{primary: s.Primary, end: later(now.Add(Stretched(left)), old.end), other: old.other, epoch: s.Epoch}
+	old := g.granted[member]
+	next := grantedLease{primary: s.Primary, end: later(now.Add(Stretched(left)), old.end), otherPrimaryEnd: old.otherPrimaryEnd, epoch: s.Epoch}
 	if old.primary != s.Primary && old.acknowledged == 0 {
-		next.other = later(old.other, old.end)
+		next.otherPrimaryEnd = later(old.otherPrimaryEnd, old.end)
 	}
 	if s.Operation != nil { // a switchover that drains: the lease is of its time
 		next.epoch = s.Operation.ID - 1
 	}
-	g.table[member] = next
+	g.granted[member] = next
 	return grant, nil
 }
 
 // mayName reports whether a lease may name the primary of s (S2).
-func (g *Grantor) mayName(s *cluster.State) bool {
+func (g *Grantor) mayNamePrimary(s *cluster.State) bool {
 	if s.Primary == "" || s.Operation.BarrierBegun() {
 		return false
 	}
@@ -93,9 +93,9 @@ func (g *Grantor) mayName(s *cluster.State) bool {
 // the operation with that ID; 0 says nothing. It holds until a lease names a primary
 // again. One of an operation from before the lease says nothing about it.
 func (g *Grantor) Acknowledge(member string, operation uint64) {
-	if e, ok := g.table[member]; ok && operation > max(e.acknowledged, e.epoch) {
+	if e, ok := g.granted[member]; ok && operation > max(e.acknowledged, e.epoch) {
 		e.acknowledged = operation
-		g.table[member] = e
+		g.granted[member] = e
 	}
 }
 
@@ -111,7 +111,7 @@ func (g *Grantor) BarrierPassed(op *cluster.Operation, now time.Time) (done bool
 	}
 	g.lastBarrier = max(g.lastBarrier, op.ID)
 	wait = g.began.Add(Stretched(g.length)).Sub(now)
-	for _, e := range g.table {
+	for _, e := range g.granted {
 		if e.acknowledged != op.ID {
 			wait = max(wait, e.end.Sub(now))
 		}
@@ -122,7 +122,7 @@ func (g *Grantor) BarrierPassed(op *cluster.Operation, now time.Time) (done bool
 // Missing returns the members that BarrierPassed still waits for, for logs.
 func (g *Grantor) Missing(op *cluster.Operation, now time.Time) []string {
 	var names []string
-	for name, e := range g.table {
+	for name, e := range g.granted {
 		if op != nil && e.acknowledged != op.ID && now.Before(e.end) {
 			names = append(names, name)
 		}

@@ -10,12 +10,12 @@ import (
 // value may nothing. Grants only ever extend it, the applied State only ever takes
 // from it; each returns the Holder that follows and leaves h as it was.
 type Holder struct {
-	term     uint64    // highest that a lease was taken of
-	end      time.Time // end of the lease, whether or not there is a primary
-	primary  string
-	timeline uint32
-	holding  uint64
-	until    time.Time // end of the right to hand bytes to primary
+	term         uint64    // highest that a lease was taken of
+	end          time.Time // end of the lease, whether or not there is a primary
+	primary      string
+	timeline     uint32
+	diskTerm     uint64
+	primaryUntil time.Time // end of the right to hand bytes to primary
 }
 
 // Accept takes a grant. asked is when this member sent the request that it answers,
@@ -23,7 +23,7 @@ type Holder struct {
 // grant. The primary is taken only when applied has that very primary, on that
 // timeline, without a barrier. A grant of a leader older than one already heard is
 // ignored.
-func (h Holder) Accept(g Grant, asked time.Time, applied *cluster.State) Holder {
+func (h Holder) Accept(g Grant, requestedAt time.Time, applied *cluster.State) Holder {
 	h = h.Apply(applied)
 	if g.Term < h.term {
 		return h
@@ -32,20 +32,20 @@ func (h Holder) Accept(g Grant, asked time.Time, applied *cluster.State) Holder 
 	if applied.Epoch < g.Epoch {
 		return h // what it names as this member's, an address above all, may be long another's
 	}
-	end := asked.Add(shrunk(g.Length))
+	end := requestedAt.Add(shrunk(g.Length))
 	h.end = later(h.end, end)
-	if g.Primary == "" || !names(applied, g.Primary, g.Timeline, g.Holding) {
+	if g.Primary == "" || !hasPrimary(applied, g.Primary, g.Timeline, g.Holding) {
 		return h
 	}
-	h.primary, h.timeline, h.holding, h.until = g.Primary, g.Timeline, g.Holding, later(h.until, end)
+	h.primary, h.timeline, h.diskTerm, h.primaryUntil = g.Primary, g.Timeline, g.Holding, later(h.primaryUntil, end)
 	return h
 }
 
 // Apply takes the primary away when the State that the member applied next does not
 // have it, or not on that timeline, or a barrier has begun.
 func (h Holder) Apply(applied *cluster.State) Holder {
-	if h.primary != "" && !names(applied, h.primary, h.timeline, h.holding) {
-		h.primary, h.timeline, h.holding, h.until = "", 0, 0, time.Time{}
+	if h.primary != "" && !hasPrimary(applied, h.primary, h.timeline, h.diskTerm) {
+		h.primary, h.timeline, h.diskTerm, h.primaryUntil = "", 0, 0, time.Time{}
 	}
 	return h
 }
@@ -61,7 +61,7 @@ func (h Holder) Until(backend string, timeline uint32) time.Time {
 	if backend == "" || backend != h.primary || timeline != h.timeline {
 		return time.Time{}
 	}
-	return h.until
+	return h.primaryUntil
 }
 
 // End returns when the lease itself ends, that is the right to hold virtual
@@ -72,8 +72,8 @@ func (h Holder) End() time.Time { return h.end }
 func (h Holder) Primary() (backend string, timeline uint32) { return h.primary, h.timeline }
 
 // names reports whether a State has that primary. The timeline of a server on two hosts is the same after it has moved away and back.
-func names(s *cluster.State, primary string, timeline uint32, holding uint64) bool {
-	return s.Primary == primary && s.Timeline == timeline && s.Holding() == holding && !s.Operation.BarrierBegun()
+func hasPrimary(s *cluster.State, primary string, timeline uint32, diskTerm uint64) bool {
+	return s.Primary == primary && s.Timeline == timeline && s.Holding() == diskTerm && !s.Operation.BarrierBegun()
 }
 
 func later(a, b time.Time) time.Time {

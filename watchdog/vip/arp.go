@@ -10,7 +10,7 @@ import (
 
 var (
 	broadcast = net.HardwareAddr{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
-	nobody    = net.HardwareAddr{0, 0, 0, 0, 0, 0}
+	zeroMAC   = net.HardwareAddr{0, 0, 0, 0, 0, 0}
 )
 
 // frame is a packet without its link header, and where to send it.
@@ -21,18 +21,18 @@ type frame struct {
 
 // arpAsk is a request for the owner of target. From 0.0.0.0 it is a probe, which
 // changes nobody's cache (RFC 5227 section 2.1.1).
-func arpAsk(hw net.HardwareAddr, from, target netip.Addr, to net.HardwareAddr) (frame, error) {
+func arpRequest(hw net.HardwareAddr, from, target netip.Addr, to net.HardwareAddr) (frame, error) {
 	if !from.IsValid() {
 		from = netip.IPv4Unspecified()
 	}
-	return arpFrame(arp.OperationRequest, hw, from, nobody, target, to)
+	return arpFrame(arp.OperationRequest, hw, from, zeroMAC, target, to)
 }
 
 // arpClaim are the announcements of RFC 5227 section 2.3 in both forms, for some
 // switches and hosts ignore one of them. In the reply both hardware addresses are
 // ours: else Linux, when its entry is younger than a second (locktime), ignores it.
-func arpClaim(hw net.HardwareAddr, addr netip.Addr) ([]frame, error) {
-	request, err := arpFrame(arp.OperationRequest, hw, addr, nobody, addr, broadcast)
+func arpAnnouncement(hw net.HardwareAddr, addr netip.Addr) ([]frame, error) {
+	request, err := arpFrame(arp.OperationRequest, hw, addr, zeroMAC, addr, broadcast)
 	if err != nil {
 		return nil, err
 	}
@@ -53,7 +53,7 @@ func arpFrame(op arp.Operation, hw net.HardwareAddr, from netip.Addr, toHW net.H
 // other packet. A probe says nothing: switches that track their ports send them.
 func arpOwner(payload []byte, addr netip.Addr) net.HardwareAddr {
 	var p arp.Packet
-	if p.UnmarshalBinary(payload) != nil || p.SenderIP != addr || len(p.SenderHardwareAddr) != len(nobody) {
+	if p.UnmarshalBinary(payload) != nil || p.SenderIP != addr || len(p.SenderHardwareAddr) != len(zeroMAC) {
 		return nil
 	}
 	return p.SenderHardwareAddr

@@ -55,65 +55,65 @@ func (c *Config) prefix() netip.Prefix { return netip.MustParsePrefix(c.Address)
 
 // Validate calls fault for everything that is wrong, with the key below the entry.
 // Whether the interface exists is known only when it is used.
-func (c *Config) Validate(fault func(key, format string, args ...any)) {
+func (c *Config) Validate(addError func(key, format string, args ...any)) {
 	var addr netip.Addr
 	if c.Address == "" {
-		fault("address", "missing")
+		addError("address", "missing")
 	} else if prefix, err := netip.ParsePrefix(c.Address); err != nil {
-		fault("address", "want an address with the length of its prefix such as 10.0.0.5/24, got %q", c.Address)
+		addError("address", "want an address with the length of its prefix such as 10.0.0.5/24, got %q", c.Address)
 	} else {
 		addr = prefix.Addr()
-		if why := unfit(prefix); why != "" {
-			fault("address", "%q %s", c.Address, why)
+		if why := unusableReason(prefix); why != "" {
+			addError("address", "%q %s", c.Address, why)
 		}
 	}
 	switch {
 	case c.Interface == "":
-		fault("interface", "missing")
+		addError("interface", "missing")
 	case len(c.Interface) > 15 || strings.ContainsAny(c.Interface, "/ \t\n:"): // IFNAMSIZ, dev_valid_name of Linux
-		fault("interface", "%q cannot be the name of an interface", c.Interface)
+		addError("interface", "%q cannot be the name of an interface", c.Interface)
 	}
 	switch c.Mode {
 	case "", ModeLayer2, ModeLayer3:
 	case ModeHooks:
 		if len(c.Up) == 0 {
-			fault("mode", "hooks needs a command in up")
+			addError("mode", "hooks needs a command in up")
 		}
 	default:
-		fault("mode", "want one of layer2, layer3, hooks, got %q", c.Mode)
+		addError("mode", "want one of layer2, layer3, hooks, got %q", c.Mode)
 	}
 	switch c.Role {
 	case "", RolePrimary, RoleStandby, RoleReplication:
 	default:
-		fault("role", "want one of primary, standby, replication, got %q", c.Role)
+		addError("role", "want one of primary, standby, replication, got %q", c.Role)
 	}
 	switch {
 	case c.Fallback != "" && c.Fallback != FallbackPrimary && c.Fallback != FallbackNone:
-		fault("fallback", "want one of primary, none, got %q", c.Fallback)
+		addError("fallback", "want one of primary, none, got %q", c.Fallback)
 	case c.Fallback != "" && c.Role != RoleStandby:
-		fault("fallback", "needs role: standby")
+		addError("fallback", "needs role: standby")
 	}
 	for i, text := range c.Check {
 		gateway, err := netip.ParseAddr(text)
 		key := fmt.Sprintf("check[%d]", i)
 		switch {
 		case err != nil || gateway.Zone() != "" || gateway.IsUnspecified() || gateway.IsMulticast():
-			fault(key, "want the address of a gateway such as 10.0.0.1, got %q", text)
+			addError(key, "want the address of a gateway such as 10.0.0.1, got %q", text)
 		case addr.IsValid() && gateway.Is4() != addr.Is4():
-			fault(key, "%q is not of the family of %q", text, c.Address)
+			addError(key, "%q is not of the family of %q", text, c.Address)
 		case gateway == addr:
-			fault(key, "%q is the virtual address itself", text)
+			addError(key, "%q is the virtual address itself", text)
 		}
 	}
 	for key, argv := range map[string][]string{"up": c.Up, "down": c.Down} {
 		if len(argv) > 0 && argv[0] == "" {
-			fault(key, "the command is empty")
+			addError(key, "the command is empty")
 		}
 	}
 }
 
 // unfit says why no member can hold that address; "" it can.
-func unfit(p netip.Prefix) string {
+func unusableReason(p netip.Prefix) string {
 	a := p.Addr()
 	switch {
 	case a.Is4In6():
@@ -138,23 +138,23 @@ func unfit(p netip.Prefix) string {
 
 // validate returns all faults of all entries.
 func validate(all []Config) error {
-	var faults []error
+	var errs []error
 	seen := make(map[netip.Addr]int)
 	for i := range all {
 		all[i].Validate(func(key, format string, args ...any) {
-			faults = append(faults, fmt.Errorf("vip[%d].%s: "+format, append([]any{i, key}, args...)...))
+			errs = append(errs, fmt.Errorf("vip[%d].%s: "+format, append([]any{i, key}, args...)...))
 		})
 		if p, err := netip.ParsePrefix(all[i].Address); err == nil {
 			if j, dup := seen[p.Addr()]; dup {
-				faults = append(faults, fmt.Errorf("vip[%d].address: %q is that of vip[%d] already", i, p.Addr(), j))
+				errs = append(errs, fmt.Errorf("vip[%d].address: %q is that of vip[%d] already", i, p.Addr(), j))
 			}
 			seen[p.Addr()] = i
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 // hasNeighbours reports whether there are neighbours to probe and to tell.
-func (c *Config) hasNeighbours(p iface) bool {
-	return !p.silent && c.Mode != ModeLayer3 && c.Mode != ModeHooks
+func (c *Config) hasNeighbors(p iface) bool {
+	return !p.noNeighbors && c.Mode != ModeLayer3 && c.Mode != ModeHooks
 }

@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	askEvery = time.Second
+	gatewayProbeEvery = time.Second
 	// askWait bounds the wait for an answer.
-	askWait = 500 * time.Millisecond
+	gatewayProbeTimeout = 500 * time.Millisecond
 	// misses in a row after which a gateway counts as unreachable.
 	maxMisses = 3
 )
@@ -43,25 +43,25 @@ func (h *Holder) gateways() []gateway {
 // rather than for an ICMP echo: that needs no privilege of its own, and gateways
 // that drop echoes answer it.
 type gatewayProber struct {
-	holder   *Holder
-	kernel   kernel
-	gw       gateway
-	socket   *neighbourSocket
-	known    net.HardwareAddr // that answered; asked alone, so that not all hosts are woken
-	misses   int              // in a row; begins as if it had never answered
-	failures failureLog
+	holder     *Holder
+	kernel     kernel
+	gw         gateway
+	socket     *neighborSocket
+	gatewayMAC net.HardwareAddr // that answered; asked alone, so that not all hosts are woken
+	misses     int              // in a row; begins as if it had never answered
+	failures   failureLog
 }
 
 // probeGateway asks a gateway every second until ctx ends.
 func (h *Holder) probeGateway(ctx context.Context, k kernel, gw gateway) {
 	a := &gatewayProber{holder: h, kernel: k, gw: gw, misses: maxMisses, failures: failureLog{log: h.log.With("gateway", gw.addr)}}
 	defer func() { a.socket.close() }()
-	ticker := time.NewTicker(askEvery)
+	ticker := time.NewTicker(gatewayProbeEvery)
 	defer ticker.Stop()
 	for {
 		p, changed := h.ifaces.get(gw.iface)
-		if p.carrier && !p.silent {
-			a.ask(ctx, p)
+		if p.carrier && !p.noNeighbors {
+			a.probe(ctx, p)
 		} else {
 			a.miss()
 		}
@@ -75,8 +75,8 @@ func (h *Holder) probeGateway(ctx context.Context, k kernel, gw gateway) {
 }
 
 // ask asks once and notes the outcome.
-func (a *gatewayProber) ask(ctx context.Context, p iface) {
-	owner, err := a.once(ctx, p)
+func (a *gatewayProber) probe(ctx context.Context, p iface) {
+	owner, err := a.resolve(ctx, p)
 	switch {
 	case ctx.Err() != nil:
 		return
@@ -91,29 +91,29 @@ func (a *gatewayProber) ask(ctx context.Context, p iface) {
 	case owner == nil:
 		a.miss()
 	default:
-		a.known = owner
+		a.gatewayMAC = owner
 		if a.misses >= maxMisses {
-			a.holder.reachable(a.gw, true)
+			a.holder.setGatewayReachable(a.gw, true)
 		}
 		a.misses = 0
 	}
 	a.failures.recovered()
 }
 
-func (a *gatewayProber) once(ctx context.Context, p iface) (net.HardwareAddr, error) {
+func (a *gatewayProber) resolve(ctx context.Context, p iface) (net.HardwareAddr, error) {
 	if a.socket != nil && a.socket.iface != p {
 		a.socket.close()
 		a.socket = nil
 	}
 	if a.socket == nil {
 		var err error
-		if a.socket, err = openNeighbourSocket(a.gw.addr, p); err != nil {
+		if a.socket, err = openNeighborSocket(a.gw.addr, p); err != nil {
 			return nil, err
 		}
 	}
 	// What came in since the last question is no answer to this one.
 	for {
-		owner, err := a.socket.hear(ctx, time.Now().Add(time.Millisecond))
+		owner, err := a.socket.readClaim(ctx, time.Now().Add(time.Millisecond))
 		if err != nil {
 			return nil, err
 		}
@@ -121,31 +121,31 @@ func (a *gatewayProber) once(ctx context.Context, p iface) (net.HardwareAddr, er
 			break
 		}
 	}
-	to := a.known
+	to := a.gatewayMAC
 	if a.misses > 0 {
 		to = nil
 	}
-	if err := a.socket.ask(a.kernel.source(p.index, a.gw.addr, a.holder.ours), to); err != nil {
+	if err := a.socket.sendRequest(a.kernel.sourceAddr(p.index, a.gw.addr, a.holder.kernelAddrs), to); err != nil {
 		return nil, err
 	}
-	return a.socket.hear(ctx, time.Now().Add(askWait))
+	return a.socket.readClaim(ctx, time.Now().Add(gatewayProbeTimeout))
 }
 
 func (a *gatewayProber) miss() {
 	if a.misses++; a.misses == maxMisses {
-		a.holder.reachable(a.gw, false)
+		a.holder.setGatewayReachable(a.gw, false)
 	}
 }
 
 // reachable notes whether a gateway answers, and what follows for the addresses.
-func (h *Holder) reachable(gw gateway, answers bool) {
+func (h *Holder) setGatewayReachable(gw gateway, answers bool) {
 	h.log.Info("gateway of a virtual address", "gateway", gw.addr, "interface", gw.iface, "reachable", answers)
 	h.mu.Lock()
-	h.mu.answers[gw] = answers
+	h.mu.reachableGateways[gw] = answers
 	any := make([]bool, len(h.cfgs))
 	for i := range h.cfgs {
 		for _, text := range h.cfgs[i].Check {
-			any[i] = any[i] || h.mu.answers[gateway{h.cfgs[i].Interface, netip.MustParseAddr(text)}]
+			any[i] = any[i] || h.mu.reachableGateways[gateway{h.cfgs[i].Interface, netip.MustParseAddr(text)}]
 		}
 	}
 	h.mu.Unlock()

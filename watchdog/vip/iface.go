@@ -20,10 +20,10 @@ import (
 // iface is what is known of one interface. The zero value is an interface that
 // does not exist.
 type iface struct {
-	index    int
-	carrier  bool   // administratively up, and the layer below it too
-	silent   bool   // without neighbours to ask: loopback, tunnels
-	hardware string // as net.HardwareAddr writes it
+	index       int
+	carrier     bool   // administratively up, and the layer below it too
+	noNeighbors bool   // without neighbours to ask: loopback, tunnels
+	hardware    string // as net.HardwareAddr writes it
 }
 
 // ifaces are the interfaces that the configuration names. The watcher writes them,
@@ -90,19 +90,19 @@ func readIface(k kernel, name string) (iface, error) {
 	a := link.Attrs()
 	const up = unix.IFF_UP | unix.IFF_LOWER_UP
 	return iface{
-		index:    a.Index,
-		carrier:  a.RawFlags&up == up,
-		silent:   a.RawFlags&(unix.IFF_NOARP|unix.IFF_LOOPBACK) != 0,
-		hardware: a.HardwareAddr.String(),
+		index:       a.Index,
+		carrier:     a.RawFlags&up == up,
+		noNeighbors: a.RawFlags&(unix.IFF_NOARP|unix.IFF_LOOPBACK) != 0,
+		hardware:    a.HardwareAddr.String(),
 	}, nil
 }
 
 // watch keeps the interfaces up to date until ctx ends. A message of the kernel only
 // says that something has changed. What has is read anew, so a lost message is no loss.
-func (h *Holder) watch(ctx context.Context, k kernel) {
+func (h *Holder) watchInterfaces(ctx context.Context, k kernel) {
 	t := &failureLog{log: h.log}
 	for ctx.Err() == nil {
-		if err := h.follow(ctx, k); err != nil && ctx.Err() == nil {
+		if err := h.followLinkUpdates(ctx, k); err != nil && ctx.Err() == nil {
 			t.failed("watch the interfaces", err)
 			sleep(ctx, time.Second)
 		}
@@ -110,7 +110,7 @@ func (h *Holder) watch(ctx context.Context, k kernel) {
 }
 
 // follow reads the kernel's messages until one cannot be read.
-func (h *Holder) follow(ctx context.Context, k kernel) error {
+func (h *Holder) followLinkUpdates(ctx context.Context, k kernel) error {
 	s, err := nl.Subscribe(unix.NETLINK_ROUTE, unix.RTNLGRP_LINK)
 	if err != nil {
 		return fmt.Errorf("subscribe to changes: %w", err)
@@ -157,7 +157,7 @@ func (h *Holder) readIfaces(k kernel, missing map[string]*failureLog) error {
 		if was.index != 0 && was.carrier != seen.carrier {
 			h.log.Warn("interface of a virtual address changed", "interface", name, "carrier", seen.carrier)
 		}
-		h.carrier(name, seen)
+		h.recordInterface(name, seen)
 	}
 	return nil
 }

@@ -16,20 +16,20 @@ const (
 	// retryEvery is the pause after something could not be done.
 	retryEvery = 200 * time.Millisecond
 	// foreignRetry is the pause after a foreign host answered.
-	foreignRetry = time.Second
+	conflictRetry = time.Second
 	// foreignStays is how long its answer is reported.
-	foreignStays = 10 * time.Second
+	conflictTTL = 10 * time.Second
 	// refreshEvery repeats the announcement for who missed all of them.
 	refreshEvery = 5 * time.Second
 	// disputeEvery repeats the announcement while a foreign host claims the address, and asks whether
 	// it still does.
-	disputeEvery = time.Second
+	conflictAnnounceEvery = time.Second
 	// memberWait is how long another member's claim waits for an answer. That member may have been given the
 	// address, and this one hears of it later. A claim by the kernel of a frozen member must be answered.
-	memberWait = 100 * time.Millisecond
+	memberClaimDelay = 100 * time.Millisecond
 	// formerWait is for how long after the address was taken the kernel of the former holder may still claim it.
 	// Later claims are those of a new holder and are not answered, though this host's lease may still run.
-	formerWait = lifetime + time.Second
+	formerHolderWindow = lifetime + time.Second
 )
 
 // announcements are sent that long after an address was taken: the first ones in
@@ -53,17 +53,17 @@ type keeper struct {
 	failures         failureLog // with taking and keeping it
 	announceFailures failureLog // with announcing it
 
-	held      bool
-	iface     iface // on which it is held
-	socket    *neighbourSocket
-	renewed   time.Time // before the last call that set the kernel's lifetime
-	taken     time.Time
-	announced int       // of announcements
-	announce  time.Time // when the next one is due
-	retry     time.Time // the address is not taken before that
-	lapsed    time.Time // the end of the lease under which the kernel has removed it; it is taken only under a newer one
-	foreign   time.Time // when a foreign host claimed the address last; zero: none does
-	unremoved *iface    // where the address could not be removed
+	held           bool
+	iface          iface // on which it is held
+	socket         *neighborSocket
+	renewed        time.Time // before the last call that set the kernel's lifetime
+	taken          time.Time
+	announced      int       // of announcements
+	nextAnnounce   time.Time // when the next one is due
+	retryAt        time.Time // the address is not taken before that
+	lapsedLeaseEnd time.Time // the end of the lease under which the kernel has removed it; it is taken only under a newer one
+	lastConflict   time.Time // when a foreign host claimed the address last; zero: none does
+	pendingRemoval *iface    // where the address could not be removed
 }
 
 func newKeeper(h *Holder, i int, kern kernel) *keeper {
@@ -100,17 +100,17 @@ func (k *keeper) run(ctx context.Context) {
 		case <-ctx.Done():
 		case <-changed:
 		case <-ifaceChanged:
-		case owner := <-k.guard.strangers:
-			k.conflict(owner)
-			k.announce = earlier(k.announce, k.foreign.Add(disputeEvery))
-		case <-k.guard.members:
-			if now := time.Now(); now.Sub(k.taken) < formerWait {
-				k.announce = earlier(k.announce, now.Add(memberWait))
+		case owner := <-k.guard.foreignClaims:
+			k.recordConflict(owner)
+			k.nextAnnounce = earlier(k.nextAnnounce, k.lastConflict.Add(conflictAnnounceEvery))
+		case <-k.guard.memberClaims:
+			if now := time.Now(); now.Sub(k.taken) < formerHolderWindow {
+				k.nextAnnounce = earlier(k.nextAnnounce, now.Add(memberClaimDelay))
 			}
 		case <-timer.C:
 		}
 	}
-	k.giveUp("pgproxy stops")
+	k.notifyAndRelease("pgproxy stops")
 }
 
 // step does what is due and returns when the next thing is.
@@ -122,41 +122,41 @@ func (k *keeper) step(ctx context.Context, p iface) time.Time {
 	until := k.holder.deps.Wanted(k.cfg.Address)
 	wanted := now.Before(until)
 	next := now.Add(time.Minute)
-	if k.unremoved != nil {
-		k.remove(*k.unremoved)
+	if k.pendingRemoval != nil {
+		k.remove(*k.pendingRemoval)
 		next = now.Add(retryEvery)
 	}
 	if k.held && k.iface.index != p.index {
 		k.release("the interface is another one")
 	}
-	if k.held && k.cfg.Mode != ModeHooks && now.Sub(k.renewed) >= stale {
+	if k.held && k.cfg.Mode != ModeHooks && now.Sub(k.renewed) >= staleAfter {
 		k.release("it was not renewed in time: this process was paused, or the kernel did not answer")
-		k.lapsed = until // another member may have been given it meanwhile
+		k.lapsedLeaseEnd = until // another member may have been given it meanwhile
 	}
-	if !k.foreign.IsZero() && now.Sub(k.foreign) >= foreignStays {
+	if !k.lastConflict.IsZero() && now.Sub(k.lastConflict) >= conflictTTL {
 		k.clearConflict()
 	}
 	switch {
 	case !wanted && k.held:
-		k.giveUp("it is not this member's any more")
+		k.notifyAndRelease("it is not this member's any more")
 	case !p.carrier && k.held:
 		k.release("the interface has no carrier")
 	case !wanted || !p.carrier:
-	case !k.held && !until.After(k.lapsed):
+	case !k.held && !until.After(k.lapsedLeaseEnd):
 		next = now.Add(retryEvery)
-	case !k.held && now.Before(k.retry):
-		next = k.retry
+	case !k.held && now.Before(k.retryAt):
+		next = k.retryAt
 	case !k.held:
 		k.acquire(ctx, p)
 		return time.Now()
 	default:
 		if k.iface != p && k.cfg.Mode != ModeHooks {
-			k.move(p)
+			k.followInterfaceChange(p)
 		}
 		next = k.renew(now, until)
 	}
-	if !k.foreign.IsZero() {
-		next = earlier(next, k.foreign.Add(foreignStays))
+	if !k.lastConflict.IsZero() {
+		next = earlier(next, k.lastConflict.Add(conflictTTL))
 	}
 	return next
 }
@@ -164,20 +164,20 @@ func (k *keeper) step(ctx context.Context, p iface) time.Time {
 // acquire takes the address. Where no member is known to have had it, a foreign host that answers for it keeps it
 // (S8); else it is taken at once, and who answers is only reported.
 func (k *keeper) acquire(ctx context.Context, p iface) {
-	k.retry = time.Now().Add(retryEvery)
+	k.retryAt = time.Now().Add(retryEvery)
 	if k.cfg.Mode == ModeHooks {
 		k.markHeld(p)
 		return
 	}
-	silent := false // nobody can be told yet
-	if k.cfg.hasNeighbours(p) {
-		ours := k.guard.memberHadIt.Load()
-		free, err := k.probe(ctx, p, ours)
+	deferAnnouncement := false // nobody can be told yet
+	if k.cfg.hasNeighbors(p) {
+		memberHadIt := k.guard.memberHadIt.Load()
+		free, err := k.probe(ctx, p, memberHadIt)
 		if err != nil {
 			k.failures.failed("probe for the address", err)
 		}
-		silent = ours && exhaustion.Caused(err)
-		if !free && !silent {
+		deferAnnouncement = memberHadIt && exhaustion.Caused(err)
+		if !free && !deferAnnouncement {
 			k.closeSocket()
 			return
 		}
@@ -187,7 +187,7 @@ func (k *keeper) acquire(ctx context.Context, p iface) {
 		return
 	}
 	k.markHeld(p)
-	if silent {
+	if deferAnnouncement {
 		k.iface.hardware = "" // the next step opens the socket, and announces it
 	}
 	k.announceIfDue()
@@ -195,30 +195,30 @@ func (k *keeper) acquire(ctx context.Context, p iface) {
 
 // probe asks whether somebody has the address, and waits for the answer unless it is ours anyway: clients that were
 // just told that the old holder leaves it are on their way. It opens the socket, which stays open.
-func (k *keeper) probe(ctx context.Context, p iface, ours bool) (free bool, err error) {
+func (k *keeper) probe(ctx context.Context, p iface, memberHadIt bool) (free bool, err error) {
 	k.closeSocket()
-	if k.socket, err = openNeighbourSocket(k.addr, p); err != nil {
+	if k.socket, err = openNeighborSocket(k.addr, p); err != nil {
 		return false, err
 	}
-	if err := k.socket.ask(netip.Addr{}, nil); err != nil {
+	if err := k.socket.sendRequest(netip.Addr{}, nil); err != nil {
 		return false, err
 	}
-	if ours {
+	if memberHadIt {
 		return true, nil // the guard hears the answer
 	}
 	for deadline := time.Now().Add(probeWait); ; {
-		owner, err := k.socket.hear(ctx, deadline)
+		owner, err := k.socket.readClaim(ctx, deadline)
 		switch {
 		case err != nil || ctx.Err() != nil:
 			return false, err
 		case owner == nil:
 			k.clearConflict()
 			return true, nil
-		case k.holder.member(owner):
+		case k.holder.isMemberHardware(owner):
 			continue
 		}
-		k.conflict(owner.String())
-		k.retry = time.Now().Add(foreignRetry)
+		k.recordConflict(owner.String())
+		k.retryAt = time.Now().Add(conflictRetry)
 		return false, nil
 	}
 }
@@ -248,7 +248,7 @@ func (k *keeper) set(p iface) bool {
 // markHeld records that the address is held.
 func (k *keeper) markHeld(p iface) {
 	k.held, k.iface, k.taken = true, p, time.Now()
-	k.announced, k.announce = 0, k.taken
+	k.announced, k.nextAnnounce = 0, k.taken
 	k.log.Info("virtual address taken")
 	k.holder.metrics.held.WithLabelValues(k.cfg.Address).Set(1)
 	k.guard.holds.Store(true)
@@ -261,20 +261,20 @@ func (k *keeper) markHeld(p iface) {
 
 // move follows a change of the interface under a held address: neighbours must
 // learn the new hardware address, connections go on.
-func (k *keeper) move(p iface) {
+func (k *keeper) followInterfaceChange(p iface) {
 	k.iface = p
 	k.closeSocket()
-	if !k.cfg.hasNeighbours(p) {
+	if !k.cfg.hasNeighbors(p) {
 		return
 	}
-	socket, err := openNeighbourSocket(k.addr, p)
+	socket, err := openNeighborSocket(k.addr, p)
 	if err != nil {
 		k.announceFailures.failed("announce the address", err)
 		k.iface.hardware = "" // not done: again at the next step
 		return
 	}
 	k.socket, k.announced, k.taken = socket, 0, time.Now()
-	k.announce = k.taken
+	k.nextAnnounce = k.taken
 }
 
 // renew extends the address's lifetime, announces it, and returns when it must be called again.
@@ -292,7 +292,7 @@ func (k *keeper) renew(now, until time.Time) time.Time {
 	k.announceIfDue()
 	next := earlier(renew, until)
 	if k.socket != nil {
-		next = earlier(next, k.announce)
+		next = earlier(next, k.nextAnnounce)
 	}
 	return next
 }
@@ -300,14 +300,14 @@ func (k *keeper) renew(now, until time.Time) time.Time {
 // announceIfDue announces the address if that is due.
 func (k *keeper) announceIfDue() {
 	now := time.Now()
-	if k.socket == nil || now.Before(k.announce) {
+	if k.socket == nil || now.Before(k.nextAnnounce) {
 		return
 	}
-	err := k.socket.claim()
+	err := k.socket.announce()
 	// A foreign host that has the address may say so only when it is asked, and its answer may be lost: each refresh asks. The
 	// first announcements do not, since the kernel of the former holder may still answer.
-	if err == nil && (!k.foreign.IsZero() || k.announced >= len(announcements)) {
-		err = k.socket.ask(netip.Addr{}, nil) // the guard hears the answer
+	if err == nil && (!k.lastConflict.IsZero() || k.announced >= len(announcements)) {
+		err = k.socket.sendRequest(netip.Addr{}, nil) // the guard hears the answer
 	}
 	if err != nil {
 		k.announceFailures.failed("announce the address", err)
@@ -315,37 +315,37 @@ func (k *keeper) announceIfDue() {
 		k.announceFailures.recovered()
 	}
 	if k.announced++; k.announced < len(announcements) {
-		k.announce = k.taken.Add(announcements[k.announced])
+		k.nextAnnounce = k.taken.Add(announcements[k.announced])
 	} else {
-		k.announce = now.Add(refreshEvery)
+		k.nextAnnounce = now.Add(refreshEvery)
 	}
-	if !k.foreign.IsZero() {
-		k.announce = earlier(k.announce, now.Add(disputeEvery))
+	if !k.lastConflict.IsZero() {
+		k.nextAnnounce = earlier(k.nextAnnounce, now.Add(conflictAnnounceEvery))
 	}
 }
 
 // conflict notes that a foreign host has the address.
-func (k *keeper) conflict(owner string) {
+func (k *keeper) recordConflict(owner string) {
 	now := time.Now()
-	if k.foreign.IsZero() {
+	if k.lastConflict.IsZero() {
 		k.log.Error("a host that is not a member answers for the virtual address", "hardware", owner, "held", k.held)
 	}
-	k.foreign = now
+	k.lastConflict = now
 	k.holder.metrics.conflicts.WithLabelValues(k.cfg.Address).Inc()
 	k.updateLink(func(l *cluster.Link) { l.Foreign = owner })
 }
 
 // clearConflict records that no foreign host is known to have the address.
 func (k *keeper) clearConflict() {
-	if !k.foreign.IsZero() {
+	if !k.lastConflict.IsZero() {
 		k.log.Info("no foreign host answers for the virtual address any more")
 	}
-	k.foreign = time.Time{}
+	k.lastConflict = time.Time{}
 	k.updateLink(func(l *cluster.Link) { l.Foreign = "" })
 }
 
 // giveUp releases the address, after what must still be sent from it.
-func (k *keeper) giveUp(why string) {
+func (k *keeper) notifyAndRelease(why string) {
 	if k.held && k.holder.deps.Leaving != nil {
 		k.holder.deps.Leaving(k.cfg.Address)
 	}
@@ -372,11 +372,11 @@ func (k *keeper) release(why string) {
 
 // remove takes the address from the interface, later if it cannot be done now.
 func (k *keeper) remove(p iface) {
-	k.unremoved = nil
+	k.pendingRemoval = nil
 	if err := k.kernel.remove(k.addr, p.index); err != nil {
 		k.failures.failed("remove the address", err)
 		if time.Since(k.renewed) < lifetime+time.Second { // else the kernel has
-			k.unremoved = &p
+			k.pendingRemoval = &p
 		}
 	}
 }

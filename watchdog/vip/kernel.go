@@ -22,11 +22,11 @@ const (
 	renewEvery = 400 * time.Millisecond
 	// stale is the age of the last renewal from which on the kernel may have
 	// removed the address: its clock ticks in jiffies.
-	stale = lifetime - 100*time.Millisecond
+	staleAfter = lifetime - 100*time.Millisecond
 	// netlinkTimeout bounds the wait for the kernel's answer.
 	netlinkTimeout = time.Second
 
-	flags = unix.IFA_F_NOPREFIXROUTE | unix.IFA_F_NODAD // NODAD: IPv6 only; taking was preceded by a probe
+	addressFlags = unix.IFA_F_NOPREFIXROUTE | unix.IFA_F_NODAD // NODAD: IPv6 only; taking was preceded by a probe
 )
 
 // kernel changes and reads the addresses of this network namespace. Several
@@ -46,12 +46,12 @@ func openKernel() (kernel, error) {
 }
 
 // leased is the address as it stands on the interface: doc.go says why so.
-func leased(addr netip.Addr, index int) *netlink.Addr {
+func netlinkAddr(addr netip.Addr, index int) *netlink.Addr {
 	bits := addr.BitLen()
 	a := &netlink.Addr{
 		IPNet:       &net.IPNet{IP: addr.AsSlice(), Mask: net.CIDRMask(bits, bits)},
 		LinkIndex:   index,
-		Flags:       flags,
+		Flags:       addressFlags,
 		ValidLft:    int(lifetime / time.Second),
 		PreferedLft: 0, // deprecated at once
 	}
@@ -64,16 +64,16 @@ func leased(addr netip.Addr, index int) *netlink.Addr {
 
 // set adds the address to the interface, or renews its lifetime there.
 func (k kernel) set(addr netip.Addr, index int) error {
-	return explain(k.AddrReplace(nil, leased(addr, index)))
+	return withHint(k.AddrReplace(nil, netlinkAddr(addr, index)))
 }
 
 // remove takes the address from the interface; that it is not there is no error.
 func (k kernel) remove(addr netip.Addr, index int) error {
-	err := k.AddrDel(nil, leased(addr, index))
+	err := k.AddrDel(nil, netlinkAddr(addr, index))
 	if errors.Is(err, unix.EADDRNOTAVAIL) || errors.Is(err, unix.ENODEV) {
 		return nil
 	}
-	return explain(err)
+	return withHint(err)
 }
 
 // permanentError is an address of ours that somebody configured for good.
@@ -88,10 +88,10 @@ func (e *permanentError) Error() string {
 
 // clean removes the addresses, on whatever interface, that have a lifetime: those
 // that an earlier run left. It touches nothing when one of them is permanent.
-func (k kernel) clean(ours []netip.Addr) error {
+func (k kernel) removeLeftovers(ours []netip.Addr) error {
 	all, err := k.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil {
-		return fmt.Errorf("list the addresses of this host: %w", explain(err))
+		return fmt.Errorf("list the addresses of this host: %w", withHint(err))
 	}
 	found := slices.DeleteFunc(all, func(a netlink.Addr) bool { return !slices.Contains(ours, fromIP(a.IP)) })
 	for _, a := range found {
@@ -99,19 +99,19 @@ func (k kernel) clean(ours []netip.Addr) error {
 			return &permanentError{fromIP(a.IP), k.name(a.LinkIndex)}
 		}
 	}
-	var faults []error
+	var errs []error
 	for _, a := range found {
 		if err := k.AddrDel(nil, &a); err != nil && !errors.Is(err, unix.EADDRNOTAVAIL) {
-			faults = append(faults, fmt.Errorf("remove %s from %s: %w", a.IPNet, k.name(a.LinkIndex), explain(err)))
+			errs = append(errs, fmt.Errorf("remove %s from %s: %w", a.IPNet, k.name(a.LinkIndex), withHint(err)))
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 // source returns an address of the interface from which a neighbour can be asked
 // for target: none of ours; one of its subnet where there is one; invalid where
 // there is none at all.
-func (k kernel) source(index int, target netip.Addr, ours []netip.Addr) netip.Addr {
+func (k kernel) sourceAddr(index int, target netip.Addr, ours []netip.Addr) netip.Addr {
 	family := netlink.FAMILY_V6
 	if target.Is4() {
 		family = netlink.FAMILY_V4
@@ -150,7 +150,7 @@ func fromIP(ip net.IP) netip.Addr {
 var errPrivileges = errors.New("pgproxy needs the capabilities CAP_NET_ADMIN and CAP_NET_RAW (systemd: AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW)")
 
 // explain adds to the kernel's error what the operator can do.
-func explain(err error) error {
+func withHint(err error) error {
 	switch {
 	case errors.Is(err, unix.EPERM):
 		return fmt.Errorf("%w: %w", err, errPrivileges)
@@ -161,7 +161,7 @@ func explain(err error) error {
 }
 
 // privileges returns an error unless this process has the two capabilities.
-func privileges() error {
+func checkPrivileges() error {
 	head := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 	var data [2]unix.CapUserData // capabilities 0 to 31, 32 to 63
 	if err := unix.Capget(&head, &data[0]); err != nil {

@@ -114,11 +114,11 @@ func (n *node) addrs(address string) []netlink.Addr {
 func (n *node) has(address string) bool { return len(n.addrs(address)) > 0 }
 
 // claimant returns a socket on which the host can claim an address that it does not have.
-func (n *node) claimant(address string) *neighbourSocket {
+func (n *node) claimant(address string) *neighborSocket {
 	n.t.Helper()
-	var socket *neighbourSocket
+	var socket *neighborSocket
 	n.inside(func() (err error) {
-		socket, err = openNeighbourSocket(netip.MustParseAddr(address), iface{index: n.index, carrier: true, hardware: n.hardware})
+		socket, err = openNeighborSocket(netip.MustParseAddr(address), iface{index: n.index, carrier: true, hardware: n.hardware})
 		return err
 	})
 	n.t.Cleanup(socket.close)

@@ -48,7 +48,7 @@ func TestMain(m *testing.M) {
 }
 
 // said is a line of a member on standard output.
-type said struct {
+type statusLine struct {
 	Links   []cluster.Link
 	Metrics map[string]float64
 }
@@ -130,7 +130,7 @@ func memberMain(text string) error {
 	go func() {
 		for out := json.NewEncoder(os.Stdout); ; {
 			changed := h.LinkChanged()
-			_ = out.Encode(said{h.Links(), gathered(reg)})
+			_ = out.Encode(statusLine{h.Links(), gathered(reg)})
 			<-changed
 		}
 	}()
@@ -157,7 +157,7 @@ type member struct {
 	log lockedBuffer
 
 	mu    sync.Mutex
-	last  said
+	last  statusLine
 	ended chan struct{}
 }
 
@@ -232,7 +232,7 @@ func (n *node) start(caps string, cfgs ...Config) *member {
 	go func() {
 		defer close(m.ended)
 		for in := json.NewDecoder(out); ; {
-			var s said
+			var s statusLine
 			if in.Decode(&s) != nil {
 				_ = m.cmd.Wait() // tests look at ended and the log
 				return

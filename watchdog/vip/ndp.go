@@ -29,7 +29,7 @@ var allNodes = netip.MustParseAddr("ff02::1")
 // ndpAsk is a solicitation of the owner of target. From :: it is the probe of RFC
 // 4862 section 5.4.2, which changes nobody's cache; else it tells our hardware
 // address, so that the answer needs no question.
-func ndpAsk(hw net.HardwareAddr, from, target netip.Addr, to net.HardwareAddr) (frame, error) {
+func ndpSolicitation(hw net.HardwareAddr, from, target netip.Addr, to net.HardwareAddr) (frame, error) {
 	group, err := ndp.SolicitedNodeMulticast(target)
 	if err != nil {
 		return frame{}, err
@@ -49,7 +49,7 @@ func ndpAsk(hw net.HardwareAddr, from, target netip.Addr, to net.HardwareAddr) (
 
 // ndpClaim is the unsolicited advertisement of RFC 4861 section 7.2.6; the override
 // flag replaces what neighbours have cached.
-func ndpClaim(hw net.HardwareAddr, addr netip.Addr) ([]frame, error) {
+func ndpAnnouncement(hw net.HardwareAddr, addr netip.Addr) ([]frame, error) {
 	f, err := ndpFrame(&ndp.NeighborAdvertisement{
 		Override:      true,
 		TargetAddress: addr,
@@ -92,7 +92,7 @@ func ndpOwner(payload []byte, addr netip.Addr, sender net.HardwareAddr) net.Hard
 		return nil
 	}
 	for _, o := range na.Options {
-		if l, ok := o.(*ndp.LinkLayerAddress); ok && l.Direction == ndp.Target && len(l.Addr) == len(nobody) {
+		if l, ok := o.(*ndp.LinkLayerAddress); ok && l.Direction == ndp.Target && len(l.Addr) == len(zeroMAC) {
 			return l.Addr
 		}
 	}

@@ -47,18 +47,18 @@ type Deps struct {
 
 // Holder holds the virtual addresses of this member.
 type Holder struct {
-	cfgs    []Config
-	ours    []netip.Addr // of cfgs, but those of mode hooks
-	deps    Deps
-	log     *slog.Logger
-	metrics *metrics
-	ifaces  *ifaces
+	cfgs        []Config
+	kernelAddrs []netip.Addr // of cfgs, but those of mode hooks
+	deps        Deps
+	log         *slog.Logger
+	metrics     *metrics
+	ifaces      *ifaces
 
 	mu struct {
 		sync.Mutex
-		links   []cluster.Link   // one for each of cfgs
-		answers map[gateway]bool // that answer
-		members map[string]bool  // hardware addresses that Hardware ever returned
+		links             []cluster.Link   // one for each of cfgs
+		reachableGateways map[gateway]bool // that answer
+		members           map[string]bool  // hardware addresses that Hardware ever returned
 	}
 	linksChanged notify.Notifier
 }
@@ -74,13 +74,13 @@ func New(cfgs []Config, deps Deps) (*Holder, error) {
 	}
 	h := &Holder{cfgs: cfgs, deps: deps, log: deps.Logger, metrics: m, ifaces: newIfaces(cfgs)}
 	h.mu.members = make(map[string]bool)
-	h.mu.answers = make(map[gateway]bool)
+	h.mu.reachableGateways = make(map[gateway]bool)
 	for i := range cfgs {
 		h.mu.links = append(h.mu.links, cluster.Link{
 			Address: cfgs[i].Address, Gateway: len(cfgs[i].Check) == 0, Replication: cfgs[i].Role == RoleReplication,
 		})
 		if cfgs[i].Mode != ModeHooks {
-			h.ours = append(h.ours, cfgs[i].prefix().Addr())
+			h.kernelAddrs = append(h.kernelAddrs, cfgs[i].prefix().Addr())
 		}
 	}
 	return h, nil
@@ -109,7 +109,7 @@ func (h *Holder) Run(ctx context.Context) error {
 			return nil
 		})
 	}
-	start(func(ctx context.Context) { h.watch(ctx, k) })
+	start(func(ctx context.Context) { h.watchInterfaces(ctx, k) })
 	for i := range h.cfgs {
 		keep := newKeeper(h, i, k)
 		start(keep.run)
@@ -122,7 +122,7 @@ func (h *Holder) Run(ctx context.Context) error {
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	if err := k.clean(h.ours); err != nil && len(h.ours) > 0 {
+	if err := k.removeLeftovers(h.kernelAddrs); err != nil && len(h.kernelAddrs) > 0 {
 		h.log.Error("virtual address: cannot remove at the end", "error", err)
 	}
 	return nil
@@ -130,14 +130,14 @@ func (h *Holder) Run(ctx context.Context) error {
 
 // prepare brings the host into the state of one that holds nothing.
 func (h *Holder) prepare(k kernel) error {
-	if len(h.ours) == 0 {
+	if len(h.kernelAddrs) == 0 {
 		return nil
 	}
-	if err := privileges(); err != nil {
+	if err := checkPrivileges(); err != nil {
 		h.log.Error("virtual addresses cannot be held", "error", err)
 	}
 	var permanent *permanentError
-	if err := k.clean(h.ours); errors.As(err, &permanent) {
+	if err := k.removeLeftovers(h.kernelAddrs); errors.As(err, &permanent) {
 		return err
 	} else if err != nil {
 		h.log.Error("virtual address: cannot remove what an earlier run left; the kernel does so within 2.5 s", "error", err)
@@ -180,7 +180,7 @@ func (h *Holder) updateLinks(match func(i int) bool, change func(*cluster.Link))
 }
 
 // carrier notes what was seen of an interface.
-func (h *Holder) carrier(name string, p iface) {
+func (h *Holder) recordInterface(name string, p iface) {
 	h.updateLinks(func(i int) bool { return h.cfgs[i].Interface == name }, func(l *cluster.Link) {
 		l.Carrier, l.Hardware = p.carrier, p.hardware
 	})
@@ -207,7 +207,7 @@ func (h *Holder) knowsMembers() bool {
 }
 
 // member reports whether a hardware address is one of this cluster's hosts.
-func (h *Holder) member(hw net.HardwareAddr) bool {
+func (h *Holder) isMemberHardware(hw net.HardwareAddr) bool {
 	h.learnMembers()
 	h.mu.Lock()
 	defer h.mu.Unlock()

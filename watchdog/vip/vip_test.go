@@ -218,11 +218,11 @@ func TestAnswerThatIsReadLate(t *testing.T) {
 	h1, other := l.host("h1", 11), l.host("x", 66)
 	ip(t, "-n", other.ns, "addr", "add", text4, "dev", "eth0")
 	socket := h1.claimant(vip4)
-	if err := socket.ask(netip.Addr{}, nil); err != nil {
+	if err := socket.sendRequest(netip.Addr{}, nil); err != nil {
 		t.Fatal(err)
 	}
 	until(t, "the owner is heard", func() bool {
-		owner, err := socket.hear(t.Context(), time.Now().Add(-time.Second))
+		owner, err := socket.readClaim(t.Context(), time.Now().Add(-time.Second))
 		return err == nil && owner.String() == other.hardware
 	})
 }
@@ -241,8 +241,8 @@ func TestDefends(t *testing.T) {
 			until(t, "taken", func() bool { return h1.has(c.address) })
 			session := client.dial(c.address, h1.listen())
 			stranger := other.claimant(c.address)
-			for range answersAtOnce / 2 {
-				if err := stranger.claim(); err != nil {
+			for range defendBurst / 2 {
+				if err := stranger.announce(); err != nil {
 					t.Fatal(err)
 				}
 				took := until(t, "the client's entry is the holder again", func() bool {
@@ -326,10 +326,10 @@ func TestOwnSecondInterface(t *testing.T) {
 	ip(t, "-n", h1.ns, "addr", "add", text4, "dev", "eth0")
 	socket := h1.claimant(vip4)
 	h1.inside(func() error {
-		if err := socket.ask(netip.Addr{}, nil); err != nil {
+		if err := socket.sendRequest(netip.Addr{}, nil); err != nil {
 			return err
 		}
-		owner, err := socket.hear(t.Context(), time.Now().Add(200*time.Millisecond))
+		owner, err := socket.readClaim(t.Context(), time.Now().Add(200*time.Millisecond))
 		if owner != nil {
 			t.Errorf("%v is taken for a stranger", owner)
 		}
@@ -380,7 +380,7 @@ func TestHandoverKeepsNeighbours(t *testing.T) {
 		refresh  int // packets of the old one that are none of an answer
 	}{
 		{3100 * time.Millisecond, "40ms", 8, 0}, // everybody who takes the address announces it after 3 s, and not again before 5 s
-		{formerWait + 500*time.Millisecond, "1s", 12, 2},
+		{formerHolderWindow + 500*time.Millisecond, "1s", 12, 2},
 	} {
 		t.Run(c.lease, func(t *testing.T) {
 			t.Parallel()

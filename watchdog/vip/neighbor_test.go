@@ -24,9 +24,9 @@ var (
 // owner's word, what we send as a probe or question is not.
 func TestOwner(t *testing.T) {
 	for _, addr := range []netip.Addr{own4, own6} {
-		claim, ask, owner, program := arpClaim, arpAsk, func(b []byte, a netip.Addr) net.HardwareAddr { return arpOwner(b, a) }, arpFilter
+		claim, ask, owner, program := arpAnnouncement, arpRequest, func(b []byte, a netip.Addr) net.HardwareAddr { return arpOwner(b, a) }, arpFilter
 		if addr.Is6() {
-			claim, ask, program = ndpClaim, ndpAsk, ndpFilter
+			claim, ask, program = ndpAnnouncement, ndpSolicitation, ndpFilter
 			owner = func(b []byte, a netip.Addr) net.HardwareAddr { return ndpOwner(b, a, nil) }
 		}
 		vm := func(a netip.Addr) *bpf.VM {
@@ -69,7 +69,7 @@ func TestOwner(t *testing.T) {
 
 // An advertisement that a router forwarded is none.
 func TestOwnerBehindRouter(t *testing.T) {
-	frames, err := ndpClaim(hw1, own6)
+	frames, err := ndpAnnouncement(hw1, own6)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -81,9 +81,9 @@ func TestOwnerBehindRouter(t *testing.T) {
 
 func FuzzOwner(f *testing.F) {
 	for _, addr := range []netip.Addr{own4, own6} {
-		claim := arpClaim
+		claim := arpAnnouncement
 		if addr.Is6() {
-			claim = ndpClaim
+			claim = ndpAnnouncement
 		}
 		frames, err := claim(hw1, addr)
 		if err != nil {

@@ -22,7 +22,7 @@ const packetSize = 256
 
 // neighbourSocket is a packet socket that asks who has one address on one interface, and
 // receives nothing but the answers. One goroutine owns it.
-type neighbourSocket struct {
+type neighborSocket struct {
 	addr  netip.Addr
 	iface iface
 	hw    net.HardwareAddr
@@ -31,9 +31,9 @@ type neighbourSocket struct {
 }
 
 // openNeighbourSocket opens a socket. It receives from now on.
-func openNeighbourSocket(addr netip.Addr, p iface) (*neighbourSocket, error) {
+func openNeighborSocket(addr netip.Addr, p iface) (*neighborSocket, error) {
 	hw := hardwareAddr(p.hardware)
-	if len(hw) != len(nobody) {
+	if len(hw) != len(zeroMAC) {
 		return nil, fmt.Errorf("open packet socket: the interface has no Ethernet address but %q", p.hardware)
 	}
 	protocol, program := unix.ETH_P_IPV6, ndpFilter
@@ -47,28 +47,28 @@ func openNeighbourSocket(addr netip.Addr, p iface) (*neighbourSocket, error) {
 	// Datagram: the kernel makes and removes the link header.
 	conn, err := packet.Listen(&net.Interface{Index: p.index, HardwareAddr: hw}, packet.Datagram, protocol, &packet.Config{Filter: filter})
 	if err != nil {
-		return nil, fmt.Errorf("open packet socket: %w", explain(err))
+		return nil, fmt.Errorf("open packet socket: %w", withHint(err))
 	}
-	return &neighbourSocket{addr: addr, iface: p, hw: hw, conn: conn}, nil
+	return &neighborSocket{addr: addr, iface: p, hw: hw, conn: conn}, nil
 }
 
-func (l *neighbourSocket) close() {
+func (l *neighborSocket) close() {
 	if l != nil {
 		_ = l.conn.Close() // nothing is buffered
 	}
 }
 
 // ask sends one question from that address, to all or to one neighbour only.
-func (l *neighbourSocket) ask(from netip.Addr, to net.HardwareAddr) error {
+func (l *neighborSocket) sendRequest(from netip.Addr, to net.HardwareAddr) error {
 	var f frame
 	var err error
 	if l.addr.Is4() {
 		if to == nil {
 			to = broadcast
 		}
-		f, err = arpAsk(l.hw, from, l.addr, to)
+		f, err = arpRequest(l.hw, from, l.addr, to)
 	} else {
-		f, err = ndpAsk(l.hw, from, l.addr, to)
+		f, err = ndpSolicitation(l.hw, from, l.addr, to)
 	}
 	if err != nil {
 		return fmt.Errorf("make question for %s: %w", l.addr, err)
@@ -77,10 +77,10 @@ func (l *neighbourSocket) ask(from netip.Addr, to net.HardwareAddr) error {
 }
 
 // claim announces that the address is here.
-func (l *neighbourSocket) claim() error {
-	make := ndpClaim
+func (l *neighborSocket) announce() error {
+	make := ndpAnnouncement
 	if l.addr.Is4() {
-		make = arpClaim
+		make = arpAnnouncement
 	}
 	frames, err := make(l.hw, l.addr)
 	if err != nil {
@@ -94,16 +94,16 @@ func (l *neighbourSocket) claim() error {
 	return nil
 }
 
-func (l *neighbourSocket) send(f frame) error {
+func (l *neighborSocket) send(f frame) error {
 	if _, err := l.conn.WriteTo(f.payload, &packet.Addr{HardwareAddr: f.to}); err != nil {
-		return fmt.Errorf("send for %s: %w", l.addr, explain(err))
+		return fmt.Errorf("send for %s: %w", l.addr, withHint(err))
 	}
 	return nil
 }
 
 // hear returns the next one who says that the address is his, but this host; nil
 // when nobody does until the deadline or the end of ctx.
-func (l *neighbourSocket) hear(ctx context.Context, deadline time.Time) (net.HardwareAddr, error) {
+func (l *neighborSocket) readClaim(ctx context.Context, deadline time.Time) (net.HardwareAddr, error) {
 	if err := l.conn.SetReadDeadline(deadline); err != nil {
 		return nil, fmt.Errorf("set deadline: %w", err)
 	}
@@ -121,7 +121,7 @@ func (l *neighbourSocket) hear(ctx context.Context, deadline time.Time) (net.Har
 		case errors.Is(err, os.ErrDeadlineExceeded):
 			return nil, nil
 		case err != nil:
-			return nil, fmt.Errorf("hear of %s: %w", l.addr, explain(err))
+			return nil, fmt.Errorf("hear of %s: %w", l.addr, withHint(err))
 		}
 		var owner net.HardwareAddr
 		if l.addr.Is4() {
@@ -132,7 +132,7 @@ func (l *neighbourSocket) hear(ctx context.Context, deadline time.Time) (net.Har
 		if owner == nil || bytes.Equal(owner, l.hw) {
 			continue
 		}
-		if own, err := ofThisHost(owner); err != nil || !own {
+		if own, err := isLocalHardware(owner); err != nil || !own {
 			return owner, err
 		}
 	}
@@ -140,7 +140,7 @@ func (l *neighbourSocket) hear(ctx context.Context, deadline time.Time) (net.Har
 
 // ofThisHost reports whether an interface has that hardware address: the kernel answers for its addresses on all of them
 // (arp_ignore), and two may be on one Ethernet.
-func ofThisHost(hw net.HardwareAddr) (bool, error) {
+func isLocalHardware(hw net.HardwareAddr) (bool, error) {
 	all, err := net.Interfaces()
 	if err != nil {
 		return false, fmt.Errorf("look whose hardware address %s is: %w", hw, err)
@@ -149,7 +149,7 @@ func ofThisHost(hw net.HardwareAddr) (bool, error) {
 }
 
 func sender(from net.Addr) net.HardwareAddr {
-	if a, ok := from.(*packet.Addr); ok && len(a.HardwareAddr) == len(nobody) {
+	if a, ok := from.(*packet.Addr); ok && len(a.HardwareAddr) == len(zeroMAC) {
 		return a.HardwareAddr
 	}
 	return nil

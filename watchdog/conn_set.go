@@ -6,29 +6,29 @@ import (
 )
 
 // conns are connections that are closed together in the end.
-type conns struct {
+type connSet struct {
 	mu struct {
 		sync.Mutex
 		closed bool
-		open   map[*tracked]struct{}
+		open   map[*trackedConn]struct{}
 	}
 }
 
 // tracked is a connection that knows the set it is in.
-type tracked struct {
+type trackedConn struct {
 	net.Conn
-	of *conns
+	set *connSet
 }
 
 // add remembers c until it is closed. It returns nil, and has closed c, after close
 // or when there are too many.
-func (s *conns) add(c net.Conn) net.Conn {
-	t := &tracked{Conn: c, of: s}
+func (s *connSet) add(c net.Conn) net.Conn {
+	t := &trackedConn{Conn: c, set: s}
 	s.mu.Lock()
 	refused := s.mu.closed || len(s.mu.open) >= maxConnections
 	if !refused {
 		if s.mu.open == nil {
-			s.mu.open = map[*tracked]struct{}{}
+			s.mu.open = map[*trackedConn]struct{}{}
 		}
 		s.mu.open[t] = struct{}{}
 	}
@@ -40,7 +40,7 @@ func (s *conns) add(c net.Conn) net.Conn {
 	return t
 }
 
-func (s *conns) close() {
+func (s *connSet) close() {
 	s.mu.Lock()
 	s.mu.closed = true
 	all := s.mu.open
@@ -52,9 +52,9 @@ func (s *conns) close() {
 }
 
 // Close implements net.Conn.
-func (t *tracked) Close() error {
-	t.of.mu.Lock()
-	delete(t.of.mu.open, t)
-	t.of.mu.Unlock()
+func (t *trackedConn) Close() error {
+	t.set.mu.Lock()
+	delete(t.set.mu.open, t)
+	t.set.mu.Unlock()
 	return t.Conn.Close()
 }

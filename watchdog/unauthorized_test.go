@@ -55,7 +55,7 @@ func TestStrangersAreRefused(t *testing.T) {
 		}
 		n := leader.node.Load()
 		for name, hello := range map[string]raftHandshake{
-			"old incarnation": {To: leader.name + "/0000000000000000", Cluster: n.cluster()},
+			"old incarnation": {To: leader.name + "/0000000000000000", Cluster: n.clusterID()},
 			"other cluster":   {To: n.id, Cluster: "0000000000000000"},
 			"no cluster":      {To: n.id},
 		} {

@@ -14,10 +14,10 @@ func TestNoLeaseOutlivesASleep(t *testing.T) {
 		var slept atomic.Int64
 		h1 := g.members["h1"]
 		h1.before = func(w *Watchdog) {
-			real := w.sleep.asleep
-			w.sleep = sleepClock{
-				ahead:  func(_, _ time.Time) time.Duration { return time.Duration(slept.Load()) },
-				asleep: func() time.Duration { return real() + time.Duration(slept.Load()) },
+			real := w.suspendClock.totalSuspended
+			w.suspendClock = suspendClock{
+				wallClockJump:  func(_, _ time.Time) time.Duration { return time.Duration(slept.Load()) },
+				totalSuspended: func() time.Duration { return real() + time.Duration(slept.Load()) },
 			}
 		}
 		g.start()
@@ -39,8 +39,8 @@ func TestNoLeaseOutlivesASleep(t *testing.T) {
 }
 
 func TestClockOfThisMachineIsAwake(t *testing.T) {
-	c := newSleepClock()
-	if before := c.now(); c.sleptSince(before, time.Now()) || before.asleep < 0 {
+	c := newSuspendClock()
+	if before := c.now(); c.suspendedSince(before, time.Now()) || before.totalSuspended < 0 {
 		t.Errorf("it has slept since %+v", before)
 	}
 }
@@ -49,14 +49,14 @@ func TestClockOfThisMachineIsAwake(t *testing.T) {
 func TestSleepIsSeenWhateverBecomesOfTheTimeOfDay(t *testing.T) {
 	for _, set := range []time.Duration{-time.Hour, 0, time.Hour} {
 		slept := 5 * time.Second
-		c := sleepClock{
-			ahead:  func(_, _ time.Time) time.Duration { return slept + set },
-			asleep: func() time.Duration { return slept },
+		c := suspendClock{
+			wallClockJump:  func(_, _ time.Time) time.Duration { return slept + set },
+			totalSuspended: func() time.Duration { return slept },
 		}
-		if !c.sleptSince(instant{time.Now(), 0}, time.Now()) {
+		if !c.suspendedSince(instant{time.Now(), 0}, time.Now()) {
 			t.Errorf("a sleep of %v is not seen when the time of day is set by %v", slept, set)
 		}
-		if c.sleptSince(instant{time.Now(), slept}, time.Now()) {
+		if c.suspendedSince(instant{time.Now(), slept}, time.Now()) {
 			t.Errorf("a sleep from before counts when the time of day is set by %v", set)
 		}
 	}

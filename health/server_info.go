@@ -16,35 +16,35 @@ import (
 )
 
 // facts is what one server says about itself. It is immutable.
-type facts struct {
-	role      cluster.Role
-	systemID  uint64
-	timeline  uint32
-	insert    cluster.LSN // of a primary, without the header of a page that is still empty
-	received  cluster.LSN // of a standby; too little after a restart without its primary
-	replayed  cluster.LSN
-	xactAge   float64 // seconds since the commit that was replayed last, by the clocks of both; -1 none
-	version   int
-	startedAt time.Time
-	collation string   // versions of the libraries that sort
-	syncNames string   // of a primary
-	commits   []string // that wait there for a synchronous standby: process and transaction
-	waits     bool     // one of them did so when it was asked before
-	settings  []string // values of outputSettings
-	slots     int      // for sessions of those who are not superusers
-	clients   int      // sessions; without pg_monitor only the probes' own
-	keepsLog  []cluster.Slot
+type serverInfo struct {
+	role               cluster.Role
+	systemID           uint64
+	timeline           uint32
+	insert             cluster.LSN // of a primary, without the header of a page that is still empty
+	received           cluster.LSN // of a standby; too little after a restart without its primary
+	replayed           cluster.LSN
+	xactAge            float64 // seconds since the commit that was replayed last, by the clocks of both; -1 none
+	version            int
+	startedAt          time.Time
+	collation          string   // versions of the libraries that sort
+	syncNames          string   // of a primary
+	waitingCommits     []string // that wait there for a synchronous standby: process and transaction
+	commitStillWaiting bool     // one of them did so when it was asked before
+	settings           []string // values of outputSettings
+	connectionSlots    int      // for sessions of those who are not superusers
+	clients            int      // sessions; without pg_monitor only the probes' own
+	replicationSlots   []cluster.Slot
 	// clock is what its clock said between asked and answered, microseconds since 1970; 0: nothing.
-	clock           int64
-	asked, answered time.Time
+	clock                  int64
+	queriedAt, respondedAt time.Time
 
 	// A standby's walreceiver: whether it streams, how many seconds ago its primary last sent it
 	// something (-1: not known), and how its primary may know it.
-	streaming     bool
-	heard         float64
-	slot, appName string
-	remote        netip.Addr // that the probe was connected to; invalid for a Unix socket
-	replicas      []replica
+	streaming      bool
+	lastMessageAge float64
+	slot, appName  string
+	remote         netip.Addr // that the probe was connected to; invalid for a Unix socket
+	replicas       []replica
 }
 
 // replica is a row of pg_stat_replication.
@@ -72,7 +72,7 @@ var outputSettings = []string{
 
 // The two statements are prepared when a probe logs in, which saves four fifths of
 // their price afterwards (0.25 instead of 1.2 ms), and run in one round trip.
-const runFacts = "EXECUTE facts; EXECUTE replicas"
+const executeInfoSQL = "EXECUTE facts; EXECUTE replicas"
 
 // prepareFacts is sent before runFacts in the same message.
 //
@@ -86,7 +86,7 @@ const runFacts = "EXECUTE facts; EXECUTE replicas"
 //
 // One collation of libc and one of ICU stand for all of their library (the
 // catalog is the same on all servers, so it is the same one everywhere).
-var prepareFacts = `PREPARE facts AS SELECT
+var prepareInfoSQL = `PREPARE facts AS SELECT
 	CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_insert_lsn() END,
 	CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current_wal_insert_lsn()) END,
 	pg_last_wal_replay_lsn(),
@@ -140,7 +140,7 @@ func settingColumns() string {
 
 // askFacts asks one server about itself by query, which ends with runFacts; last is its
 // last answer or nil.
-func askFacts(ctx context.Context, conn *pgprobe.Conn, query string, last *facts) (*facts, error) {
+func queryServerInfo(ctx context.Context, conn *pgprobe.Conn, query string, last *serverInfo) (*serverInfo, error) {
 	asked := time.Now()
 	results, err := conn.Exec(ctx, query)
 	answered := time.Now()
@@ -152,8 +152,8 @@ func askFacts(ctx context.Context, conn *pgprobe.Conn, query string, last *facts
 		return nil, errors.New("query health: unexpected shape of the answer")
 	}
 	row := row{values: results[0].Rows[0]}
-	f := parseFacts(&row)
-	f.asked, f.answered = asked, answered
+	f := parseServerInfo(&row)
+	f.queriedAt, f.respondedAt = asked, answered
 	for _, r := range results[1].Rows {
 		f.replicas = append(f.replicas, parseReplica(r))
 	}
@@ -167,12 +167,12 @@ func askFacts(ctx context.Context, conn *pgprobe.Conn, query string, last *facts
 		// The control file lags; a running server's timeline never goes back.
 		f.timeline = max(f.timeline, last.timeline)
 	}
-	f.waits = last != nil && slices.ContainsFunc(f.commits, func(c string) bool { return slices.Contains(last.commits, c) })
+	f.commitStillWaiting = last != nil && slices.ContainsFunc(f.waitingCommits, func(c string) bool { return slices.Contains(last.waitingCommits, c) })
 	return f, nil
 }
 
-func parseFacts(r *row) *facts {
-	f := &facts{role: cluster.RoleStandby, xactAge: -1, heard: -1}
+func parseServerInfo(r *row) *serverInfo {
+	f := &serverInfo{role: cluster.RoleStandby, xactAge: -1, lastMessageAge: -1}
 	insert, walFile := r.text(), r.text()
 	f.replayed, f.received = r.lsn(), r.lsn()
 	f.timeline = uint32(r.uint(32))
@@ -193,14 +193,14 @@ func parseFacts(r *row) *facts {
 		f.settings = append(f.settings, r.text())
 	}
 	f.clock = r.int()
-	f.commits = strings.Fields(r.text())
+	f.waitingCommits = strings.Fields(r.text())
 	if heard := r.text(); heard != "" {
-		f.heard = r.float(heard)
+		f.lastMessageAge = r.float(heard)
 	}
-	f.slots, f.clients = int(r.int()), int(r.int())
+	f.connectionSlots, f.clients = int(r.int()), int(r.int())
 	for text := range strings.SplitSeq(r.text(), ",") {
 		if w := strings.Fields(text); len(w) == 3 {
-			f.keepsLog = append(f.keepsLog, cluster.Slot{Name: w[0], Restart: r.parseLSN(w[1]), Active: w[2] == "t"})
+			f.replicationSlots = append(f.replicationSlots, cluster.Slot{Name: w[0], Restart: r.parseLSN(w[1]), Active: w[2] == "t"})
 		}
 	}
 	if insert != "" {

@@ -314,7 +314,7 @@ func TestWhatIsNews(t *testing.T) {
 		local := *old.Local
 		r.Local = &local
 		c.change(&r)
-		if got := hasNews(old, r); got != c.news {
+		if got := reportChanged(old, r); got != c.news {
 			t.Errorf("%s: news %t", name, got)
 		}
 	}
@@ -350,10 +350,10 @@ func TestRoundOfAnOldLeaderIsRefused(t *testing.T) {
 		if _, _, leads := old.Leading(); !leads {
 			t.Fatal("the old leader knows already")
 		}
-		if _, err := l.confirmQuorum(t.Context()); !errors.Is(err, errRound) {
+		if _, err := l.confirmQuorum(t.Context()); !errors.Is(err, errNoQuorum) {
 			t.Errorf("the round of a leader although there is a newer one: %v", err)
 		}
-		if granted, err := l.lease(t.Context(), old.name, leaseRequest{ID: l.n.id, Boot: old.boot, Seq: old.seq.Add(1)}); err == nil {
+		if granted, err := l.lease(t.Context(), old.name, leaseRequest{ID: l.n.id, Boot: old.bootID, Seq: old.seq.Add(1)}); err == nil {
 			t.Errorf("it grants %+v", granted)
 		}
 	})
