@@ -3,24 +3,25 @@ package health
 import "time"
 
 const (
-	// maxClockOff is how far a standby's clock may be from the primary's. A row that says when it
-	// was written takes longer to be read elsewhere.
+	// maxClockOffset is the largest tolerated offset between a standby's clock and the primary's. It is less
+	// than the time that a newly written, timestamped row needs to be read on another server.
 	maxClockOffset = 5 * time.Millisecond
-	// maxClockDoubt is how inexact the measurement may be, half of its range.
+	// maxClockUncertainty is the largest tolerated uncertainty (plus or minus) of the measured offset.
 	maxClockUncertainty = 25 * time.Millisecond
-	// clockDrift is by how much of the time that has passed two clocks may have moved apart.
+	// clockDrift is the assumed maximum drift between two clocks, as a fraction of elapsed time.
 	clockDrift = 1.0 / 5000
 )
 
-// clockRange is how far a server's clock is ahead of ours, which began to run when the Monitor was made
-// and is never set. One answer is only as exact as it was quick, and on a busy machine it takes much longer
-// than the network does. So the ranges of all answers are put together: the quickest one counts.
+// clockRange bounds the offset of a server's clock from the local monotonic clock, which counts from the
+// creation of the Monitor. One sample is only as precise as its round trip, which can be long on a busy
+// machine. The range is therefore the intersection of all samples, so the fastest round trips determine it.
 type clockRange struct {
 	low, high time.Duration
-	at        time.Duration // of the last answer; 0: there was none
+	at        time.Duration // local time of the last sample; 0 if there is none
 }
 
-// with adds an answer: what the server's clock said between two moments of ours.
+// withSample returns c narrowed by one sample. The server's clock showed serverTime at some moment between
+// the local times asked and answered.
 func (c clockRange) withSample(serverTime, asked, answered time.Duration) clockRange {
 	next := clockRange{low: serverTime - answered, high: serverTime - asked, at: answered}
 	if c.at == 0 {
@@ -28,13 +29,14 @@ func (c clockRange) withSample(serverTime, asked, answered time.Duration) clockR
 	}
 	drift := time.Duration(float64(answered-c.at) * clockDrift)
 	low, high := max(next.low, c.low-drift), min(next.high, c.high+drift)
-	if low <= high { // else one of the clocks was set
+	if low <= high { // an empty intersection means that a clock was set, so start over
 		next.low, next.high = low, high
 	}
 	return next
 }
 
-// off reports that the two clocks are not known to be alike.
+// mayDifferFrom reports whether this server's clock is too far from the primary's, or the offset is unknown
+// or too uncertain.
 func (c clockRange) mayDifferFrom(primary clockRange) bool {
 	if c.at == 0 || primary.at == 0 {
 		return true

@@ -10,7 +10,8 @@ func TestClockRange(t *testing.T) {
 	measure := func(ahead time.Duration, took ...time.Duration) (c clockRange) {
 		now := time.Second
 		for _, d := range took {
-			c = c.withSample(now+d/3+ahead, now, now+d) // it is not asked in the middle
+			// the server does not read its clock at the midpoint of the round trip
+			c = c.withSample(now+d/3+ahead, now, now+d)
 			now += time.Second
 		}
 		return c

@@ -16,15 +16,15 @@ import (
 	dto "github.com/prometheus/client_model/go"
 )
 
-// TestConfigure: another backend is probed and asked, one that is not there any more is
-// not, and what was known of the others stays.
+// TestConfigure checks that an added backend is probed and sampled, that a removed one no longer is, and that
+// the other backends keep their results.
 func TestConfigure(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var h1, h2, moved fakeServer
 		h1.be(answer(primaryRows()...))
 		h2.be(answer(primaryRows()...))
 		moved.be(refuse("57P03"))
-		var atH1 atomic.Pointer[fakeServer] // where h1 is
+		var atH1 atomic.Pointer[fakeServer] // the server that currently plays h1
 		atH1.Store(&h1)
 		conn := func(name string) (*pgconn.Config, error) {
 			if name == "h2" {
@@ -96,7 +96,7 @@ func TestConfigure(t *testing.T) {
 	})
 }
 
-// labels returns the backends that the metrics are about.
+// labels returns the backend names that appear in the metrics.
 func labels(t *testing.T, reg *prometheus.Registry) map[string]bool {
 	t.Helper()
 	families, err := reg.Gather()

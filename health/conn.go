@@ -14,7 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgprobe"
 )
 
-// connect logs in to a backend, whose host has that time to accept the connection.
+// connect logs in to a backend. accept is the timeout for establishing the connection. Errors with a local
+// cause wrap errSkipped.
 func connect(ctx context.Context, conn ConnConfig, backend string, accept time.Duration) (*pgconn.PgConn, net.Conn, error) {
 	cfg, err := conn(backend)
 	if err != nil {
@@ -27,15 +28,15 @@ func connect(ctx context.Context, conn ConnConfig, backend string, accept time.D
 	return pg, raw, err
 }
 
-// refused reports whether the host answered that nobody listens: a reset of the
-// connection attempt, or no socket in the directory of a server on this host.
+// refused reports whether err shows that no server is listening: the connection was refused, or the Unix
+// socket does not exist.
 func refused(err error) bool {
 	op, ok := errors.AsType[*net.OpError](err)
 	return errors.Is(err, syscall.ECONNREFUSED) || ok && op.Op == "dial" && op.Net == "unix" && errors.Is(err, syscall.ENOENT)
 }
 
-// unreached reports whether nobody answered an attempt to connect, not even the kernel of
-// the host.
+// unreached reports whether err is a dial error other than a refusal, which means that not even the host's
+// kernel responded.
 func unreached(err error) bool {
 	op, ok := errors.AsType[*net.OpError](err)
 	return ok && op.Op == "dial" && !refused(err)

@@ -7,40 +7,41 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// lastProbe is the last result of one backend's prober.
+// lastProbe is the latest probe result for one backend.
 type lastProbe struct {
-	obs  cluster.Observation // without what derive adds
-	info *serverInfo         // of the last Ready probe, nil before it
-	seen bool                // it was Alive once
+	obs  cluster.Observation // without the fields that derive computes
+	info *serverInfo         // from the last successful probe; nil before the first
+	seen bool                // true if any probe has found the backend alive
 
-	// The Monitor adds these:
+	// The Monitor sets the following fields, not the prober.
 	clock    clockRange
-	caughtUp caughtUp // of a standby
+	caughtUp caughtUp // set only for a standby
 }
 
 // standby reports whether the probe succeeded and found a standby.
 func (s lastProbe) standby() bool { return s.obs.Ready && s.obs.Role == cluster.RoleStandby }
 
-// trackLength bounds a track of the primary's positions. With the default interval it covers a minute.
+// trackLength is the maximum number of recorded WAL positions of the primary. With the default interval, they
+// cover about a minute.
 const trackLength = 64
 
-// reference is what the standbys are compared with: this member's last successful probe of the
-// last primary. It stays while there is no primary.
+// primaryReference holds this member's last successful probe of the primary, with which the standbys are
+// compared. It is kept while there is no primary.
 type primaryReference struct {
 	name  string
 	info  *serverInfo
-	track []walPosition // oldest first, one timeline
+	track []walPosition // WAL positions on one timeline, oldest first
 	sync  cluster.SyncWatch
 }
 
-// position is where a primary's log ended.
+// walPosition is the end of the primary's WAL at one point in time.
 type walPosition struct {
 	at  time.Time
 	lsn cluster.LSN
 }
 
-// observe returns r after a Ready probe of the backend that the cluster calls its
-// primary; probes are the last ones of all. It makes a new track, so that older snapshots may be kept.
+// observe returns r updated with s, a successful probe of the current primary. probes holds the latest probes
+// of all backends. The track is copied, so earlier values of r stay valid.
 func (r primaryReference) observe(s lastProbe, probes []lastProbe) primaryReference {
 	next := primaryReference{name: s.obs.Backend, info: s.info}
 	if r.info != nil && r.name == next.name && r.info.timeline == next.info.timeline {
@@ -50,14 +51,16 @@ func (r primaryReference) observe(s lastProbe, probes []lastProbe) primaryRefere
 		}
 	}
 	next.track = append(next.track[:len(next.track):len(next.track)], walPosition{s.obs.At, next.info.insert})
-	if names, err := cluster.ParseSyncNames(next.info.syncNames); err == nil { // else it is a form that is not known here
+	// ignore a syntax that this version cannot parse
+	if names, err := cluster.ParseSyncNames(next.info.syncNames); err == nil {
 		next.sync = next.sync.Next(names, next.info.insert, syncStandbys(next.name, next.info.replicas, probes))
 	}
 	return next
 }
 
-// streamed returns where the primary's log ended three seconds before it was last seen, or when it was first seen if that is
-// later. A standby that streams has that much, also under load.
+// streamedLSN returns the primary's WAL position three seconds (streamDelay) before its last successful
+// probe, or the oldest recorded position if the track is shorter. A streaming standby is expected to have
+// that much WAL, even under load.
 func (r primaryReference) streamedLSN() cluster.LSN {
 	last := len(r.track) - 1
 	for i := last; i > 0; i-- {
@@ -68,8 +71,8 @@ func (r primaryReference) streamedLSN() cluster.LSN {
 	return r.track[0].lsn
 }
 
-// derive returns the observations of all backends with what only several servers
-// together tell: lag, replication state, compatibility.
+// derive returns the observations of all probed backends. It adds the fields that require comparing several
+// servers: lag, replication state and compatibility with the primary.
 func derive(probes []lastProbe, ref primaryReference, wal *primaryWAL) map[string]cluster.Observation {
 	primaryReady := false
 	var clock clockRange
@@ -110,7 +113,8 @@ func derive(probes []lastProbe, ref primaryReference, wal *primaryWAL) map[strin
 	return out
 }
 
-// unslotted names the receivers that follow a server without a slot and are none of the backends. A backup ends by itself.
+// receiversWithoutSlot describes the WAL receivers that use no replication slot and are not configured
+// backends. Base backups are left out, because they are temporary.
 func receiversWithoutSlot(replicas []replica, probes []lastProbe) []string {
 	var all []string
 	for j := range replicas {
@@ -126,8 +130,8 @@ func receiversWithoutSlot(replicas []replica, probes []lastProbe) []string {
 	return all
 }
 
-// syncStandbys returns the standbys that a commit on the primary may wait for. One of the backends counts as such
-// also while this member does not reach it.
+// syncStandbys returns the standbys that a commit on the primary may wait for. It sets Backend for a
+// configured standby even while this member cannot reach that standby.
 func syncStandbys(primary string, replicas []replica, probes []lastProbe) []cluster.SyncStandby {
 	backends := make(map[*replica]string)
 	for i, s := range probes {
@@ -144,8 +148,8 @@ func syncStandbys(primary string, replicas []replica, probes []lastProbe) []clus
 	return all
 }
 
-// incompatible returns why the answers of a standby could differ from those of
-// the primary, "" when they do not.
+// incompatibility returns the reason why a query could give different results on the standby than on the
+// primary, or "" if there is none.
 func incompatibility(standby, primary *serverInfo) string {
 	if standby.timeline != primary.timeline {
 		return fmt.Sprintf("timeline %d, the primary's is %d", standby.timeline, primary.timeline)
@@ -164,19 +168,18 @@ func incompatibility(standby, primary *serverInfo) string {
 	return ""
 }
 
-// replicaOf returns the row of pg_stat_replication that is the standby probes[i],
-// nil when none can be told from the others. What only receives log is no standby, though it
-// may run on its host and use its slot. PostgreSQL has no name for a server
-// that both sides know, so the first of these that fits exactly one row decides:
-//  1. the replication slot that the standby says it uses
-//  2. the application_name with which it says it connects, unless another standby
-//     says the same
-//  3. an application_name that is its name in the configuration
-//  4. the address that its probe is connected to, unless another backend has it
+// replicaOf returns the pg_stat_replication row for the standby probes[i], or nil if no row can be
+// identified. Pure WAL receivers are ignored, even if they run on the standby's host and use its slot.
+// PostgreSQL has no server name that both sides know, so the first of these criteria that matches exactly one
+// row decides:
+//  1. The replication slot that the standby reports.
+//  2. The application_name that the standby reports, unless another standby reports the same one.
+//  3. An application_name equal to the standby's name in the configuration.
+//  4. The IP address that the probe connected to, unless another backend has the same one.
 func replicaOf(probes []lastProbe, i int, replicas []replica) *replica {
 	self := probes[i].info
 	if self == nil {
-		self = &serverInfo{} // it has not answered yet
+		self = &serverInfo{} // the backend has never been probed successfully
 	}
 	shared := func(same func(*serverInfo) bool) bool {
 		for j := range probes {

@@ -14,7 +14,7 @@ func TestTrimHeader(t *testing.T) {
 	const segment, block = 16 << 20, 8192
 	for _, c := range []struct{ lsn, want cluster.LSN }{
 		{0x3000028, 0x3000000},                   // empty segment, measured
-		{0x3000018, 0x3000018},                   // inside the long header: cannot be
+		{0x3000018, 0x3000018},                   // inside the long header, which cannot occur
 		{0x3002018, 0x3002000},                   // empty page
 		{0x3002028, 0x3002028},                   // 16 bytes of a record on a page
 		{0x3000029, 0x3000029},                   //
@@ -28,7 +28,8 @@ func TestTrimHeader(t *testing.T) {
 	}
 }
 
-// What a lost primary wrote last is no reason to take a standby that streams for one that is far behind.
+// TestStreamed checks that streamedLSN excludes the primary's last three seconds of WAL, so that a streaming
+// standby does not appear far behind after the primary is lost.
 func TestStreamed(t *testing.T) {
 	var ref primaryReference
 	for i, want := range []cluster.LSN{0, 0, 0, 0, 1, 2} {
@@ -87,7 +88,7 @@ func TestReplicaOf(t *testing.T) {
 		name   string
 		probes []lastProbe
 		rows   []replica
-		want   string // state of the row of h2
+		want   string // expected state in the row that is matched to h2
 	}{
 		{"slot", probes(serverInfo{slot: "s2", appName: "x"}, serverInfo{}), []replica{{appName: "x", state: "1"}, {slot: "s2", state: "2"}}, "2"},
 		{"its own application name", probes(serverInfo{appName: "two"}, serverInfo{appName: "three"}), []replica{{appName: "three", state: "3"}, {appName: "two", state: "2"}}, "2"},
@@ -118,8 +119,8 @@ func TestReplicaOf(t *testing.T) {
 	}
 }
 
-// TestSyncStandbys: a standby of somebody else may acknowledge a commit alone. One of ours that does not
-// answer is still ours.
+// TestSyncStandbys checks that synchronous standbys outside of the configuration are included, since they can
+// acknowledge commits, and that a configured standby is recognized even if it does not respond to probes.
 func TestSyncStandbys(t *testing.T) {
 	replicas := []replica{
 		{appName: "h2", syncState: "quorum", flush: 7},
@@ -133,7 +134,7 @@ func TestSyncStandbys(t *testing.T) {
 	for _, name := range []string{"h1", "h2", "h3", "h4", "h5", "h6"} {
 		probes = append(probes, lastProbe{obs: cluster.Observation{Backend: name}, info: &serverInfo{}})
 	}
-	probes[4].info = nil // it has never answered this member
+	probes[4].info = nil // this member has never probed the backend successfully
 	want := []cluster.SyncStandby{{Backend: "h2", Flush: 7}, {Backend: "h4"}, {}, {Backend: "h5"}}
 	if got := syncStandbys("h1", replicas, probes); !slices.Equal(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)

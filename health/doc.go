@@ -1,31 +1,31 @@
-// Package health watches the backends: one prober each, which publishes
-// observations and decides nothing.
+// Package health probes the backends. Each backend has one prober, which publishes observations. The package
+// makes no failover decisions.
 //
-// A probe asks on a connection that is kept, which costs the server nothing. It logs in when that
-// has ended, when somebody wants to know whether clients can (ProbeLogin), and by itself when nobody
-// has wanted that for a minute. What is not answered in time is waited for nevertheless: since when, and
-// whether the host has acknowledged it, goes to the leader as evidence.
+// A probe normally runs a query on a retained connection, which is cheap for the server. It opens a new
+// session if that connection has ended, if a caller wants to know whether clients can log in (ProbeLogin), or
+// if no caller has requested a login for a minute. A query that times out stays outstanding. The member
+// reports to the leader how long the query has been waiting and whether the server's host has acknowledged it
+// at the TCP level.
 //
-// The results of different servers are combined here into lag, replication state and
-// compatibility with the primary. Which server is the primary comes from the cluster
-// state, never from a probe. While this member cannot probe the primary, lag is
-// measured against the probes of the other members (lag.go). The Sampler reads log positions on demand over kept
-// connections, for sessions that read their own writes.
+// The [Monitor] combines the results from different servers into lag, replication state and compatibility
+// with the primary. The cluster state determines which server is the primary, never a probe. While this
+// member cannot probe the primary, it measures lag against the probes of other members (lag.go). The
+// [Sampler] reads WAL positions on demand, over its own connections, for sessions that need to read their own
+// writes.
 //
-// All versions of PostgreSQL from 13 on. Functions and views are those of the
-// manual, chapters "System Administration Functions", "System Information
-// Functions" (control data) and "The Cumulative Statistics System". The role of
-// the probes needs pg_monitor; without it the timeline and the replication state
-// of standbys are known less well.
+// The package supports PostgreSQL 13 and later. The functions and views that it uses are described in the
+// PostgreSQL manual under "System Administration Functions", "System Information Functions" (control data)
+// and "The Cumulative Statistics System". The monitor role should have pg_monitor. Without it, the timeline
+// and replication state of standbys are less accurate.
 //
 // Goroutines:
 //
-//	name     owner of                          fed by                 ends when
-//	Run      the probers                       Configure              its ctx ends
-//	prober   statistics and log of a backend   requests, a timer     it is not watched any more
-//	probe    nothing                           its prober             it is answered or the timeout over
-//	login    a new connection                  its prober             it is answered; 10 s
-//	reader   sampler connection of a backend   Request, its own poll  as a prober
-//	watcher  nothing: it lends the reader's    the server's end       its reader is woken,
-//	         connection while that is idle                            which awaits it
+//	name                     responsible for             driven by          ends when
+//	Run                      the probers                 Configure          its ctx ends
+//	prober.run               one backend's checks        requests, a timer  the backend is removed
+//	prober.query             one probe                   its prober         it is done or times out
+//	prober.runLogin          one new connection          its prober         it is done, or after 10 s
+//	positionReader.run       one sampler connection      Request, polling   the backend is removed
+//	positionReader.waitIdle  watching that connection    the server         the reader is woken or
+//	                         while it is idle                               the connection closes
 package health

@@ -7,8 +7,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// remember notes what the outcome of a probe says about the host and the server, for
-// evidence.
+// recordEvidence uses the outcome of a probe to update the timestamps from which evidence is computed.
 func (p *prober) recordEvidence(a outcome) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -28,20 +27,23 @@ func (p *prober) recordEvidence(a outcome) {
 	}
 }
 
-// evidence returns what is known beside the last probe, as of now. seen is what the backend
-// said last; nil: nothing.
+// evidence returns the timing data that the leader uses to decide whether the backend has failed, with ages
+// relative to now. seen is the result of the last successful probe, or nil.
 func (p *prober) evidence(now time.Time, seen *serverInfo) *cluster.Evidence {
 	p.mu.Lock()
 	answered, asked, unreached, noLogin := p.mu.answered, p.mu.failed, p.mu.unreached, p.mu.noLogin
 	p.mu.Unlock()
 	e := &cluster.Evidence{Unacknowledged: since(now, unreached), NoLogin: since(now, noLogin)}
 	if c := p.retained.Load(); c != nil && !c.Ended() {
-		q := c.Question() // what waits there may be answered yet; a login that failed may not
+		// Prefer the retained connection: its pending query may still get a response, while a failed login
+		// cannot.
+		q := c.Question()
 		asked = q.Asked
 		if q.Answered.After(answered) {
 			answered = q.Answered
 		}
-		// It knows better: a host also drops attempts to connect when its server is too slow to take them.
+		// An open connection is better evidence than a failed attempt to connect, because a live host also
+		// drops new connections if its server is too slow to accept them.
 		e.Unacknowledged = c.Unacknowledged()
 	}
 	e.Answered, e.Unanswered = since(now, answered), since(now, asked)
@@ -51,7 +53,7 @@ func (p *prober) evidence(now time.Time, seen *serverInfo) *cluster.Evidence {
 	return e
 }
 
-// since returns how long ago t was, at least a nanosecond; 0 for no time.
+// since returns the time from t to now, but at least one nanosecond. It returns 0 if t is zero.
 func since(now, t time.Time) time.Duration {
 	if t.IsZero() {
 		return 0

@@ -19,23 +19,23 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fakeServer is one backend at the other end of net.Pipe: serve gets each
-// connection that logs in after its startup message.
+// fakeServer simulates a backend over net.Pipe. It passes each connection to serve after reading the startup
+// message.
 type fakeServer struct {
-	serve  atomic.Pointer[func(*pgproto3.Backend)] // nil: connections are refused
-	frozen atomic.Bool                             // new connections get no answer, old ones do
-	deaf   atomic.Bool                             // queries on old ones get none, until wake
+	serve  atomic.Pointer[func(*pgproto3.Backend)] // if nil, connections are refused
+	frozen atomic.Bool                             // if true, only existing connections get responses
+	deaf   atomic.Bool                             // if true, queries get no response until wake is called
 	dials  atomic.Int64
 	logins atomic.Int64
 
 	mu struct {
 		sync.Mutex
-		conns []net.Conn    // that have logged in
-		woken chan struct{} // closed by wake; nil: nobody waits
+		conns []net.Conn    // connections that have logged in
+		woken chan struct{} // closed by wake; nil if no query is blocked
 	}
 }
 
-// hangUp ends all connections.
+// hangUp closes all connections.
 func (f *fakeServer) hangUp() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -45,7 +45,7 @@ func (f *fakeServer) hangUp() {
 	f.mu.conns = nil
 }
 
-// listen returns when the server listens to a query.
+// listen blocks while the server is ignoring queries.
 func (f *fakeServer) listen() {
 	if !f.deaf.Load() {
 		return
@@ -59,7 +59,7 @@ func (f *fakeServer) listen() {
 	<-woken
 }
 
-// wake has it answer what it was asked while it was deaf.
+// wake makes the server respond again, including to the queries that it ignored.
 func (f *fakeServer) wake() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -111,7 +111,7 @@ func (f *fakeServer) config(string) (*pgconn.Config, error) {
 	return cfg, nil
 }
 
-// ears is a connection of a server that may be deaf.
+// pausableConn is the server's end of a connection. Its reads block while the server is ignoring queries.
 type pausableConn struct {
 	f *fakeServer
 	net.Conn
@@ -123,7 +123,7 @@ func (e pausableConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// hang never answers, and ends with the connection.
+// hang never responds, and returns when the connection closes.
 func hang(b *pgproto3.Backend) {
 	for {
 		if _, err := b.Receive(); err != nil {
@@ -132,18 +132,18 @@ func hang(b *pgproto3.Backend) {
 	}
 }
 
-// refuse answers with a fatal error.
+// refuse returns a handler that rejects the login with a fatal error.
 func refuse(code string) func(*pgproto3.Backend) {
 	return func(b *pgproto3.Backend) {
 		b.Send(&pgproto3.ErrorResponse{Severity: "FATAL", SeverityUnlocalized: "FATAL", Code: code, Message: "not now"})
-		_ = b.Flush() // a test that has hung up does not want it
+		_ = b.Flush() // the test may have closed the connection already
 	}
 }
 
-// answer lets the client in and answers each query with these rows.
+// answer returns a handler that accepts the login and responds to each query with the given rows.
 func answer(tables ...[][]byte) func(*pgproto3.Backend) { return answers(false, tables) }
 
-// answers is answer that, once, ends after the first query.
+// answers is like answer, but if once is true, the handler returns after the first query.
 func answers(once bool, tables [][][]byte) func(*pgproto3.Backend) {
 	return func(b *pgproto3.Backend) {
 		b.Send(&pgproto3.AuthenticationOk{})
@@ -167,14 +167,14 @@ func answers(once bool, tables [][][]byte) func(*pgproto3.Backend) {
 			}
 			b.Send(&pgproto3.ReadyForQuery{TxStatus: 'I'})
 			if once {
-				_ = b.Flush() // as above
+				_ = b.Flush() // the test may have closed the connection already
 				return
 			}
 		}
 	}
 }
 
-// primaryRows is what a primary answers to runFacts.
+// primaryRows returns a primary's response to executeInfoSQL.
 func primaryRows() [][][]byte {
 	facts := texts("0/3000100", "000000020000000000000003", "", "", "2", "", "77", "150018", "1700000000000000", "16777216", "8192", "ANY 1 (h2, h3)", "", "", "", "")
 	for range outputSettings {
@@ -194,26 +194,26 @@ func texts(all ...string) [][]byte {
 	return out
 }
 
-// running is a Monitor that runs.
+// running wraps a running Monitor.
 type running struct {
 	*Monitor
-	changed <-chan struct{} // closed when next has something to return for
+	changed <-chan struct{} // closed when a result arrives that next has not waited for
 }
 
-// next waits until the next probe was seen, the first one to begin with.
+// next waits for the next probe result. The first call waits for the first probe.
 func (r *running) next() {
 	<-r.changed
 	r.changed = r.Changed()
 }
 
-// watch runs a Monitor of one backend "h1" in a bubble and returns it.
+// watch starts a Monitor for one backend "h1" and returns it. It must be called in a synctest bubble.
 func watch(t *testing.T, cfg Config, conn ConnConfig) *running {
 	primary := func() (string, uint32) { return "h1", 2 }
 	m, err := New(cfg, []Target{{Name: "h1", Address: "h:1"}}, conn, primary, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &running{m, m.Changed()} // taken before the first probe can be over
+	r := &running{m, m.Changed()} // get the channel before the first probe can finish
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() { done <- m.Run(ctx) }()
@@ -226,8 +226,8 @@ func watch(t *testing.T, cfg Config, conn ConnConfig) *running {
 	return r
 }
 
-// pass lets that time go by in a bubble.
+// pass advances the fake clock of the synctest bubble by d.
 func pass(d time.Duration) { <-time.After(d) }
 
-// bubble runs f in synctest, with its cleanups.
+// bubble runs f and its cleanups in a synctest bubble.
 func bubble(t *testing.T, f func(*testing.T)) { synctest.Test(t, f) }

@@ -7,31 +7,32 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Cluster tells the Monitor what the members know together. Its methods must not block.
+// Cluster gives the Monitor access to cluster-wide information. Its methods must not block.
 type Cluster interface {
-	// State returns the replicated state.
+	// State returns the current cluster state.
 	State() *cluster.State
-	// LeaseEnd returns until when this member is in touch with a majority. After that its State may be out of date.
+	// LeaseEnd returns when this member's lease ends. After that time, State may be out of date.
 	LeaseEnd() time.Time
-	// PrimaryProbe returns Backend, Timeline, LSN and At of the latest successful probe of the primary by any member.
-	// It returns the zero value if there is none.
+	// PrimaryProbe returns the latest successful probe of the primary by any member, or the zero value if
+	// there is none. Only Backend, Timeline, LSN and At are set.
 	PrimaryProbe() cluster.Observation
 }
 
-// streamDelay is how far a standby that streams may be behind its primary, also under load.
+// streamDelay is the lag that is considered normal for a streaming standby, even under load.
 const streamDelay = 3 * time.Second
 
-// primaryWAL is what standbys are measured against: where the primary's WAL ended at different times, according to the
-// probes of this member or, while those fail, of another one.
+// primaryWAL is the recent history of the primary's WAL position, against which the lag of standbys is
+// measured. It comes from this member's probes or, while those fail, from another member's.
 type primaryWAL struct {
 	backend  string
 	timeline uint32
-	track    []walPosition // oldest first; trackLength at most
-	validFor time.Duration // after this time without a newer position, the last one no longer counts as the end of the WAL
-	up       bool          // the primary may be writing
+	track    []walPosition // oldest first; at most trackLength entries
+	// validFor is how long the newest position is assumed to be the current end of the WAL.
+	validFor time.Duration
+	up       bool // true if the primary may be writing WAL
 }
 
-// add records a probe of the primary, unless a later one is recorded already.
+// add records the WAL position from a probe of the primary, unless a later probe is already recorded.
 func (w *primaryWAL) add(o cluster.Observation) {
 	if w.backend != o.Backend || w.timeline != o.Timeline {
 		w.backend, w.timeline, w.track = o.Backend, o.Timeline, nil
@@ -45,9 +46,11 @@ func (w *primaryWAL) add(o cluster.Observation) {
 	w.track = append(w.track, walPosition{o.At, o.LSN})
 }
 
-// update takes in this member's last probe of the recorded primary, and what the cluster knows. c may be nil.
+// update records own, this member's last probe of the current primary. If that probe failed or is overdue, it
+// uses another member's probe from c. c may be nil.
 func (w *primaryWAL) update(own cluster.Observation, c Cluster, interval time.Duration) {
-	// Another member's probe is up to one interval old when it is read here, once per interval, and two messages carry it.
+	// Another member's probe can be one interval old, is read here once per interval, and needs two messages
+	// to arrive.
 	w.validFor = 2*interval + 2*time.Second
 	w.up = own.Ready && own.Role == cluster.RolePrimary
 	if w.up {
@@ -58,7 +61,7 @@ func (w *primaryWAL) update(own cluster.Observation, c Cluster, interval time.Du
 	}
 	state := c.State()
 	if b := state.Backend(state.Primary); b == nil || b.Status != cluster.StatusUp {
-		w.up = w.up || time.Now().After(c.LeaseEnd()) // the others may have promoted a standby since
+		w.up = w.up || time.Now().After(c.LeaseEnd()) // without a lease, this member may have missed a promotion
 		return
 	}
 	overdue := !w.up || time.Since(own.At) > 2*interval
@@ -76,8 +79,9 @@ func (w *primaryWAL) lastSeen() time.Time {
 	return w.track[len(w.track)-1].at
 }
 
-// before returns the positions with which a standby's probe can be compared. Positions after the probe are left out,
-// because what was written in between is no lag. The first one counts in any case.
+// positionsBefore returns the primary's positions up to the time of a standby's probe. Later positions are
+// omitted, because WAL written after the probe is not lag. The oldest position is always included. The result
+// is nil if the standby is on another timeline.
 func (w *primaryWAL) positionsBefore(s lastProbe) []walPosition {
 	if s.info.timeline != w.timeline {
 		return nil
@@ -89,7 +93,8 @@ func (w *primaryWAL) positionsBefore(s lastProbe) []walPosition {
 	return w.track[:n]
 }
 
-// lagBytes returns how much of what the primary had written before a standby's probe the standby had not replayed.
+// lagBytes returns how many bytes of WAL the primary had written, and the standby had not replayed, at the
+// time of the standby's probe.
 func (w *primaryWAL) lagBytes(s lastProbe) uint64 {
 	track := w.positionsBefore(s)
 	if len(track) == 0 {
@@ -98,22 +103,25 @@ func (w *primaryWAL) lagBytes(s lastProbe) uint64 {
 	return uint64(max(track[len(track)-1].lsn, s.info.replayed) - s.info.replayed)
 }
 
-// currency is the last moment at which a standby is known to have had all of the primary's WAL. It outlasts the track.
+// caughtUp is the last time at which a standby is known to have had all of the primary's WAL. It is kept even
+// after that position has dropped out of the track.
 type caughtUp struct {
 	at    time.Time
-	known bool // if false, at is the time of the standby's first probe
+	known bool // if false, at is only the time of the standby's first probe
 }
 
-// lag returns an upper bound, to within one health interval, of how old a standby's data is, and the standby's new
-// currency. The first rule that applies decides:
+// lag returns an upper bound for the age of a standby's data, accurate to one health check interval, and the
+// standby's updated caughtUp. The first matching rule applies:
 //
-//  1. The standby has replayed up to the primary's last known position, and that position is recent or no primary is up: 0.
-//  2. No primary is up, and the standby has replayed all that it received: it does not age, so that reads go on during a
-//     failover. It keeps the age that it had when the primary was last seen, unless that is within streamDelay.
-//  3. The lesser of two bounds: the time since the standby was last known to be current, by this member's clock, and the
-//     age of the last commit that it replayed, by the clocks of both servers.
+//  1. If the standby has replayed up to the primary's last known position, and that position is recent or no
+//     primary is up, the lag is 0.
+//  2. If no primary is up and the standby has replayed all that it received, the lag stops growing, so that
+//     reads continue during a failover. It stays at its value from when the primary was last seen, or is 0 if
+//     that value is within streamDelay.
+//  3. Otherwise the lag is the smaller of two values: the time since the standby was last caught up, on this
+//     member's clock, and the age of the last replayed commit, which depends on both servers' clocks.
 //
-// While a primary is up, it proves nothing that a standby has replayed all that it received: its stream may be dead.
+// Rule 2 does not apply while a primary is up, because the standby's replication connection may be dead.
 func (w *primaryWAL) lag(s lastProbe) (time.Duration, caughtUp) {
 	current, track := s.caughtUp, w.positionsBefore(s)
 	if current.at.IsZero() {
@@ -140,5 +148,6 @@ func (w *primaryWAL) lag(s lastProbe) (time.Duration, caughtUp) {
 	case !level && len(track) > 0 && age-unseen > streamDelay:
 		return age - unseen, current
 	}
-	return 0, caughtUp{s.obs.At, true} // the time without a primary does not count later, either
+	// Mark the standby as caught up, so that the time without a primary does not count as lag later.
+	return 0, caughtUp{s.obs.At, true}
 }

@@ -12,7 +12,7 @@ import (
 
 func second(n int) time.Time { return time.Unix(int64(n), 0) }
 
-// seen returns a probe of a standby at that second.
+// seen returns a probe of a standby at the given second.
 func seen(at int, received, replayed cluster.LSN, xactAge float64) lastProbe {
 	return lastProbe{
 		obs:  cluster.Observation{Backend: "s", At: second(at), Alive: true, Ready: true, Role: cluster.RoleStandby},
@@ -20,7 +20,7 @@ func seen(at int, received, replayed cluster.LSN, xactAge float64) lastProbe {
 	}
 }
 
-// primaryAt returns a probe of the primary at that second.
+// primaryAt returns a probe of the primary at the given second.
 func primaryAt(at int, lsn cluster.LSN) cluster.Observation {
 	return cluster.Observation{Backend: "p", At: second(at), Ready: true, Role: cluster.RolePrimary, Timeline: 1, LSN: lsn}
 }
@@ -66,11 +66,11 @@ func TestLag(t *testing.T) {
 	}
 }
 
-// members is a Cluster whose primary is p.
+// members is a fake Cluster whose primary is p.
 type members struct {
 	status cluster.Status
 	probe  cluster.Observation
-	cutOff bool // from the majority
+	cutOff bool // true if this member has lost contact with the majority
 }
 
 func (m *members) LeaseEnd() time.Time {
@@ -86,12 +86,14 @@ func (m *members) State() *cluster.State {
 	return &cluster.State{Primary: "p", Timeline: 1, Backends: []cluster.Backend{{Name: "p", Status: m.status}}}
 }
 
-// TestLagOfUnreachablePrimary follows a standby that receives nothing, on a member whose probes of the primary all fail.
+// TestLagOfUnreachablePrimary checks the lag of a standby that receives no WAL, as seen by a member that
+// cannot probe the primary.
 func TestLagOfUnreachablePrimary(t *testing.T) {
 	others := &members{status: cluster.StatusUp}
 	m := watchNothing(t, others)
 	now := 0
-	// run lets the seconds pass, and checks the age afterwards. reported returns another member's probe, and may be nil.
+	// run simulates the given number of seconds and then checks the lag. reported returns the LSN from
+	// another member's probe, and may be nil.
 	run := func(what string, seconds int, reported func() cluster.LSN, want float64) {
 		t.Helper()
 		for range seconds {
@@ -122,7 +124,8 @@ func TestLagOfUnreachablePrimary(t *testing.T) {
 	run("the primary is down again", 100, nil, 3*trackLength)
 }
 
-// watchNothing returns a Monitor of p and s that does not run: the test posts the probes.
+// watchNothing returns a Monitor for backends p and s without starting it. The test posts the probe results
+// itself.
 func watchNothing(t *testing.T, c Cluster) *Monitor {
 	t.Helper()
 	primary := func() (string, uint32) { return "p", 1 }

@@ -13,16 +13,17 @@ import (
 )
 
 const (
-	// loginTimeout is for how long a login may wait for an answer. It is no timeout of a
-	// probe: a server that answers later is slow.
+	// loginTimeout is how long a login may wait for the server. It is independent of the probe timeout, so
+	// that a slow server can still complete the login.
 	loginTimeout = 10 * time.Second
-	// loginAlone is for how long a prober waits to be asked to log in. Then it logs in by itself
-	// every loginAge: there is no leader, or one with an older program that does not ask.
+	// loginRequestTimeout is how long a prober waits for a caller to request a login. After that, it assumes
+	// that there is no leader or that the leader runs an older version, and logs in on its own every
+	// unrequestedLoginEvery.
 	loginRequestTimeout   = time.Minute
 	unrequestedLoginEvery = 10 * time.Second
 )
 
-// login is an attempt to log in, and to read the facts by that.
+// login is one attempt to open a new session and run the probe query on it.
 type login struct {
 	began time.Time
 	done  chan struct{} // closed when the fields below are set
@@ -30,12 +31,13 @@ type login struct {
 	err   error
 }
 
-// maxLogins bounds the logins that wait for an answer at once.
+// maxLogins limits the concurrent login attempts to one backend.
 const maxLogins = 3
 
-// login logs in and waits for the answer. The login goes on when ctx ends. If another one is under way it
-// waits for that instead. alone: no kept connection answers, so only a new login would tell that the server
-// is back, and there may be up to maxLogins.
+// login starts a login and waits for the result. If ctx ends, it returns errNoLogin and the login continues
+// in the background. If a login is already in progress, it normally waits for that one instead. But if
+// noConnection is true, only a new login can detect that the server is back, so up to maxLogins may run
+// concurrently.
 func (p *prober) login(ctx context.Context, last *serverInfo, noConnection bool) (*serverInfo, error) {
 	p.mu.Lock()
 	l := p.mu.login
@@ -57,17 +59,18 @@ func (p *prober) login(ctx context.Context, last *serverInfo, noConnection bool)
 	}
 }
 
-// noteLateLogin notes that a login waits longer than it should. p.mu must be held.
+// noteLateLogin records that login l is overdue, unless an overdue login is already recorded or a login has
+// received a response since l began. The caller holds p.mu.
 func (p *prober) noteLateLogin(l *login) {
 	if p.mu.noLogin.IsZero() && l.began.After(p.mu.loginAnswered) {
 		p.mu.noLogin = l.began
 	}
 }
 
-// errNoLogin tells of a server that has not answered a login in time.
+// errNoLogin means that the server did not respond to a login in time.
 var errNoLogin = errors.New("no new server process answers")
 
-// logIn makes a connection for the probes to come.
+// runLogin performs login l, and retains the new connection for later probes.
 func (p *prober) runLogin(ctx context.Context, l *login, last *serverInfo) {
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
@@ -91,21 +94,23 @@ func (p *prober) runLogin(ctx context.Context, l *login, last *serverInfo) {
 	case err == nil || isServerResponse(err):
 		p.mu.loginAnswered, p.mu.noLogin = time.Now(), time.Time{}
 		p.mu.answered = p.mu.loginAnswered
-		if !serverFull(err) && !startingOrStopping(err) { // else it has not looked at who comes
+		if !serverFull(err) && !startingOrStopping(err) { // these errors do not show whether the role may log in
 			p.mu.loginRefused = loginRefused(err)
 		}
 	case refused(err) || unreached(err) || errors.Is(err, errSkipped):
-		p.mu.noLogin = time.Time{} // it is not that only old sessions are answered
+		// noLogin is only for a server that accepts connections and then does not respond to the login.
+		p.mu.noLogin = time.Time{}
 	default:
 		p.noteLateLogin(l)
 	}
 }
 
-// loginDue reports whether it is time to log in without having been asked to.
+// loginDue reports whether the next probe should log in even if no caller has requested that.
 func (p *prober) loginDue() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	alone := p.mu.loginRefused != "" || time.Since(p.mu.loginRequestedAt) >= loginRequestTimeout // who is refused finds out itself when that is over
+	// A member whose login was refused keeps trying, to notice when the server accepts it again.
+	alone := p.mu.loginRefused != "" || time.Since(p.mu.loginRequestedAt) >= loginRequestTimeout
 	return !p.mu.noLogin.IsZero() || alone && time.Since(p.mu.loggedIn) >= unrequestedLoginEvery
 }
 
@@ -115,8 +120,9 @@ func (p *prober) loginRefused() string {
 	return p.mu.loginRefused
 }
 
-// loginRefused returns what a server says that is up and does not let the role of the probes in: a wrong password, no line of
-// pg_hba.conf, a CONNECTION LIMIT, a library that is not there. "" it is something else.
+// loginRefused returns the server's message if err shows that a running server rejects the monitor role, and
+// "" otherwise. Typical causes are a wrong password, a missing pg_hba.conf entry, a CONNECTION LIMIT or a
+// missing preload library.
 func loginRefused(err error) string {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	if !ok || serverFull(err) || pgerrcode.IsOperatorIntervention(e.Code) {
@@ -125,8 +131,9 @@ func loginRefused(err error) string {
 	return fmt.Sprintf("%s (SQLSTATE %s)", e.Message, e.Code)
 }
 
-// full reports whether a server has no room for another session. It serves those that it
-// has. A role and a database have limits of their own, which their routines check.
+// serverFull reports whether err shows that the server has no free connection slot. Existing sessions still
+// work then. The connection limits of roles and databases have the same SQLSTATE, and are excluded by the
+// routine that raises them.
 func serverFull(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && e.Code == pgerrcode.TooManyConnections && e.Routine != "InitializeSessionUserId" && e.Routine != "CheckMyDatabase"

@@ -8,8 +8,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// TestLogins: a probe asks on the connection that is kept. It logs in when that has ended, when
-// somebody wants to know whether clients can, and when nobody has for a minute.
+// TestLogins checks that probes use the retained connection, and log in only if that connection has ended, a
+// caller requests a login, or no login was requested for a minute.
 func TestLogins(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var f fakeServer
@@ -44,8 +44,8 @@ func TestLogins(t *testing.T) {
 	})
 }
 
-// TestLoginRefused: a server that does not let the probes in is alive, and tells more by the session that it let in before. When
-// that has ended it is still alive.
+// TestLoginRefused checks that a server that rejects the monitor role is still probed over the retained
+// connection, and still counts as alive after that connection ends.
 func TestLoginRefused(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var f fakeServer
@@ -69,10 +69,10 @@ func TestLoginRefused(t *testing.T) {
 		pass(3 * time.Second)
 		want("and the old session has ended", true, false, true)
 		f.be(refuse("53300"))
-		pass(2 * time.Second) // whenever the last probe was
+		pass(2 * time.Second) // long enough to include another probe
 		want("it has no room to look at the password", true, false, true)
 		f.be(answer(primaryRows()...))
-		pass(2 * time.Second) // whenever the last probe was
+		pass(2 * time.Second) // long enough to include another probe
 		want("the password is right again", true, true, false)
 		f.be(refuse("28000"))
 		if _, err := m.ProbeLogin(t.Context(), "h1"); err != nil {
@@ -85,7 +85,8 @@ func TestLoginRefused(t *testing.T) {
 	})
 }
 
-// TestWhatIsARefusal: a limit of the role is one, and a server without room has not looked at who comes.
+// TestWhatIsARefusal checks which errors count as a rejection of the monitor role. The role's connection
+// limit does, but a full server does not.
 func TestWhatIsARefusal(t *testing.T) {
 	for _, c := range []struct {
 		err     pgconn.PgError
@@ -95,7 +96,7 @@ func TestWhatIsARefusal(t *testing.T) {
 		{pgconn.PgError{Code: "53300", Routine: "InitializeSessionUserId"}, true},
 		{pgconn.PgError{Code: "53300", Routine: "CheckMyDatabase"}, true},
 		{pgconn.PgError{Code: "53300", Routine: "InitProcess"}, false},
-		{pgconn.PgError{Code: "58P01"}, true}, // of session_preload_libraries
+		{pgconn.PgError{Code: "58P01"}, true}, // missing library in session_preload_libraries
 		{pgconn.PgError{Code: "57P03"}, false},
 	} {
 		if got := loginRefused(&c.err); (got != "") != c.refused {

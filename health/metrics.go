@@ -9,7 +9,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// metrics are the instruments of this package, labelled with the backend's name.
+// metrics holds the Prometheus metrics of this package, labeled by backend name.
 type metrics struct {
 	up, primary, lagBytes, lagSeconds *prometheus.GaugeVec
 }
@@ -34,8 +34,8 @@ func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 	return m, nil
 }
 
-// observe shows the observations. The lag of a server that is not a standby, or
-// does not say, is left out rather than shown as none.
+// observe updates the metrics from the observations. If a server is not a standby or its probe failed, its
+// lag series are deleted instead of being set to zero.
 func (m *metrics) observe(all map[string]cluster.Observation) {
 	for name, o := range all {
 		m.up.WithLabelValues(name).Set(flag(o.Ready))
@@ -50,7 +50,7 @@ func (m *metrics) observe(all map[string]cluster.Observation) {
 	}
 }
 
-// forget leaves out a backend that is not watched any more.
+// forget deletes the series of a backend that is no longer monitored.
 func (m *metrics) forget(name string) {
 	for _, g := range []*prometheus.GaugeVec{m.up, m.primary, m.lagBytes, m.lagSeconds} {
 		g.DeleteLabelValues(name)

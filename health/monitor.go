@@ -18,47 +18,47 @@ import (
 	"github.com/pgproxy/pgproxy/internal/notify"
 )
 
-// Target is a backend to watch.
+// Target is a backend to monitor.
 type Target struct {
 	Name, Address string
 }
 
-// ConnConfig returns how the role of the probes connects to a backend: address,
-// user, password, database and TLS. It is called for each connection, so that a
-// changed password counts from the next login on, by several goroutines at once. Its
-// DialFunc opens a connection to the server on which nothing has been said.
+// ConnConfig returns the monitor role's connection settings for a backend: address, user, password, database
+// and TLS. It is called for each new connection, so a changed password takes effect at the next login. It
+// must be safe for concurrent use. The DialFunc in the result must return a connection on which nothing has
+// been sent.
 type ConnConfig func(backend string) (*pgconn.Config, error)
 
-// PrimaryFunc returns the backend that the cluster calls its primary and its
-// timeline; "" and the last timeline when there is none. It must not block.
+// PrimaryFunc returns the primary and its timeline according to the cluster state. If there is no primary, it
+// returns "" and the last timeline. It must not block.
 type PrimaryFunc func() (backend string, timeline uint32)
 
-// Monitor watches all backends.
+// Monitor probes all backends and publishes the results.
 type Monitor struct {
 	cfg     atomic.Pointer[Config]
-	probers atomic.Pointer[map[string]*prober] // of the backends that are watched, which nobody may write to
+	probers atomic.Pointer[map[string]*prober] // by backend name; the map is immutable
 	conn    ConnConfig
 	primary PrimaryFunc
 	cluster Cluster // nil unless SetCluster was called
 	sampler *Sampler
 	metrics *metrics
 	log     *slog.Logger
-	begin   time.Time // of clockRange
+	begin   time.Time // origin of the local times in clockRange
 
 	observations atomic.Pointer[map[string]cluster.Observation]
 
 	mu struct {
 		sync.Mutex
-		lastProbes []lastProbe    // in the order of the configuration
-		index      map[string]int // of a backend in lastProbes
+		lastProbes []lastProbe    // in configuration order
+		index      map[string]int // backend name -> index in lastProbes
 		ref        primaryReference
 		wal        primaryWAL
 	}
-	changed  notify.Notifier // when observations are
-	replaced notify.Notifier // when probers are
+	changed  notify.Notifier // notified when observations is replaced
+	replaced notify.Notifier // notified when probers is replaced
 }
 
-// New returns a Monitor of these backends, whose metrics are in reg.
+// New returns a Monitor for the given backends and registers its metrics with reg.
 func New(cfg Config, backends []Target, conn ConnConfig, primary PrimaryFunc, log *slog.Logger, reg prometheus.Registerer) (*Monitor, error) {
 	metrics, err := newMetrics(reg)
 	if err != nil {
@@ -74,12 +74,12 @@ func New(cfg Config, backends []Target, conn ConnConfig, primary PrimaryFunc, lo
 	return m, nil
 }
 
-// SetCluster lets the Monitor measure the lag of standbys while its own probes of the primary fail. Without it the Monitor
-// assumes that such a primary writes nothing. It must be called before Run.
+// SetCluster lets the Monitor measure the lag of standbys while its own probes of the primary fail. Without
+// it, the Monitor assumes that an unreachable primary writes nothing. It must be called before Run.
 func (m *Monitor) SetCluster(c Cluster) { m.cluster = c }
 
-// Configure has other backends watched, or the same in another way. What is known of a
-// backend that stays at its address is kept. It is called by one goroutine at a time.
+// Configure replaces the configuration and the set of monitored backends. A backend whose name and address
+// are unchanged keeps its probe results. Configure must not be called concurrently.
 func (m *Monitor) Configure(cfg Config, backends []Target) error {
 	old, next := *m.probers.Load(), make(map[string]*prober, len(backends))
 	for _, t := range backends {
@@ -116,14 +116,14 @@ func (m *Monitor) Configure(cfg Config, backends []Target) error {
 	m.sampler.configure(cfg.Timeout, backends)
 	for name, p := range next {
 		if p == old[name] {
-			p.nextResult(true) // the password may be another one
-			p.request()        // and the interval
+			p.nextResult(true) // log in again, because the password may have changed
+			p.request()        // probe now, because the interval may have changed
 		}
 	}
 	return nil
 }
 
-// Run probes and samples until ctx ends.
+// Run runs the probers and the sampler until ctx ends.
 func (m *Monitor) Run(ctx context.Context) error {
 	var all sync.WaitGroup
 	defer all.Wait()
@@ -132,8 +132,8 @@ func (m *Monitor) Run(ctx context.Context) error {
 	return nil
 }
 
-// runEach runs all that wanted returns until ctx ends. When that was replaced it asks anew, stops what is not
-// wanted any more and begins what was not before.
+// runEach runs one goroutine for each item that wanted returns, until ctx ends. Whenever replaced is
+// notified, it calls wanted again, stops the goroutines of removed items and starts goroutines for new ones.
 func runEach[T comparable](ctx context.Context, run func(T, context.Context), replaced *notify.Notifier, wanted func() []T) {
 	var all sync.WaitGroup
 	defer all.Wait()
@@ -164,32 +164,30 @@ func runEach[T comparable](ctx context.Context, run func(T, context.Context), re
 	}
 }
 
-// Observations returns what was last seen of each backend that was probed. The
-// map is shared: nobody may write to it.
+// Observations returns the latest observation of each backend that has been probed. The map is shared and
+// must not be modified.
 func (m *Monitor) Observations() map[string]cluster.Observation { return *m.observations.Load() }
 
-// Changed returns a channel that is closed when newer Observations are there.
-// Who takes the channel first and the Observations afterwards misses none.
+// Changed returns a channel that is closed when new observations are published. To miss no update, call
+// Changed before Observations.
 func (m *Monitor) Changed() <-chan struct{} { return m.changed.Next() }
 
-// RequestProbe has a backend probed at once, because a connection to it broke. It never
-// blocks. If a probe is under way another one is sent, since the first may have been sent
-// before that.
+// RequestProbe triggers an immediate probe of a backend, for example after a connection to it broke. It never
+// blocks. If a probe is already in progress, another one is sent, because the first may predate the failure.
 func (m *Monitor) RequestProbe(backend string) {
 	if p := (*m.probers.Load())[backend]; p != nil {
 		p.request()
 	}
 }
 
-// Probe looks at a backend afresh: it returns what was seen by a probe that was
-// sent after the call, or a later one. Calls made at the same time share it. The
-// error is ctx's, or says that there is no such backend or that the Monitor has
+// Probe probes a backend and returns the observation from a probe that was sent after the call. Concurrent
+// calls share one probe. It returns an error only if ctx ends, the backend is unknown, or its prober has
 // stopped.
 func (m *Monitor) Probe(ctx context.Context, backend string) (cluster.Observation, error) {
 	return m.probe(ctx, backend, false)
 }
 
-// ProbeLogin is Probe that has a new server process answer: clients can log in.
+// ProbeLogin is like Probe, but opens a new session to check that clients can log in.
 func (m *Monitor) ProbeLogin(ctx context.Context, backend string) (cluster.Observation, error) {
 	return m.probe(ctx, backend, true)
 }
@@ -211,9 +209,8 @@ func (m *Monitor) probe(ctx context.Context, backend string, forceLogin bool) (c
 	}
 }
 
-// ProbeResults returns the Observations as this member reports them to the leader, in
-// the order of the configuration: without those that could not be made for a
-// reason of our own.
+// ProbeResults returns the observations in the form in which this member reports them to the leader, in
+// configuration order. It omits probes that were skipped because of a local problem.
 func (m *Monitor) ProbeResults() []cluster.ProbeResult {
 	now := time.Now()
 	m.mu.Lock()
@@ -238,14 +235,16 @@ func (m *Monitor) ProbeResults() []cluster.ProbeResult {
 		if o.Ready && o.Role == cluster.RolePrimary {
 			r.Sync = &o.Sync
 		} else if ref := m.mu.ref; !o.Ready && o.Backend == ref.name {
-			r.Timeline, r.LSN = ref.info.timeline, ref.streamedLSN() // a new leader has nobody else to tell it
+			// Report the unavailable primary's last known position, because a new leader has no other source
+			// for it.
+			r.Timeline, r.LSN = ref.info.timeline, ref.streamedLSN()
 		}
 		probes = append(probes, r)
 	}
 	return probes
 }
 
-// Stats returns the counts of a backend's health checks.
+// Stats returns the health check statistics of a backend.
 func (m *Monitor) Stats(backend string) Stats {
 	if p := (*m.probers.Load())[backend]; p != nil {
 		return *p.stats.Load()
@@ -253,16 +252,16 @@ func (m *Monitor) Stats(backend string) Stats {
 	return Stats{}
 }
 
-// Sampler returns the sampler of log positions, which lives as long as Run.
+// Sampler returns the sampler of WAL positions. The sampler works only while Run is running.
 func (m *Monitor) Sampler() *Sampler { return m.sampler }
 
-// post takes what a prober saw and publishes what all of them say together.
+// post stores a prober's result, and then recomputes and publishes the observations of all backends.
 func (m *Monitor) post(p *prober, s lastProbe) {
 	primary, _ := m.primary()
 	m.mu.Lock()
 	if (*m.probers.Load())[s.obs.Backend] != p {
 		m.mu.Unlock()
-		return // it is not watched any more
+		return // Configure has removed or replaced this prober
 	}
 	i := m.mu.index[s.obs.Backend]
 	before := m.mu.lastProbes[i]
@@ -300,7 +299,7 @@ func (m *Monitor) post(p *prober, s lastProbe) {
 	}
 }
 
-// restarted reports whether a server was started again between two answers.
+// restarted reports whether the server was restarted between two probes.
 func restarted(a, b *serverInfo) bool {
 	return a != nil && b != nil && !a.startedAt.Equal(b.startedAt)
 }

@@ -45,7 +45,8 @@ func TestProbeReady(t *testing.T) {
 	})
 }
 
-// TestNoDescriptorLeft: a pgproxy that cannot open a connection reports no server as lost, and believes the connection that it has.
+// TestNoDescriptorLeft checks that a member without free file descriptors reports no server as lost, and
+// relies on its existing connection.
 func TestNoDescriptorLeft(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var f fakeServer
@@ -86,8 +87,8 @@ func TestNoDescriptorLeft(t *testing.T) {
 	})
 }
 
-// TestProbeErrors: who answers is alive, who does not is not, and a server that
-// accepts and says nothing is noticed after the timeout.
+// TestProbeErrors checks that a server counts as alive only if it responds, even with an error, and that a
+// silent server is detected after the timeout.
 func TestProbeErrors(t *testing.T) {
 	short := primaryRows()
 	short[0] = short[0][:3]
@@ -136,7 +137,7 @@ func TestProbeErrors(t *testing.T) {
 	}
 }
 
-// TestEvidence: what a member knows of a server that does not answer it.
+// TestEvidence checks the evidence that a member reports about an unresponsive server.
 func TestEvidence(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var f fakeServer
@@ -169,7 +170,7 @@ func TestEvidence(t *testing.T) {
 		if _, err := m.ProbeLogin(t.Context(), "h1"); err != nil {
 			t.Fatal(err)
 		}
-		pass(12*time.Second + 500*time.Millisecond) // between two questions
+		pass(12*time.Second + 500*time.Millisecond) // end between two probes
 		if e := evidence(); e.Unanswered != 0 || e.Answered > time.Second || e.NoLogin < 11*time.Second {
 			t.Errorf("old sessions go on: %+v", e)
 		}
@@ -177,7 +178,7 @@ func TestEvidence(t *testing.T) {
 			t.Errorf("old sessions go on: %+v", o)
 		}
 		f.frozen.Store(false)
-		pass(12 * time.Second) // the login that waits is over
+		pass(12 * time.Second) // the pending login times out
 		if e := evidence(); e.NoLogin != 0 || !m.Observations()["h1"].Ready {
 			t.Errorf("clients can log in again: %+v, %+v", e, m.Observations()["h1"])
 		}
@@ -190,8 +191,8 @@ func TestEvidence(t *testing.T) {
 	})
 }
 
-// TestRetries: the probes that decide follow a fifth of an interval apart, the
-// others an interval, and a server that is back starts at none.
+// TestRetries checks that retries are a fifth of an interval apart, that other probes are one interval apart,
+// and that a recovery resets the failure count.
 func TestRetries(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var f fakeServer
@@ -221,8 +222,8 @@ func TestRetries(t *testing.T) {
 	})
 }
 
-// TestRequestProbe: a broken session has the server looked at now, a thousand of them
-// not more often than minProbeGap.
+// TestRequestProbe checks that a request triggers an immediate probe, and that a thousand requests cause at
+// most one probe per minProbeGap.
 func TestRequestProbe(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var f fakeServer
@@ -237,7 +238,7 @@ func TestRequestProbe(t *testing.T) {
 		if d := time.Since(begin); d != 0 {
 			t.Errorf("probed after %v", d)
 		}
-		synctest.Wait() // the probe is counted after it was told of
+		synctest.Wait() // the statistics are updated after the result is published
 		before := m.Stats("h1").Total
 		for range 1000 {
 			m.RequestProbe("h1")
@@ -250,8 +251,8 @@ func TestRequestProbe(t *testing.T) {
 	})
 }
 
-// TestRequestProbeWhileProbing: a probe that was under way may have been sent before what
-// is now wrong, so that another one follows it.
+// TestRequestProbeWhileProbing checks that a request during a probe causes another probe, because the first
+// may predate the failure.
 func TestRequestProbeWhileProbing(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var f fakeServer
@@ -267,8 +268,8 @@ func TestRequestProbeWhileProbing(t *testing.T) {
 	})
 }
 
-// TestProbe: a fresh look is of a probe that was sent after the question, though
-// another one is under way, and those who ask at the same time share it.
+// TestProbe checks that Probe returns the result of a probe sent after the call, even if another is in
+// progress, and that concurrent callers share a probe.
 func TestProbe(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var f fakeServer
@@ -292,11 +293,11 @@ func TestProbe(t *testing.T) {
 				t.Errorf("%+v", o)
 			}
 		}
-		// One probe for those who asked before it was sent, one for the others.
+		// One probe serves the callers that arrived before it was sent, and another serves the rest.
 		if d, n := time.Since(begin), f.dials.Load(); d > minProbeGap || n > 3 {
 			t.Errorf("after %v with %d probes", d, n-1)
 		}
-		// The answer of the first probe is late: it says nothing any more.
+		// The late result of the first probe must be ignored.
 		pass(time.Second)
 		if o := m.Observations()["h1"]; !o.Ready {
 			t.Errorf("%+v", o)
@@ -304,8 +305,7 @@ func TestProbe(t *testing.T) {
 	})
 }
 
-// TestProbeEnds: who asks is not left alone with a server that hangs, nor with a
-// Monitor that has stopped.
+// TestProbeEnds checks that Probe returns even if the server hangs or the Monitor has stopped.
 func TestProbeEnds(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var f fakeServer
@@ -336,12 +336,12 @@ func TestProbeEnds(t *testing.T) {
 	})
 }
 
-// TestProbeResults: ages instead of times, the text of the error, and what has ever
-// been seen alive.
+// TestProbeResults checks that the results contain ages instead of timestamps, the error text, and whether
+// the backend was ever alive.
 func TestProbeResults(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var f fakeServer
-		f.be(hang) // the first probe is not over before time goes by
+		f.be(hang) // keep the first probe from finishing before the clock advances
 		m := watch(t, Config{Interval: time.Hour, Timeout: time.Second, Retries: 0}, f.config)
 		synctest.Wait()
 		if s := m.ProbeResults(); len(s) != 0 {
@@ -376,7 +376,7 @@ func TestProbeResults(t *testing.T) {
 	})
 }
 
-// TestSkipped: what is wrong on our side says nothing about the backend.
+// TestSkipped checks that a local problem does not count as a failure of the backend.
 func TestSkipped(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		conn := func(string) (*pgconn.Config, error) { return nil, errors.New("no password file") }

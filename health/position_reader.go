@@ -16,35 +16,36 @@ const (
 	primarySample = `SELECT pg_current_wal_insert_lsn(), pg_walfile_name(pg_current_wal_insert_lsn()),
 		pg_size_bytes(current_setting('wal_segment_size')), current_setting('wal_block_size')`
 
-	// From left to right: a position is in the history of a timeline that was
-	// followed later, and what was read before "in recovery" was read in recovery.
+	// The column order of standbySample matters. A position is in the history of a timeline that is read
+	// after it. If pg_is_in_recovery is still true at the end, the earlier columns were also read during
+	// recovery.
 	standbySample = `SELECT pg_last_wal_replay_lsn(), ` + standbyTimeline + `, pg_is_in_recovery()`
 )
 
-// errSoon is why a question is not asked: the connection could not be opened a
-// moment ago.
+// errReconnectBackoff means that a sample was skipped because an attempt to connect failed less than
+// reconnectDelay ago.
 var errReconnectBackoff = errors.New("sample: too soon after a failed connection")
 
-// positionReader keeps a connection to one backend and reads its log position, as the
-// primary or as a standby, whichever it is to the cluster at that moment. Its
-// goroutine owns the fields below generation.
+// positionReader keeps a connection to one backend and reads its WAL position: the insert position if the
+// backend is currently the cluster's primary, and the replay position otherwise. Only its goroutine accesses
+// the fields after generation.
 type positionReader struct {
 	s      *Sampler
 	target Target
-	name   string        // of target
-	wake   chan struct{} // capacity 1: ask
+	name   string        // same as target.Name
+	wake   chan struct{} // requests a sample; capacity 1
 
-	generation uint64 // raised by Sampler.drop; guarded by Sampler.mu
+	generation uint64 // incremented by Sampler.drop; guarded by Sampler.mu
 
-	conn           *pgconn.PgConn // nil: none
-	connGeneration uint64         // generation when conn was opened
-	timeline       uint32         // highest seen on conn, see facts.timeline
-	started        time.Time      // of the last question
-	failed         time.Time      // when conn could not be opened; zero: it could
+	conn           *pgconn.PgConn // nil while disconnected
+	connGeneration uint64         // value of generation when conn was opened
+	timeline       uint32         // highest timeline seen on conn; the control file's may be outdated
+	started        time.Time      // start of the last sample
+	failed         time.Time      // time of the last failed attempt to connect; zero after a success
 }
 
-// notify wakes the reader. If it is busy, it reads once more afterwards: the query
-// under way may have been sent too early.
+// notify wakes the reader. If the reader is busy, it takes another sample afterward, because the running
+// query may have been sent too early for the caller.
 func (a *positionReader) notify() {
 	select {
 	case a.wake <- struct{}{}:
@@ -52,7 +53,7 @@ func (a *positionReader) notify() {
 	}
 }
 
-// run reads the position whenever it is woken, until ctx ends.
+// run reads the WAL position whenever the reader is woken, until ctx ends.
 func (a *positionReader) run(ctx context.Context) {
 	defer a.close()
 	again := false
@@ -64,20 +65,22 @@ func (a *positionReader) run(ctx context.Context) {
 			return
 		}
 		select {
-		case <-a.wake: // before the round gets its number: a later wake is another round
+		case <-a.wake:
+			// Consume the signal before the round is numbered, so that any later signal starts another round.
 		default:
 		}
 		again = a.readOnce(ctx)
 	}
 }
 
-// readOnce reads the position once. It returns true if it should be read again at once.
+// readOnce takes one sample. It returns true if the backend is a standby that has not caught up and should be
+// sampled again.
 func (a *positionReader) readOnce(ctx context.Context) bool {
 	if a.connGeneration != a.s.generationOf(a) {
 		a.close()
 	}
 	if !a.s.recentlyRequested() {
-		return false // woken to close its connection
+		return false // the reader was woken only to close its connection
 	}
 	a.started = time.Now()
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(a.s.timeout.Load()))
@@ -92,7 +95,7 @@ func (a *positionReader) readOnce(ctx context.Context) bool {
 			a.dropConn()
 		}
 		if connected {
-			a.s.requestProbe(a.name) // else the prober knows already
+			a.s.requestProbe(a.name) // the prober detects failures to connect by itself
 		}
 		return false
 	}
@@ -110,7 +113,8 @@ func (a *positionReader) read(ctx context.Context, primary bool) error {
 }
 
 func (a *positionReader) readPrimary(ctx context.Context) error {
-	round := a.s.round.Add(1) // before the query is sent: the promise of Mark
+	// Number the round before sending the query. The guarantee of Sampler.Mark depends on this order.
+	round := a.s.round.Add(1)
 	r, err := a.query(ctx, primarySample)
 	if err != nil {
 		return err
@@ -134,7 +138,7 @@ func (a *positionReader) readStandby(ctx context.Context) error {
 		return fmt.Errorf("sample standby: %w", r.err)
 	}
 	if recovery != "t" {
-		a.s.drop(a) // promoted: its positions mean something else now
+		a.s.drop(a) // the standby was promoted, so its replay position no longer applies
 		return nil
 	}
 	a.timeline = max(a.timeline, timeline)
@@ -161,7 +165,7 @@ func statementName(sql string) string {
 	return "standby"
 }
 
-// open makes sure that there is a connection.
+// open connects to the backend if the reader has no connection.
 func (a *positionReader) open(ctx context.Context) error {
 	if a.conn != nil {
 		return nil
@@ -169,7 +173,8 @@ func (a *positionReader) open(ctx context.Context) error {
 	if !a.failed.IsZero() && time.Since(a.failed) < reconnectDelay {
 		return errReconnectBackoff
 	}
-	generation := a.s.generationOf(a) // before: what is dropped while it connects closes it again
+	// Read the generation first, so that a drop during the connection attempt invalidates the new connection.
+	generation := a.s.generationOf(a)
 	conn, err := a.connect(ctx)
 	if err != nil {
 		a.failed = time.Now()
@@ -193,7 +198,7 @@ func (a *positionReader) connect(ctx context.Context) (*pgconn.PgConn, error) {
 	return conn, nil
 }
 
-// dropConn drops the connection and all that was learnt on it.
+// dropConn closes the connection and discards the replay position that was read on it.
 func (a *positionReader) dropConn() {
 	a.close()
 	a.s.drop(a)
@@ -207,8 +212,8 @@ func (a *positionReader) close() {
 	a.conn = nil
 }
 
-// waitIdle returns when woken. It watches the connection meanwhile, so that the end
-// of the server is known when it happens and not at the next question.
+// waitIdle waits until the reader is woken, ctx ends or the connection closes. Watching the idle connection
+// detects a server shutdown immediately instead of at the next sample.
 func (a *positionReader) waitIdle(ctx context.Context) {
 	if a.conn == nil {
 		select {
@@ -222,7 +227,8 @@ func (a *positionReader) waitIdle(ctx context.Context) {
 	go func() {
 		defer close(ended)
 		for watch.Err() == nil && !a.conn.IsClosed() {
-			// Returns for each notification, which nobody sends, or an error.
+			// The session listens on no channel, so in practice this returns only on an error or
+			// cancellation.
 			_ = a.conn.WaitForNotification(watch)
 		}
 	}()
@@ -239,7 +245,7 @@ func (a *positionReader) waitIdle(ctx context.Context) {
 	}
 }
 
-// pause waits until that time since the last question and tells whether to go on.
+// pause waits until d has passed since the last sample started. It returns false if ctx ends first.
 func (a *positionReader) pause(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(time.Until(a.started.Add(d)))
 	defer t.Stop()

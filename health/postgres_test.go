@@ -18,7 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// world is a real cluster with a Monitor of it.
+// world is a real PostgreSQL cluster together with a Monitor for it.
 type world struct {
 	*Monitor
 	t  *testing.T
@@ -45,7 +45,7 @@ func newWorld(t *testing.T, standbys int) *world {
 	conn := func(name string) (*pgconn.Config, error) {
 		return pgconn.ParseConfig(w.pg.Server(name).DSN("postgres", pgtest.MonitorUser))
 	}
-	// The timeout is long: on a slow machine only a frozen server may miss it.
+	// The timeout is long, so that even on a slow machine only a frozen server exceeds it.
 	m, err := New(Config{Interval: 100 * time.Millisecond, Timeout: 5 * time.Second, Retries: 1}, targets, conn, w.primary, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	if err != nil {
 		t.Fatal(err)
@@ -82,7 +82,7 @@ func (w *world) exec(server, sql string) {
 	}
 }
 
-// await returns the first observation of a backend that is as wanted.
+// await waits for an observation of the backend that satisfies as, and returns it.
 func (w *world) await(backend, what string, as func(cluster.Observation) bool) cluster.Observation {
 	w.t.Helper()
 	for {
@@ -108,7 +108,8 @@ func check(t *testing.T, err error) {
 
 func ready(o cluster.Observation) bool { return o.Ready }
 
-// TestObserveCluster looks at a real cluster through its life.
+// TestObserveCluster checks the observations of a real cluster through lag, setting changes, a restart and a
+// promotion.
 func TestObserveCluster(t *testing.T) {
 	w := newWorld(t, 2)
 	ctx := t.Context()
@@ -122,7 +123,7 @@ func TestObserveCluster(t *testing.T) {
 		t.Errorf("standby: %+v", s)
 	}
 
-	// After a switch of the log file an idle primary is not ahead of anybody.
+	// After a WAL switch, an idle primary must not appear to be ahead of its standbys.
 	w.exec("h1", "SELECT pg_switch_wal()")
 	check(t, w.pg.WaitForCatchup(ctx))
 	marked := w.Observations()["h1"].At
@@ -132,7 +133,7 @@ func TestObserveCluster(t *testing.T) {
 		return o.At.After(marked) && o.LagBytes == 0 && o.LagSeconds == 0
 	})
 
-	// What must be synchronous is the primary's to say.
+	// The synchronous replication settings are read from the primary.
 	w.exec("h1", "ALTER SYSTEM SET synchronous_standby_names = 'nobody'")
 	w.exec("h1", "SELECT pg_reload_conf()")
 	w.await("h1", "synchronous", func(o cluster.Observation) bool { return o.SyncNames == "nobody" })
@@ -140,14 +141,14 @@ func TestObserveCluster(t *testing.T) {
 	w.exec("h1", "SELECT pg_reload_conf()")
 	w.await("h1", "asynchronous", func(o cluster.Observation) bool { return o.SyncNames == "" })
 
-	// What is not replayed is lag, in bytes and in growing seconds.
+	// Paused replay shows as lag, in bytes and in a growing number of seconds.
 	check(t, w.pg.PauseReplay(ctx, "h2"))
 	w.exec("h1", "CREATE TABLE t AS SELECT generate_series(1, 10000) AS n")
 	w.await("h2", "behind", func(o cluster.Observation) bool { return o.LagBytes > 100_000 && o.LagSeconds > 0.5 })
 	check(t, w.pg.ResumeReplay(ctx, "h2"))
 	w.await("h2", "level again", func(o cluster.Observation) bool { return o.LagBytes == 0 && o.LagSeconds == 0 })
 
-	// Other settings, other answers.
+	// A different output setting makes a standby incompatible.
 	w.exec("h3", "ALTER SYSTEM SET extra_float_digits = 0")
 	w.exec("h3", "SELECT pg_reload_conf()")
 	o := w.await("h3", "incompatible", func(o cluster.Observation) bool { return o.Incompatible != "" })
@@ -158,21 +159,21 @@ func TestObserveCluster(t *testing.T) {
 	w.exec("h3", "SELECT pg_reload_conf()")
 	w.await("h3", "compatible", func(o cluster.Observation) bool { return o.Ready && o.Incompatible == "" })
 
-	// A clean stop and a start.
+	// Stop a standby cleanly and start it again.
 	check(t, w.pg.Server("h3").Stop(ctx, pgtest.StopFast))
 	w.await("h3", "dead", func(o cluster.Observation) bool { return !o.Alive && o.Failures > 1 && o.Refused })
 	check(t, w.pg.Server("h3").Start(ctx))
 	w.await("h3", "back", func(o cluster.Observation) bool { return o.Ready && o.Failures == 0 })
 
-	// The primary dies: the standbys have replayed all that will come, and a
-	// standby remembers the timeline that it followed.
+	// Kill the primary. The standbys have then replayed all available WAL, and each keeps the timeline that
+	// it followed.
 	check(t, w.pg.Server("h1").Kill(ctx))
 	w.await("h1", "dead", func(o cluster.Observation) bool { return !o.Alive && o.Failures > 1 })
 	w.await("h2", "without lag", func(o cluster.Observation) bool {
 		return o.Ready && o.LagSeconds == 0 && o.ReplicaState == "" && !o.Streaming
 	})
 
-	// A promotion: the new timeline at once, though the control file has the old one.
+	// After a promotion, the new timeline must show at once, although the control file still has the old one.
 	check(t, w.pg.Promote(ctx, "h2"))
 	o = w.await("h2", "the primary", func(o cluster.Observation) bool { return o.Role == cluster.RolePrimary })
 	if o.Timeline != 2 {
@@ -191,11 +192,12 @@ func TestObserveCluster(t *testing.T) {
 	}
 }
 
-// TestFrozenServer: a server that accepts and never answers is dead, whatever its
-// kernel says, and nothing of the probes stays behind.
+// TestFrozenServer checks that a server that accepts TCP connections but never responds counts as not alive,
+// and that the probes leave nothing behind.
 func TestFrozenServer(t *testing.T) {
 	w := newWorld(t, 0)
-	check(t, w.Configure(Default(), []Target{{Name: "h1", Address: w.pg.Server("h1").Address()}})) // its timeout is waited for
+	// use the short default timeout, because the test waits for it
+	check(t, w.Configure(Default(), []Target{{Name: "h1", Address: w.pg.Server("h1").Address()}}))
 	w.await("h1", "ready", ready)
 	w.Sampler().Request()
 	check(t, w.pg.Server("h1").Pause())
@@ -207,8 +209,7 @@ func TestFrozenServer(t *testing.T) {
 	w.await("h1", "back", ready)
 }
 
-// TestProbesKeepTheirSession: a server has one session of the probes, which lasts longer
-// than one of them.
+// TestProbesKeepTheirSession checks that the probes use one session on a server and reuse it.
 func TestProbesKeepTheirSession(t *testing.T) {
 	w := newWorld(t, 0)
 	sessions := func() []string {
@@ -223,13 +224,13 @@ func TestProbesKeepTheirSession(t *testing.T) {
 	kept := func(before, after []string) bool {
 		return slices.ContainsFunc(before, func(pid string) bool { return slices.Contains(after, pid) })
 	}
-	// One login may fall between two looks, not one between any two.
+	// A login may replace the session between two of the checks, but not between both pairs.
 	if a, b, c := sessions(), sessions(), sessions(); !kept(a, b) && !kept(b, c) {
 		t.Errorf("server processes %s, then %s, then %s", a, b, c)
 	}
 }
 
-// TestMonitorWithoutRights: a role without pg_monitor still sees what matters.
+// TestMonitorWithoutRights checks that a role without pg_monitor still gets the essential information.
 func TestMonitorWithoutRights(t *testing.T) {
 	w := newWorld(t, 1)
 	w.exec("h1", "REVOKE pg_monitor FROM "+pgtest.MonitorUser)
@@ -241,8 +242,7 @@ func TestMonitorWithoutRights(t *testing.T) {
 	}
 }
 
-// sampleAfter asks for a sample as a session does, and returns the first that was
-// asked for after now.
+// sampleAfter requests a sample as a session does, and returns the first one taken after the call.
 func (w *world) sampleAfter() *cluster.Samples {
 	w.t.Helper()
 	s := w.Sampler()
@@ -279,8 +279,8 @@ func replayed(n *cluster.Samples, backend string) cluster.Replayed {
 	return cluster.Replayed{}
 }
 
-// TestSampleReadYourWrites writes, samples and reads on the standby as soon as
-// the samples allow it, with replay that stutters: the write is always there.
+// TestSampleReadYourWrites checks that a write is always visible on a standby as soon as the samples say so,
+// even if replay is intermittent.
 func TestSampleReadYourWrites(t *testing.T) {
 	w := newWorld(t, 1)
 	ctx := t.Context()
@@ -293,7 +293,7 @@ func TestSampleReadYourWrites(t *testing.T) {
 	primary, standby := open("h1"), open("h2")
 	_, err := primary.Exec(ctx, "CREATE TABLE counter AS SELECT 0 AS n")
 	check(t, err)
-	// Commits are acknowledged before they are sent, if not for long.
+	// Commits are acknowledged shortly before their WAL is sent to the standby.
 	w.exec("h1", "ALTER SYSTEM SET wal_writer_delay = '20ms'")
 	w.exec("h1", "SELECT pg_reload_conf()")
 	_, err = primary.Exec(ctx, "SET synchronous_commit = off")
@@ -315,7 +315,7 @@ func TestSampleReadYourWrites(t *testing.T) {
 			check(t, w.pg.ResumeReplay(ctx, "h2"))
 		}
 		w.awaitSamples("standby that caught up", func(s *cluster.Samples) bool {
-			w.Sampler().Request() // it asks a standby that lags by itself, but not for ever
+			w.Sampler().Request() // the sampler polls a lagging standby only for a limited time
 			r := replayed(s, "h2")
 			return r.Timeline == n.Timeline && r.LSN >= n.LSN
 		})
@@ -327,8 +327,8 @@ func TestSampleReadYourWrites(t *testing.T) {
 	}
 }
 
-// TestSampleForgets: after a standby's restart nothing that it said before
-// counts, and after a promotion the samples are the new primary's.
+// TestSampleForgets checks that a standby's position is discarded after it restarts, and that samples come
+// from the new primary after a promotion.
 func TestSampleForgets(t *testing.T) {
 	w := newWorld(t, 2)
 	ctx := t.Context()

@@ -17,18 +17,18 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgprobe"
 )
 
-// minProbeGap is the least time between two probes of a backend, however many are
-// requested.
+// minProbeGap is the minimum time between two probes of a backend, however many are requested.
 const minProbeGap = 50 * time.Millisecond
 
-// errSkipped marks a probe that could not be tried for a reason on our side, as when clients have taken all file descriptors.
+// errSkipped marks a probe that could not be attempted because of a local problem, such as running out of
+// file descriptors.
 var errSkipped = errors.New("probe not possible")
 
-// maxUnderWay bounds the probes of one backend that are under way at once. The second
-// is for a request that comes while the first waits for a server that hangs.
+// maxConcurrentProbes limits the concurrent probes of one backend. The second probe serves a request that
+// arrives while the first is waiting for a hung server.
 const maxConcurrentProbes = 2
 
-// prober probes one backend. Its goroutine owns the fields below outcomes.
+// prober probes one backend. Only its goroutine accesses the fields after outcomes.
 type prober struct {
 	target Target
 	cfg    *atomic.Pointer[Config]
@@ -36,47 +36,50 @@ type prober struct {
 	log    *slog.Logger
 	post   func(*prober, lastProbe)
 
-	requested chan struct{} // capacity 1: probe now
+	requested chan struct{} // requests an immediate probe; capacity 1
 	stats     atomic.Pointer[Stats]
-	retained  atomic.Pointer[pgprobe.Conn] // on which the next probe asks; nil: it logs in
+	retained  atomic.Pointer[pgprobe.Conn] // connection for the next probe; if nil, the probe logs in
 	ended     chan struct{}                // closed when run has returned
 
-	base    context.Context // of run, for the logins
-	queries sync.WaitGroup  // logins, too
+	base    context.Context // run's context, so that a login can outlive its probe
+	queries sync.WaitGroup  // tracks the goroutines of probes and logins
 
 	mu struct {
 		sync.Mutex
-		posted           chan struct{} // closed when a probe that has not been sent yet is posted; nil: nobody waits
-		forceLogin       bool          // that probe is to log in
-		loginRequestedAt time.Time     // when somebody last asked for a login
+		// posted is closed when the result of the next probe to be sent is published. It is nil if no caller
+		// is waiting.
+		posted           chan struct{}
+		forceLogin       bool      // true if the next probe must log in
+		loginRequestedAt time.Time // when a caller last requested a login
 
-		login         *login    // the last one that is under way; nil: none
-		logins        int       // how many are
-		loggedIn      time.Time // when a login last began
-		loginAnswered time.Time // when a new server process last answered
+		login         *login    // most recent login if it is still in progress, or nil
+		logins        int       // number of logins in progress
+		loggedIn      time.Time // when the last login started
+		loginAnswered time.Time // when the server last responded to a login
 
-		// What evidence says beside the retained connection. Zero: nothing of that kind.
-		answered  time.Time // when a probe or a login was last answered
-		failed    time.Time // the start of the first probe that failed since the last answer
-		unreached time.Time // the start of the first attempt to connect since the host last answered one
-		noLogin   time.Time // the start of the first login that no new process has answered since one did
+		// evidence combines the following times with the state of the retained connection. A zero time means
+		// that the event has not occurred.
+		answered  time.Time // when the server last responded to a probe or login
+		failed    time.Time // start of the first failed probe since the last response
+		unreached time.Time // start of the first attempt to connect since the host last responded
+		noLogin   time.Time // start of the first unanswered login since the last answered one
 
-		loginRefused string // what the server has said to the last login, if it does not let the role in; "" it does
+		loginRefused string // server's error if it rejected the monitor role, otherwise empty
 	}
 
-	outcomes chan outcome // of the probes under way
+	outcomes chan outcome // receives the results of probes in progress
 	last     lastProbe
-	started  time.Time // of the last probe
-	recorded time.Time // start of the probe that was recorded last
+	started  time.Time // start of the last probe
+	recorded time.Time // start of the last probe whose result was recorded
 	failures failureLog
 }
 
-// outcome is how a probe ended.
+// outcome is the result of one probe.
 type outcome struct {
 	info          *serverInfo
 	err           error
 	started, done time.Time
-	posted        chan struct{} // to be closed; nil: nobody waits
+	posted        chan struct{} // closed after the result is published; nil if no caller is waiting
 }
 
 func newProber(t Target, cfg *atomic.Pointer[Config], conn ConnConfig, log *slog.Logger, post func(*prober, lastProbe)) *prober {
@@ -90,7 +93,7 @@ func newProber(t Target, cfg *atomic.Pointer[Config], conn ConnConfig, log *slog
 	return p
 }
 
-// request has the backend probed at once. It never blocks.
+// request triggers an immediate probe. It never blocks.
 func (p *prober) request() {
 	select {
 	case p.requested <- struct{}{}:
@@ -98,8 +101,8 @@ func (p *prober) request() {
 	}
 }
 
-// next returns a channel that is closed when a probe has been posted that is sent
-// after this call; anew: one that has a new server process answer.
+// nextResult returns a channel that is closed when the result of a probe sent after this call is published.
+// If forceLogin is true, that probe opens a new session.
 func (p *prober) nextResult(forceLogin bool) <-chan struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -126,8 +129,8 @@ func (p *prober) run(ctx context.Context) {
 	}
 }
 
-// wait returns d after the last probe started, or minProbeGap after it if a probe is
-// requested.
+// wait waits until d after the start of the last probe. If a probe is requested, it waits only until
+// minProbeGap after that start.
 func (p *prober) wait(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(time.Until(p.started.Add(d)))
 	defer t.Stop()
@@ -145,8 +148,8 @@ func (p *prober) wait(ctx context.Context, d time.Duration) {
 	}
 }
 
-// check is one health check: a probe, and its retries if the backend has just stopped
-// answering. Retries follow sooner than an interval, because clients wait for the result.
+// check runs one health check: a probe, plus retries if the backend has just stopped responding. Retries are
+// a fifth of an interval apart, because clients are waiting for the result.
 func (p *prober) check(ctx context.Context) {
 	start := time.Now()
 	retries := 0
@@ -170,14 +173,14 @@ func (p *prober) check(ctx context.Context) {
 	p.stats.Store(&s)
 }
 
-// probe makes a probe, and another if one is requested meanwhile, and publishes the
-// results. The error is that of the last result.
+// probe sends a probe, and further ones if they are requested while it is in progress, and publishes the
+// results. It returns the error of the probe that finished last.
 func (p *prober) probe(ctx context.Context) error {
 	p.send(ctx)
 	gap := time.NewTimer(minProbeGap)
 	defer gap.Stop()
 	var err error
-	gapElapsed := false // minProbeGap is over
+	gapElapsed := false // true if minProbeGap has passed since the last send
 	for inFlight := 1; inFlight > 0; {
 		var requested <-chan struct{}
 		if gapElapsed && inFlight < maxConcurrentProbes {
@@ -199,7 +202,7 @@ func (p *prober) probe(ctx context.Context) error {
 	return err
 }
 
-// send begins a probe, whose result comes to p.outcomes.
+// send starts a probe in a new goroutine, which delivers the result to p.outcomes.
 func (p *prober) send(ctx context.Context) {
 	due := p.loginDue()
 	p.mu.Lock()
@@ -214,13 +217,14 @@ func (p *prober) send(ctx context.Context) {
 	})
 }
 
-// record publishes the outcome of a probe, unless that of a later one is there already.
+// record publishes the outcome of a probe, unless the outcome of a probe that started later is already
+// published.
 func (p *prober) record(ctx context.Context, a outcome) error {
 	if ctx.Err() != nil {
-		return ctx.Err() // we are stopping: says nothing about the backend
+		return ctx.Err() // the prober is stopping, so the outcome says nothing about the backend
 	}
 	if a.posted != nil {
-		defer close(a.posted) // by then its answer is posted, or a later one is already
+		defer close(a.posted) // on return, this result or a newer one is published
 	}
 	if a.started.Before(p.recorded) {
 		return a.err
@@ -264,12 +268,12 @@ func (p *prober) observation(a outcome) cluster.Observation {
 	return o
 }
 
-// query reads the facts of the backend within the timeout. last is what it read before,
-// nil if nothing; anew: by a new session.
+// query runs the probe query within the configured timeout. last is the previous result, or nil. If
+// forceLogin is true, it also opens a new session.
 //
-// A login costs a server a hundred times what a question costs, so the question goes to the
-// connection that is kept. One that is not answered there is waited for by the next probe, too:
-// another session would only add to the load.
+// A login costs the server about a hundred times as much as the query, so query prefers the retained
+// connection. If a query there gets no response, the next probe waits for the same query, because another
+// session would only add load.
 func (p *prober) query(ctx context.Context, last *serverInfo, forceLogin bool) (*serverInfo, error) {
 	timeout := p.cfg.Load().Timeout
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -285,7 +289,7 @@ func (p *prober) query(ctx context.Context, last *serverInfo, forceLogin bool) (
 	}
 	f, err := p.login(ctx, last, kept == nil)
 	if startingOrStopping(err) {
-		p.retain(nil) // a smart shutdown waits for it
+		p.retain(nil) // a smart shutdown would wait for the retained session
 	}
 	if kept != nil && (serverFull(err) || loginRefused(err) != "" || errors.Is(err, errSkipped)) {
 		return kept, nil
@@ -293,44 +297,45 @@ func (p *prober) query(ctx context.Context, last *serverInfo, forceLogin bool) (
 	return f, err
 }
 
-// stopping reports that a server lets nobody in because it starts or shuts down.
+// startingOrStopping reports whether the server rejected a login because it is starting up or shutting down
+// (SQLSTATE 57P03).
 func startingOrStopping(err error) bool {
 	pgErr, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && pgErr.Code == pgerrcode.CannotConnectNow
 }
 
-// stuckAfter is how many timeouts a question may wait on the kept connection before another one is
-// tried: it may be the session alone that hangs.
+// stuckAfter is the number of probe timeouts that a query may wait on the retained connection before a new
+// connection is tried. It may be only that one session that hangs.
 const stuckAfter = 3
 
-// stuck reports whether a new connection could find out what this one does not: a host that
-// is back is found by it at once, by an old one when the kernel tries again.
+// stuck reports whether the retained connection has been unresponsive for so long that a new one should be
+// tried. A new connection finds a recovered host at once, while an old one has to wait for the next TCP
+// retransmission.
 func stuck(c *pgprobe.Conn, timeout time.Duration) bool {
 	asked := c.Question().Asked
 	return c.Unacknowledged() >= timeout || !asked.IsZero() && time.Since(asked) >= stuckAfter*timeout
 }
 
-// retain keeps c for the next probe and closes the connection that was kept before.
+// retain keeps c for the next probe and closes the previously retained connection. c may be nil.
 func (p *prober) retain(c *pgprobe.Conn) {
 	if old := p.retained.Swap(c); old != nil {
 		old.Close()
 	}
 }
 
-// answered reports whether err came from a PostgreSQL server: an ErrorResponse
-// (57P03 starting up, 53300 too many connections, 28P01 ...), or a certificate
-// that we do not accept. Such a server is alive, though of no use.
+// isServerResponse reports whether err proves that a PostgreSQL server responded. That is the case for an
+// ErrorResponse (such as 57P03, 53300 or 28P01) and for a certificate that fails verification. Such a server
+// is alive, although it is not usable.
 func isServerResponse(err error) bool {
 	var pgErr *pgconn.PgError
 	var certErr *tls.CertificateVerificationError
 	return errors.As(err, &pgErr) || errors.As(err, &certErr)
 }
 
-// failureLog logs that a backend does not answer once, then each minute, and when it
-// answers again.
+// failureLog logs the first failed probe of a backend, further failures once a minute, and the recovery.
 type failureLog struct {
 	throttle logthrottle.Throttle
-	failures int // probes in a row
+	failures int // consecutive failed probes
 }
 
 func (f *failureLog) probed(log *slog.Logger, err error) {

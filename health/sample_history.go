@@ -6,30 +6,31 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// maxRounds bounds the rounds that are remembered. At one each sampleGap they cover a standby
-// that is 10 s behind. One that is further behind counts as having replayed none of them.
+// maxRounds limits the number of sampling rounds in the history. At one round per minSampleGap, that covers a
+// standby that is up to 10 s behind. A standby that is further behind counts as having replayed none of these
+// rounds.
 const maxRounds = 1000
 
-// sampleHistory is the last samples of one primary on one timeline, oldest first. Positions of
-// different timelines do not compare.
+// sampleHistory holds the latest WAL position samples of one primary on one timeline, oldest first. Positions
+// on different timelines are not comparable.
 type sampleHistory struct {
 	primary  string
 	timeline uint32
 	all      []roundPosition
 }
 
-// sampled is where the primary's log ended in a round.
+// roundPosition is the primary's WAL position in one sampling round.
 type roundPosition struct {
 	round uint64
 	lsn   cluster.LSN
 }
 
-// add returns r with one more round.
+// add returns r with one more round. It discards the history if the primary or the timeline has changed.
 func (r sampleHistory) add(primary string, timeline uint32, round uint64, lsn cluster.LSN) sampleHistory {
 	if r.primary != primary || r.timeline != timeline {
 		r = sampleHistory{primary: primary, timeline: timeline}
 	}
-	if n := len(r.all); n > 0 && r.all[n-1].lsn >= lsn { // nothing was written in between
+	if n := len(r.all); n > 0 && r.all[n-1].lsn >= lsn { // no WAL was written since the last round
 		r.all[n-1].round = round
 		return r
 	}
@@ -40,8 +41,8 @@ func (r sampleHistory) add(primary string, timeline uint32, round uint64, lsn cl
 	return r
 }
 
-// replayedBy returns the newest round whose position a standby has replayed; its Round is what
-// was known before.
+// replayedBy returns the newest round whose WAL position the standby has replayed. s.Round is the previous
+// result, which serves as a lower bound. It returns 0 if the standby is on another timeline.
 func (r sampleHistory) replayedBy(s cluster.Replayed) uint64 {
 	if s.Timeline != r.timeline {
 		return 0

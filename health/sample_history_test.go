@@ -21,14 +21,14 @@ func TestRoundsReplayed(t *testing.T) {
 	want(1, 199, 0, 1)
 	want(1, 200, 0, 3)
 	want(1, 400, 0, 4)
-	want(2, 400, 4, 0) // its positions mean something else
+	want(2, 400, 4, 0) // positions on another timeline are not comparable
 	for i := range uint64(2 * maxRounds) {
 		r = r.add("p", 1, 5+i, cluster.LSN(1000+i))
 	}
 	if len(r.all) > maxRounds {
 		t.Errorf("%d rounds are kept", len(r.all))
 	}
-	want(1, 300, 4, 4) // it was known while it was remembered
+	want(1, 300, 4, 4) // a known round is kept after it drops out of the history
 	want(1, 300, 0, 0)
 	want(1, 1000+2*maxRounds, 0, 4+2*maxRounds)
 	r = r.add("q", 2, 5000, 100)

@@ -12,49 +12,50 @@ import (
 )
 
 const (
-	minSampleGap     = 10 * time.Millisecond  // between the starts of two questions to a backend
-	samplePollWindow = 2 * time.Second        // after the last Request a standby that lags is still asked
-	reconnectDelay   = 500 * time.Millisecond // after a connection could not be opened
+	minSampleGap     = 10 * time.Millisecond  // minimum time between the starts of two samples of a backend
+	samplePollWindow = 2 * time.Second        // how long a lagging standby is polled after the last Request
+	reconnectDelay   = 500 * time.Millisecond // wait after a failed attempt to connect
 )
 
-// Sampler reads log positions on demand, shared by all sessions.
+// Sampler reads WAL positions on demand. All sessions share it. Each sample of the primary is a numbered
+// round.
 //
-// A session that wrote takes Mark after it read the answer and calls Request. A
-// sample whose Round is greater than the mark was asked for after that answer, so
-// its LSN covers the write; a standby that has replayed it, on that timeline,
-// shows the write. Guaranteed: what stands in Samples about a standby was true
-// after that standby last accepted connections anew, as far as the end of the
-// old ones or a probe can tell.
+// After a session has received the response to a write, it calls Mark and then Request. A sample whose Round
+// is greater than the mark was taken after that response, so its LSN covers the write. The write is visible
+// on any standby that has replayed that LSN on the same timeline.
+//
+// A standby's position is discarded when a closed connection or a probe shows that the standby may have
+// restarted.
 type Sampler struct {
-	timeout      atomic.Int64 // of one question, a Duration
+	timeout      atomic.Int64 // time.Duration that limits one sample
 	conn         ConnConfig
 	primary      PrimaryFunc
 	requestProbe func(backend string)
-	readers      atomic.Pointer[[]*positionReader] // of all backends; nobody may write to them
+	readers      atomic.Pointer[[]*positionReader] // one for each backend; the slice is immutable
 
 	begin     time.Time
-	requested atomic.Int64  // time of the last Request since begin, ns
-	round     atomic.Uint64 // number of the last round, raised before its query is sent
+	requested atomic.Int64  // time of the last Request, in nanoseconds since begin
+	round     atomic.Uint64 // number of the last round; incremented before its query is sent
 	samples   atomic.Pointer[cluster.Samples]
 
 	mu struct {
-		sync.Mutex // orders the writers of samples and of positionReader.generation
+		sync.Mutex // serializes writes to samples and positionReader.generation
 		history    sampleHistory
 	}
-	changed  notify.Notifier // when samples are
-	replaced notify.Notifier // when readers are
+	changed  notify.Notifier // notified when samples is replaced
+	replaced notify.Notifier // notified when readers is replaced
 }
 
 func newSampler(timeout time.Duration, backends []Target, conn ConnConfig, primary PrimaryFunc, requestProbe func(string)) *Sampler {
 	s := &Sampler{conn: conn, primary: primary, requestProbe: requestProbe, begin: time.Now()}
 	s.samples.Store(&cluster.Samples{})
-	s.requested.Store(int64(-samplePollWindow)) // nobody has asked
+	s.requested.Store(int64(-samplePollWindow)) // start without a recent request
 	s.readers.Store(new([]*positionReader))
 	s.configure(timeout, backends)
 	return s
 }
 
-// configure has other backends asked.
+// configure replaces the timeout and the set of sampled backends.
 func (s *Sampler) configure(timeout time.Duration, backends []Target) {
 	s.timeout.Store(int64(timeout))
 	old, next := *s.readers.Load(), []*positionReader(nil)
@@ -75,19 +76,19 @@ func (s *Sampler) configure(timeout time.Duration, backends []Target) {
 	s.replaced.Notify()
 }
 
-// Mark returns the number of rounds that have started.
+// Mark returns the number of sampling rounds started so far. Any round with a higher number queries the
+// primary after this call.
 func (s *Sampler) Mark() uint64 { return s.round.Load() }
 
-// Samples returns the newest positions. They are of the primary's timeline only
-// as far as their fields say so. The value is shared: nobody may write to it.
+// Samples returns the latest WAL positions. The caller must compare the Timeline fields, because a standby
+// may be on another timeline than the primary. The value is shared and must not be modified.
 func (s *Sampler) Samples() *cluster.Samples { return s.samples.Load() }
 
-// Changed returns a channel that is closed when Samples is about to return newer
-// positions than before the call.
+// Changed returns a channel that is closed when the result of Samples next changes.
 func (s *Sampler) Changed() <-chan struct{} { return s.changed.Next() }
 
-// Request has a round started that no earlier Mark has counted, soon, in the
-// background. It never blocks; requests made meanwhile share that round.
+// Request starts a new sampling round in the background, with a number higher than any earlier result of
+// Mark. It never blocks. Requests that arrive before the round starts share it.
 func (s *Sampler) Request() {
 	s.requested.Store(int64(time.Since(s.begin)))
 	for _, a := range *s.readers.Load() {
@@ -95,28 +96,29 @@ func (s *Sampler) Request() {
 	}
 }
 
-// run serves requests until ctx ends.
+// run runs one positionReader for each backend until ctx ends.
 func (s *Sampler) run(ctx context.Context) {
 	runEach(ctx, (*positionReader).run, &s.replaced, func() []*positionReader { return *s.readers.Load() })
 }
 
-// wanted reports whether somebody asked a short time ago.
+// recentlyRequested reports whether Request was called within the last samplePollWindow.
 func (s *Sampler) recentlyRequested() bool {
 	return time.Since(s.begin)-time.Duration(s.requested.Load()) < samplePollWindow
 }
 
-// invalidate drops what was said by a backend that may have started anew since: it
-// can come up with less replayed than it had.
+// invalidate discards the replay position of a backend that may have restarted. A restarted standby can be at
+// an earlier position than before.
 func (s *Sampler) invalidate(backend string) {
 	for _, a := range *s.readers.Load() {
 		if a.name == backend {
 			s.drop(a)
-			a.notify() // so that it closes its connection
+			a.notify() // wake the reader so that it closes its connection
 		}
 	}
 }
 
-// drop forgets what a has read. a closes its connection when it is woken next.
+// drop discards the replay position that reader a has published. The reader closes its connection the next
+// time it wakes.
 func (s *Sampler) drop(a *positionReader) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -124,7 +126,7 @@ func (s *Sampler) drop(a *positionReader) {
 	s.update(func(n *cluster.Samples) { n.Replayed = without(n.Replayed, a.name) })
 }
 
-// update publishes the samples after change; s.mu is held.
+// update applies change to a copy of the samples and publishes the copy. The caller holds s.mu.
 func (s *Sampler) update(change func(*cluster.Samples)) {
 	next := *s.samples.Load()
 	change(&next)
@@ -132,22 +134,22 @@ func (s *Sampler) update(change func(*cluster.Samples)) {
 	s.changed.Notify()
 }
 
-// generationOf returns a's generation.
+// generationOf returns the reader's current generation, which changes with each call to drop.
 func (s *Sampler) generationOf(a *positionReader) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return a.generation
 }
 
-// publishPrimary takes the answer of a round, unless a newer one is there, and
-// has the standbys asked that may not have replayed it.
+// publishPrimary publishes the primary's position from a round, unless a newer round is already published. It
+// then wakes the readers of the standbys that may not have replayed that position.
 func (s *Sampler) publishPrimary(name string, round uint64, timeline uint32, lsn cluster.LSN) {
 	s.mu.Lock()
 	if s.samples.Load().Round < round {
 		s.update(func(n *cluster.Samples) {
 			s.mu.history = s.mu.history.add(name, timeline, round, lsn)
 			n.Round, n.Primary, n.Timeline, n.LSN = round, name, timeline, lsn
-			n.Replayed = slices.Clone(without(n.Replayed, name)) // from when it was a standby
+			n.Replayed = slices.Clone(without(n.Replayed, name)) // drop the primary's entry from when it was a standby
 			for i := range n.Replayed {
 				n.Replayed[i].Round = s.mu.history.replayedBy(n.Replayed[i])
 			}
@@ -162,7 +164,8 @@ func (s *Sampler) publishPrimary(name string, round uint64, timeline uint32, lsn
 	}
 }
 
-// publishReplayed takes a standby's answer, unless drop was called since it asked.
+// publishReplayed publishes a standby's replay position, unless drop was called for the reader since it
+// connected.
 func (s *Sampler) publishReplayed(a *positionReader, generation uint64, r cluster.Replayed) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -178,7 +181,8 @@ func (s *Sampler) publishReplayed(a *positionReader, generation uint64, r cluste
 	})
 }
 
-// without returns all without that backend, in another array if it was there.
+// without returns the entries of all except the one for the given backend. Neither it nor an append to its
+// result modifies all.
 func without(all []cluster.Replayed, backend string) []cluster.Replayed {
 	if !slices.ContainsFunc(all, func(r cluster.Replayed) bool { return r.Backend == backend }) {
 		return all[:len(all):len(all)]
@@ -186,8 +190,7 @@ func without(all []cluster.Replayed, backend string) []cluster.Replayed {
 	return slices.DeleteFunc(slices.Clone(all), func(r cluster.Replayed) bool { return r.Backend == backend })
 }
 
-// behind reports whether that standby is not known to have replayed the newest
-// sample of the primary.
+// behind reports whether the standby may not yet have replayed the latest sampled position of the primary.
 func behind(s *cluster.Samples, backend string) bool {
 	if s.Primary == "" {
 		return false

@@ -14,8 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// prepared serves the extended protocol: each execution of a prepared statement
-// is answered with one row, after that function returned it.
+// prepared returns a handler for the extended query protocol. It responds to each execution of a prepared
+// statement with the row that execute returns.
 func prepared(execute func(statement string) [][]byte) func(*pgproto3.Backend) {
 	return func(b *pgproto3.Backend) {
 		b.Send(&pgproto3.AuthenticationOk{})
@@ -104,15 +104,15 @@ func (w *pair) set(primary, standby cluster.LSN) {
 	w.mu.primary, w.mu.standby = primary, standby
 }
 
-// asked returns how often each statement was run on each server.
+// asked returns how often each statement has run on each server.
 func (w *pair) asked() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return fmt.Sprint(w.mu.asked)
 }
 
-// TestRoundKeepsThePromiseOfMark: a round that was under way when Mark returned
-// does not count, one that was requested later does.
+// TestRoundKeepsThePromiseOfMark checks that a round in progress when Mark is called does not exceed the
+// mark, and that a round requested later does.
 func TestRoundKeepsThePromiseOfMark(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newPair(t)
@@ -121,7 +121,7 @@ func TestRoundKeepsThePromiseOfMark(t *testing.T) {
 		w.set(100, 100)
 		w.Request()
 		<-arrived
-		mark := w.Mark() // a write was answered now; the query of the round is out
+		mark := w.Mark() // a write completes while the round's query is in progress
 		w.set(200, 100)
 		w.Request()
 		goOn <- struct{}{}
@@ -138,8 +138,8 @@ func TestRoundKeepsThePromiseOfMark(t *testing.T) {
 	})
 }
 
-// TestRequestsShareRounds: however many ask, a round each sampleGap; nobody asks,
-// nothing is sent.
+// TestRequestsShareRounds checks that any number of requests cause at most one round per minSampleGap, and
+// that nothing is sent without a request.
 func TestRequestsShareRounds(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newPair(t)
@@ -167,8 +167,8 @@ func TestRequestsShareRounds(t *testing.T) {
 	})
 }
 
-// TestLaggingStandbyIsPolled: until it has caught up, without the primary being
-// asked again, and not for ever.
+// TestLaggingStandbyIsPolled checks that a lagging standby is polled until it catches up or the polling
+// window ends, without new queries to the primary.
 func TestLaggingStandbyIsPolled(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newPair(t)
@@ -196,8 +196,8 @@ func TestLaggingStandbyIsPolled(t *testing.T) {
 	})
 }
 
-// TestSamplesAreForgotten: when a connection ends between two questions, and when
-// a standby is promoted.
+// TestSamplesAreForgotten checks that a standby's position is discarded if its idle connection closes or it
+// is promoted.
 func TestSamplesAreForgotten(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newPair(t)
@@ -231,8 +231,8 @@ func TestSamplesAreForgotten(t *testing.T) {
 	})
 }
 
-// TestUnreachableStandbyIsLeftAlone: it costs one attempt each sampleWait, and the
-// primary's samples are not kept waiting.
+// TestUnreachableStandbyIsLeftAlone checks that an unreachable standby costs one connection attempt per
+// reconnectDelay and does not delay the primary's samples.
 func TestUnreachableStandbyIsLeftAlone(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newPair(t)

@@ -15,35 +15,43 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgprobe"
 )
 
-// facts is what one server says about itself. It is immutable.
+// serverInfo is the result of the probe query on one server. It is immutable.
 type serverInfo struct {
-	role               cluster.Role
-	systemID           uint64
-	timeline           uint32
-	insert             cluster.LSN // of a primary, without the header of a page that is still empty
-	received           cluster.LSN // of a standby; too little after a restart without its primary
-	replayed           cluster.LSN
-	xactAge            float64 // seconds since the commit that was replayed last, by the clocks of both; -1 none
+	role     cluster.Role
+	systemID uint64
+	timeline uint32
+	insert   cluster.LSN // primary's WAL insert position, adjusted by trimHeader
+	// received is a standby's WAL receive position. It is too low if the standby has restarted and not yet
+	// reconnected to its primary.
+	received cluster.LSN
+	replayed cluster.LSN
+	// xactAge is the age of the last replayed commit in seconds, or -1 if there is none. It depends on the
+	// clocks of both the primary and the standby.
+	xactAge            float64
 	version            int
 	startedAt          time.Time
-	collation          string   // versions of the libraries that sort
-	syncNames          string   // of a primary
-	waitingCommits     []string // that wait there for a synchronous standby: process and transaction
-	commitStillWaiting bool     // one of them did so when it was asked before
+	collation          string   // collation versions of libc and ICU
+	syncNames          string   // synchronous_standby_names; set only for a primary
+	waitingCommits     []string // "pid/xid" of each commit that waits for a synchronous standby
+	commitStillWaiting bool     // true if one of waitingCommits was also waiting at the previous probe
 	settings           []string // values of outputSettings
-	connectionSlots    int      // for sessions of those who are not superusers
-	clients            int      // sessions; without pg_monitor only the probes' own
-	replicationSlots   []cluster.Slot
-	// clock is what its clock said between asked and answered, microseconds since 1970; 0: nothing.
+	connectionSlots    int      // max_connections minus the reserved connections
+	// clients is the number of client sessions. Without pg_monitor, only the monitor role's own sessions are
+	// counted.
+	clients          int
+	replicationSlots []cluster.Slot
+	// clock is the server's time in microseconds since 1970, read between queriedAt and respondedAt. It is 0
+	// if unknown.
 	clock                  int64
 	queriedAt, respondedAt time.Time
 
-	// A standby's walreceiver: whether it streams, how many seconds ago its primary last sent it
-	// something (-1: not known), and how its primary may know it.
+	// The following fields describe a standby's WAL receiver. lastMessageAge is the time in seconds since the
+	// last message from the primary, or -1 if unknown. slot and appName identify the standby in the primary's
+	// pg_stat_replication.
 	streaming      bool
 	lastMessageAge float64
 	slot, appName  string
-	remote         netip.Addr // that the probe was connected to; invalid for a Unix socket
+	remote         netip.Addr // IP address that the probe connected to; invalid for a Unix socket
 	replicas       []replica
 }
 
@@ -53,14 +61,16 @@ type replica struct {
 	addr             netip.Addr
 	state, syncState string
 	flush            cluster.LSN
-	receiver         bool // it can never be promoted: pg_receivewal, the copy of a server being made, or a subscriber
+	// receiver is true for a client that cannot be promoted: pg_receivewal, a base backup in progress, or a
+	// logical subscriber.
+	receiver bool
 }
 
-// synchronous reports whether commits may wait for it alone.
+// synchronous reports whether this replica's acknowledgments count toward synchronous commits.
 func (r *replica) synchronous() bool { return r.syncState == "sync" || r.syncState == "quorum" }
 
-// outputSettings are those that change what a query answers. Two servers must
-// agree on them before one may answer for the other.
+// outputSettings are the settings that affect query results. A standby serves reads only if it has the same
+// values as the primary.
 var outputSettings = []string{
 	"server_encoding", "DateStyle", "IntervalStyle", "TimeZone", "timezone_abbreviations",
 	"extra_float_digits", "bytea_output", "xmlbinary", "xmloption",
@@ -70,22 +80,21 @@ var outputSettings = []string{
 	"row_security", "gin_fuzzy_search_limit", "client_min_messages", "integer_datetimes",
 }
 
-// The two statements are prepared when a probe logs in, which saves four fifths of
-// their price afterwards (0.25 instead of 1.2 ms), and run in one round trip.
+// executeInfoSQL runs the two probe statements in one round trip. They are prepared at login, which cuts the
+// cost of each later probe from 1.2 ms to 0.25 ms.
 const executeInfoSQL = "EXECUTE facts; EXECUTE replicas"
 
-// prepareFacts is sent before runFacts in the same message.
+// prepareInfoSQL prepares the probe statements. It is sent before executeInfoSQL, in the same query string.
 //
-// The role is that of the CASE which reads the insert position: both come from
-// one look. The timeline of a primary is in the name of the file it writes; the
-// control file still has the old one after a promotion until the first
-// checkpoint. The timeline of a standby is what its walreceiver follows; without
-// one the control file has it as of the last restart point, which can be too old,
-// never too new (measured on 15). The position comes before the timeline: a
-// server that moves on between the two has this position in its history.
+// The server's role is derived from the CASE expression that reads the insert position, so the two are
+// consistent. A primary's timeline comes from the name of its current WAL file, because after a promotion the
+// control file keeps the old timeline until the first checkpoint. A standby's timeline comes from its WAL
+// receiver. Without a WAL receiver it comes from the control file as of the last restartpoint, which can be
+// too old but never too new (measured on PostgreSQL 15). The position is read before the timeline, so the
+// position is in that timeline's history even if the server switches timelines in between.
 //
-// One collation of libc and one of ICU stand for all of their library (the
-// catalog is the same on all servers, so it is the same one everywhere).
+// One libc collation and one ICU collation represent the versions of their libraries. All servers have the
+// same catalog, so they pick the same collations.
 var prepareInfoSQL = `PREPARE facts AS SELECT
 	CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_insert_lsn() END,
 	CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current_wal_insert_lsn()) END,
@@ -123,8 +132,8 @@ PREPARE replicas AS SELECT r.application_name, host(r.client_addr), r.state, r.s
 	FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid;
 `
 
-// standbyTimeline is an expression; COALESCE reads the control file only when
-// there is no walreceiver or it may not be seen.
+// standbyTimeline is an SQL expression for a standby's timeline. It reads the control file only if there is
+// no WAL receiver or the role may not see it.
 const standbyTimeline = `COALESCE((SELECT received_tli FROM pg_stat_wal_receiver),
 		GREATEST((SELECT timeline_id FROM pg_control_checkpoint()),
 			(SELECT min_recovery_end_timeline FROM pg_control_recovery())))`
@@ -132,14 +141,14 @@ const standbyTimeline = `COALESCE((SELECT received_tli FROM pg_stat_wal_receiver
 func settingColumns() string {
 	var b strings.Builder
 	for _, name := range outputSettings {
-		// true: NULL where the version does not have it
+		// missing_ok is true, so a setting that this server version does not have yields NULL.
 		fmt.Fprintf(&b, ",\n\tcurrent_setting('%s', true)", name)
 	}
 	return b.String()
 }
 
-// askFacts asks one server about itself by query, which ends with runFacts; last is its
-// last answer or nil.
+// queryServerInfo runs query, which must end with executeInfoSQL, and parses the results. last is the
+// previous result from the same server, or nil.
 func queryServerInfo(ctx context.Context, conn *pgprobe.Conn, query string, last *serverInfo) (*serverInfo, error) {
 	asked := time.Now()
 	results, err := conn.Exec(ctx, query)
@@ -164,7 +173,7 @@ func queryServerInfo(ctx context.Context, conn *pgprobe.Conn, query string, last
 		f.remote = addr.Addr().Unmap()
 	}
 	if last != nil && last.startedAt.Equal(f.startedAt) && f.role == cluster.RoleStandby {
-		// The control file lags; a running server's timeline never goes back.
+		// The timeline in the control file may be outdated, and a running server's timeline never decreases.
 		f.timeline = max(f.timeline, last.timeline)
 	}
 	f.commitStillWaiting = last != nil && slices.ContainsFunc(f.waitingCommits, func(c string) bool { return slices.Contains(last.waitingCommits, c) })
@@ -179,7 +188,7 @@ func parseServerInfo(r *row) *serverInfo {
 	if age := r.text(); age != "" {
 		f.xactAge = r.float(age)
 	}
-	// A bigint in the catalog, an unsigned number in pg_control.
+	// The system identifier is unsigned in pg_control, but SQL returns it as a signed bigint.
 	f.systemID = uint64(r.int())
 	f.version = int(r.int())
 	f.startedAt = time.UnixMicro(r.int())
@@ -214,7 +223,7 @@ func parseServerInfo(r *row) *serverInfo {
 func parseReplica(values [][]byte) replica {
 	r := row{values: values}
 	rep := replica{appName: r.text()}
-	// NULL and so invalid for a Unix socket, or without the right to see it.
+	// client_addr is NULL for a Unix socket or if the role may not see it. addr is then invalid.
 	rep.addr, _ = netip.ParseAddr(r.text())
 	rep.addr = rep.addr.Unmap()
 	rep.state, rep.syncState, rep.slot = r.text(), r.text(), r.text()
@@ -223,17 +232,17 @@ func parseReplica(values [][]byte) replica {
 	return rep
 }
 
-// Sizes of the headers of WAL pages (xlog_internal.h, SizeOfXLogShortPHD and
-// SizeOfXLogLongPHD, the latter on the first page of a segment file).
+// These are the sizes of WAL page headers: SizeOfXLogShortPHD and SizeOfXLogLongPHD in xlog_internal.h. The
+// first page of a segment has the long header.
 const (
 	shortHeader = 24
 	longHeader  = 40
 )
 
-// trimHeader returns the end of the last record for an insert position right after
-// the header of an empty page. pg_current_wal_insert_lsn counts that header although
-// no record uses it yet. The replay position of a standby does not: after
-// pg_switch_wal an idle primary would stay 40 bytes ahead of everybody (measured on 15).
+// trimHeader moves an insert position that points just past the header of an empty WAL page back to the end
+// of the last record. pg_current_wal_insert_lsn counts that header, but a standby's replay position does not.
+// Without the correction, an idle primary would stay 40 bytes ahead of all standbys after pg_switch_wal
+// (measured on PostgreSQL 15).
 func trimHeader(lsn cluster.LSN, segment, block uint64) cluster.LSN {
 	if segment == 0 || block == 0 {
 		return lsn
@@ -247,7 +256,7 @@ func trimHeader(lsn cluster.LSN, segment, block uint64) cluster.LSN {
 	return lsn
 }
 
-// row reads the columns of a row from left to right and keeps the first error.
+// row parses the columns of a result row from left to right and keeps the first error.
 type row struct {
 	values [][]byte
 	err    error
@@ -309,8 +318,7 @@ func (r *row) float(s string) float64 {
 	return n
 }
 
-// fileTimeline returns the timeline in the name of a WAL file, its first eight
-// hexadecimal digits.
+// fileTimeline returns the timeline in a WAL file name, which is its first eight hexadecimal digits.
 func (r *row) fileTimeline(name string) uint32 {
 	if len(name) != 24 {
 		r.fail(fmt.Errorf("WAL file name %q", name))

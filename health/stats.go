@@ -2,20 +2,20 @@ package health
 
 import "time"
 
-// Stats counts the health checks of one backend. A check is a probe and its
-// retries (SHOW pool_health_check_stats).
+// Stats holds the health check statistics of one backend, for SHOW pool_health_check_stats. One check
+// consists of a probe and its retries.
 type Stats struct {
 	Total, Success, Fail uint64
-	Skip                 uint64 // checks that could not be made for a reason of our own
-	Retry, MaxRetry      uint64 // probes after the first one: of all checks, of one
+	Skip                 uint64 // checks that were skipped because of a local problem
+	Retry, MaxRetry      uint64 // total retries, and the most retries in one check
 
-	// Durations are of checks that were not skipped.
+	// The durations exclude skipped checks.
 	MinDuration, MaxDuration, TotalDuration time.Duration
 
-	Last, LastSuccess, LastSkip, LastFail time.Time // zero: never
+	Last, LastSuccess, LastSkip, LastFail time.Time // zero if there was no such check
 }
 
-// AverageRetry returns the retries of a check.
+// AverageRetry returns the average number of retries per check.
 func (s Stats) AverageRetry() float64 {
 	if s.Total == 0 {
 		return 0
@@ -23,7 +23,7 @@ func (s Stats) AverageRetry() float64 {
 	return float64(s.Retry) / float64(s.Total)
 }
 
-// AverageDuration returns the time that a check took.
+// AverageDuration returns the average duration of the checks that were not skipped.
 func (s Stats) AverageDuration() time.Duration {
 	if n := s.Success + s.Fail; n > 0 {
 		return s.TotalDuration / time.Duration(n)
@@ -31,7 +31,7 @@ func (s Stats) AverageDuration() time.Duration {
 	return 0
 }
 
-// skipped returns s after a check that could not be made.
+// skipped returns s updated with a skipped check.
 func (s Stats) skipped(at time.Time) Stats {
 	s.Total++
 	s.Skip++
@@ -39,7 +39,7 @@ func (s Stats) skipped(at time.Time) Stats {
 	return s
 }
 
-// checked returns s after a check that ended at that time.
+// checked returns s updated with a completed check that ended at the given time.
 func (s Stats) checked(at time.Time, took time.Duration, retries int, ok bool) Stats {
 	s.Total++
 	s.Retry += uint64(retries)

@@ -15,8 +15,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestUnreached: who began when nobody took connections any more knows that his attempts are not acknowledged. Who
-// has a connection from before knows that the host is there, and that only its server is too slow to take others.
+// TestUnreached checks the evidence about a server that has stopped accepting connections. A member without a
+// connection reports its attempts as unacknowledged. A member with an older connection knows that the host is
+// alive.
 func TestUnreached(t *testing.T) {
 	s := pgtest.StartCluster(t, pgtest.Options{Settings: map[string]string{"max_connections": "20"}}).Primary()
 	var running sync.WaitGroup

@@ -7,8 +7,9 @@ import (
 	"testing/synctest"
 )
 
-// TestAddressInTheFileChanges runs without the race detector: hashicorp/raft reads a member's ID without the lock under
-// which it changes the address next to it. That does no harm, but is reported now and then.
+// TestAddressInTheFileChanges checks that the cluster follows a change of a member's configured address. It
+// is excluded from race builds, because hashicorp/raft reads a server's ID without the lock under which it
+// updates the adjacent address. That race is harmless, but is occasionally reported.
 func TestAddressInTheFileChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)

@@ -16,13 +16,14 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Bounds of a call's bodies, in bytes. The largest are reports of all members.
+// These are the size limits for the bodies of calls between members, in bytes. The largest body is the list
+// of all members' reports.
 const (
 	maxRequest  = 1 << 20
 	maxResponse = 8 << 20
 )
 
-// caller calls other members. It keeps the connections that it made.
+// caller is the HTTP client for calls to other members. It reuses its connections.
 type caller struct {
 	client    *http.Client
 	transport *http.Transport
@@ -30,8 +31,8 @@ type caller struct {
 
 type dialFunc func(ctx context.Context, member, hostport, protocol string) (net.Conn, error)
 
-// newCaller returns a caller; the host of its URLs is a server's address in hex,
-// since that may hold anything.
+// newCaller returns a caller that connects with dial. The host part of each URL is a hex-encoded Raft server
+// address, because such an address may contain characters that are invalid in a host name.
 func newCaller(dial dialFunc) *caller {
 	t := &http.Transport{
 		DialTLSContext: func(ctx context.Context, _, host string) (net.Conn, error) {
@@ -66,8 +67,8 @@ func fromHost(hostport string) (id, target string, err error) {
 
 func (c *caller) close() { c.transport.CloseIdleConnections() }
 
-// call asks the server at that address. Its answer goes to out, or is an error that
-// errors.Is knows as it was there.
+// call sends the request in to the Raft server at the given address and decodes the response into out. If the
+// remote member returns one of codedErrors, errors.Is matches it in the result.
 func (c *caller) call(ctx context.Context, to raft.ServerAddress, verb string, in, out any) error {
 	body, err := json.Marshal(in)
 	if err != nil {
@@ -79,7 +80,7 @@ func (c *caller) call(ctx context.Context, to raft.ServerAddress, verb string, i
 	}
 	answer, err := c.client.Do(r)
 	if err != nil {
-		if cause := errors.Unwrap(err); cause != nil { // without the URL
+		if cause := errors.Unwrap(err); cause != nil { // drop the URL from the message
 			err = cause
 		}
 		return fmt.Errorf("call %s of %s: %w", verb, nameOf(to), err)
@@ -104,19 +105,19 @@ func (c *caller) call(ctx context.Context, to raft.ServerAddress, verb string, i
 	return nil
 }
 
-// callError is an error as it crosses the network.
+// callError is the JSON form of an error in a call between members.
 type callError struct {
 	Text string `json:"error"`
-	Code string `json:"code,omitempty"` // of codedErrors
+	Code string `json:"code,omitempty"` // key in codedErrors, or empty
 }
 
 // Error implements error.
 func (e *callError) Error() string { return e.Text }
 
-// Unwrap returns the error that the code stands for.
+// Unwrap returns the sentinel error for e.Code, or nil.
 func (e *callError) Unwrap() error { return codedErrors[e.Code] }
 
-// codedErrors are the errors that callers branch on.
+// codedErrors maps wire codes to the sentinel errors that callers test for with errors.Is.
 var codedErrors = map[string]error{
 	"epoch":      cluster.ErrEpoch,
 	"unknown":    cluster.ErrUnknown,

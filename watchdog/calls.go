@@ -19,21 +19,21 @@ import (
 	"github.com/pgproxy/pgproxy/internal/identity"
 )
 
-// peerKey is the context's key for the name of the member that calls.
+// peerKey is the context key for the name of the calling member.
 type peerKey struct{}
 
-// memberConn hides from net/http that a connection is TLS: its handshake is done, and
-// net/http would speak only protocols whose names it knows.
+// memberConn wraps a tls.Conn so that net/http does not recognize it as one. The handshake is already done,
+// and net/http would reject the ALPN protocol name, which it does not know.
 type memberConn struct{ *tls.Conn }
 
-// serve answers the other members' calls until ctx ends. All of them know the secret;
-// bounds are there for what is broken, not for strangers.
+// serve handles calls from other members until ctx ends. Every caller has proved that it knows the secret, so
+// the limits here protect against broken peers, not attackers.
 func (w *Watchdog) serve(ctx context.Context, in net.Listener) {
 	server := &http.Server{
 		Handler:           w.callHandler(),
 		ReadHeaderTimeout: 5 * time.Second,
 		ReadTimeout:       10 * time.Second,
-		WriteTimeout:      time.Minute, // a probe waits for a server that hangs
+		WriteTimeout:      time.Minute, // long, because a probe call may wait for a hung server
 		IdleTimeout:       2 * time.Minute,
 		MaxHeaderBytes:    16 << 10,
 		ErrorLog:          slog.NewLogLogger(w.log.Handler(), slog.LevelDebug),
@@ -52,8 +52,9 @@ func (w *Watchdog) serve(ctx context.Context, in net.Listener) {
 	}
 }
 
-// verbs are the calls. What becomes part of the truth is read strictly; a report of a
-// newer program may say more than this one understands.
+// callHandler returns the handler for all calls between members. Requests that change the cluster state or
+// affect its safety are decoded strictly. The others, such as reports, may contain unknown fields from a
+// newer version.
 func (w *Watchdog) callHandler() http.Handler {
 	mux := http.NewServeMux()
 	handleCall(mux, "hello", lenient, func(_ context.Context, member string, q helloRequest) (memberInfo, error) {
@@ -105,13 +106,13 @@ func (w *Watchdog) callHandler() http.Handler {
 	return mux
 }
 
-// Whether a request may have fields that this program does not know.
+// These values select whether a request may contain unknown JSON fields (lenient) or not (strict).
 const (
 	lenient = false
 	strict  = true
 )
 
-// on registers a call. do is told the name of the member that calls.
+// handleCall registers do as the handler of a call. do receives the name of the calling member.
 func handleCall[Q, A any](mux *http.ServeMux, verb string, strict bool, do func(ctx context.Context, member string, q Q) (A, error)) {
 	mux.HandleFunc("POST /"+verb, func(rw http.ResponseWriter, r *http.Request) {
 		var q Q
@@ -130,7 +131,7 @@ func handleCall[Q, A any](mux *http.ServeMux, verb string, strict bool, do func(
 	})
 }
 
-// leader registers a call that only the leader answers.
+// handleLeaderCall registers a call that only the leader handles. Other members return ErrNotLeader.
 func handleLeaderCall[Q, A any](w *Watchdog, mux *http.ServeMux, verb string, strict bool, do func(context.Context, *leadership, string, Q) (A, error)) {
 	handleCall(mux, verb, strict, func(ctx context.Context, member string, q Q) (A, error) {
 		l := w.leader.Load()
@@ -142,7 +143,7 @@ func handleLeaderCall[Q, A any](w *Watchdog, mux *http.ServeMux, verb string, st
 	})
 }
 
-// order registers a call by which a member has the leader change something.
+// handleLeaderCommand is like handleLeaderCall, but also requires the caller to be a current member.
 func handleLeaderCommand[Q, A any](w *Watchdog, mux *http.ServeMux, verb string, strict bool, do func(context.Context, *leadership, string, Q) (A, error)) {
 	handleLeaderCall(w, mux, verb, strict, func(ctx context.Context, l *leadership, member string, q Q) (A, error) {
 		if err := l.n.requireMember(member, verb); err != nil {
@@ -153,7 +154,8 @@ func handleLeaderCommand[Q, A any](w *Watchdog, mux *http.ServeMux, verb string,
 	})
 }
 
-// mayOrder refuses whom this server does not know as a member. One that was removed knows the secret still.
+// requireMember returns ErrNotMember unless the member is in the Raft configuration. TLS authentication is
+// not enough, because a removed member still knows the secret.
 func (n *node) requireMember(member, verb string) error {
 	if n != nil && slices.ContainsFunc(n.servers(), func(s raft.Server) bool { return nameOf(s.ID) == member }) {
 		return nil
@@ -184,10 +186,11 @@ func respond(rw http.ResponseWriter, status int, body any) {
 	}
 	rw.Header().Set("Content-Type", "application/json")
 	rw.WriteHeader(status)
-	rw.Write(b.Bytes()) // the caller sees by itself what did not arrive
+	rw.Write(b.Bytes()) // the caller detects an incomplete response itself
 }
 
-// ask has the leader do something: here when this member leads, else by a call.
+// callLeader runs a request on the leader. If this member is the leader, it calls here directly. Otherwise it
+// sends q over the network.
 func callLeader[A any](ctx context.Context, w *Watchdog, verb string, q any, here func(context.Context, *leadership) (A, error)) (A, error) {
 	var answer A
 	if l := w.leader.Load(); l != nil {
@@ -198,13 +201,15 @@ func callLeader[A any](ctx context.Context, w *Watchdog, verb string, q any, her
 	case to == "":
 		return answer, ErrNoLeader
 	case to == n.address:
-		return answer, ErrNotLeader // not yet, or no more
+		// Raft names this member as the leader, but its leadership is not ready yet or has just ended.
+		return answer, ErrNotLeader
 	}
 	err := w.caller.call(ctx, to, verb, q, &answer)
 	return answer, err
 }
 
-// askPatiently is ask that waits for a leader, at most findTimeout.
+// callLeaderWithRetry is like callLeader, but retries for up to findLeaderTimeout while there is no leader to
+// handle the request.
 func callLeaderWithRetry[A any](ctx context.Context, w *Watchdog, verb string, q any, here func(context.Context, *leadership) (A, error)) (A, error) {
 	find := time.NewTimer(findLeaderTimeout)
 	defer find.Stop()
@@ -214,8 +219,8 @@ func callLeaderWithRetry[A any](ctx context.Context, w *Watchdog, verb string, q
 		if !errors.Is(err, ErrNoLeader) && !errors.Is(err, ErrNotLeader) {
 			return answer, err
 		}
-		// Neither has written anything. A follower that forwards to one who is no
-		// longer the leader hears of the new one soon.
+		// Both errors mean that nothing was written, so it is safe to retry. A follower that called a former
+		// leader learns of the new one soon.
 		retry := time.NewTimer(retryInterval)
 		select {
 		case <-ctx.Done():
@@ -232,6 +237,6 @@ func callLeaderWithRetry[A any](ctx context.Context, w *Watchdog, verb string, q
 }
 
 const (
-	findLeaderTimeout = 3 * time.Second // for an election, with room
+	findLeaderTimeout = 3 * time.Second // enough for an election, with a margin
 	retryInterval     = 50 * time.Millisecond
 )

@@ -7,11 +7,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// maxCancels bounds the questions to one member about a cancel key that have no answer
-// yet: a member that is gone must not collect them.
+// maxCancels limits the concurrent cancel calls to one member, so that calls to an unreachable member do not
+// pile up.
 const maxCancels = 16
 
-// cancelRequest asks a member to cancel what runs for the session of that key.
+// cancelRequest asks a member to cancel the running query of the session with this cancel key.
 type cancelRequest struct {
 	PID    uint32 `json:"pid"`
 	Secret []byte `json:"secret"` // never logged
@@ -21,9 +21,8 @@ type cancelResponse struct {
 	Known bool `json:"known"`
 }
 
-// CancelElsewhere asks all other members whether they have a session with that key.
-// It returns true as soon as one of them has cancelled what ran for it, false when all
-// have said no, or ctx ends.
+// CancelElsewhere forwards a client's cancel request to all other members except witnesses. It returns true
+// as soon as one member has handled the key. It returns false if no member knows the key or if ctx ends.
 func (w *Watchdog) CancelElsewhere(ctx context.Context, pid uint32, secret []byte) bool {
 	n := w.node.Load()
 	if n == nil {
@@ -44,15 +43,15 @@ func (w *Watchdog) CancelElsewhere(ctx context.Context, pid uint32, secret []byt
 		asked.Go(func() { answers <- w.cancelOnMember(ctx, s, cancelRequest{PID: pid, Secret: secret}) })
 	}
 	for ; open > 0; open-- {
-		if <-answers { // comes when ctx ends at the latest
+		if <-answers { // every call returns when ctx ends, at the latest
 			return true
 		}
 	}
 	return false
 }
 
-// cancelAt asks one member. One of an older program does not know the question, and
-// one that is gone has no sessions any more: why there is no answer does not matter.
+// cancelOnMember forwards a cancel request to one member and reports whether that member knew the key. Errors
+// are ignored: an older version does not support the call, and a member that is down has no sessions.
 func (w *Watchdog) cancelOnMember(ctx context.Context, s raft.Server, q cancelRequest) bool {
 	v, _ := w.cancelSlots.LoadOrStore(nameOf(s.ID), make(chan struct{}, maxCancels))
 	slots := v.(chan struct{})
@@ -66,7 +65,7 @@ func (w *Watchdog) cancelOnMember(ctx context.Context, s raft.Server, q cancelRe
 	return w.caller.call(ctx, s.Address, "cancel", q, &a) == nil && a.Known
 }
 
-// cancelHere answers another member.
+// handleCancel handles a cancel request that another member has forwarded.
 func (w *Watchdog) handleCancel(ctx context.Context, q cancelRequest) cancelResponse {
 	return cancelResponse{Known: w.deps.Cancel != nil && w.deps.Cancel(ctx, q.PID, q.Secret)}
 }

@@ -7,12 +7,12 @@ import (
 	"testing/synctest"
 )
 
-// keys is a member's sessions, of one key each.
+// keys simulates the sessions of one member, identified by their cancel keys.
 type keys struct {
 	pid    uint32
 	secret string
 	asked  atomic.Int32
-	hangs  chan struct{} // not nil: a question is answered when it is closed
+	hangs  chan struct{} // if not nil, cancel blocks until it is closed
 }
 
 func (k *keys) cancel(ctx context.Context, pid uint32, secret []byte) bool {
@@ -26,7 +26,7 @@ func (k *keys) cancel(ctx context.Context, pid uint32, secret []byte) bool {
 	return pid == k.pid && string(secret) == k.secret
 }
 
-// newCanceling makes four members, of which h4 is a witness.
+// newCanceling creates four members, of which h4 is a witness.
 func newCanceling(t *testing.T, change func(map[string]*keys)) (*group, map[string]*keys) {
 	g := newGroup(t, "h1", "h2", "h3", "h4")
 	all := map[string]*keys{
@@ -85,7 +85,7 @@ func TestCancelElsewhereDoesNotWaitForAMemberThatHangs(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		found := make(chan bool)
 		before := all["h2"].asked.Load()
-		for range maxCancels + 2 { // more than may be under way at h2
+		for range maxCancels + 2 { // more calls than the limit for h2
 			go func() { found <- h1.CancelElsewhere(ctx, 7, []byte("nobody's")) }()
 		}
 		g.until("h2 has as many questions as it may", func() bool { return all["h2"].asked.Load() >= before+maxCancels })

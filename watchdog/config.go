@@ -7,34 +7,42 @@ import (
 	"time"
 )
 
-// Config is the section `watchdog` of the configuration. Without Listen the member
-// is alone: it leads itself, and nothing listens.
+// Config is the `watchdog` section of the configuration. If Listen and Members are empty, the member is
+// standalone: it is its own leader and opens no port.
 type Config struct {
-	Listen     string   `yaml:"listen"`      // host:port for the other members
-	SecretFile string   `yaml:"secret_file"` // the same on every member; read by the caller
-	Members    []Member `yaml:"members"`     // this one included
+	Listen string `yaml:"listen"` // host:port on which to accept the other members
+	// SecretFile holds the secret that all members share. The caller reads the file, not this package.
+	SecretFile string   `yaml:"secret_file"`
+	Members    []Member `yaml:"members"` // all members, including this one
 
-	Heartbeat   time.Duration `yaml:"heartbeat"`    // without a leader's word a member waits one to three of these; 50ms to 10s
-	LeaderLease time.Duration `yaml:"leader_lease"` // a leader that hears no majority for this long stands back; 20ms to Heartbeat; 0: Heartbeat
-	Lease       time.Duration `yaml:"lease"`        // L: how long a routing lease lasts; 200ms to 60s
+	// Heartbeat is Raft's heartbeat timeout, from 50ms to 10s. A follower starts an election after one to
+	// three timeouts without contact from the leader.
+	Heartbeat time.Duration `yaml:"heartbeat"`
+	// LeaderLease is how long a leader may go without contact with a majority before it steps down, from 20ms
+	// to Heartbeat. Zero means Heartbeat.
+	LeaderLease time.Duration `yaml:"leader_lease"`
+	// Lease is the length L of a routing lease, from 200ms to 60s.
+	Lease time.Duration `yaml:"lease"`
 }
 
 // Member is one entry of watchdog.members.
 type Member struct {
 	Name    string `yaml:"name"`
-	Address string `yaml:"address"` // host:port that the others connect to
-	Witness bool   `yaml:"witness"` // votes and probes; no clients, no server, never an address
+	Address string `yaml:"address"` // host:port that the other members connect to
+	// Witness marks a member that only votes and probes. It has no clients and no local server, and never
+	// holds a virtual IP.
+	Witness bool `yaml:"witness"`
 }
 
-// Default returns the values that hold where the file is silent: measured, a new
-// leader in about 0.4 s. A leader stands back no earlier than the others look for a new one: on a busy
-// host it would do so for nothing.
+// Default returns the default configuration. With these values, electing a new leader takes about 0.4 s
+// (measured). LeaderLease defaults to Heartbeat, because a shorter timeout would make the leader on a busy
+// host step down needlessly.
 func Default() Config {
 	return Config{Heartbeat: 200 * time.Millisecond, Lease: time.Second}
 }
 
-// Bounds of the timers. Below, scheduling delays look like failures; above, nobody
-// would call it a failover.
+// These are the allowed ranges of the timers. With shorter timers, scheduling delays would look like
+// failures. With longer ones, failover would be too slow to be useful.
 const (
 	minHeartbeat   = 50 * time.Millisecond
 	maxHeartbeat   = 10 * time.Second
@@ -43,10 +51,10 @@ const (
 	maxLease       = time.Minute
 )
 
-// alone reports whether there is no watchdog.
+// standalone reports whether the configuration has neither a listen address nor members.
 func (c *Config) standalone() bool { return c.Listen == "" && len(c.Members) == 0 }
 
-// member returns the entry of that name, or nil.
+// member returns the configured member with the given name, or nil.
 func (c *Config) member(name string) *Member {
 	for i := range c.Members {
 		if c.Members[i].Name == name {
@@ -56,7 +64,7 @@ func (c *Config) member(name string) *Member {
 	return nil
 }
 
-// Validate returns every fault of the section for the member of that name, joined.
+// Validate checks the section for the member named self. It returns all errors, joined.
 func (c *Config) Validate(self string) error {
 	var errs []error
 	addError := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
@@ -91,7 +99,7 @@ func (c *Config) Validate(self string) error {
 	return errors.Join(errs...)
 }
 
-// checkMember tells what is wrong with a member's name or address.
+// checkMember returns an error if a member's name or address is invalid.
 func checkMember(name, address string) error {
 	if err := checkName(name); err != nil {
 		return err

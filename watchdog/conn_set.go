@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// conns are connections that are closed together in the end.
+// connSet tracks open connections so that they can all be closed at shutdown.
 type connSet struct {
 	mu struct {
 		sync.Mutex
@@ -14,14 +14,14 @@ type connSet struct {
 	}
 }
 
-// tracked is a connection that knows the set it is in.
+// trackedConn is a connection that removes itself from its connSet when it is closed.
 type trackedConn struct {
 	net.Conn
 	set *connSet
 }
 
-// add remembers c until it is closed. It returns nil, and has closed c, after close
-// or when there are too many.
+// add returns a wrapper for c that stays in the set until it is closed. If the set is closed or full, add
+// closes c and returns nil.
 func (s *connSet) add(c net.Conn) net.Conn {
 	t := &trackedConn{Conn: c, set: s}
 	s.mu.Lock()

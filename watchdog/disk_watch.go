@@ -16,23 +16,24 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// abstainTime is how long a member does not stand for election after a write to its Raft log has failed. It is bounded
-// because only a leader, or a follower of one, writes again and so finds out that the disk has been repaired.
+// ineligibleFor is how long a member does not stand for election after a write to its Raft log has failed.
+// The time is limited because a member writes again, and so notices a repaired disk, only while the cluster
+// has a leader.
 const ineligibleFor = 5 * time.Second
 
 // diskWatch observes whether writes to the Raft log succeed. It is safe for concurrent use.
 type diskWatch struct {
 	dir     string
 	log     *slog.Logger
-	changed func() // called when writes begin or cease to fail
+	changed func() // called when writes start or stop failing
 	// lastWrite is when an earlier process last wrote the Raft log, or zero. A leader writes every writeInterval.
 	lastWrite time.Time
 
 	mu struct {
 		sync.Mutex
-		began  time.Time // of the write under way, or zero
-		failed time.Time // of the last write if it failed, or zero
-		cause  string    // of that failure
+		began  time.Time // start of the write in progress, or zero
+		failed time.Time // time of the last write if it failed, otherwise zero
+		cause  string    // cause of the last failed write
 	}
 }
 
@@ -73,7 +74,8 @@ func (d *diskWatch) observe(write func() error) error {
 	return err
 }
 
-// causeOf names the system's error, if err has one. bbolt keeps only the text of some errors.
+// causeOf returns the text of the disk-related errno in err, or a pointer to the pgproxy log if there is
+// none. It also searches the error text, because bbolt does not wrap all errors.
 func causeOf(err error) string {
 	for _, errno := range []syscall.Errno{syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS, syscall.EIO} {
 		if errors.Is(err, errno) || strings.Contains(err.Error(), errno.Error()) {
@@ -83,7 +85,7 @@ func causeOf(err error) string {
 	return "see its log"
 }
 
-// DiskFault says why this member cannot store the Raft log. It returns "" if it can.
+// DiskFault returns the reason why this member cannot store the Raft log, or "" if it can.
 func (w *Watchdog) DiskFault() string {
 	d := w.disk
 	d.mu.Lock()
@@ -101,7 +103,8 @@ func (w *Watchdog) DiskFault() string {
 // returns the zero time if data_dir was empty.
 func (w *Watchdog) LastMajority() time.Time { return w.disk.lastWrite }
 
-// mayStand returns an error while this member should not become the leader.
+// checkEligible returns an error if a recent write failure means that this member should not become the
+// leader.
 func (d *diskWatch) checkEligible() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -111,7 +114,7 @@ func (d *diskWatch) checkEligible() error {
 	return nil
 }
 
-// watchedLog is a Raft log whose writes are observed.
+// watchedLog is a raft.LogStore that reports the result of each write to a diskWatch.
 type watchedLog struct {
 	raft.LogStore
 	disk *diskWatch
@@ -125,15 +128,18 @@ func (l watchedLog) StoreLogs(entries []*raft.Log) error {
 	return l.disk.observe(func() error { return l.LogStore.StoreLogs(entries) })
 }
 
-// termStore ends the member if it cannot store a new term. Raft would panic over that error, and must not go on without the term.
+// termStore is a raft.StableStore that stops the member if a new term cannot be stored. Raft would panic on
+// that error, and it is unsafe to continue without the stored term.
 type termStore struct {
 	raft.StableStore
-	fail    func(error)
-	dir     string
-	started <-chan struct{} // closed when Raft runs; a panic before that is reported by Watchdog.open
+	fail func(error)
+	dir  string
+	// started is closed when Raft is running. Before that, Watchdog.open recovers from Raft's panic and
+	// reports it.
+	started <-chan struct{}
 }
 
-// SetUint64 implements raft.StableStore. It does not return after an error.
+// SetUint64 implements raft.StableStore. If the write fails while Raft is running, it blocks forever.
 func (s termStore) SetUint64(key []byte, value uint64) error {
 	err := s.StableStore.SetUint64(key, value)
 	select {
@@ -147,8 +153,9 @@ func (s termStore) SetUint64(key []byte, value uint64) error {
 	return err
 }
 
-// candidateTransport keeps a member that cannot write from asking for votes. Its Raft log is as long as that of the others,
-// so it would win one election after the other, and fail at its first entry each time.
+// candidateTransport keeps a member with a failing disk from requesting votes. Such a member's Raft log may
+// be as long as the others', so it could win one election after another and fail to write its first entry
+// each time.
 type candidateTransport struct {
 	*raft.NetworkTransport
 	disk *diskWatch

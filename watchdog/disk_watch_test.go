@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// TestLeaderWithFullDiskStandsBack checks that a member that cannot store the Raft log says so, is not elected again, and
-// resumes after the repair.
+// TestLeaderWithFullDiskStandsBack checks that a member that cannot store the Raft log reports the problem,
+// is not reelected, and resumes after the disk is repaired.
 func TestLeaderWithFullDiskStandsBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, "h1", "h2", "h3")

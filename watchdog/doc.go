@@ -1,48 +1,55 @@
-// Package watchdog is one member of the group of pgproxies that watch each other. It
-// keeps the membership, elects the leader, replicates the cluster.State and grants the
-// routing leases. It decides nothing about backends: failover does, from the members'
-// reports.
+// Package watchdog implements one member of a pgproxy cluster. It manages the membership, elects the leader,
+// replicates the cluster state ([cluster.State]) and grants routing leases. It makes no decisions about
+// backends: package failover makes those, based on the members' reports.
 //
-// It stands on hashicorp/raft. Members that have the same secret connect by
-// mutual TLS (internal/identity) to one port, which two protocols share: raft's own,
-// and HTTP with JSON for the members' calls. A lone pgproxy is a raft cluster of one,
-// on the same code, without a port.
+// The package is built on hashicorp/raft. Members share a secret and connect to each other with mutual TLS
+// (internal/identity). One port carries two protocols: Raft's own, and HTTP with JSON bodies for calls
+// between members. A standalone pgproxy runs the same code as a Raft cluster of one, and opens no port.
 //
-// What it guarantees:
-//  1. State changes in the order of one log, by cluster.Apply; an entry or snapshot
-//     that this program does not know ends Run, it is never skipped.
-//  2. Until is never later than L after the sending of a nonce that a majority echoed
-//     while it knew of no newer leader (S1), and not beyond a barrier that is in State.
-//  3. BarrierPassed is true only when no member can hold a lease on the old primary (S2).
-//  4. A member that lost its data_dir is another server, without a vote until the
-//     leader has replaced the old one: it makes no majority that has forgotten.
+// Terms:
+//   - L is the length of a lease (watchdog.lease).
+//   - S1 to S9 are the safety rules in docs/failover.md.
+//   - A Raft server is one incarnation of a member. A member becomes a new Raft server whenever it starts
+//     with an empty data_dir. It is "empty" until it joins a cluster.
+//   - In a quorum round, the leader sends a fresh nonce to all voters, and a majority must echo it (S1).
+//   - The barrier is the point in a failover or switchover after which no lease may name the old primary
+//     (S2). It is unrelated to raft.Barrier.
 //
-// What it does not: leases are not a substitute for a fence where a process does not
-// compare Until with the clock before each step.
+// Guarantees:
+//  1. The cluster state changes only through cluster.Apply, in Raft log order. An entry or snapshot that this
+//     version does not understand makes Run return an error. It is never skipped.
+//  2. A lease ends at most L after the leader sent a nonce that a majority echoed without knowing of a newer
+//     leader (S1). The lease on the primary also ends when the member applies a barrier.
+//  3. BarrierPassed returns true only if no member can still hold a lease on the old primary (S2).
+//  4. A member that lost its data_dir has no vote until the leader has replaced its old Raft server with the
+//     new one. Members that lost their data therefore cannot form a majority.
 //
-// The wait for a new leader is one to three heartbeats and an election (pre-vote is on);
-// see Default. Leaders hand over quicker with Transfer.
+// A lease does not replace fencing for a process that does not check the lease against the clock before each
+// step.
+//
+// Electing a new leader takes one to three heartbeat timeouts plus the election itself, with pre-vote enabled
+// (see Default). Transfer changes the leader faster.
 //
 // Goroutines:
 //
-//	name                owner of                    fed by                    ends when
-//	Run                 the files, raft             -                         ctx ends, or fail
-//	listener.run        the port                    connections               Run is over
-//	listener.admit      one handshake               one connection            handed over; 5 s
-//	serve               the calls of others         listener                  Run is over
-//	followLeader        who leads                   raft                      ctx ends
-//	requestLeases       this member's lease         a timer, Nudge            ctx ends
-//	cancelOnNewLeader   one request's end           leaderChanged             the request ends
-//	watchMembers        joining, comparing files    a timer                   ctx ends
-//	seekLeader          asking who leads            raft                      ctx ends
-//	leadership.run      one leadership, its pulse   a timer                   it ends
-//	leadership.runQuorumRounds  rounds of S1        requests                  the leadership ends
-//	leadership.askVoter one question of a round     -                         answered; L/2
-//	CancelElsewhere     one question to a member    -                         answered; its caller's ctx
-//	leadership.runMembership raft's configuration   requests, a timer         the leadership ends
-//	leadership.runHandover who should lead          requests                  the leadership ends
-//	write, propose      one entry of raft           -                         committed, or raft ends
+//	name                        responsible for          driven by          ends when
+//	Run                         the files and Raft       -                  ctx ends or fail is called
+//	listener.run                the port                 connections        Run returns
+//	listener.admit              one TLS handshake        one connection     it is done, or after 5 s
+//	serve                       calls from other members the listener       Run returns
+//	followLeader                tracking the leader      Raft               ctx ends
+//	requestLeases               this member's lease      a timer, Nudge     ctx ends
+//	cancelOnNewLeader           aborting one request     leaderChanged      the request ends
+//	watchMembers                joining, member lists    a timer            ctx ends
+//	seekLeader                  finding a lost leader    Raft               ctx ends
+//	leadership.run              periodic test writes     a timer            the leadership ends
+//	leadership.runQuorumRounds  quorum rounds            requests           the leadership ends
+//	leadership.sendNonce        one nonce request        -                  it is done, or after L/2
+//	CancelElsewhere             one cancel call          -                  it is done, or ctx ends
+//	leadership.runMembership    the Raft configuration   requests, a timer  the leadership ends
+//	leadership.runHandover      leadership transfers     requests           the leadership ends
+//	commitBarrier, propose      one Raft log entry       -                  it commits, or Raft stops
 //
-// raft's own goroutines are in its docs/README.md, "threads". References: Ongaro's
+// Raft's own goroutines are described under "threads" in docs/README.md of hashicorp/raft. See also Ongaro's
 // thesis, chapters 3, 4 (membership) and 9.6 (pre-vote).
 package watchdog

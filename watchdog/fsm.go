@@ -11,25 +11,26 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// maxSnapshot bounds a snapshot, in bytes. A State is some kilobytes.
+// maxSnapshot is the maximum size of a snapshot, in bytes. A typical cluster state takes a few kilobytes.
 const maxSnapshot = 16 << 20
 
-// fsm is raft's view of the State. raft calls it from one goroutine.
+// fsm implements raft.FSM for the cluster state. Raft calls it from a single goroutine.
 type fsm struct {
 	publish func(cluster.State)
 	state   func() *cluster.State
-	fail    func(error) // ends Run
-	halted  atomic.Bool // an entry or snapshot was met that this program does not know
+	fail    func(error) // makes Run return the error
+	// halted is set after an entry or snapshot that this version does not understand.
+	halted atomic.Bool
 }
 
-// applied is what became of one entry.
+// applyResult is the result of applying one Raft log entry.
 type applyResult struct {
 	state cluster.State
 	err   error
 }
 
-// Apply applies an entry. One that this program does not know ends it: to skip an
-// entry would fork the truth. Every entry after it is left alone too.
+// Apply implements raft.FSM. If this version does not understand the entry, Apply stops the member and
+// ignores all later entries, because skipping one would make the members' states diverge.
 func (f *fsm) Apply(entry *raft.Log) any {
 	if f.halted.Load() {
 		return applyResult{err: errors.New("the log was left at an entry that this program does not know")}
@@ -79,7 +80,7 @@ func (f *fsm) Restore(from io.ReadCloser) error {
 	return nil
 }
 
-// snapshot is a State, which never changes.
+// snapshot is an immutable cluster state that implements raft.FSMSnapshot.
 type snapshot struct{ state cluster.State }
 
 // Persist implements raft.FSMSnapshot.

@@ -9,23 +9,25 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// strandedStays is for how long a member counts as looking for a leader after it has said so. It says so
-// again when the others have answered, or their time for that is over.
+// strandedTTL is how long a member counts as stranded (out of contact with the leader) after it last said so.
+// It covers the time until that member's next round of hello calls, even if the calls time out.
 const strandedTTL = discoverTimeout + 2*discoverInterval
 
-// handshakeRequest is what a member says when it asks another one who that is.
+// helloRequest is the body of the "hello" call, which requests another member's memberInfo.
 type helloRequest struct {
-	// Stranded: it has a cluster and knows no leader. Members of older programs do not say so.
+	// Stranded is true if the caller belongs to a cluster but has lost contact with the leader. Older
+	// versions never set it.
 	Stranded bool `json:"stranded,omitempty"`
 }
 
-// hearsAnswer names the members that answer this one.
+// reachableResponse lists the members that the responding member can reach.
 type reachableResponse struct {
 	Members []string `json:"members"`
 }
 
-// seekLeader asks the other members while this one knows no leader: where only two hosts are cut from
-// each other, a third member tells the leader who it is that it does not hear.
+// seekLeader contacts the other members while this member has no leader or cannot get a lease. If only the
+// link between this member and the leader is broken, a third member then reports this member to the leader,
+// which may hand over its leadership.
 func (w *Watchdog) seekLeader(ctx context.Context) {
 	if w.cfg.standalone() {
 		return
@@ -34,7 +36,8 @@ func (w *Watchdog) seekLeader(ctx context.Context) {
 	for {
 		changed := w.leaderChanged.Next()
 		again := time.After(w.cfg.Lease)
-		// A member may get the leader's heartbeats and still be unable to connect to the leader for a lease.
+		// A member may receive the leader's heartbeats and still be unable to connect to the leader for a
+		// lease.
 		unleased := !w.LeaseEnd().IsZero() && time.Since(w.LeaseEnd()) >= w.cfg.Lease && w.DiskFault() == ""
 		if (w.leaderAddress() == "" || unleased) && len(n.servers()) > 0 {
 			w.confirmPrimaryWithPeers(ctx, n)
@@ -49,8 +52,9 @@ func (w *Watchdog) seekLeader(ctx context.Context) {
 	}
 }
 
-// askState asks the others for the State while nobody leads here. One that has a leader and the same
-// primary vouches for this member's.
+// confirmPrimaryWithPeers tells the other members that this member has lost contact with the leader. If one
+// of them has a leader, an equal or newer epoch, and the same primary and timeline, it updates
+// confirmedByPeer.
 func (w *Watchdog) confirmPrimaryWithPeers(ctx context.Context, n *node) {
 	asked := time.Now()
 	state := w.State()
@@ -61,8 +65,9 @@ func (w *Watchdog) confirmPrimaryWithPeers(ctx context.Context, n *node) {
 	}
 }
 
-// QuorumUntil returns until when this member's lease runs or ran, or when another member that has a leader
-// last had the same primary, whichever is later. A primary is not fenced before that (S7).
+// QuorumUntil returns the later of two times: the end of this member's lease, and the last time that another
+// member in contact with the leader confirmed the primary. The agent does not fence the primary before that
+// time (S7).
 func (w *Watchdog) QuorumUntil() time.Time {
 	end := w.LeaseEnd()
 	if v := w.confirmedByPeer.Load(); v != nil && v.After(end) {
@@ -71,7 +76,8 @@ func (w *Watchdog) QuorumUntil() time.Time {
 	return end
 }
 
-// noteStranded remembers a member that looks for a leader, and tells this member's leader.
+// noteStranded records that a member has lost contact with the leader. If this member has a leader, it
+// reports that at once.
 func (w *Watchdog) noteStranded(member string) {
 	w.strandedAt.Store(member, time.Now())
 	if w.leaderAddress() != "" {
@@ -79,7 +85,8 @@ func (w *Watchdog) noteStranded(member string) {
 	}
 }
 
-// stranded returns the members that look for a leader and reach this one.
+// strandedMembers returns the sorted names of the members that recently told this member that they have lost
+// contact with the leader.
 func (w *Watchdog) strandedMembers() []string {
 	var names []string
 	w.strandedAt.Range(func(name, at any) bool {
@@ -92,7 +99,7 @@ func (w *Watchdog) strandedMembers() []string {
 	return names
 }
 
-// hears returns the members that answer this one now.
+// reachableMembers calls the other members and returns those that respond within a third of a lease.
 func (w *Watchdog) reachableMembers(ctx context.Context) reachableResponse {
 	ctx, cancel := context.WithTimeout(ctx, w.cfg.Lease/3)
 	defer cancel()
@@ -103,8 +110,8 @@ func (w *Watchdog) reachableMembers(ctx context.Context) reachableResponse {
 	return a
 }
 
-// runHandover hands the leadership to a member that hears more of the others, until ctx ends. It compares when a
-// member has said that it hears another one which this leader may not hear.
+// runHandover runs handOver for each member that reports a stranded peer, since that member may be better
+// connected than this leader. It returns when ctx ends.
 func (l *leadership) runHandover(ctx context.Context) {
 	for {
 		select {
@@ -118,7 +125,8 @@ func (l *leadership) runHandover(ctx context.Context) {
 	}
 }
 
-// handOver compares whom this leader hears with whom that member hears.
+// handOver transfers the leadership to the given member if that member reaches more voters than this leader
+// does.
 func (l *leadership) handOver(ctx context.Context, member string) error {
 	var voters []string
 	var to *raft.Server
@@ -145,11 +153,12 @@ func (l *leadership) handOver(ctx context.Context, member string) error {
 		return nil
 	}
 	l.w.log.Info("watchdog: hands over the leadership to a member that hears more", "to", member, "hears", others, "heard_here", own)
-	return l.n.raft.LeadershipTransferToServer(to.ID, to.Address).Error() // ends by itself after an election timeout
+	return l.n.raft.LeadershipTransferToServer(to.ID, to.Address).Error() // Raft gives up after an election timeout
 }
 
-// heard returns those of the voters that this leader hears, itself included. On a busy machine members
-// are late, most of all when a leader is new: to hand over then would only add to that.
+// connectedVoters returns this leader and the voters that have requested a lease within the last lease
+// period. During the first two lease periods of a leadership it returns all voters: on a busy machine,
+// requests are often late just after an election, and another leader change would make that worse.
 func (l *leadership) connectedVoters(voters []string) []string {
 	within := l.w.cfg.Lease
 	if time.Since(l.since) < 2*within {

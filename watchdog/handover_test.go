@@ -7,13 +7,14 @@ import (
 	"time"
 )
 
-// TestCutBetweenTwoMembersOnly: the third one, which hears both, leads then, and all have leases.
+// TestCutBetweenTwoMembersOnly checks that if only the link between two members is cut, the third member
+// becomes the leader and all members get leases.
 func TestCutBetweenTwoMembersOnly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
 		followers := g.followers(leader)
 		lost, third := followers[0], followers[1]
-		time.Sleep(2 * g.cfg.Lease) // a new leader waits for those who are late
+		time.Sleep(2 * g.cfg.Lease) // a new leader does not hand over during its first two leases
 		began := time.Now()
 		g.network.cut(leader.name, lost.name)
 		g.until("the member that hears both leads", func() bool {
@@ -32,7 +33,8 @@ func TestCutBetweenTwoMembersOnly(t *testing.T) {
 	})
 }
 
-// TestOneThatIsCutOffIsVouchedForByNobody: its primary is fenced in the end.
+// TestOneThatIsCutOffIsVouchedForByNobody checks that no peer confirms the primary of an isolated member, so
+// that the primary is eventually fenced.
 func TestOneThatIsCutOffIsVouchedForByNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
@@ -46,7 +48,8 @@ func TestOneThatIsCutOffIsVouchedForByNobody(t *testing.T) {
 	})
 }
 
-// TestNobodyVouchesForAnotherPrimary: whoever knows a newer one says so by that.
+// TestNobodyVouchesForAnotherPrimary checks that peers confirm a member's primary only if they have the same
+// one.
 func TestNobodyVouchesForAnotherPrimary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
@@ -67,7 +70,8 @@ func TestNobodyVouchesForAnotherPrimary(t *testing.T) {
 	})
 }
 
-// TestLeaderHandsOverToOthersOnly: a member that looks for a leader may reach the leader itself, and not get its answers.
+// TestLeaderHandsOverToOthersOnly checks that the leader does not become its own handover candidate. A
+// stranded member may reach the leader itself without receiving its responses.
 func TestLeaderHandsOverToOthersOnly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
@@ -75,7 +79,8 @@ func TestLeaderHandsOverToOthersOnly(t *testing.T) {
 		end()
 		l := leader.newLeadership(leader.node.Load(), over.Done(), end)
 		for _, m := range g.running() {
-			_, _ = l.lease(over, m.name, leaseRequest{ID: m.node.Load().id, Boot: "b", Seq: 1, Stranded: []string{"h9"}}) // this leadership is over
+			// fails because this leadership has ended
+			_, _ = l.lease(over, m.name, leaseRequest{ID: m.node.Load().id, Boot: "b", Seq: 1, Stranded: []string{"h9"}})
 			if asked := len(l.handoverCandidate) == 1; asked != (m != leader) {
 				t.Errorf("%s leads; whether %s hears more is asked: %t", leader.name, m.name, asked)
 			}

@@ -9,13 +9,15 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A server's id is the member's name and a random incarnation that is born with its
-// raft.db: "h1/3f9c...". A member that lost its disk is another server, which has
-// promised nothing. A server's address in raft is its id and where to connect,
-// "h1/3f9c...@10.77.0.11:9000": so two incarnations never have the same one, and
-// the one who dials knows whom it wants.
+// A Raft server ID consists of the member's name and a random suffix that is chosen when raft.db is created,
+// such as "h1/3f9c...". A member that lost its disk therefore becomes a different Raft server, with no
+// earlier votes or log entries.
+//
+// A Raft server address consists of the ID and the network address, such as "h1/3f9c...@10.77.0.11:9000". Two
+// incarnations of a member thus never share an address, and the dialing side knows which incarnation it
+// expects.
 
-// newID returns the id of a new incarnation.
+// newID returns a new random Raft server ID for the named member.
 func newID(name string) string { return name + "/" + newNonce() }
 
 // newNonce returns 16 random hexadecimal digits.
@@ -25,7 +27,7 @@ func newNonce() string {
 	return hex.EncodeToString(b[:])
 }
 
-// nameOf returns the member of a server's id.
+// nameOf returns the member name in a Raft server ID or address.
 func nameOf[T ~string](id T) string {
 	name, _, _ := strings.Cut(string(id), "/")
 	return name
@@ -35,7 +37,7 @@ func serverAddress(id, hostport string) raft.ServerAddress {
 	return raft.ServerAddress(id + "@" + hostport)
 }
 
-// splitAddress takes serverAddress apart.
+// splitAddress splits a Raft server address into the server ID and host:port.
 func splitAddress(a raft.ServerAddress) (id, hostport string) {
 	id, hostport, _ = strings.Cut(string(a), "@")
 	return id, hostport

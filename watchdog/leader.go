@@ -14,54 +14,60 @@ import (
 )
 
 const (
-	// writeTimeout is how long a write to the leader's own log may take. Heartbeats do
-	// not touch the disk: a leader whose disk hangs would lead for ever.
+	// writeTimeout is how long a write to the leader's Raft log may take. Heartbeats do not touch the disk,
+	// so without this limit a leader with a hung disk would stay the leader forever.
 	writeTimeout = 2 * time.Second
-	// writeGrace is the part of it that is kept for a second look.
+	// writeGrace is the part of writeTimeout that is reserved for a second attempt.
 	writeGrace = 500 * time.Millisecond
-	// aloneWait is how long a member that is alone waits before it says again that its disk hangs.
+	// standaloneWriteTimeout is how long the only member of a cluster waits for a hung write before it logs
+	// another warning and retries.
 	standaloneWriteTimeout = time.Minute
-	// writeInterval is how often an idle leader writes something to find that out.
+	// writeInterval is how often the leader commits an empty entry to detect a hung disk.
 	writeInterval = 3 * time.Second
 )
 
-// leadership is one time that this member leads. All of it is forgotten when it ends.
+// leadership holds the leader's state for one Raft term. It is discarded when this member stops being the
+// leader.
 type leadership struct {
-	w                 *Watchdog
-	n                 *node
-	term              uint64
-	since             time.Time // when others could first report to it
-	done              <-chan struct{}
-	end               context.CancelFunc
-	wg                sync.WaitGroup
-	quorum            quorumRounds
-	membershipWake    chan struct{} // capacity 1: membership may have to change
-	handoverCandidate chan string   // capacity 1: a member that hears another one which this leader may not hear
-	wrote             bool          // an entry of this leadership was committed and applied; of run
+	w              *Watchdog
+	n              *node
+	term           uint64
+	since          time.Time // when this leader began to accept reports
+	done           <-chan struct{}
+	end            context.CancelFunc
+	wg             sync.WaitGroup
+	quorum         quorumRounds
+	membershipWake chan struct{} // wakes runMembership; capacity 1
+	// handoverCandidate passes runHandover the name of a member that has reported a stranded peer. Its
+	// capacity is 1.
+	handoverCandidate chan string
+	// wrote is true after an entry of this term has been committed and applied. Only run's goroutine uses it.
+	wrote bool
 
 	mu struct {
 		sync.Mutex
 		grantor  *lease.Grantor
-		members  map[string]*memberContact // by name
-		hardware []string                  // of all links ever reported, sorted
+		members  map[string]*memberContact // by member name
+		hardware []string                  // sorted MAC addresses of all links ever reported
 		joining  map[string]joinRequest
 	}
 }
 
-// memberContact is what a leader has from one member.
+// memberContact is the leader's record of one member's requests and latest report.
 type memberContact struct {
-	report         cluster.Reported
-	id             string
-	address        string // where it says that it listens
-	bootID         string
-	seq            uint64 // of its last request
-	reportSeq      uint64 // of report
-	previousBootID string // boot of the process before, whose late requests are dropped
+	report    cluster.Reported
+	id        string
+	address   string // listen address that the member reported
+	bootID    string
+	seq       uint64 // sequence number of the last lease request
+	reportSeq uint64 // sequence number of the stored report
+	// previousBootID identifies the member's previous process, whose delayed requests are rejected.
+	previousBootID string
 	lastRequestAt  time.Time
 }
 
-// followLeader keeps up with who leads. It reads what raft tells at once: raft waits
-// for that.
+// followLeader tracks leader changes, and starts and ends this member's leadership. It must not block,
+// because Raft waits until its notifications are read.
 func (w *Watchdog) followLeader(ctx context.Context) {
 	n := w.node.Load()
 	var l *leadership
@@ -102,7 +108,8 @@ func (w *Watchdog) followLeader(ctx context.Context) {
 	}
 }
 
-// logLeader logs who leads; this member's own leadership is logged when it may act.
+// logLeader logs a change of the leader. If this member is the new leader, leadership.run logs that when it
+// is ready.
 func (w *Watchdog) logLeader(name string, term uint64) {
 	switch name {
 	case "":
@@ -125,17 +132,19 @@ func (w *Watchdog) newLeadership(n *node, over <-chan struct{}, end context.Canc
 	return l
 }
 
-// run is the leadership until ctx ends. Nothing is granted or answered before the
-// State has all that earlier leaders committed, which the first barrier shows.
+// run performs the leader's work until ctx ends. It first commits a raft.Barrier, so that the cluster state
+// includes everything that earlier leaders committed. Until then, this member grants no leases and handles no
+// calls as the leader.
 func (l *leadership) run(ctx context.Context) {
 	defer l.wg.Wait()
 	if !l.canWrite(ctx) {
 		return
 	}
 	w := l.w
-	l.since = time.Now() // not before: whoever could not report yet is not silent
+	// Set this only now, so that members do not count as silent for the time in which they could not report.
+	l.since = time.Now()
 	w.leader.Store(l)
-	if ctx.Err() != nil { // it ended meanwhile
+	if ctx.Err() != nil { // the leadership ended in the meantime
 		w.leader.CompareAndSwap(l, nil)
 		return
 	}
@@ -159,10 +168,11 @@ func (l *leadership) run(ctx context.Context) {
 	}
 }
 
-// canWrite reports whether an entry of this leadership could be committed. When it could
-// not and raft still leads, this member ends: another can write. A process that was
-// paused finds its timer over at once, so it tries once more before it believes that.
-// A member that is alone waits for its disk: its clients would have nobody else.
+// canWrite commits a test entry and reports whether the leadership can continue. If the write hangs while
+// this member is still the Raft leader, canWrite stops the member so that another one can take over.
+//
+// It tries twice, because the first timeout may only mean that the process was paused. The only member of a
+// cluster keeps waiting for its disk instead, because no other member could serve its clients.
 func (l *leadership) canWrite(ctx context.Context) bool {
 	ok, hangs := l.commitBarrier(ctx, writeTimeout-writeGrace)
 	if hangs {
@@ -178,10 +188,11 @@ func (l *leadership) canWrite(ctx context.Context) bool {
 	return ok
 }
 
-// write commits an entry; hangs: it was not committed in time, and raft still leads.
+// commitBarrier commits a raft.Barrier entry. ok is true if the leadership can continue. hangs is true if the
+// entry was not committed in time although this member is still the leader.
 func (l *leadership) commitBarrier(ctx context.Context, within time.Duration) (ok, hangs bool) {
 	done := make(chan error, 1)
-	// Not waited for at the end: it may hang with the disk. Shutdown of raft ends it.
+	// This goroutine is not awaited, because it blocks while the disk hangs. It ends when Raft shuts down.
 	go func() { done <- l.n.write(func() raft.Future { return l.n.raft.Barrier(within) }) }()
 	timeout := time.NewTimer(within)
 	defer timeout.Stop()
@@ -197,22 +208,23 @@ func (l *leadership) commitBarrier(ctx context.Context, within time.Duration) (o
 			if l.wrote {
 				return true, false
 			}
-			select { // one that an earlier leadership began ends within that
+			select { // a transfer started in an earlier term ends within one heartbeat timeout
 			case <-ctx.Done():
 				return false, false
 			case <-time.After(l.w.cfg.Heartbeat):
 				return l.commitBarrier(ctx, within)
 			}
 		case !errors.Is(err, raft.ErrEnqueueTimeout):
-			return false, false // raft says so itself soon
+			return false, false // Raft will report the lost leadership shortly
 		}
 	case <-timeout.C:
 	}
 	return false, l.n.leads(l.term)
 }
 
-// Leading returns the term of this member's leadership and since when others can report to it.
-// ok is false when it does not lead, or when its State may lack what an earlier leader wrote.
+// Leading returns the term in which this member is the leader, and the time at which it began to accept
+// reports. ok is false if this member is not the leader, or has not yet applied all entries of earlier
+// leaders.
 func (w *Watchdog) Leading() (term uint64, since time.Time, ok bool) {
 	l := w.leader.Load()
 	if l == nil {
@@ -221,11 +233,11 @@ func (w *Watchdog) Leading() (term uint64, since time.Time, ok bool) {
 	return l.term, l.since, true
 }
 
-// LeaderChanged returns a channel that is closed when another member leads, or none,
-// or this one begins or ends to.
+// LeaderChanged returns a channel that is closed when the leader changes or is lost, or when this member's
+// own leadership starts or ends.
 func (w *Watchdog) LeaderChanged() <-chan struct{} { return w.leaderChanged.Next() }
 
-// leaderAddress returns where the leader is, as raft knows it; "" none.
+// leaderAddress returns the Raft address of the current leader, or "" if none is known.
 func (w *Watchdog) leaderAddress() raft.ServerAddress {
 	n := w.node.Load()
 	if n == nil {
@@ -235,11 +247,12 @@ func (w *Watchdog) leaderAddress() raft.ServerAddress {
 	return a
 }
 
-// quorum reports whether this member knows a leader, which only a majority makes.
+// quorum reports whether this member knows a leader, which implies that a majority is connected.
 func (w *Watchdog) quorum() bool { return w.leaderAddress() != "" }
 
-// Transfer hands the leadership to another member. The caller drops the virtual
-// addresses first: for a moment two members may think that they lead.
+// Transfer transfers the leadership to another member. It does nothing if this member is not the leader or is
+// the only member. The caller must release its virtual IPs first, because two members may briefly both
+// consider themselves the leader.
 func (w *Watchdog) Transfer(ctx context.Context) error {
 	n, l := w.node.Load(), w.leader.Load()
 	if n == nil || l == nil || len(n.servers()) < 2 {
@@ -247,7 +260,7 @@ func (w *Watchdog) Transfer(ctx context.Context) error {
 	}
 	for {
 		done := make(chan error, 1)
-		go func() { done <- n.raft.LeadershipTransfer().Error() }() // ends by itself after one election timeout
+		go func() { done <- n.raft.LeadershipTransfer().Error() }() // Raft gives up after an election timeout
 		var err error
 		select {
 		case <-ctx.Done():
@@ -257,7 +270,7 @@ func (w *Watchdog) Transfer(ctx context.Context) error {
 		if err == nil || !n.leads(l.term) {
 			return nil
 		}
-		select { // the others were too busy, or the last attempt is not quite over
+		select { // retry: the other members were busy, or the last attempt is still finishing
 		case <-ctx.Done():
 			return fmt.Errorf("hand over the leadership: %w", err)
 		case <-time.After(w.cfg.Heartbeat / 4):

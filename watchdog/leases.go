@@ -15,30 +15,32 @@ import (
 	"github.com/pgproxy/pgproxy/watchdog/lease"
 )
 
-// leaseRequest asks for a lease and tells what the member sees.
+// leaseRequest requests a lease from the leader and carries the member's report.
 type leaseRequest struct {
-	ID      string         `json:"id"`      // of the server
-	Address string         `json:"address"` // where it listens; "" alone
-	Boot    string         `json:"boot"`    // of the process
-	Seq     uint64         `json:"seq"`     // rises with each request of the process
+	ID      string         `json:"id"`      // Raft server ID of the sender
+	Address string         `json:"address"` // sender's listen address; empty if standalone
+	Boot    string         `json:"boot"`    // random ID of the sender's process
+	Seq     uint64         `json:"seq"`     // increases with each request of that process
 	Nudge   bool           `json:"nudge,omitempty"`
 	Report  cluster.Report `json:"report"`
-	// Stranded are members that reach this one and know no leader.
+	// Stranded lists the members that can reach the sender but have lost contact with the leader.
 	Stranded []string `json:"stranded,omitempty"`
 }
 
-// leaseAnswer grants one.
+// leaseResponse is the leader's response to a leaseRequest.
 type leaseResponse struct {
 	Grant    lease.Grant `json:"grant"`
-	Hardware []string    `json:"hardware,omitempty"` // addresses of all members' links
-	// WritesFail says that a member reports failing writes, so that every member should try for itself.
+	Hardware []string    `json:"hardware,omitempty"` // MAC addresses of all members' links
+	// WritesFail is true if some member reports failing write probes, so that every member should run its
+	// own.
 	WritesFail bool `json:"writes_fail,omitempty"`
 
-	Primary *primaryProbe `json:"primary,omitempty"` // nil if no member reaches the primary, or the leader's program is older
+	// Primary is nil if no member reaches the primary, or if the leader runs an older version.
+	Primary *primaryProbe `json:"primary,omitempty"`
 }
 
-// requestLeases asks the leader for a lease four times in L, at once when something
-// is new, and soon again after a failure.
+// requestLeases requests a lease from the leader four times per lease period, until ctx ends. It sends a
+// request at once after Nudge, and retries quickly after a failure.
 func (w *Watchdog) requestLeases(ctx context.Context) {
 	interval := w.cfg.Lease / 4
 	t := time.NewTimer(0)
@@ -50,7 +52,7 @@ func (w *Watchdog) requestLeases(ctx context.Context) {
 		next := interval
 		if err == nil {
 			nudge = false
-		} else if !errors.Is(err, ErrNoLeader) { // a new leader is a nudge
+		} else if !errors.Is(err, ErrNoLeader) { // without a leader, wait: followLeader calls Nudge after an election
 			next = interval / 8
 		}
 		t.Reset(max(next-time.Since(asked.Time), interval/16))
@@ -64,8 +66,8 @@ func (w *Watchdog) requestLeases(ctx context.Context) {
 	}
 }
 
-// requestLease makes one request. It has a timeout that leaves time for a second one
-// within L, and is given up when another member leads.
+// requestLease sends one lease request. It times out after half a lease, which leaves time for a second
+// attempt before the current lease expires. It is canceled if the leader changes.
 func (w *Watchdog) requestLease(ctx context.Context, nudge bool, asked instant) error {
 	to := w.leaderAddress()
 	if to == "" {
@@ -95,7 +97,8 @@ func (w *Watchdog) requestLease(ctx context.Context, nudge bool, asked instant) 
 	return nil
 }
 
-// cancelOnNewLeader cancels when another server than that leads. It ends with ctx.
+// cancelOnNewLeader calls cancel as soon as the given server is no longer the leader. It also returns when
+// ctx ends.
 func (w *Watchdog) cancelOnNewLeader(ctx context.Context, cancel context.CancelFunc, leader raft.ServerAddress) {
 	for {
 		changed := w.leaderChanged.Next()
@@ -111,7 +114,7 @@ func (w *Watchdog) cancelOnNewLeader(ctx context.Context, cancel context.CancelF
 	}
 }
 
-// logRemoval says once that the leader knows this member no more.
+// logRemoval logs one warning when the leader starts to reject this member with ErrNotMember.
 func (w *Watchdog) logRemoval(err error) {
 	if err == nil {
 		w.removed.Store(false)
@@ -122,10 +125,11 @@ func (w *Watchdog) logRemoval(err error) {
 	}
 }
 
-// report makes this member's report.
+// report builds this member's report for the leader.
 func (w *Watchdog) report() cluster.Report {
 	var r cluster.Report
-	epoch := w.State().Epoch // before: what the report says is not older than that
+	// Read the epoch first, so that the report's contents are at least as new as its epoch.
+	epoch := w.State().Epoch
 	if w.deps.Report != nil {
 		r = w.deps.Report()
 	}
@@ -134,8 +138,9 @@ func (w *Watchdog) report() cluster.Report {
 	return r
 }
 
-// acceptGrant takes a grant. One whose epoch is not applied yet gives the right to hold
-// addresses now, and the primary when the epoch comes.
+// acceptGrant extends this member's lease with a grant. If the grant's epoch is not applied yet, the grant is
+// kept until publish applies that epoch. A grant is ignored if the machine was suspended after the request
+// was sent.
 func (w *Watchdog) acceptGrant(g lease.Grant, asked instant) {
 	if w.suspendClock.suspendedSince(asked, time.Now()) {
 		return
@@ -169,39 +174,41 @@ func (w *Watchdog) acceptGrant(g lease.Grant, asked instant) {
 	}
 }
 
-// Left returns how long this member may still use that backend as the primary; none, if it is
-// not positive. It is to be asked each time bytes are handed over, and after each receive (S1).
+// Left returns how much longer this member may use the backend as the primary. A result of zero or less means
+// that it must not. The caller must check this before each send to the primary and after each receive (S1).
 func (w *Watchdog) Left(backend string) time.Duration {
-	asked := w.grantRequestedAt.Load() // before holder: a grant that comes in between is the newer one
+	// Load the request time before the holder, so that the time is never newer than the lease that it is
+	// checked for.
+	asked := w.grantRequestedAt.Load()
 	h := w.holder.Load()
 	primary, timeline := h.Primary()
-	now := time.Now() // once, and after all else: it is asked for each statement
+	// Read the clock last, and only once, because Left runs for every statement.
+	now := time.Now()
 	if primary != backend || w.suspendClock.suspendedSince(*asked, now) {
 		return 0
 	}
 	return h.Until(backend, timeline).Sub(now)
 }
 
-// LeaseEnd returns when this member's lease itself ends, with or without a primary. Until then it may
-// hold virtual addresses.
+// LeaseEnd returns when this member's lease ends, whether or not the lease names a primary. The member may
+// hold virtual IPs until then.
 func (w *Watchdog) LeaseEnd() time.Time {
-	asked := w.grantRequestedAt.Load() // as in Left
+	asked := w.grantRequestedAt.Load() // load before the holder, as in Left
 	end := w.holder.Load().End()
 	if w.suspendClock.suspendedSince(*asked, time.Now()) && end.After(asked.Time) {
-		return asked.Time // it has ended while the machine slept
+		return asked.Time // a suspend of the machine invalidates the lease
 	}
 	return end
 }
 
-// LeaseChanged returns a channel that is closed when Left or LeaseEnd have changed. That
-// they have passed is for the clock to say.
+// LeaseChanged returns a channel that is closed when the lease is extended or revoked. The channel is not
+// closed when the lease merely expires.
 func (w *Watchdog) LeaseChanged() <-chan struct{} { return w.leaseChanged.Next() }
 
-// Nudge sends a report to the leader now.
+// Nudge makes this member send its report to the leader immediately. It does not block.
 func (w *Watchdog) Nudge() { wake(w.nudged) }
 
-// Hardware returns the hardware addresses of all members' links, as the leader knows
-// them.
+// Hardware returns the MAC addresses of all members' links, as last received from the leader.
 func (w *Watchdog) Hardware() []string {
 	if p := w.hardwareAddrs.Load(); p != nil {
 		return *p
@@ -209,13 +216,13 @@ func (w *Watchdog) Hardware() []string {
 	return nil
 }
 
-// lease answers a member's request (S1): after a round that began after the request
-// came in, and with the State that is applied after it.
+// lease handles a member's lease request (S1). It waits for a quorum round that starts after the request
+// arrived, and then grants a lease based on the current cluster state.
 func (l *leadership) lease(ctx context.Context, member string, q leaseRequest) (leaseResponse, error) {
 	if err := l.acceptLeaseRequest(member, q); err != nil {
 		return leaseResponse{}, err
 	}
-	if len(q.Stranded) > 0 && member != l.w.deps.Name { // it hears no more than itself
+	if len(q.Stranded) > 0 && member != l.w.deps.Name { // the leader cannot hand over to itself
 		select {
 		case l.handoverCandidate <- member:
 		default:
@@ -247,11 +254,11 @@ func (l *leadership) writesFail() bool {
 	return false
 }
 
-// WritesFail reports whether the leader last said that the write probes of some member fail.
+// WritesFail reports whether some member's write probes are failing, according to the last lease response.
 func (w *Watchdog) WritesFail() bool { return w.writesFail.Load() }
 
-// admit takes the report of a request, unless it is no member's or a later one came
-// before it.
+// acceptLeaseRequest stores the report in a lease request. It returns an error if the sender is not a member,
+// or if a newer request from that member has already arrived.
 func (l *leadership) acceptLeaseRequest(member string, q leaseRequest) error {
 	if l.n.server(q.ID) == nil || nameOf(q.ID) != member && !l.w.cfg.standalone() {
 		return fmt.Errorf("%s: %w", q.ID, ErrNotMember)
@@ -290,8 +297,8 @@ func (l *leadership) acceptLeaseRequest(member string, q leaseRequest) error {
 	return nil
 }
 
-// addHardware remembers the addresses of links; l.mu is held. The slice is shared
-// with answers and never changed in place.
+// addHardware records the MAC addresses of the links. The caller holds l.mu. The slice is copied before a
+// change, because lease responses share it.
 func (l *leadership) addHardware(links []cluster.Link) {
 	for _, link := range links {
 		if at, known := slices.BinarySearch(l.mu.hardware, link.Hardware); !known && link.Hardware != "" {
@@ -300,9 +307,9 @@ func (l *leadership) addHardware(links []cluster.Link) {
 	}
 }
 
-// BarrierPassed reports whether no member can hold a lease on the primary that op replaces
-// (S2), and if not, when to ask again at the latest. op must be of this member's State
-// and its barrier must have begun. While this member does not lead it is never done.
+// BarrierPassed reports whether all leases on the primary that op replaces have expired or been given up
+// (S2). If not, wait is the longest time to wait before calling again. op must come from this member's State,
+// and its barrier must have begun. done is always false if this member is not the leader.
 func (w *Watchdog) BarrierPassed(op *cluster.Operation) (done bool, wait time.Duration) {
 	l := w.leader.Load()
 	if l == nil {
@@ -313,7 +320,7 @@ func (w *Watchdog) BarrierPassed(op *cluster.Operation) (done bool, wait time.Du
 	return l.mu.grantor.BarrierPassed(op, time.Now())
 }
 
-// Missing returns the members that BarrierPassed still waits for, for logs.
+// Missing returns the members that BarrierPassed is still waiting for. It is meant for log messages.
 func (w *Watchdog) Missing(op *cluster.Operation) []string {
 	l := w.leader.Load()
 	if l == nil {

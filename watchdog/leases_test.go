@@ -17,7 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/watchdog/lease"
 )
 
-// newLeased returns three running members that hold leases on backend a.
+// newLeased starts three members that hold leases on backend a, and returns them with their leader.
 func newLeased(t *testing.T) (g *group, leader *member) {
 	t.Helper()
 	g = newGroup(t, "h1", "h2", "h3")
@@ -87,7 +87,8 @@ func TestLeaderThatIsCutOffGrantsNothing(t *testing.T) {
 	})
 }
 
-// TestNewLeaderWaitsForTheLeasesOfTheOldOne: it does not know them, and the old leader has one itself.
+// TestNewLeaderWaitsForTheLeasesOfTheOldOne checks that a new leader waits out the leases of its predecessor.
+// It has no record of them, and the old leader holds one itself.
 func TestNewLeaderWaitsForTheLeasesOfTheOldOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, old := newLeased(t)
@@ -111,11 +112,11 @@ func TestNewLeaderWaitsForTheLeasesOfTheOldOne(t *testing.T) {
 	})
 }
 
-// TestBarrier drives S2 the way a failover does.
+// TestBarrier checks rule S2 by driving a barrier as a failover does.
 func TestBarrier(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
-		time.Sleep(lease.Stretched(g.cfg.Lease)) // a new leader waits for that
+		time.Sleep(lease.Stretched(g.cfg.Lease)) // a new leader passes no barrier before this time
 		silent := g.followers(leader)[0]
 		silent.cutOff()
 		cut := time.Now()
@@ -156,25 +157,27 @@ func TestBarrier(t *testing.T) {
 	})
 }
 
-// TestBarrierIsDoneWhenAllAcknowledge: nobody waits then until the leases have run out.
+// TestBarrierIsDoneWhenAllAcknowledge checks that the barrier passes before the leases expire if all members
+// acknowledge it.
 func TestBarrierIsDoneWhenAllAcknowledge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
-		time.Sleep(lease.Stretched(g.cfg.Lease)) // a new leader waits for that
+		time.Sleep(lease.Stretched(g.cfg.Lease)) // a new leader passes no barrier before this time
 		for _, m := range g.running() {
 			m.acknowledge(t.Context())
 		}
 		began := time.Now()
 		s := leader.propose(cluster.Command{Kind: cluster.KindBegin, At: time.Now(), Backend: "a", Operation: cluster.Failover})
 		g.until("the barrier is done", func() bool { done, _ := leader.BarrierPassed(s.Operation); return done })
-		// A follower may have the barrier before the leader has applied it, and then says so again with its next request.
+		// A follower may acknowledge the barrier before the leader has applied it. Its next request then
+		// repeats the acknowledgment.
 		if took := time.Since(began); took > g.cfg.Lease/2 {
 			t.Errorf("it took %v", took)
 		}
 	})
 }
 
-// acknowledge reports each barrier as soon as it is in force, as a proxy does.
+// acknowledge acknowledges each barrier as soon as the member has applied it, as the proxy does.
 func (m *member) acknowledge(ctx context.Context) {
 	go func() {
 		for {
@@ -196,7 +199,7 @@ func TestConfirm(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
 		follower := g.followers(leader)[0]
-		confirm := func(m *member, c Check, want string) { // want: in the error; "" none
+		confirm := func(m *member, c Check, want string) { // want is part of the expected error, or "" for success
 			t.Helper()
 			if err := m.Confirm(t.Context(), c); want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 				t.Errorf("%s: %+v: %v, want %q", m.name, c, err, want)
@@ -320,8 +323,9 @@ func TestWhatIsNews(t *testing.T) {
 	}
 }
 
-// TestRoundOfAnOldLeaderIsRefused holds back what raft tells a leader while the others elect another. raft's own
-// VerifyLeader then counts old answers, which say nothing about now; the round of S1 does not.
+// TestRoundOfAnOldLeaderIsRefused checks that a deposed leader's quorum round fails. It delays the Raft
+// responses to the leader while the other members elect a new one. Raft's VerifyLeader counts such stale
+// responses, but the quorum round of S1 must not.
 func TestRoundOfAnOldLeaderIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, "h1", "h2", "h3")

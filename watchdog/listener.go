@@ -18,7 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 )
 
-// The protocols on the one port, told apart by TLS (RFC 7301).
+// These are the ALPN names (RFC 7301) of the two protocols that share the members' port.
 const (
 	protocolRaft = "pgproxy-raft"
 	protocolCall = "pgproxy-call"
@@ -26,17 +26,17 @@ const (
 
 const (
 	handshakeTimeout = 5 * time.Second
-	maxHandshakes    = 1000                // under way at once
-	maxConnections   = maxHandshakes + 512 // with those of members
+	maxHandshakes    = 1000                // concurrent TLS handshakes
+	maxConnections   = maxHandshakes + 512 // handshakes plus established connections
 )
 
-// listener takes the connections of the one port. It lets in who completes a
-// handshake, and hands the connection to the part that speaks its protocol.
+// listener accepts connections on the members' port. After the TLS handshake, it passes each connection to
+// Raft or to the HTTP server, depending on the negotiated protocol.
 type listener struct {
 	port net.Listener
 	tls  *tls.Config
 	log  *slog.Logger
-	// strangers counts who speaks TLS here and does not know the secret.
+	// authFailures counts TLS handshakes that failed because the peer does not have the shared secret.
 	authFailures prometheus.Counter
 	warnThrottle logthrottle.Throttle
 
@@ -44,20 +44,22 @@ type listener struct {
 	calls *connQueue
 	wg    sync.WaitGroup
 
-	open connSet // of both protocols, and those that are in their handshake
+	open connSet // all connections, including those still in the handshake
 }
 
-// newListener serves port, which it closes in the end.
+// newListener returns a listener for port. The listener closes port when run returns.
 func newListener(port net.Listener, id *identity.Identity, authFailures prometheus.Counter, log *slog.Logger) *listener {
 	return &listener{
-		// Who only connects gives way to members, who begin the handshake at once.
+		// At the limit, silent connections are dropped in favor of members, which start the handshake at
+		// once.
 		port: halfopen.Listen(port, halfopen.Limits{Max: maxHandshakes}),
 		tls:  id.ServerTLS(protocolRaft, protocolCall), log: log, authFailures: authFailures,
 		raft: newConnQueue(port.Addr()), calls: newConnQueue(port.Addr()),
 	}
 }
 
-// run accepts until ctx ends; then all connections are closed, handed over or not.
+// run accepts connections until ctx ends. It then closes all of them, including those already passed to Raft
+// or the HTTP server.
 func (l *listener) run(ctx context.Context) error {
 	defer l.wg.Wait()
 	defer l.close()
@@ -72,7 +74,7 @@ func (l *listener) run(ctx context.Context) error {
 			return nil
 		case errors.Is(err, net.ErrClosed):
 			return fmt.Errorf("accept: %w", err)
-		case err != nil: // too many files are open, or the like: it passes
+		case err != nil: // a temporary error, such as too many open files
 			select {
 			case <-time.After(50 * time.Millisecond):
 			case <-ctx.Done():
@@ -87,7 +89,8 @@ func (l *listener) run(ctx context.Context) error {
 	}
 }
 
-// admit completes the handshake and hands conn over. known is called when it is a member's.
+// admit performs the TLS handshake and queues the connection for its protocol. It calls onAuthenticated if
+// the handshake succeeds.
 func (l *listener) admit(ctx context.Context, conn net.Conn, onAuthenticated func()) {
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
@@ -109,13 +112,14 @@ func (l *listener) admit(ctx context.Context, conn net.Conn, onAuthenticated fun
 	}
 }
 
-// refused logs why a connection is not a member's. Port scans and health checks are not worth a warning, but who
-// speaks TLS is a member with another secret, or somebody who tries to be one.
+// logHandshakeFailure logs a failed TLS handshake. Port scans and TCP health checks are logged at debug
+// level. A peer that does speak TLS causes a warning, because it is either a member with the wrong secret or
+// an intruder.
 func (l *listener) logHandshakeFailure(from net.Addr, err error) {
 	_, foreign := errors.AsType[tls.RecordHeaderError](err)
 	_, timeout := errors.AsType[net.Error](err)
 	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
-		timeout = false // the other side does not know our secret
+		timeout = false // a TLS alert: the peer has a different secret
 	}
 	if foreign || timeout || errors.Is(err, io.EOF) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		l.log.Debug("watchdog: connection refused", "from", from.String(), "err", err)
@@ -134,7 +138,8 @@ func (l *listener) close() {
 	l.open.close()
 }
 
-// handedOver is a net.Listener for connections that have been accepted already.
+// connQueue is a net.Listener that returns connections that the listener has already accepted and
+// authenticated.
 type connQueue struct {
 	addr net.Addr
 	ch   chan net.Conn
@@ -146,7 +151,7 @@ func newConnQueue(addr net.Addr) *connQueue {
 	return &connQueue{addr: addr, ch: make(chan net.Conn), done: make(chan struct{})}
 }
 
-// handOver hands c to the next Accept.
+// push waits until Accept takes c. It returns false if the queue is closed or ctx ends first.
 func (a *connQueue) push(ctx context.Context, c net.Conn) bool {
 	select {
 	case a.ch <- c:

@@ -15,13 +15,13 @@ import (
 	"github.com/pgproxy/pgproxy/internal/identity"
 )
 
-// warnings is where a log goes of which a test waits for a line.
+// warnings is a log destination that sends each line to the test.
 type warnings chan string
 
 func (w warnings) Write(b []byte) (int, error) { w <- string(b); return len(b), nil }
 
-// TestListenerKnowsMembers: those who connect and say nothing keep no member out, and who shows another secret is
-// counted, with a warning that says from where.
+// TestListenerKnowsMembers checks that silent connections do not lock members out, and that a peer with the
+// wrong secret is counted and logged with its address.
 func TestListenerKnowsMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork()
@@ -57,7 +57,7 @@ func TestListenerKnowsMembers(t *testing.T) {
 				t.Fatal(err)
 			}
 			cfg := id.ClientTLS(protocolCall)
-			cfg.InsecureSkipVerify = true // it is for the listener to refuse
+			cfg.InsecureSkipVerify = true // let the listener be the side that refuses
 			c := tls.Client(dial(), cfg)
 			if err := c.Handshake(); err != nil {
 				t.Fatalf("%s gets no answer: %v", name, err)

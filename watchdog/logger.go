@@ -14,9 +14,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 )
 
-// raftSink hands raft's log lines on. Its warnings come with every failed heartbeat,
-// several a second; each is said once a minute, with a count. What it calls info is
-// said by this package itself where it matters.
+// raftSink forwards Raft's log lines to slog. Raft warns about every failed heartbeat, several times a
+// second, so each distinct warning is logged once a minute with a count. Raft's info lines are logged at
+// debug level, because this package logs the important events itself.
 type raftSink struct {
 	log *slog.Logger
 
@@ -26,7 +26,7 @@ type raftSink struct {
 	}
 }
 
-// newRaftLogger returns raft's logger on top of log.
+// newRaftLogger returns a logger for Raft that writes to log.
 func newRaftLogger(log *slog.Logger) hclog.Logger {
 	s := &raftSink{log: log}
 	s.mu.lines = make(map[string]*logthrottle.Throttle)
@@ -35,7 +35,8 @@ func newRaftLogger(log *slog.Logger) hclog.Logger {
 	return l
 }
 
-// ordinary are warnings of raft about what each start and each change of the leader have. That there is no leader this package says.
+// routineWarnings are Raft warnings that occur at every start and leader change. They are logged at debug
+// level. logLeader reports a missing leader instead.
 var routineWarnings = []string{"heartbeat timeout reached, starting election", "appendEntries rejected, sending older logs"}
 
 // Accept implements hclog.SinkAdapter.
@@ -52,7 +53,8 @@ func (s *raftSink) Accept(_ string, level hclog.Level, msg string, args ...any) 
 	}
 }
 
-// withoutCounts leaves out terms, indexes and times, which differ each time that the same thing happens.
+// withoutCounts removes terms, indexes and durations from log arguments, so that repetitions of a warning
+// compare equal.
 func withoutCounts(args []any) []any {
 	return slices.DeleteFunc(slices.Clone(args), func(a any) bool {
 		switch a.(type) {
@@ -63,7 +65,7 @@ func withoutCounts(args []any) []any {
 	})
 }
 
-// throttle returns the throttle of a line.
+// throttle returns the rate limiter for a log line, creating it if necessary.
 func (s *raftSink) throttle(line string) *logthrottle.Throttle {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -78,7 +80,7 @@ func (s *raftSink) throttle(line string) *logthrottle.Throttle {
 	return t
 }
 
-// plain turns hclog's own kinds of values into text.
+// formatArgs returns a copy of args with hclog.Format values converted to strings.
 func formatArgs(args []any) []any {
 	out := make([]any, len(args))
 	for i, a := range args {

@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// TestRaftWarningsRepeat: a member that reaches nobody says so once for each peer, and not for each election.
+// TestRaftWarningsRepeat checks that an isolated member logs one warning for each peer, not one for each
+// election.
 func TestRaftWarningsRepeat(t *testing.T) {
 	var said strings.Builder
 	raft, refused := newRaftLogger(slog.New(slog.NewTextHandler(&said, nil))), errors.New("connection refused")

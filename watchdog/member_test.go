@@ -22,7 +22,7 @@ import (
 
 var secret = []byte("n0JSmWv3oXzPzMqzZ9nHqmEwIuN9V0b7V0aDq0xLw1k=")
 
-// group is some members in one bubble of testing/synctest, with a network of their own.
+// group is a set of members that run in one testing/synctest bubble on an in-memory network.
 type group struct {
 	t       *testing.T
 	cfg     Config
@@ -30,22 +30,22 @@ type group struct {
 	members map[string]*member
 }
 
-// member is one of them, running or not.
+// member is one member of a group. It may be running or stopped.
 type member struct {
 	*Watchdog
 	g      *group
 	name   string
 	dir    string
 	deps   Deps
-	tune   func(*Config)   // nil: as the group has it
+	tune   func(*Config)   // adjusts the group's configuration for this member; may be nil
 	before func(*Watchdog) // called between New and Run
 	report atomic.Pointer[cluster.Report]
 	cancel context.CancelFunc
-	ended  chan error // nil: not running
+	ended  chan error // receives the result of Run; nil while stopped
 	probes atomic.Int32
 }
 
-// newGroup makes members of those names, which are not running yet.
+// newGroup creates members with the given names but does not start them.
 func newGroup(t *testing.T, names ...string) *group {
 	t.Helper()
 	g := &group{t: t, cfg: Default(), network: newNetwork(), members: map[string]*member{}}
@@ -59,14 +59,15 @@ func newGroup(t *testing.T, names ...string) *group {
 		for _, m := range g.running() {
 			m.stop()
 		}
-		// net/http sleeps before it closes a connection, and synctest panics where a goroutine is left. This is the
-		// bubble's time: it takes none, and does not depend on how fast the machine is.
+		// net/http sleeps before it closes a connection, and synctest panics if a goroutine is left over.
+		// This sleep uses the bubble's fake clock, so it takes no real time.
 		time.Sleep(time.Second)
 	})
 	return g
 }
 
-// memoryDir returns a directory in memory: the members write each entry through to the disk.
+// memoryDir returns a directory on an in-memory file system, because the members sync every Raft log entry to
+// disk.
 func memoryDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("/dev/shm", "watchdog-")
@@ -84,13 +85,13 @@ func memoryDir(t *testing.T) string {
 func testLogger(name string) *slog.Logger {
 	out := io.Discard
 	level := slog.LevelInfo
-	if os.Getenv("WATCHDOG_LOG") != "" { // to look at a failing test
+	if os.Getenv("WATCHDOG_LOG") != "" { // set it to debug a failing test
 		out, level = os.Stderr, slog.LevelDebug
 	}
 	return slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: level})).With("member", name)
 }
 
-// start makes every member of those names run, all without a name.
+// start starts the named members, or all members if no name is given.
 func (g *group) start(names ...string) {
 	g.t.Helper()
 	if len(names) == 0 {
@@ -148,7 +149,7 @@ func (m *member) start() {
 	go func() { ended <- m.Run(ctx) }()
 }
 
-// stop ends the member and returns what Run did.
+// stop stops the member and returns the result of Run.
 func (m *member) stop() error {
 	if m.ended == nil {
 		return nil
@@ -157,7 +158,7 @@ func (m *member) stop() error {
 	return m.ends()
 }
 
-// ends waits until Run returns.
+// ends waits for Run to return and returns its error.
 func (m *member) ends() error {
 	m.g.t.Helper()
 	m.g.until(m.name+" has ended", func() bool { return len(m.ended) > 0 })
@@ -166,7 +167,7 @@ func (m *member) ends() error {
 	return err
 }
 
-// cutOff pulls the member's cable.
+// cutOff disconnects the member from all other members.
 func (m *member) cutOff() {
 	for name := range m.g.members {
 		if name != m.name {
@@ -175,13 +176,13 @@ func (m *member) cutOff() {
 	}
 }
 
-// leader waits until one of the running members leads and returns it.
+// leader waits until a running member is the leader and returns it.
 func (g *group) leader() *member {
 	g.t.Helper()
 	return g.next(nil)
 }
 
-// next waits until another member leads than that one.
+// next waits until a member other than old is the leader and returns it.
 func (g *group) next(old *member) (leader *member) {
 	g.t.Helper()
 	g.until("another leads", func() bool {
@@ -197,7 +198,7 @@ func (g *group) next(old *member) (leader *member) {
 
 func (g *group) running() []*member { return g.followers(nil) }
 
-// followers returns the running members but that one.
+// followers returns all running members except leader.
 func (g *group) followers(leader *member) []*member {
 	var all []*member
 	for _, m := range g.members {
@@ -208,7 +209,7 @@ func (g *group) followers(leader *member) []*member {
 	return all
 }
 
-// stoppedWithSnapshot returns a member that was alone, and has a snapshot in its data_dir.
+// stoppedWithSnapshot returns a stopped standalone member that has a snapshot in its data_dir.
 func stoppedWithSnapshot(t *testing.T) *member {
 	t.Helper()
 	g := newGroup(t, "h1")
@@ -221,7 +222,7 @@ func stoppedWithSnapshot(t *testing.T) *member {
 	return h1
 }
 
-// until looks each millisecond whether something of the members is so.
+// until polls the condition every millisecond until it is true.
 func (g *group) until(what string, is func() bool) {
 	g.t.Helper()
 	for late := time.Now().Add(time.Minute); !is(); time.Sleep(time.Millisecond) {
@@ -231,7 +232,7 @@ func (g *group) until(what string, is func() bool) {
 	}
 }
 
-// configure is a command that gives the cluster some backends.
+// configure returns a command that sets the cluster's backends.
 func configure(names ...string) cluster.Command {
 	c := cluster.Command{Kind: cluster.KindConfigure, At: time.Now()}
 	for i, n := range names {
@@ -244,7 +245,7 @@ func adopt(backend string) cluster.Command {
 	return cluster.Command{Kind: cluster.KindAdoptPrimary, At: time.Now(), Backend: backend, Timeline: 1, SystemID: 7}
 }
 
-// propose proposes and fails the test when that is refused.
+// propose proposes c and fails the test on an error.
 func (m *member) propose(c cluster.Command) cluster.State {
 	m.g.t.Helper()
 	s, err := m.Propose(m.g.t.Context(), c)
@@ -254,22 +255,23 @@ func (m *member) propose(c cluster.Command) cluster.State {
 	return s
 }
 
-// leases waits until that member may use the backend as the primary.
+// leases waits until the member may use the backend as the primary.
 func (m *member) leases(backend string) {
 	m.g.t.Helper()
 	m.g.until(m.name+" has a lease on "+backend, func() bool { return m.Left(backend) > 0 })
 }
 
-// slowDisk is a log whose writes hang from some instant on, or only those of entries after a term.
+// slowDisk is a raft.LogStore whose writes can be made to fail or hang. Only entries with a term greater than
+// after hang.
 type slowDisk struct {
 	raft.LogStore
 	hangs   atomic.Bool
-	full    atomic.Bool // writes fail
+	full    atomic.Bool // if true, writes fail with ENOSPC
 	after   atomic.Uint64
 	release chan struct{}
 }
 
-// slowDisks gives each member one, before it starts.
+// slowDisks gives each member a slowDisk. Call it before starting the members.
 func (g *group) slowDisks() map[string]*slowDisk {
 	disks := map[string]*slowDisk{}
 	for name, m := range g.members {

@@ -13,28 +13,28 @@ import (
 )
 
 const (
-	membershipInterval = 5 * time.Second // how often the leader looks when nothing asked for it
+	membershipInterval = 5 * time.Second // between periodic checks of the membership
 	discoverTimeout    = time.Second
-	discoverInterval   = 250 * time.Millisecond // how often an empty member asks the others
-	warnDelay          = 3 * time.Second        // for this long it does not say why it waits
-	warnInterval       = 30 * time.Second       // how often it says so then
+	discoverInterval   = 250 * time.Millisecond // between attempts to join a cluster or find the leader
+	warnDelay          = 3 * time.Second        // how long a membership problem lasts before it is logged
+	warnInterval       = 30 * time.Second       // between repeated warnings while waiting to join
 )
 
-// memberInfo is what a member tells the others about itself. Empty members tell it too.
+// memberInfo is the response to the "hello" call. A member returns it even before it has joined a cluster.
 type memberInfo struct {
 	ID      string             `json:"id"`
-	Cluster string             `json:"cluster,omitempty"` // that it belongs to
-	Empty   bool               `json:"empty,omitempty"`   // it has never been part of one
-	Members string             `json:"members"`           // of its file, in one line
+	Cluster string             `json:"cluster,omitempty"` // ID of the member's cluster
+	Empty   bool               `json:"empty,omitempty"`   // the member has never been part of a cluster
+	Members string             `json:"members"`           // configured members, as formatted by memberList
 	Leader  raft.ServerAddress `json:"leader,omitempty"`
 
-	// Of the State in force there. Members of older programs do not say so.
+	// Epoch, Primary and Timeline come from the member's cluster state. Older versions omit them.
 	Epoch    uint64 `json:"epoch,omitempty"`
 	Primary  string `json:"primary,omitempty"`
 	Timeline uint32 `json:"timeline,omitempty"`
 }
 
-// joinRequest asks the leader to take an incarnation as a member.
+// joinRequest asks the leader to accept a new Raft server ID for an existing member.
 type joinRequest struct {
 	ID      string `json:"id"`
 	Address string `json:"address"` // host:port
@@ -52,7 +52,8 @@ func (w *Watchdog) info() (memberInfo, error) {
 	return h, nil
 }
 
-// list returns the members in one line, sorted, to compare two files by.
+// memberList returns the configured members as one sorted line, so that two members can compare their
+// configurations.
 func (c *Config) memberList() string {
 	var all []string
 	for _, m := range c.Members {
@@ -62,8 +63,8 @@ func (c *Config) memberList() string {
 	return strings.Join(all, " ")
 }
 
-// discoverMembers asks all other members of the file for their memberInfo and returns the
-// answers.
+// discoverMembers sends a "hello" call to all other configured members. It returns the responses that arrive
+// within discoverTimeout, by member name.
 func (w *Watchdog) discoverMembers(ctx context.Context, q helloRequest) map[string]memberInfo {
 	ctx, cancel := context.WithTimeout(ctx, discoverTimeout)
 	defer cancel()
@@ -78,7 +79,7 @@ func (w *Watchdog) discoverMembers(ctx context.Context, q helloRequest) map[stri
 			answers <- answer{err: errors.New("itself")}
 			continue
 		}
-		go func() { // ends with ctx
+		go func() { // the call returns when ctx ends
 			a := answer{name: m.Name}
 			a.err = w.caller.call(ctx, serverAddress(m.Name, m.Address), "hello", q, &a.memberInfo)
 			answers <- a
@@ -93,15 +94,15 @@ func (w *Watchdog) discoverMembers(ctx context.Context, q helloRequest) map[stri
 	return out
 }
 
-// watchMembers brings an empty member into a cluster, and later compares the file with
-// what raft has.
+// watchMembers makes an empty member join or create a cluster. After that, it periodically warns about
+// differences between the configured members and the Raft configuration.
 func (w *Watchdog) watchMembers(ctx context.Context) {
 	if w.cfg.standalone() {
 		return
 	}
 	n := w.node.Load()
 	var lastText string
-	var since, loggedAt time.Time // of the text
+	var since, loggedAt time.Time // when lastText first appeared, and when it was last logged
 	t := time.NewTimer(0)
 	defer t.Stop()
 	for {
@@ -133,12 +134,13 @@ func (w *Watchdog) watchMembers(ctx context.Context) {
 	}
 }
 
-// joinCluster makes one attempt to get an empty member into a cluster. If there is one it asks
-// its leader. If all members of the file are empty a new one begins. It returns why the member
-// still waits.
+// joinCluster makes one attempt to bring an empty member into a cluster. If another member knows a leader, it
+// sends that leader a join request. If all configured members are empty, the one whose name sorts first
+// creates a new cluster. The result is the reason why this member is still waiting, or "" if there is nothing
+// to report.
 func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 	others := w.discoverMembers(ctx, helloRequest{})
-	var absent []string // nil where there is a cluster
+	var absent []string // members that did not respond; nil if a cluster exists
 	defer func() { w.absentMembers.Store(&absent) }()
 	for _, name := range slices.Sorted(maps.Keys(others)) {
 		if h := others[name]; h.Leader != "" {
@@ -182,7 +184,7 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 		return ""
 	}
 	if !n.empty() {
-		return "" // another has just begun one
+		return "" // another member has just created a cluster
 	}
 	w.log.Info("watchdog: a new cluster begins", "members", len(servers))
 	if err := n.bootstrap(raft.Configuration{Servers: servers}); err != nil {
@@ -191,8 +193,9 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 	return ""
 }
 
-// compareMembers returns how the file and raft's configuration differ. A member of the file
-// that belongs to another cluster ends this one: both would lead the same backends.
+// compareMembers describes how the configured members differ from the Raft configuration. It returns "" if
+// they agree. It may stop this member if a configured member belongs to another cluster (see
+// refuseForeignClusters).
 func (w *Watchdog) compareMembers(ctx context.Context, n *node) string {
 	if w.leaderAddress() == "" {
 		for name, h := range w.discoverMembers(ctx, helloRequest{}) {
@@ -227,9 +230,9 @@ func (w *Watchdog) compareMembers(ctx context.Context, n *node) string {
 	return strings.Join(parts, "; ")
 }
 
-// refuseForeignClusters ends this member when the file lists another one whose data is of
-// another cluster: two clusters would both act on the same servers. A group that has a
-// leader goes on, and the member that comes to it ends.
+// refuseForeignClusters stops this member if one of the missing members belongs to another cluster, because
+// two clusters must not manage the same servers. If this member's cluster has several members and a leader,
+// it keeps running and returns a warning instead.
 func (w *Watchdog) refuseForeignClusters(ctx context.Context, n *node, missing []string) (warnings []string) {
 	others := w.discoverMembers(ctx, helloRequest{})
 	for _, name := range missing {
@@ -244,7 +247,7 @@ func (w *Watchdog) refuseForeignClusters(ctx context.Context, n *node, missing [
 	return warnings
 }
 
-// runMembership does what members asked for, and keeps addresses right, until ctx ends.
+// runMembership processes join requests and address changes until ctx ends.
 func (l *leadership) runMembership(ctx context.Context) {
 	t := time.NewTicker(membershipInterval)
 	defer t.Stop()
@@ -261,14 +264,15 @@ func (l *leadership) runMembership(ctx context.Context) {
 	}
 }
 
-// applyMembership changes raft's configuration where members asked for it.
+// applyMembership updates the Raft configuration for pending join requests and for members whose address has
+// changed.
 func (l *leadership) applyMembership() error {
 	l.mu.Lock()
 	joining := maps.Clone(l.mu.joining)
 	clear(l.mu.joining)
 	addresses := map[string]string{}
 	for _, h := range l.mu.members {
-		if h.address != "" { // else it has answered a probe and asked for no lease yet
+		if h.address != "" { // empty until the member's first lease request
 			addresses[h.id] = h.address
 		}
 	}
@@ -285,7 +289,7 @@ func (l *leadership) applyMembership() error {
 	for _, s := range l.n.servers() {
 		_, now := splitAddress(s.Address)
 		at, known := addresses[string(s.ID)]
-		if known && s.Suffrage != raft.Voter { // an earlier leader began to take it in
+		if known && s.Suffrage != raft.Voter { // an earlier leader did not finish adding this server
 			if err := l.installVoter(joinRequest{ID: string(s.ID), Address: at}); err != nil {
 				return err
 			}
@@ -302,8 +306,8 @@ func (l *leadership) applyMembership() error {
 	return nil
 }
 
-// join takes the request of an empty member whose earlier incarnation is known here.
-// Any other member has to be added by an operator.
+// join queues the request of a known member that has restarted with an empty data_dir. A member with a new
+// name must be added by an operator.
 func (l *leadership) join(member string, q joinRequest) error {
 	if nameOf(q.ID) != member {
 		return fmt.Errorf("%s asks for %s", member, q.ID)
@@ -316,7 +320,7 @@ func (l *leadership) join(member string, q joinRequest) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// Two hosts with one name: the one that works stays.
+	// If two hosts use the same name, keep the one that is already an active member.
 	h := l.mu.members[member]
 	if member == l.w.deps.Name || h != nil && h.id != q.ID && time.Since(h.lastRequestAt) < 2*l.w.cfg.Lease {
 		return fmt.Errorf("%s: a member of that name is alive", member)
@@ -326,9 +330,9 @@ func (l *leadership) join(member string, q joinRequest) error {
 	return nil
 }
 
-// replace makes an incarnation a voter in the place of all others of its name. It is added
-// without a vote before they are removed, so that a leader that takes over in between finds it
-// and can do all of it again.
+// installVoter makes a Raft server a voter and removes all other servers with the same member name. It adds
+// the server as a nonvoter first, so that after a leader change the next leader finds it and can repeat the
+// steps.
 func (l *leadership) installVoter(q joinRequest) error {
 	id, address := raft.ServerID(q.ID), serverAddress(q.ID, q.Address)
 	if s := l.n.server(q.ID); s != nil && s.Suffrage == raft.Voter && s.Address == address {
@@ -348,12 +352,13 @@ func (l *leadership) installVoter(q joinRequest) error {
 	if err := l.changeConfiguration(func() raft.Future { return l.n.raft.AddVoter(id, address, 0, writeTimeout) }); err != nil {
 		return fmt.Errorf("give %s a vote: %w", id, err)
 	}
-	l.w.reportsChanged.Notify() // there is one more to be heard
+	l.w.reportsChanged.Notify() // the set of voters has changed
 	l.w.log.Info("watchdog: member taken in", "member", member, "id", q.ID, "address", q.Address)
 	return nil
 }
 
-// change writes a step of replace. ErrNotLeader: the next leader is to begin anew, whatever became of it.
+// changeConfiguration performs one step of installVoter. It returns ErrNotLeader if the leadership was lost
+// or is being transferred. The next leader must then start over, whether or not the step was committed.
 func (l *leadership) changeConfiguration(begin func() raft.Future) error {
 	err := l.n.write(begin)
 	if errors.Is(err, raft.ErrLeadershipLost) || errors.Is(err, raft.ErrNotLeader) || errors.Is(err, raft.ErrLeadershipTransferInProgress) {
@@ -362,7 +367,8 @@ func (l *leadership) changeConfiguration(begin func() raft.Future) error {
 	return err
 }
 
-// Add makes the empty member that listens at that address one of the watchdog.
+// Add adds a member to the cluster as a voter. The member must be running at the given address with an empty
+// data_dir.
 func (w *Watchdog) Add(ctx context.Context, name, address string, witness bool) error {
 	if err := checkMember(name, address); err != nil {
 		return err
@@ -398,7 +404,7 @@ func (l *leadership) add(ctx context.Context, m Member) error {
 	return l.installVoter(joinRequest{ID: h.ID, Address: m.Address})
 }
 
-// Remove takes a member out, whether it answers or not.
+// Remove removes a member from the cluster. The member does not have to be reachable.
 func (w *Watchdog) Remove(ctx context.Context, name string) error {
 	q := Member{Name: name}
 	_, err := callLeaderWithRetry(ctx, w, "remove", q, func(ctx context.Context, l *leadership) (struct{}, error) {

@@ -94,7 +94,8 @@ func TestWipedMemberRejoinsAsAnother(t *testing.T) {
 	})
 }
 
-// TestWipedMemberWaits: one that has lost its data while nobody leads waits for the cluster that the others have, and for no new one.
+// TestWipedMemberWaits checks that a member that loses its data while there is no leader waits for the
+// existing cluster and not for a new one.
 func TestWipedMemberWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
@@ -121,7 +122,7 @@ func TestWipedMemberWaits(t *testing.T) {
 	})
 }
 
-// Two hosts with one name, one of them new: the one that works stays.
+// TestSecondOfOneNameIsNotTakenIn checks that a new host cannot replace an active member with the same name.
 func TestSecondOfOneNameIsNotTakenIn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
@@ -137,8 +138,8 @@ func TestSecondOfOneNameIsNotTakenIn(t *testing.T) {
 	})
 }
 
-// A leader that ends between the steps of taking a member in leaves the rest to the
-// next one.
+// TestNextLeaderTakesIn checks that the next leader finishes adding a member if the old leader stops between
+// the steps.
 func TestNextLeaderTakesIn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
@@ -150,7 +151,7 @@ func TestNextLeaderTakesIn(t *testing.T) {
 		if err := os.RemoveAll(wiped.dir); err != nil {
 			t.Fatal(err)
 		}
-		wiped.tune = func(c *Config) { // it knows nobody whom it could ask itself
+		wiped.tune = func(c *Config) { // configure no reachable peer, so that it cannot send a join request
 			c.Members = []Member{*c.member(wiped.name), {Name: "h9", Address: "h0:9000"}}
 		}
 		wiped.start()
@@ -164,7 +165,8 @@ func TestNextLeaderTakesIn(t *testing.T) {
 	})
 }
 
-// A majority that lost its disks must not forget what the third one knows.
+// TestWipedMajorityWaits checks that two members that lost their disks do not form a majority that discards
+// the third member's state.
 func TestWipedMajorityWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
@@ -177,7 +179,8 @@ func TestWipedMajorityWaits(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		g.until("nobody leads", func() bool { return leader.leaderAddress() == "" }) // who still does would take them in
+		// a remaining leader would accept the wiped members
+		g.until("nobody leads", func() bool { return leader.leaderAddress() == "" })
 		for _, m := range wiped {
 			m.start()
 		}
@@ -296,7 +299,7 @@ func TestTwoClustersDoNotMix(t *testing.T) {
 		g := newGroup(t, "h1", "h2")
 		two := g.cfg
 		g.cfg.Members = nil
-		for _, m := range g.members { // each its own
+		for _, m := range g.members { // each member creates its own cluster
 			m.start()
 			g.until(m.name+" leads itself", func() bool { _, _, ok := m.Leading(); return ok })
 			m.propose(configure(m.name))
@@ -335,7 +338,7 @@ func TestDamagedDataDirIsRefused(t *testing.T) {
 			garbled[i] ^= 0x5a
 		}
 		pages := append([]byte(nil), whole...)
-		for i := 2 * os.Getpagesize(); i < len(pages); i++ { // behind the two meta pages
+		for i := 2 * os.Getpagesize(); i < len(pages); i++ { // skip the two meta pages
 			pages[i] = 0xff
 		}
 		for name, content := range map[string][]byte{
@@ -362,7 +365,7 @@ func TestDamagedDataDirIsRefused(t *testing.T) {
 		if err := os.RemoveAll(filepath.Join(h1.dir, "snapshots")); err != nil {
 			t.Fatal(err)
 		}
-		h1.start() // the log is whole: nothing is lost with the snapshot
+		h1.start() // the Raft log is complete, so the snapshot is not needed
 		g.until("it has its state", func() bool { return isReady(h1) && h1.State().Epoch > 0 })
 
 		refused := func(name, want string) {
@@ -374,7 +377,7 @@ func TestDamagedDataDirIsRefused(t *testing.T) {
 				t.Errorf("%s ended with %v", name, err)
 			}
 		}
-		refused("h1", "another process") // h1 holds the same lock as one would
+		refused("h1", "another process") // the running h1 holds the file lock, as another process would
 		if err := h1.stop(); err != nil {
 			t.Fatal(err)
 		}
@@ -389,7 +392,7 @@ func TestConfig(t *testing.T) {
 	good.Members = []Member{{Name: "h1", Address: "10.0.0.1:9000"}, {Name: "h2", Address: "10.0.0.2:9000"}}
 	for name, c := range map[string]struct {
 		change func(*Config)
-		want   string // "" none
+		want   string // expected error; empty for success
 	}{
 		"good":         {func(*Config) {}, ""},
 		"alone":        {func(c *Config) { c.Listen, c.Members = "", nil }, ""},
@@ -416,7 +419,8 @@ func TestConfig(t *testing.T) {
 	}
 }
 
-// TestFullDiskIsNoDamage: nobody is to remove what a member has promised because its disk was full.
+// TestFullDiskIsNoDamage checks that the error for a full disk does not advise the operator to remove the
+// Raft files.
 func TestFullDiskIsNoDamage(t *testing.T) {
 	full := &os.PathError{Op: "write", Path: "raft.db", Err: syscall.ENOSPC}
 	if err := dataDirError("/data", full); !errors.Is(err, syscall.ENOSPC) || strings.Contains(err.Error(), "remove") {

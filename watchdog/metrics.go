@@ -6,7 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// metrics are the instruments of this package.
+// metrics holds the Prometheus metrics of this package.
 type metrics struct {
 	leader, quorum prometheus.GaugeFunc
 	rounds         *prometheus.CounterVec
@@ -34,7 +34,7 @@ func newMetrics(reg prometheus.Registerer, leads, quorum func() bool) (*metrics,
 			Help: "Connections to the members' port that did not know the secret.",
 		}),
 	}
-	m.rounds.WithLabelValues(roundConfirmed) // shown as 0
+	m.rounds.WithLabelValues(roundConfirmed) // export both series from the start, with value 0
 	m.rounds.WithLabelValues(roundRefused)
 	for _, c := range []prometheus.Collector{m.leader, m.quorum, m.rounds, m.authFailures} {
 		if err := reg.Register(c); err != nil {
@@ -44,7 +44,7 @@ func newMetrics(reg prometheus.Registerer, leads, quorum func() bool) (*metrics,
 	return m, nil
 }
 
-// Labels of watchdog_rounds_total.
+// These are the values of the result label of watchdog_rounds_total.
 const (
 	roundConfirmed = "confirmed"
 	roundRefused   = "refused"

@@ -10,13 +10,14 @@ import (
 	"time"
 )
 
-// network connects hosts in memory: in a bubble of testing/synctest no time passes while somebody reads from a
-// socket. It loses nothing and takes no time, and holds back what is sent where it is cut, as TCP does.
+// network is an in-memory network. Real sockets cannot be used, because time does not advance in a
+// testing/synctest bubble while a goroutine reads from one. The network has no loss or latency. Like TCP, it
+// holds back data on a cut link until the link heals.
 type network struct {
 	mu      sync.Mutex
 	ports   map[string]port // by address
 	streams []*stream
-	cuts    map[[2]string]bool // from one host to another
+	cuts    map[[2]string]bool // keyed by source and destination host
 }
 
 type port struct {
@@ -28,7 +29,7 @@ func newNetwork() *network {
 	return &network{ports: map[string]port{}, cuts: map[[2]string]bool{}}
 }
 
-// listener opens ports on that host, as net.ListenConfig does.
+// listener returns a replacement for net.ListenConfig.Listen on the given host.
 func (n *network) listener(host string) func(context.Context, string, string) (net.Listener, error) {
 	return func(_ context.Context, _, hostport string) (net.Listener, error) {
 		n.mu.Lock()
@@ -39,7 +40,7 @@ func (n *network) listener(host string) func(context.Context, string, string) (n
 	}
 }
 
-// dialer connects from that host, as net.Dialer does.
+// dialer returns a replacement for net.Dialer.DialContext on the given host.
 func (n *network) dialer(host string) func(context.Context, string, string) (net.Conn, error) {
 	return func(ctx context.Context, _, hostport string) (net.Conn, error) {
 		n.mu.Lock()
@@ -53,14 +54,14 @@ func (n *network) dialer(host string) func(context.Context, string, string) (net
 	}
 }
 
-// cut cuts two hosts from each other.
+// cut cuts the link between two hosts in both directions.
 func (n *network) cut(a, b string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.cuts[[2]string{a, b}], n.cuts[[2]string{b, a}] = true, true
 }
 
-// heal connects all hosts again, and what was held back arrives.
+// heal restores all links and delivers the data that was held back.
 func (n *network) heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -73,11 +74,11 @@ func (n *network) heal() {
 // stream is one direction of a connection. The network's lock guards it.
 type stream struct {
 	network  *network
-	link     [2]string // from one host to another
+	link     [2]string // source and destination host
 	changed  *sync.Cond
 	data     []byte
-	ended    bool // by the sender
-	closed   bool // by the receiver
+	ended    bool // closed by the sender
+	closed   bool // closed by the receiver
 	deadline time.Time
 	expiry   *time.Timer
 }
@@ -118,7 +119,7 @@ func (c *memoryConn) Read(b []byte) (int, error) {
 	}
 }
 
-// Write never waits: there is room for all.
+// Write never blocks, because the buffer is unlimited.
 func (c *memoryConn) Write(b []byte) (int, error) {
 	s := c.out
 	s.network.mu.Lock()
@@ -152,7 +153,7 @@ func (c *memoryConn) SetReadDeadline(t time.Time) error {
 	return nil
 }
 
-// relabel names the hosts of a connection anew, so that it can be cut by itself.
+// relabel adds a prefix to the host names of this connection, so that a test can cut it separately.
 func (c *memoryConn) relabel(prefix string) {
 	c.in.network.mu.Lock()
 	defer c.in.network.mu.Unlock()

@@ -19,40 +19,45 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// Keys of this program beside raft's own in raft.db.
+// pgproxy stores these keys in raft.db in addition to Raft's own.
 var (
 	keyID      = []byte("pgproxy/id")
 	keyCluster = []byte("pgproxy/cluster")
 )
 
 const (
-	// openTimeout is how long another process may hold raft.db.
+	// openTimeout is how long to wait for another process to release its lock on raft.db.
 	openTimeout = 3 * time.Second
-	// commitTimeout is how often the leader repeats what is committed. Nobody waits
-	// for it: an entry that matters is followed by a barrier.
+	// commitTimeout is how often an idle leader resends its commit index. It does not delay commands, because
+	// propose follows each one with a raft.Barrier entry.
 	commitTimeout = 250 * time.Millisecond
-	// closeTimeout bounds the wait for raft at the end: a disk that hangs must not
-	// hold the process.
+	// closeTimeout limits the wait for Raft to shut down, so that a hung disk cannot keep the process from
+	// exiting.
 	closeTimeout = time.Second
 )
 
-// node is raft and its files.
+// node holds the Raft instance of this member, with its store and transport.
 type node struct {
-	id                 string
-	raft               *raft.Raft
-	store              *raftboltdb.BoltStore
-	network            *raft.NetworkTransport // nil: alone
-	leadershipCh       chan bool              // raft waits until it is read
-	leaderObservations chan raft.Observation  // of leaders; filled without waiting
+	id      string
+	raft    *raft.Raft
+	store   *raftboltdb.BoltStore
+	network *raft.NetworkTransport // nil for a standalone member
+	// leadershipCh reports when this member gains or loses leadership. Raft blocks if the channel is not
+	// read.
+	leadershipCh chan bool
+	// leaderObservations reports changes of the leader. Raft drops observations if the channel is full.
+	leaderObservations chan raft.Observation
 	address            raft.ServerAddress
-	started            chan struct{}       // closed when raft is there
-	pendingWrites      *semaphore.Weighted // each write holds one until raft has answered it, close has all in the end
+	started            chan struct{} // closed when the raft field is set
+	// pendingWrites lets close wait for writes. Each write holds one unit until Raft completes it, and close
+	// acquires all units.
+	pendingWrites *semaphore.Weighted
 }
 
-// open opens the files and starts raft.
+// open opens the files in data_dir and starts Raft.
 func (w *Watchdog) open(in *listener) (n *node, err error) {
 	defer func() {
-		// bbolt panics on pages that make no sense.
+		// bbolt panics on corrupt pages.
 		if r := recover(); r != nil {
 			err = dataDirError(w.deps.DataDir, fmt.Errorf("%v", r))
 		}
@@ -85,8 +90,9 @@ func (w *Watchdog) open(in *listener) (n *node, err error) {
 	return n, nil
 }
 
-// damaged says what an operator can do: nothing is lost while the others have it. What the system refuses says nothing about the
-// files: the disk may be full.
+// dataDirError wraps an error from opening data_dir. It normally advises the operator to remove the Raft
+// files, which loses nothing as long as the other members have the data. It omits that advice for a system
+// call error, such as a full disk, which does not indicate damaged files.
 func dataDirError(dir string, err error) error {
 	if _, refused := errors.AsType[syscall.Errno](err); refused {
 		return fmt.Errorf("open data_dir %s: %w", dir, err)
@@ -96,7 +102,8 @@ func dataDirError(dir string, err error) error {
 
 func (w *Watchdog) start(n *node, in *listener) error {
 	logger := newRaftLogger(w.log)
-	// Raft makes its snapshots readable by all, and the events in them may name clients.
+	// Raft creates world-readable snapshots, and the events in them may name clients, so restrict the
+	// directory.
 	private := filepath.Join(w.deps.DataDir, "snapshots")
 	if err := errors.Join(os.MkdirAll(private, 0o700), os.Chmod(private, 0o700)); err != nil {
 		return fmt.Errorf("open snapshots in data_dir: %w", err)
@@ -120,7 +127,8 @@ func (w *Watchdog) start(n *node, in *listener) error {
 				in: in.raft, address: n.address, dial: w.raftDial, dialing: dialing, stopDialing: stop,
 				clusterID: n.clusterID, checkHandshake: n.checkHandshake,
 			},
-			// With more in flight raft may stop to replicate to a member, and never end (hashicorp/raft#612).
+			// With more than one RPC in flight, Raft may stop replicating to a member and hang at shutdown
+			// (hashicorp/raft#612).
 			MaxPool: 3, MaxRPCsInFlight: 1, Timeout: raftTimeout, Logger: logger,
 		})
 		transport, n.network = candidateTransport{network, w.disk}, network
@@ -150,8 +158,8 @@ func (w *Watchdog) start(n *node, in *listener) error {
 	return nil
 }
 
-// raftConfig returns raft's settings. Entries are few and small: what is kept of
-// them after a snapshot is enough for a member that was away for an hour.
+// raftConfig returns the settings for Raft. Log entries are few and small, and enough of them are kept after
+// a snapshot for a member that was offline for an hour to catch up.
 func (w *Watchdog) raftConfig(n *node) *raft.Config {
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(n.id)
@@ -159,15 +167,16 @@ func (w *Watchdog) raftConfig(n *node) *raft.Config {
 	c.LeaderLeaseTimeout = cmp.Or(w.cfg.LeaderLease, w.cfg.Heartbeat)
 	c.NotifyCh = n.leadershipCh
 	c.CommitTimeout = commitTimeout
-	c.ShutdownOnRemove = false // a leader that was removed is a member without a vote, as others are
+	// A leader that is removed keeps running without a vote, like any other removed member.
+	c.ShutdownOnRemove = false
 	c.SnapshotThreshold, c.TrailingLogs = 2048, 1024
 	c.NoLegacyTelemetry = true
 	return c
 }
 
-// identify reads the id of this incarnation, or begins one in an empty directory.
-// What is there must fit together: if the log begins after the end of the last
-// snapshot, what was between them is lost.
+// loadOrCreateID reads the Raft server ID from raft.db, or creates one if data_dir is empty. It also checks
+// that the files are consistent: a gap between the last snapshot and the start of the Raft log means that
+// entries were lost.
 func (w *Watchdog) loadOrCreateID(n *node, snapshots raft.SnapshotStore) error {
 	list, err := snapshots.List()
 	if err != nil {
@@ -201,7 +210,8 @@ func (w *Watchdog) loadOrCreateID(n *node, snapshots raft.SnapshotStore) error {
 	return nil
 }
 
-// startAlone makes a member without others lead itself.
+// startStandalone bootstraps a single-server cluster, unless data_dir already holds one. It fails if data_dir
+// belongs to a cluster with several members.
 func (w *Watchdog) startStandalone(n *node) error {
 	servers := n.servers()
 	if len(servers) > 1 {
@@ -215,7 +225,7 @@ func (w *Watchdog) startStandalone(n *node) error {
 	return n.bootstrap(raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(n.id), Address: n.address}}})
 }
 
-// bootstrap begins a cluster of those servers.
+// bootstrap creates a new cluster with a random cluster ID and the given servers.
 func (n *node) bootstrap(c raft.Configuration) error {
 	if err := n.store.Set(keyCluster, []byte(newNonce())); err != nil {
 		return fmt.Errorf("write data_dir: %w", err)
@@ -226,7 +236,7 @@ func (n *node) bootstrap(c raft.Configuration) error {
 	return nil
 }
 
-// cluster returns what tells the cluster of this data_dir from all others; "" none.
+// clusterID returns the ID of the cluster that this data_dir belongs to, or "" if there is none.
 func (n *node) clusterID() string {
 	id, err := n.store.Get(keyCluster)
 	if err != nil {
@@ -235,8 +245,8 @@ func (n *node) clusterID() string {
 	return string(id)
 }
 
-// checkHandshake decides about an incoming connection of raft. An empty member belongs to
-// the cluster that addresses it first.
+// checkHandshake returns an error if an incoming Raft connection is meant for another server or comes from
+// another cluster. An empty member adopts the ID of the first cluster that contacts it.
 func (n *node) checkHandshake(g raftHandshake) error {
 	select {
 	case <-n.started:
@@ -257,10 +267,10 @@ func (n *node) checkHandshake(g raftHandshake) error {
 	return n.store.Set(keyCluster, []byte(g.Cluster))
 }
 
-// servers returns raft's latest configuration, which is this member's view of it.
+// servers returns the servers in the latest Raft configuration that this member knows.
 func (n *node) servers() []raft.Server { return n.raft.GetConfiguration().Configuration().Servers }
 
-// server returns the entry of that id, or nil.
+// server returns the Raft server with the given ID, or nil.
 func (n *node) server(id string) *raft.Server {
 	servers := n.servers()
 	i := slices.IndexFunc(servers, func(s raft.Server) bool { return string(s.ID) == id })
@@ -270,49 +280,50 @@ func (n *node) server(id string) *raft.Server {
 	return &servers[i]
 }
 
-// voter reports whether this server has a vote, as far as it knows.
+// voter reports whether this member has a vote in the latest Raft configuration that it knows.
 func (n *node) voter() bool {
 	s := n.server(n.id)
 	return s != nil && s.Suffrage == raft.Voter
 }
 
-// empty reports whether this incarnation has promised nothing to any cluster.
+// empty reports whether this Raft server has never been part of a cluster: it has no term, no log entries and
+// no configuration.
 func (n *node) empty() bool {
 	return n.raft.CurrentTerm() == 0 && n.raft.LastIndex() == 0 && len(n.servers()) == 0
 }
 
-// leads reports whether raft leads in that term now.
+// leads reports whether this member is currently the Raft leader in the given term.
 func (n *node) leads(term uint64) bool {
 	return n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term
 }
 
-// write returns when raft has committed what begin asks of it and applied it here, or
-// will not. All writes but the first configuration go through it.
+// write calls begin to start a Raft write, and waits until the entry is committed and applied locally or has
+// failed. All Raft writes except bootstrapping use this method.
 func (n *node) write(begin func() raft.Future) error {
-	_ = n.pendingWrites.Acquire(context.Background(), 1) // never fails
+	_ = n.pendingWrites.Acquire(context.Background(), 1) // cannot fail with a background context
 	defer n.pendingWrites.Release(1)
 	return begin().Error()
 }
 
-// closeConnections ends all of raft's connections and lets it make no new ones. A leader whose
-// disk hangs would go on to send heartbeats otherwise.
+// closeConnections closes all Raft connections and prevents new ones. Without this, a leader whose disk hangs
+// would keep sending heartbeats.
 func (n *node) closeConnections() {
 	if n.network == nil {
 		return
 	}
-	n.network.Close() // never fails
+	n.network.Close() // never returns an error
 }
 
-// errHung is returned by close when the disk does not answer.
+// errDiskHung is returned by close if Raft and its store do not shut down within closeTimeout.
 var errDiskHung = errors.New("close data_dir: the disk does not answer")
 
-// close stops raft and closes the files, unless the disk hangs.
+// close stops Raft and closes its files. It returns errDiskHung if that takes longer than closeTimeout.
 func (n *node) close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
 	done := make(chan error, 1)
 	drain := make(chan struct{})
-	go func() { // raft's last word about its leadership may come before it sees the end
+	go func() { // Raft may report a last leadership change during shutdown, and blocks until it is read
 		for {
 			select {
 			case <-n.leadershipCh:
@@ -323,13 +334,15 @@ func (n *node) close() error {
 	}()
 	go func() {
 		defer close(drain)
-		// Raft answers every write, but forgets those that it has still to apply when it
-		// is shut down. A leader that hears nobody gives up what it cannot commit.
+		// Wait for pending writes first, because Raft never completes a write that is still unapplied at
+		// shutdown. If they take too long, close the connections: a leader without contact to its followers
+		// fails the writes that it cannot commit.
 		giveUp := time.AfterFunc(closeTimeout/4, n.closeConnections)
 		_ = n.pendingWrites.Acquire(context.Background(), math.MaxInt64)
 		giveUp.Stop()
 		ended := n.raft.Shutdown()
-		n.closeConnections() // else it waits for answers of a host that is lost
+		// Otherwise Raft would wait for responses from unreachable hosts.
+		n.closeConnections()
 		err := ended.Error()
 		n.pendingWrites.Release(math.MaxInt64)
 		done <- errors.Join(err, n.store.Close())

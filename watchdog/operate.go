@@ -7,14 +7,14 @@ import (
 	"fmt"
 )
 
-// operateRequest is what an operator wants of a member that he has not asked himself.
+// operateRequest is an operator's query or command that one member forwards to another.
 type operateRequest struct {
 	Verb  string          `json:"verb"`
 	Order json.RawMessage `json:"order,omitempty"`
 }
 
-// Operate passes an operator's question or order on to that member and returns its answer.
-// A member of the first release does not know the call.
+// Operate forwards an operator's query or command to the given member and returns its response. Members that
+// run the first release do not support this call.
 func (w *Watchdog) Operate(ctx context.Context, member, verb string, order json.RawMessage) (json.RawMessage, error) {
 	n := w.node.Load()
 	if n == nil {
@@ -31,7 +31,7 @@ func (w *Watchdog) Operate(ctx context.Context, member, verb string, order json.
 	return nil, fmt.Errorf("%s: %w", member, ErrNotMember)
 }
 
-// operateHere answers another member.
+// handleOperate handles an operator's request that another member has forwarded.
 func (w *Watchdog) handleOperate(ctx context.Context, q operateRequest) (json.RawMessage, error) {
 	if w.deps.Operate == nil {
 		return nil, errors.New("this member takes no operator's requests")

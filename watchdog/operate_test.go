@@ -21,7 +21,7 @@ func TestOperate(t *testing.T) {
 		g.start()
 		g.leader()
 		h1 := g.members["h1"]
-		for _, m := range g.members { // who is asked has to know who asks
+		for _, m := range g.members { // the recipient must know the caller as a member
 			g.until(m.name+" knows the others", func() bool { return len(m.Voters()) == 3 })
 		}
 		if answer, err := h1.Operate(t.Context(), "h2", "echo", json.RawMessage(`{"a":1}`)); err != nil || string(answer) != `{"a":1}` {

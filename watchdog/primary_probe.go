@@ -6,8 +6,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// primaryProbe is the latest successful probe of the primary that any member has reported. The leader sends it with each
-// lease, so that a member that cannot reach the primary can still tell how far the standbys are behind.
+// primaryProbe is the latest successful probe of the primary that any member has reported. The leader sends
+// it with each lease, so that a member that cannot reach the primary can still measure the lag of the
+// standbys.
 type primaryProbe struct {
 	Backend  string        `json:"backend"`
 	Timeline uint32        `json:"timeline"`
@@ -15,7 +16,8 @@ type primaryProbe struct {
 	Age      time.Duration `json:"age"`
 }
 
-// latestPrimaryProbe returns that probe, or nil if no member reaches the primary. l.mu is held.
+// latestPrimaryProbe returns the newest successful probe of the primary in the members' reports, or nil if
+// there is none. The caller holds l.mu.
 func (l *leadership) latestPrimaryProbe(s *cluster.State) *primaryProbe {
 	var latest *primaryProbe
 	for _, member := range l.mu.members {
@@ -32,15 +34,16 @@ func (l *leadership) latestPrimaryProbe(s *cluster.State) *primaryProbe {
 	return latest
 }
 
-// notePrimaryProbe keeps the probe from the answer to a request that was sent at asked. p may be nil.
+// notePrimaryProbe stores the probe from a lease response. asked is when the lease request was sent. p may be
+// nil.
 func (w *Watchdog) notePrimaryProbe(p *primaryProbe, asked time.Time) {
 	if p != nil {
 		w.primaryProbe.Store(&cluster.Observation{Backend: p.Backend, Timeline: p.Timeline, LSN: p.LSN, At: asked.Add(-p.Age)})
 	}
 }
 
-// PrimaryProbe returns Backend, Timeline, LSN and At of the latest successful probe of a primary that the leader has
-// passed on. At is by this member's clock. It returns the zero value if there was none.
+// PrimaryProbe returns the latest successful probe of the primary that the leader has sent, or the zero value
+// if there is none. Only Backend, Timeline, LSN and At are set. At is on this member's clock.
 func (w *Watchdog) PrimaryProbe() cluster.Observation {
 	if o := w.primaryProbe.Load(); o != nil {
 		return *o

@@ -12,25 +12,26 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// applyTimeout bounds the wait for an entry to be committed and applied.
+// applyTimeout limits the wait for a Raft log entry to be committed and applied.
 const applyTimeout = 5 * time.Second
 
-// proposeRequest carries a Command as cluster.EncodeCommand writes it.
+// proposeRequest carries a command that was encoded with cluster.EncodeCommand.
 type proposeRequest struct {
 	Command json.RawMessage `json:"command"`
 }
 
-// proposeAnswer carries the State that the command made.
+// proposeResponse carries the cluster state that resulted from a command.
 type proposeResponse struct {
 	State json.RawMessage `json:"state"`
 
-	state *cluster.State // the same where it did not cross the network
+	state *cluster.State // State in decoded form; nil if received over the network
 }
 
-// Propose has c applied after all commands proposed before it, by the leader whoever
-// that is, and returns the State that it made when that is in force here too. An error
-// of cluster.Apply (errors.Is cluster.ErrEpoch) and ErrNoLeader mean that nothing has
-// changed; after another one c may have been applied or may yet be.
+// Propose sends c to the leader, which applies it after all earlier commands. It waits until this member has
+// applied the command too, and returns the resulting state.
+//
+// After ErrNoLeader or an error from cluster.Apply, such as cluster.ErrEpoch, nothing has changed. After any
+// other error, c may have been applied or may still be applied later.
 func (w *Watchdog) Propose(ctx context.Context, c cluster.Command) (cluster.State, error) {
 	data, err := cluster.EncodeCommand(c)
 	if err != nil {
@@ -58,9 +59,9 @@ func (w *Watchdog) Propose(ctx context.Context, c cluster.Command) (cluster.Stat
 	return *answer.state, nil
 }
 
-// ProposeLeading is Propose for what this member has decided as the leader: by what it
-// alone knows, and what the next leader may see otherwise. It is never handed on;
-// ErrNotLeader means that nothing has changed.
+// ProposeLeading is like Propose, but never forwards the command to another member. It is for decisions that
+// rest on this leader's own observations, which the next leader may not share. After ErrNotLeader, nothing
+// has changed.
 func (w *Watchdog) ProposeLeading(ctx context.Context, c cluster.Command) (cluster.State, error) {
 	data, err := cluster.EncodeCommand(c)
 	if err != nil {
@@ -79,7 +80,7 @@ func (w *Watchdog) ProposeLeading(ctx context.Context, c cluster.Command) (clust
 	return *answer.state, nil
 }
 
-// waitEpoch waits until a State of that epoch or a newer one is in force here.
+// waitEpoch waits until this member has applied a cluster state with at least the given epoch.
 func (w *Watchdog) waitEpoch(ctx context.Context, epoch uint64) error {
 	for {
 		changed := w.changed.Next()
@@ -94,8 +95,9 @@ func (w *Watchdog) waitEpoch(ctx context.Context, epoch uint64) error {
 	}
 }
 
-// propose writes the command to the log. What Apply refuses on the present State is
-// not written; above all nothing that the members' programs would stop at.
+// propose appends the command to the Raft log and waits for the result. It first tries the command on the
+// current state and returns any error without writing. This keeps unknown commands, which would stop the
+// members, out of the Raft log.
 func (l *leadership) propose(ctx context.Context, q proposeRequest) (proposeResponse, error) {
 	c, err := cluster.DecodeCommand(q.Command)
 	if err != nil {
@@ -106,7 +108,7 @@ func (l *leadership) propose(ctx context.Context, q proposeRequest) (proposeResp
 	}
 	done := make(chan error, 1)
 	var result applyResult
-	go func() { // ends with raft at the latest
+	go func() { // ends when Raft shuts down, at the latest
 		var future raft.ApplyFuture
 		err := l.n.write(func() raft.Future {
 			future = l.n.raft.Apply(q.Command, applyTimeout)
@@ -124,36 +126,47 @@ func (l *leadership) propose(ctx context.Context, q proposeRequest) (proposeResp
 	}
 	switch {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
-		return proposeResponse{}, ErrNotLeader // refused before it was written
+		return proposeResponse{}, ErrNotLeader // Raft rejected the entry without writing it
 	case err != nil:
 		return proposeResponse{}, fmt.Errorf("write the log: %w", err)
 	case result.err != nil:
 		return proposeResponse{}, result.err
 	}
-	// A follower learns that an entry is committed from the next one.
+	// Followers learn that an entry is committed from the next entry, so send one now.
 	go l.n.write(func() raft.Future { return l.n.raft.Barrier(time.Second) })
 	s := result.state
 	data, err := cluster.EncodeState(s)
 	return proposeResponse{State: data, state: &s}, err
 }
 
-// Check is what must still be so for a step that cannot be undone (S3).
+// Check lists conditions on the cluster state that must still hold before an agent takes an irreversible step
+// (S3).
 type Check struct {
-	Operation uint64        `json:"operation,omitempty"` // ID of the operation under way; 0 not asked about
-	Phase     cluster.Phase `json:"phase,omitempty"`     // of Operation
-	Candidate string        `json:"candidate,omitempty"` // of Operation, in PhasePromote
-	Idle      bool          `json:"idle,omitempty"`      // no operation is under way
-	Primary   string        `json:"primary,omitempty"`   // the backend is the primary; "" not asked about
-	Vacant    bool          `json:"vacant,omitempty"`    // there is no primary, and Former and Timeline are those of the last
-	Former    string        `json:"former,omitempty"`    // of Vacant; "" nobody
-	Timeline  uint32        `json:"timeline,omitempty"`  // of Vacant
-	Backend   string        `json:"backend,omitempty"`   // the backend is being recovered; "" not asked about
-	Recovery  uint64        `json:"recovery,omitempty"`  // ID of its recovery
+	// Operation, if not zero, is the ID of the operation that must be in progress.
+	Operation uint64 `json:"operation,omitempty"`
+	// Phase is the phase that Operation must be in.
+	Phase cluster.Phase `json:"phase,omitempty"`
+	// Candidate is the standby that Operation must be promoting, in PhasePromote.
+	Candidate string `json:"candidate,omitempty"`
+	// Idle requires that no operation is in progress.
+	Idle bool `json:"idle,omitempty"`
+	// Primary, if not empty, is the backend that must be the primary.
+	Primary string `json:"primary,omitempty"`
+	// Vacant requires that there is no primary, and that Former and Timeline describe the last one.
+	Vacant bool `json:"vacant,omitempty"`
+	// Former is the last primary, or "" if there was none. It is used only with Vacant.
+	Former string `json:"former,omitempty"`
+	// Timeline is the timeline of the last primary. It is used only with Vacant.
+	Timeline uint32 `json:"timeline,omitempty"`
+	// Backend, if not empty, is a backend whose recovery must be in progress.
+	Backend string `json:"backend,omitempty"`
+	// Recovery is the ID that the recovery of Backend must have.
+	Recovery uint64 `json:"recovery,omitempty"`
 }
 
-// Confirm asks the leader whether c is so, by a State that it looks at after a quorum
-// round of its own. nil: it was so at an instant within the call, which took less than
-// L; the caller takes its step at once.
+// Confirm asks the leader to verify c against its cluster state after a new quorum round. A nil result means
+// that c held at some instant during the call, and that the call took less than one lease. The caller must
+// then take its step immediately.
 func (w *Watchdog) Confirm(ctx context.Context, c Check) error {
 	asked := w.suspendClock.now()
 	ctx, cancel := context.WithTimeout(ctx, w.cfg.Lease)
@@ -181,7 +194,7 @@ func (l *leadership) check(ctx context.Context, c Check) error {
 	return c.verify(l.w.State())
 }
 
-// in returns what of c is not so in s.
+// verify returns an error that describes the first condition of c that does not hold in s.
 func (c Check) verify(s *cluster.State) error {
 	o := s.Operation
 	switch {
@@ -192,7 +205,7 @@ func (c Check) verify(s *cluster.State) error {
 	case c.Operation != 0 && o.Phase != c.Phase:
 		return fmt.Errorf("operation %d is in phase %s, not %s", c.Operation, o.Phase, c.Phase)
 	case c.Operation != 0 && o.Candidate != c.Candidate:
-		// Phases come again: another standby may be promoted in the same operation.
+		// The phase alone is not enough: one operation may try to promote several standbys in turn.
 		return fmt.Errorf("operation %d has candidate %q, not %q", c.Operation, o.Candidate, c.Candidate)
 	case c.Idle && o != nil:
 		return fmt.Errorf("a %s is under way", o.Kind)

@@ -11,44 +11,44 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// errRound is returned when no majority confirmed the leadership in time.
+// errNoQuorum is returned if a majority did not confirm the leadership in time.
 var errNoQuorum = errors.New("no majority confirms that this member leads")
 
-// maxAsked bounds the questions to one member that have no answer yet. One that is
-// gone answers none.
+// maxPendingNonces limits the outstanding nonce requests to one member, so that requests to an unreachable
+// member do not pile up.
 const maxPendingNonces = 4
 
-// quorumRounds are the rounds of S1 in which a majority confirms the leader. A round
-// answers all requests that came before it began. Later ones wait for the next round.
+// quorumRounds batches requests into quorum rounds, in which a majority confirms the leader (S1). A round
+// serves all requests that arrived before it started. Later requests wait for the next round.
 type quorumRounds struct {
-	wake chan struct{} // capacity 1
+	wake chan struct{} // wakes runQuorumRounds; capacity 1
 
 	mu struct {
 		sync.Mutex
 		waiting []chan<- quorumResult
 	}
-	pendingNonces sync.Map // server id -> *atomic.Int32
+	pendingNonces sync.Map // Raft server ID -> *atomic.Int32 with its outstanding requests
 }
 
-// quorumResult is the result of one round.
+// quorumResult is the result of one quorum round.
 type quorumResult struct {
-	sent time.Time // of its nonce
+	sent time.Time // when the round's nonce was sent
 	err  error
 }
 
-// nonceRequest asks a voter whether it knows of a newer leader.
+// nonceRequest asks a voter to confirm that it knows of no term newer than Term.
 type nonceRequest struct {
-	To    string `json:"to"` // id of the server that is asked
+	To    string `json:"to"` // Raft server ID of the recipient
 	Term  uint64 `json:"term"`
 	Nonce string `json:"nonce"`
 }
 
-// nonceAnswer is the echo.
+// nonceResponse echoes the nonce of a nonceRequest.
 type nonceResponse struct {
 	Nonce string `json:"nonce"`
 }
 
-// confirmQuorum waits for a round that begins after this call.
+// confirmQuorum returns the result of a quorum round that starts after this call.
 func (l *leadership) confirmQuorum(ctx context.Context) (quorumResult, error) {
 	done := make(chan quorumResult, 1)
 	l.quorum.mu.Lock()
@@ -88,8 +88,8 @@ func (l *leadership) runQuorumRounds(ctx context.Context) {
 	}
 }
 
-// askQuorum makes one round: a fresh nonce goes to every voter, and a majority, this
-// server counted directly, must echo it. It does not wait for the others.
+// runQuorumRound sends a fresh nonce to all other voters. It succeeds as soon as a majority, counting this
+// leader, has confirmed it, and does not wait for the remaining voters.
 func (l *leadership) runQuorumRound(ctx context.Context) quorumResult {
 	r := quorumResult{sent: time.Now()}
 	ctx, cancel := context.WithTimeout(ctx, l.w.cfg.Lease/2)
@@ -111,7 +111,7 @@ func (l *leadership) runQuorumRound(ctx context.Context) quorumResult {
 		open++
 		asked.Go(func() { echoes <- l.sendNonce(ctx, s, nonce) })
 	}
-	l.wg.Go(func() { // the slow ones
+	l.wg.Go(func() { // release ctx after the slower voters have responded
 		asked.Wait()
 		cancel()
 	})
@@ -120,7 +120,7 @@ func (l *leadership) runQuorumRound(ctx context.Context) quorumResult {
 			r.err = fmt.Errorf("%w: %w", errNoQuorum, errors.Join(refusals...))
 			return r
 		}
-		// Comes when ctx ends at the latest.
+		// Every request returns when ctx ends, at the latest.
 		if err := <-echoes; err == nil {
 			votes++
 		} else {
@@ -133,7 +133,7 @@ func (l *leadership) runQuorumRound(ctx context.Context) quorumResult {
 	return r
 }
 
-// askVoter asks one voter, which must return this round's nonce.
+// sendNonce sends the nonce to one voter and returns an error unless the voter echoes it.
 func (l *leadership) sendNonce(ctx context.Context, s raft.Server, nonce string) error {
 	v, _ := l.quorum.pendingNonces.LoadOrStore(string(s.ID), new(atomic.Int32))
 	count := v.(*atomic.Int32)
@@ -151,9 +151,9 @@ func (l *leadership) sendNonce(ctx context.Context, s raft.Server, nonce string)
 	return nil
 }
 
-// echoNonce answers a leader's nonce: only while no term higher than the leader's is
-// known here, read after the question arrived. A voter raises its term, on disk too,
-// before it votes; so the echo says that it had not voted for a newer leader.
+// echoNonce echoes the leader's nonce, unless this member knows a newer term. It reads its term after the
+// request has arrived. A voter durably raises its term before it votes, so the echo proves that it had not
+// voted for a newer leader.
 func (w *Watchdog) echoNonce(q nonceRequest) (nonceResponse, error) {
 	n := w.node.Load()
 	if q.To != n.id {

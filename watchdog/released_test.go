@@ -32,7 +32,8 @@ func TestReleasedLogReplays(t *testing.T) {
 	}
 }
 
-// TestReleasedSnapshotsRestore checks the same for a member that starts from a snapshot, taken after any entry.
+// TestReleasedSnapshotsRestore checks that a member that starts from a released version's snapshot, taken
+// after any entry, reaches the same states as that version.
 func TestReleasedSnapshotsRestore(t *testing.T) {
 	commands, states := releasedCommands(t), releasedStates(t)
 	last := states[len(states)-1]
@@ -50,8 +51,8 @@ func TestReleasedSnapshotsRestore(t *testing.T) {
 	}
 }
 
-// TestReleasedStateIsRaised checks that the step to the newest level, at the end of a rolling upgrade, keeps the problems,
-// events and history.
+// TestReleasedStateIsRaised checks that raising the state to the newest format level, at the end of a rolling
+// upgrade, keeps the problems, events and history.
 func TestReleasedStateIsRaised(t *testing.T) {
 	states := releasedStates(t)
 	before, err := cluster.DecodeState(states[len(states)-1])

@@ -15,8 +15,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Reports returns the last report of each member, this one included, when it leads;
-// else nil. At is by this member's clock.
+// Reports returns the latest report of each member, including this one. It returns nil if this member is not
+// the leader. The At fields are on this member's clock.
 func (w *Watchdog) Reports() map[string]cluster.Reported {
 	l := w.leader.Load()
 	if l == nil {
@@ -35,12 +35,13 @@ func (l *leadership) reports() map[string]cluster.Reported {
 	return out
 }
 
-// ReportsChanged returns a channel that is closed when a report came in that says
-// something new, or that its member sent at once. What only ages or grows is not new.
+// ReportsChanged returns a channel that is closed when the leader receives a report with a significant
+// change, or one that a member sent because of Nudge or a probe call. Changes in ages, counters and WAL
+// positions are not significant.
 func (w *Watchdog) ReportsChanged() <-chan struct{} { return w.reportsChanged.Next() }
 
-// reportsAnswer is the leader's reports on their way. Ages, not times, cross the
-// network.
+// reportsResponse carries the leader's reports to another member. It contains ages instead of timestamps,
+// because the members' clocks may differ.
 type reportsResponse struct {
 	Reports []agedReport `json:"reports"`
 }
@@ -50,7 +51,8 @@ type agedReport struct {
 	ReportAge time.Duration `json:"report_age"`
 }
 
-// AllReports returns the leader's Reports at any member, At by this member's clock.
+// AllReports is like Reports, but works on any member by fetching the reports from the leader. The At fields
+// are on this member's clock.
 func (w *Watchdog) AllReports(ctx context.Context) (map[string]cluster.Reported, error) {
 	answer, err := callLeader(ctx, w, "reports", struct{}{}, func(_ context.Context, l *leadership) (reportsResponse, error) {
 		return l.agedReports(), nil
@@ -75,7 +77,7 @@ func (l *leadership) agedReports() reportsResponse {
 	return answer
 }
 
-// Voters returns the members that vote, sorted.
+// Voters returns the sorted names of the voting members.
 func (w *Watchdog) Voters() []string {
 	n := w.node.Load()
 	if n == nil {
@@ -91,8 +93,8 @@ func (w *Watchdog) Voters() []string {
 	return names
 }
 
-// memberOf returns the member of a server's id. A lone member may have got another
-// name since its incarnation began.
+// memberOf returns the member name for a Raft server ID. For this member it returns the current name, because
+// a standalone member may have been renamed since its ID was created.
 func (w *Watchdog) memberOf(id string) string {
 	if n := w.node.Load(); n != nil && id == n.id {
 		return w.deps.Name
@@ -104,13 +106,13 @@ func (w *Watchdog) memberOf(id string) string {
 type probeRequest struct {
 	To      string `json:"to"`
 	Backend string `json:"backend"`
-	// Kept: on the connection that the member keeps. A leader of an older program wants a new
-	// session each time, and does not say so.
+	// Kept allows the member to probe on its existing connection instead of logging in. Leaders that run an
+	// older version never set it and always get a new login.
 	Kept bool `json:"kept,omitempty"`
 }
 
-// ProbeLogin has one voter log in to that backend. What came of it is in Reports when it
-// returns.
+// ProbeLogin makes one member probe the backend with a new login. After a successful call, Reports includes
+// the result.
 func (w *Watchdog) ProbeLogin(ctx context.Context, member, backend string) error {
 	l := w.leader.Load()
 	if l == nil {
@@ -124,9 +126,9 @@ func (w *Watchdog) ProbeLogin(ctx context.Context, member, backend string) error
 	return fmt.Errorf("have %s log in to %s: %w", member, backend, ErrNotMember)
 }
 
-// ProbeAll has all voters look at that backend, and at their own servers, afresh; their
-// Reports are here when it returns. It returns nil when all have answered; else an
-// error that names who has not, when ctx ends.
+// ProbeAll makes all voters probe the backend and inspect their local servers. When it returns, Reports
+// includes the results. If some voters fail or do not respond before ctx ends, it returns an error that names
+// them.
 func (w *Watchdog) ProbeAll(ctx context.Context, backend string) error {
 	l := w.leader.Load()
 	if l == nil {
@@ -155,7 +157,7 @@ func (w *Watchdog) ProbeAll(ctx context.Context, backend string) error {
 	return nil
 }
 
-// probe has one member look, and keeps what it says.
+// probe asks one member to probe the backend, and stores the report that the member returns.
 func (l *leadership) probe(ctx context.Context, s raft.Server, backend string, kept bool) error {
 	q := probeRequest{To: string(s.ID), Backend: backend, Kept: kept}
 	var answer leaseRequest
@@ -172,7 +174,8 @@ func (l *leadership) probe(ctx context.Context, s raft.Server, backend string, k
 	return nil
 }
 
-// probeHere is the member's side of ProbeAll.
+// handleProbe runs the probe that the leader requested with ProbeAll or ProbeLogin, and returns a fresh
+// report.
 func (w *Watchdog) handleProbe(ctx context.Context, q probeRequest) (leaseRequest, error) {
 	n := w.node.Load()
 	if q.To != n.id {
@@ -188,8 +191,9 @@ func (w *Watchdog) handleProbe(ctx context.Context, q probeRequest) (leaseReques
 	return leaseRequest{ID: n.id, Boot: w.bootID, Seq: seq, Report: w.report()}, nil
 }
 
-// storeReport keeps a report that came as an answer. It says nothing about leases: its
-// acknowledgement of a barrier comes with a request too, in order.
+// storeReport stores a report that a member returned from a probe call. It ignores any barrier acknowledgment
+// in the report, because acknowledgments must be processed in order with lease requests, which carry them
+// too.
 func (l *leadership) storeReport(member string, q leaseRequest) {
 	q.Report.Member = member
 	l.mu.Lock()
@@ -209,13 +213,12 @@ func (l *leadership) storeReport(member string, q leaseRequest) {
 	}
 }
 
-// hasNews reports whether a report says something that the last one did not. Ages,
-// durations, and positions and counts that only grow, are no news.
+// reportChanged reports whether two reports differ in more than ages, durations, counters and WAL positions.
 func reportChanged(a, b cluster.Report) bool {
 	return !reflect.DeepEqual(withoutCounters(a), withoutCounters(b))
 }
 
-// withoutCounters returns r without what changes all the time.
+// withoutCounters returns a copy of r with the continuously changing fields cleared.
 func withoutCounters(r cluster.Report) cluster.Report {
 	r.Up, r.Unreached, r.LoopStall = 0, nil, 0
 	if f := r.Outcome.Failing(); f != nil {

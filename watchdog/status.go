@@ -9,15 +9,16 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Status is the watchdog as the leader sees it, or this member when there is none.
+// Status describes the members as the leader sees them, or as this member sees them if the leader is
+// unavailable.
 type Status struct {
-	Leader  string         `json:"leader"` // "" none
+	Leader  string         `json:"leader"` // empty if there is no leader
 	Term    uint64         `json:"term"`
-	Quorum  bool           `json:"quorum"` // a majority is connected
+	Quorum  bool           `json:"quorum"` // true if a majority is connected
 	Members []MemberStatus `json:"members"`
 }
 
-// MemberStatus is one member in a Status.
+// MemberStatus describes one member in a Status.
 type MemberStatus struct {
 	Name    string      `json:"name"`
 	Address string      `json:"address"`
@@ -25,20 +26,21 @@ type MemberStatus struct {
 	Witness bool        `json:"witness,omitempty"`
 }
 
-// MemberState is a word for operators.
+// MemberState is the state of a member as shown to operators.
 type MemberState string
 
-// The states of a member.
+// These are the possible states of a member.
 const (
 	StateLeader   MemberState = "leader"
-	StateFollower MemberState = "follower" // it has asked for a lease within L
-	StateLost     MemberState = "lost"     // it has not
-	StateJoining  MemberState = "joining"  // without a vote yet
+	StateFollower MemberState = "follower" // requested a lease within the last lease period
+	StateLost     MemberState = "lost"     // no lease request within the last lease period
+	StateJoining  MemberState = "joining"  // added, but not yet a voter
 	StateNoMember MemberState = "not a member"
-	StateUnknown  MemberState = "unknown" // nobody leads who would know
+	StateUnknown  MemberState = "unknown" // no leader is available to report the state
 )
 
-// Status returns what the leader says, or, when none answers, what is known here.
+// Status returns the leader's view of the members. If the leader does not respond, it returns this member's
+// view.
 func (w *Watchdog) Status(ctx context.Context) Status {
 	ctx, cancel := context.WithTimeout(ctx, discoverTimeout)
 	defer cancel()
@@ -69,7 +71,8 @@ func (l *leadership) status() Status {
 	})
 }
 
-// status lists raft's servers and then what only the file has.
+// status builds a Status from the servers in the Raft configuration and the members that appear only in the
+// configuration file.
 func (w *Watchdog) status(n *node, leader string, state func(id string) MemberState) Status {
 	s := Status{Leader: leader, Term: n.raft.CurrentTerm(), Quorum: leader != ""}
 	listed := map[string]bool{}
@@ -98,7 +101,7 @@ func (w *Watchdog) status(n *node, leader string, state func(id string) MemberSt
 	for _, m := range w.cfg.Members {
 		state := StateNoMember
 		if len(listed) == 0 && absent != nil && slices.Contains(*absent, m.Name) {
-			state = StateLost // a new cluster waits for it
+			state = StateLost // a new cluster is waiting for this member
 		}
 		if !listed[m.Name] {
 			s.Members = append(s.Members, MemberStatus{Name: m.Name, Address: m.Address, State: state, Witness: m.Witness})

@@ -6,16 +6,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// minSleep is the shortest sleep that counts. Clocks that are being adjusted differ by less in a lease.
+// minSuspend is the shortest suspend that is detected. Gradual clock adjustments amount to less than this
+// within one lease.
 const minSuspend = 10 * time.Millisecond
 
-// sleepClock tells whether the machine has slept. Its monotonic clock, by which leases are counted,
-// stands still meanwhile. Tests have other clocks.
+// suspendClock detects that the machine was suspended. Leases are measured with the monotonic clock, which
+// stops during a suspend. Tests replace both functions.
 type suspendClock struct {
-	// ahead returns by how much more the time of day has advanced from t to now than the monotonic clock. It is
-	// negative if the time of day was set back. It costs no system call.
+	// wallClockJump returns how much further the wall clock has advanced between t and now than the monotonic
+	// clock. The result is negative if the wall clock was set back. It makes no system call.
 	wallClockJump func(t, now time.Time) time.Duration
-	// asleep returns for how long the machine has slept since it started.
+	// totalSuspended returns the total time that the machine has been suspended since it booted.
 	totalSuspended func() time.Duration
 }
 
@@ -26,8 +27,9 @@ func newSuspendClock() suspendClock {
 	}
 }
 
-// asleep compares the clock that stands still in a sleep with the one that does not, at one moment: it reads
-// them again when it has lost the processor in between.
+// totalSuspended returns the difference between CLOCK_BOOTTIME, which runs during a suspend, and
+// CLOCK_MONOTONIC, which does not. It reads the clocks again if the thread was descheduled between the
+// readings.
 func totalSuspended() time.Duration {
 	read := func(clock int32) time.Duration {
 		var t unix.Timespec
@@ -44,19 +46,20 @@ func totalSuspended() time.Duration {
 	}
 }
 
-// instant is a reading of the clock, and for how long the machine had slept by then.
+// instant is a clock reading together with the machine's total suspend time at that moment.
 type instant struct {
 	time.Time
 	totalSuspended time.Duration
 }
 
 func (c suspendClock) now() instant {
-	slept := c.totalSuspended() // before: a sleep between the two counts
+	// Read the suspend time first, so that a suspend between the two readings is detected later.
+	slept := c.totalSuspended()
 	return instant{time.Now(), slept}
 }
 
-// sleptSince reports whether the machine has slept from then to now. The kernel is asked only when the time of
-// day has jumped, for whatever reason: this is called for each statement.
+// suspendedSince reports whether the machine was suspended between i and now. It runs for every statement, so
+// it makes system calls only if the wall clock has jumped.
 func (c suspendClock) suspendedSince(i instant, now time.Time) bool {
 	return c.wallClockJump(i.Time, now).Abs() >= minSuspend && c.totalSuspended()-i.totalSuspended >= minSuspend
 }

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// TestNoLeaseOutlivesASleep: the clock that a lease is counted by has stood still.
+// TestNoLeaseOutlivesASleep checks that a suspend of the machine ends the lease, although the monotonic clock
+// did not advance.
 func TestNoLeaseOutlivesASleep(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, "h1", "h2", "h3")
@@ -45,7 +46,8 @@ func TestClockOfThisMachineIsAwake(t *testing.T) {
 	}
 }
 
-// The time of day may be set right when the machine wakes up.
+// TestSleepIsSeenWhateverBecomesOfTheTimeOfDay checks that a suspend is detected even if the wall clock is
+// corrected when the machine resumes.
 func TestSleepIsSeenWhateverBecomesOfTheTimeOfDay(t *testing.T) {
 	for _, set := range []time.Duration{-time.Hour, 0, time.Hour} {
 		slept := 5 * time.Second

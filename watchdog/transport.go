@@ -14,19 +14,19 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// raftTimeout bounds one exchange of raft, and the connecting for it. A connection
-// that a partition has frozen is given up after it, so that a healed one is found.
+// raftTimeout limits each Raft RPC and each attempt to connect for one. A connection that stalls in a network
+// partition is dropped after this time, so that Raft reconnects soon after the partition heals.
 const raftTimeout = time.Second
 
-// raftHandshake is the first message on a connection for raft, sent by who dials. raft
-// itself does not check whom it asks for a vote: without the handshake a member that lost
-// its disk would vote in the name of its former self.
+// raftHandshake is the first message that the dialing side sends on a Raft connection. Raft itself does not
+// check which server responds to a vote request. Without the handshake, a member that lost its disk could
+// vote under its former ID.
 type raftHandshake struct {
-	To      string `json:"to"`      // id of the server that is meant
-	Cluster string `json:"cluster"` // that the dialer belongs to
+	To      string `json:"to"`      // Raft server ID of the intended recipient
+	Cluster string `json:"cluster"` // ID of the sender's cluster
 }
 
-// maxRaftHandshake bounds a handshake, in bytes. Its length stands before it, in two bytes.
+// maxRaftHandshake is the maximum size of a handshake, in bytes. A two-byte length precedes the handshake.
 const maxRaftHandshake = 1024
 
 func (g raftHandshake) write(w io.Writer) error {
@@ -59,21 +59,22 @@ func readRaftHandshake(r io.Reader) (raftHandshake, error) {
 	return g, nil
 }
 
-// streams is raft's network: the connections of its protocol that the listener let
-// in, and those that it dials.
+// streamLayer implements raft.StreamLayer. It takes incoming Raft connections from the listener and dials
+// outgoing ones.
 type streamLayer struct {
-	in             *connQueue
-	address        raft.ServerAddress // of this server, as the others know it
-	dial           dialFunc
-	dialing        context.Context // ends attempts to connect with stopDialing
-	stopDialing    context.CancelFunc
-	clusterID      func() string             // that this server belongs to; "" none yet
-	checkHandshake func(raftHandshake) error // of an incoming connection: whether it is for this server
+	in          *connQueue
+	address     raft.ServerAddress // Raft address that this server advertises
+	dial        dialFunc
+	dialing     context.Context // context for dialing; canceled by stopDialing
+	stopDialing context.CancelFunc
+	clusterID   func() string // returns this server's cluster ID, or "" if it has none yet
+	// checkHandshake returns an error if an incoming connection is not meant for this server.
+	checkHandshake func(raftHandshake) error
 	dialed         connSet
 }
 
-// Accept implements raft.StreamLayer. A dialer that is mistaken is turned away by
-// raftConn when raft reads from it first.
+// Accept implements raft.StreamLayer. The handshake is checked later, on Raft's first read from the
+// connection.
 func (s *streamLayer) Accept() (net.Conn, error) {
 	c, err := s.in.Accept()
 	if err != nil {
@@ -82,8 +83,8 @@ func (s *streamLayer) Accept() (net.Conn, error) {
 	return &raftConn{Conn: c, check: s.checkHandshake}, nil
 }
 
-// Close implements raft.StreamLayer. The port belongs to the listener, and so does
-// what came in by it.
+// Close implements raft.StreamLayer. It closes the outgoing connections. The listener closes the port and the
+// incoming connections.
 func (s *streamLayer) Close() error {
 	s.stopDialing()
 	s.dialed.close()
@@ -116,10 +117,11 @@ func (s *streamLayer) Dial(to raft.ServerAddress, timeout time.Duration) (net.Co
 	return c, nil
 }
 
-// raftConn reads the handshake before anything else. It has one reader.
+// raftConn is an incoming Raft connection that reads and checks the handshake on the first Read. Only one
+// goroutine may read from it.
 type raftConn struct {
 	net.Conn
-	check func(raftHandshake) error // nil: done
+	check func(raftHandshake) error // nil after the handshake has been checked
 }
 
 // Read implements net.Conn.
@@ -127,7 +129,7 @@ func (c *raftConn) Read(b []byte) (int, error) {
 	if c.check != nil {
 		if err := c.handshake(); err != nil {
 			c.Close()
-			return 0, io.EOF // raft logs any other error of a connection
+			return 0, io.EOF // Raft would log any error other than io.EOF
 		}
 		c.check = nil
 	}
@@ -148,7 +150,7 @@ func (c *raftConn) handshake() error {
 	return c.SetReadDeadline(time.Time{})
 }
 
-// address is a server's address as a net.Addr.
+// raftAddr is a Raft server address that implements net.Addr.
 type raftAddr string
 
 // Network implements net.Addr.
@@ -157,8 +159,8 @@ func (raftAddr) Network() string { return "pgproxy" }
 // String implements net.Addr.
 func (a raftAddr) String() string { return string(a) }
 
-// dial connects to a member: where the file says that it is, else at hostport,
-// where raft knows it.
+// dial opens a TLS connection to a member. It uses the member's address from the configuration file if there
+// is one, and otherwise hostport, which comes from the Raft configuration.
 func (w *Watchdog) dial(ctx context.Context, member, hostport, protocol string) (net.Conn, error) {
 	if m := w.cfg.member(member); m != nil {
 		hostport = m.Address

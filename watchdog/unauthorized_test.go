@@ -27,7 +27,7 @@ func TestStrangersAreRefused(t *testing.T) {
 		dial := func() net.Conn { return g.network.dialStranger(t, address) }
 		refused := func(name string, c io.Reader) {
 			t.Helper()
-			// TLS may say why before it closes; an answer to what was asked is longer.
+			// The server may send a short TLS alert before it closes. A real response would be longer.
 			if data, err := io.ReadAll(c); len(data) > 100 || errors.Is(err, os.ErrDeadlineExceeded) {
 				t.Errorf("%s: %d bytes, %v", name, len(data), err)
 			}
@@ -37,7 +37,7 @@ func TestStrangersAreRefused(t *testing.T) {
 			"garbage": strings.Repeat("\x00\xff\x16\x03", 1000),
 		} {
 			c := dial()
-			io.WriteString(c, text) // it may be closed before all is written
+			io.WriteString(c, text) // the server may close the connection during the write
 			refused(name, c)
 		}
 		for _, protocol := range []string{protocolRaft, protocolCall} {
@@ -48,7 +48,7 @@ func TestStrangersAreRefused(t *testing.T) {
 			refused("another secret, "+protocol, c)
 		}
 
-		// One who knows the secret and means another server, or is of another cluster.
+		// This peer knows the secret, but addresses another server or belongs to another cluster.
 		friend, err := identity.New(secret, "h2")
 		if err != nil {
 			t.Fatal(err)
@@ -84,7 +84,7 @@ func TestCallsAreReadStrictly(t *testing.T) {
 			{"hello", `{} {}`, "bytes after"},
 			{"hello", `{"pad": "` + strings.Repeat("x", maxRequest) + `"}`, "too large"},
 			{"lease", `{"id": "h9/0", "future": true}`, "not a member"},
-			{"lease", fmt.Sprintf(`{"id": %q}`, leader.node.Load().id), "not a member"}, // h2 as another
+			{"lease", fmt.Sprintf(`{"id": %q}`, leader.node.Load().id), "not a member"}, // h2 uses the leader's ID
 			{"join", `{"id": "h9/0", "address": "10.0.0.1:9000"}`, "h2 asks for h9/0"},
 			{"remove", `{"Name": "h9"}`, "not a member"},
 		} {
@@ -102,7 +102,8 @@ func TestCallsAreReadStrictly(t *testing.T) {
 	})
 }
 
-// TestRemovedMembersOrderNothing: who is no member may ask, and changes nothing, although he knows the secret.
+// TestRemovedMembersOrderNothing checks that a peer that knows the secret but is not a member can query the
+// cluster but cannot change it.
 func TestRemovedMembersOrderNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
@@ -125,7 +126,7 @@ func TestRemovedMembersOrderNothing(t *testing.T) {
 	})
 }
 
-// dialStranger opens a connection to a member's port that has said nothing yet.
+// dialStranger connects to a member's port without sending anything.
 func (n *network) dialStranger(t *testing.T, address string) net.Conn {
 	t.Helper()
 	c, err := n.dialer("stranger")(t.Context(), "tcp", address)
@@ -139,7 +140,7 @@ func (n *network) dialStranger(t *testing.T, address string) net.Conn {
 	return c
 }
 
-// stranger returns a client that makes calls under that name.
+// stranger returns an HTTP client that makes calls under the given member name.
 func (g *group) stranger(name string) *http.Client {
 	g.t.Helper()
 	id, err := identity.New(secret, name)

@@ -20,93 +20,108 @@ import (
 	"github.com/pgproxy/pgproxy/watchdog/lease"
 )
 
-// Deps is what a Watchdog is told by the parts around it.
+// Deps holds the dependencies of a Watchdog.
 type Deps struct {
-	Name     string             // of this member
-	DataDir  string             // holds raft.db and snapshots
-	Identity *identity.Identity // nil: alone
+	Name     string             // name of this member
+	DataDir  string             // directory for raft.db and the snapshots
+	Identity *identity.Identity // TLS identity; nil for a standalone member
 	Witness  bool
 
-	// Report returns what this member has to say, made anew for each call. Member,
-	// Witness, Format and Epoch are filled in here. nil: nothing.
+	// Report builds this member's current report for the leader. It must return a new value on each call. The
+	// watchdog fills in Member, Witness, Format and Epoch. Report may be nil.
 	Report func() cluster.Report
-	// Probe has that backend, and the local server, looked at afresh, and returns
-	// when that is done or ctx ends; login: by a new session. nil: there is nothing to look with.
+	// Probe probes the given backend and inspects the local server. It returns when both are done or ctx
+	// ends. If login is true, the probe must open a new session. Probe may be nil.
 	Probe func(ctx context.Context, backend string, login bool)
-	// Cancel cancels what runs for the client's session of that key, if it is this
-	// member's; when it returns true the server has been told. nil: there are no clients.
+	// Cancel cancels the running query of the client session with the given cancel key, if that session is on
+	// this member. A result of true means that the cancel request was sent to the server. Cancel is nil if
+	// the member serves no clients.
 	Cancel func(ctx context.Context, pid uint32, secret []byte) bool
-	// Operate answers an operator whom another member has passed on. nil: nobody does.
+	// Operate handles an operator's request that another member has forwarded. If it is nil, such requests
+	// are refused.
 	Operate func(ctx context.Context, verb string, order json.RawMessage) (json.RawMessage, error)
 
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer
 }
 
-// ErrNoLeader is returned when no leader was found in time.
+// ErrNoLeader is returned if no leader is known, or none was elected in time.
 var ErrNoLeader = errors.New("no member leads: there is no majority")
 
-// ErrNotLeader is returned by a member that was asked for what only the leader does.
+// ErrNotLeader is returned if a request that needs the leader reaches another member.
 var ErrNotLeader = errors.New("this member does not lead")
 
-// ErrNotMember is returned to one whom the leader does not know as a member.
+// ErrNotMember is returned if the caller or the named member is not in the Raft configuration.
 var ErrNotMember = errors.New("not a member of the watchdog")
 
-// Watchdog is one member.
+// Watchdog is this process's member of the cluster.
 type Watchdog struct {
 	cfg     Config
 	deps    Deps
 	log     *slog.Logger
 	metrics *metrics
 	caller  *caller
-	bootID  string // of this process, so that its requests can be told from those of the one before
+	// bootID is a random ID of this process. It lets the leader distinguish this process's requests from
+	// those sent before a restart.
+	bootID string
 
-	// How connections are made and accepted, how raft makes its own, and where its log is. Tests replace them to
-	// have a network of their own, and faults.
+	// Tests replace the following hooks to simulate a network and to inject disk errors.
 	dialer       func(ctx context.Context, network, address string) (net.Conn, error)
 	listenPort   func(ctx context.Context, network, address string) (net.Listener, error)
 	raftDial     dialFunc
 	logStore     func(raft.LogStore) raft.LogStore
 	suspendClock suspendClock
 
-	node             atomic.Pointer[node]       // nil before Run has opened it
-	leader           atomic.Pointer[leadership] // nil: this member does not lead, or may not act on it yet
-	state            atomic.Pointer[cluster.State]
-	holder           atomic.Pointer[lease.Holder]
-	grantRequestedAt atomic.Pointer[instant] // when the last accepted grant was asked for
+	node   atomic.Pointer[node]       // nil until Run has started Raft
+	leader atomic.Pointer[leadership] // nil unless this member is the leader and ready to act
+	state  atomic.Pointer[cluster.State]
+	holder atomic.Pointer[lease.Holder]
+	// grantRequestedAt is when this member sent the request for the last grant that it accepted.
+	grantRequestedAt atomic.Pointer[instant]
 	hardwareAddrs    atomic.Pointer[[]string]
-	absentMembers    atomic.Pointer[[]string] // members that a new cluster waits for; nil: not looked yet
-	writesFail       atomic.Bool              // see WritesFail
-	disk             *diskWatch
-	removed          atomic.Bool               // the leader says that this is no member
-	confirmedByPeer  atomic.Pointer[time.Time] // when another member last had the same primary, and a leader; nil: never
-	strandedAt       sync.Map                  // member -> time.Time: when it last looked for a leader here
-	ready            chan struct{}
-	readyOnce        sync.Once
-	failed           chan error    // the first reason to end
-	nudged           chan struct{} // capacity 1
-	seq              atomic.Uint64 // of the reports of this process
-	cancelSlots      sync.Map      // member -> chan struct{}: questions of CancelElsewhere under way
+	// absentMembers lists the members that a new cluster is still waiting for. It is nil before the first
+	// attempt to join.
+	absentMembers atomic.Pointer[[]string]
+	writesFail    atomic.Bool // result of WritesFail
+	disk          *diskWatch
+	// removed is true while the leader rejects this member's lease requests with ErrNotMember.
+	removed atomic.Bool
+	// confirmedByPeer is when the leader, or a member that has a leader, last confirmed that this member's
+	// primary is still current. It is nil if that has never happened.
+	confirmedByPeer atomic.Pointer[time.Time]
+	// strandedAt maps a member's name to the time.Time at which it last told this member that it has lost
+	// contact with the leader.
+	strandedAt sync.Map
+	ready      chan struct{}
+	readyOnce  sync.Once
+	failed     chan error    // first fatal error, which ends Run
+	nudged     chan struct{} // wakes requestLeases; capacity 1
+	seq        atomic.Uint64 // sequence number of the last report from this process
+	// cancelSlots maps a member's name to a chan struct{} that limits the concurrent cancel calls to that
+	// member.
+	cancelSlots sync.Map
 
-	primaryProbe atomic.Pointer[cluster.Observation] // from the leader; nil until it has sent one
+	// primaryProbe is the latest probe of the primary that the leader has sent, or nil if it has sent none.
+	primaryProbe atomic.Pointer[cluster.Observation]
 
 	changed, leaseChanged, leaderChanged, reportsChanged notify.Notifier
 
-	// mu orders what is applied and what is granted, so that a member that has
-	// applied a barrier holds no lease from before it.
+	// mu serializes applying a state and accepting a grant. This ensures that a member that has applied a
+	// barrier holds no earlier lease on the primary.
 	mu struct {
 		sync.Mutex
-		pending *pendingGrant // a grant whose epoch is not applied yet
+		pending *pendingGrant // grant whose epoch this member has not applied yet, or nil
 	}
 }
 
-// pendingGrant is a grant and the instant at which it was asked for.
+// pendingGrant is a grant that waits for this member to apply its epoch, with the time at which it was
+// requested.
 type pendingGrant struct {
 	grant       lease.Grant
 	requestedAt time.Time
 }
 
-// New returns a member that has opened nothing yet.
+// New validates the configuration and returns a Watchdog. It opens no files or ports.
 func New(cfg Config, deps Deps) (*Watchdog, error) {
 	if err := checkName(deps.Name); err != nil {
 		return nil, err
@@ -136,9 +151,8 @@ func New(cfg Config, deps Deps) (*Watchdog, error) {
 	return w, err
 }
 
-// Run is a member until ctx ends. It returns an error when the member must not go
-// on: its data is damaged or newer than this program, or its disk does not answer
-// while it leads.
+// Run runs the member until ctx ends. It returns an error if the member cannot continue, for example because
+// its data is damaged or was written by a newer version, or because its disk hangs while it is the leader.
 func (w *Watchdog) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -172,8 +186,8 @@ func (w *Watchdog) Run(ctx context.Context) error {
 		n.closeConnections()
 	}
 	cancel()
-	// raft goes first: what it does needs the connections. It is not waited for when
-	// its disk does not answer.
+	// Stop Raft before the network, because Raft needs its connections to finish pending writes. If the disk
+	// hangs, do not wait for the goroutines that use Raft.
 	closed := n.close()
 	if !errors.Is(closed, errDiskHung) {
 		parts.Wait()
@@ -184,7 +198,8 @@ func (w *Watchdog) Run(ctx context.Context) error {
 	return errors.Join(err, closed)
 }
 
-// listen opens the port and starts to accept. nil: this member is alone.
+// listen opens the members' port and starts accepting connections. It returns a nil listener for a standalone
+// member.
 func (w *Watchdog) listen(ctx context.Context, wg *sync.WaitGroup) (*listener, error) {
 	if w.cfg.standalone() {
 		return nil, nil
@@ -202,7 +217,7 @@ func (w *Watchdog) listen(ctx context.Context, wg *sync.WaitGroup) (*listener, e
 	return in, nil
 }
 
-// listenAddress turns the file's "*:9000" into what package net understands.
+// listenAddress converts a configured address such as "*:9000" to the form that package net expects.
 func listenAddress(s string) string {
 	if len(s) > 1 && s[:2] == "*:" {
 		return s[1:]
@@ -210,7 +225,7 @@ func listenAddress(s string) string {
 	return s
 }
 
-// fail ends Run with the first error that it is called with.
+// fail makes Run return err. Only the first error is kept.
 func (w *Watchdog) fail(err error) {
 	select {
 	case w.failed <- err:
@@ -218,19 +233,20 @@ func (w *Watchdog) fail(err error) {
 	}
 }
 
-// Ready is closed when the State is known: this member has applied what its leader
-// had when they met.
+// Ready returns a channel that is closed when this member first receives a lease whose epoch it has applied,
+// which shows that it has caught up with the leader.
 func (w *Watchdog) Ready() <-chan struct{} { return w.ready }
 
-// State returns the State in force here. It is shared: nobody may write to it.
+// State returns the latest cluster state that this member has applied. The value is shared and must not be
+// modified.
 func (w *Watchdog) State() *cluster.State { return w.state.Load() }
 
-// Changed returns a channel that is closed when a State newer than the present one
-// is in force. Who takes the channel first and the State afterwards misses nothing.
+// Changed returns a channel that is closed when this member applies a newer cluster state. To miss no change,
+// call Changed before State.
 func (w *Watchdog) Changed() <-chan struct{} { return w.changed.Next() }
 
-// publish puts s in force. The lease loses first what s takes from it: who sees a
-// barrier in State finds no lease from before it.
+// publish makes s the current cluster state. It updates the lease first, so a reader that sees a barrier in
+// the state never finds an earlier lease on the primary.
 func (w *Watchdog) publish(s cluster.State) {
 	w.mu.Lock()
 	before := *w.holder.Load()
@@ -247,10 +263,10 @@ func (w *Watchdog) publish(s cluster.State) {
 	if after != before {
 		w.leaseChanged.Notify()
 	}
-	w.Nudge() // the leader may wait for this member to have it
+	w.Nudge() // the leader may be waiting for this member to apply s
 }
 
-// wake fills a channel of capacity 1. A full one says the same already.
+// wake signals a channel of capacity 1 without blocking. If the channel is full, a signal is already pending.
 func wake(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:

@@ -116,7 +116,7 @@ func TestLoneMember(t *testing.T) {
 			t.Errorf("stop: %v", err)
 		}
 
-		// The name of a lone member is the host's, which may change.
+		// A standalone member is named after its host, and the host name may change.
 		other := g.members["h1"]
 		other.name = "h9"
 		g.start()
@@ -163,7 +163,7 @@ func TestStateComesBySnapshot(t *testing.T) {
 		want = leader.propose(adopt("b"))
 		for _, m := range g.running() {
 			g.until(m.name+" has applied it", func() bool { return m.State().Epoch == want.Epoch })
-			// Without trailing entries the one who was away can only get the snapshot.
+			// Without trailing log entries, the stopped member can catch up only from the snapshot.
 			none := m.node.Load().raft.ReloadableConfig()
 			none.TrailingLogs = 0
 			if err := m.node.Load().raft.ReloadConfig(none); err != nil {
@@ -195,7 +195,7 @@ func TestUnknownEntryEndsEveryMember(t *testing.T) {
 		leader := g.leader()
 		before := leader.propose(configure("a"))
 		leader.node.Load().raft.Apply([]byte(`{"kind": "dance", "at": "2026-01-01T00:00:00Z"}`), time.Second)
-		// The last one has no majority any more, which would commit the entry.
+		// Only two members stop for certain. The last one may be left without a majority to commit the entry.
 		twoEnd := func() {
 			t.Helper()
 			ended := 0
@@ -219,7 +219,7 @@ func TestUnknownEntryEndsEveryMember(t *testing.T) {
 		for _, m := range g.members {
 			m.stop()
 		}
-		g.start() // it is still there
+		g.start() // the unknown entry is still in the Raft log
 		twoEnd()
 	})
 }
@@ -231,7 +231,7 @@ func TestUnknownSnapshotIsRefused(t *testing.T) {
 		if err != nil || len(states) != 1 {
 			t.Fatalf("snapshots %v, %v", states, err)
 		}
-		// As a newer program would write it, checksum and all.
+		// Write the snapshot as a newer version would, with a valid checksum.
 		state := []byte(`{"epoch": 5, "format": 99, "backends": []}`)
 		meta := filepath.Join(filepath.Dir(states[0]), "meta.json")
 		data, err := os.ReadFile(meta)
@@ -278,7 +278,8 @@ func TestLeaderWhoseDiskHangsEnds(t *testing.T) {
 	})
 }
 
-// TestLeaderStopsBesideALostHost: raft would wait for an answer of that host.
+// TestLeaderStopsBesideALostHost checks that the leader shuts down cleanly although Raft is waiting for a
+// response from an unreachable host.
 func TestLeaderStopsBesideALostHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
@@ -291,7 +292,8 @@ func TestLeaderStopsBesideALostHost(t *testing.T) {
 	})
 }
 
-// TestMemberThatIsAloneWaitsForItsDisk: nobody else could serve its clients.
+// TestMemberThatIsAloneWaitsForItsDisk checks that a standalone member keeps running while its disk hangs,
+// because no other member could serve its clients.
 func TestMemberThatIsAloneWaitsForItsDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, "h1")
@@ -314,7 +316,8 @@ func TestMemberThatIsAloneWaitsForItsDisk(t *testing.T) {
 	})
 }
 
-// TestNewLeaderWithSlowDisks: who could not report to a leader yet must not count as silent.
+// TestNewLeaderWithSlowDisks checks that members do not count as silent for the time in which a new leader
+// could not yet accept reports.
 func TestNewLeaderWithSlowDisks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, "h1", "h2", "h3")
@@ -394,9 +397,10 @@ func TestStatus(t *testing.T) {
 	})
 }
 
-// Raft forgets what it has committed and not yet applied when it is shut down: who
-// waits for that would wait for ever, and might keep the member from its end.
-// This test holds a mutex, and meanwhile no time would pass in a bubble.
+// TestWritesEndBeforeRaft checks that pending writes finish before Raft shuts down. Raft never completes a
+// write that is committed but unapplied at shutdown, so its caller would block forever and could keep the
+// member from stopping. The test does not use synctest, because time in a bubble stops while a goroutine
+// waits for a mutex.
 func TestWritesEndBeforeRaft(t *testing.T) {
 	g := newGroup(t, "h1")
 	g.cfg.Members = nil
@@ -405,7 +409,7 @@ func TestWritesEndBeforeRaft(t *testing.T) {
 	h1.propose(configure("a"))
 
 	n := h1.node.Load()
-	h1.mu.Lock() // nothing is applied
+	h1.mu.Lock() // block the applying of entries
 	var writers sync.WaitGroup
 	for range 8 {
 		committed := n.raft.CommitIndex()

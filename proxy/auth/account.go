@@ -8,63 +8,68 @@ import (
 	"github.com/jackc/pgerrcode"
 )
 
-// AccountName is how a client calls its role and its database; "" for physical replication.
+// AccountName holds the role and database names that a client sent. Database is "" for physical replication.
 type AccountName struct{ User, Database string }
 
-// Account is what a login on a server depends on beside what the client sends: who the role
-// and the database are, whatever they are called, and with which settings the session begins.
-// Sessions may share server connections only where it is the same.
+// Account is the server-side state that a login depends on: the OIDs of the role and the database, and the
+// settings with which a session starts. Sessions may share server connections only if their Accounts are
+// equal.
 type Account struct {
-	Role, Database uint32 // OIDs; 0: not known
-	Super          bool   // it decides about is_superuser and SET SESSION AUTHORIZATION for as long as the session lives
-	// Settings are the elements of pg_db_role_setting.setconfig that hold, as the text of an
-	// array in ASCII (encode(..., 'escape')), the ones that win last; "": there are none.
+	Role, Database uint32 // OIDs; 0 if unknown
+	// Super is true for a superuser. Its value at login governs is_superuser and SET SESSION AUTHORIZATION
+	// for the whole session.
+	Super bool
+	// Settings holds the applicable elements of pg_db_role_setting.setconfig as an array literal, converted
+	// to ASCII with encode(..., 'escape'). Later elements override earlier ones. It is "" if there are none.
 	Settings string
 }
 
-// Known reports that a server has told who they are.
+// Known reports whether a server has supplied the role's OID.
 func (a *Account) Known() bool { return a.Role != 0 }
 
-// Same reports that role and database are the same, or that one is not known.
+// Same reports whether a and b have the same role and database OIDs. It also returns true if either account
+// is unknown.
 func (a *Account) Same(b *Account) bool {
 	return !a.Known() || !b.Known() || a.Role == b.Role && a.Database == b.Database
 }
 
-// AppendIdentity appends what no SET can make good.
+// AppendIdentity appends the role and database OIDs to b. Unlike the settings, these cannot be adjusted with
+// SET on an existing connection.
 func (a *Account) AppendIdentity(b []byte) []byte {
 	b = binary.BigEndian.AppendUint32(append(b, 0), a.Role)
 	return binary.BigEndian.AppendUint32(b, a.Database)
 }
 
-// Entry is what PostgreSQL says to a role that has authenticated and wants to enter a database.
+// Entry is the result of PostgreSQL's checks on whether an authenticated role may connect to a database.
 type Entry uint8
 
-// The answers, in the order in which PostgreSQL looks at the reasons (postinit.c, InitPostgres and
-// CheckMyDatabase).
+// The reasons for a refusal are listed in the order in which PostgreSQL checks them (InitPostgres and
+// CheckMyDatabase in postinit.c).
 const (
 	EntryAllowed       Entry = iota
-	EntryNoDatabase          // there is none of that name
+	EntryNoDatabase          // the database does not exist
 	EntryInvalid             // a DROP DATABASE was interrupted
-	EntryNoConnections       // ALLOW_CONNECTIONS false
+	EntryNoConnections       // the database has ALLOW_CONNECTIONS false
 	EntryDenied              // the role has no CONNECT privilege
 )
 
-// Access is an account and whether PostgreSQL would let it in.
+// Access is an Account together with whether PostgreSQL would allow it to log in.
 type Access struct {
 	Account
-	Asked    time.Time // when the query was sent that tells it
+	Asked    time.Time // when the query for this information was sent
 	CanLogin bool
 	Entry    Entry
-	// Fresh is what the auth query says of the role at the same time; nil: the cache is to be asked.
+	// Fresh is the result of the auth query for the role, fetched at the same time. If it is nil, the role is
+	// looked up in the Store.
 	Fresh *Role
-	// Remembered means that no server can be asked, and that Fresh is to be used however old it is.
+	// Remembered is true if no server is available and Fresh must be used regardless of its age.
 	Remembered bool
-	// What else lets a role read everything, beside being a superuser.
-	Replicates     bool // it may copy the whole cluster: the attribute REPLICATION
-	ReadsVerifiers bool // it may look up all passwords' verifiers: a right on pgproxy.user_lookup
+	// The following privileges give a role access to all data, even if it is not a superuser.
+	Replicates     bool // has the REPLICATION attribute, and so can copy the whole cluster
+	ReadsVerifiers bool // may call pgproxy.user_lookup, and so can read all password verifiers
 }
 
-// Present is what the authentication needs to know of it.
+// Present returns the fields of a that an Exchange needs.
 func (a *Access) Present() Present {
 	return Present{
 		Known: true, OID: a.Role, CanLogin: a.CanLogin, Super: a.Super, Replicates: a.Replicates, ReadsVerifiers: a.ReadsVerifiers,
@@ -72,16 +77,18 @@ func (a *Access) Present() Present {
 	}
 }
 
-// Admits reports that PostgreSQL lets it in.
+// Admits reports whether PostgreSQL would allow this role to log in to this database.
 func (a *Access) Admits() bool { return a.Known() && a.CanLogin && a.Entry == EntryAllowed }
 
-// consoleHints are for clients that look for a console, by the database where they do.
+// consoleHints maps the database names under which clients expect an admin console to a hint for the "does
+// not exist" error.
 var consoleHints = map[string]string{
 	"pgbouncer": "This is pgproxy. It shows PgBouncer's console to the roles in auth.stats_users. On its host, pgproxy pools, pgproxy sessions and pgproxy pause do the same.",
 	"pgproxy":   "pgproxy's console is the command pgproxy on its host, such as pgproxy status. In psql, SHOW pool_nodes works in every database, and SHOW POOLS in the database pgbouncer for the roles in auth.stats_users.",
 }
 
-// LoginError is what PostgreSQL tells a client that may not enter the database of that name. It returns nil if it may.
+// LoginError returns the error that PostgreSQL would send if the role may not connect to the named database.
+// It returns nil if the role may connect.
 func (a *Access) LoginError(database string) error {
 	switch a.Entry {
 	case EntryNoDatabase:

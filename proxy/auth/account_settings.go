@@ -7,22 +7,24 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 )
 
-// Setting is a setting and what it was set to.
+// Setting is the name and value of a PostgreSQL configuration parameter.
 type Setting struct{ Name, Value string }
 
-// SettingList returns the settings by name; of those that are there more than once the last one holds.
+// SettingList parses a.Settings into a list. If a parameter occurs more than once, only its last value is
+// kept.
 func (a *Account) SettingList() []Setting {
 	if a.Settings == "" {
 		return nil
 	}
 	var elements []string
 	if err := pgtype.NewMap().Scan(pgtype.TextArrayOID, pgtype.TextFormatCode, unescape(a.Settings), &elements); err != nil {
-		return nil // no server says so
+		return nil // unreachable with a valid array from a server
 	}
 	var all []Setting
 	for _, e := range elements {
 		name, value, _ := strings.Cut(e, "=")
-		if name == "role" { // with the OID of the role behind it, unless the login could not take that one
+		// The value has the form "name=OID". The OID is missing if the user may not set that role.
+		if name == "role" {
 			at := strings.LastIndexByte(value, '=')
 			if value = value[:max(at, 0)]; strings.HasSuffix(e, "=") {
 				value = "none"
@@ -34,7 +36,7 @@ func (a *Account) SettingList() []Setting {
 	return all
 }
 
-// unescape undoes encode(..., 'escape').
+// unescape reverses PostgreSQL's encode(..., 'escape').
 func unescape(s string) []byte {
 	b := make([]byte, 0, len(s))
 	for i := 0; i < len(s); i++ {
@@ -52,16 +54,16 @@ func unescape(s string) []byte {
 	return b
 }
 
-// SettingDefault is what a setting is where neither role nor database has one.
+// SettingDefault is the value of a parameter if neither the role nor the database sets it.
 type SettingDefault struct {
 	Value string
-	Fixed bool // a role that is no superuser cannot change it in its session
+	Fixed bool // true if a non-superuser cannot change the parameter in a session
 }
 
-// SettingDefaults are those of some settings, by their names in lower case. It is immutable.
+// SettingDefaults maps lowercase parameter names to their defaults. It must not be modified.
 type SettingDefaults map[string]SettingDefault
 
-// Of returns the default of a setting, whatever the case of its name.
+// Of returns the default of a parameter. The name is case-insensitive.
 func (d SettingDefaults) Of(name string) (def SettingDefault, known bool) {
 	def, known = d[strings.ToLower(name)]
 	return def, known

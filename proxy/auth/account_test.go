@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestAccessRefusals: the texts are PostgreSQL's (postinit.c).
+// TestAccessRefusals checks that the errors for a refused database match PostgreSQL's (postinit.c).
 func TestAccessRefusals(t *testing.T) {
 	for entry, want := range map[Entry]string{
 		EntryNoDatabase:    "3D000 database \"d\" does not exist",

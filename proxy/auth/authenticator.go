@@ -15,16 +15,16 @@ import (
 
 // AuthenticatorConfig configures an Authenticator.
 type AuthenticatorConfig struct {
-	HBA       *HBA      // nil: DefaultHBA
-	IdentMap  *IdentMap // nil: empty
+	HBA       *HBA      // if nil, DefaultHBA is used
+	IdentMap  *IdentMap // if nil, there are no user name maps
 	Store     *Store
 	Directory Directory
 
-	// MockSecret is from the function of that name, the same on all members.
-	// Empty: random; then an unknown user's salt changes with a restart.
+	// MockSecret is the result of the MockSecret function and should be the same on all members. If it is
+	// empty, a random secret is used, and the salt sent for an unknown user changes with each restart.
 	MockSecret []byte
 
-	Rand io.Reader // nil: crypto/rand
+	Rand io.Reader // if nil, crypto/rand is used
 }
 
 // Authenticator authenticates clients. It is safe for concurrent use.
@@ -38,13 +38,13 @@ type Authenticator struct {
 	rejected   rejectedClients
 }
 
-// clientRules are what connections are let in by.
+// clientRules holds the contents of pg_hba.conf and pg_ident.conf, which are replaced together on a reload.
 type clientRules struct {
 	hba  *HBA
 	maps *IdentMap
 }
 
-// NewAuthenticator returns an Authenticator.
+// NewAuthenticator returns an Authenticator for cfg. cfg.Store is required.
 func NewAuthenticator(cfg AuthenticatorConfig) (*Authenticator, error) {
 	if cfg.Store == nil {
 		return nil, errors.New("new authenticator: no store of roles")
@@ -66,22 +66,22 @@ func NewAuthenticator(cfg AuthenticatorConfig) (*Authenticator, error) {
 	return a, nil
 }
 
-// SetRules replaces the rules for connections that start later (reload).
+// SetRules replaces the HBA rules and user name maps. Exchanges that already exist keep the old rules.
 func (a *Authenticator) SetRules(h *HBA, m *IdentMap) { a.rules.Store(&clientRules{hba: h, maps: m}) }
 
-// Prepare makes the exchange with a connection, which Exchange.Start begins.
+// Prepare returns the Exchange for a new client connection. Call Exchange.Start to begin it.
 func (a *Authenticator) Prepare(c ConnInfo) *Exchange {
 	return &Exchange{auth: a, rules: a.rules.Load(), conn: c}
 }
 
-// Prompt reports that the call of Start or Next that follows neither asks a server nor
-// computes for long.
+// Prompt reports whether the next call to Start or Next returns quickly, without querying a server or doing
+// an expensive computation.
 func (x *Exchange) Prompt() bool {
 	switch x.expect {
 	case expectSASLInitial, expectSASLFirst:
 		return true
 	case expectSASLFinal:
-		return x.loginDenial() == "" // else the role is looked up again
+		return x.loginDenial() == "" // before denying a login, finish may look up the role again
 	case expectNothing:
 		return x.startIsNonBlocking()
 	case expectPassword, expectMD5:
@@ -89,7 +89,8 @@ func (x *Exchange) Prompt() bool {
 	return false
 }
 
-// startsPromptly is Prompt for Start. It finds the rule for it, where nothing has to be looked up for that.
+// startIsNonBlocking implements Prompt for Start. If it returns true, it has also set x.Rule, so that Start
+// need not match the rules again.
 func (x *Exchange) startIsNonBlocking() bool {
 	if x.current.Fresh == nil || !x.auth.store.fresh(x.current.Asked) {
 		return false
@@ -101,32 +102,33 @@ func (x *Exchange) startIsNonBlocking() bool {
 		return false
 	}
 	switch rule.Method {
-	case MethodPeer, MethodCert, MethodUnknown: // the system's users, and maps of names, may be anywhere
+	case MethodPeer, MethodCert, MethodUnknown: // looking up OS users or applying user name maps may block
 		return false
 	case MethodTrust, MethodMD5, MethodSCRAM:
-		x.role = x.auth.store.storeFresh(x.conn.User, x.current) // when Start looks it may be too old
+		// load the role now, because it may have expired when Start runs
+		x.role = x.auth.store.storeFresh(x.conn.User, x.current)
 	case MethodPassword, MethodLDAP, MethodReject:
 	}
 	x.Rule = rule
 	return true
 }
 
-// Concludes reports that the client's next message may be the last one.
+// Concludes reports whether the client's next message may complete the exchange.
 func (x *Exchange) Concludes() bool {
 	return x.expect == expectSASLFinal || x.expect == expectPassword || x.expect == expectMD5
 }
 
-// Know tells what the client's role is now. It may be called again before each call of Start or
-// Next: what a client proves of a role's password lets it in as that role only, though another
-// one may have taken its name.
+// Know supplies current information about the client's role. It may be called again before each call to Start
+// or Next. A password authenticates the client only as the role that the password belongs to, even if another
+// role has taken the name in the meantime.
 func (x *Exchange) Know(now Present) { x.current = now }
 
-// lookUp fetches the client's role, unless that was done.
+// loadRole sets x.role to the client's role, unless it is already loaded.
 func (x *Exchange) loadRole(ctx context.Context) *Error {
 	if x.role.user != "" {
 		return nil
 	}
-	if x.current.Remembered { // it must not enter the cache, which serves logins to databases too
+	if x.current.Remembered { // keep a stale role out of the cache, which also serves database logins
 		x.role = cachedRole{user: x.conn.User, role: *x.current.Fresh, at: x.current.Asked}
 		return nil
 	}
@@ -142,8 +144,8 @@ func (x *Exchange) loadRole(ctx context.Context) *Error {
 	return nil
 }
 
-// authQueryError tells the client that nobody can say who it is: the servers are
-// away, which passes, or the auth query does not work, which an operator mends.
+// authQueryError returns the error for a client whose role could not be looked up. The message distinguishes
+// unreachable servers, which is usually temporary, from problems that an operator must fix.
 func (x *Exchange) authQueryError(ctx context.Context, err error) *Error {
 	if ctx.Err() != nil {
 		return contextError(ctx)
@@ -167,7 +169,8 @@ func (x *Exchange) authQueryError(ctx context.Context, err error) *Error {
 	}
 }
 
-// ended is the error for a context that ended, with PostgreSQL's texts.
+// contextError returns the error that PostgreSQL would send for an authentication timeout or a shutdown,
+// depending on why ctx ended.
 func contextError(ctx context.Context) *Error {
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return &Error{Code: pgerrcode.QueryCanceled, Message: "canceling authentication due to timeout", Err: context.Cause(ctx)}
@@ -175,8 +178,8 @@ func contextError(ctx context.Context) *Error {
 	return &Error{Code: pgerrcode.AdminShutdown, Message: "terminating connection due to administrator command", Err: context.Cause(ctx)}
 }
 
-// verifier returns what the client's password is checked against. doomed: a
-// mock, because no password can be right; why is for the log.
+// verifier returns the verifier to check the client's password against. If no password can be valid for the
+// role, it returns a mock verifier, doomed is true, and why is the reason to log.
 func (x *Exchange) verifier() (v Verifier, doomed bool, why string) {
 	v, why = x.role.role.password(x.conn.User, time.Now())
 	if why != "" {

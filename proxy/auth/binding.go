@@ -7,18 +7,17 @@ import (
 	"crypto/x509"
 )
 
-// endpointBindingName is the only type of channel binding that PostgreSQL knows.
+// endpointBindingName is the only channel binding type that PostgreSQL supports.
 const endpointBindingName = "tls-server-end-point"
 
-// ChannelBinding is the tls-server-end-point data of a TLS connection, a hash
-// of the server's certificate; nil where there is none.
+// ChannelBinding is the tls-server-end-point data of a TLS connection, which is a hash of the server's
+// certificate. It is nil if channel binding is unavailable.
 type ChannelBinding []byte
 
-// EndpointBinding returns the channel binding data for a server's leaf
-// certificate: its hash by the function of its signature, SHA-256 in place of
-// MD5 and SHA-1 (RFC 5929, section 4.1). It is nil where the signature has no
-// single hash function (Ed25519), or one that is not known here: then -PLUS is
-// neither offered nor chosen.
+// EndpointBinding returns the channel binding data for a server's leaf certificate. It hashes the certificate
+// with the hash function of its signature algorithm, but uses SHA-256 instead of MD5 and SHA-1 (RFC 5929,
+// section 4.1). It returns nil if the algorithm is unknown or has no single hash function, like Ed25519.
+// SCRAM-SHA-256-PLUS is then neither offered nor selected.
 func EndpointBinding(leaf *x509.Certificate) ChannelBinding {
 	var h crypto.Hash
 	switch leaf.SignatureAlgorithm {

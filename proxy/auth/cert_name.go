@@ -9,9 +9,8 @@ import (
 	"strings"
 )
 
-// commonName returns the first common name of a certificate's subject, as
-// OpenSSL does; crypto/x509 takes the last. One with a NUL is none
-// (CVE-2009-4034).
+// commonName returns the first common name in a certificate's subject, as OpenSSL does. (crypto/x509 uses the
+// last one.) It returns "" if the name contains a NUL byte (CVE-2009-4034).
 func commonName(cert *x509.Certificate) string {
 	oid := asn1.ObjectIdentifier{2, 5, 4, 3}
 	for _, n := range cert.Subject.Names {
@@ -27,15 +26,16 @@ func commonName(cert *x509.Certificate) string {
 	return ""
 }
 
-// rdnNames are the attributes that RFC 2253 and OpenSSL have a short name for.
+// rdnNames maps attribute OIDs to the short names that RFC 2253 and OpenSSL use.
 var rdnNames = map[string]string{
 	"2.5.4.3": "CN", "2.5.4.5": "serialNumber", "2.5.4.6": "C", "2.5.4.7": "L", "2.5.4.8": "ST", "2.5.4.9": "street",
 	"2.5.4.10": "O", "2.5.4.11": "OU", "2.5.4.17": "postalCode", "2.5.4.4": "SN", "2.5.4.42": "GN", "2.5.4.12": "title",
 	"0.9.2342.19200300.100.1.25": "DC", "0.9.2342.19200300.100.1.1": "UID", "1.2.840.113549.1.9.1": "emailAddress",
 }
 
-// distinguishedName returns a certificate's subject as PostgreSQL compares it (be-secure-openssl.c: RFC 2253, the
-// last attribute first); "": it has none.
+// distinguishedName returns a certificate's subject in the form that PostgreSQL compares
+// (be-secure-openssl.c): RFC 2253, with the last attribute first. It returns "" if the subject is empty or
+// invalid.
 func distinguishedName(cert *x509.Certificate) string {
 	var subject pkix.RDNSequence
 	if rest, err := asn1.Unmarshal(cert.RawSubject, &subject); err != nil || len(rest) > 0 {
@@ -66,7 +66,7 @@ func distinguishedName(cert *x509.Certificate) string {
 	return strings.Join(out, ",")
 }
 
-// escapeRDN writes a value as RFC 2253, section 2.4, wants it.
+// escapeRDN escapes an attribute value as specified in RFC 2253, section 2.4.
 func escapeRDN(s string) string {
 	var b strings.Builder
 	for i := range len(s) {

@@ -16,8 +16,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/textfile"
 )
 
-// Limits on a pg_hba.conf or pg_ident.conf together with the files that it names. A password file may have maxConfRules
-// entries. Package inputlimit has the limits on size and nesting.
+// These limits apply to a pg_hba.conf or pg_ident.conf together with the files that it includes. maxConfRules
+// also applies to a password file. Package inputlimit defines the limits on size and nesting.
 const (
 	maxConfRules = 50_000
 	maxConfWords = 500_000
@@ -28,16 +28,16 @@ var (
 	errTooManyWords = fmt.Errorf("more than %d words, counting each list whenever it is named", maxConfWords)
 )
 
-// confFiles are the files that a pg_hba.conf or a pg_ident.conf names.
+// confFiles provides access to the files and directories that a pg_hba.conf or pg_ident.conf includes.
 type confFiles struct {
 	read func(path string) ([]byte, error)
 	list func(dir string) (names []string, err error)
 }
 
-// hostFiles are those of this host.
+// hostFiles reads from the real file system.
 var hostFiles = confFiles{read: readRegular, list: listDir}
 
-// listDir returns the names of a directory's entries in their order.
+// listDir returns the sorted names of a directory's entries.
 func listDir(dir string) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -50,7 +50,7 @@ func listDir(dir string) ([]string, error) {
 	return names, nil
 }
 
-// readRegular reads a file that another one names.
+// readRegular reads an included file, which must be a regular file.
 func readRegular(path string) ([]byte, error) {
 	f, err := inputlimit.Open(path)
 	if err != nil {
@@ -65,20 +65,21 @@ func readRegular(path string) ([]byte, error) {
 	return readAll(f, path)
 }
 
-// confLine is the place of a line, and what error messages may quote of it.
+// confLine holds the position of a line, and which parts of the line error messages may quote.
 type confLine struct {
 	file     string
-	number   int // of the first line, where a backslash joins several
+	number   int // line number; the first one if backslashes join several lines
 	quotable quotable
 }
 
 func (l confLine) place() string { return fmt.Sprintf("%s:%d", l.file, l.number) }
 
-// confReader reads a file of PostgreSQL's form with all that it includes (hba.c, tokenize_auth_file).
+// confReader tokenizes a pg_hba.conf or pg_ident.conf and the files that it includes, like tokenize_auth_file
+// in PostgreSQL's hba.c.
 type confReader struct {
 	files    confFiles
 	quotable func(fields [][]token) quotable
-	each     func(l confLine, fields [][]token) // is given the lines in their order
+	each     func(l confLine, fields [][]token) // called for each rule, in file order
 
 	errs         inputlimit.Faults
 	includes     inputlimit.Includes
@@ -86,18 +87,20 @@ type confReader struct {
 	rules, words int
 }
 
-// at records an error in a line. Only at and stop may format text of the file, because they hide secrets.
+// errorf records an error for a line and hides any arguments that may be secret. All messages that quote the
+// file must use it.
 func (r *confReader) errorf(l confLine, format string, args ...any) {
 	r.errs.Add(l.place(), l.quotable.sprintf(format, args...))
 }
 
-// stop records that a limit is exceeded, which ends the reading. The limit's error quotes nothing.
+// stop records that a limit was exceeded, which ends parsing. The error must not quote the file.
 func (r *confReader) stop(l confLine, limit error) { r.errs.Stop(l.place(), limit.Error()) }
 
-// faultCount returns the number of errors so far.
+// errorCount returns the number of errors recorded so far.
 func (r *confReader) errorCount() int { return len(r.errs.List()) }
 
-// lines calls each for the lines of a file that have fields. from is the line that names the file.
+// lines tokenizes text, the contents of the named file, and calls each for every line that has fields. from
+// is the line that includes the file.
 func (r *confReader) lines(from confLine, name, text string, each func(l confLine, fields [][]token)) {
 	if err := r.includes.Enter(name, len(text)); err != nil {
 		r.stop(from, err)
@@ -125,7 +128,7 @@ func (r *confReader) lines(from confLine, name, text string, each func(l confLin
 func (r *confReader) line(l confLine, fields [][]token) {
 	l.quotable = r.quotable(fields)
 	if field, text, mark := findTypographicChar(fields); mark != "" {
-		subject := publicText(text) // the reader may quote this line
+		subject := publicText(text) // used only if the whole line is safe to quote
 		if !l.quotable.all {
 			subject = publicText(fmt.Sprint("field ", field))
 		}
@@ -149,20 +152,21 @@ func (r *confReader) line(l confLine, fields [][]token) {
 	for i := range fields {
 		was := fields[i][0].text
 		fields[i] = r.expand(l, fields[i])
-		if len(fields[i]) == 0 && r.errorCount() == before && i != 1 && i != 2 { // no databases, no users: the line is for nobody
+		// Fields 1 and 2, the database and user lists, may be empty. The rule then matches no client.
+		if len(fields[i]) == 0 && r.errorCount() == before && i != 1 && i != 2 {
 			r.errorf(l, "list %s is empty", was)
 		}
 	}
 	if r.errorCount() == before {
-		l.quotable = r.quotable(fields) // a list may have brought a secret
+		l.quotable = r.quotable(fields) // an expanded @file may have added a secret
 		r.each(l, fields)
 	}
 }
 
-// include reads the lines of the files that a line includes.
+// include parses the files that an include, include_if_exists or include_dir directive names.
 func (r *confReader) include(l confLine, directive publicText, name string) {
 	failed := func(err error) {
-		if !l.quotable.all { // the error contains the name
+		if !l.quotable.all { // the original error contains the file name, which may be a secret
 			err = errors.New("the file or directory cannot be read")
 		}
 		r.errorf(l, "%s: %s", directive, publicText(err.Error()))
@@ -198,14 +202,14 @@ func (r *confReader) include(l confLine, directive publicText, name string) {
 	}
 }
 
-// countFiles counts files that were looked at but not read.
+// countFiles charges n files that were skipped or missing against the limit on included files.
 func (r *confReader) countFiles(l confLine, n int) {
 	if err := r.includes.Count(n, 0); err != nil {
 		r.stop(l, err)
 	}
 }
 
-// expand replaces each "@file" by the tokens of that file.
+// expand replaces each "@file" token with the tokens in that file.
 func (r *confReader) expand(l confLine, field []token) []token {
 	isFile := func(t token) bool { return !t.quoted && len(t.text) > 1 && t.text[0] == '@' }
 	if !slices.ContainsFunc(field, isFile) {
@@ -238,7 +242,7 @@ func (r *confReader) expand(l confLine, field []token) []token {
 	return out
 }
 
-// beside returns the path of a file that another one names.
+// resolvePath resolves name relative to the directory of the including file, unless name is absolute.
 func resolvePath(from, name string) string {
 	if filepath.IsAbs(name) {
 		return name
@@ -246,7 +250,7 @@ func resolvePath(from, name string) string {
 	return filepath.Join(filepath.Dir(from), name)
 }
 
-// readAll reads a text file of bounded length.
+// readAll reads a text file of at most inputlimit.MaxFile bytes and returns it as UTF-8.
 func readAll(r io.Reader, name string) ([]byte, error) {
 	b, err := inputlimit.ReadAll(r, name, inputlimit.MaxFile)
 	if err != nil {
@@ -258,15 +262,15 @@ func readAll(r io.Reader, name string) ([]byte, error) {
 	return b, nil
 }
 
-// splitLines yields each line with its number, and joins lines that end in a backslash. A backslash before an empty
-// line ends there (tokenize_auth_file does so: the backslash must be new).
+// splitLines yields each logical line with its line number. A trailing backslash continues a line. As in
+// PostgreSQL's tokenize_auth_file, an empty line always ends the continuation.
 func splitLines(text string) iter.Seq2[int, string] {
 	return func(yield func(int, string) bool) {
 		var line []byte
 		number, first := 0, 1
 		for part := range strings.SplitSeq(text, "\n") {
 			number++
-			joined := len(line) // after the last backslash was taken off
+			joined := len(line) // length of the earlier parts, without their continuation backslashes
 			line = bytes.TrimRight(append(line, part...), "\r")
 			if len(line) > joined && line[len(line)-1] == '\\' {
 				line = line[:len(line)-1]
@@ -283,18 +287,18 @@ func splitLines(text string) iter.Seq2[int, string] {
 	}
 }
 
-// token is a word of a line. A quoted one has lost its special meaning.
+// token is one word of a line. A quoted token is never treated as a keyword.
 type token struct {
 	text   string
 	quoted bool
 }
 
-// is tells if the token is the keyword.
+// is reports whether the token is the given keyword and is not quoted.
 func (t token) is(keyword string) bool { return !t.quoted && t.text == keyword }
 
-// splitFields cuts a line into fields, each a list of tokens. A field goes on
-// after a comma that ends a token, also over blanks; a comma that follows a
-// blank does not join (PostgreSQL, next_field_expand). It fails if there are more than limit tokens.
+// splitFields splits a line into fields, each of which is a list of tokens. As in PostgreSQL's
+// next_field_expand, a comma directly after a token continues the field, even across whitespace, but a comma
+// after whitespace does not. It fails if the line has more than limit tokens.
 func splitFields(line string, limit int) (fields [][]token, tokens int, err error) {
 	comma := false
 	for rest := line; ; {
@@ -317,8 +321,8 @@ func splitFields(line string, limit int) (fields [][]token, tokens int, err erro
 	}
 }
 
-// nextToken takes one token from the front of s; nil: there is none. A double
-// quote may stand anywhere in a token; two of them inside quotes are one.
+// nextToken returns the first token of s, or nil if there is none. comma is true if a comma ends the token.
+// Double quotes may appear anywhere in a token, and inside quotes two of them stand for one.
 func nextToken(s string) (tok *token, rest string, comma bool, err error) {
 	i := 0
 	for i < len(s) && (isBlank(s[i]) || s[i] == ',') {
@@ -368,8 +372,9 @@ func nextToken(s string) (tok *token, rest string, comma bool, err error) {
 	return &token{text: text.String(), quoted: quoted}, s[i:], comma, nil
 }
 
-// typeset finds a character that looks like a quote or a blank and is none. PostgreSQL would take it for a part of the name.
-// It returns the number of the field, from 1, the token, and a name for the character, which is "" if there is none.
+// findTypographicChar finds the first unquoted token with a typographic quote or a non-breaking space, which
+// PostgreSQL would treat as part of a name. It returns the 1-based field number, the token and a description
+// of the character. The description is "" if there is no such token.
 func findTypographicChar(fields [][]token) (field int, text string, mark publicText) {
 	for i, f := range fields {
 		for _, t := range f {
@@ -385,5 +390,5 @@ func findTypographicChar(fields [][]token) (field int, text string, mark publicT
 	return 0, "", ""
 }
 
-// isBlank is PostgreSQL's pg_isblank.
+// isBlank is equivalent to PostgreSQL's pg_isblank.
 func isBlank(c byte) bool { return c == ' ' || c == '\t' || c == '\r' }

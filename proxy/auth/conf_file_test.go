@@ -38,7 +38,8 @@ func TestFilesAreLimited(t *testing.T) {
 	}
 }
 
-// TestErrorsQuoteNoSecret combines mistyped secrets with mistyped rules.
+// TestErrorsQuoteNoSecret checks that no error reveals a secret, for combinations of mistyped secrets and
+// mistyped rules.
 func TestErrorsQuoteNoSecret(t *testing.T) {
 	const ldap = "host all all all ldap ldapserver=a ldapbasedn=dc=x "
 	values := []string{
@@ -49,7 +50,7 @@ func TestErrorsQuoteNoSecret(t *testing.T) {
 	for _, before := range []string{"", "include ", "include_dir ", "host ", "host all ", "host all all ", "host all all 10.0.0.1 ", "host all all all ", "hostssl all all all md5 ", ldap, ldap + "ldapurl="} {
 		for _, name := range []string{"ldapbindpasswd=", "ldapbindpasswd ", "ldapbindpasswd", "LDAPBindPasswd=", "ldapbinpaswd=", "radiussecrets=", "password="} {
 			if strings.HasSuffix(before, "=") && name == "ldapbinpaswd=" {
-				continue // nothing in this token announces a secret
+				continue // nothing in this token marks it as a secret
 			}
 			for _, value := range values {
 				text := before + name + value
@@ -57,7 +58,7 @@ func TestErrorsQuoteNoSecret(t *testing.T) {
 				_, hba := parseHBA(strings.NewReader(text), "conf/hba", files)
 				_, included := parseHBA(strings.NewReader("include inner"), "conf/hba", files)
 				errs := []error{hba, included}
-				if !strings.Contains(value, "a\n") { // in an ident file or a list, each line is an entry of its own
+				if !strings.Contains(value, "a\n") { // in an ident file or a list, each line is a separate entry
 					_, listed := parseHBA(strings.NewReader(ldap+"@inner"), "conf/hba", files)
 					_, ident := parseIdentMap(strings.NewReader(text), "conf/ident", files)
 					errs = append(errs, listed, ident)

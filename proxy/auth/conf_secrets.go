@@ -9,9 +9,10 @@ import (
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
 )
 
-// A typing error can turn any part of a password into a field, an option or a file name, so the parser cannot tell a
-// secret by the role that it gives to a token. Instead, every error message passes through a quotable, which decides by
-// position: from the first token that may begin a secret to the end of the line, nothing is quoted.
+// A typo can turn any part of a password into a field, an option or a file name, so the parser cannot
+// recognize a secret by how it interprets a token. Instead, every error message is formatted by a quotable,
+// which decides by position. It hides everything from the first token that may begin a secret to the end of
+// the line.
 
 // hidden replaces text that may be part of a secret.
 var hidden inputlimit.Hidden
@@ -29,22 +30,22 @@ var publicOptions = []string{
 	"ldapbasedn", "ldapbinddn", "ldapsearchattribute", "ldapsearchfilter",
 }
 
-// word is an argument of an error message that the program has chosen. It is never hidden.
+// publicText marks an argument of an error message as safe to show. It is never hidden.
 type publicText string
 
-// quotable says what the error messages about one line may quote. The zero value allows nothing.
+// quotable records which tokens of a line may appear in error messages. The zero value allows none.
 type quotable struct {
 	all    bool
-	tokens []string // those in front of the first possible secret
+	tokens []string // the tokens before the first possible secret
 }
 
-// quotableOf examines the fields of a line.
+// quotableOf determines which tokens of a line are safe to show in error messages.
 func quotableOf(fields [][]token) quotable {
 	var q quotable
 	for _, field := range fields {
 		for _, t := range field {
 			if m := optionName.FindStringSubmatch(t.text); m != nil && !slices.Contains(publicOptions, m[1]) {
-				q.tokens = append(q.tokens, m[1]) // it may be a misspelled ldapbindpasswd
+				q.tokens = append(q.tokens, m[1]) // allow only the option's name: it may be a misspelled ldapbindpasswd
 				return q
 			}
 			if t.text != MethodPassword.String() && secretWord.MatchString(t.text) {
@@ -56,8 +57,9 @@ func quotableOf(fields [][]token) quotable {
 	return quotable{all: true}
 }
 
-// quotableOfRule is quotableOf for an HBA file. A line that does not begin like a rule may be the rest of a wrapped line, or
-// belong to a password file that was named by mistake.
+// quotableOfRule is quotableOf for an HBA file. It allows nothing if the line does not begin like a rule,
+// because the line may be the rest of a wrapped line or come from a password file that was configured by
+// mistake.
 func quotableOfRule(fields [][]token) quotable {
 	first := strings.ToLower(fields[0][0].text)
 	beginsRule := slices.ContainsFunc([]string{"host", "local", "include", "@"}, func(s string) bool { return strings.HasPrefix(first, s) })
@@ -67,8 +69,8 @@ func quotableOfRule(fields [][]token) quotable {
 	return quotableOf(fields)
 }
 
-// sprintf is fmt.Sprintf that hides each argument, except a word, unless it is quotable. It takes an error for an
-// explanation of the arguments in front of it, and hides the error with them.
+// sprintf is like fmt.Sprintf, but hides each argument that is neither a publicText nor part of a quotable
+// token. An error argument is assumed to quote the preceding argument, and is shown only if that argument is.
 func (q quotable) sprintf(format string, args ...any) string {
 	if q.all {
 		return fmt.Sprintf(format, args...)

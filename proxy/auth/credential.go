@@ -10,58 +10,63 @@ import (
 	"sync/atomic"
 )
 
-// CredentialKind says what a Credential can answer.
+// CredentialKind is the kind of secret in a Credential. It determines which authentication methods the
+// Credential supports.
 type CredentialKind uint8
 
-// The kinds. The zero value is invalid.
+// These are the kinds of credentials. The zero value is invalid.
 const (
 	CredentialUnknown  CredentialKind = iota
-	CredentialNone                    // the method gave no key: see WithPassfile
+	CredentialNone                    // the client's method yielded no secret; see WithPassfile
 	CredentialMD5                     // an md5 verifier
 	CredentialSCRAM                   // ClientKey and ServerKey
 	CredentialPassword                // a plaintext password
-	CredentialLDAP                    // a plaintext password that a directory has checked; the role may have another one on the servers
+	// CredentialLDAP is a plaintext password that an LDAP server has verified. The role's password in
+	// PostgreSQL may be different.
+	CredentialLDAP
 )
 
 var credentialKindWords = []string{"unknown", "none", "md5", "scram-sha-256", "password", "password of an LDAP directory"}
 
-// String returns the word for the log.
+// String returns the name of the kind, for log messages.
 func (k CredentialKind) String() string { return credentialKindWords[k] }
 
-// ErrNoCredential says that the backend asks for something the credential cannot answer.
+// ErrNoCredential means that the credential does not support the authentication method that the server
+// requests.
 var ErrNoCredential = errors.New("no credential for the method that the server asks for")
 
-// ErrOtherVerifier is ErrNoCredential for a password that was proved against a verifier of another kind than
-// the server has: it was changed.
+// ErrOtherVerifier wraps ErrNoCredential. It means that the client authenticated against a different kind of
+// verifier than the server has, which indicates a password change.
 var ErrOtherVerifier = fmt.Errorf("%w", ErrNoCredential)
 
-// Credential is what logs a session in on backends: what the client's own login
-// left. It lives in memory only, prints as its kind, and is safe for concurrent
-// use.
+// Credential is the secret obtained from a client's authentication, with which pgproxy logs the session in to
+// backends. It is kept only in memory, prints only its kind, and is safe for concurrent use.
 type Credential struct {
 	Kind CredentialKind
 
 	password string
-	md5      string // 32 hexadecimal digits
+	md5      string // md5 verifier, as 32 hexadecimal digits
 
-	hasher *hasher // bounds what derives keys; nil: nothing does
+	hasher *hasher // limits concurrent key derivations; nil means no limit
 
-	role    atomic.Pointer[roleKeys] // of the role whose password was proved by it; nil: none was
-	refused atomic.Bool              // by the last server that was asked
+	// role is shared by all credentials of the role whose password this credential matched. It is nil if no
+	// role's password was checked.
+	role    atomic.Pointer[roleKeys]
+	refused atomic.Bool // true if the last server that was tried rejected this credential
 
-	// keys has one entry for CredentialSCRAM. For a password it has those derived last,
-	// maxKeys at most: all backends have the same verifier, but an entry of a password file
-	// may be for many users.
+	// keys holds exactly one entry for CredentialSCRAM. For a password, it caches up to maxKeys of the most
+	// recently derived keys. One role has the same verifier on all backends, but a password file entry may
+	// serve many roles.
 	keys struct {
 		sync.Mutex
 		known []SCRAMKeys
 	}
 }
 
-// maxKeys bounds the verifiers whose keys a password remembers.
+// maxKeys limits the number of SCRAM key sets that one password credential caches.
 const maxKeys = 64
 
-// NewPasswordCredential makes a Credential of a plaintext password.
+// NewPasswordCredential returns a Credential for a plaintext password.
 func NewPasswordCredential(password string) *Credential {
 	return &Credential{Kind: CredentialPassword, password: password}
 }
@@ -76,18 +81,18 @@ func newMD5Credential(verifier string) *Credential {
 	return &Credential{Kind: CredentialMD5, md5: verifier}
 }
 
-// String returns the kind only.
+// String returns only the kind, so that the secret is never printed.
 func (c *Credential) String() string { return "credential(" + c.Kind.String() + ")" }
 
-// GoString returns the kind only.
+// GoString returns only the kind, so that the secret is never printed.
 func (c *Credential) GoString() string { return "auth.Credential(" + c.Kind.String() + ")" }
 
-// LogValue returns the kind only.
+// LogValue returns only the kind, so that the secret is never logged.
 func (c *Credential) LogValue() slog.Value { return slog.StringValue(c.Kind.String()) }
 
-// WithPassfile returns c, or when its kind is CredentialNone or CredentialLDAP and p has an entry
-// for that backend the entry's password. p may be nil. For physical replication
-// database is "replication", as in libpq.
+// WithPassfile returns the credential from the matching entry of password file p if c's kind is
+// CredentialNone or CredentialLDAP. Otherwise, or if no entry matches, it returns c. p may be nil. For
+// physical replication, database is "replication", as in libpq.
 func (c *Credential) WithPassfile(p *Passfile, host, port, database, user string) *Credential {
 	if c.Kind != CredentialNone && c.Kind != CredentialLDAP {
 		return c
@@ -98,8 +103,8 @@ func (c *Credential) WithPassfile(p *Passfile, host, port, database, user string
 	return c
 }
 
-// Equal tells if both log in the same way. A connection that was made with one
-// may serve a client that has the other.
+// Equal reports whether both credentials have the same kind and secret. If so, a server connection opened
+// with one may serve a client that has the other.
 func (c *Credential) Equal(o *Credential) bool {
 	if c == o {
 		return true
@@ -113,7 +118,7 @@ func (c *Credential) Equal(o *Credential) bool {
 	case CredentialMD5:
 		return subtle.ConstantTimeCompare([]byte(c.md5), []byte(o.md5)) == 1
 	case CredentialSCRAM:
-		// Fixed since they were made.
+		// The keys of a SCRAM credential never change, so no lock is needed.
 		return c.keys.known[0].equal(o.keys.known[0])
 	case CredentialPassword, CredentialLDAP:
 		return subtle.ConstantTimeCompare([]byte(c.password), []byte(o.password)) == 1
@@ -122,7 +127,7 @@ func (c *Credential) Equal(o *Credential) bool {
 	return false
 }
 
-// remember keeps the keys, in place of the oldest ones where there are too many.
+// cacheKeys adds keys to the cache, and evicts the oldest entry if the cache is full.
 func (c *Credential) cacheKeys(keys SCRAMKeys) {
 	c.keys.Lock()
 	defer c.keys.Unlock()
@@ -143,7 +148,8 @@ func (c *Credential) cachedKeys(salt []byte, iterations int) (SCRAMKeys, bool) {
 	return SCRAMKeys{}, false
 }
 
-// keysFor returns the keys for a server's verifier.
+// keysFor returns the SCRAM keys for a server's salt and iteration count, deriving them from the password if
+// necessary. It returns ErrKeyMismatch if c holds only keys for a different verifier.
 func (c *Credential) keysFor(salt []byte, iterations int) (SCRAMKeys, error) {
 	if keys, ok := c.cachedKeys(salt, iterations); ok {
 		return keys, nil
@@ -151,13 +157,14 @@ func (c *Credential) keysFor(salt []byte, iterations int) (SCRAMKeys, error) {
 	if c.Kind == CredentialSCRAM {
 		return SCRAMKeys{}, ErrKeyMismatch
 	}
-	if c.Kind == CredentialLDAP && iterations > maxCheckIterations { // nobody has checked the verifier before
+	// For an LDAP login, hasher.check has not already limited the iteration count.
+	if c.Kind == CredentialLDAP && iterations > maxCheckIterations {
 		return SCRAMKeys{}, fmt.Errorf("the server asks for %d iterations: a password is proved with %d at most", iterations, maxCheckIterations)
 	}
 	if c.hasher != nil {
 		c.hasher.slots <- struct{}{}
 		defer func() { <-c.hasher.slots }()
-		if keys, ok := c.cachedKeys(salt, iterations); ok { // another login had the slot before
+		if keys, ok := c.cachedKeys(salt, iterations); ok { // another login may have derived the keys during the wait
 			return keys, nil
 		}
 	}

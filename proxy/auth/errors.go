@@ -7,19 +7,19 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// Error ends an authentication. The client is told Code, Message, Detail and Hint,
-// with severity FATAL; the connection is closed after it.
+// Error is an authentication failure. The client receives it as an ErrorResponse with severity FATAL, and the
+// connection is then closed.
 type Error struct {
 	Code    string // SQLSTATE
 	Message string
 	Detail  string
 	Hint    string
-	Routine string // the function of PostgreSQL that raises it; "": none does
-	Log     string // why, for the log only: the client must not learn it
-	Err     error  // the cause where there is one, for the log only
+	Routine string // PostgreSQL function that raises the same error, if any
+	Log     string // reason for the pgproxy log; never sent to the client
+	Err     error  // underlying error, if any; never sent to the client
 }
 
-// Error returns the text for the log.
+// Error returns the text for the pgproxy log, including details that the client must not see.
 func (e *Error) Error() string {
 	s := e.Message + " (SQLSTATE " + e.Code + ")"
 	if e.Log != "" {
@@ -48,18 +48,18 @@ func (e *Error) Encode() []byte {
 	return mustEncode(&msg)
 }
 
-// violation is an error for a message that breaks the protocol, as that routine of PostgreSQL raises it.
+// protocolViolation returns a protocol violation error as the given PostgreSQL routine would raise it.
 func protocolViolation(routine, message string) *Error {
 	return &Error{Code: pgerrcode.ProtocolViolation, Message: message, Routine: routine}
 }
 
-// internal is an error that is nobody's fault outside.
+// internalError returns an error with SQLSTATE XX000 for a failure inside pgproxy.
 func internalError(message string, err error) *Error {
 	return &Error{Code: pgerrcode.InternalError, Message: message, Err: err}
 }
 
-// asError takes an error of the SCRAM exchange to the client: its own texts, or
-// that random bytes could not be had.
+// asError converts an error from SCRAMServer into an Error for the client. Any error that is not already an
+// Error comes from generating the nonce.
 func asError(err error) *Error {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e

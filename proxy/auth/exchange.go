@@ -12,54 +12,56 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// Longest message bodies, from PG_MAX_SASL_MESSAGE_LENGTH and
-// PG_MAX_AUTH_TOKEN_LENGTH, which count the four bytes of the length too.
+// These are the maximum sizes of message bodies. They derive from PostgreSQL's PG_MAX_SASL_MESSAGE_LENGTH and
+// PG_MAX_AUTH_TOKEN_LENGTH, which include the four-byte length field.
 const (
 	maxSASLBody     = 1024 - 4
 	maxPasswordBody = 65535 - 4
 )
 
-// Step is what the driver does next. Send goes out first; then exactly one of
-// Wait, Done and Fail is set.
+// Step tells the caller of an Exchange what to do next. The caller first writes Send to the client, and then
+// acts on Wait, Done or Fail. Exactly one of those three is set.
 type Step struct {
-	Send    []byte      // complete backend messages, not to be changed; may be empty
-	Wait    bool        // read one client message and give it to Next
-	MaxBody int         // longest body of that message; for a longer one call Oversized
-	Done    *Credential // authenticated; AuthenticationOk is not in Send
-	Fail    *Error      // send Fail.Encode() and close
+	Send    []byte      // complete messages for the client; may be empty; must not be modified
+	Wait    bool        // read one client message and pass it to Next
+	MaxBody int         // maximum body size of that message; call Oversized if it is exceeded
+	Done    *Credential // authentication succeeded; Send does not include AuthenticationOk
+	Fail    *Error      // send Fail.Encode() and close the connection
 }
 
-// Exchange is one client's authentication. One goroutine drives it.
+// Exchange is the state of one client's authentication. It is not safe for concurrent use.
 type Exchange struct {
-	Rule Rule // the line that decides; set by Start
+	Rule Rule // the matching pg_hba.conf rule; set by Start or Prompt
 
-	auth       *Authenticator
-	rules      *clientRules
-	lookup     *hbaLookup // through the rules, which has found Rule; nil: Prompt has, and no name is to be mapped
+	auth  *Authenticator
+	rules *clientRules
+	// lookup is the search that found Rule. It is nil if Prompt found the rule, which happens only for rules
+	// that need no user name map.
+	lookup     *hbaLookup
 	conn       ConnInfo
-	current    Present    // of the client's name
-	role       cachedRole // user is "" until it was looked up
+	current    Present    // latest information about the client's role, from Know
+	role       cachedRole // role.user is "" until the role is loaded
 	expect     expectation
 	md5Salt    [md5SaltLen]byte
 	scram      *SCRAMServer
-	mockReason string // why the SCRAM exchange is a mock, for the log
+	mockReason string // why the SCRAM exchange uses a mock verifier, for the pgproxy log
 }
 
-// expectation is the message that the client sends next.
+// expectation identifies the message that the client must send next.
 type expectation uint8
 
 const (
 	expectNothing expectation = iota
 	expectPassword
 	expectMD5
-	expectSASLInitial // SASLInitialResponse, with the client-first-message or without
-	expectSASLFirst   // the client-first-message, asked for by an empty challenge
+	expectSASLInitial // SASLInitialResponse, with or without the client-first-message
+	expectSASLFirst   // the client-first-message, after an empty challenge
 	expectSASLFinal
 )
 
-// Start applies the rule (PostgreSQL, ClientAuthentication).
+// Start finds the matching rule and begins its authentication method, like PostgreSQL's ClientAuthentication.
 func (x *Exchange) Start(ctx context.Context) Step {
-	if x.Rule.Method == MethodUnknown { // Prompt has not found it
+	if x.Rule.Method == MethodUnknown { // Prompt has not already found the rule
 		x.lookup = x.rules.hba.visit(ctx, x.conn, x.current, x.auth.directory)
 		var err error
 		if x.Rule, err = x.lookup.rule(); err != nil {
@@ -97,7 +99,7 @@ func (x *Exchange) Start(ctx context.Context) Step {
 	panic("BUG: a rule without a method was not refused at parsing")
 }
 
-// peer returns the operating system's user at the other end.
+// peer returns the OS user at the other end of a Unix socket, or "" if the user is unknown.
 func (x *Exchange) peer() string {
 	if x.conn.PeerUser == nil {
 		return ""
@@ -105,8 +107,8 @@ func (x *Exchange) peer() string {
 	return x.conn.PeerUser()
 }
 
-// startChallenge asks by what the role has: md5 only where the line allows it
-// and the role's verifier is md5, else SCRAM (PostgreSQL, CheckPWChallengeAuth).
+// startChallenge begins md5 authentication if the rule's method is md5 and the role has an md5 verifier.
+// Otherwise it begins SCRAM, like PostgreSQL's CheckPWChallengeAuth.
 func (x *Exchange) startChallenge(ctx context.Context) Step {
 	if err := x.loadRole(ctx); err != nil {
 		return Step{Fail: err}
@@ -127,14 +129,14 @@ func (x *Exchange) startChallenge(ctx context.Context) Step {
 	return Step{Send: offer, Wait: true, MaxBody: maxSASLBody}
 }
 
-// The mechanisms that a client may choose from, without channel binding and with it.
+// These are the encoded AuthenticationSASL messages, without and with the channel binding mechanism.
 var (
 	offerSCRAM     = mustEncode(&pgproto3.AuthenticationSASL{AuthMechanisms: []string{mechSCRAM}})
 	offerSCRAMPlus = mustEncode(&pgproto3.AuthenticationSASL{AuthMechanisms: []string{mechSCRAMPlus, mechSCRAM}})
 )
 
-// Next takes the client's answer, whatever its type. It must not be called
-// unless the last Step had Wait.
+// Next processes the client's next message, which may be of any type. It must be called only if the last Step
+// had Wait set.
 func (x *Exchange) Next(ctx context.Context, typ byte, body []byte) Step {
 	expect := x.expect
 	x.expect = expectNothing
@@ -168,9 +170,8 @@ func (x *Exchange) Next(ctx context.Context, typ byte, body []byte) Step {
 	panic("BUG: Exchange.Next without Wait")
 }
 
-// Oversized says how to end when the length of the client's message is negative
-// or more than MaxBody: by an error, or where it is nil by closing without a
-// word, as PostgreSQL does.
+// Oversized returns the error to send if the length of the client's message is negative or exceeds MaxBody.
+// If it returns nil, the caller closes the connection without a message, as PostgreSQL does.
 func (x *Exchange) Oversized() *Error {
 	switch x.expect {
 	case expectSASLInitial, expectSASLFirst, expectSASLFinal:
@@ -180,7 +181,7 @@ func (x *Exchange) Oversized() *Error {
 	return nil
 }
 
-// readPassword reads a PasswordMessage (PostgreSQL, recv_password_packet).
+// readPassword parses a PasswordMessage, like PostgreSQL's recv_password_packet.
 func readPassword(typ byte, body []byte) (string, *Error) {
 	if typ != 'p' {
 		return "", protocolViolation("recv_password_packet", fmt.Sprintf("expected password response, got message type %d", typ))
@@ -194,8 +195,8 @@ func readPassword(typ byte, body []byte) (string, *Error) {
 	return string(body[:len(body)-1]), nil
 }
 
-// checkPassword checks a plaintext password. With a verifier from the cache
-// that does not fit, a fresh one is tried: it may have been changed.
+// checkPassword checks a plaintext password. If it does not match the cached verifier, the role is looked up
+// again, because the password may have changed.
 func (x *Exchange) checkPassword(ctx context.Context, password string) Step {
 	if err := x.loadRole(ctx); err != nil {
 		return Step{Fail: err}
@@ -221,8 +222,8 @@ func (x *Exchange) checkPassword(ctx context.Context, password string) Step {
 	}
 }
 
-// checkLDAP has the directory of the line check a password. It says nothing about the one that the role has on the
-// servers.
+// checkLDAP verifies a password with the rule's LDAP server. Success does not imply that the role has the
+// same password in PostgreSQL.
 func (x *Exchange) checkLDAP(ctx context.Context, password string) Step {
 	if !Queryable(x.conn.User) {
 		return x.failed("no role can have that name")
@@ -236,7 +237,8 @@ func (x *Exchange) checkLDAP(ctx context.Context, password string) Step {
 	return x.finish(ctx, nil, &Credential{Kind: CredentialLDAP, password: password, hasher: x.auth.hasher})
 }
 
-// checkMD5 checks an answer to our salt, against a fresh verifier too.
+// checkMD5 checks the client's md5 response. If it does not match the cached verifier, the role is looked up
+// again.
 func (x *Exchange) checkMD5(ctx context.Context, response string) Step {
 	for {
 		v, doomed, why := x.verifier()
@@ -253,9 +255,9 @@ func (x *Exchange) checkMD5(ctx context.Context, response string) Step {
 	}
 }
 
-// refresh looks the role up again where that can help. It is true at most once
-// an exchange but for a password that changes all the time: a fresh role is
-// younger than minRefreshAge.
+// refresh looks up the role again, unless it was fetched less than minRefreshAge ago or no server is
+// available. It reports whether the verifier has changed. Because of the age limit, that normally happens at
+// most once per exchange.
 func (x *Exchange) refresh(ctx context.Context) (changed bool, fail *Error) {
 	if x.current.Remembered {
 		return false, nil
@@ -268,8 +270,8 @@ func (x *Exchange) refresh(ctx context.Context) (changed bool, fail *Error) {
 	return changed, nil
 }
 
-// saslInitial reads SASLInitialResponse: the mechanism, and the
-// client-first-message or the length -1 (PostgreSQL, CheckSASLAuth).
+// saslInitial parses SASLInitialResponse, like PostgreSQL's CheckSASLAuth. The message holds the mechanism,
+// followed by either the client-first-message or the length -1.
 func (x *Exchange) saslInitial(body []byte) Step {
 	mechanism, rest, ok := bytes.Cut(body, []byte{0})
 	if !ok {
@@ -310,8 +312,8 @@ func (x *Exchange) saslFirst(message []byte) Step {
 	return Step{Send: mustEncode(&pgproto3.AuthenticationSASLContinue{Data: answer}), Wait: true, MaxBody: maxSASLBody}
 }
 
-// saslFinal checks the proof. When it is wrong the client has used a salt that
-// may be out of date: the role is forgotten, so that the next try gets the new one.
+// saslFinal checks the client's SCRAM proof. A wrong proof may be due to an outdated salt, so it invalidates
+// the cached role, and the next attempt gets the current one.
 func (x *Exchange) saslFinal(ctx context.Context, message []byte) Step {
 	answer, keys, err := x.scram.Final(message)
 	if errors.Is(err, errInvalidProof) {
@@ -324,9 +326,9 @@ func (x *Exchange) saslFinal(ctx context.Context, message []byte) Step {
 	return x.finish(ctx, mustEncode(&pgproto3.AuthenticationSASLFinal{Data: answer}), x.role.credential(keys))
 }
 
-// finish checks what PostgreSQL checks after the method: the certificate's name,
-// and, having told the client that it is authenticated, that the role exists and
-// may log in (InitializeSessionUserId).
+// finish runs the checks that PostgreSQL makes after the authentication method has succeeded. It checks the
+// name in the client certificate, and then that the role exists and may log in. As in PostgreSQL
+// (InitializeSessionUserId), the last two errors are sent after AuthenticationOk.
 func (x *Exchange) finish(ctx context.Context, send []byte, cred *Credential) Step {
 	if x.Rule.ClientCert == ClientCertVerifyFull {
 		if why := x.certMismatch(ctx); why != "" {
@@ -339,7 +341,7 @@ func (x *Exchange) finish(ctx context.Context, send []byte, cred *Credential) St
 		return Step{Send: send, Fail: err}
 	}
 	refused := x.loginDenial()
-	if refused != "" && x.current.matches(x.role.role) { // unless the role was made, or allowed in, a moment ago
+	if refused != "" && x.current.matches(x.role.role) { // the role may have just been created or granted LOGIN
 		if _, fail := x.refresh(ctx); fail != nil {
 			return Step{Send: send, Fail: fail}
 		}
@@ -358,7 +360,7 @@ func (x *Exchange) finish(ctx context.Context, send []byte, cred *Credential) St
 	}
 }
 
-// wrongCert says why the client's certificate is not one of its user. It returns "" if it is.
+// certMismatch returns the reason why the client certificate does not match the user, or "" if it matches.
 func (x *Exchange) certMismatch(ctx context.Context) string {
 	name := commonName(x.conn.ClientCert)
 	if x.Rule.ClientName == ClientNameDN {
@@ -373,8 +375,9 @@ func (x *Exchange) certMismatch(ctx context.Context) string {
 	return ""
 }
 
-// refusal says why the role may not log in, whatever it has proved. An auth query of the
-// operator's own may refuse roles that the server lets in.
+// loginDenial returns the error message if the role does not exist or may not log in, and "" otherwise. It
+// checks both the server's catalog and the auth query's result, because a custom auth query may deny roles
+// that the server allows.
 func (x *Exchange) loginDenial() string {
 	role, now := x.role.role, x.current
 	switch {
@@ -386,7 +389,8 @@ func (x *Exchange) loginDenial() string {
 	return ""
 }
 
-// failed ends with the method's text (PostgreSQL, auth_failed). why is for the log.
+// failed returns a Step with the error that PostgreSQL's auth_failed sends for the rule's method. why goes
+// only to the pgproxy log.
 func (x *Exchange) failed(why string) Step {
 	e := &Error{Code: pgerrcode.InvalidAuthorizationSpecification, Routine: "auth_failed", Log: x.Rule.matched()}
 	if why != "" {
@@ -411,9 +415,9 @@ func (x *Exchange) failed(why string) Step {
 	return Step{Fail: e}
 }
 
-// mustEncode returns a complete message of bounded size.
+// mustEncode encodes a small protocol message. It panics if encoding fails.
 func mustEncode(m pgproto3.BackendMessage) []byte {
-	b, err := m.Encode(make([]byte, 0, 96)) // enough for those of SCRAM
+	b, err := m.Encode(make([]byte, 0, 96)) // enough for typical SCRAM messages
 	if err != nil {
 		panic(fmt.Sprintf("BUG: an authentication message of bounded length does not encode: %v", err))
 	}

@@ -25,11 +25,10 @@ func (a *Authenticator) start(ctx context.Context, c ConnInfo) (*Exchange, Step)
 	return x, x.Start(ctx)
 }
 
-// transcript runs exchanges against a table of roles and writes down what both
-// sides say.
+// transcript runs exchanges against a table of roles and records the messages of both sides.
 type transcript struct {
 	roles       map[string]Role
-	down        error // what auth queries fail with
+	down        error // error for auth queries to return, or nil
 	authQueries int
 	auth        *Authenticator
 	x           *Exchange
@@ -57,7 +56,7 @@ func newTranscript(t *testing.T) *transcript {
 	return tr
 }
 
-// show writes one step down.
+// show records one step in the transcript.
 func (tr *transcript) show(s Step) {
 	tr.step = s
 	for rest := s.Send; len(rest) > 0; {
@@ -89,7 +88,7 @@ func (tr *transcript) show(s Step) {
 	}
 }
 
-// describeAuth names an authentication message; nonces and proofs are left out.
+// describeAuth describes an authentication message, without nonces and proofs.
 func describeAuth(body []byte) string {
 	switch body[3] {
 	case 0:
@@ -112,7 +111,7 @@ func describeAuth(body []byte) string {
 	return fmt.Sprintf("request %x", body)
 }
 
-// run drives the exchange with a credential as the client.
+// run plays the client side of the exchange with the given credential.
 func (tr *transcript) run(ctx context.Context, cred *Credential, binding ChannelBinding) {
 	login := cred.Login(tr.x.conn.User, binding, TrustAll)
 	for tr.step.Wait {
@@ -130,7 +129,7 @@ func (tr *transcript) run(ctx context.Context, cred *Credential, binding Channel
 	}
 }
 
-// certFor makes a certificate with common names.
+// certFor returns a certificate with the given common names.
 func certFor(names ...string) *x509.Certificate {
 	c := &x509.Certificate{}
 	for _, n := range names {
@@ -262,8 +261,8 @@ func (tr *transcript) command(t *testing.T, d *datadriven.TestData) {
 	}
 }
 
-// A step that is called prompt asks nobody, although the role may have become too old since
-// it was called so.
+// TestPrompt checks that a step for which Prompt returned true runs no auth query, even if the cached role
+// has expired since.
 func TestPrompt(t *testing.T) {
 	h, err := ParseHBA(strings.NewReader(`
 local trust  all trust
@@ -283,7 +282,7 @@ local reject all reject
 	const no, yes = false, true
 	for _, test := range []struct {
 		user, database string
-		steps          []bool // after the first, until one that is not prompt
+		steps          []bool // results of Prompt after the first step, up to the first false
 	}{
 		{"alice", "trust", nil},
 		{"alice", "scram", []bool{yes, yes}},
@@ -334,7 +333,8 @@ local reject all reject
 	}
 }
 
-// TestStartsPromptly: with a role that is known, only a rule that has to look something up makes others wait.
+// TestStartsPromptly checks that if the role is already known, Start blocks only for a rule that needs an
+// external lookup.
 func TestStartsPromptly(t *testing.T) {
 	h, err := ParseHBA(strings.NewReader(`
 host  trust    all      all           trust
@@ -375,19 +375,19 @@ host  samerole all      all           trust
 		if got := x.Prompt(); got != want {
 			t.Errorf("%s: prompt %v, want %v", database, got, want)
 		} else if got {
-			store.SetTTL(0) // what is known has become too old
+			store.SetTTL(0) // make the known role expire
 			x.Start(t.Context())
 			store.SetTTL(time.Minute)
 		}
 	}
 }
 
-// pgHeader is the length of a message's type and length.
+// pgHeader is the size of a message's type and length fields.
 const pgHeader = 5
 
-// TestBothMustLetIn: a role logs in only where the auth query, which may be the operator's own, and
-// the server's catalog both allow it; and what was proven of one role is not worth anything for
-// another one that has taken its name.
+// TestBothMustLetIn checks that a role logs in only if both the auth query, which may be a custom one, and
+// the server's catalog allow it. It also checks that one role's password is not valid for another role that
+// has taken its name.
 func TestBothMustLetIn(t *testing.T) {
 	h, err := ParseHBA(strings.NewReader("local trust all trust\nlocal scram all scram-sha-256\n"), "test")
 	if err != nil {
@@ -457,7 +457,8 @@ func TestExchangeEndsWithItsContext(t *testing.T) {
 	})
 }
 
-// A flood of password checks takes its slots, not the CPU.
+// TestHashingIsBounded checks that password checks wait for a hasher slot, so that a flood of them cannot use
+// all CPU time.
 func TestHashingIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHasher(1)
@@ -478,7 +479,7 @@ func TestHashingIsBounded(t *testing.T) {
 		if len(h.slots) != 0 {
 			t.Error("a slot is not given back")
 		}
-		// Everybody may give himself such a verifier: it would take minutes that others wait for.
+		// Any user can set such a verifier. Checking it would block other logins for minutes.
 		v.SCRAM.Iterations = 1<<31 - 1
 		if _, err := h.check(t.Context(), v, "mallory", "secret"); err == nil || !strings.Contains(err.Error(), "2147483647 iterations") {
 			t.Errorf("a verifier of very many iterations: %v", err)
@@ -502,8 +503,8 @@ func TestCommonName(t *testing.T) {
 	}
 }
 
-// FuzzExchange gives a client's messages to an exchange of each method: it must
-// not panic, and nobody gets in but by the password.
+// FuzzExchange feeds client messages to an exchange for each method. The exchange must not panic, and must
+// not succeed without the password.
 func FuzzExchange(f *testing.F) {
 	f.Add(byte('p'), []byte("SCRAM-SHA-256\x00\x00\x00\x00\x0bn,,n=,r=abc"), []byte("c=biws,r=abcAAAAAAAAAAAAAAAAAAAAAAAA,p="+zeroProof))
 	f.Add(byte('p'), []byte("SCRAM-SHA-256\x00\xff\xff\xff\xff"), []byte("n,,n=,r=abc"))

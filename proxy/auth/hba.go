@@ -12,7 +12,7 @@ import (
 // Method is an authentication method of pg_hba.conf.
 type Method uint8
 
-// The methods that pgproxy knows.
+// These are the supported authentication methods.
 const (
 	MethodUnknown Method = iota
 	MethodReject
@@ -27,11 +27,11 @@ const (
 
 var methodNames = []string{"unknown", "reject", "trust", "password", "md5", "scram-sha-256", "cert", "peer", "ldap"}
 
-// String returns the word that stands in pg_hba.conf.
+// String returns the method's name as written in pg_hba.conf.
 func (m Method) String() string { return methodNames[m] }
 
-// GivesKey tells if the method leaves something that logs the client in on a
-// backend. For the others the password file has to.
+// GivesKey reports whether the method yields a secret with which pgproxy can log in to a backend. For the
+// other methods, the password must come from the password file.
 func (m Method) GivesKey() bool {
 	switch m {
 	case MethodPassword, MethodMD5, MethodSCRAM, MethodLDAP:
@@ -41,63 +41,67 @@ func (m Method) GivesKey() bool {
 	return false
 }
 
-// ClientCert is the option clientcert of a hostssl rule.
+// ClientCert is the clientcert option of a hostssl rule.
 type ClientCert uint8
 
-// The values of clientcert. The zero value is "not given".
+// These are the values of clientcert. The zero value means that the option is not set.
 const (
 	ClientCertNone       ClientCert = iota
-	ClientCertVerifyCA              // a valid certificate is needed
-	ClientCertVerifyFull            // and its common name is the user's
+	ClientCertVerifyCA              // the client must present a valid certificate
+	ClientCertVerifyFull            // the certificate must be valid and its name must match the user
 )
 
-// ClientName is the option clientname of a hostssl rule: what of a certificate is compared with the user's name.
+// ClientName is the clientname option of a hostssl rule. It selects the part of the certificate that is
+// compared with the user name.
 type ClientName uint8
 
-// The values of clientname.
+// These are the values of clientname.
 const (
 	ClientNameCN ClientName = iota // the common name
-	ClientNameDN                   // the whole subject, as RFC 2253 writes it
+	ClientNameDN                   // the whole subject, in RFC 2253 format
 )
 
-// ConnInfo is what the startup phase knows of a client before authentication.
+// ConnInfo describes a client connection before authentication.
 type ConnInfo struct {
-	Local       bool              // a Unix socket
-	Remote      netip.Addr        // of a TCP client
-	TLS         bool              // encrypted
-	Binding     ChannelBinding    // of the certificate we showed; nil: none
-	ClientCert  *x509.Certificate // the client's leaf certificate, verified; nil: none
-	PeerUser    func() string     // finds out the OS user at the other end of a Unix socket, "": unknown; nil: there is none
-	User        string
-	Database    string
-	Replication bool // physical replication (replication=true); a logical one names a database and is false
+	Local      bool              // true for a Unix socket
+	Remote     netip.Addr        // IP address of a TCP client
+	TLS        bool              // true if the connection uses TLS
+	Binding    ChannelBinding    // channel binding data of pgproxy's certificate, or nil
+	ClientCert *x509.Certificate // the client's verified leaf certificate, or nil
+	// PeerUser returns the OS user at the other end of a Unix socket, or "" if the user is unknown. It is nil
+	// if the connection has no such user.
+	PeerUser func() string
+	User     string
+	Database string
+	// Replication is true for physical replication (replication=true). It is false for logical replication,
+	// which names a database.
+	Replication bool
 }
 
-// Rule is what a line of pg_hba.conf asks of a client.
+// Rule is the authentication method and options of one line of pg_hba.conf.
 type Rule struct {
 	Method     Method
 	ClientCert ClientCert
 	ClientName ClientName
-	Map        string // of pg_ident.conf; "": the names must be equal
+	Map        string // map name in pg_ident.conf; if empty, the names must be equal
 	File       string
 	Line       int
-	Implicit   bool   // no line matched; Method is MethodReject
-	Hint       string // for a client that is refused
+	Implicit   bool   // true if no line matched; Method is then MethodReject
+	Hint       string // hint to send to a rejected client
 
-	ldap *ldapDirectory // of MethodLDAP
+	ldap *ldapDirectory // set only for MethodLDAP
 }
 
 // HBA holds the rules of a pg_hba.conf. It is immutable.
 type HBA struct {
 	entries []entry
 
-	// interfaces returns the addresses of this host with their networks, for
-	// samehost and samenet. PostgreSQL asks at each connection too: addresses
-	// come and go.
+	// interfaces returns this host's addresses and their networks, for samehost and samenet. As in
+	// PostgreSQL, it is called for each connection, because the addresses can change.
 	interfaces func() ([]netip.Prefix, error)
 }
 
-// entry is one line.
+// entry is one parsed line of pg_hba.conf.
 type entry struct {
 	rule      Rule
 	transport transport
@@ -106,16 +110,16 @@ type entry struct {
 	address   addressMatch
 }
 
-// transport is the first field of a line.
+// transport is the connection type, the first field of a pg_hba.conf line.
 type transport uint8
 
 const (
 	transportUnknown transport = iota
 	transportLocal
-	transportHost // with and without TLS
+	transportHost // TCP with or without TLS
 	transportHostSSL
 	transportHostNoSSL
-	transportHostGSSEnc // never matches: GSS encryption is refused at startup
+	transportHostGSSEnc // never matches, because pgproxy refuses GSS encryption
 )
 
 func (t transport) matches(c ConnInfo) bool {
@@ -150,32 +154,32 @@ const (
 	nameSameUser
 	nameReplication
 	nameMember      // +role: a member of the role
-	nameSameRole    // a member of the role that is called like the database
-	namePgproxyRole // a role that is pgproxy's own, unless it is a superuser; only in the built-in rules
-	namePrivileged  // who can read or copy everything; only in the built-in rules
+	nameSameRole    // samerole: a member of the role with the database's name
+	namePgproxyRole // one of pgproxy's own roles, unless it is a superuser; built-in rules only
+	namePrivileged  // a role that can read or copy all data; built-in rules only
 )
 
 // addressKind is the kind of the address field.
 type addressKind uint8
 
 const (
-	addressNone addressKind = iota // local lines have none
+	addressNone addressKind = iota // a local line has no address field
 	addressAll
 	addressRange
 	addressSameHost
 	addressSameNet
-	addressName // a host name, or with a dot in front all in that domain
+	addressName // a host name, or a domain suffix if it starts with a dot
 )
 
-// addressMatch is the address field. A range keeps its mask as an address
-// because PostgreSQL takes any mask, contiguous or not.
+// addressMatch is the parsed address field. The mask of a range is stored as an address, because PostgreSQL
+// also accepts noncontiguous masks.
 type addressMatch struct {
 	kind       addressKind
 	base, mask netip.Addr
 	name       string
 }
 
-// NamesOtherHosts reports that a line is for a client of another host.
+// NamesOtherHosts reports whether any line can match a client on another host.
 func (h *HBA) NamesOtherHosts() bool {
 	for _, e := range h.entries {
 		switch a := e.address; {
@@ -188,8 +192,8 @@ func (h *HBA) NamesOtherHosts() bool {
 	return false
 }
 
-// reject returns the error of a connection that the rules do not let in, with
-// the texts of ClientAuthentication in PostgreSQL 15.
+// reject returns the error for a connection that the rules reject. The texts are those of
+// ClientAuthentication in PostgreSQL 15.
 func (r Rule) reject(c ConnInfo) *Error {
 	encryption := "no encryption"
 	if c.TLS {
@@ -216,7 +220,7 @@ func (r Rule) reject(c ConnInfo) *Error {
 	return e
 }
 
-// matched names the line for the log.
+// matched describes the matching line for the pgproxy log.
 func (r Rule) matched() string {
 	return fmt.Sprintf("connection matched %s line %d, method %s", r.File, r.Line, r.Method)
 }

@@ -8,11 +8,11 @@ import (
 	"unicode"
 )
 
-// defaultHint tells who is refused by the built-in rules what to do.
+// defaultHint is the hint for a client that the built-in rules reject.
 const defaultHint = "pgproxy's built-in rules refuse physical replication and pgproxy's own roles, and let in superusers and roles that may replicate or look up passwords only from pgproxy's own host. An auth.hba_file replaces them."
 
-// defaultRules are those of DefaultHBA. "own" stands for pgproxy's own roles, and "privileged" for superusers, roles
-// with REPLICATION and those that may call pgproxy.user_lookup.
+// defaultRules is the text of DefaultHBA. "own" stands for pgproxy's own roles. "privileged" stands for
+// superusers, roles with REPLICATION, and roles that may call pgproxy.user_lookup.
 const defaultRules = `
 local  replication  all                      reject
 host   replication  all         all          reject
@@ -23,10 +23,11 @@ host   all          all         127.0.0.0/8  scram-sha-256
 host   all          privileged  all          reject
 host   all          all         all          scram-sha-256`
 
-// DefaultHBA is what holds without a file. Everyone gets in by scram-sha-256, but whoever can read or
-// copy all databases does only from this host: the servers see pgproxy's address in place of
-// the client's, so that their own rules by address do not keep anybody out. own are the roles that
-// pgproxy itself connects as; they have no business here, unless one is a superuser whom people use, too.
+// DefaultHBA returns the rules that apply if auth.hba_file is not set. Clients authenticate with
+// scram-sha-256. Roles that can read or copy all data may connect only from this host, because the servers
+// see pgproxy's address instead of the client's, so their own address rules give no protection. own lists the
+// roles that pgproxy itself connects as. Clients may not use those, except for superusers, which people may
+// need too.
 func DefaultHBA(own ...string) *HBA {
 	ours := make([]nameMatch, len(own))
 	for i, name := range own {
@@ -48,7 +49,8 @@ func DefaultHBA(own ...string) *HBA {
 	return h
 }
 
-// FirstReleaseHBA is what held without a file in the first release: everyone gets in by scram-sha-256.
+// FirstReleaseHBA returns the built-in rules of the first release, which allow every role to connect with
+// scram-sha-256.
 func FirstReleaseHBA() *HBA {
 	return builtinHBA("local all,replication all scram-sha-256\nhost all,replication all all scram-sha-256")
 }
@@ -61,24 +63,25 @@ func builtinHBA(text string) *HBA {
 	return h
 }
 
-// maxKeptOut bounds how many clients keptOut remembers.
+// maxRejectedClients limits the number of entries in rejectedClients.
 const maxRejectedClients = 20
 
-// keptOut remembers whom the built-in rules have refused, for an operator who wonders.
+// rejectedClients records the clients that the built-in rules have rejected, so that Notices can tell the
+// operator how to allow them.
 type rejectedClients struct {
 	mu    sync.Mutex
-	lines []string // that would let them in, in the syntax of pg_hba.conf
+	lines []string // pg_hba.conf lines that would allow those clients
 }
 
 func (k *rejectedClients) record(c ConnInfo) {
 	if !Queryable(c.User) || strings.ContainsFunc(c.User, unicode.IsControl) {
-		return // it is no role's name, or would break the line
+		return // the name is not a valid role name, or would corrupt the line
 	}
 	database, line := "all", ""
 	if c.Replication {
 		database = "replication"
 	}
-	user := `"` + strings.ReplaceAll(c.User, `"`, `""`) + `"` // without any other meaning
+	user := `"` + strings.ReplaceAll(c.User, `"`, `""`) + `"` // quote the name so that it is not read as a keyword
 	if addr := c.Remote.Unmap().WithZone(""); c.Local {
 		line = fmt.Sprintf("local %s %s scram-sha-256", database, user)
 	} else {
@@ -91,7 +94,8 @@ func (k *rejectedClients) record(c ConnInfo) {
 	}
 }
 
-// Notices says whom the built-in rules have refused since the start, and what lets them in.
+// Notices returns a message for each client that the built-in rules have rejected since startup, up to
+// maxRejectedClients. Each message includes the pg_hba.conf line that would allow the client.
 func (a *Authenticator) Notices() []string {
 	a.rejected.mu.Lock()
 	defer a.rejected.mu.Unlock()

@@ -9,28 +9,30 @@ import (
 	"github.com/go-ldap/ldap/v3"
 )
 
-// ldapUserName stands for the user in ldapsearchfilter.
+// ldapUserName is the placeholder for the user name in ldapsearchfilter.
 const ldapUserName = "$username"
 
-// maxLDAPValue limits the value of an option, in bytes. The compiler of search filters is recursive.
+// maxLDAPValue limits the length of an option's value, in bytes, because the search filter compiler is
+// recursive.
 const maxLDAPValue = 4096
 
-// ldapOptions are the options of a line with method ldap, by their names. What a URL says stands there
-// as the options that it replaces, and ldapscope, which only a URL can say.
+// ldapOptions holds the options of an ldap rule by name. An ldapurl is stored as the equivalent individual
+// options, plus "ldapscope", which only a URL can set.
 type ldapOptions map[string]string
 
-// ldapScopes are the words of a URL.
+// ldapScopes maps the scope keywords of an LDAP URL to search scopes.
 var ldapScopes = map[string]int{
 	"": ldap.ScopeBaseObject, "base": ldap.ScopeBaseObject, "one": ldap.ScopeSingleLevel, "sub": ldap.ScopeWholeSubtree,
 }
 
-// ldapOption notes an option (PostgreSQL, parse_hba_auth_opt).
+// ldapOption validates one LDAP option and stores it in given, like PostgreSQL's parse_hba_auth_opt.
 func (p *hbaParser) ldapOption(given ldapOptions, name, value string) {
 	if len(value) > maxLDAPValue {
 		p.errorf("the value of %s is longer than %s bytes", name, publicText(strconv.Itoa(maxLDAPValue)))
 		return
 	}
-	if name != "ldapbindpasswd" && strings.Contains(value, "ldapbindpasswd") { // failed logins log these values
+	// other options' values are logged when a login fails
+	if name != "ldapbindpasswd" && strings.Contains(value, "ldapbindpasswd") {
 		p.errorf("ldapbindpasswd is part of another option's value: check the quotes and blanks in front of it")
 		return
 	}
@@ -57,7 +59,7 @@ func (p *hbaParser) ldapOption(given ldapOptions, name, value string) {
 	given[name] = value
 }
 
-// ldapURL takes a URL apart: ldap[s]://host[:port]/basedn?attribute?scope?filter (RFC 4516).
+// ldapURL parses a URL of the form ldap[s]://host[:port]/basedn?attribute?scope?filter (RFC 4516) into given.
 func (p *hbaParser) ldapURL(given ldapOptions, text string) {
 	u, err := url.Parse(text)
 	if err != nil || u.Opaque != "" {
@@ -91,8 +93,8 @@ func (p *hbaParser) ldapURL(given ldapOptions, text string) {
 	}
 }
 
-// ldap makes a directory of the options. Which ones go together is checked as PostgreSQL does (parse_hba_line), and
-// what could only fail at each login is a fault here.
+// ldap builds an ldapDirectory from a rule's options. It checks their combination like PostgreSQL's
+// parse_hba_line, and also rejects settings that would make every login fail.
 func (p *hbaParser) ldap(given ldapOptions) *ldapDirectory {
 	has := func(names ...string) bool {
 		for _, n := range names {

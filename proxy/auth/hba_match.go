@@ -12,17 +12,18 @@ import (
 	"strings"
 )
 
-// Directory answers what rules ask about a client beyond what it says itself. It is asked only when a
-// connection comes to a rule that wants to know.
+// Directory provides the external lookups that some HBA rules need, such as role membership and DNS. A lookup
+// runs only if a connection reaches a rule that needs it.
 type Directory struct {
-	// Groups returns the roles that a role is a member of, directly or not, and the role itself. A superuser
-	// is a member only where it was made one. nil: nobody knows.
+	// Groups returns the role itself and all roles that it is a direct or indirect member of. Being a
+	// superuser does not imply membership. If Groups is nil, a rule that needs it causes an error.
 	Groups func(ctx context.Context, user string) ([]string, error)
-	// Refusal returns what the servers say to the monitor role, or "" if they let it in. It may be nil.
+	// Refusal returns the error with which the servers reject the monitor role, or "" if they accept it. It
+	// may be nil.
 	Refusal func() string
-	// Resolver looks up host names; nil: net.DefaultResolver.
+	// Resolver looks up host names. If it is nil, net.DefaultResolver is used.
 	Resolver Resolver
-	// Authorities are who LDAP servers have their certificates from; nil: those that the system trusts.
+	// Authorities holds the CAs for verifying LDAP servers. If it is nil, the system's CAs are used.
 	Authorities *x509.CertPool
 }
 
@@ -33,15 +34,15 @@ func (d Directory) resolver() Resolver {
 	return d.Resolver
 }
 
-// Resolver is the part of net.Resolver that rules need.
+// Resolver is the subset of net.Resolver that HBA rules need.
 type Resolver interface {
 	LookupAddr(ctx context.Context, addr string) (names []string, err error)
 	LookupNetIP(ctx context.Context, network, host string) ([]netip.Addr, error)
 	LookupSRV(ctx context.Context, service, proto, name string) (canonical string, records []*net.SRV, err error)
 }
 
-// visit is one connection on its way through the rules. What was looked up for one rule counts for those
-// that follow.
+// hbaLookup matches one connection against the HBA rules. It caches the results of role membership and host
+// name lookups for later rules.
 type hbaLookup struct {
 	hba     *HBA
 	ctx     context.Context
@@ -50,28 +51,31 @@ type hbaLookup struct {
 	current Present
 	dir     Directory
 
-	nonBlocking  bool     // what has to be looked up is an error
-	groups       []string // nil: not asked for
-	host         string   // the name of addr; "": it has none
-	hostResolved bool     // host was looked up
-	err          error    // why it cannot be told who the client is; no rule holds then
+	nonBlocking  bool     // if true, fail with errWouldBlock instead of doing a lookup
+	groups       []string // the role's memberships; nil until they are looked up
+	host         string   // verified host name of addr; empty if it has none
+	hostResolved bool     // true after the host name lookup was attempted
+	err          error    // error from a required lookup; if set, no rule matches
 }
 
-// errLookUp ends a visit that is to be prompt.
+// errWouldBlock ends a nonblocking hbaLookup that reaches a rule that needs an external lookup.
 var errWouldBlock = errors.New("a rule depends on something that has to be looked up")
 
-// errRoleUnknown says that no server tells what a role is.
+// errRoleUnknown means that a rule depends on the role's attributes or memberships, and no server could
+// supply them.
 var errRoleUnknown = fmt.Errorf("look up what the role may do: %w", ErrNoServer)
 
-// visit begins to match a connection. now is what is known of its role.
+// visit returns an hbaLookup for a connection. now is the current information about the client's role.
 func (h *HBA) visit(ctx context.Context, c ConnInfo, now Present, dir Directory) *hbaLookup {
 	return &hbaLookup{hba: h, ctx: ctx, conn: c, current: now, dir: dir}
 }
 
-// rule returns the first rule for the connection. The error tells that a rule depends on something that
-// nobody can be asked about.
+// rule returns the first rule that matches the connection, or an implicit reject rule if none does. It
+// returns an error if a rule depends on information that is unavailable.
 func (v *hbaLookup) rule() (Rule, error) {
-	v.addr = v.conn.Remote.Unmap().WithZone("") // not in HBA.visit, which is inlined so that a prompt visit stays on the stack
+	// Setting addr here keeps HBA.visit small enough to inline, so that a nonblocking hbaLookup stays on the
+	// stack.
+	v.addr = v.conn.Remote.Unmap().WithZone("")
 	for i := range v.hba.entries {
 		e := &v.hba.entries[i]
 		matches := e.transport.matches(v.conn) && v.matchAddress(e.address) &&
@@ -86,8 +90,8 @@ func (v *hbaLookup) rule() (Rule, error) {
 	return Rule{Method: MethodReject, Implicit: true}, nil
 }
 
-// WantCertificates names each rule that only a client certificate meets: without listen.tls.client_ca_file
-// nobody is asked for one.
+// WantCertificates returns an error for each rule that requires a client certificate. It is meant for
+// configurations without listen.tls.client_ca_file, in which pgproxy never requests one.
 func (h *HBA) WantCertificates() []error {
 	var out []error
 	for _, e := range h.entries {
@@ -98,7 +102,8 @@ func (h *HBA) WantCertificates() []error {
 	return out
 }
 
-// mustNotWait reports that nothing may be looked up, and ends the visit then.
+// abortIfNonBlocking reports whether external lookups are forbidden. If so, it also sets v.err to
+// errWouldBlock.
 func (v *hbaLookup) abortIfNonBlocking() bool {
 	if v.nonBlocking {
 		v.err = errWouldBlock
@@ -107,7 +112,8 @@ func (v *hbaLookup) abortIfNonBlocking() bool {
 }
 
 func (v *hbaLookup) matchDatabase(m nameMatch) bool {
-	// Physical replication has no database, so only its own word matches.
+	// A physical replication connection matches only the keyword "replication", and that keyword matches no
+	// other connection.
 	if v.conn.Replication != (m.kind == nameReplication) {
 		return false
 	}
@@ -149,7 +155,8 @@ func (v *hbaLookup) matchUser(m nameMatch) bool {
 	return false
 }
 
-// memberOf tells if the client's role is a member of another one (PostgreSQL, is_member of hba.c).
+// memberOf reports whether the client's role is a member of the given role, like is_member in PostgreSQL's
+// hba.c.
 func (v *hbaLookup) memberOf(role string) bool {
 	if v.abortIfNonBlocking() {
 		return false
@@ -181,7 +188,7 @@ func (v *hbaLookup) matchAddress(m addressMatch) bool {
 		if v.abortIfNonBlocking() {
 			return false
 		}
-		// Without the list nothing matches, as in PostgreSQL.
+		// As in PostgreSQL, the rule does not match if the interfaces cannot be listed.
 		prefixes, err := v.hba.interfaces()
 		if err != nil {
 			return false
@@ -199,8 +206,9 @@ func (v *hbaLookup) matchAddress(m addressMatch) bool {
 	return false
 }
 
-// matchHost tells if the client's address has that name, and the name that address: whoever owns an address
-// may give it any name (PostgreSQL, check_hostname). Where that cannot be looked up the rule does not hold.
+// matchHost reports whether the client's host name matches want, like PostgreSQL's check_hostname. The name
+// from the reverse lookup must also resolve back to the client's address, because the owner of an address can
+// give it any name. If a lookup fails, the rule does not match.
 func (v *hbaLookup) matchHost(want string) bool {
 	if v.abortIfNonBlocking() {
 		return false
@@ -226,7 +234,8 @@ func (v *hbaLookup) matchHost(want string) bool {
 	return v.host != "" && v.host == want
 }
 
-// sameUnderMask tells if a and base are of one family and equal where mask has ones.
+// sameUnderMask reports whether a and base have the same address family and are equal in all bits that are
+// set in mask.
 func sameUnderMask(a, base, mask netip.Addr) bool {
 	x, y, m := a.AsSlice(), base.AsSlice(), mask.AsSlice()
 	if len(x) != len(y) || len(x) != len(m) {

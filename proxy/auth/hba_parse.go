@@ -10,12 +10,12 @@ import (
 	"strings"
 )
 
-// ParseHBA reads pg_hba.conf as PostgreSQL 16 does (manual, "The pg_hba.conf File"), with the
-// files that it includes. Messages begin with name, and other files are looked for beside it. The
-// error names the faults, one a line, and quotes nothing that may be secret.
+// ParseHBA parses a pg_hba.conf and the files that it includes, as PostgreSQL 16 does (manual, "The
+// pg_hba.conf File"). name is the file's path, which is used in error messages and to resolve relative
+// includes. The error lists the problems, one on each line, and quotes nothing that may be secret.
 //
-// Not supported, and said so with the line: gss, sspi, radius, pam, bsd and oauth, and ident but on
-// a Unix socket, where it is peer.
+// The methods gss, sspi, radius, pam, bsd and oauth are not supported and cause an error. The method ident is
+// supported only on local lines, where it means peer.
 func ParseHBA(r io.Reader, name string) (*HBA, error) { return parseHBA(r, name, hostFiles) }
 
 func parseHBA(r io.Reader, name string, files confFiles) (*HBA, error) {
@@ -34,7 +34,8 @@ func parseHBA(r io.Reader, name string, files confFiles) (*HBA, error) {
 	return h, nil
 }
 
-// parseLines calls parse for each line of a file and of those that it includes. The error has the faults.
+// parseLines calls parse for each rule in a file and the files that it includes. It returns all recorded
+// errors as one error.
 func parseLines(r io.Reader, name string, files confFiles, quotable func([][]token) quotable, parse func(p *hbaParser, fields [][]token)) error {
 	text, err := readAll(r, name)
 	if err != nil {
@@ -46,7 +47,7 @@ func parseLines(r io.Reader, name string, files confFiles, quotable func([][]tok
 	return c.errs.Err()
 }
 
-// hbaParser parses one line.
+// hbaParser parses one line of pg_hba.conf or pg_ident.conf.
 type hbaParser struct {
 	reader *confReader
 	line   confLine
@@ -54,7 +55,7 @@ type hbaParser struct {
 
 func (p *hbaParser) errorf(format string, args ...any) { p.reader.errorf(p.line, format, args...) }
 
-// entry parses one line. It reports all faults of the line.
+// entry parses one pg_hba.conf line. If the line is invalid, it records the errors and returns false.
 func (p *hbaParser) entry(fields [][]token) (entry, bool) {
 	before := p.reader.errorCount()
 	e := entry{rule: Rule{File: p.line.file, Line: p.line.number}}
@@ -134,7 +135,7 @@ func (p *hbaParser) names(field []token, what string) []nameMatch {
 		case t.is("all"):
 			list = append(list, nameMatch{kind: nameAll})
 		case strings.HasPrefix(t.text, "/"):
-			// A quoted token is a regular expression too, so that one can hold a comma.
+			// A quoted token can also be a regular expression, which allows commas in the pattern.
 			if re := p.regex(t.text[1:]); re != nil {
 				list = append(list, nameMatch{kind: nameRegex, name: t.text, regex: re})
 			}
@@ -153,7 +154,8 @@ func (p *hbaParser) names(field []token, what string) []nameMatch {
 	return list
 }
 
-// address parses the address and, if it stands alone, the mask field.
+// address parses the address field. For an IP address without a prefix length, it also parses the netmask
+// field that follows.
 func (p *hbaParser) address(fields [][]token) (m addressMatch, rest [][]token, ok bool) {
 	if len(fields) == 0 {
 		p.errorf("end of line before the address field")
@@ -213,8 +215,8 @@ func (p *hbaParser) address(fields [][]token) (m addressMatch, rest [][]token, o
 	return addressMatch{kind: addressRange, base: base, mask: mask}, rest[1:], true
 }
 
-// isHostName tells if s can be a host name, or with a dot in front a domain. One whose last label is a number is a
-// mistyped address.
+// isHostName reports whether s can be a host name, or a domain suffix with a leading dot. A name whose last
+// label is numeric is rejected as a mistyped IP address.
 func isHostName(s string) bool {
 	s = strings.TrimPrefix(s, ".")
 	last := s[strings.LastIndexByte(s, '.')+1:]
@@ -261,7 +263,7 @@ func (p *hbaParser) method(field []token, t transport) Method {
 func (p *hbaParser) option(e *entry, directory ldapOptions, number int, t token) {
 	name, value, ok := strings.Cut(t.text, "=")
 	if !ok {
-		// It is never quoted: it may be a password whose name is missing.
+		// Never quote this token: it may be a password whose option name is missing.
 		p.errorf("authentication option number %s is not in the form name=value; a value with a blank or a comma needs double quotes", publicText(strconv.Itoa(number)))
 		return
 	}

@@ -20,7 +20,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// tableRoles are the roles that the rules are about; "ghost" is none.
+// tableRoles are the roles for the generated rules. The role "ghost" does not exist.
 var tableRoles = []string{
 	"CREATE ROLE alice LOGIN PASSWORD 'secret'", "SET password_encryption = 'md5'", "CREATE ROLE old LOGIN PASSWORD 'secret'", "RESET password_encryption",
 	"CREATE ROLE staff", "CREATE ROLE admins", "CREATE ROLE app2",
@@ -29,7 +29,7 @@ var tableRoles = []string{
 	`CREATE ROLE "all" LOGIN`, `CREATE ROLE "+staff" LOGIN`, `CREATE ROLE "Two words, ""quoted""" LOGIN`,
 }
 
-// The words that rules and clients are made of. A word that stands twice is more likely.
+// Rules and clients are generated from these words. A word that is listed twice is chosen more often.
 var (
 	tableUsers     = []string{"alice", "old", "bob", "carol", "root", "all", "+staff", `Two words, "quoted"`, "ghost", "staff"}
 	tableDatabases = []string{"app", "app2", "staff", "bob", "all", "sameuser", "replication", "Two words", "ghost"}
@@ -50,7 +50,7 @@ var (
 
 func oneOf(r *rand.Rand, words []string) string { return words[r.IntN(len(words))] }
 
-// listOf returns one word or several, with each way to write a list.
+// listOf returns one or more random words, in a randomly chosen list syntax.
 func listOf(r *rand.Rand, words []string) string {
 	list := oneOf(r, words)
 	for r.IntN(3) == 0 {
@@ -59,10 +59,11 @@ func listOf(r *rand.Rand, words []string) string {
 	return list
 }
 
-// table makes the lines of a pg_hba.conf. The first one tells it from others.
+// table generates a random pg_hba.conf. Its first line identifies it by name.
 func table(r *rand.Rand, name string) string {
 	var b strings.Builder
-	// It rejects its own name and no other table's: so replaceHBA knows that it is in force.
+	// The file rejects its own name as a database, and no other file's, so that replaceHBA can detect when it
+	// is in effect.
 	fmt.Fprintf(&b, "local %s all reject\nlocal table0,table1,table2,table3,table4 all trust\nlocal postgres postgres trust\n", name)
 	for range 14 {
 		kind := oneOf(r, typeWords)
@@ -75,10 +76,10 @@ func table(r *rand.Rand, name string) string {
 	return b.String()
 }
 
-// visitor is a client that comes to both.
+// visitor is a client that connects to both PostgreSQL and the Authenticator.
 type visitor struct {
 	login
-	source string // "": the Unix socket
+	source string // source address; empty for the Unix socket
 }
 
 func (v visitor) String() string {
@@ -93,11 +94,11 @@ func (v visitor) info() ConnInfo {
 	return c
 }
 
-// visitors chooses some clients for a table: one that each rule is for, where there is any, and some others.
+// visitors picks clients for a set of rules: one that matches each rule, if there is one, and some others.
 func visitors(t *testing.T, r *rand.Rand, h *HBA, dir Directory, ipv6 bool) []visitor {
 	var all []visitor
 	for _, user := range tableUsers {
-		for _, database := range append([]string{""}, tableDatabases...) { // "": physical replication
+		for _, database := range append([]string{""}, tableDatabases...) { // "" stands for physical replication
 			for _, source := range sources {
 				if source == "::1" && !ipv6 {
 					continue
@@ -125,7 +126,8 @@ func visitors(t *testing.T, r *rand.Rand, h *HBA, dir Directory, ipv6 bool) []vi
 	return some
 }
 
-// ask returns the first thing that the server says to a client, when the server has ended the connection.
+// ask connects as v and returns the server's first response. It waits until the server has closed the
+// connection.
 func (s *realServer) ask(t *testing.T, v visitor) event {
 	t.Helper()
 	network, address, dialer := "unix", filepath.Join(s.SocketDir, fmt.Sprintf(".s.PGSQL.%d", s.Port)), net.Dialer{}
@@ -147,7 +149,7 @@ func (s *realServer) ask(t *testing.T, v visitor) event {
 	if len(messages) == 0 {
 		t.Fatalf("%s: the server says nothing", v)
 	}
-	// Else its processes could become too many.
+	// Wait for the server process to exit, so that processes do not pile up.
 	if half, ok := p.conn.(interface{ CloseWrite() error }); ok {
 		_ = half.CloseWrite()
 	}
@@ -156,7 +158,8 @@ func (s *realServer) ask(t *testing.T, v visitor) event {
 	return v.describe(messages[0])
 }
 
-// replaceHBA has the server take other rules, whose first line is about the database name.
+// replaceHBA installs new rules on the server and waits until they are in effect. Their first line must
+// reject the database name.
 func (s *realServer) replaceHBA(t *testing.T, control *pgx.Conn, text, name string) {
 	t.Helper()
 	s.writeHBA(t, text)
@@ -183,7 +186,8 @@ func (s *realServer) writeHBA(t *testing.T, text string) {
 	}
 }
 
-// directory knows who is a member of what, as package backend asks for it.
+// directory returns a Directory that supplies role memberships from the server, queried as package backend
+// does.
 func (s *realServer) directory(t *testing.T, control *pgx.Conn) Directory {
 	t.Helper()
 	rows, err := control.Query(t.Context(), `WITH RECURSIVE g (who, oid) AS (SELECT rolname, oid FROM pg_roles`+
@@ -203,8 +207,9 @@ func (s *realServer) directory(t *testing.T, control *pgx.Conn) Directory {
 	return Directory{Groups: func(_ context.Context, user string) ([]string, error) { return groups[user], nil }}
 }
 
-// TestHBADecidesAsPostgreSQL has clients come to PostgreSQL and to an Authenticator with the same generated
-// rules, and wants the same answer: a method, that it is let in, or why it is not.
+// TestHBADecidesAsPostgreSQL checks that PostgreSQL and an Authenticator treat clients the same under the
+// same generated rules. Both must request the same method, accept the client, or reject it with the same
+// error.
 func TestHBADecidesAsPostgreSQL(t *testing.T) {
 	s := &realServer{Server: pgtest.StartCluster(t, pgtest.Options{}).Primary(), clients: map[string]tls.Certificate{}}
 	s.enableTLS(t)
@@ -240,7 +245,8 @@ func TestHBADecidesAsPostgreSQL(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%v\n%s", err, text)
 		}
-		h.interfaces = func() ([]netip.Prefix, error) { return interfaces, nil } // asked for thousands of times
+		// cached, because it is called thousands of times
+		h.interfaces = func() ([]netip.Prefix, error) { return interfaces, nil }
 		a, err := NewAuthenticator(AuthenticatorConfig{HBA: h, Store: store, Directory: dir})
 		if err != nil {
 			t.Fatal(err)
@@ -260,7 +266,8 @@ func TestHBADecidesAsPostgreSQL(t *testing.T) {
 	s.compareLines(t, control)
 }
 
-// hbaLines are lines that PostgreSQL 15 and pgproxy both take, or both refuse, but for those that say why.
+// hbaLines are lines that PostgreSQL 15 and pgproxy both accept or both reject, unless differs gives a
+// reason.
 var hbaLines = []struct{ text, differs string }{
 	{"local all all trust", ""},
 	{"local all all", ""},
@@ -328,7 +335,7 @@ var hbaLines = []struct{ text, differs string }{
 	{"host all all all md5 ldapserver=a", ""},
 }
 
-// compareLines has the server read single lines without taking them.
+// compareLines checks hbaLines against the server, which parses them without loading them.
 func (s *realServer) compareLines(t *testing.T, control *pgx.Conn) {
 	t.Helper()
 	var text strings.Builder
@@ -346,7 +353,7 @@ func (s *realServer) compareLines(t *testing.T, control *pgx.Conn) {
 	var fault string
 	if _, err := pgx.ForEachRow(rows, []any{&line, &taken, &fault}, func() error {
 		if faults[line] = fault; !taken && fault == "" {
-			faults[line] = "refused" // version 15 does not say why in each case
+			faults[line] = "refused" // PostgreSQL 15 does not always give a reason
 		}
 		return nil
 	}); err != nil {

@@ -16,7 +16,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 )
 
-// filesIn are files of a test, by their path from conf.
+// filesIn returns in-memory files for a test. The keys are paths relative to the directory conf.
 func filesIn(files map[string]string) confFiles {
 	return confFiles{
 		read: func(path string) ([]byte, error) {
@@ -45,7 +45,7 @@ func filesIn(files map[string]string) confFiles {
 	}
 }
 
-// hostsFile is a resolver: the name of each address, and the addresses of each name.
+// hostsFile is a fake Resolver, with the name of each address and the addresses of each name.
 type hostsFile struct{ names, addrs map[string]string }
 
 func (h hostsFile) LookupAddr(_ context.Context, addr string) ([]string, error) {
@@ -71,7 +71,7 @@ func (h hostsFile) LookupSRV(_ context.Context, service, proto, name string) (st
 	return "", []*net.SRV{{Target: host, Port: uint16(n)}}, err
 }
 
-// testDirectory knows some members of groups and some hosts.
+// testDirectory is a Directory with a few role memberships and host names.
 var testDirectory = Directory{
 	Groups: func(_ context.Context, user string) ([]string, error) {
 		switch user {
@@ -88,13 +88,13 @@ var testDirectory = Directory{
 	},
 }
 
-// TestHBA runs testdata/hba. Commands:
+// TestHBA runs the scripts in testdata/hba. Commands:
 //
-//	file name=X   a file that "@X" lists or "include X" includes
-//	ident         the user name maps
-//	parse         prints the rules, or every fault
-//	match         prints what becomes of each connection, one a line
-//	              (local, host=ADDR, tls, replication, user=, db=, peer=, super, replicates, verifiers)
+//	file name=X  defines a file for "@X" or "include X"
+//	ident        sets the user name maps
+//	parse        prints the rules, or all errors
+//	match        prints the result for each connection, one on each line
+//	             (local, host=ADDR, tls, replication, user=, db=, peer=, super, replicates, verifiers)
 func TestHBA(t *testing.T) {
 	datadriven.Walk(t, "testdata/hba", func(t *testing.T, path string) {
 		files := map[string]string{}
@@ -154,7 +154,7 @@ func TestHBA(t *testing.T) {
 	})
 }
 
-// parseConn reads a connection, and what is known of its role, from words.
+// parseConn parses a connection and the attributes of its role from a line of words.
 func parseConn(t *testing.T, line string) (ConnInfo, Present) {
 	c, now := ConnInfo{PeerUser: func() string { return "" }}, Present{Known: true}
 	for _, word := range strings.Fields(line) {
@@ -189,7 +189,7 @@ func parseConn(t *testing.T, line string) (ConnInfo, Present) {
 	return c, now
 }
 
-// describe prints the rules.
+// describe returns the rules as text.
 func (h *HBA) describe() string {
 	names := func(list []nameMatch) string {
 		var out []string
@@ -292,7 +292,7 @@ func TestHBAReadsListsBesideTheFile(t *testing.T) {
 	}
 }
 
-// match returns the rule for a connection of a role that may nothing special.
+// match returns the rule for a connection by a role without special privileges.
 func match(t *testing.T, h *HBA, c ConnInfo) Rule {
 	t.Helper()
 	r, err := h.visit(t.Context(), c, Present{Known: true}, testDirectory).rule()
@@ -318,7 +318,7 @@ func TestSameNetKnowsThisHost(t *testing.T) {
 func FuzzHBA(f *testing.F) {
 	f.Add("local all all trust\nhost \"a b\",/^x$ @list 10.0.0.0/8 md5 clientcert=verify-ca\n", "alice", "app")
 	f.Add("hostssl replication,sameuser all 10.0.0.1 255.0.255.0 cert # c\n\\\nhost all\\\n all samenet reject", "a", "a")
-	f.Add("\x00\x02", "a", "a") // as UTF-16 begins
+	f.Add("\x00\x02", "a", "a") // looks like the start of a UTF-16 file
 	f.Fuzz(func(t *testing.T, text, user, database string) {
 		list := confFiles{
 			read: func(string) ([]byte, error) { return []byte("one, \"two\"\n# three\n"), nil },
@@ -327,7 +327,8 @@ func FuzzHBA(f *testing.F) {
 		h, err := parseHBA(strings.NewReader(text), "f", list)
 		if err != nil {
 			for line := range strings.Lines(err.Error()) {
-				if !strings.HasPrefix(line, "f:") && !strings.HasPrefix(line, "read f:") { // the whole file
+				// an error about the whole file has no line number
+				if !strings.HasPrefix(line, "f:") && !strings.HasPrefix(line, "read f:") {
 					t.Fatalf("a fault without its place: %q", line)
 				}
 			}

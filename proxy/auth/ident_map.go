@@ -11,19 +11,19 @@ import (
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
 )
 
-// IdentMap is a pg_ident.conf: which user of the operating system, or whose certificate, may log in as
-// which role. It is immutable; nil has no lines.
+// IdentMap holds the user name maps of a pg_ident.conf, which specify the roles that an OS user or a
+// certificate name may log in as. It is immutable. A nil IdentMap is empty.
 type IdentMap struct{ lines []identLine }
 
-// identLine is one line: a system's user who may be those roles.
+// identLine is one parsed line of pg_ident.conf.
 type identLine struct {
 	name   string
-	system nameMatch // nameExact or nameRegex
-	role   nameMatch // \1 in a nameExact stands for what system has in parentheses
+	system nameMatch // system user name; its kind is nameExact or nameRegex
+	role   nameMatch // in a nameExact, \1 stands for the first capture group of system
 }
 
-// ParseIdentMap reads pg_ident.conf as PostgreSQL 16 does (manual, "User Name Maps"). The error names every
-// fault, one a line.
+// ParseIdentMap parses a pg_ident.conf as PostgreSQL 16 does (manual, "User Name Maps"). The error lists the
+// problems, one on each line.
 func ParseIdentMap(r io.Reader, name string) (*IdentMap, error) {
 	return parseIdentMap(r, name, hostFiles)
 }
@@ -68,7 +68,7 @@ func (p *hbaParser) identLine(fields [][]token) (l identLine, ok bool) {
 	return l, p.reader.errorCount() == before
 }
 
-// regex compiles a regular expression. It returns nil if there is a fault.
+// regex compiles a regular expression. If that fails, it records the error and returns nil.
 func (p *hbaParser) regex(pattern string) *regexp.Regexp {
 	re, err := p.reader.patterns.Compile(pattern)
 	if errors.Is(err, inputlimit.ErrPatterns) {
@@ -79,7 +79,8 @@ func (p *hbaParser) regex(pattern string) *regexp.Regexp {
 	return re
 }
 
-// LackMaps names each rule whose map has no line in m, which may be nil: it lets nobody in.
+// LackMaps returns an error for each rule whose map is not defined in m. No client can log in through such a
+// rule. m may be nil.
 func (h *HBA) LackMaps(m *IdentMap) []error {
 	known := make(map[string]bool)
 	if m != nil {
@@ -96,8 +97,9 @@ func (h *HBA) LackMaps(m *IdentMap) []error {
 	return out
 }
 
-// mayBe tells if a user of a system, or the owner of a certificate, may log in as the client's role
-// (PostgreSQL, check_usermap). why is for the log where not.
+// checkUserMap reports whether system, an OS user or certificate name, may log in as the client's role
+// according to the named map. Without a map name, the two names must be equal, as in PostgreSQL's
+// check_usermap. If the result is false, why is the reason to log.
 func (v *hbaLookup) checkUserMap(ctx context.Context, m *IdentMap, name, system string) (may bool, why string) {
 	v.ctx = ctx
 	if name == "" {

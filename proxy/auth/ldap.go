@@ -13,55 +13,56 @@ import (
 	"github.com/go-ldap/ldap/v3"
 )
 
-// Bounds of what a directory may cost.
+// These limits keep a slow or faulty LDAP server from tying up resources.
 const (
-	ldapTimeout       = 10 * time.Second // of one login, with its wait for a place
-	ldapMaxConcurrent = 32               // logins that ask at the same time, by one line of pg_hba.conf
-	ldapMaxRead       = 256 << 10        // bytes that a directory may send for one login, certificates too
+	ldapTimeout       = 10 * time.Second // for one login, including the wait for a free slot
+	ldapMaxConcurrent = 32               // concurrent logins for each pg_hba.conf line
+	ldapMaxRead       = 256 << 10        // bytes read from the server for one login, including certificates
 )
 
-// ldapDirectory is who answers for the passwords of a line with method ldap (PostgreSQL, CheckLDAPAuth). It
-// holds what its options say, and prints as redacted.
+// ldapDirectory holds the options of an ldap rule and verifies passwords, like PostgreSQL's CheckLDAPAuth. It
+// is redacted when printed.
 type ldapDirectory struct {
-	servers []string // names or addresses, tried in their order; none: those that DNS has for baseDN
+	servers []string // hosts to try in order; if empty, DNS SRV records for baseDN are used
 	port    string
 	secure  ldapSecurity
 
-	prefix, suffix string      // around the user's name, to bind as; without search
-	search         *ldapSearch // nil: the name that the user binds as is known
+	prefix, suffix string      // surround the user name to form the DN in simple bind mode
+	search         *ldapSearch // settings for search+bind mode; nil in simple bind mode
 
 	slots   chan struct{}
-	timeout time.Duration // with one login
+	timeout time.Duration // time limit for one login
 }
 
-// ldapSecurity is how a connection to a directory is encrypted.
+// ldapSecurity selects how a connection to an LDAP server is encrypted.
 type ldapSecurity uint8
 
 const (
 	ldapPlain    ldapSecurity = iota
-	ldapStartTLS              // from the first answer on
-	ldapTLS                   // from the start
+	ldapStartTLS              // upgraded to TLS with StartTLS
+	ldapTLS                   // TLS from the start (ldaps)
 )
 
-// ldapSearch finds the name that a user binds as.
+// ldapSearch holds the settings for finding a user's DN in search+bind mode.
 type ldapSearch struct {
-	bindDN, bindPassword string // who searches; empty: anybody may
+	bindDN, bindPassword string // credentials for the search; empty for an anonymous bind
 	baseDN               string
 	scope                int
-	filter               string // $username stands for the user
+	filter               string // $username is replaced with the user name
 }
 
-// String returns nothing of it: it may have a password.
+// String returns a fixed text, because the options may include a password.
 func (l *ldapDirectory) String() string { return "ldap directory" }
 
-// GoString returns nothing of it.
+// GoString returns a fixed text, because the options may include a password.
 func (l *ldapDirectory) GoString() string { return "auth.ldapDirectory" }
 
-// verify asks the directory whether the password is the user's. The error says why it does not count, for the
-// log only, and has no password.
+// verify checks the user's password with the LDAP server. The error is meant only for the pgproxy log and
+// contains no password.
 func (l *ldapDirectory) verify(ctx context.Context, dir Directory, user, password string) error {
 	if user == "" || password == "" {
-		return errors.New("without a name and a password a directory lets everybody in") // RFC 4513, 5.1.2
+		// unauthenticated bind; see RFC 4513, section 5.1.2
+		return errors.New("without a name and a password a directory lets everybody in")
 	}
 	ctx, cancel := context.WithTimeout(ctx, l.timeout)
 	defer cancel()
@@ -89,7 +90,7 @@ func (l *ldapDirectory) verify(ctx context.Context, dir Directory, user, passwor
 	return nil
 }
 
-// find returns the name of the one entry that is the user's.
+// find searches for the user's entry and returns its DN. It fails unless exactly one entry matches.
 func (s *ldapSearch) find(conn *ldap.Conn, user string) (string, error) {
 	_, err := conn.SimpleBind(&ldap.SimpleBindRequest{Username: s.bindDN, Password: s.bindPassword, AllowEmptyPassword: true})
 	if err != nil {
@@ -101,7 +102,7 @@ func (s *ldapSearch) find(conn *ldap.Conn, user string) (string, error) {
 	}
 	filter := strings.ReplaceAll(s.filter, ldapUserName, ldap.EscapeFilter(user))
 	found, err := conn.Search(&ldap.SearchRequest{
-		BaseDN: s.baseDN, Scope: s.scope, Filter: filter, Attributes: []string{"1.1"}, // none
+		BaseDN: s.baseDN, Scope: s.scope, Filter: filter, Attributes: []string{"1.1"}, // "1.1" requests no attributes
 		SizeLimit: 2, EnforceSizeLimit: true, TimeLimit: int(ldapTimeout / time.Second),
 	})
 	switch {
@@ -109,19 +110,19 @@ func (s *ldapSearch) find(conn *ldap.Conn, user string) (string, error) {
 		return "", fmt.Errorf("LDAP search for %s finds more than one entry", filter)
 	case err != nil:
 		return "", fmt.Errorf("LDAP search for %s: %w", filter, err)
-	case len(found.Entries) == 0 || found.Entries[0].DN == "": // the name "" would be anybody's
+	case len(found.Entries) == 0 || found.Entries[0].DN == "": // an empty DN would result in an anonymous bind
 		return "", fmt.Errorf("LDAP search for %s finds nobody", filter)
 	}
 	return found.Entries[0].DN, nil
 }
 
-// ldapConn is a connection whose owner ends it.
+// ldapConn is an LDAP connection together with its underlying socket.
 type ldapConn struct {
 	*ldap.Conn
 	socket net.Conn
 }
 
-// endWith has everything on the connection fail when ctx ends, until the function is called that it returns.
+// abortOnCancel makes all I/O on the connection fail when ctx ends. Calling release undoes the arrangement.
 func (c *ldapConn) abortOnCancel(ctx context.Context) (release func()) {
 	stop := context.AfterFunc(ctx, func() { _ = c.socket.SetDeadline(time.Unix(1, 0)) })
 	return func() { stop() }
@@ -129,7 +130,8 @@ func (c *ldapConn) abortOnCancel(ctx context.Context) (release func()) {
 
 func (c *ldapConn) end() { _ = c.Close() }
 
-// connect returns a connection to the first server that takes one. Each has its share of the time.
+// connect tries the servers in order and returns the first connection that succeeds. Each attempt gets a
+// share of the remaining time.
 func (l *ldapDirectory) connect(ctx context.Context, dir Directory) (*ldapConn, error) {
 	addresses, err := l.addresses(ctx, dir)
 	if err != nil {
@@ -138,7 +140,7 @@ func (l *ldapDirectory) connect(ctx context.Context, dir Directory) (*ldapConn, 
 	deadline, _ := ctx.Deadline()
 	var errs []error
 	for i, address := range addresses {
-		share := time.Until(deadline) / time.Duration(len(addresses)-i+1) // one is for the questions
+		share := time.Until(deadline) / time.Duration(len(addresses)-i+1) // reserve one share for the bind and search
 		conn, err := l.dial(ctx, address, share, dir.Authorities)
 		if err == nil {
 			return conn, nil
@@ -174,7 +176,7 @@ func (l *ldapDirectory) dial(ctx context.Context, address string, timeout time.D
 		err := conn.StartTLS(config)
 		release()
 		if err == nil {
-			err = ctx.Err() // then the socket's time may be over
+			err = ctx.Err() // if ctx has ended, abortOnCancel may have expired the socket's deadline
 		}
 		if err != nil {
 			conn.end()
@@ -184,7 +186,7 @@ func (l *ldapDirectory) dial(ctx context.Context, address string, timeout time.D
 	return conn, nil
 }
 
-// addresses returns the servers with their ports.
+// addresses returns the host:port of each LDAP server, from the rule's options or from DNS SRV records.
 func (l *ldapDirectory) addresses(ctx context.Context, dir Directory) ([]string, error) {
 	var found []string
 	for _, s := range l.servers {
@@ -207,7 +209,8 @@ func (l *ldapDirectory) addresses(ctx context.Context, dir Directory) ([]string,
 	return found, nil
 }
 
-// ldapDomain returns the domain that a name ends in, as in dc=example,dc=net; "": in none.
+// ldapDomain returns the DNS domain formed by the trailing dc components of a DN, such as "example.net" for
+// dc=example,dc=net. It returns "" if there are none.
 func ldapDomain(dn string) string {
 	name, err := ldap.ParseDN(dn)
 	if err != nil {
@@ -224,7 +227,7 @@ func ldapDomain(dn string) string {
 	return strings.Join(labels, ".")
 }
 
-// boundedConn fails when the peer has sent too much.
+// limitedConn is a connection whose reads fail after a fixed number of bytes.
 type limitedConn struct {
 	net.Conn
 	left int

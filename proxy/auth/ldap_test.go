@@ -20,16 +20,16 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
 
-// mockLDAP is an LDAP directory on this host.
+// mockLDAP is a mock LDAP server on this host.
 type mockLDAP struct {
 	t         *testing.T
 	listener  net.Listener
-	passwords map[string]string             // by the name to bind as
-	found     map[string][]string           // the names that a filter finds
-	cert      *tls.Certificate              // for StartTLS and ldaps
-	fromStart bool                          // ldaps
-	answer    func(m *mockLDAP, c net.Conn) // what it does with each request; nil: what it should
-	asked     chan string                   // what was asked for, in words
+	passwords map[string]string             // by bind DN
+	found     map[string][]string           // DNs to return for each search filter
+	cert      *tls.Certificate              // server certificate for StartTLS and ldaps
+	fromStart bool                          // true for ldaps
+	answer    func(m *mockLDAP, c net.Conn) // overrides the response to each request; nil for normal behavior
+	asked     chan string                   // receives a description of each request
 }
 
 func startLDAP(t *testing.T, m *mockLDAP) *mockLDAP {
@@ -52,7 +52,7 @@ func startLDAP(t *testing.T, m *mockLDAP) *mockLDAP {
 	return m
 }
 
-// serve answers one connection until it is closed.
+// serve handles one connection until it is closed.
 func (m *mockLDAP) serve(c net.Conn) {
 	defer func() { c.Close() }()
 	if m.fromStart {
@@ -123,18 +123,18 @@ func (m *mockLDAP) port() string {
 	return port
 }
 
-// rule parses options of method ldap for this directory; PORT stands for its port.
+// rule parses an ldap rule with the given options. PORT in the options stands for this server's port.
 func (m *mockLDAP) rule(options string) *HBA {
 	m.t.Helper()
 	h, err := ParseHBA(strings.NewReader("host all all all ldap "+strings.ReplaceAll(options, "PORT", m.port())+"\n"), "hba")
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	h.entries[0].rule.ldap.timeout = time.Minute // this host may be busy
+	h.entries[0].rule.ldap.timeout = time.Minute // allow for a busy machine
 	return h
 }
 
-// questions returns what was asked for since the last call.
+// questions returns the requests received since the last call.
 func (m *mockLDAP) questions() string {
 	var all []string
 	for len(m.asked) > 0 {
@@ -228,7 +228,7 @@ func TestLDAPServersProveWhoTheyAre(t *testing.T) {
 	}
 }
 
-// TestLDAPCostsBounded has directories that do not answer, or do not end.
+// TestLDAPCostsBounded checks the limits on LDAP servers that never respond or never stop sending.
 func TestLDAPCostsBounded(t *testing.T) {
 	silent := startLDAP(t, &mockLDAP{answer: func(m *mockLDAP, _ net.Conn) { m.asked <- "something" }})
 	l := silent.rule(`ldapserver=127.0.0.1 ldapport=PORT ldapprefix=""`).entries[0].rule.ldap
@@ -271,7 +271,7 @@ func TestLDAPCostsBounded(t *testing.T) {
 	}
 }
 
-// TestLDAPLogin goes through whole logins.
+// TestLDAPLogin checks complete logins with the ldap method.
 func TestLDAPLogin(t *testing.T) {
 	m := startLDAP(t, &mockLDAP{passwords: map[string]string{"alice": "secret", "carol": "secret"}})
 	store := NewStore(StoreConfig{TTL: time.Hour, AuthQuery: func(_ context.Context, user string) (Role, error) {

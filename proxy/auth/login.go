@@ -11,9 +11,9 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// Login is the client side of one login on a backend. One goroutine drives it:
-// it gives the body of each Authentication message to Next and sends what comes
-// back. An ErrorResponse is the driver's matter.
+// Login is the client side of one authentication with a backend. The caller passes the body of each
+// Authentication message to Next and sends the result to the server. The caller must handle ErrorResponse
+// messages itself. A Login is not safe for concurrent use.
 type Login struct {
 	credential *Credential
 	user       string
@@ -23,38 +23,38 @@ type Login struct {
 	state      loginState
 }
 
-// Trust says what a server is shown of a password when it asks for more than a proof by SCRAM. Only with SCRAM has a
-// server to prove that it knows the verifier; whoever else answers at its address may ask, too.
+// Trust limits the authentication methods that a server may request. Only SCRAM makes the server prove that
+// it knows the verifier. With the other methods, an impostor at the server's address could obtain the
+// password or its hash.
 type Trust uint8
 
-// From the least to the most.
+// The trust levels are listed from lowest to highest.
 const (
 	TrustProofs Trust = iota // SCRAM only
-	TrustMD5                 // an answer by md5, from which a password can be found
-	TrustAll                 // the password itself
+	TrustMD5                 // also md5, whose response allows offline guessing of the password
+	TrustAll                 // also a cleartext password
 )
 
 type loginState uint8
 
 const (
 	loginUnknown  loginState = iota
-	loginStart               // nothing was asked for yet
+	loginStart               // no authentication request has arrived yet
 	loginContinue            // SCRAM: the server-first-message is next
 	loginFinal               // SCRAM: the server-final-message is next
 	loginAnswered            // only AuthenticationOk may follow
 	loginDone
 )
 
-// Login starts a login as user. binding is that of the backend's certificate
-// (EndpointBinding), nil without TLS.
+// Login starts a backend login as user. binding is the EndpointBinding of the server's certificate, or nil
+// without TLS.
 func (c *Credential) Login(user string, binding ChannelBinding, trust Trust) *Login {
 	return &Login{credential: c, user: user, binding: binding, trust: trust, state: loginStart}
 }
 
-// Next takes the body of an Authentication message ('R') and returns the
-// message to send, if any. done: it was AuthenticationOk. errors.Is tells
-// ErrNoCredential, ErrUnproven and ErrKeyMismatch from the rest, which is the server's
-// breach of the protocol.
+// Next processes the body of an Authentication message ('R') and returns the message to send, if any. done is
+// true for AuthenticationOk. Use errors.Is to test for ErrNoCredential, ErrUnproven and ErrKeyMismatch. Other
+// errors generally mean that the server violated the protocol.
 func (l *Login) Next(body []byte) (send []byte, done bool, err error) {
 	if len(body) < 4 {
 		return nil, false, errors.New("read authentication request: message too short")
@@ -79,8 +79,8 @@ func (l *Login) Next(body []byte) (send []byte, done bool, err error) {
 	return send, false, err
 }
 
-// accepted refuses a server that ends a SCRAM exchange before it has proved
-// that it knows the verifier: it may be anybody.
+// accepted handles AuthenticationOk. It returns an error if the server ends a SCRAM exchange before proving
+// that it knows the verifier, because that server may be an impostor.
 func (l *Login) accepted() error {
 	switch l.state {
 	case loginStart, loginAnswered:
@@ -93,7 +93,7 @@ func (l *Login) accepted() error {
 	return errUnexpectedRequest
 }
 
-// ErrUnproven says that a server asks for more of a password than it is trusted with.
+// ErrUnproven means that the server requested an authentication method that its Trust level does not allow.
 var ErrUnproven = errors.New("the server has not proved who it is (by backend_tls.mode verify-full; monitor.require_auth does without)")
 
 var errUnexpectedRequest = errors.New("read authentication request: out of order")
@@ -198,7 +198,7 @@ func (l *Login) saslFinal(rest []byte) error {
 	return nil
 }
 
-// encode returns a complete message.
+// encode encodes a message for the server.
 func encode(m pgproto3.FrontendMessage) ([]byte, error) {
 	b, err := m.Encode(nil)
 	if err != nil {

@@ -46,7 +46,7 @@ func TestLoginAnswersWhatItsCredentialCan(t *testing.T) {
 		"password": body(&pgproto3.AuthenticationCleartextPassword{}),
 		"md5":      body(&pgproto3.AuthenticationMD5Password{Salt: [4]byte{1, 2, 3, 4}}),
 		"scram":    offer(mechSCRAMPlus, mechSCRAM),
-		"plus":     offer(mechSCRAMPlus), // without TLS
+		"plus":     offer(mechSCRAMPlus), // -PLUS is offered although there is no TLS
 		"other":    offer("OAUTHBEARER"),
 		"gss":      body(&pgproto3.AuthenticationGSS{}),
 	}
@@ -211,7 +211,7 @@ func TestEndpointBinding(t *testing.T) {
 			t.Errorf("%v: got %x", test.alg, []byte(got))
 		}
 	}
-	// SHA-1 and MD5 give way to SHA-256.
+	// SHA-256 is used instead of SHA-1 and MD5.
 	for _, alg := range []x509.SignatureAlgorithm{x509.SHA1WithRSA, x509.MD5WithRSA, x509.ECDSAWithSHA1} {
 		if got := EndpointBinding(&x509.Certificate{Raw: []byte("x"), SignatureAlgorithm: alg}); !bytes.Equal(got, sum256([]byte("x"))) {
 			t.Errorf("%v: got %x", alg, []byte(got))

@@ -12,23 +12,24 @@ import (
 	"github.com/pgproxy/pgproxy/internal/secretfile"
 )
 
-// Passfile holds the entries of a password file (libpq, "The Password File"):
-// host:port:database:user:password, "*" for any, and a backslash before a colon
-// or backslash that belongs to a field. It is immutable.
+// Passfile holds the entries of a password file in libpq's format (manual, "The Password File"). Each line is
+// host:port:database:user:password. "*" matches any value, and a backslash escapes a colon or backslash. A
+// Passfile is immutable.
 //
-// Host is compared as text with the host of the backend's address, be it a
-// name, an address, or the directory of a Unix socket.
+// The host field is compared literally with the host in the backend's address, which may be a name, an IP
+// address or a Unix socket directory.
 type Passfile struct {
 	entries        []passEntry
 	trailingBlanks []error
 }
 
-// Blanks names each line that ends with a blank, which is part of its password, as in libpq, but seldom of the role's.
+// Blanks returns a warning for each line that ends with whitespace. As in libpq, that whitespace is part of
+// the password, which is rarely intended.
 func (p *Passfile) Blanks() []error { return p.trailingBlanks }
 
 type passEntry struct {
 	fields     [4]passField // host, port, database, user
-	credential *Credential  // shared by all who log in with it, so that keys are derived once
+	credential *Credential  // shared by all logins with this entry, so that keys are derived only once
 }
 
 type passField struct {
@@ -38,7 +39,7 @@ type passField struct {
 
 func (f passField) matches(s string) bool { return f.any || f.text == s }
 
-// LoadPassfile reads a file that secretfile.Open accepts.
+// LoadPassfile reads the password file at path. The file must pass the checks of secretfile.Open.
 func LoadPassfile(path string) (*Passfile, error) {
 	f, err := secretfile.Open(path)
 	if err != nil {
@@ -48,8 +49,8 @@ func LoadPassfile(path string) (*Passfile, error) {
 	return ParsePassfile(f, path)
 }
 
-// ParsePassfile reads entries; name stands in messages. The error names every
-// fault, one a line, and quotes nothing of the file.
+// ParsePassfile parses a password file. name is used in error messages. The error lists the problems, one on
+// each line, and never quotes the file's contents.
 func ParsePassfile(r io.Reader, name string) (*Passfile, error) {
 	text, err := readAll(r, "password file "+name)
 	if err != nil {
@@ -102,7 +103,7 @@ func parsePassEntry(line string) (passEntry, error) {
 		}
 		e.fields[i] = passField{any: raw == "*", text: libpq.Unescape(raw)}
 	}
-	// The password ends at a colon too; what follows is ignored, as in libpq.
+	// As in libpq, an unescaped colon ends the password, and the rest of the line is ignored.
 	raw, _, _ := cutPassField(rest)
 	password := libpq.Unescape(raw)
 	if password == "" {
@@ -112,7 +113,7 @@ func parsePassEntry(line string) (passEntry, error) {
 	return e, nil
 }
 
-// cutPassField cuts at the first colon that no backslash escapes.
+// cutPassField splits s at the first colon that is not escaped with a backslash.
 func cutPassField(s string) (field, rest string, found bool) {
 	for i := 0; i < len(s); i++ {
 		switch s[i] {
@@ -125,8 +126,8 @@ func cutPassField(s string) (field, rest string, found bool) {
 	return s, "", false
 }
 
-// find returns the first entry for that backend, or nil. For physical replication database is
-// "replication", as in libpq. A database or user of nil stands for any. p may be nil.
+// find returns the first matching entry, or nil. A nil database or user matches any entry. For physical
+// replication, database is "replication", as in libpq. p may be nil.
 func (p *Passfile) find(host, port string, database, user *string) *passEntry {
 	if p == nil {
 		return nil
@@ -141,14 +142,13 @@ func (p *Passfile) find(host, port string, database, user *string) *passEntry {
 	return nil
 }
 
-// maxComparisons limits LackPasswords, which is quadratic, to about a second.
+// maxComparisons limits the running time of LackPasswords, which is quadratic, to about a second.
 const maxComparisons = 100_000_000
 
-// LackPasswords names each rule whose method gives no key (trust, cert, peer)
-// and for which the password file has no entry on one of the backends, given by
-// their addresses. p may be nil. A rule for all users, or for a pattern, is content
-// with an entry for any user: who they are is not known from the file. It is
-// advice, not an error: a backend may trust this host.
+// LackPasswords returns a warning for each rule whose method yields no secret (trust, cert or peer) and whose
+// users have no password file entry for one of the backend addresses. For a rule that does not name a
+// specific user, an entry for any user is enough. The results are only warnings, because a backend may trust
+// this host. p may be nil.
 func (h *HBA) LackPasswords(p *Passfile, backends []string) []error {
 	var out []error
 	work, entries := 0, 1
@@ -165,7 +165,8 @@ func (h *HBA) LackPasswords(p *Passfile, backends []string) []error {
 			}
 			var lacking []string
 			for _, address := range backends {
-				if to, err := pgaddr.Parse(address); err == nil && !e.covered(p, to.Host, to.Port, user) { // a faulty address is reported elsewhere
+				// an invalid address is reported elsewhere
+				if to, err := pgaddr.Parse(address); err == nil && !e.covered(p, to.Host, to.Port, user) {
 					lacking = append(lacking, address)
 				}
 			}
@@ -183,8 +184,7 @@ func (h *HBA) LackPasswords(p *Passfile, backends []string) []error {
 	return out
 }
 
-// covered tells if the password file serves the user in every database that the
-// line names.
+// covered reports whether the password file has an entry for the user in every database that the line lists.
 func (e *entry) covered(p *Passfile, host, port string, user nameMatch) bool {
 	var name *string
 	if user.kind == nameExact {

@@ -28,7 +28,7 @@ func TestPassfileLookup(t *testing.T) {
 	}
 	for _, test := range []struct {
 		host, port, database, user string
-		want                       string // "": none
+		want                       string // expected password; empty if no entry matches
 	}{
 		{"10.0.0.1", "5432", "app", "alice", "first"},
 		{"10.0.0.1", "5433", "app", "alice", "second"},
@@ -139,7 +139,8 @@ func FuzzPassfile(f *testing.F) {
 		p, err := ParsePassfile(strings.NewReader(text), "f")
 		if err != nil {
 			for line := range strings.Lines(err.Error()) {
-				if !strings.HasPrefix(line, "f:") && !strings.HasPrefix(line, "read password file f: the file is in UTF-16") { // which no line is to blame for
+				// this error has no line number
+				if !strings.HasPrefix(line, "f:") && !strings.HasPrefix(line, "read password file f: the file is in UTF-16") {
 					t.Fatalf("a fault without its line: %q", line)
 				}
 			}
@@ -152,8 +153,8 @@ func FuzzPassfile(f *testing.F) {
 	})
 }
 
-// Logins with entries of the password file derive keys one after the other where one core
-// is to spare, and each only once, whatever the number of users.
+// TestPassfileDerivesOnce checks that logins with password file entries share the hasher's concurrency limit,
+// and derive each set of keys only once, regardless of the number of users.
 func TestPassfileDerivesOnce(t *testing.T) {
 	p, err := ParsePassfile(strings.NewReader("*:*:*:*:secret\n"), "f")
 	if err != nil {

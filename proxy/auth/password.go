@@ -7,15 +7,14 @@ import (
 	"runtime"
 )
 
-// maxCheckIterations bounds how long one password is checked, some tens of milliseconds, while others
-// wait: everybody may give himself a verifier with two thousand million iterations. PostgreSQL's
-// default is 4096.
+// maxCheckIterations limits the SCRAM iteration count for checking a plaintext password, so that one check
+// takes at most tens of milliseconds while other logins wait. Any user can set a verifier with two billion
+// iterations for their own role. PostgreSQL's default is 4096.
 const maxCheckIterations = 1 << 17
 
-// hasher bounds the work with plaintext passwords. To check one against a SCRAM
-// verifier, or to derive the keys for a server's, is 4096 rounds of HMAC, a
-// millisecond or more of a core, so that only some run at once: a flood of logins
-// must not take the CPU from the sessions.
+// hasher limits how many SCRAM key derivations run concurrently, so that a flood of logins cannot starve
+// sessions of CPU time. Deriving the keys from a plaintext password typically takes 4096 HMAC rounds, or at
+// least a millisecond.
 type hasher struct {
 	slots chan struct{}
 }
@@ -27,9 +26,9 @@ func newHasher(atOnce int) *hasher {
 	return &hasher{slots: make(chan struct{}, atOnce)}
 }
 
-// check compares a password with a verifier of user (PostgreSQL,
-// plain_crypt_verify). cred is what the password can do on backends; nil: it is
-// wrong. err is ctx's, or that the keys could not be derived.
+// check verifies a plaintext password against the user's verifier, like PostgreSQL's plain_crypt_verify. It
+// returns a credential for backend logins, or nil if the password is wrong. It returns an error if ctx ends
+// or the keys cannot be derived.
 func (h *hasher) check(ctx context.Context, v Verifier, user, password string) (cred *Credential, err error) {
 	switch v.Kind {
 	case VerifierMD5:

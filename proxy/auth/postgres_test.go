@@ -32,7 +32,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// serverHBA is read by PostgreSQL and by ParseHBA.
+// serverHBA is the pg_hba.conf for both PostgreSQL and ParseHBA.
 const serverHBA = `local   all      postgres              trust
 local   peerdb   all                   peer
 host    app      all  127.0.0.1/32     scram-sha-256
@@ -46,8 +46,8 @@ hostssl cadb     all  127.0.0.1/32     scram-sha-256 clientcert=verify-ca
 hostssl fulldb   all  127.0.0.1/32     scram-sha-256 clientcert=verify-full
 `
 
-// serverRoles has each kind of role, and the databases, so that what PostgreSQL
-// says after authentication is not about them.
+// serverRoles creates each kind of role. It also creates the databases, so that PostgreSQL does not report a
+// missing database after authentication.
 var serverRoles = []string{
 	"CREATE ROLE alice LOGIN PASSWORD 'secret'",
 	"CREATE ROLE empty LOGIN",
@@ -59,11 +59,11 @@ var serverRoles = []string{
 	"CREATE DATABASE certdb", "CREATE DATABASE cadb", "CREATE DATABASE fulldb",
 }
 
-// realServer is a PostgreSQL with TLS.
+// realServer is a real PostgreSQL server with TLS enabled.
 type realServer struct {
 	*pgtest.Server
 	leaf    *x509.Certificate
-	clients map[string]tls.Certificate // by common name
+	clients map[string]tls.Certificate // client certificates by common name
 }
 
 func startRealServer(t *testing.T) *realServer {
@@ -78,7 +78,7 @@ func startRealServer(t *testing.T) *realServer {
 	return s
 }
 
-// enableTLS gives the server a certificate and the authority of its clients.
+// enableTLS configures the server with a certificate and a CA for client certificates.
 func (s *realServer) enableTLS(t *testing.T) {
 	t.Helper()
 	issue := func(name string, ca *x509.Certificate, caKey *ecdsa.PrivateKey) (*x509.Certificate, *ecdsa.PrivateKey) {
@@ -171,31 +171,33 @@ func (s *realServer) lookup(ctx context.Context, user string) (Role, error) {
 	return role, err
 }
 
-// login is how a client comes to a server and what it says there.
+// login describes how a test client connects and what it sends.
 type login struct {
 	name        string
 	local       bool
 	tls         bool
-	clientCert  string // common name
+	clientCert  string // common name of the client certificate
 	user        string
 	database    string
 	replication bool
 
-	password string   // a client that does what it is asked to
-	messages []string // or what it sends without looking; the first byte is the type, "<nonce>" stands for that of both sides
+	password string // password for a client that follows the protocol
+	// messages are sent verbatim instead of following the protocol. The first byte is the message type, and
+	// "<nonce>" stands for the combined SCRAM nonce.
+	messages []string
 }
 
-// event is one thing that a server did, in a form that can be compared.
+// event is one server action in a form that can be compared.
 type event string
 
-// server is one that a client logs in on: PostgreSQL or an Exchange.
+// server is the target of a test login: either PostgreSQL or an Exchange.
 type server interface {
-	// next sends a message (nil: the startup) and returns the messages that come
-	// back, until an answer is asked for or the connection is over.
+	// next sends a message, or the startup packet if message is nil. It returns the server's messages up to
+	// the next request for input or the end of the exchange.
 	next(message []byte) (messages [][]byte, over bool)
 }
 
-// run plays a login on a server and writes down what the server sends.
+// run performs the login on a server and records what the server sends.
 func (l *login) run(t *testing.T, s server, binding ChannelBinding) []event {
 	var events []event
 	var serverFirst []byte
@@ -231,8 +233,8 @@ func (l *login) run(t *testing.T, s server, binding ChannelBinding) []event {
 	}
 }
 
-// describe leaves out what differs from login to login: nonces, signatures, md5
-// salts, and the salts of those who have none.
+// describe converts a message to an event. It omits values that vary between logins: nonces, signatures, md5
+// salts and mock SCRAM salts.
 func (l *login) describe(m []byte) event {
 	if m[0] == 'E' {
 		var e pgproto3.ErrorResponse
@@ -257,7 +259,7 @@ func (l *login) describe(m []byte) event {
 	return event(fmt.Sprintf("%c %q", m[0], body))
 }
 
-// postgres is the real server.
+// postgres implements server with a connection to the real PostgreSQL server.
 type postgres struct {
 	t    *testing.T
 	conn net.Conn
@@ -277,7 +279,7 @@ func (s *realServer) connect(t *testing.T, l *login) *postgres {
 	return s.greet(t, conn, l)
 }
 
-// greet makes TLS on a connection where the client wants it.
+// greet negotiates TLS on the connection if the login requires it.
 func (s *realServer) greet(t *testing.T, conn net.Conn, l *login) *postgres {
 	t.Helper()
 	t.Cleanup(func() { conn.Close() })
@@ -311,7 +313,7 @@ func (p *postgres) next(message []byte) (messages [][]byte, over bool) {
 	}
 	for {
 		m, err := readMessage(p.conn)
-		if err != nil { // closed or reset: nothing more is said
+		if err != nil { // the connection was closed or reset
 			return messages, true
 		}
 		switch m[0] {
@@ -347,7 +349,7 @@ func mustEncodeFrontend(t *testing.T, m pgproto3.FrontendMessage) []byte {
 	return b
 }
 
-// ours is an Exchange, driven as the startup phase does.
+// ours implements server with an Exchange, which it drives as package admission does.
 type ours struct {
 	ctx  context.Context
 	auth *Authenticator
@@ -382,12 +384,12 @@ func (o *ours) next(message []byte) (messages [][]byte, over bool) {
 	return messages, !o.step.Wait
 }
 
-// initial is a SASLInitialResponse.
+// initial returns a SASLInitialResponse message.
 func initial(mechanism, message string) string {
 	return "p" + mechanism + "\x00" + string(binary.BigEndian.AppendUint32(nil, uint32(len(message)))) + message
 }
 
-// logins are what the two servers are compared by.
+// logins returns the test cases on which PostgreSQL and the Exchange are compared.
 func logins() []login {
 	list := []login{
 		{name: "scram", user: "alice", database: "app", password: "secret"},
@@ -472,8 +474,8 @@ func logins() []login {
 	return list
 }
 
-// TestAsPostgreSQL plays every login on PostgreSQL and on an Exchange over the
-// same roles and rules, and wants the same messages.
+// TestAsPostgreSQL checks that PostgreSQL and an Exchange with the same roles and rules send the same
+// messages for every login.
 func TestAsPostgreSQL(t *testing.T) {
 	s := startRealServer(t)
 	h, err := ParseHBA(strings.NewReader(serverHBA), "pg_hba.conf")
@@ -508,7 +510,7 @@ func TestAsPostgreSQL(t *testing.T) {
 			t.Errorf("%s:\n      got %q\nPostgreSQL %q", l.name, got, want)
 		}
 
-		// What a login leaves is good for one on PostgreSQL.
+		// The resulting credential must be able to log in to PostgreSQL.
 		if done := o.step.Done; done != nil && done.Kind != CredentialNone {
 			again := login{name: l.name + ", passed on", tls: l.tls, clientCert: l.clientCert, user: l.user, database: l.database}
 			p := s.connect(t, &again)
@@ -519,7 +521,7 @@ func TestAsPostgreSQL(t *testing.T) {
 	}
 }
 
-// logIn goes through a login until the session begins.
+// logIn drives a Login until the session starts.
 func logIn(p *postgres, l *Login) error {
 	messages, over := p.next(nil)
 	for {
@@ -541,8 +543,8 @@ func logIn(p *postgres, l *Login) error {
 	}
 }
 
-// TestPasswordsArePreparedAsPostgreSQLDoes lets the server make verifiers of
-// passwords that SASLprep changes, and of some that it does not take.
+// TestPasswordsArePreparedAsPostgreSQLDoes checks password normalization against verifiers that PostgreSQL
+// creates, both for passwords that SASLprep changes and for some that it rejects.
 func TestPasswordsArePreparedAsPostgreSQLDoes(t *testing.T) {
 	s := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	real := &realServer{Server: s}

@@ -5,21 +5,22 @@ import (
 	"time"
 )
 
-// A session opens server connections for as long as it lives, but the key that its client has proved opens
-// none any more once the role's password was changed. So all who log in as a role share what they have proved
-// (roleKeys). It counts who did so by the newest verifier: a key that fits an older one, from the cache, must
-// not take its place.
+// A session may open server connections at any time, but its client's credential stops working when the
+// role's password changes. All sessions of a role therefore share the credential that matched the most
+// recently fetched verifier (roleKeys). A credential that matched an older, cached verifier must not replace
+// it.
 
-// roleKeys is the newest credential of one role. It is safe for concurrent use.
+// roleKeys holds the newest credential of one role. It is safe for concurrent use.
 type roleKeys struct {
 	mu struct {
 		sync.Mutex
 		newest *Credential
-		at     time.Time // when the verifier was looked up that it fits
+		at     time.Time // when the verifier that newest matches was fetched
 	}
 }
 
-// learn takes a credential that was proved, and reports whether it has taken the place of another one.
+// update stores c if its verifier, fetched at the given time, is newer than that of the stored credential. It
+// reports whether c replaced a different credential.
 func (k *roleKeys) update(c *Credential, at time.Time) (changed bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -37,8 +38,8 @@ func (k *roleKeys) credential() *Credential {
 	return k.mu.newest
 }
 
-// Candidates returns what a session whose client has proved c can be logged in with on a server, the most
-// promising first: its own credential, and the newest one of its role where that is another one.
+// Candidates returns the credentials to try for a backend login, in order. These are c itself and, if it
+// differs, the newest credential of the same role. The newest comes first if a server has rejected c.
 func (c *Credential) Candidates() []*Credential {
 	k := c.role.Load()
 	if k == nil {
@@ -49,19 +50,19 @@ func (c *Credential) Candidates() []*Credential {
 	case newest.Equal(c):
 		return []*Credential{c}
 	case c.refused.Load():
-		return []*Credential{newest, c} // a standby may be behind
+		return []*Credential{newest, c} // a lagging standby may still have the old password
 	}
 	return []*Credential{c, newest}
 }
 
-// NoteRefusal notes whether a server has refused the credential.
+// NoteRefusal records whether a server rejected the credential in the latest login.
 func (c *Credential) NoteRefusal(refused bool) {
 	if c.refused.Load() != refused {
 		c.refused.Store(refused)
 	}
 }
 
-// keysOf returns what is shared by all who log in as a role.
+// roleKeysFor returns the roleKeys that all sessions of a role share, creating it if necessary.
 func (s *Store) roleKeysFor(c cachedRole) *roleKeys {
 	of := roleID{oid: c.role.OID}
 	if of.oid == 0 {
@@ -72,7 +73,7 @@ func (s *Store) roleKeysFor(c cachedRole) *roleKeys {
 	k := s.mu.keys[of]
 	if k == nil {
 		if len(s.mu.keys) >= s.cfg.MaxEntries {
-			clear(s.mu.keys) // sessions go on with what they have
+			clear(s.mu.keys) // existing sessions keep their own roleKeys pointers
 		}
 		k = new(roleKeys)
 		s.mu.keys[of] = k
@@ -80,13 +81,14 @@ func (s *Store) roleKeysFor(c cachedRole) *roleKeys {
 	return k
 }
 
-// roleID is a role, by its OID where that is known.
+// roleID identifies a role by its OID, or by its name if the OID is unknown.
 type roleID struct {
 	oid  uint32
 	name string
 }
 
-// proved notes what a client has proved to know of its role.
+// recordProof records that a client has authenticated as a role with cred, so that the role's other sessions
+// can use the credential. It calls KeyChanged if cred replaces a different credential.
 func (s *Store) recordProof(c cachedRole, cred *Credential) {
 	if cred.Kind == CredentialNone || cred.Kind == CredentialLDAP {
 		return

@@ -7,7 +7,7 @@ import (
 	"github.com/xdg-go/stringprep"
 )
 
-// nonASCIISpaces is table C.1.2 of RFC 3454, mapped to a space by RFC 4013.
+// nonASCIISpaces maps the characters in table C.1.2 of RFC 3454 to a space, as RFC 4013 requires.
 var nonASCIISpaces = func() stringprep.Mapping {
 	m := stringprep.Mapping{}
 	for _, set := range stringprep.TableC1_2 {
@@ -18,8 +18,8 @@ var nonASCIISpaces = func() stringprep.Mapping {
 	return m
 }()
 
-// saslprep is SASLprep (RFC 4013) with PostgreSQL's order of the mappings:
-// U+200B, which stands in both tables, becomes a space.
+// saslprep is the SASLprep profile (RFC 4013) with the mappings in PostgreSQL's order. As a result, U+200B,
+// which is in both mapping tables, becomes a space.
 var saslprep = stringprep.Profile{
 	Mappings:  []stringprep.Mapping{nonASCIISpaces, stringprep.TableB1},
 	Normalize: true,
@@ -27,9 +27,8 @@ var saslprep = stringprep.Profile{
 	CheckBiDi: true,
 }
 
-// prepPassword prepares a password for SCRAM as PostgreSQL and libpq do
-// (pg_saslprep): ASCII is taken as it is, and so is what is not UTF-8 or holds
-// prohibited characters.
+// prepPassword normalizes a password for SCRAM like PostgreSQL's pg_saslprep. It returns the password
+// unchanged if it is ASCII, is not valid UTF-8, or contains prohibited characters.
 func prepPassword(password string) string {
 	if strings.IndexFunc(password, func(r rune) bool { return r >= utf8.RuneSelf }) < 0 || !utf8.ValidString(password) {
 		return password

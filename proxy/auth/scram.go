@@ -13,7 +13,7 @@ import (
 	"strings"
 )
 
-// Names of the mechanisms (RFC 7677).
+// These are the names of the SASL mechanisms (RFC 7677).
 const (
 	mechSCRAM     = "SCRAM-SHA-256"
 	mechSCRAMPlus = "SCRAM-SHA-256-PLUS"
@@ -27,9 +27,9 @@ const (
 	mockIterations = 4096
 )
 
-// SCRAMKeys log in as a user without the password (RFC 5802, section 3): the
-// ClientKey makes proofs, the ServerKey checks the server's signature. They
-// hold only for the salt and iterations of the verifier they come from.
+// SCRAMKeys are the keys that allow logging in as a user without the password (RFC 5802, section 3).
+// ClientKey computes the client's proof, and ServerKey verifies the server's signature. The keys are valid
+// only for the given salt and iteration count.
 type SCRAMKeys struct {
 	ClientKey  [keyLen]byte
 	ServerKey  [keyLen]byte
@@ -46,7 +46,7 @@ func (k SCRAMKeys) GoString() string { return "auth.SCRAMKeys(hidden)" }
 // LogValue hides the keys.
 func (k SCRAMKeys) LogValue() slog.Value { return slog.StringValue(k.String()) }
 
-// of tells if the keys belong to this salt and count.
+// matches reports whether the keys were derived with the given salt and iteration count.
 func (k SCRAMKeys) matches(salt []byte, iterations int) bool {
 	return k.Iterations == iterations && slices.Equal(k.Salt, salt)
 }
@@ -57,7 +57,7 @@ func (k SCRAMKeys) equal(o SCRAMKeys) bool {
 			subtle.ConstantTimeCompare(k.ServerKey[:], o.ServerKey[:]) == 1
 }
 
-// deriveKeys computes the keys of a password. It is slow by design.
+// deriveKeys derives the SCRAM keys from a password with PBKDF2, which is slow by design.
 func deriveKeys(password string, salt []byte, iterations int) (SCRAMKeys, error) {
 	salted, err := pbkdf2.Key(sha256.New, prepPassword(password), salt, iterations, keyLen)
 	if err != nil {
@@ -82,7 +82,7 @@ func xorKeys(a, b [keyLen]byte) (out [keyLen]byte) {
 	return out
 }
 
-// newNonce returns printable random text.
+// newNonce returns a random, base64-encoded SCRAM nonce.
 func newNonce(rand io.Reader) (string, error) {
 	var raw [rawNonceLen]byte
 	if _, err := io.ReadFull(rand, raw[:]); err != nil {
@@ -91,15 +91,14 @@ func newNonce(rand io.Reader) (string, error) {
 	return base64.StdEncoding.EncodeToString(raw[:]), nil
 }
 
-// authMessage is what both signatures are over (RFC 5802, section 3).
+// authMessage returns the AuthMessage that both the client and the server sign (RFC 5802, section 3).
 func authMessage(clientFirstBare, serverFirst, clientFinalWithoutProof string) []byte {
 	return []byte(clientFirstBare + "," + serverFirst + "," + clientFinalWithoutProof)
 }
 
-// MockSecret derives the secret of mock exchanges from the cluster's secret, so
-// that all members answer alike for a user that does not exist. Of nothing it
-// makes nothing: a salt that anybody can compute would tell which users exist,
-// and NewAuthenticator takes a random secret instead.
+// MockSecret derives the secret for mock SCRAM exchanges from the cluster's secret, so that all members send
+// the same salt for a nonexistent user. It returns nil if clusterSecret is empty, because a predictable salt
+// would reveal which users exist. NewAuthenticator then uses a random secret.
 func MockSecret(clusterSecret []byte) []byte {
 	if len(clusterSecret) == 0 {
 		return nil
@@ -108,22 +107,23 @@ func MockSecret(clusterSecret []byte) []byte {
 	return s[:]
 }
 
-// mockVerifier returns what an unknown user is asked to prove: always the same
-// salt for the same name. Its keys are never compared with success.
+// mockVerifier returns a fake verifier for a user who cannot authenticate. The same name always gets the same
+// salt, and no proof matches the verifier.
 func mockVerifier(secret []byte, user string) SCRAMVerifier {
 	salt := hmacSHA256(secret, user)
 	return SCRAMVerifier{Iterations: mockIterations, Salt: salt[:mockSaltLen]}
 }
 
-// malformed is the error for a SCRAM message that breaks the grammar, as that routine of PostgreSQL raises it.
+// malformed returns the error that the given PostgreSQL routine raises for a syntactically invalid SCRAM
+// message.
 func malformed(routine, format string, args ...any) *Error {
 	e := protocolViolation(routine, "malformed SCRAM message")
 	e.Detail = fmt.Sprintf(format, args...)
 	return e
 }
 
-// attrReader reads the attributes of a SCRAM message (RFC 5802, section 7).
-// The message holds no NUL, so that 0 can stand for its end.
+// attrReader reads the attributes of a SCRAM message (RFC 5802, section 7). The message must contain no NUL
+// byte, because peek returns 0 at the end.
 type attrReader struct {
 	s   string
 	pos int
@@ -136,7 +136,7 @@ func (r *attrReader) peek() byte {
 	return 0
 }
 
-// value reads "attr=value" and the comma behind it.
+// value reads "attr=value" and the following comma, if any, and returns the value.
 func (r *attrReader) value(attr byte) (string, error) {
 	if c := r.peek(); c != attr {
 		return "", malformed("read_attr_value", "Expected attribute \"%c\" but found \"%s\".", attr, sanitizeChar(c))
@@ -144,7 +144,7 @@ func (r *attrReader) value(attr byte) (string, error) {
 	return r.afterName(attr, "read_attr_value")
 }
 
-// next reads the next attribute, whatever its name.
+// next reads the next attribute, regardless of its name.
 func (r *attrReader) next() (attr byte, value string, err error) {
 	c := r.peek()
 	if c == 0 {
@@ -157,7 +157,8 @@ func (r *attrReader) next() (attr byte, value string, err error) {
 	return c, value, err
 }
 
-// afterName reads what follows the name of an attribute. routine is the function of PostgreSQL that does it.
+// afterName skips an attribute's one-letter name and reads "=value". routine is the PostgreSQL function to
+// name in an error.
 func (r *attrReader) afterName(attr byte, routine string) (string, error) {
 	r.pos++
 	if r.peek() != '=' {
@@ -172,7 +173,7 @@ func (r *attrReader) afterName(attr byte, routine string) (string, error) {
 	return value, nil
 }
 
-// sanitizeChar writes a byte of a peer for a message, as PostgreSQL does.
+// sanitizeChar formats a byte from the peer for an error message, as PostgreSQL does.
 func sanitizeChar(c byte) string {
 	if c >= 0x21 && c <= 0x7E {
 		return "'" + string(rune(c)) + "'"
@@ -180,7 +181,8 @@ func sanitizeChar(c byte) string {
 	return fmt.Sprintf("0x%02x", c)
 }
 
-// sanitizeString writes a peer's text for a message, as PostgreSQL does.
+// sanitizeString truncates a string from the peer and replaces its unprintable bytes for an error message, as
+// PostgreSQL does.
 func sanitizeString(s string) string {
 	const longest = 30
 	b := []byte(s[:min(len(s), longest)])
@@ -192,7 +194,8 @@ func sanitizeString(s string) string {
 	return string(b)
 }
 
-// isPrintable tells if s is "printable" of RFC 5802: ASCII without the comma.
+// isPrintable reports whether s is "printable" as defined in RFC 5802: visible ASCII characters except the
+// comma.
 func isPrintable(s string) bool {
 	for i := range len(s) {
 		if s[i] < 0x21 || s[i] > 0x7E || s[i] == ',' {

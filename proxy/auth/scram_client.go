@@ -11,30 +11,30 @@ import (
 	"strings"
 )
 
-// maxIterations bounds the work that a backend can ask of us (about five
-// seconds of one core); PostgreSQL's default is 4096.
+// maxIterations limits the SCRAM iteration count that a server may request, to about five seconds of CPU
+// time. PostgreSQL's default is 4096.
 const maxIterations = 1 << 24
 
-// ErrKeyMismatch says that the backend's verifier is not the one that the keys were
-// recovered from (the password was changed, or the server lags). Invalidate
-// the role in the Store and let the client authenticate again.
+// ErrKeyMismatch means that the server's verifier differs from the one that the client authenticated against,
+// because the password has changed or the server is lagging. The caller should invalidate the role in the
+// Store and make the client authenticate again.
 var ErrKeyMismatch = errors.New("the server's password verifier differs from the one the client authenticated with")
 
-// SCRAMClient is the client side of one SCRAM-SHA-256 exchange (RFC 5802). It
-// works with the keys of a user or with what derives them from a password.
+// SCRAMClient is the client side of one SCRAM-SHA-256 exchange (RFC 5802). It gets its keys from a callback,
+// which may return stored keys or derive them from a password.
 type SCRAMClient struct {
 	keys    func(salt []byte, iterations int) (SCRAMKeys, error)
 	header  string // gs2-header
-	binding string // value of "c" in the final message
+	binding string // value of the "c" attribute in the client-final-message
 	nonce   string
 	bare    string // client-first-message-bare
 
 	serverSignature [keyLen]byte
 }
 
-// NewSCRAMClient starts an exchange. plus: the server offers -PLUS. binding is
-// nil without TLS or where the server's certificate allows none. keys returns
-// the keys for the salt and iteration count that the server names.
+// NewSCRAMClient starts an exchange. plus is true if the server offers SCRAM-SHA-256-PLUS. binding is nil
+// without TLS, or if the server's certificate does not support channel binding. keys returns the keys for the
+// salt and iteration count that the server sends.
 func NewSCRAMClient(plus bool, binding ChannelBinding, keys func(salt []byte, iterations int) (SCRAMKeys, error), rand io.Reader) (*SCRAMClient, error) {
 	c := &SCRAMClient{keys: keys}
 	switch {
@@ -42,7 +42,7 @@ func NewSCRAMClient(plus bool, binding ChannelBinding, keys func(salt []byte, it
 		c.header = "p=" + endpointBindingName + ",,"
 		c.binding = bindingInput(binding)
 	case !plus && binding != nil:
-		c.header = "y,," // a server that did offer it notices the downgrade
+		c.header = "y,," // lets a server that did offer -PLUS detect the downgrade
 	default:
 		c.header = "n,,"
 	}
@@ -53,11 +53,11 @@ func NewSCRAMClient(plus bool, binding ChannelBinding, keys func(salt []byte, it
 	if c.nonce, err = newNonce(rand); err != nil {
 		return nil, err
 	}
-	c.bare = "n=,r=" + c.nonce // PostgreSQL takes the user from the startup packet
+	c.bare = "n=,r=" + c.nonce // PostgreSQL takes the user name from the startup packet
 	return c, nil
 }
 
-// Mechanism returns the name to select.
+// Mechanism returns the name of the SASL mechanism that the client selects.
 func (c *SCRAMClient) Mechanism() string {
 	if c.header[0] == 'p' {
 		return mechSCRAMPlus
@@ -118,7 +118,7 @@ func (c *SCRAMClient) readServerFirst(text string) (nonce string, salt []byte, i
 	return nonce, salt, int(n), nil
 }
 
-// Verify takes the server-final-message. nil: the server knows the verifier.
+// Verify checks the server-final-message. It returns nil if the server has proved that it knows the verifier.
 func (c *SCRAMClient) Verify(serverFinal []byte) error {
 	text := string(serverFinal)
 	if reason, ok := strings.CutPrefix(text, "e="); ok {

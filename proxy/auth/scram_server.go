@@ -12,38 +12,38 @@ import (
 	"github.com/jackc/pgerrcode"
 )
 
-// errInvalidProof: the client does not know the password. The exchange says it
-// with a text that names the user.
+// errInvalidProof means that the client's SCRAM proof is wrong. Exchange turns it into PostgreSQL's "password
+// authentication failed" error.
 var errInvalidProof = errors.New("invalid SCRAM proof")
 
-// The functions of PostgreSQL that raise the errors of readFirst and readFinal.
+// These are the PostgreSQL routines that the errors from readFirst and readFinal name.
 const (
 	readFirstRoutine = "read_client_first_message"
 	readFinalRoutine = "read_client_final_message"
 )
 
-// SCRAMServer is the server side of one SCRAM-SHA-256 exchange. It behaves as
-// PostgreSQL 15 does (auth-scram.c), in its checks, their order and its texts:
+// SCRAMServer is the server side of one SCRAM-SHA-256 exchange. It makes the same checks as PostgreSQL 15
+// (auth-scram.c), in the same order and with the same error texts:
 //
-//   - the user name in the exchange is ignored, that of the startup packet counts;
-//   - authorization identities and mandatory extensions are refused;
-//   - "y" (the client thinks that we cannot bind) is a downgrade attack when
-//     -PLUS was offered.
+//   - The user name in the exchange is ignored in favor of the one in the startup packet.
+//   - Authorization identities and mandatory extensions are rejected.
+//   - If -PLUS was offered, the flag "y" (the client thinks that the server does not support channel binding)
+//     is rejected as a downgrade attack.
 //
-// A doomed one (unknown user, no usable verifier, expired password) does the
-// same work with a mock verifier and fails where a wrong proof does.
+// An exchange is "doomed" if the user is unknown, has no usable verifier, or has an expired password. It then
+// does the same work with a mock verifier, and fails at the same point as for a wrong proof.
 type SCRAMServer struct {
 	verifier SCRAMVerifier
 	doomed   bool
-	plus     bool           // the client chose -PLUS
-	binding  ChannelBinding // nil: -PLUS was not offered
+	plus     bool           // true if the client selected SCRAM-SHA-256-PLUS
+	binding  ChannelBinding // nil if SCRAM-SHA-256-PLUS was not offered
 	rand     io.Reader
 
 	state           scramState
-	bindingFlag     byte // of the gs2 header: n, y or p
+	bindingFlag     byte // channel binding flag in the gs2 header: n, y or p
 	clientFirstBare string
 	serverFirst     string
-	nonce           string // of both sides
+	nonce           string // the client's nonce followed by the server's
 }
 
 type scramState uint8
@@ -55,8 +55,8 @@ const (
 	scramDone
 )
 
-// NewSCRAMServer starts an exchange after the client has chosen mechanism.
-// binding is nil where -PLUS was not offered.
+// NewSCRAMServer starts an exchange with the mechanism that the client has selected. binding is nil if
+// SCRAM-SHA-256-PLUS was not offered.
 func NewSCRAMServer(v SCRAMVerifier, doomed bool, mechanism string, binding ChannelBinding, rand io.Reader) (*SCRAMServer, error) {
 	s := &SCRAMServer{verifier: v, doomed: doomed, binding: binding, rand: rand, state: scramFirst}
 	switch {
@@ -86,7 +86,7 @@ func (s *SCRAMServer) First(message []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	answer := append(make([]byte, 0, 96), "r="...) // enough for libpq's nonce
+	answer := append(make([]byte, 0, 96), "r="...) // enough for a nonce of libpq's length
 	answer = append(append(answer, clientNonce...), own...)
 	nonceEnd := len(answer)
 	answer = base64.StdEncoding.AppendEncode(append(answer, ",s="...), s.verifier.Salt)
@@ -96,8 +96,8 @@ func (s *SCRAMServer) First(message []byte) ([]byte, error) {
 	return answer, nil
 }
 
-// Final takes the client-final-message. On success it returns the
-// server-final-message and the keys that log in as this user elsewhere.
+// Final checks the client-final-message. On success, it returns the server-final-message and the keys with
+// which pgproxy can log in to a backend as this user.
 func (s *SCRAMServer) Final(message []byte) ([]byte, SCRAMKeys, error) {
 	if s.state != scramFinal {
 		panic("BUG: SCRAMServer.Final is called without First")
@@ -115,7 +115,8 @@ func (s *SCRAMServer) Final(message []byte) ([]byte, SCRAMKeys, error) {
 		return nil, SCRAMKeys{}, &Error{Code: pgerrcode.ProtocolViolation, Message: "invalid SCRAM response", Detail: "Nonce does not match.", Routine: "scram_exchange"}
 	}
 
-	// ClientKey = ClientProof XOR HMAC(StoredKey, AuthMessage); its hash is StoredKey.
+	// ClientKey = ClientProof XOR HMAC(StoredKey, AuthMessage). The proof is valid if the hash of ClientKey
+	// is StoredKey.
 	signed := authMessage(s.clientFirstBare, s.serverFirst, withoutProof)
 	clientKey := xorKeys(proof, hmacSHA256(s.verifier.StoredKey[:], signed))
 	stored := sha256.Sum256(clientKey[:])
@@ -133,7 +134,7 @@ func (s *SCRAMServer) Final(message []byte) ([]byte, SCRAMKeys, error) {
 	return base64.StdEncoding.AppendEncode([]byte("v="), signature[:]), keys, nil
 }
 
-// scramText refuses messages that are not text.
+// scramText converts a SCRAM message to a string. It rejects a message that is empty or contains a NUL byte.
 func scramText(message []byte) (string, error) {
 	if len(message) == 0 {
 		return "", malformed("scram_exchange", "The message is empty.")
@@ -181,7 +182,7 @@ func (s *SCRAMServer) readFirst(text string) (nonce string, err error) {
 	return nonce, nil
 }
 
-// readBindingFlag reads gs2-cbind-flag and the comma behind it.
+// readBindingFlag reads the gs2-cbind-flag and the following comma.
 func (s *SCRAMServer) readBindingFlag(r *attrReader) error {
 	flag := r.peek()
 	switch flag {
@@ -234,12 +235,12 @@ func (s *SCRAMServer) readFinal(text string) (withoutProof, nonce string, proof 
 		return "", "", proof, err
 	}
 	for {
-		before := r.pos - 1 // the comma
+		before := r.pos - 1 // position of the comma before this attribute
 		attr, value, err := r.next()
 		if err != nil {
 			return "", "", proof, err
 		}
-		if attr != 'p' { // an optional extension
+		if attr != 'p' { // skip an optional extension
 			continue
 		}
 		b, err := decodeBase64(value)
@@ -253,7 +254,8 @@ func (s *SCRAMServer) readFinal(text string) (withoutProof, nonce string, proof 
 	}
 }
 
-// checkBinding compares the gs2 header and, for -PLUS, the binding data.
+// checkBinding checks that the "c" attribute repeats the gs2 header and, for SCRAM-SHA-256-PLUS, contains the
+// expected channel binding data.
 func (s *SCRAMServer) checkBinding(value string) error {
 	if !s.plus {
 		if value != base64.StdEncoding.EncodeToString([]byte{s.bindingFlag, ',', ','}) {
@@ -267,7 +269,7 @@ func (s *SCRAMServer) checkBinding(value string) error {
 	return nil
 }
 
-// bindingInput is the value of "c" with channel binding.
+// bindingInput returns the value of the "c" attribute for an exchange with channel binding.
 func bindingInput(binding ChannelBinding) string {
 	input := append([]byte("p="+endpointBindingName+",,"), binding...)
 	return base64.StdEncoding.EncodeToString(input)

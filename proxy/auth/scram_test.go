@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-// verifierOf is what PostgreSQL stores for a password.
+// verifierOf returns a verifier such as PostgreSQL would store for the password.
 func verifierOf(t testing.TB, password string) SCRAMVerifier {
 	t.Helper()
 	keys, err := deriveKeys(password, []byte("0123456789abcdef"), 4096)
@@ -27,13 +27,13 @@ func verifierOf(t testing.TB, password string) SCRAMVerifier {
 	}
 }
 
-// rolpassword writes a verifier as pg_authid has it.
+// rolpassword formats the verifier as in pg_authid.rolpassword.
 func (v SCRAMVerifier) rolpassword() string {
 	b64 := base64.StdEncoding.EncodeToString
 	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", v.Iterations, b64(v.Salt), b64(v.StoredKey[:]), b64(v.ServerKey[:]))
 }
 
-// The exchange of RFC 7677, section 3.
+// These are the messages of the example exchange in RFC 7677, section 3.
 const (
 	rfcBare        = "n=user,r=rOprNGfwEbeRWgbNEkqO"
 	rfcServerFirst = "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096"
@@ -55,7 +55,7 @@ func TestSCRAMServerFollowsRFC7677(t *testing.T) {
 	if _, err := s.First([]byte("n,," + rfcBare)); err != nil {
 		t.Fatal(err)
 	}
-	// The server's nonce is random; that of the RFC takes its place.
+	// Replace the server's random nonce with the one from the RFC.
 	s.serverFirst = rfcServerFirst
 	s.nonce = "rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0"
 	got, gotKeys, err := s.Final([]byte(rfcClientFinal))
@@ -76,7 +76,7 @@ func TestSCRAMClientFollowsRFC7677(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.nonce = "rOprNGfwEbeRWgbNEkqO"
-	c.bare = rfcBare // the RFC names the user, PostgreSQL's clients do not
+	c.bare = rfcBare // the RFC includes the user name, unlike PostgreSQL clients
 	if got := string(c.First()); got != "n,,"+rfcBare {
 		t.Fatalf("client-first-message: got %s", got)
 	}
@@ -99,7 +99,7 @@ func TestSCRAMClientFollowsRFC7677(t *testing.T) {
 	}
 }
 
-// exchange runs both sides against each other.
+// exchange runs a SCRAM client and server against each other.
 func exchange(c *SCRAMClient, s *SCRAMServer) (SCRAMKeys, error) {
 	serverFirst, err := s.First(c.First())
 	if err != nil {
@@ -122,9 +122,9 @@ func TestSCRAMRoundTrip(t *testing.T) {
 	password := NewPasswordCredential("secret")
 	for _, test := range []struct {
 		name          string
-		offered       ChannelBinding // by the server
-		seen          ChannelBinding // by the client
-		plus          bool           // -PLUS is in the list that the client got
+		offered       ChannelBinding // the server's channel binding data
+		seen          ChannelBinding // the client's channel binding data
+		plus          bool           // true if the client's list of mechanisms includes -PLUS
 		doomed        bool
 		password      *Credential
 		wantMechanism string
@@ -170,7 +170,7 @@ func TestSCRAMRoundTrip(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			// What the server side recovered logs in by itself.
+			// The keys that the server recovered must be enough to log in without the password.
 			pass, err := NewSCRAMClient(false, nil, newSCRAMCredential(keys).keysFor, rand.Reader)
 			if err != nil {
 				t.Fatal(err)
@@ -223,13 +223,13 @@ func TestMockVerifierIsSteady(t *testing.T) {
 	}
 }
 
-// scramFaults are messages of clients that PostgreSQL 15 refuses, with its
-// answers. "<nonce>" stands for that of both sides.
+// scramFaults are client messages that PostgreSQL 15 rejects, with its errors. "<nonce>" stands for the
+// combined nonce of the client and the server.
 var scramFaults = []struct {
-	plus    bool // -PLUS was chosen
-	tls     bool // -PLUS was offered
+	plus    bool // the client selected -PLUS
+	tls     bool // the server offered -PLUS
 	first   string
-	final   string // "": the first message is refused
+	final   string // empty if the first message is already rejected
 	code    string
 	message string
 	detail  string
@@ -275,15 +275,15 @@ var scramFaults = []struct {
 	{first: "n,,n=,r=abc", final: "c=biws,r=<nonce>,p=" + zeroProof + ",x=y", code: "08P01", message: "malformed SCRAM message", detail: "Garbage found at the end of client-final-message."},
 	{first: "n,,n=,r=abc", final: "c=biws,r=abc,p=" + zeroProof, code: "08P01", message: "invalid SCRAM response", detail: "Nonce does not match."},
 	{first: "n,,n=,r=abc", final: "c=biws,r=x<nonce>,p=" + zeroProof, code: "08P01", message: "invalid SCRAM response", detail: "Nonce does not match."},
-	// Well formed, with an extension in each message, and wrong.
+	// Both messages are well formed and have an extension, but the proof is wrong.
 	{first: "n,,n=alice,r=abc,x=y,", final: "c=biws,r=<nonce>,x=y,p=" + zeroProof, code: "28P01", message: "password authentication failed for user \"alice\""},
 	{first: "n,,n=,r=", final: "c=biws,r=<nonce>,p=" + zeroProof, code: "28P01", message: "password authentication failed for user \"alice\""},
 }
 
-// zeroProof is a well-formed proof of nothing.
+// zeroProof is a well-formed but incorrect proof.
 var zeroProof = base64.StdEncoding.EncodeToString(make([]byte, 32))
 
-// finalWith puts the nonce of a server-first-message where "<nonce>" stands.
+// finalWith replaces "<nonce>" in final with the nonce from a server-first-message.
 func finalWith(final string, serverFirst []byte) string {
 	nonce, _, _ := strings.Cut(strings.TrimPrefix(string(serverFirst), "r="), ",")
 	return strings.Replace(final, "<nonce>", nonce, 1)
@@ -466,7 +466,7 @@ func FuzzScramClient(f *testing.F) {
 	})
 }
 
-// zeros is a source of randomness without any.
+// zeros is a fake random source that returns only zero bytes.
 type zeros struct{}
 
 func (zeros) Read(p []byte) (int, error) {

@@ -13,11 +13,11 @@ import (
 	"golang.org/x/sync/singleflight"
 )
 
-// ErrNoServer is what StoreConfig.AuthQuery returns, wrapped or not, when no
-// server can be asked now.
+// ErrNoServer is returned by StoreConfig.AuthQuery, possibly wrapped, if no server is available for the
+// query.
 var ErrNoServer = errors.New("no server is reachable")
 
-// MonitorRefusedError is the same where the servers run and do not let pgproxy's own role in.
+// MonitorRefusedError means that the auth query cannot run because the servers reject pgproxy's monitor role.
 type MonitorRefusedError struct{ Why string }
 
 func (e *MonitorRefusedError) Error() string { return "the servers refuse pgproxy's monitor: " + e.Why }
@@ -27,58 +27,63 @@ const (
 	defaultMaxEntries   = 10000
 	defaultMaxQueries   = 8
 
-	// minRefreshAge bounds what wrong passwords cost the servers: one query a
-	// second for each user.
+	// minRefreshAge is the minimum age of a cached role before a failed login triggers a new lookup. Wrong
+	// passwords thus cause at most one extra query per second for each user.
 	minRefreshAge = time.Second
 
-	// maxUserLen is NAMEDATALEN-1 of PostgreSQL, in bytes.
+	// maxUserLen is the maximum length of a role name in bytes (PostgreSQL's NAMEDATALEN-1).
 	maxUserLen = 63
 )
 
 // StoreConfig configures a Store.
 type StoreConfig struct {
-	// AuthQuery asks a server about a role. A role that does not exist is no error:
-	// Role.Exists is false. ctx ends after Timeout.
+	// AuthQuery looks up a role on a server. If the role does not exist, it returns a Role with Exists false
+	// and no error. ctx ends after Timeout.
 	AuthQuery func(ctx context.Context, user string) (Role, error)
-	TTL       time.Duration // auth.cache; 0: every login asks
-	// KeyChanged is called when somebody has proved a new password of that role; nil: nobody wants to know.
+	TTL       time.Duration // how long a role is cached (auth.cache); 0 disables the cache
+	// KeyChanged is called when a client authenticates with a new password for the role. It may be nil.
 	KeyChanged     func(user string)
-	Timeout        time.Duration // of one query with its wait for a slot; 0: 5 s
-	MaxEntries     int           // roles remembered, unknown names too; 0: 10000
-	MaxAuthQueries int           // at once; 0: 8
+	Timeout        time.Duration // for one query, including the wait for a slot; 0 means 5 s
+	MaxEntries     int           // cached roles, including nonexistent ones; 0 means 10000
+	MaxAuthQueries int           // concurrent auth queries; 0 means 8
 }
 
-// Store caches roles, those that do not exist too.
+// Store caches the results of the auth query, including those for roles that do not exist.
 //
-// Guarantees: an answer is never older than TTL; logins of one user at the same
-// time share one query; at most MaxAuthQueries run at once; at most MaxEntries are
-// remembered, the oldest go first; a name that no role can have is never asked for.
+// It guarantees the following:
+//   - A cached result is used for at most TTL.
+//   - Concurrent logins of one user share one query.
+//   - At most MaxAuthQueries queries run concurrently.
+//   - At most MaxEntries roles are cached, and the oldest are evicted first.
+//   - An invalid role name is never sent to a server.
 //
-// A password that was changed is known to a login as soon as what is known of its role is newer (Present.Fresh).
-// Else it is known after TTL, or to the next login after one that failed (see Invalidate).
+// A login sees a changed password at once if it has newer information in Present.Fresh. Otherwise the change
+// is seen after TTL, or after a failed login (see Invalidate).
 type Store struct {
 	cfg    StoreConfig
-	ttl    atomic.Int64 // StoreConfig.TTL, a Duration
+	ttl    atomic.Int64 // current TTL, as a time.Duration
 	flight singleflight.Group
 	slots  chan struct{}
 	mu     struct {
 		sync.Mutex
-		entries map[string]*list.Element // of order
-		order   *list.List               // of cachedRole, the oldest in front
+		entries map[string]*list.Element // user name -> element of order
+		order   *list.List               // cachedRole values, oldest first
 		keys    map[roleID]*roleKeys
 	}
 }
 
-// cachedRole is a role and when its query began.
+// cachedRole is a result of the auth query, with the time at which the query started.
 type cachedRole struct {
-	user           string
-	role           Role
-	at             time.Time
-	lastCredential *atomic.Pointer[Credential] // of the last one who has proved the password; nil: it is not kept
+	user string
+	role Role
+	at   time.Time
+	// lastCredential holds the SCRAM credential of the last client that authenticated as this role. It is nil
+	// if the role is not cached.
+	lastCredential *atomic.Pointer[Credential]
 }
 
-// credential is what logs in whoever has those keys: one for all who log in while the
-// role is cached.
+// credential returns a Credential for the given SCRAM keys. While the role is cached, clients with the same
+// keys share one Credential.
 func (c cachedRole) credential(keys SCRAMKeys) *Credential {
 	if c.lastCredential == nil {
 		return newSCRAMCredential(keys)
@@ -109,11 +114,11 @@ func NewStore(cfg StoreConfig) *Store {
 	return s
 }
 
-// SetTTL changes how long an answer is trusted, those that are cached included.
+// SetTTL changes how long roles are cached. It also applies to existing entries.
 func (s *Store) SetTTL(ttl time.Duration) { s.ttl.Store(int64(ttl)) }
 
-// Forget drops all cached roles: the auth query has become another one. One that is
-// under way may still be remembered.
+// Forget drops all cached roles. Call it when the auth query changes. The result of a query that is already
+// running may still be cached afterward.
 func (s *Store) Forget() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -121,10 +126,9 @@ func (s *Store) Forget() {
 	s.mu.order.Init()
 }
 
-// Invalidate drops a cached role, unless it was looked up less than a second
-// ago, so that the next login sees a password that was changed meanwhile. The
-// exchange calls it after a wrong proof; package proxy does when a backend refuses
-// the credential (28P01, ErrKeyMismatch).
+// Invalidate drops a cached role, so that the next login sees a changed password. It does nothing if the role
+// was fetched less than a second ago. Exchange calls it after a wrong SCRAM proof, and package proxy calls it
+// when a backend rejects the credential (28P01 or ErrKeyMismatch).
 func (s *Store) Invalidate(user string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -133,7 +137,8 @@ func (s *Store) Invalidate(user string) {
 	}
 }
 
-// refresh is Invalidate and, if the verifier is another one now, true.
+// refresh looks up a role again, unless old is younger than minRefreshAge. It returns the role and reports
+// whether the verifier has changed.
 func (s *Store) refresh(ctx context.Context, old cachedRole, now Present) (cachedRole, bool, error) {
 	if time.Since(old.at) < minRefreshAge {
 		return old, false, nil
@@ -143,7 +148,8 @@ func (s *Store) refresh(ctx context.Context, old cachedRole, now Present) (cache
 	return c, err == nil && !c.role.Verifier.equal(old.role.Verifier), err
 }
 
-// get returns a role, from the cache if it is still the one of that name.
+// get returns the role with the given name, from the cache if the entry is fresh and consistent with now, and
+// otherwise from the auth query.
 func (s *Store) get(ctx context.Context, user string, now Present) (cachedRole, error) {
 	if !Queryable(user) {
 		return cachedRole{user: user, role: Role{Name: user}, at: time.Now()}, nil
@@ -151,7 +157,7 @@ func (s *Store) get(ctx context.Context, user string, now Present) (cachedRole, 
 	if c, ok := s.cached(user, now); ok {
 		return c, nil
 	}
-	// The query is shared, so it must not end with the client that came first.
+	// The query is shared, so it must not be canceled when the first client disconnects.
 	detached := context.WithoutCancel(ctx)
 	result := s.flight.DoChan(user, func() (any, error) { return s.query(detached, user) })
 	select {
@@ -165,7 +171,8 @@ func (s *Store) get(ctx context.Context, user string, now Present) (cachedRole, 
 	}
 }
 
-// renew takes a role that a server has just told of.
+// storeFresh caches the role in now.Fresh and returns it. If the cache has an entry that is at least as new,
+// it returns that entry instead.
 func (s *Store) storeFresh(user string, now Present) cachedRole {
 	c := cachedRole{user: user, role: *now.Fresh, at: now.Asked}
 	s.mu.Lock()
@@ -214,19 +221,21 @@ func (s *Store) cached(user string, now Present) (cachedRole, bool) {
 		return cachedRole{}, false
 	}
 	c := e.Value.(cachedRole)
-	if !s.fresh(c.at) || !now.matches(c.role) || now.CanLogin && !c.role.CanLogin { // it may have been let in since
+	// the entry has expired, or the role was replaced or granted LOGIN
+	if !s.fresh(c.at) || !now.matches(c.role) || now.CanLogin && !c.role.CanLogin {
 		s.remove(e)
 		return cachedRole{}, false
 	}
 	return c, true
 }
 
-// fresh reports that what was asked for then may still be used.
+// fresh reports whether a result fetched at the given time is still within the TTL.
 func (s *Store) fresh(at time.Time) bool { return time.Since(at) < time.Duration(s.ttl.Load()) }
 
-// insert remembers c and forgets what is too old or too many.
+// insert caches c, and evicts the oldest entries if they have expired or the cache is full.
 func (s *Store) insert(c cachedRole) {
-	c.user, c.role.Name = strings.Clone(c.user), strings.Clone(c.role.Name) // they are parts of a startup packet, which may have 10,000 bytes
+	// Copy the names, so that the cache does not keep alive the startup packet, which may have 10,000 bytes.
+	c.user, c.role.Name = strings.Clone(c.user), strings.Clone(c.role.Name)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if e := s.mu.entries[c.user]; e != nil {
@@ -241,13 +250,13 @@ func (s *Store) insert(c cachedRole) {
 	}
 }
 
-// remove is called with mu held.
+// remove deletes a cache entry. The caller holds s.mu.
 func (s *Store) remove(e *list.Element) {
 	delete(s.mu.entries, e.Value.(cachedRole).user)
 	s.mu.order.Remove(e)
 }
 
-// Queryable tells if a name may be sent to a server: one that a role can have.
+// Queryable reports whether user is a possible role name, and so may be sent to a server.
 func Queryable(user string) bool {
 	return user != "" && len(user) <= maxUserLen && utf8.ValidString(user) && !strings.Contains(user, "\x00")
 }

@@ -13,7 +13,7 @@ import (
 	"unsafe"
 )
 
-// authQueries is an auth query that counts.
+// authQueries is a fake auth query that counts its calls for each user.
 type authQueries struct {
 	sync.Mutex
 	count map[string]int
@@ -41,7 +41,7 @@ func found(_ context.Context, user string) (Role, error) {
 	return Role{Name: user, Exists: user != "nobody", CanLogin: true}, nil
 }
 
-// roleOf returns a role, from the cache or by an auth query.
+// roleOf returns a role from the cache or from the auth query.
 func (s *Store) roleOf(ctx context.Context, user string) (Role, error) {
 	c, err := s.get(ctx, user, Present{})
 	return c.role, err
@@ -104,7 +104,7 @@ func TestStoreSharesAuthQueries(t *testing.T) {
 		})
 		s := NewStore(StoreConfig{AuthQuery: l.run, TTL: time.Minute, Timeout: time.Hour})
 
-		// The client that came first goes away; the others still get the answer.
+		// The first client disconnects. The others must still get the result.
 		ctx, cancel := context.WithCancel(t.Context())
 		first := make(chan error, 1)
 		go func() {
@@ -161,7 +161,8 @@ func TestStoreBoundsAuthQueries(t *testing.T) {
 		if most.Load() != 3 {
 			t.Errorf("%d at once, want 3", most.Load())
 		}
-		// Two rounds of three end within five seconds; the third is cut, the rest never ran.
+		// Two batches of three queries finish within five seconds. The third batch times out, and the rest
+		// never start.
 		if good.Load() != 6 || bad.Load() != 14 {
 			t.Errorf("%d answered, %d not; want 6 and 14", good.Load(), bad.Load())
 		}
@@ -184,7 +185,7 @@ func TestStoreBoundsMemory(t *testing.T) {
 		if l.of("a") != 2 || l.of("b") != 1 {
 			t.Errorf("the oldest is not the one that went: a %d, b %d", l.of("a"), l.of("b"))
 		}
-		// What is too old goes with the next insertion, not only when it is asked for.
+		// The next insertion evicts expired entries, even if they are never looked up again.
 		time.Sleep(time.Hour)
 		mustRole(t, s, "z")
 		if len(s.mu.entries) != 1 {
@@ -193,7 +194,8 @@ func TestStoreBoundsMemory(t *testing.T) {
 	})
 }
 
-// TestStoreKeepsNoPacket: of a name that anybody has sent it keeps the name alone.
+// TestStoreKeepsNoPacket checks that the cache keeps only a copy of the user name, not the startup packet
+// that contained it.
 func TestStoreKeepsNoPacket(t *testing.T) {
 	s := NewStore(StoreConfig{AuthQuery: newAuthQueries(found).run, TTL: time.Hour})
 	packet := "nobody" + strings.Repeat(" ", 10_000)

@@ -15,10 +15,10 @@ import (
 // keyLen is the length in bytes of a SHA-256 key.
 const keyLen = sha256.Size
 
-// VerifierKind is the form of a stored password.
+// VerifierKind is the format of a stored password.
 type VerifierKind uint8
 
-// The kinds. The zero value: the role has no password.
+// These are the kinds of verifiers. The zero value means that the role has no password.
 const (
 	VerifierNone VerifierKind = iota
 	VerifierMD5
@@ -27,28 +27,28 @@ const (
 
 var verifierKindWords = []string{"none", "md5", "scram-sha-256"}
 
-// String returns the word for the log.
+// String returns the name of the kind, for log messages.
 func (k VerifierKind) String() string { return verifierKindWords[k] }
 
-// Verifier is a parsed pg_authid.rolpassword. It prints as its kind: an md5
-// verifier is as good as the password.
+// Verifier is a parsed pg_authid.rolpassword. It prints only its kind, because an md5 verifier is enough to
+// log in.
 type Verifier struct {
 	Kind  VerifierKind
-	MD5   string // 32 lower-case hexadecimal digits: md5(password || user)
+	MD5   string // md5(password || user) as 32 lowercase hexadecimal digits
 	SCRAM SCRAMVerifier
 }
 
-// String returns the kind only.
+// String returns only the kind, so that the verifier is never printed.
 func (v Verifier) String() string { return v.Kind.String() }
 
-// GoString returns the kind only.
+// GoString returns only the kind, so that the verifier is never printed.
 func (v Verifier) GoString() string { return "auth.Verifier(" + v.Kind.String() + ")" }
 
-// LogValue returns the kind only.
+// LogValue returns only the kind, so that the verifier is never logged.
 func (v Verifier) LogValue() slog.Value { return slog.StringValue(v.Kind.String()) }
 
-// SCRAMVerifier is SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey>
-// (RFC 5803, RFC 7677).
+// SCRAMVerifier is the parsed form of SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey> (RFC 5803,
+// RFC 7677).
 type SCRAMVerifier struct {
 	Iterations int
 	Salt       []byte
@@ -71,14 +71,14 @@ func (v SCRAMVerifier) equal(o SCRAMVerifier) bool {
 			subtle.ConstantTimeCompare(v.ServerKey[:], o.ServerKey[:]) == 1
 }
 
-// equal tells if both accept the same passwords in the same form.
+// equal reports whether two verifiers are identical. It compares the secrets in constant time.
 func (v Verifier) equal(o Verifier) bool {
 	return v.Kind == o.Kind && v.SCRAM.equal(o.SCRAM) &&
 		subtle.ConstantTimeCompare([]byte(v.MD5), []byte(o.MD5)) == 1
 }
 
-// ParseVerifier parses pg_authid.rolpassword; "" (or NULL) is VerifierNone.
-// Its error never quotes the text.
+// ParseVerifier parses pg_authid.rolpassword. An empty string, which also stands for NULL, yields
+// VerifierNone. Errors never quote the input.
 func ParseVerifier(rolpassword string) (Verifier, error) {
 	switch {
 	case rolpassword == "":
@@ -129,8 +129,8 @@ func parseSCRAMVerifier(s string) (SCRAMVerifier, error) {
 	return v, nil
 }
 
-// decodeBase64 takes what PostgreSQL's pg_b64_decode takes: line ends, which
-// encoding/base64 skips, are refused.
+// decodeBase64 decodes base64 like PostgreSQL's pg_b64_decode. It rejects line breaks, which encoding/base64
+// would skip.
 func decodeBase64(s string) ([]byte, error) {
 	if strings.ContainsAny(s, "\r\n") {
 		return nil, errors.New("decode base64: white space")
@@ -138,39 +138,41 @@ func decodeBase64(s string) ([]byte, error) {
 	return base64.StdEncoding.DecodeString(s)
 }
 
-// Role is what the auth query tells of a role.
+// Role is the result of the auth query for one role.
 type Role struct {
 	Name       string
-	OID        uint32 // 0: not told
+	OID        uint32 // 0 if the query did not return an OID
 	Exists     bool
 	Verifier   Verifier
 	CanLogin   bool
-	ValidUntil time.Time // of the password; zero: for ever
+	ValidUntil time.Time // when the password expires; zero if it never does
 }
 
-// Present is what the role of a client's name is now, whatever is cached of it.
+// Present is current information from a server about the role that a client names. It takes precedence over
+// the cache.
 type Present struct {
-	Known    bool   // else what is cached counts
-	OID      uint32 // 0: there is no such role
+	Known    bool   // if false, there is no current information and the cache is used
+	OID      uint32 // 0 if the role does not exist
 	CanLogin bool
 
-	Super, Replicates, ReadsVerifiers bool // as in Access
+	Super, Replicates, ReadsVerifiers bool // see the fields of Access
 
-	Fresh      *Role     // as in Access
-	Asked      time.Time // for it
-	Remembered bool      // as in Access
+	Fresh      *Role     // see Access.Fresh
+	Asked      time.Time // when the query for this information was sent
+	Remembered bool      // see Access.Remembered
 }
 
-// is reports that a cached role is still the one of that name.
+// matches reports whether the cached role r is still the role with the client's name. It assumes so if the
+// OIDs cannot be compared.
 func (p Present) matches(r Role) bool { return !p.Known || r.Exists && r.OID == 0 || r.OID == p.OID }
 
-// expired tells if the password has lost its validity.
+// expired reports whether the role's password has expired.
 func (r Role) expired(now time.Time) bool {
 	return !r.ValidUntil.IsZero() && r.ValidUntil.Before(now)
 }
 
-// password returns the verifier to check a password against. why says for the
-// log what makes every password wrong; "": nothing (PostgreSQL, get_role_password).
+// password returns the verifier to check a password against, like PostgreSQL's get_role_password. If no
+// password can be valid, why is the reason to log. Otherwise why is "".
 func (r Role) password(user string, now time.Time) (v Verifier, why string) {
 	switch {
 	case !r.Exists:
@@ -183,8 +185,7 @@ func (r Role) password(user string, now time.Time) (v Verifier, why string) {
 	return r.Verifier, ""
 }
 
-// DefaultAuthQuery is the built-in auth query. Its function is made by
-// `pgproxy setup-sql`; $1 is the user name as text. All names are qualified, so
-// no search_path of a client can redirect it. valid_until is null or infinity
-// for a password that never expires.
+// DefaultAuthQuery is the built-in auth query. `pgproxy setup-sql` defines the function that it calls, and $1
+// is the user name as text. The function name is schema-qualified, so a client's search_path cannot redirect
+// it. valid_until is null or infinity for a password that never expires.
 const DefaultAuthQuery = `SELECT rolname, verifier, can_login, valid_until FROM pgproxy.user_lookup($1)`

@@ -1,37 +1,38 @@
-// Package lease is the arithmetic of the routing leases (S1 and S2 of docs/failover.md):
-// until when a member may hand bytes to the primary, and when the leader may go on
-// because no member does any more. It reads no clock, does no I/O and starts no
-// goroutine; instants are handed in, so that a simulation can drive it.
+// Package lease computes routing leases (rules S1 and S2 in docs/failover.md). A [Holder] determines how long
+// a member may send to the primary. A [Grantor] determines when the leader may proceed with a failover
+// because no member can still use the old primary. The package reads no clock, does no I/O and starts no
+// goroutines. The caller passes in all times, so a simulation can drive it.
 //
-// All instants of a Grantor are readings of the leader's clock, all instants of a
-// Holder readings of one member's; two hosts' clocks are never compared. They are
-// times with a monotonic reading. What crosses the network is a length.
+// All times given to a Grantor come from the leader's clock, and all times given to a Holder come from that
+// member's clock. They must have a monotonic reading. Only durations cross the network, so the clocks of two
+// hosts are never compared.
 //
-// Why no lease outlives its leader, in real time:
+// With L as the configured lease length, every lease ends before a newer leader proceeds. In real time:
 //
-//	the member sends its request    asked
-//	the leader sends the nonce      sent      a quorum echoes it: until here nobody newer leads
-//	the leader answers              granted   Length = L - (granted - sent)
-//	the lease ends                  asked + Length <= granted + Length = sent + L
-//	a newer leader begins           after sent, and waits L before it goes on
+//	event                         time
+//	the member sends its request  requested
+//	the leader sends a nonce      sent; the majority's echo proves that no newer leader existed then
+//	the leader responds           granted, with Length = L - (granted - sent)
+//	the lease ends                requested + Length <= granted + Length = sent + L
+//	a newer leader starts         after sent, and then waits L before it proceeds
 //
-// A clock may run one percent fast or slow: the member counts one percent less than
-// Length on its own, the leader waits one percent more than L on its own.
+// A clock may run one percent fast or slow. The member therefore uses one percent less than Length, and the
+// leader waits one percent more than L.
 //
-// What the one who drives it must do:
-//  1. A Grantor is made for one leadership, and only when the leader has applied an
-//     entry of its own term (raft's Barrier). A new leader has every committed entry
-//     in its log, but a State from before a barrier still names the old primary.
-//  2. The round that covers a request may have begun before the request came in, but
-//     its nonce must have been echoed by a quorum, read after arrival, with no term
-//     higher than the Grantor's.
-//  3. Acknowledge before Grant, for one request; and drop a request that a later one
-//     of the same member has overtaken.
-//  4. A member acknowledges an operation when its connections to the old primary are
-//     closed, and after Holder.Apply with the State in which the barrier has begun.
-//  5. Holder.Until is compared with a fresh reading of the clock whenever bytes are
-//     handed over, and again after each receive before the answer is forwarded.
+// The caller must follow these rules:
+//  1. Use one Grantor for each leadership, and only after the leader has applied an entry of its own term
+//     (raft.Barrier). A new leader has every committed entry in its Raft log, but until it has applied them,
+//     its state may still name the old primary.
+//  2. The quorum round for a request may have started before the request arrived. A majority must have echoed
+//     its nonce, and each voter must have checked, after receiving the nonce, that it knows no term higher
+//     than the Grantor's.
+//  3. For each request, call Acknowledge before Grant. Drop a request if a later one from the same member has
+//     overtaken it.
+//  4. A member acknowledges an operation only after it has closed its connections to the old primary and has
+//     called Holder.Apply with the state in which the barrier has begun.
+//  5. Compare Holder.Until with a fresh clock reading before each send to the primary, and again after each
+//     receive, before forwarding the response.
 //
-// A Grantor has one owner, or a mutex around it. A Holder is a value that never
-// changes: the driver keeps it behind an atomic.Pointer.
+// A Grantor is not safe for concurrent use. A Holder is an immutable value, which the caller can keep in an
+// atomic.Pointer.
 package lease

@@ -2,20 +2,21 @@ package lease
 
 import "time"
 
-// Grant is the leader's answer to a request for a lease, as it crosses the network.
-// Without a Primary it is still a lease: the right to hold virtual addresses.
+// Grant is the lease that the leader sends in response to a member's request. A grant with an empty Primary
+// still allows the member to hold virtual IPs.
 type Grant struct {
 	Term     uint64        `json:"term"`
-	Epoch    uint64        `json:"epoch"` // of the State that names Primary
+	Epoch    uint64        `json:"epoch"` // epoch of the cluster state that the grant is based on
 	Primary  string        `json:"primary,omitempty"`
-	Timeline uint32        `json:"timeline,omitempty"` // of Primary
-	Holding  uint64        `json:"holding,omitempty"`  // the term of Primary as the holder of a disk that two hosts have
-	Length   time.Duration `json:"length"`             // from the instant at which the member sent its request
+	Timeline uint32        `json:"timeline,omitempty"` // timeline of Primary
+	Holding  uint64        `json:"holding,omitempty"`  // Primary's term as the DRBD disk owner; 0 without DRBD
+	Length   time.Duration `json:"length"`             // counted from when the member sent its request
 }
 
-// Stretched returns what the leader waits for a length of d on another host's
-// clock: 1.01 d.
+// Stretched returns d plus one percent. The leader waits that long for d to pass on another host's clock, to
+// allow for drift.
 func Stretched(d time.Duration) time.Duration { return d + d/100 }
 
-// shrunk returns what a member counts for a length of d: 0.99 d.
+// shrunk returns d minus one percent. A member uses only that much of a lease of length d, to allow for clock
+// drift.
 func shrunk(d time.Duration) time.Duration { return d - d/100 }

@@ -9,44 +9,52 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// ErrRound is returned by Grant for a request whose quorum round is too old.
+// ErrRound is returned by Grant if the quorum round for the request is too old.
 var ErrRound = errors.New("the quorum round is too old")
 
-// Grantor is the leader's side for one leadership. What an earlier leadership has
-// granted is covered by the wait from its beginning; so the table is never stored.
+// Grantor grants leases during one leadership. Its records are never persisted: a new leader instead waits
+// one full lease period, which covers all leases that earlier leaders granted.
 type Grantor struct {
 	length time.Duration
 	term   uint64
 	began  time.Time
-	// lastBarrier is the ID of the last operation that BarrierPassed was asked about: a State
-	// from before its barrier names nobody any more, whoever still has it in hand.
+	// lastBarrier is the highest operation ID passed to BarrierPassed. Grant names no primary if it is called
+	// with a state from before that operation's barrier.
 	lastBarrier uint64
-	granted     map[string]grantedLease // by member, removed ones too; only what named a primary
+	// granted holds the last lease that named a primary for each member, including members that were removed
+	// since.
+	granted map[string]grantedLease
 }
 
-// entry is the last lease of one member that named a primary.
+// grantedLease records the last lease that named a primary for one member.
 type grantedLease struct {
-	primary         string
-	end             time.Time // by the leader's clock, drift included
-	otherPrimaryEnd time.Time // end of one that it may still hold on another server: its answer may be lost
-	epoch           uint64    // no operation up to this one can have closed connections of this lease
-	acknowledged    uint64    // ID of the operation for which the connections are closed since
+	primary string
+	end     time.Time // expiry on the leader's clock, with the allowance for drift
+	// otherPrimaryEnd is the expiry of an earlier lease on a different primary. The member may still hold
+	// that lease, because the newer grant may have been lost.
+	otherPrimaryEnd time.Time
+	// epoch is the highest operation ID whose acknowledgment does not apply to this lease, because the
+	// operation ended before the lease was granted.
+	epoch uint64
+	// acknowledged is the ID of the operation for which the member has closed its connections since this
+	// grant, or 0.
+	acknowledged uint64
 }
 
-// NewGrantor returns the Grantor of the leadership of that term; length is L, and
-// began is when this process saw that it leads.
+// NewGrantor returns a Grantor for the leadership in the given term. length is the configured lease length,
+// and began is when this process learned that it is the leader.
 func NewGrantor(length time.Duration, term uint64, began time.Time) *Grantor {
 	return &Grantor{length: length, term: term, began: began, granted: map[string]grantedLease{}}
 }
 
-// Grant answers a member's request. s is the State that the leader has applied,
-// sent when it sent the nonce of the quorum round that covers the request, now a
-// reading of the clock after that round. No lease ends later than L after sent. A
-// round of which less than the interval of the requests (L/4) is left is ErrRound.
+// Grant grants a lease to a member. s is the state that the leader has applied, sent is when the leader sent
+// the nonce of the quorum round for this request, and now is a clock reading after that round. The lease ends
+// at most one lease length after sent. Grant returns ErrRound if less than a quarter of that time remains,
+// which is the interval between requests.
 //
-// A lease that names the primary enters the member into the table. None does while
-// another member may hold one on another server: where a primary is followed that
-// others promoted, no barrier was waited for.
+// A lease that names the primary is recorded for BarrierPassed. No lease names the primary while another
+// member may still hold a lease on a different server. That can happen after a promotion outside of pgproxy,
+// for which no barrier was awaited.
 func (g *Grantor) Grant(member string, s *cluster.State, sent, now time.Time) (Grant, error) {
 	left := g.length - now.Sub(sent)
 	if left < g.length/4 || left > g.length {
@@ -64,21 +72,23 @@ func (g *Grantor) Grant(member string, s *cluster.State, sent, now time.Time) (G
 		}
 	}
 	grant.Primary, grant.Timeline, grant.Holding = s.Primary, s.Timeline, s.Holding()
-	// The member counts from before now, so its lease ends before this. An earlier
-	// one, still running, may end later: its round was younger.
+	// The member counts from the time of its request, which is before now, so its lease ends before the
+	// recorded end. An earlier lease may end later than the new one, so keep the later end.
 	old := g.granted[member]
 	next := grantedLease{primary: s.Primary, end: later(now.Add(Stretched(left)), old.end), otherPrimaryEnd: old.otherPrimaryEnd, epoch: s.Epoch}
 	if old.primary != s.Primary && old.acknowledged == 0 {
 		next.otherPrimaryEnd = later(old.otherPrimaryEnd, old.end)
 	}
-	if s.Operation != nil { // a switchover that drains: the lease is of its time
+	// A switchover is draining sessions. Its acknowledgment is still to come and must apply to this lease.
+	if s.Operation != nil {
 		next.epoch = s.Operation.ID - 1
 	}
 	g.granted[member] = next
 	return grant, nil
 }
 
-// mayName reports whether a lease may name the primary of s (S2).
+// mayNamePrimary reports whether a lease may name the primary of s. It may not if a barrier has begun in s,
+// or if s is older than the last barrier (S2).
 func (g *Grantor) mayNamePrimary(s *cluster.State) bool {
 	if s.Primary == "" || s.Operation.BarrierBegun() {
 		return false
@@ -89,9 +99,9 @@ func (g *Grantor) mayNamePrimary(s *cluster.State) bool {
 	return s.Epoch > g.lastBarrier && (s.Operation == nil || s.Operation.ID > g.lastBarrier)
 }
 
-// Acknowledge notes that the member's connections to the old primary are closed for
-// the operation with that ID; 0 says nothing. It holds until a lease names a primary
-// again. One of an operation from before the lease says nothing about it.
+// Acknowledge records that the member has closed its connections to the old primary for the operation with
+// the given ID. The acknowledgment is valid until the member's next lease that names a primary. An ID of 0,
+// or of an operation that ended before the member's lease was granted, is ignored.
 func (g *Grantor) Acknowledge(member string, operation uint64) {
 	if e, ok := g.granted[member]; ok && operation > max(e.acknowledged, e.epoch) {
 		e.acknowledged = operation
@@ -99,12 +109,12 @@ func (g *Grantor) Acknowledge(member string, operation uint64) {
 	}
 }
 
-// BarrierPassed reports whether no member can hold a lease on the primary that op replaces:
-// the leadership is older than 1.01 L, and each lease that it gave with a primary is
-// acknowledged or has run out. If not, it may be so after wait, and earlier when a
-// member acknowledges. From this call on no lease names the old primary.
+// BarrierPassed reports whether no member can still use the primary that op replaces. That is true when the
+// leadership is older than 1.01 lease lengths, and every lease that it granted on a primary has been
+// acknowledged or has expired. Otherwise wait is the remaining time, which an acknowledgment may shorten.
+// After this call, Grant no longer names the old primary.
 //
-// op must be the operation of a State that the leader has applied, and its barrier must have begun.
+// op must come from a state that the leader has applied, and its barrier must have begun.
 func (g *Grantor) BarrierPassed(op *cluster.Operation, now time.Time) (done bool, wait time.Duration) {
 	if !op.BarrierBegun() {
 		return false, Stretched(g.length)
@@ -119,7 +129,7 @@ func (g *Grantor) BarrierPassed(op *cluster.Operation, now time.Time) (done bool
 	return wait <= 0, max(wait, 0)
 }
 
-// Missing returns the members that BarrierPassed still waits for, for logs.
+// Missing returns the members that BarrierPassed is still waiting for. It is meant for log messages.
 func (g *Grantor) Missing(op *cluster.Operation, now time.Time) []string {
 	var names []string
 	for name, e := range g.granted {

@@ -6,23 +6,22 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Holder is a member's side: what it may do until when, by its own clock. The zero
-// value may nothing. Grants only ever extend it, the applied State only ever takes
-// from it; each returns the Holder that follows and leaves h as it was.
+// Holder is a member's lease, with times on that member's clock. The zero value holds no lease. A grant can
+// only extend the lease, and applying a state can only restrict it. Methods return an updated Holder and do
+// not modify the receiver.
 type Holder struct {
-	term         uint64    // highest that a lease was taken of
-	end          time.Time // end of the lease, whether or not there is a primary
+	term         uint64    // highest Raft term seen in a grant
+	end          time.Time // end of the lease, with or without a primary
 	primary      string
 	timeline     uint32
 	diskTerm     uint64
-	primaryUntil time.Time // end of the right to hand bytes to primary
+	primaryUntil time.Time // end of the permission to send to primary
 }
 
-// Accept takes a grant. asked is when this member sent the request that it answers,
-// applied the State that this member has applied, which must not be older than the
-// grant. The primary is taken only when applied has that very primary, on that
-// timeline, without a barrier. A grant of a leader older than one already heard is
-// ignored.
+// Accept returns h extended by a grant. requestedAt is when this member sent the request, and applied is the
+// latest state that it has applied. The grant is ignored if its term is lower than one seen before, or if
+// applied is older than the grant's epoch. The grant covers the primary only if applied has the same primary
+// and timeline and no barrier has begun.
 func (h Holder) Accept(g Grant, requestedAt time.Time, applied *cluster.State) Holder {
 	h = h.Apply(applied)
 	if g.Term < h.term {
@@ -30,7 +29,8 @@ func (h Holder) Accept(g Grant, requestedAt time.Time, applied *cluster.State) H
 	}
 	h.term = g.Term
 	if applied.Epoch < g.Epoch {
-		return h // what it names as this member's, an address above all, may be long another's
+		// The applied state is stale. A virtual IP that it assigns to this member may have moved long ago.
+		return h
 	}
 	end := requestedAt.Add(shrunk(g.Length))
 	h.end = later(h.end, end)
@@ -41,8 +41,8 @@ func (h Holder) Accept(g Grant, requestedAt time.Time, applied *cluster.State) H
 	return h
 }
 
-// Apply takes the primary away when the State that the member applied next does not
-// have it, or not on that timeline, or a barrier has begun.
+// Apply returns h updated for a newly applied state. It revokes the lease on the primary if the primary, its
+// timeline or its DRBD term has changed, or if a barrier has begun.
 func (h Holder) Apply(applied *cluster.State) Holder {
 	if h.primary != "" && !hasPrimary(applied, h.primary, h.timeline, h.diskTerm) {
 		h.primary, h.timeline, h.diskTerm, h.primaryUntil = "", 0, 0, time.Time{}
@@ -50,13 +50,12 @@ func (h Holder) Apply(applied *cluster.State) Holder {
 	return h
 }
 
-// Expire takes all away that was granted so far, but the term that was heard: time has passed that no
-// clock of this member shows.
+// Expire returns a Holder without a lease that keeps only the highest term. Use it if time has passed that
+// the monotonic clock did not count, as in a suspend.
 func (h Holder) Expire() Holder { return Holder{term: h.term} }
 
-// Until returns when the right to hand bytes to that backend, as the primary on that
-// timeline, ends: they may be handed over while a fresh reading of the clock is
-// before it. The zero time: there is none.
+// Until returns the time until which this member may send to the backend as the primary on the given
+// timeline. It returns the zero time if the lease does not name that backend and timeline.
 func (h Holder) Until(backend string, timeline uint32) time.Time {
 	if backend == "" || backend != h.primary || timeline != h.timeline {
 		return time.Time{}
@@ -64,14 +63,15 @@ func (h Holder) Until(backend string, timeline uint32) time.Time {
 	return h.primaryUntil
 }
 
-// End returns when the lease itself ends, that is the right to hold virtual
-// addresses. The zero time: there was none.
+// End returns when the lease ends, and with it the permission to hold virtual IPs. It returns the zero time
+// if there is no lease.
 func (h Holder) End() time.Time { return h.end }
 
-// Primary returns the backend that the lease names and its timeline; "" none.
+// Primary returns the backend and timeline that the lease names. The backend is "" if it names none.
 func (h Holder) Primary() (backend string, timeline uint32) { return h.primary, h.timeline }
 
-// names reports whether a State has that primary. The timeline of a server on two hosts is the same after it has moved away and back.
+// hasPrimary reports whether s has the given primary and no barrier has begun. It also compares the DRBD
+// term, because the timeline stays the same when a DRBD disk moves to the other host and back.
 func hasPrimary(s *cluster.State, primary string, timeline uint32, diskTerm uint64) bool {
 	return s.Primary == primary && s.Timeline == timeline && s.Holding() == diskTerm && !s.Operation.BarrierBegun()
 }

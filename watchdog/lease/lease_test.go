@@ -19,7 +19,7 @@ var start = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 
 func at(d time.Duration) time.Time { return start.Add(d) }
 
-// state returns one with that primary on timeline 1.
+// state returns a cluster state with the given primary on timeline 1.
 func state(epoch uint64, primary string) *cluster.State {
 	return &cluster.State{Epoch: epoch, Primary: primary, Timeline: 1}
 }
@@ -28,7 +28,7 @@ func operation(id uint64, kind cluster.OperationKind, phase cluster.Phase) *clus
 	return &cluster.Operation{ID: id, Kind: kind, Phase: phase, Old: "a"}
 }
 
-// with returns the state with an operation, without a primary behind its barrier.
+// with returns a cluster state with the operation o. The state has no primary if o's barrier has begun.
 func with(epoch uint64, primary string, o *cluster.Operation) *cluster.State {
 	s := state(epoch, primary)
 	s.Operation = o
@@ -46,7 +46,7 @@ func grant(t *testing.T, g *Grantor, member string, s *cluster.State, when time.
 
 func TestGrantEndsNoLaterThanItsRound(t *testing.T) {
 	for _, c := range []struct {
-		old, want time.Duration // since the nonce was sent; length of the grant, 0 refused
+		old, want time.Duration // age of the nonce, and expected grant length (0 if refused)
 	}{
 		{0, length},
 		{100 * time.Millisecond, 900 * time.Millisecond},
@@ -74,7 +74,7 @@ func TestGrantNamesPrimary(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		state *cluster.State
-		asked uint64 // operation that BarrierPassed was asked about before; 0 none
+		asked uint64 // operation ID passed to BarrierPassed beforehand, or 0
 		want  bool
 	}{
 		{"primary", state(5, "a"), 0, true},
@@ -129,7 +129,7 @@ func TestBarrierPassed(t *testing.T) {
 	t.Run("new leader", func(t *testing.T) {
 		g := NewGrantor(length, 1, start)
 		passed(g, 0, 1010*time.Millisecond)
-		g.Acknowledge("m1", 9) // of a lease that another leader gave
+		g.Acknowledge("m1", 9) // refers to a lease from an earlier leader
 		passed(g, 1009*time.Millisecond, time.Millisecond)
 		passed(g, 1010*time.Millisecond, 0)
 	})
@@ -146,8 +146,8 @@ func TestBarrierPassed(t *testing.T) {
 		grant(t, g, "m1", state(5, "a"), 2*time.Second)
 		grant(t, g, "m2", state(5, "a"), 2*time.Second)
 		g.Acknowledge("m1", 9)
-		g.Acknowledge("m2", 8) // another operation
-		g.Acknowledge("m1", 0) // a report that is older
+		g.Acknowledge("m2", 8) // a different operation
+		g.Acknowledge("m1", 0) // an outdated report
 		passed(g, 2*time.Second, 1010*time.Millisecond, "m2")
 		g.Acknowledge("m2", 9)
 		passed(g, 2*time.Second, 0)
@@ -157,8 +157,8 @@ func TestBarrierPassed(t *testing.T) {
 	})
 	t.Run("acknowledged before the lease", func(t *testing.T) {
 		g := NewGrantor(length, 1, start)
-		grant(t, g, "m1", state(9, "a"), 0) // the operation 9 has ended, and a is what it ended with
-		g.Acknowledge("m1", 9)              // as the member goes on to report
+		grant(t, g, "m1", state(9, "a"), 0) // operation 9 has ended with a as the primary
+		g.Acknowledge("m1", 9)              // the member keeps reporting its last acknowledgment
 		if out := grant(t, g, "m2", state(10, "b"), 0); out.Primary != "" {
 			t.Errorf("b is named while m1 may hold a: %+v", out)
 		}
@@ -195,8 +195,8 @@ func TestTake(t *testing.T) {
 		name    string
 		grant   func(*Grant)
 		applied *cluster.State
-		held    bool // the lease
-		until   bool // the primary
+		held    bool // whether the member holds a lease
+		until   bool // whether the lease covers the primary
 	}{
 		{"taken", func(*Grant) {}, state(5, "a"), true, true},
 		{"applied is newer and the same", func(*Grant) {}, state(6, "a"), true, true},
@@ -264,7 +264,8 @@ func TestApplyTakesThePrimaryAway(t *testing.T) {
 	}
 }
 
-// A server on two hosts has moved away and back: its host and its timeline are the same.
+// TestLeaseIsOfOneHolding checks that a lease does not survive a move of the DRBD disk to the other host and
+// back, although the primary and timeline are the same.
 func TestLeaseIsOfOneHolding(t *testing.T) {
 	held := func(epoch, term uint64) *cluster.State {
 		s := state(epoch, "a")
@@ -296,12 +297,12 @@ func TestGrantCrossesTheNetwork(t *testing.T) {
 	}
 }
 
-// TestNoLeaseOutlivesTheBarrier plays one leader and three members with clocks of
-// their own, answers that are late or never come, and acknowledgements. Whenever
-// BarrierPassed says that it is done, no member may hold a lease on the old primary.
+// TestNoLeaseOutlivesTheBarrier checks that no member holds a lease on the old primary after BarrierPassed
+// returns true. It simulates a leader and three members with drifting clocks, delayed or lost responses, and
+// acknowledgments.
 func TestNoLeaseOutlivesTheBarrier(t *testing.T) {
 	type member struct {
-		rate    int // percent of real time
+		rate    int // clock speed in percent of real time
 		holder  Holder
 		applied *cluster.State
 	}
@@ -311,7 +312,7 @@ func TestNoLeaseOutlivesTheBarrier(t *testing.T) {
 		asked time.Time
 	}
 	rapid.Check(t, func(t *rapid.T) {
-		now := time.Duration(0) // real
+		now := time.Duration(0) // real time
 		clock := func(rate int) time.Time { return at(now * time.Duration(rate) / 100) }
 		leaderRate := rapid.IntRange(99, 101).Draw(t, "leader's clock")
 		g := NewGrantor(length, 1, start)

@@ -13,14 +13,14 @@ var (
 	zeroMAC   = net.HardwareAddr{0, 0, 0, 0, 0, 0}
 )
 
-// frame is a packet without its link header, and where to send it.
+// frame is a packet without its Ethernet header, together with the destination MAC address.
 type frame struct {
 	to      net.HardwareAddr
 	payload []byte
 }
 
-// arpAsk is a request for the owner of target. From 0.0.0.0 it is a probe, which
-// changes nobody's cache (RFC 5227 section 2.1.1).
+// arpRequest builds an ARP request for target. If from is the zero Addr, the request is a probe from 0.0.0.0,
+// which does not update any host's ARP cache (RFC 5227 section 2.1.1).
 func arpRequest(hw net.HardwareAddr, from, target netip.Addr, to net.HardwareAddr) (frame, error) {
 	if !from.IsValid() {
 		from = netip.IPv4Unspecified()
@@ -28,9 +28,9 @@ func arpRequest(hw net.HardwareAddr, from, target netip.Addr, to net.HardwareAdd
 	return arpFrame(arp.OperationRequest, hw, from, zeroMAC, target, to)
 }
 
-// arpClaim are the announcements of RFC 5227 section 2.3 in both forms, for some
-// switches and hosts ignore one of them. In the reply both hardware addresses are
-// ours: else Linux, when its entry is younger than a second (locktime), ignores it.
+// arpAnnouncement builds a gratuitous ARP request and reply (RFC 5227 section 2.3). Both are sent because
+// some switches and hosts ignore one form. The reply has our MAC address as both sender and target. Otherwise
+// Linux ignores it if its cache entry is less than a second old (locktime).
 func arpAnnouncement(hw net.HardwareAddr, addr netip.Addr) ([]frame, error) {
 	request, err := arpFrame(arp.OperationRequest, hw, addr, zeroMAC, addr, broadcast)
 	if err != nil {
@@ -49,8 +49,8 @@ func arpFrame(op arp.Operation, hw net.HardwareAddr, from netip.Addr, toHW net.H
 	return frame{dst, payload}, err
 }
 
-// arpOwner returns the sender of an ARP packet that says it owns addr; nil for any
-// other packet. A probe says nothing: switches that track their ports send them.
+// arpOwner returns the sender's MAC address if the ARP packet's sender IP is addr, and nil otherwise. A probe
+// for addr does not count as a claim, because switches send probes to track the devices on their ports.
 func arpOwner(payload []byte, addr netip.Addr) net.HardwareAddr {
 	var p arp.Packet
 	if p.UnmarshalBinary(payload) != nil || p.SenderIP != addr || len(p.SenderHardwareAddr) != len(zeroMAC) {
@@ -59,7 +59,8 @@ func arpOwner(payload []byte, addr netip.Addr) net.HardwareAddr {
 	return p.SenderHardwareAddr
 }
 
-// arpFilter passes what arpOwner looks for. Offsets from the ARP header (RFC 826).
+// arpFilter returns a BPF program that accepts only ARP packets whose sender IP is addr. Offsets are relative
+// to the ARP header (RFC 826).
 func arpFilter(addr netip.Addr) []bpf.Instruction {
 	const senderIP = 14
 	a := addr.As4()

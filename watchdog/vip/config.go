@@ -7,54 +7,56 @@ import (
 	"strings"
 )
 
-// Mode says how an address is held.
+// Mode selects how a virtual IP is configured and announced.
 type Mode string
 
-// The modes; doc.go tells them apart.
+// The modes are described in the package documentation.
 const (
 	ModeLayer2 Mode = "layer2"
 	ModeLayer3 Mode = "layer3"
 	ModeHooks  Mode = "hooks"
 )
 
-// Role says whose clients connect to an address.
+// Role selects which clients a virtual IP is for.
 type Role string
 
-// The roles.
+// These are the roles of a virtual IP.
 const (
-	RolePrimary     Role = "primary"     // all
-	RoleStandby     Role = "standby"     // those who only read: it is held where a standby is
-	RoleReplication Role = "replication" // those who receive the log from PostgreSQL itself: it is held where the primary is
+	RolePrimary Role = "primary" // for all clients
+	RoleStandby Role = "standby" // for read-only clients; held on a standby's host
+	// RoleReplication is for WAL receivers that connect directly to PostgreSQL. The address is held on the
+	// primary's host.
+	RoleReplication Role = "replication"
 )
 
-// Fallback says who serves the clients of an address for standbys while there is none.
+// Fallback selects what happens to a virtual IP for reads while no standby is available.
 type Fallback string
 
-// The fallbacks.
+// These are the values of Fallback.
 const (
 	FallbackPrimary Fallback = "primary"
-	FallbackNone    Fallback = "none" // nobody holds the address
+	FallbackNone    Fallback = "none" // no member holds the address
 )
 
-// Config is one entry of the section `vip`.
+// Config is one entry in the `vip` section of the configuration.
 type Config struct {
-	Address   string   `yaml:"address"` // with the length of its prefix: 10.77.0.100/24
+	Address   string   `yaml:"address"` // with prefix length, such as 10.77.0.100/24
 	Interface string   `yaml:"interface"`
-	Mode      Mode     `yaml:"mode"`     // "": layer2
-	Role      Role     `yaml:"role"`     // "": primary
-	Fallback  Fallback `yaml:"fallback"` // "": primary
-	// Check are gateways of the interface's segment; a member that reaches none of
-	// them should not hold the address while another does.
+	Mode      Mode     `yaml:"mode"`     // empty means layer2
+	Role      Role     `yaml:"role"`     // empty means primary
+	Fallback  Fallback `yaml:"fallback"` // empty means primary
+	// Check lists gateways on the interface's network segment. A member that reaches none of them should not
+	// hold the address if another member reaches one.
 	Check []string `yaml:"check"`
-	Up    []string `yaml:"up"`   // command and arguments, run when the address was taken
-	Down  []string `yaml:"down"` // and when it was given up
+	Up    []string `yaml:"up"`   // command and arguments to run after acquiring the address
+	Down  []string `yaml:"down"` // command and arguments to run after releasing the address
 }
 
-// prefix returns what Address says; the Config must be valid.
+// prefix returns Address in parsed form. It panics if Address is invalid.
 func (c *Config) prefix() netip.Prefix { return netip.MustParsePrefix(c.Address) }
 
-// Validate calls fault for everything that is wrong, with the key below the entry.
-// Whether the interface exists is known only when it is used.
+// Validate calls addError for each error in the entry, with the key relative to the entry. It does not check
+// that the interface exists.
 func (c *Config) Validate(addError func(key, format string, args ...any)) {
 	var addr netip.Addr
 	if c.Address == "" {
@@ -70,7 +72,8 @@ func (c *Config) Validate(addError func(key, format string, args ...any)) {
 	switch {
 	case c.Interface == "":
 		addError("interface", "missing")
-	case len(c.Interface) > 15 || strings.ContainsAny(c.Interface, "/ \t\n:"): // IFNAMSIZ, dev_valid_name of Linux
+	case len(c.Interface) > 15 || strings.ContainsAny(c.Interface, "/ \t\n:"):
+		// Linux's rules: IFNAMSIZ and dev_valid_name
 		addError("interface", "%q cannot be the name of an interface", c.Interface)
 	}
 	switch c.Mode {
@@ -112,7 +115,7 @@ func (c *Config) Validate(addError func(key, format string, args ...any)) {
 	}
 }
 
-// unfit says why no member can hold that address; "" it can.
+// unusableReason returns why p cannot be a virtual IP, or "" if it can.
 func unusableReason(p netip.Prefix) string {
 	a := p.Addr()
 	switch {
@@ -136,7 +139,7 @@ func unusableReason(p netip.Prefix) string {
 	return ""
 }
 
-// validate returns all faults of all entries.
+// validate checks all entries, including for duplicate addresses, and returns the errors joined.
 func validate(all []Config) error {
 	var errs []error
 	seen := make(map[netip.Addr]int)
@@ -154,7 +157,7 @@ func validate(all []Config) error {
 	return errors.Join(errs...)
 }
 
-// hasNeighbours reports whether there are neighbours to probe and to tell.
+// hasNeighbors reports whether ARP or neighbor discovery is used for this address on interface p.
 func (c *Config) hasNeighbors(p iface) bool {
 	return !p.noNeighbors && c.Mode != ModeLayer3 && c.Mode != ModeHooks
 }

@@ -1,63 +1,56 @@
-// Package vip holds virtual addresses as kernel leases (S8 of docs/failover.md).
+// Package vip configures virtual IPs on this host (rule S8 in docs/failover.md).
 //
-// Who holds an address is decided elsewhere and asked for by Deps.Wanted. While it
-// is wanted the address is on the interface with a lifetime of two seconds that is
-// renewed every 400 ms, so that the kernel of a host whose pgproxy was killed or
-// frozen gives it up 2.0 to 2.5 s after the last renewal. The package decides
-// nothing, closes no connection and knows no other member but by its hardware
-// address.
+// The cluster decides which member holds a virtual IP, and Deps.Wanted reports that decision. While an
+// address is wanted, this package keeps it on the interface with a lifetime of two seconds and renews it
+// every 400 ms. If pgproxy is killed or frozen, the kernel therefore removes the address 2.0 to 2.5 s after
+// the last renewal. The package closes no connections, and knows other members only by their MAC addresses. A
+// "foreign host" is a host that is not a member. A host "claims" an address by sending an ARP packet or
+// neighbor advertisement that names it as the owner.
 //
-// What is on the interface: a prefix of the address alone (/32 or /128), deprecated,
-// without a prefix route, for IPv4 of scope host. Linux ignores "deprecated" when it
-// chooses the source of an IPv4 connection, but takes no address of scope host for a
-// connection that leaves the host. A prefix route of the wider prefix would carry
-// the address as its source, and its expiry would be that of the lease also where
-// the host's own address made it. So the host needs an address of its own in the
-// clients' subnet, or a route to it. Everybody can be answered but those that ask
-// with arp_ignore 2 or above: a warning says so.
+// The address is added as a deprecated /32 or /128 without a prefix route. An IPv4 address also has host
+// scope: Linux ignores the deprecated flag when it selects an IPv4 source address, but never selects a
+// host-scoped address for a connection to another host. A route for the wider prefix would use the virtual IP
+// as its source and would expire with it, even if the host's own address had created the route. The host
+// therefore needs its own address in the clients' subnet, or a route to that subnet. The kernel answers ARP
+// requests for the address unless arp_ignore is 2 or higher, in which case Run logs a warning.
 //
 // Modes:
 //
-//	layer2  the address is probed for, taken and announced (default)
-//	layer3  it is taken, neither probed for nor announced: the up command tells
-//	        the network (BGP, a cloud's route)
-//	hooks   the kernel's addresses are left alone: the up and down commands do all.
-//	        A killed or frozen pgproxy then keeps what it holds until they run again
+//	layer2  pgproxy probes for the address, adds it and announces it (the default).
+//	layer3  pgproxy adds the address, but does not probe or announce. The up command
+//	        informs the network, for example through BGP or a cloud route.
+//	hooks   pgproxy does not touch the interface. The up and down commands do all the work.
+//	        A killed or frozen pgproxy keeps the address until the down command runs again.
 //
-// The commands are run with PGPROXY_VIP_EVENT (up, down), PGPROXY_VIP_ADDRESS
-// (without its prefix), PGPROXY_VIP_PREFIX (its length) and PGPROXY_VIP_INTERFACE,
-// in each mode: up after the address was taken, down after it was given up or lost
-// and once at start, when nobody knows how the last run ended. One that fails or
-// takes longer than 10 s is repeated every 5 s while it is still the one to run; one
-// that is under way when the opposite becomes due is killed.
+// In every mode, the up command runs after the address is acquired. The down command runs after the address
+// is released or lost, and once at startup, because the previous process may not have cleaned up. Both
+// receive PGPROXY_VIP_EVENT (up or down), PGPROXY_VIP_ADDRESS (without the prefix length), PGPROXY_VIP_PREFIX
+// (the prefix length) and PGPROXY_VIP_INTERFACE. A command that fails or takes longer than 10 s is retried
+// every 5 s until the wanted state changes. A running command is killed if the wanted state changes.
 //
 // Guarantees:
-//   - an address is set and renewed only while Wanted, read again before each call
-//     into the kernel, is in the future; a call during which it ran out is undone
-//   - at start and at stop every address of the configuration that has a lifetime is
-//     removed; one without a lifetime is the operator's: Run refuses to start
-//   - an address that a foreign host answers for is not taken, unless a member is known to have had
-//     it; one that is held is defended against who claims it
+//   - An address is added or renewed only while Wanted returns a future time. Wanted is checked before and
+//     after each netlink call, and the address is removed if the lease expired during the call.
+//   - At startup and at shutdown, every configured address with a limited lifetime is removed. If one of the
+//     addresses is configured permanently on the host, Run refuses to start.
+//   - An address that a foreign host claims is not acquired, unless a member is known to have held it before.
+//     An address that this member holds is defended against claims by foreign hosts.
 //
-// Not guaranteed: that two hosts never have the address at the same time. The old
-// holder's kernel answers for it up to 2.5 s after its pgproxy was killed or frozen;
-// the announcements of the new one are repeated over that time.
+// Two hosts may briefly have the same address. The old holder's kernel answers for the address for up to 2.5
+// s after its pgproxy was killed or frozen. The new holder repeats its announcements throughout that time.
 //
-// Who drives it: Run, by what Wanted and Changed say. Privileges: CAP_NET_ADMIN for
-// the addresses, CAP_NET_RAW for the packets.
+// The process needs CAP_NET_ADMIN to change addresses and CAP_NET_RAW for packet sockets.
 //
 // Goroutines:
 //
-//	name     owner of                           fed by                        ends when
-//	watcher  what is known of the interfaces    netlink, each minute          Run's ctx ends
-//	keeper   one address: socket, kernel lease  Changed, watcher, its timers  Run's ctx ends, the
-//	                                                                          address is removed
-//	guard    the socket that hears who claims  the network                   Run's ctx ends
-//	         one address
-//	prober   the reachability of one gateway    its ticker                    Run's ctx ends
-//	hooker   the commands of one address        its keeper                    its keeper ended and
-//	                                                                          down was run
+//	name             responsible for            driven by                    ends when
+//	watchInterfaces  the interfaces' state      netlink, or each minute      Run's ctx ends
+//	keeper.run       holding one address        Changed, interfaces, timers  Run's ctx ends
+//	guard.run        claims to one address      the network                  Run's ctx ends
+//	probeGateway     one gateway's state        a ticker                     Run's ctx ends
+//	hooks.run        one address's commands     its keeper                   its keeper has ended
+//	                                                                         and down has run
 //
-// Specifications: RFC 826 (ARP), RFC 5227 (probe and announcement), RFC 4861
-// (neighbour discovery), RFC 4862 section 5.4 (its probe), rtnetlink(7), packet(7).
+// Specifications: RFC 826 (ARP), RFC 5227 (ARP probes and announcements), RFC 4861 (neighbor discovery), RFC
+// 4862 section 5.4 (duplicate address detection), rtnetlink(7), packet(7).
 package vip

@@ -11,7 +11,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
 )
 
-// TestInterfaceNotRead: an interface that could not be looked at is not gone, and its addresses stay.
+// TestInterfaceNotRead checks that an interface whose state cannot be read is not treated as missing, so that
+// its addresses stay.
 func TestInterfaceNotRead(t *testing.T) {
 	h, err := New([]Config{{Address: text4, Interface: "lo"}}, Deps{
 		Hardware: func() []string { return nil }, Logger: slog.New(slog.DiscardHandler), Registerer: prometheus.NewRegistry(),
@@ -19,7 +20,8 @@ func TestInterfaceNotRead(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	k, logs := kernel{new(netlink.Handle)}, make(map[string]*failureLog) // it opens a socket for each question
+	// a zero Handle opens a socket for each request
+	k, logs := kernel{new(netlink.Handle)}, make(map[string]*failureLog)
 	if err := h.readIfaces(k, logs); err != nil {
 		t.Fatal(err)
 	}
@@ -30,8 +32,9 @@ func TestInterfaceNotRead(t *testing.T) {
 	}
 }
 
-// TestNoDescriptorLeft: a member whose clients have taken all file descriptors takes an address that it is given, and does not
-// call a gateway unreachable that it cannot ask. It announces the address as soon as it can.
+// TestNoDescriptorLeft checks that a member without free file descriptors still acquires its address, and
+// announces it as soon as it can. The member must not report a gateway as unreachable just because it cannot
+// probe it.
 func TestNoDescriptorLeft(t *testing.T) {
 	t.Parallel()
 	l := newLAN(t)
@@ -43,7 +46,7 @@ func TestNoDescriptorLeft(t *testing.T) {
 	m.tell("given", "yes")
 	until(t, "the state is read", func() bool { return m.logged("learns that it was given") > 0 })
 	m.tell("files", "0")
-	ip(t, "-n", h1.ns, "link", "set", "eth0", "address", "02:00:00:00:77:02") // all sockets are opened anew
+	ip(t, "-n", h1.ns, "link", "set", "eth0", "address", "02:00:00:00:77:02") // forces all sockets to be reopened
 	until(t, "the new hardware address is known", func() bool { return m.link().Hardware == "02:00:00:00:77:02" })
 	m.tell("keep", text4)
 	until(t, "taken", func() bool { return h1.has(vip4) })

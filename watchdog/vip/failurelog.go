@@ -6,7 +6,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 )
 
-// failureLog logs what keeps failing once, then each minute with a count.
+// failureLog logs a recurring error the first time, and then once a minute with a count.
 type failureLog struct {
 	log      *slog.Logger
 	throttle logthrottle.Throttle
@@ -18,5 +18,5 @@ func (f *failureLog) failed(doing string, err error) {
 	}
 }
 
-// recovered says that it works again.
+// recovered resets the throttle after a success, so that the next error is logged at once.
 func (f *failureLog) recovered() { f.throttle.Reset() }

@@ -12,19 +12,19 @@ import (
 
 const (
 	gatewayProbeEvery = time.Second
-	// askWait bounds the wait for an answer.
+	// gatewayProbeTimeout is how long to wait for the gateway's response.
 	gatewayProbeTimeout = 500 * time.Millisecond
-	// misses in a row after which a gateway counts as unreachable.
+	// maxMisses is the number of consecutive unanswered probes after which a gateway counts as unreachable.
 	maxMisses = 3
 )
 
-// gateway is one to ask on one interface.
+// gateway identifies a gateway to probe by its interface and IP address.
 type gateway struct {
 	iface string
 	addr  netip.Addr
 }
 
-// gateways returns each once, whatever number of addresses names it.
+// gateways returns the configured gateways without duplicates.
 func (h *Holder) gateways() []gateway {
 	var all []gateway
 	seen := make(map[gateway]bool)
@@ -39,20 +39,21 @@ func (h *Holder) gateways() []gateway {
 	return all
 }
 
-// gatewayProber knows whether one gateway can be reached. It asks for its hardware address
-// rather than for an ICMP echo: that needs no privilege of its own, and gateways
-// that drop echoes answer it.
+// gatewayProber tracks whether one gateway is reachable. It uses ARP or neighbor discovery instead of ICMP
+// echo, because that needs no additional privilege and works with gateways that drop pings.
 type gatewayProber struct {
-	holder     *Holder
-	kernel     kernel
-	gw         gateway
-	socket     *neighborSocket
-	gatewayMAC net.HardwareAddr // that answered; asked alone, so that not all hosts are woken
-	misses     int              // in a row; begins as if it had never answered
+	holder *Holder
+	kernel kernel
+	gw     gateway
+	socket *neighborSocket
+	// gatewayMAC is the MAC address that last responded. Probes go to it by unicast, so that other hosts are
+	// not disturbed.
+	gatewayMAC net.HardwareAddr
+	misses     int // consecutive unanswered probes; starts at maxMisses
 	failures   failureLog
 }
 
-// probeGateway asks a gateway every second until ctx ends.
+// probeGateway probes a gateway every second until ctx ends.
 func (h *Holder) probeGateway(ctx context.Context, k kernel, gw gateway) {
 	a := &gatewayProber{holder: h, kernel: k, gw: gw, misses: maxMisses, failures: failureLog{log: h.log.With("gateway", gw.addr)}}
 	defer func() { a.socket.close() }()
@@ -74,7 +75,7 @@ func (h *Holder) probeGateway(ctx context.Context, k kernel, gw gateway) {
 	}
 }
 
-// ask asks once and notes the outcome.
+// probe sends one probe to the gateway and records the result.
 func (a *gatewayProber) probe(ctx context.Context, p iface) {
 	owner, err := a.resolve(ctx, p)
 	switch {
@@ -84,7 +85,7 @@ func (a *gatewayProber) probe(ctx context.Context, p iface) {
 		a.failures.failed("ask gateway", err)
 		a.socket.close()
 		a.socket = nil
-		if !exhaustion.Caused(err) { // else it was not asked
+		if !exhaustion.Caused(err) { // a local lack of resources says nothing about the gateway
 			a.miss()
 		}
 		return
@@ -111,7 +112,8 @@ func (a *gatewayProber) resolve(ctx context.Context, p iface) (net.HardwareAddr,
 			return nil, err
 		}
 	}
-	// What came in since the last question is no answer to this one.
+	// Discard packets that arrived since the last probe, so that they are not mistaken for a response to this
+	// one.
 	for {
 		owner, err := a.socket.readClaim(ctx, time.Now().Add(time.Millisecond))
 		if err != nil {
@@ -137,7 +139,8 @@ func (a *gatewayProber) miss() {
 	}
 }
 
-// reachable notes whether a gateway answers, and what follows for the addresses.
+// setGatewayReachable records whether a gateway responds, and updates the links of the virtual IPs that check
+// it.
 func (h *Holder) setGatewayReachable(gw gateway, answers bool) {
 	h.log.Info("gateway of a virtual address", "gateway", gw.addr, "interface", gw.iface, "reachable", answers)
 	h.mu.Lock()

@@ -11,17 +11,18 @@ import (
 )
 
 const (
-	// answersEvery and answersAtOnce bound the answers to others who claim the address: ten claims of
-	// two packets each, then one packet a second. RFC 5227 section 2.4 allows one in ten seconds, in
-	// which the stranger would have all clients. Two clusters with one address must not answer each
-	// other without an end.
+	// defendEvery and defendBurst limit the announcements that counter a foreign host's claims. The burst
+	// covers ten claims of two packets each, and after that one packet a second is countered. RFC 5227
+	// section 2.4 allows only one defense in ten seconds, but the foreign host would receive all client
+	// traffic during that time. A limit is still needed, so that two clusters with the same address do not
+	// flood each other.
 	defendEvery = time.Second
 	defendBurst = 20
 )
 
-// guard hears who claims one address, as long as Run goes on, and answers strangers at once while this host
-// holds it: whoever has heard the claim then comes back before his connection notices. Its goroutine
-// owns the socket.
+// guard listens for other hosts' claims to one virtual IP for as long as Run is running. While this host
+// holds the address, the guard counters a foreign claim at once, so that neighbors switch back before their
+// connections are affected. Only the guard's goroutine uses its socket.
 type guard struct {
 	holder        *Holder
 	cfg           *Config
@@ -29,12 +30,13 @@ type guard struct {
 	failures      failureLog
 	defendLimiter *rate.Limiter
 
-	holds atomic.Bool // this host has the address; the keeper says so
-	// memberHadIt: a member has had the address, so no stranger gets it any more.
+	holds atomic.Bool // true while this host holds the address; set by the keeper
+	// memberHadIt is true if some member is known to have held the address. A foreign host's claim then no
+	// longer prevents acquiring it.
 	memberHadIt atomic.Bool
-	// strangers are hosts that are no members and claim the address, for the keeper.
+	// foreignClaims sends the keeper the MAC address of each foreign host that claims the address.
 	foreignClaims chan string
-	// members tells the keeper that another member's host claims it.
+	// memberClaims notifies the keeper that another member claims the address.
 	memberClaims chan struct{}
 }
 
@@ -48,7 +50,7 @@ func newGuard(h *Holder, cfg *Config) *guard {
 	}
 }
 
-// run listens until ctx ends.
+// run listens for claims to the address until ctx ends.
 func (g *guard) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		p, changed := g.holder.ifaces.get(g.cfg.Interface)
@@ -60,7 +62,7 @@ func (g *guard) run(ctx context.Context) {
 			continue
 		}
 		if err := g.listen(ctx, p, changed); err != nil {
-			if !errors.Is(err, errPrivileges) { // Run has said so
+			if !errors.Is(err, errPrivileges) { // Run has already logged missing capabilities
 				g.failures.failed("listen for others who claim the address", err)
 			}
 			sleep(ctx, retryEvery)
@@ -68,7 +70,7 @@ func (g *guard) run(ctx context.Context) {
 	}
 }
 
-// listen does so on one interface, until any has changed.
+// listen handles claims that arrive on interface p, until ctx ends or changed is closed.
 func (g *guard) listen(ctx context.Context, p iface, changed <-chan struct{}) error {
 	socket, err := openNeighborSocket(g.addr, p)
 	if err != nil {
@@ -103,7 +105,7 @@ func (g *guard) listen(ctx context.Context, p iface, changed <-chan struct{}) er
 			}
 		}
 		if !g.holder.knowsMembers() {
-			continue // it may be one
+			continue // the sender may be a member whose MAC address is not known yet
 		}
 		select {
 		case g.foreignClaims <- owner.String():

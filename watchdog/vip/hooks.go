@@ -20,26 +20,26 @@ const (
 	hookRetry   = 5 * time.Second
 )
 
-// hooks runs the commands of one address: the one for what is wanted, when the one
-// that was run last is another. Its goroutine runs one at a time.
+// hooks runs the up and down commands of one virtual IP, one at a time. It runs a command whenever the wanted
+// state differs from the state that the last command established.
 type hooks struct {
 	cfg  *Config
 	log  *slog.Logger
-	done func(up bool) // called when a command has succeeded; there may be none to run
+	done func(up bool) // called after a command succeeds, or at once if none is configured
 
 	mu struct {
 		sync.Mutex
 		up bool
 	}
-	changed notify.Notifier // when up is written
-	ended   chan struct{}   // closed by the keeper: up is final
+	changed notify.Notifier // notified when mu.up changes
+	ended   chan struct{}   // closed when the keeper has ended, after which mu.up is final
 }
 
 func newHooks(cfg *Config, log *slog.Logger, done func(up bool)) *hooks {
 	return &hooks{cfg: cfg, log: log, done: done, ended: make(chan struct{})}
 }
 
-// want says which state the commands have to bring about. It does not block.
+// want sets the state that the commands should establish. It does not block.
 func (h *hooks) want(up bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -56,10 +56,10 @@ func (h *hooks) wanted() (bool, <-chan struct{}) {
 	return h.mu.up, h.changed.Next()
 }
 
-// run runs commands until its keeper has ended and down was run for it, whatever
-// became of ctx: what is up must not stay so.
+// run runs the commands until the keeper has ended and the final down command has run. It ignores the
+// context, so that shutdown does not leave the address up.
 func (h *hooks) run(context.Context) {
-	known, is := false, false // what the last command brought about
+	known, is := false, false // whether the last command succeeded, and the state that it set
 	for {
 		up, changed := h.wanted()
 		var retry <-chan time.Time
@@ -70,7 +70,7 @@ func (h *hooks) run(context.Context) {
 				h.done(up)
 			}
 			select {
-			case <-changed: // it may have been killed for that
+			case <-changed: // the wanted state changed, which may have killed the command
 				continue
 			default:
 			}
@@ -90,8 +90,8 @@ func (h *hooks) run(context.Context) {
 	}
 }
 
-// exec runs a command and waits for it; it is killed when it takes too long or
-// something else is wanted, with what it started.
+// exec runs the up or down command and waits for it. It kills the command's process group after hookTimeout,
+// or when changed is closed.
 func (h *hooks) exec(up bool, changed <-chan struct{}) error {
 	argv := h.cfg.Down
 	if up {
@@ -111,7 +111,7 @@ func (h *hooks) exec(up bool, changed <-chan struct{}) error {
 		"PGPROXY_VIP_INTERFACE="+h.cfg.Interface)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = time.Second // a child of its own that left the group may hold the pipe
+	cmd.WaitDelay = time.Second // a child that left the process group may keep the pipe open
 	ended := make(chan struct{})
 	var output []byte
 	var err error
@@ -141,7 +141,7 @@ func event(up bool) string {
 	return "down"
 }
 
-// lastLine returns what a command said last, of bounded length.
+// lastLine returns the last line of a command's output, truncated to 200 bytes.
 func lastLine(output []byte) string {
 	text := strings.TrimSpace(string(output))
 	text = text[strings.LastIndexByte(text, '\n')+1:]

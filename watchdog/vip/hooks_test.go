@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// Commands run once for each transition, and tell the address; a failed one is
-// repeated, one that hangs ends when the opposite is wanted.
+// TestHooks checks that the commands run once for each transition and receive the address, and that a failed
+// command is retried.
 func TestHooks(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []Mode{ModeLayer2, ModeLayer3, ModeHooks} {
@@ -26,7 +26,8 @@ func TestHooks(t *testing.T) {
 			file := filepath.Join(dir, "calls")
 			script := []string{"/bin/sh", "-c", `echo "$PGPROXY_VIP_EVENT $PGPROXY_VIP_ADDRESS $PGPROXY_VIP_PREFIX $PGPROXY_VIP_INTERFACE $1" >>` + file, "sh", "arg"}
 			m := h1.run(Config{Address: text4, Interface: "eth0", Mode: mode, Up: script, Down: script})
-			// called compares all calls, or the last one where pauses of the process have added some.
+			// called compares all calls with want, or only the last one if pauses of the process have caused
+			// extra calls.
 			called := func(want string) bool {
 				text, _ := os.ReadFile(file)
 				got := strings.Fields(strings.ReplaceAll(string(text), " 10.77.0.100 24 eth0 arg\n", " "))
@@ -69,7 +70,7 @@ func TestHookThatHangs(t *testing.T) {
 	never(t, 500*time.Millisecond, "held before its command has ended", func() bool { return m.link().Held })
 	begin := time.Now()
 	m.stop()
-	if took := time.Since(begin); took > hookTimeout-time.Second { // when it is killed anyway
+	if took := time.Since(begin); took > hookTimeout-time.Second { // at hookTimeout the command would be killed anyway
 		t.Errorf("stopped %s after the order", took)
 	}
 }

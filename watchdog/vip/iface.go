@@ -17,23 +17,22 @@ import (
 	"github.com/pgproxy/pgproxy/internal/notify"
 )
 
-// iface is what is known of one interface. The zero value is an interface that
-// does not exist.
+// iface is the state of one network interface. The zero value means that the interface does not exist.
 type iface struct {
 	index       int
-	carrier     bool   // administratively up, and the layer below it too
-	noNeighbors bool   // without neighbours to ask: loopback, tunnels
-	hardware    string // as net.HardwareAddr writes it
+	carrier     bool   // true if both IFF_UP and IFF_LOWER_UP are set
+	noNeighbors bool   // true for interfaces without ARP, such as loopback and tunnels
+	hardware    string // MAC address, formatted by net.HardwareAddr.String
 }
 
-// ifaces are the interfaces that the configuration names. The watcher writes them,
-// keepers and probers read them.
+// ifaces holds the state of the configured interfaces. watchInterfaces updates it, and the keepers, guards
+// and gateway probers read it.
 type ifaces struct {
 	mu struct {
 		sync.Mutex
 		byName map[string]iface
 	}
-	changed notify.Notifier // when byName is written
+	changed notify.Notifier // notified when byName changes
 }
 
 func newIfaces(all []Config) *ifaces {
@@ -45,14 +44,14 @@ func newIfaces(all []Config) *ifaces {
 	return p
 }
 
-// get returns the interface and a channel that is closed when any has changed.
+// get returns the state of the named interface, and a channel that is closed when any interface changes.
 func (p *ifaces) get(name string) (iface, <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.mu.byName[name], p.changed.Next()
 }
 
-// put notes what was seen and tells whether that is new.
+// put stores the state of an interface. It returns the previous state and whether the new one differs.
 func (p *ifaces) put(name string, seen iface) (was iface, changed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -75,10 +74,11 @@ func (p *ifaces) names() []string {
 	return names
 }
 
-// errNoInterface tells of a name that no interface has. Any other error says nothing about the interface.
+// errNoInterface means that no interface has the given name. Other errors from readIface do not imply that
+// the interface is missing.
 var errNoInterface = errors.New("there is none of that name")
 
-// readIface reads an interface.
+// readIface reads the state of the named interface from the kernel.
 func readIface(k kernel, name string) (iface, error) {
 	link, err := k.LinkByName(name)
 	if err != nil {
@@ -97,8 +97,8 @@ func readIface(k kernel, name string) (iface, error) {
 	}, nil
 }
 
-// watch keeps the interfaces up to date until ctx ends. A message of the kernel only
-// says that something has changed. What has is read anew, so a lost message is no loss.
+// watchInterfaces keeps h.ifaces up to date until ctx ends. A netlink notification only triggers rereading
+// all interfaces, so a lost notification does no harm.
 func (h *Holder) watchInterfaces(ctx context.Context, k kernel) {
 	t := &failureLog{log: h.log}
 	for ctx.Err() == nil {
@@ -109,7 +109,8 @@ func (h *Holder) watchInterfaces(ctx context.Context, k kernel) {
 	}
 }
 
-// follow reads the kernel's messages until one cannot be read.
+// followLinkUpdates rereads the interfaces after each netlink link notification, and at least once a minute.
+// It returns on the first error.
 func (h *Holder) followLinkUpdates(ctx context.Context, k kernel) error {
 	s, err := nl.Subscribe(unix.NETLINK_ROUTE, unix.RTNLGRP_LINK)
 	if err != nil {
@@ -133,7 +134,8 @@ func (h *Holder) followLinkUpdates(ctx context.Context, k kernel) error {
 	}
 }
 
-// readIfaces reads all interfaces and reports what has changed. Where one cannot be read it stays as it was.
+// readIfaces rereads all configured interfaces and publishes any changes. If an interface cannot be read, its
+// stored state stays unchanged.
 func (h *Holder) readIfaces(k kernel, missing map[string]*failureLog) error {
 	for _, name := range h.ifaces.names() {
 		t := missing[name]
@@ -162,7 +164,7 @@ func (h *Holder) readIfaces(k kernel, missing map[string]*failureLog) error {
 	return nil
 }
 
-// sleep waits, but not longer than ctx.
+// sleep waits for d or until ctx ends.
 func sleep(ctx context.Context, d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -172,7 +174,7 @@ func sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// hardwareAddr reads the hardware address of an iface or a report; nil: it has none.
+// hardwareAddr parses a MAC address. It returns nil if text is empty or invalid.
 func hardwareAddr(text string) net.HardwareAddr {
 	hw, err := net.ParseMAC(text)
 	if err != nil {

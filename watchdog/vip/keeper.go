@@ -11,59 +11,66 @@ import (
 )
 
 const (
-	// probeWait is how long the owner of an address may take to answer (S8).
+	// probeWait is how long to wait for another host to respond to a probe for the address (S8).
 	probeWait = 100 * time.Millisecond
-	// retryEvery is the pause after something could not be done.
+	// retryEvery is the delay before a failed action is retried.
 	retryEvery = 200 * time.Millisecond
-	// foreignRetry is the pause after a foreign host answered.
+	// conflictRetry is the delay before the next probe after a foreign host has claimed the address.
 	conflictRetry = time.Second
-	// foreignStays is how long its answer is reported.
+	// conflictTTL is how long a conflict is reported after the foreign host's last claim.
 	conflictTTL = 10 * time.Second
-	// refreshEvery repeats the announcement for who missed all of them.
+	// refreshEvery is the interval between periodic announcements, for neighbors that missed the initial
+	// ones.
 	refreshEvery = 5 * time.Second
-	// disputeEvery repeats the announcement while a foreign host claims the address, and asks whether
-	// it still does.
+	// conflictAnnounceEvery is the interval between announcements while a foreign host claims the address. A
+	// probe follows each one, to check whether the conflict persists.
 	conflictAnnounceEvery = time.Second
-	// memberWait is how long another member's claim waits for an answer. That member may have been given the
-	// address, and this one hears of it later. A claim by the kernel of a frozen member must be answered.
+	// memberClaimDelay is how long to wait before countering another member's claim with an announcement.
+	// That member may be the new holder, which this member has yet to learn. But the claim may also come from
+	// the kernel of a frozen former holder, and then it must be countered.
 	memberClaimDelay = 100 * time.Millisecond
-	// formerWait is for how long after the address was taken the kernel of the former holder may still claim it.
-	// Later claims are those of a new holder and are not answered, though this host's lease may still run.
+	// formerHolderWindow is how long the former holder's kernel may still claim the address after this member
+	// has acquired it. A later claim by a member comes from a new holder and is not countered, even if this
+	// member's lease is still valid.
 	formerHolderWindow = lifetime + time.Second
 )
 
-// announcements are sent that long after an address was taken: the first ones in
-// case some are lost, the others because the kernel of a frozen holder answers
-// requests for it up to 2.5 s more.
+// announcements lists when announcements are sent, relative to acquiring the address. The early repetitions
+// make up for lost packets. The later ones are needed because the kernel of a frozen former holder answers
+// for the address for up to 2.5 s.
 var announcements = []time.Duration{
 	0, 50 * time.Millisecond, 200 * time.Millisecond, 500 * time.Millisecond,
 	time.Second, 1500 * time.Millisecond, 2 * time.Second, 2500 * time.Millisecond, 3 * time.Second, 5 * time.Second,
 }
 
-// keeper holds one address while it is wanted. Its goroutine owns all fields.
+// keeper holds one virtual IP while it is wanted. Only its own goroutine accesses its fields.
 type keeper struct {
 	holder           *Holder
-	index            int // in Holder.cfgs
+	index            int // index in Holder.cfgs
 	cfg              *Config
 	addr             netip.Addr
 	kernel           kernel
 	hooks            *hooks
 	guard            *guard
 	log              *slog.Logger
-	failures         failureLog // with taking and keeping it
-	announceFailures failureLog // with announcing it
+	failures         failureLog // errors in adding, renewing and removing the address
+	announceFailures failureLog // errors in announcing the address
 
-	held           bool
-	iface          iface // on which it is held
-	socket         *neighborSocket
-	renewed        time.Time // before the last call that set the kernel's lifetime
-	taken          time.Time
-	announced      int       // of announcements
-	nextAnnounce   time.Time // when the next one is due
-	retryAt        time.Time // the address is not taken before that
-	lapsedLeaseEnd time.Time // the end of the lease under which the kernel has removed it; it is taken only under a newer one
-	lastConflict   time.Time // when a foreign host claimed the address last; zero: none does
-	pendingRemoval *iface    // where the address could not be removed
+	held         bool
+	iface        iface // interface on which the address is held
+	socket       *neighborSocket
+	renewed      time.Time // time just before the kernel lifetime was last set
+	taken        time.Time
+	announced    int       // number of announcements sent so far
+	nextAnnounce time.Time // when the next announcement is due
+	retryAt      time.Time // earliest time for the next attempt to acquire the address
+	// lapsedLeaseEnd is the end of the lease during which the address expired in the kernel. The address is
+	// acquired again only with a lease that ends later.
+	lapsedLeaseEnd time.Time
+	// lastConflict is when a foreign host last claimed the address, or zero if there is no conflict.
+	lastConflict time.Time
+	// pendingRemoval is the interface from which removing the address failed, or nil.
+	pendingRemoval *iface
 }
 
 func newKeeper(h *Holder, i int, kern kernel) *keeper {
@@ -113,10 +120,11 @@ func (k *keeper) run(ctx context.Context) {
 	k.notifyAndRelease("pgproxy stops")
 }
 
-// step does what is due and returns when the next thing is.
+// step acquires, renews or releases the address as needed, and returns when it should be called again.
 func (k *keeper) step(ctx context.Context, p iface) time.Time {
 	now := time.Now()
-	if k.holder.deps.Given(k.cfg.Address) { // the state says so until the next member is given it
+	// Remember this, because Given is true only until the address is assigned again.
+	if k.holder.deps.Given(k.cfg.Address) {
 		k.guard.memberHadIt.Store(true)
 	}
 	until := k.holder.deps.Wanted(k.cfg.Address)
@@ -131,7 +139,7 @@ func (k *keeper) step(ctx context.Context, p iface) time.Time {
 	}
 	if k.held && k.cfg.Mode != ModeHooks && now.Sub(k.renewed) >= staleAfter {
 		k.release("it was not renewed in time: this process was paused, or the kernel did not answer")
-		k.lapsedLeaseEnd = until // another member may have been given it meanwhile
+		k.lapsedLeaseEnd = until // the address may have moved to another member in the meantime
 	}
 	if !k.lastConflict.IsZero() && now.Sub(k.lastConflict) >= conflictTTL {
 		k.clearConflict()
@@ -161,15 +169,16 @@ func (k *keeper) step(ctx context.Context, p iface) time.Time {
 	return next
 }
 
-// acquire takes the address. Where no member is known to have had it, a foreign host that answers for it keeps it
-// (S8); else it is taken at once, and who answers is only reported.
+// acquire tries to add the address to the interface. If no member is known to have held the address, it waits
+// for a probe and backs off if a foreign host responds (S8). Otherwise it adds the address at once, and a
+// conflict is only reported.
 func (k *keeper) acquire(ctx context.Context, p iface) {
 	k.retryAt = time.Now().Add(retryEvery)
 	if k.cfg.Mode == ModeHooks {
 		k.markHeld(p)
 		return
 	}
-	deferAnnouncement := false // nobody can be told yet
+	deferAnnouncement := false // true if a lack of resources prevents the announcement for now
 	if k.cfg.hasNeighbors(p) {
 		memberHadIt := k.guard.memberHadIt.Load()
 		free, err := k.probe(ctx, p, memberHadIt)
@@ -188,13 +197,15 @@ func (k *keeper) acquire(ctx context.Context, p iface) {
 	}
 	k.markHeld(p)
 	if deferAnnouncement {
-		k.iface.hardware = "" // the next step opens the socket, and announces it
+		// Fake an interface change, so that the next step opens the socket and announces the address.
+		k.iface.hardware = ""
 	}
 	k.announceIfDue()
 }
 
-// probe asks whether somebody has the address, and waits for the answer unless it is ours anyway: clients that were
-// just told that the old holder leaves it are on their way. It opens the socket, which stays open.
+// probe sends a probe for the address and reports whether the address may be acquired. If memberHadIt is
+// true, it does not wait for a response, because clients of the old holder are already reconnecting. It opens
+// k.socket and leaves it open.
 func (k *keeper) probe(ctx context.Context, p iface, memberHadIt bool) (free bool, err error) {
 	k.closeSocket()
 	if k.socket, err = openNeighborSocket(k.addr, p); err != nil {
@@ -204,7 +215,7 @@ func (k *keeper) probe(ctx context.Context, p iface, memberHadIt bool) (free boo
 		return false, err
 	}
 	if memberHadIt {
-		return true, nil // the guard hears the answer
+		return true, nil // the guard receives any response
 	}
 	for deadline := time.Now().Add(probeWait); ; {
 		owner, err := k.socket.readClaim(ctx, deadline)
@@ -223,8 +234,8 @@ func (k *keeper) probe(ctx context.Context, p iface, memberHadIt bool) (free boo
 	}
 }
 
-// set gives the address its lifetime in the kernel, if it is still wanted, and
-// tells whether it has it now.
+// set adds the address to the interface or renews its lifetime, if the address is still wanted. It reports
+// whether that succeeded.
 func (k *keeper) set(p iface) bool {
 	now := time.Now()
 	if !now.Before(k.holder.deps.Wanted(k.cfg.Address)) {
@@ -236,8 +247,7 @@ func (k *keeper) set(p iface) bool {
 	}
 	k.renewed = now
 	k.failures.recovered()
-	// The process may have been paused, or the kernel busy, between the look at the
-	// lease and the call.
+	// Check the lease again, because the process may have been paused or the netlink call may have been slow.
 	if !time.Now().Before(k.holder.deps.Wanted(k.cfg.Address)) {
 		k.remove(p)
 		return false
@@ -245,7 +255,7 @@ func (k *keeper) set(p iface) bool {
 	return true
 }
 
-// markHeld records that the address is held.
+// markHeld records that the address is held, restarts the announcement schedule and triggers the up command.
 func (k *keeper) markHeld(p iface) {
 	k.held, k.iface, k.taken = true, p, time.Now()
 	k.announced, k.nextAnnounce = 0, k.taken
@@ -259,8 +269,8 @@ func (k *keeper) markHeld(p iface) {
 	}
 }
 
-// move follows a change of the interface under a held address: neighbours must
-// learn the new hardware address, connections go on.
+// followInterfaceChange handles a change of the interface, such as a new MAC address, while the virtual IP is
+// held. It restarts the announcements but keeps the address, so connections survive.
 func (k *keeper) followInterfaceChange(p iface) {
 	k.iface = p
 	k.closeSocket()
@@ -270,14 +280,15 @@ func (k *keeper) followInterfaceChange(p iface) {
 	socket, err := openNeighborSocket(k.addr, p)
 	if err != nil {
 		k.announceFailures.failed("announce the address", err)
-		k.iface.hardware = "" // not done: again at the next step
+		k.iface.hardware = "" // makes the next step try again
 		return
 	}
 	k.socket, k.announced, k.taken = socket, 0, time.Now()
 	k.nextAnnounce = k.taken
 }
 
-// renew extends the address's lifetime, announces it, and returns when it must be called again.
+// renew extends the address's lifetime and announces the address if either is due. It returns when it must be
+// called again.
 func (k *keeper) renew(now, until time.Time) time.Time {
 	if k.cfg.Mode == ModeHooks {
 		return until
@@ -285,7 +296,7 @@ func (k *keeper) renew(now, until time.Time) time.Time {
 	renew := k.renewed.Add(renewEvery)
 	if !now.Before(renew) {
 		if !k.set(k.iface) {
-			return earlier(now.Add(retryEvery), until) // unannounced: it may be another member's by now
+			return earlier(now.Add(retryEvery), until) // do not announce: another member may hold the address by now
 		}
 		renew = k.renewed.Add(renewEvery)
 	}
@@ -297,17 +308,18 @@ func (k *keeper) renew(now, until time.Time) time.Time {
 	return next
 }
 
-// announceIfDue announces the address if that is due.
+// announceIfDue sends an announcement if one is due, and schedules the next one.
 func (k *keeper) announceIfDue() {
 	now := time.Now()
 	if k.socket == nil || now.Before(k.nextAnnounce) {
 		return
 	}
 	err := k.socket.announce()
-	// A foreign host that has the address may say so only when it is asked, and its answer may be lost: each refresh asks. The
-	// first announcements do not, since the kernel of the former holder may still answer.
+	// A foreign host with the same address may reveal itself only in response to a probe, and that response
+	// may be lost, so each periodic announcement includes a probe. The initial announcements do not, because
+	// the former holder's kernel may still respond.
 	if err == nil && (!k.lastConflict.IsZero() || k.announced >= len(announcements)) {
-		err = k.socket.sendRequest(netip.Addr{}, nil) // the guard hears the answer
+		err = k.socket.sendRequest(netip.Addr{}, nil) // the guard receives any response
 	}
 	if err != nil {
 		k.announceFailures.failed("announce the address", err)
@@ -324,7 +336,7 @@ func (k *keeper) announceIfDue() {
 	}
 }
 
-// conflict notes that a foreign host has the address.
+// recordConflict records that the foreign host with MAC address owner claims the address.
 func (k *keeper) recordConflict(owner string) {
 	now := time.Now()
 	if k.lastConflict.IsZero() {
@@ -344,7 +356,7 @@ func (k *keeper) clearConflict() {
 	k.updateLink(func(l *cluster.Link) { l.Foreign = "" })
 }
 
-// giveUp releases the address, after what must still be sent from it.
+// notifyAndRelease calls Deps.Leaving if the address is held, and then releases the address.
 func (k *keeper) notifyAndRelease(why string) {
 	if k.held && k.holder.deps.Leaving != nil {
 		k.holder.deps.Leaving(k.cfg.Address)
@@ -352,7 +364,7 @@ func (k *keeper) notifyAndRelease(why string) {
 	k.release(why)
 }
 
-// release gives the address up.
+// release removes the address from the interface and triggers the down command. why is the reason to log.
 func (k *keeper) release(why string) {
 	if k.held {
 		if k.cfg.Mode != ModeHooks {
@@ -370,12 +382,12 @@ func (k *keeper) release(why string) {
 	}
 }
 
-// remove takes the address from the interface, later if it cannot be done now.
+// remove removes the address from the interface. If that fails, it schedules a retry.
 func (k *keeper) remove(p iface) {
 	k.pendingRemoval = nil
 	if err := k.kernel.remove(k.addr, p.index); err != nil {
 		k.failures.failed("remove the address", err)
-		if time.Since(k.renewed) < lifetime+time.Second { // else the kernel has
+		if time.Since(k.renewed) < lifetime+time.Second { // after that, the address has expired in the kernel
 			k.pendingRemoval = &p
 		}
 	}

@@ -16,21 +16,24 @@ import (
 )
 
 const (
-	// lifetime of an address that is not renewed, in the kernel's unit of a second.
+	// lifetime is how long the kernel keeps an address that is not renewed. It must be a whole number of
+	// seconds.
 	lifetime = 2 * time.Second
-	// renewEvery leaves room for four renewals that come late or fail.
+	// renewEvery is the interval between renewals. It allows four attempts within one lifetime.
 	renewEvery = 400 * time.Millisecond
-	// stale is the age of the last renewal from which on the kernel may have
-	// removed the address: its clock ticks in jiffies.
+	// staleAfter is the time since the last renewal after which the kernel may have removed the address. It
+	// is slightly less than lifetime, because the kernel counts in jiffies.
 	staleAfter = lifetime - 100*time.Millisecond
-	// netlinkTimeout bounds the wait for the kernel's answer.
+	// netlinkTimeout limits the wait for a netlink response.
 	netlinkTimeout = time.Second
 
-	addressFlags = unix.IFA_F_NOPREFIXROUTE | unix.IFA_F_NODAD // NODAD: IPv6 only; taking was preceded by a probe
+	// addressFlags are set on each virtual IP. NODAD applies only to IPv6. It skips the kernel's duplicate
+	// address detection, because the keeper sends its own probe.
+	addressFlags = unix.IFA_F_NOPREFIXROUTE | unix.IFA_F_NODAD
 )
 
-// kernel changes and reads the addresses of this network namespace. Several
-// goroutines use it at once.
+// kernel reads and changes the IP addresses of this network namespace through netlink. It is safe for
+// concurrent use.
 type kernel struct{ *netlink.Handle }
 
 func openKernel() (kernel, error) {
@@ -45,7 +48,8 @@ func openKernel() (kernel, error) {
 	return kernel{h}, nil
 }
 
-// leased is the address as it stands on the interface: doc.go says why so.
+// netlinkAddr returns a virtual IP in the form in which it is added to an interface. The package
+// documentation explains the flags and the scope.
 func netlinkAddr(addr netip.Addr, index int) *netlink.Addr {
 	bits := addr.BitLen()
 	a := &netlink.Addr{
@@ -53,7 +57,7 @@ func netlinkAddr(addr netip.Addr, index int) *netlink.Addr {
 		LinkIndex:   index,
 		Flags:       addressFlags,
 		ValidLft:    int(lifetime / time.Second),
-		PreferedLft: 0, // deprecated at once
+		PreferedLft: 0, // mark the address as deprecated from the start
 	}
 	if addr.Is4() {
 		a.Flags &^= unix.IFA_F_NODAD
@@ -62,12 +66,13 @@ func netlinkAddr(addr netip.Addr, index int) *netlink.Addr {
 	return a
 }
 
-// set adds the address to the interface, or renews its lifetime there.
+// set adds the address to the interface, or renews its lifetime if it is already present.
 func (k kernel) set(addr netip.Addr, index int) error {
 	return withHint(k.AddrReplace(nil, netlinkAddr(addr, index)))
 }
 
-// remove takes the address from the interface; that it is not there is no error.
+// remove removes the address from the interface. It is not an error if the address or the interface does not
+// exist.
 func (k kernel) remove(addr netip.Addr, index int) error {
 	err := k.AddrDel(nil, netlinkAddr(addr, index))
 	if errors.Is(err, unix.EADDRNOTAVAIL) || errors.Is(err, unix.ENODEV) {
@@ -76,7 +81,7 @@ func (k kernel) remove(addr netip.Addr, index int) error {
 	return withHint(err)
 }
 
-// permanentError is an address of ours that somebody configured for good.
+// permanentError reports that a virtual IP is configured permanently on this host, outside of pgproxy.
 type permanentError struct {
 	addr netip.Addr
 	on   string
@@ -86,8 +91,8 @@ func (e *permanentError) Error() string {
 	return fmt.Sprintf("virtual address %s is configured permanently on interface %s of this host; remove it there: pgproxy adds it where it is to be", e.addr, e.on)
 }
 
-// clean removes the addresses, on whatever interface, that have a lifetime: those
-// that an earlier run left. It touches nothing when one of them is permanent.
+// removeLeftovers removes the given addresses from all interfaces. If one of them is configured permanently,
+// it removes nothing and returns a permanentError.
 func (k kernel) removeLeftovers(ours []netip.Addr) error {
 	all, err := k.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil {
@@ -108,9 +113,8 @@ func (k kernel) removeLeftovers(ours []netip.Addr) error {
 	return errors.Join(errs...)
 }
 
-// source returns an address of the interface from which a neighbour can be asked
-// for target: none of ours; one of its subnet where there is one; invalid where
-// there is none at all.
+// sourceAddr picks an address of the interface to use as the sender of a request for target. It skips the
+// virtual IPs in ours and prefers an address in target's subnet. It returns the zero Addr if there is none.
 func (k kernel) sourceAddr(index int, target netip.Addr, ours []netip.Addr) netip.Addr {
 	family := netlink.FAMILY_V6
 	if target.Is4() {
@@ -146,24 +150,24 @@ func fromIP(ip net.IP) netip.Addr {
 	return addr.Unmap()
 }
 
-// errPrivileges is what EPERM means here.
+// errPrivileges names the capabilities that are missing if the kernel returns EPERM.
 var errPrivileges = errors.New("pgproxy needs the capabilities CAP_NET_ADMIN and CAP_NET_RAW (systemd: AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW)")
 
-// explain adds to the kernel's error what the operator can do.
+// withHint adds advice for the operator to EPERM and EACCES errors from the kernel.
 func withHint(err error) error {
 	switch {
 	case errors.Is(err, unix.EPERM):
 		return fmt.Errorf("%w: %w", err, errPrivileges)
-	case errors.Is(err, unix.EACCES): // inet6_addr_add of Linux
+	case errors.Is(err, unix.EACCES): // Linux's inet6_addr_add returns this if IPv6 is disabled
 		return fmt.Errorf("%w: is IPv6 disabled on the interface? (sysctl net.ipv6.conf.*.disable_ipv6)", err)
 	}
 	return err
 }
 
-// privileges returns an error unless this process has the two capabilities.
+// checkPrivileges returns an error unless this process has CAP_NET_ADMIN and CAP_NET_RAW.
 func checkPrivileges() error {
 	head := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
-	var data [2]unix.CapUserData // capabilities 0 to 31, 32 to 63
+	var data [2]unix.CapUserData // capabilities 0 to 31 and 32 to 63
 	if err := unix.Capget(&head, &data[0]); err != nil {
 		return fmt.Errorf("read the capabilities of this process: %w", err)
 	}
@@ -174,9 +178,9 @@ func checkPrivileges() error {
 	return nil
 }
 
-// ignoresARP reports whether the interface would not answer ARP requests for a /32 of
-// scope host: arp_ignore is 2 (sender in another subnet) or above. The greater of
-// the values of all interfaces and of this one counts (ip-sysctl of Linux).
+// ignoresARP reports whether arp_ignore is 2 or higher for the interface, in which case the kernel does not
+// answer ARP requests for a host-scoped /32 address. Linux uses the greater of the "all" value and the
+// interface's own (see its ip-sysctl documentation).
 func ignoresARP(iface string) bool {
 	for _, name := range []string{"all", iface} {
 		text, err := os.ReadFile("/proc/sys/net/ipv4/conf/" + name + "/arp_ignore")

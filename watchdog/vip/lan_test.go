@@ -18,7 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 )
 
-// lan is a switch with hosts.
+// lan is a virtual Ethernet switch with hosts attached.
 type lan struct {
 	*netlab.Lab
 	t *testing.T
@@ -44,7 +44,7 @@ type node struct {
 	*netlink.Handle
 	t        *testing.T
 	ns       string
-	index    int // of eth0
+	index    int // interface index of eth0
 	hardware string
 }
 
@@ -70,7 +70,7 @@ func (l *lan) host(name string, n int) *node {
 	return h
 }
 
-// carrier plugs the host's cable in or pulls it.
+// carrier connects or disconnects the host's network link.
 func (n *node) carrier(up bool) {
 	n.t.Helper()
 	if err := n.Carrier(up); err != nil {
@@ -87,7 +87,7 @@ func ip(t *testing.T, args ...string) string {
 	return string(out)
 }
 
-// inside runs f on a thread in the host's namespace; sockets stay in it.
+// inside runs f on a thread in the host's network namespace. Sockets that f opens stay in that namespace.
 func (n *node) inside(f func() error) {
 	n.t.Helper()
 	if err := n.Do(f); err != nil {
@@ -95,7 +95,7 @@ func (n *node) inside(f func() error) {
 	}
 }
 
-// addrs returns what the kernel has of that address.
+// addrs returns the kernel's entries for the address on this host.
 func (n *node) addrs(address string) []netlink.Addr {
 	n.t.Helper()
 	all, err := n.AddrList(nil, netlink.FAMILY_ALL)
@@ -125,7 +125,7 @@ func (n *node) claimant(address string) *neighborSocket {
 	return socket
 }
 
-// neighbour returns the hardware address that the host has cached; "" none.
+// neighbour returns the MAC address that the host has cached for the address, or "" if there is none.
 func (n *node) neighbour(address string) string {
 	n.t.Helper()
 	family := netlink.FAMILY_V4
@@ -144,10 +144,10 @@ func (n *node) neighbour(address string) string {
 	return ""
 }
 
-// arpPacket is one that a host has heard.
+// arpPacket describes an ARP packet that a host has received.
 type arpPacket struct{ kind, sender, target, senderHW, targetHW string }
 
-// packets returns a function that waits for the next ARP packet that the host hears from now on.
+// packets starts capturing ARP packets on the host, and returns a function that waits for the next one.
 func (n *node) packets() (next func() arpPacket) {
 	n.t.Helper()
 	var fd int
@@ -180,7 +180,7 @@ func (n *node) packets() (next func() arpPacket) {
 	}
 }
 
-// listen accepts connections on all addresses and sends back what it reads.
+// listen starts an echo server on all addresses of the host and returns its port.
 func (n *node) listen() (port int) {
 	n.t.Helper()
 	n.inside(func() error {
@@ -230,7 +230,7 @@ func (n *node) dial(address string, port int) net.Conn {
 	return c
 }
 
-// echo says something on a connection and returns the answer.
+// echo sends a string on a connection and returns the response.
 func echo(t *testing.T, c net.Conn, say string) string {
 	t.Helper()
 	if err := c.SetDeadline(time.Now().Add(patience)); err != nil {
@@ -274,10 +274,10 @@ func (n *node) events(address string, f func(u netlink.AddrUpdate)) {
 	})
 }
 
-// patience bounds what is waited for on a busy machine.
+// patience is the timeout for waits in these tests. It is long enough for a busy machine.
 const patience = time.Minute
 
-// until waits until ok; it returns how long it took.
+// until waits for ok to return true, and returns how long that took.
 func until(t *testing.T, what string, ok func() bool) time.Duration {
 	t.Helper()
 	begin := time.Now()
@@ -292,7 +292,7 @@ func until(t *testing.T, what string, ok func() bool) time.Duration {
 	return time.Since(begin)
 }
 
-// never fails the test if bad becomes true for that long.
+// never fails the test if bad returns true within d.
 func never(t *testing.T, d time.Duration, what string, bad func() bool) {
 	t.Helper()
 	end := time.After(d)

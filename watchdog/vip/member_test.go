@@ -25,7 +25,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// The environment variable that makes the test binary a member: its Configs.
+// memberEnv is the environment variable that makes the test binary run as a member. It holds the member's
+// Configs.
 const memberEnv = "VIP_TEST_MEMBER"
 
 func TestMain(m *testing.M) {
@@ -36,27 +37,30 @@ func TestMain(m *testing.M) {
 		}
 		return
 	}
-	// The tests wait for the kernel's and the members' timers, not for the processor.
+	// The tests mostly wait for timers and need little CPU time, so many can run in parallel.
 	if err := flag.Set("test.parallel", "8"); err != nil {
 		panic(err)
 	}
 	status := m.Run()
 	if copied.path != "" {
-		_ = os.RemoveAll(filepath.Dir(copied.path)) // what is left is in the system's temporary directory
+		_ = os.RemoveAll(filepath.Dir(copied.path)) // any leftovers are in the system's temporary directory
 	}
 	os.Exit(status)
 }
 
-// said is a line of a member on standard output.
+// statusLine is one line that a member process writes to standard output.
 type statusLine struct {
 	Links   []cluster.Link
 	Metrics map[string]float64
 }
 
-// memberMain is a member that obeys its standard input, a line at a time:
-// "want ADDRESS DURATION" (a lease that ends then; 0: none), "keep ADDRESS" (a lease
-// that is always renewed), "hardware ADDR..." (of members), "given yes" (to a member before this process began) or "given no",
-// "files N" (that it can open).
+// memberMain runs a member that reads commands from standard input, one on each line:
+//
+//	want ADDRESS DURATION  hold a lease for that long; 0 ends the lease
+//	keep ADDRESS           hold a lease that is renewed continuously
+//	hardware ADDR...       set the MAC addresses of the members
+//	given yes|no           set the result of Deps.Given
+//	files N                limit the number of open files
 func memberMain(text string) error {
 	var cfgs []Config
 	if err := json.Unmarshal([]byte(text), &cfgs); err != nil {
@@ -148,8 +152,7 @@ func gathered(reg *prometheus.Registry) map[string]float64 {
 	return all
 }
 
-// member is a running member on a host: a process of user postgres that has the
-// two capabilities and nothing more.
+// member is a member process on a host. It runs as user postgres with only CAP_NET_ADMIN and CAP_NET_RAW.
 type member struct {
 	t   *testing.T
 	cmd *exec.Cmd
@@ -184,7 +187,7 @@ var copied struct {
 	err  error
 }
 
-// program returns a copy of this test binary that every user may execute.
+// program returns the path of a copy of this test binary that every user may execute.
 func program(t *testing.T) string {
 	t.Helper()
 	copied.Do(func() {
@@ -207,7 +210,7 @@ func program(t *testing.T) string {
 	return copied.path
 }
 
-// start runs a member on the host with these capabilities ("+net_admin,+net_raw").
+// start starts a member on the host with the given capabilities, such as "+net_admin,+net_raw".
 func (n *node) start(caps string, cfgs ...Config) *member {
 	n.t.Helper()
 	text, err := json.Marshal(cfgs)
@@ -234,7 +237,7 @@ func (n *node) start(caps string, cfgs ...Config) *member {
 		for in := json.NewDecoder(out); ; {
 			var s statusLine
 			if in.Decode(&s) != nil {
-				_ = m.cmd.Wait() // tests look at ended and the log
+				_ = m.cmd.Wait() // tests check ended and the log instead of the exit status
 				return
 			}
 			m.mu.Lock()
@@ -252,7 +255,7 @@ func (n *node) start(caps string, cfgs ...Config) *member {
 	return m
 }
 
-// run starts a member with both capabilities and waits until it knows its interfaces.
+// run starts a member with both capabilities and waits until it reports a carrier.
 func (n *node) run(cfgs ...Config) *member {
 	n.t.Helper()
 	m := n.start("-all,+net_admin,+net_raw", cfgs...)
@@ -260,7 +263,7 @@ func (n *node) run(cfgs ...Config) *member {
 	return m
 }
 
-// link is the member's report about its first address.
+// link returns the member's report for its first address.
 func (m *member) link() cluster.Link {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -285,7 +288,7 @@ func (m *member) tell(words ...string) {
 
 func (m *member) signal(s syscall.Signal) { _ = syscall.Kill(m.cmd.Process.Pid, s) }
 
-// stop ends the member as a service manager does, and waits for it.
+// stop stops the member as a service manager would, and waits for it to exit.
 func (m *member) stop() {
 	m.t.Helper()
 	m.in.Close()
@@ -296,11 +299,10 @@ func (m *member) stop() {
 	}
 }
 
-// pauses counts how often the member had no processor for so long that the kernel has removed its
-// address, or was about to.
+// pauses returns how often the member released its address because it got no CPU time to renew it.
 func (m *member) pauses() int { return m.logged("given up", "it was not renewed in time") }
 
-// logged counts the lines of the log that contain all words.
+// logged returns the number of log lines that contain all of the words.
 func (m *member) logged(words ...string) int {
 	count := 0
 	for line := range strings.Lines(m.log.String()) {

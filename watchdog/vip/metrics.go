@@ -7,8 +7,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// metrics are the instruments of this package, labelled with the address as the
-// configuration writes it.
+// metrics holds the Prometheus metrics of this package. Their address label is the virtual IP as written in
+// the configuration.
 type metrics struct {
 	held      *prometheus.GaugeVec
 	conflicts *prometheus.CounterVec

@@ -10,9 +10,9 @@ import (
 	"golang.org/x/net/bpf"
 )
 
-// Offsets in a packet without extension headers: RFC 8200 section 3, RFC 4861
-// section 4.4. Neighbour discovery has none, and a hop limit of 255 shows that no
-// router forwarded it.
+// These are offsets and field values in an IPv6 packet without extension headers (RFC 8200 section 3, RFC
+// 4861 section 4.4). Neighbor discovery uses no extension headers. A hop limit of 255 proves that no router
+// forwarded the packet.
 const (
 	ip6NextHeader = 6
 	ip6HopLimit   = 7
@@ -26,9 +26,9 @@ const (
 
 var allNodes = netip.MustParseAddr("ff02::1")
 
-// ndpAsk is a solicitation of the owner of target. From :: it is the probe of RFC
-// 4862 section 5.4.2, which changes nobody's cache; else it tells our hardware
-// address, so that the answer needs no question.
+// ndpSolicitation builds a neighbor solicitation for target. If from is the zero Addr, it is a probe from
+// "::", which does not update any host's neighbor cache (RFC 4862 section 5.4.2). Otherwise it includes our
+// MAC address, so that the target can respond without resolving it first.
 func ndpSolicitation(hw net.HardwareAddr, from, target netip.Addr, to net.HardwareAddr) (frame, error) {
 	group, err := ndp.SolicitedNodeMulticast(target)
 	if err != nil {
@@ -47,8 +47,8 @@ func ndpSolicitation(hw net.HardwareAddr, from, target netip.Addr, to net.Hardwa
 	return f, err
 }
 
-// ndpClaim is the unsolicited advertisement of RFC 4861 section 7.2.6; the override
-// flag replaces what neighbours have cached.
+// ndpAnnouncement builds an unsolicited neighbor advertisement (RFC 4861 section 7.2.6). The override flag
+// makes neighbors replace their cached entries.
 func ndpAnnouncement(hw net.HardwareAddr, addr netip.Addr) ([]frame, error) {
 	f, err := ndpFrame(&ndp.NeighborAdvertisement{
 		Override:      true,
@@ -58,8 +58,8 @@ func ndpAnnouncement(hw net.HardwareAddr, addr netip.Addr) ([]frame, error) {
 	return []frame{f}, err
 }
 
-// ndpFrame puts an IPv6 header before the message to a multicast group. The kernel
-// could do that, but only from an address that it has.
+// ndpFrame builds an IPv6 packet that carries m to a multicast group. The header is built here because the
+// kernel would send only from an address that the host already has.
 func ndpFrame(m ndp.Message, from, group netip.Addr) (frame, error) {
 	body, err := ndp.MarshalMessageChecksum(m, from, group)
 	if err != nil {
@@ -72,13 +72,13 @@ func ndpFrame(m ndp.Message, from, group netip.Addr) (frame, error) {
 	src, dst := from.As16(), group.As16()
 	copy(b[8:], src[:])
 	copy(b[24:], dst[:])
-	// RFC 2464 section 7.
+	// Map the multicast group to its Ethernet address (RFC 2464 section 7).
 	to := net.HardwareAddr{0x33, 0x33, dst[12], dst[13], dst[14], dst[15]}
 	return frame{to, append(b, body...)}, nil
 }
 
-// ndpOwner returns the hardware address in an advertisement that says who owns
-// addr, that of the frame where it tells none; nil for any other packet.
+// ndpOwner returns the MAC address that a neighbor advertisement gives for addr, or sender if the
+// advertisement contains none. It returns nil for any other packet.
 func ndpOwner(payload []byte, addr netip.Addr, sender net.HardwareAddr) net.HardwareAddr {
 	if len(payload) < ip6Header || payload[ip6NextHeader] != icmp6 || payload[ip6HopLimit] != hopLimit {
 		return nil
@@ -99,7 +99,7 @@ func ndpOwner(payload []byte, addr netip.Addr, sender net.HardwareAddr) net.Hard
 	return sender
 }
 
-// ndpFilter passes what ndpOwner looks for.
+// ndpFilter returns a BPF program that accepts only neighbor advertisements for addr.
 func ndpFilter(addr netip.Addr) []bpf.Instruction {
 	a := addr.As16()
 	var program []bpf.Instruction

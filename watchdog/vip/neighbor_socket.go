@@ -16,12 +16,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// packetSize is more than any packet that is looked at: an ARP packet has 28
-// bytes, an advertisement with its header and one option 72.
+// packetSize is the size of the receive buffer. An ARP packet has 28 bytes, and a neighbor advertisement with
+// its IPv6 header and one option has 72.
 const packetSize = 256
 
-// neighbourSocket is a packet socket that asks who has one address on one interface, and
-// receives nothing but the answers. One goroutine owns it.
+// neighborSocket is a packet socket for ARP or neighbor discovery of one IP address on one interface. It
+// receives only packets that claim that address. It is not safe for concurrent use.
 type neighborSocket struct {
 	addr  netip.Addr
 	iface iface
@@ -30,7 +30,8 @@ type neighborSocket struct {
 	buf   [packetSize]byte
 }
 
-// openNeighbourSocket opens a socket. It receives from now on.
+// openNeighborSocket opens a socket for addr on interface p. The socket starts to queue matching packets
+// immediately.
 func openNeighborSocket(addr netip.Addr, p iface) (*neighborSocket, error) {
 	hw := hardwareAddr(p.hardware)
 	if len(hw) != len(zeroMAC) {
@@ -44,7 +45,7 @@ func openNeighborSocket(addr netip.Addr, p iface) (*neighborSocket, error) {
 	if err != nil {
 		return nil, fmt.Errorf("assemble packet filter: %w", err)
 	}
-	// Datagram: the kernel makes and removes the link header.
+	// In datagram mode, the kernel adds and removes the Ethernet header.
 	conn, err := packet.Listen(&net.Interface{Index: p.index, HardwareAddr: hw}, packet.Datagram, protocol, &packet.Config{Filter: filter})
 	if err != nil {
 		return nil, fmt.Errorf("open packet socket: %w", withHint(err))
@@ -54,11 +55,12 @@ func openNeighborSocket(addr netip.Addr, p iface) (*neighborSocket, error) {
 
 func (l *neighborSocket) close() {
 	if l != nil {
-		_ = l.conn.Close() // nothing is buffered
+		_ = l.conn.Close() // no data is buffered, so the error does not matter
 	}
 }
 
-// ask sends one question from that address, to all or to one neighbour only.
+// sendRequest sends one ARP request or neighbor solicitation for the socket's address, with from as the
+// sender IP. If to is nil, the request is broadcast or multicast.
 func (l *neighborSocket) sendRequest(from netip.Addr, to net.HardwareAddr) error {
 	var f frame
 	var err error
@@ -76,7 +78,7 @@ func (l *neighborSocket) sendRequest(from netip.Addr, to net.HardwareAddr) error
 	return l.send(f)
 }
 
-// claim announces that the address is here.
+// announce tells the neighbors that this interface owns the socket's address.
 func (l *neighborSocket) announce() error {
 	make := ndpAnnouncement
 	if l.addr.Is4() {
@@ -101,8 +103,8 @@ func (l *neighborSocket) send(f frame) error {
 	return nil
 }
 
-// hear returns the next one who says that the address is his, but this host; nil
-// when nobody does until the deadline or the end of ctx.
+// readClaim waits for another host to claim the socket's address and returns that host's MAC address. It
+// returns nil if the deadline passes or ctx ends first.
 func (l *neighborSocket) readClaim(ctx context.Context, deadline time.Time) (net.HardwareAddr, error) {
 	if err := l.conn.SetReadDeadline(deadline); err != nil {
 		return nil, fmt.Errorf("set deadline: %w", err)
@@ -112,7 +114,8 @@ func (l *neighborSocket) readClaim(ctx context.Context, deadline time.Time) (net
 		n, from, err := l.conn.ReadFrom(l.buf[:])
 		switch {
 		case errors.Is(err, os.ErrDeadlineExceeded) && !last && ctx.Err() == nil:
-			// A process that was paused finds the time over, and nobody has read the answer that came in it.
+			// Read once more. If the process was paused past the deadline, a response that arrived in time
+			// may still be queued.
 			last = true
 			if err := l.conn.SetReadDeadline(time.Now().Add(time.Millisecond)); err != nil {
 				return nil, fmt.Errorf("set deadline: %w", err)
@@ -138,8 +141,9 @@ func (l *neighborSocket) readClaim(ctx context.Context, deadline time.Time) (net
 	}
 }
 
-// ofThisHost reports whether an interface has that hardware address: the kernel answers for its addresses on all of them
-// (arp_ignore), and two may be on one Ethernet.
+// isLocalHardware reports whether the MAC address belongs to an interface of this host. By default
+// (arp_ignore 0), Linux answers for its addresses on every interface, and two interfaces may be on the same
+// Ethernet segment.
 func isLocalHardware(hw net.HardwareAddr) (bool, error) {
 	all, err := net.Interfaces()
 	if err != nil {

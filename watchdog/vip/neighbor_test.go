@@ -20,8 +20,8 @@ var (
 	own6 = netip.MustParseAddr(vip6)
 )
 
-// The kernel's filter and the reader agree: what we send as an announcement is an
-// owner's word, what we send as a probe or question is not.
+// TestOwner checks that the BPF filter and the parser agree: an announcement counts as a claim to the
+// address, and a probe or request does not.
 func TestOwner(t *testing.T) {
 	for _, addr := range []netip.Addr{own4, own6} {
 		claim, ask, owner, program := arpAnnouncement, arpRequest, func(b []byte, a netip.Addr) net.HardwareAddr { return arpOwner(b, a) }, arpFilter
@@ -52,7 +52,7 @@ func TestOwner(t *testing.T) {
 				t.Errorf("announcement of %s is taken for one of %s", addr, addr.Next())
 			}
 			for n := range f.payload {
-				owner(f.payload[:n], addr) // whatever it says of a part, it must not panic
+				owner(f.payload[:n], addr) // a truncated packet must not cause a panic
 			}
 		}
 		for _, from := range []netip.Addr{{}, addr.Prev()} {
@@ -67,7 +67,7 @@ func TestOwner(t *testing.T) {
 	}
 }
 
-// An advertisement that a router forwarded is none.
+// TestOwnerBehindRouter checks that a neighbor advertisement that a router has forwarded is ignored.
 func TestOwnerBehindRouter(t *testing.T) {
 	frames, err := ndpAnnouncement(hw1, own6)
 	if err != nil {
@@ -111,7 +111,7 @@ func TestFailureIsLoggedOnceAndEachMinute(t *testing.T) {
 		for i, step := range []struct {
 			after time.Duration
 			err   error
-			want  int // lines in all
+			want  int // total number of log lines
 		}{
 			{0, gone, 1},
 			{time.Second, gone, 1},

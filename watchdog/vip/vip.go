@@ -18,37 +18,34 @@ import (
 	"github.com/pgproxy/pgproxy/internal/notify"
 )
 
-// Deps is what a Holder needs of the others. The functions must not block and are
-// called by several goroutines at once.
+// Deps holds the dependencies of a Holder. The functions must not block and must be safe for concurrent use.
 type Deps struct {
-	// Wanted returns until when this member holds the address, which is written as in
-	// its Config; zero or past: it does not. It is compared with time.Now, so it
-	// must have a reading of the monotonic clock.
+	// Wanted returns the time until which this member should hold the address, which is given as in
+	// Config.Address. A zero or past time means that it should not hold it. The result is compared with
+	// time.Now, so it must have a monotonic clock reading.
 	Wanted func(address string) time.Time
-	// Changed returns a channel that is closed when an address may have become wanted
-	// or unwanted; an extension need not close it.
+	// Changed returns a channel that is closed when an address may have become wanted or unwanted. It need
+	// not be closed when a lease is merely extended.
 	Changed func() <-chan struct{}
-	// Leaving is called before an address is removed that is not wanted any more, or when
-	// Run ends: what is sent from it must be sent now. It delays the removal. nil: nobody
-	// wants to know.
+	// Leaving is called before an address is removed because it is no longer wanted or because Run is ending.
+	// It is the last chance to send data from that address, and the removal waits for it. Leaving may be nil.
 	Leaving func(address string)
-	// Hardware returns the hardware addresses of the members, as their Links say. Each
-	// that it ever returned counts as a member's from then on: also one that has
-	// died, or is frozen and not yet known to a new leader.
+	// Hardware returns the MAC addresses from the members' reports. The Holder remembers every address that
+	// was ever returned, so it still recognizes a dead or frozen member that a new leader does not know yet.
 	Hardware func() []string
 
-	// Given reports whether a member was given the address before this process began: from then on no
-	// stranger gets it.
+	// Given reports whether the cluster assigned the address to a member before this process started. If so,
+	// the address is acquired even if a foreign host claims it.
 	Given func(address string) bool
 
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer
 }
 
-// Holder holds the virtual addresses of this member.
+// Holder manages the virtual IPs of this member.
 type Holder struct {
 	cfgs        []Config
-	kernelAddrs []netip.Addr // of cfgs, but those of mode hooks
+	kernelAddrs []netip.Addr // addresses in cfgs, except those in hooks mode
 	deps        Deps
 	log         *slog.Logger
 	metrics     *metrics
@@ -56,14 +53,14 @@ type Holder struct {
 
 	mu struct {
 		sync.Mutex
-		links             []cluster.Link   // one for each of cfgs
-		reachableGateways map[gateway]bool // that answer
-		members           map[string]bool  // hardware addresses that Hardware ever returned
+		links             []cluster.Link   // one entry for each element of cfgs
+		reachableGateways map[gateway]bool // true for each gateway that responds
+		members           map[string]bool  // all MAC addresses that Deps.Hardware has ever returned
 	}
 	linksChanged notify.Notifier
 }
 
-// New returns a Holder that does nothing before Run.
+// New validates the configuration and returns a Holder. The Holder does nothing until Run is called.
 func New(cfgs []Config, deps Deps) (*Holder, error) {
 	if err := validate(cfgs); err != nil {
 		return nil, fmt.Errorf("configure virtual addresses: %w", err)
@@ -86,9 +83,9 @@ func New(cfgs []Config, deps Deps) (*Holder, error) {
 	return h, nil
 }
 
-// Run removes what an earlier run left, holds what is wanted until ctx ends, and
-// returns when nothing is held any more. It fails when one of the addresses is
-// configured permanently on this host.
+// Run removes addresses that an earlier process left behind, and then holds the wanted addresses until ctx
+// ends. It releases all addresses before it returns. It fails if one of the addresses is configured
+// permanently on this host.
 func (h *Holder) Run(ctx context.Context) error {
 	if len(h.cfgs) == 0 {
 		<-ctx.Done()
@@ -128,7 +125,8 @@ func (h *Holder) Run(ctx context.Context) error {
 	return nil
 }
 
-// prepare brings the host into the state of one that holds nothing.
+// prepare removes leftover virtual IPs from this host, and logs missing capabilities and unsuitable
+// arp_ignore settings.
 func (h *Holder) prepare(k kernel) error {
 	if len(h.kernelAddrs) == 0 {
 		return nil
@@ -151,19 +149,20 @@ func (h *Holder) prepare(k kernel) error {
 	return nil
 }
 
-// Links returns the member's fitness to hold each address, in the order of the
-// configuration.
+// Links returns this member's status for each virtual IP, such as carrier and gateway reachability, in
+// configuration order.
 func (h *Holder) Links() []cluster.Link {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return slices.Clone(h.mu.links)
 }
 
-// LinkChanged returns a channel that is closed when newer Links are there. Who
-// takes the channel first and the Links afterwards misses none.
+// LinkChanged returns a channel that is closed when the result of Links changes. To miss no change, call
+// LinkChanged before Links.
 func (h *Holder) LinkChanged() <-chan struct{} { return h.linksChanged.Next() }
 
-// updateLinks changes links of the addresses that match.
+// updateLinks applies change to each link whose index matches, and notifies LinkChanged if any link has
+// changed.
 func (h *Holder) updateLinks(match func(i int) bool, change func(*cluster.Link)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -179,14 +178,14 @@ func (h *Holder) updateLinks(match func(i int) bool, change func(*cluster.Link))
 	}
 }
 
-// carrier notes what was seen of an interface.
+// recordInterface copies an interface's carrier and MAC address to the links that use the interface.
 func (h *Holder) recordInterface(name string, p iface) {
 	h.updateLinks(func(i int) bool { return h.cfgs[i].Interface == name }, func(l *cluster.Link) {
 		l.Carrier, l.Hardware = p.carrier, p.hardware
 	})
 }
 
-// learnMembers notes the hardware addresses of the members.
+// learnMembers adds the MAC addresses from Deps.Hardware to the set of known members.
 func (h *Holder) learnMembers() {
 	told := h.deps.Hardware()
 	h.mu.Lock()
@@ -198,7 +197,7 @@ func (h *Holder) learnMembers() {
 	}
 }
 
-// knowsMembers reports whether Hardware has ever returned one.
+// knowsMembers reports whether the MAC address of at least one member is known.
 func (h *Holder) knowsMembers() bool {
 	h.learnMembers()
 	h.mu.Lock()
@@ -206,7 +205,7 @@ func (h *Holder) knowsMembers() bool {
 	return len(h.mu.members) > 0
 }
 
-// member reports whether a hardware address is one of this cluster's hosts.
+// isMemberHardware reports whether the MAC address belongs to a member of this cluster.
 func (h *Holder) isMemberHardware(hw net.HardwareAddr) bool {
 	h.learnMembers()
 	h.mu.Lock()

@@ -25,8 +25,8 @@ var (
 	eth6 = Config{Address: text6, Interface: "eth0"}
 )
 
-// Each family: an address is taken, keeps connections while it is renewed, and is
-// gone at once when it is not wanted any more.
+// TestHoldsWhileWanted checks, for IPv4 and IPv6, that an address is acquired, keeps its connections across
+// renewals, and is removed as soon as it is no longer wanted.
 func TestHoldsWhileWanted(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ address, text string }{{vip4, text4}, {vip6, text6}} {
@@ -79,7 +79,8 @@ func TestHoldsWhileWanted(t *testing.T) {
 	}
 }
 
-// A lease that nobody extends ends by itself: no event says so.
+// TestReleasesWhenLeaseEnds checks that the address is released when its lease expires, although no event
+// signals that.
 func TestReleasesWhenLeaseEnds(t *testing.T) {
 	t.Parallel()
 	h1 := newLAN(t).host("h1", 11)
@@ -89,7 +90,7 @@ func TestReleasesWhenLeaseEnds(t *testing.T) {
 		if m.logged("given up", "it is not this member's any more") > 0 {
 			return true
 		}
-		if time.Since(told) > 10*time.Second { // a pause at the end of the lease is another reason
+		if time.Since(told) > 10*time.Second { // retry: a pause at the end of the lease logs a different reason
 			m.tell("want", text4, "3s")
 			told = time.Now()
 		}
@@ -100,8 +101,8 @@ func TestReleasesWhenLeaseEnds(t *testing.T) {
 	}
 }
 
-// The kernel takes the address from a process that is killed or frozen; one that
-// wakes up without a lease does not renew it.
+// TestKernelTakesAddressAway checks that the kernel removes the address of a killed or frozen process, and
+// that a process that resumes without a lease does not renew it.
 func TestKernelTakesAddressAway(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -127,13 +128,13 @@ func TestKernelTakesAddressAway(t *testing.T) {
 			var told time.Time
 			var before int64
 			until(t, "taken and renewed", func() bool {
-				if time.Since(told) > lease { // over before the member was awake
+				if time.Since(told) > lease { // the lease ended before the member could use it
 					m.tell("want", c.text, lease.String())
 					told, before = time.Now(), renewals.Load()
 				}
 				return renewals.Load() >= before+3
 			})
-			over := time.Now().Add(lease) // or before
+			over := time.Now().Add(lease) // latest possible end of the lease
 			m.signal(c.signal)
 			gone := until(t, "the kernel has removed the address", func() bool { return !h1.has(c.address) })
 			t.Logf("gone %s after %s", gone, c.signal)
@@ -151,8 +152,9 @@ func TestKernelTakesAddressAway(t *testing.T) {
 	}
 }
 
-// A process that was paused until the kernel removed its address does not take it again by the lease of before, however long that runs:
-// another member may have been given it, whose clients would lose their connections.
+// TestPauseWithinALease checks that a process that was paused until its address expired does not acquire it
+// again under the old lease, however long that lease lasts. Another member may hold the address by then, and
+// its clients would lose their connections.
 func TestPauseWithinALease(t *testing.T) {
 	t.Parallel()
 	h1 := newLAN(t).host("h1", 11)
@@ -171,8 +173,8 @@ func TestPauseWithinALease(t *testing.T) {
 	until(t, "taken with a new lease", func() bool { return h1.has(vip4) })
 }
 
-// A host that is not a member and has the address keeps it; when it is gone the
-// address is taken. A member's answer is no objection.
+// TestConflict checks that an address is not acquired until a foreign host stops claiming it, and that a
+// claim by a member does not block it.
 func TestConflict(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ address, text string }{{vip4, text4}, {vip6, text6}} {
@@ -199,7 +201,7 @@ func TestConflict(t *testing.T) {
 			m.tell("keep", c.text)
 			until(t, "taken over from a member", func() bool { return h1.has(c.address) })
 			m.tell("want", c.text, "0s")
-			m.tell("hardware", "02:00:00:00:00:01") // a leader that knows less makes nobody foreign
+			m.tell("hardware", "02:00:00:00:00:01") // a shorter list must not turn known members into foreign hosts
 			until(t, "released", func() bool { return !h1.has(c.address) })
 			m.tell("keep", c.text)
 			until(t, "taken over from a member", func() bool { return h1.has(c.address) })
@@ -210,8 +212,8 @@ func TestConflict(t *testing.T) {
 	}
 }
 
-// A process that was paused while it waited for an answer reads the one that has come: else it would take
-// the address of a foreign host.
+// TestAnswerThatIsReadLate checks that a process that was paused during a probe still reads the queued
+// response. Otherwise it would take a foreign host's address.
 func TestAnswerThatIsReadLate(t *testing.T) {
 	t.Parallel()
 	l := newLAN(t)
@@ -227,7 +229,7 @@ func TestAnswerThatIsReadLate(t *testing.T) {
 	})
 }
 
-// Packets of a stranger that claims the address end no session: each is answered at once.
+// TestDefends checks that each claim by a foreign host is countered at once, so that no session breaks.
 func TestDefends(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ address, text string }{{vip4, text4}, {vip6, text6}} {
@@ -259,7 +261,8 @@ func TestDefends(t *testing.T) {
 	}
 }
 
-// An address that a member had is taken over although a stranger answers for it.
+// TestTakesOverInSpiteOfStranger checks that an address that a member has held is taken over even if a
+// foreign host claims it.
 func TestTakesOverInSpiteOfStranger(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ address, text string }{{vip4, text4}, {vip6, text6}} {
@@ -273,7 +276,7 @@ func TestTakesOverInSpiteOfStranger(t *testing.T) {
 			m1.tell("keep", c.text)
 			until(t, "taken", func() bool { return h1.has(c.address) })
 			ip(t, "-n", other.ns, "addr", "add", c.text, "dev", "eth0", "nodad")
-			// The first announcements may be from before h2 listened.
+			// Wait for further announcements, because h2 may not have been listening for the first ones.
 			never(t, announcements[3], "held by both", func() bool { return h2.has(c.address) })
 			m1.signal(syscall.SIGKILL)
 			m2.tell("keep", c.text)
@@ -286,7 +289,9 @@ func TestTakesOverInSpiteOfStranger(t *testing.T) {
 	}
 }
 
-// So is one whose holder was lost before this process has heard of him: he was given it before that began.
+// TestTakesOverFromSilentHolder checks that an address is taken over despite a foreign claim if it was
+// assigned to a member before this process started, even though this process never saw that member's
+// announcements.
 func TestTakesOverFromSilentHolder(t *testing.T) {
 	t.Parallel()
 	l := newLAN(t)
@@ -296,13 +301,14 @@ func TestTakesOverFromSilentHolder(t *testing.T) {
 	m.tell("hardware", h1.hardware)
 	m.tell("given", "yes")
 	until(t, "the state is read", func() bool { return m.logged("learns that it was given") > 0 })
-	m.tell("given", "no") // but to this member, and now
+	m.tell("given", "no") // the address has just been reassigned to this member
 	m.tell("keep", text4)
 	until(t, "taken over", func() bool { return h1.has(vip4) })
 	until(t, "the foreign host is reported", func() bool { return m.link().Foreign == other.hardware })
 }
 
-// A foreign host that gets the address later, and says nothing by itself, is found.
+// TestFindsSilentTwin checks that a foreign host is detected if it configures the address later without
+// announcing it.
 func TestFindsSilentTwin(t *testing.T) {
 	t.Parallel()
 	l := newLAN(t)
@@ -315,7 +321,8 @@ func TestFindsSilentTwin(t *testing.T) {
 	until(t, "the foreign host is reported", func() bool { return m.link().Foreign == other.hardware })
 }
 
-// A host with two interfaces on one Ethernet answers on both for the address that it has on one. That is no stranger.
+// TestOwnSecondInterface checks that this host's second interface on the same segment, which also answers for
+// the address, is not mistaken for a foreign host.
 func TestOwnSecondInterface(t *testing.T) {
 	t.Parallel()
 	h1 := newLAN(t).host("h1", 11)
@@ -337,8 +344,8 @@ func TestOwnSecondInterface(t *testing.T) {
 	})
 }
 
-// A neighbour that talked to the old holder, which is frozen, talks to the new one
-// without asking.
+// TestAnnouncementMovesNeighbours checks that announcements move a neighbor from a frozen holder to the new
+// one without a request from the neighbor.
 func TestAnnouncementMovesNeighbours(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ address, text string }{{vip4, text4}, {vip6, text6}} {
@@ -359,7 +366,7 @@ func TestAnnouncementMovesNeighbours(t *testing.T) {
 			t.Logf("the neighbour follows %s after the order", took)
 			port := h2.listen()
 			echo(t, client.dial(c.address, port), "ping")
-			// Also one whose entry went back to the frozen one.
+			// A neighbor whose entry has reverted to the frozen holder must be corrected too.
 			hw, _ := net.ParseMAC(h1.hardware)
 			if err := client.NeighSet(&netlink.Neigh{LinkIndex: client.index, State: netlink.NUD_REACHABLE, IP: net.ParseIP(c.address), HardwareAddr: hw}); err != nil {
 				t.Fatalf("set neighbour: %v", err)
@@ -369,17 +376,17 @@ func TestAnnouncementMovesNeighbours(t *testing.T) {
 	}
 }
 
-// A holder that hears of the new one before it has given the address up does not take the clients back: neither at
-// once, nor again and again for as long as its lease still runs.
+// TestHandoverKeepsNeighbours checks that an old holder whose lease is still valid does not counter the new
+// holder's announcements, which would draw the clients back.
 func TestHandoverKeepsNeighbours(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		held     time.Duration
 		lease    string
-		announce int // packets of the new holder, two each time
-		refresh  int // packets of the old one that are none of an answer
+		announce int // packets to await from the new holder, two for each announcement
+		refresh  int // packets allowed from the old holder's periodic announcements
 	}{
-		{3100 * time.Millisecond, "40ms", 8, 0}, // everybody who takes the address announces it after 3 s, and not again before 5 s
+		{3100 * time.Millisecond, "40ms", 8, 0}, // the old holder announces at 3 s, and not again before 5 s
 		{formerHolderWindow + 500*time.Millisecond, "1s", 12, 2},
 	} {
 		t.Run(c.lease, func(t *testing.T) {
@@ -411,7 +418,7 @@ func TestHandoverKeepsNeighbours(t *testing.T) {
 	}
 }
 
-// Both forms are sent, again and again.
+// TestAnnouncementForms checks that announcements are sent repeatedly, both as ARP requests and as replies.
 func TestAnnouncementForms(t *testing.T) {
 	t.Parallel()
 	l := newLAN(t)
@@ -419,7 +426,7 @@ func TestAnnouncementForms(t *testing.T) {
 	next := client.packets()
 	m := h1.run(eth4)
 	m.tell("keep", text4)
-	want := map[string]int{"probe": 1, "request": 4, "reply": 4} // at least
+	want := map[string]int{"probe": 1, "request": 4, "reply": 4} // minimum packet counts
 	for len(want) > 0 {
 		p := next()
 		switch {
@@ -441,8 +448,8 @@ func TestAnnouncementForms(t *testing.T) {
 	}
 }
 
-// The host's own connections never come from the address, whatever the order in
-// which the addresses stand on the interface.
+// TestNeverSourceAddress checks that the host's outgoing connections never use the virtual IP as their
+// source, regardless of the order of addresses on the interface.
 func TestNeverSourceAddress(t *testing.T) {
 	t.Parallel()
 	l := newLAN(t)
@@ -469,7 +476,7 @@ func TestNeverSourceAddress(t *testing.T) {
 		}
 	}
 	check()
-	// The host's own addresses come anew, behind the virtual one.
+	// Add the host's own addresses again, so that they come after the virtual IP.
 	ip(t, "-n", h1.ns, "addr", "del", "10.77.0.11/24", "dev", "eth0")
 	ip(t, "-n", h1.ns, "addr", "del", "fd00::11/64", "dev", "eth0")
 	until(t, "the virtual address is there, alone", func() bool { return h1.has(vip4) && !h1.has("10.77.0.11") })
@@ -479,7 +486,7 @@ func TestNeverSourceAddress(t *testing.T) {
 	check()
 }
 
-// The host's own routes do not end with the lease.
+// TestLeavesRoutesAlone checks that the host's own routes do not expire with the virtual IP.
 func TestLeavesRoutesAlone(t *testing.T) {
 	t.Parallel()
 	h1 := newLAN(t).host("h1", 11)
@@ -507,7 +514,7 @@ func TestCarrier(t *testing.T) {
 		t.Errorf("hardware %q, want %q", m.link().Hardware, h1.hardware)
 	}
 	port := h1.listen()
-	h1.carrier(false) // the cable is pulled
+	h1.carrier(false) // disconnect the link
 	took := until(t, "lost carrier is reported", func() bool { return !m.link().Carrier })
 	until(t, "the address is removed", func() bool { return !h1.has(vip4) })
 	t.Logf("lost carrier reported after %s", took)
@@ -520,7 +527,7 @@ func TestCarrier(t *testing.T) {
 	ip(t, "-n", h1.ns, "link", "set", "eth0", "up")
 	until(t, "taken again", func() bool { return h1.has(vip4) })
 
-	// The hardware address changes: neighbours learn it, connections go on.
+	// After a change of the MAC address, neighbors must learn the new one and connections must survive.
 	conn := client.dial(vip4, port)
 	echo(t, conn, "ping")
 	ip(t, "-n", h1.ns, "link", "set", "eth0", "address", "02:00:00:00:77:01")
@@ -548,7 +555,8 @@ func TestGateway(t *testing.T) {
 			if strings.Contains(gw, ":") {
 				cfg = eth6
 			}
-			cfg.Check = []string{strings.Replace(gw, "1", "9", 1)[:len(gw)-1] + "254", gw} // the first never answers
+			// the first gateway never responds
+			cfg.Check = []string{strings.Replace(gw, "1", "9", 1)[:len(gw)-1] + "254", gw}
 			if gw == "10.77.0.1" {
 				cfg.Check[0] = "10.77.0.254"
 			}
@@ -580,7 +588,7 @@ func TestNoGatewayToAsk(t *testing.T) {
 	}
 }
 
-// What an earlier run left is removed at the start, and nothing is left at the end.
+// TestCleansUp checks that leftover addresses are removed at startup and that none remain after shutdown.
 func TestCleansUp(t *testing.T) {
 	t.Parallel()
 	h1 := newLAN(t).host("h1", 11)
@@ -621,8 +629,8 @@ func TestPermanentAddressIsTheOperators(t *testing.T) {
 	}
 }
 
-// arp_ignore 1, which load balancers' documentation recommends, changes nothing; 2
-// makes the kernel deaf for the address, and a warning says so.
+// TestARPIgnore checks that arp_ignore 1, which load balancer manuals recommend, is harmless. With arp_ignore
+// 2, the kernel does not answer for the address, and pgproxy must log a warning.
 func TestARPIgnore(t *testing.T) {
 	t.Parallel()
 	l := newLAN(t)
@@ -641,7 +649,7 @@ func TestARPIgnore(t *testing.T) {
 	m.stop()
 	set("2")
 	m = h1.run(eth4)
-	// The log comes on another pipe than what run waits for.
+	// The log arrives on a different pipe than the status that run waits for.
 	until(t, "a warning", func() bool { return m.logged("level=WARN", "arp_ignore", text4) == 1 })
 }
 
@@ -660,8 +668,8 @@ func TestMissingCapabilities(t *testing.T) {
 	}
 }
 
-// Several members are told to hold the address one after the other; every one that
-// may not hold it is without it in the end.
+// TestHandOver assigns the address to several members in turn, and checks that each former holder ends up
+// without it.
 func TestHandOver(t *testing.T) {
 	t.Parallel()
 	l := newLAN(t)
@@ -681,7 +689,7 @@ func TestHandOver(t *testing.T) {
 		members[to].tell("keep", text4)
 		took := until(t, "the client follows", func() bool {
 			if client.neighbour(vip4) == "" {
-				client.inside(func() error { // makes the first entry
+				client.inside(func() error { // creates the client's first ARP cache entry
 					c, err := net.DialTimeout("tcp", vip4+":1", 100*time.Millisecond)
 					if err == nil {
 						c.Close()
