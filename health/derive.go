@@ -152,17 +152,17 @@ func syncStandbys(primary string, replicas []replica, probes []lastProbe) []clus
 // primary, or "" if there is none.
 func incompatibility(standby, primary *serverInfo) string {
 	if standby.timeline != primary.timeline {
-		return fmt.Sprintf("timeline %d, the primary's is %d", standby.timeline, primary.timeline)
+		return fmt.Sprintf("timeline is %d, but the primary's is %d", standby.timeline, primary.timeline)
 	}
 	if a, b := standby.version/10000, primary.version/10000; a != b {
-		return fmt.Sprintf("version %d, the primary's is %d", a, b)
+		return fmt.Sprintf("major version is %d, but the primary's is %d", a, b)
 	}
 	if standby.collation != primary.collation {
-		return fmt.Sprintf("collation versions %q, the primary's are %q", standby.collation, primary.collation)
+		return fmt.Sprintf("collation versions are %q, but the primary's are %q", standby.collation, primary.collation)
 	}
 	for i, name := range outputSettings {
 		if a, b := standby.settings[i], primary.settings[i]; a != b {
-			return fmt.Sprintf("%s is %q, the primary's is %q", name, a, b)
+			return fmt.Sprintf("%s is %q, but the primary's is %q", name, a, b)
 		}
 	}
 	return ""

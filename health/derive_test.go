@@ -63,11 +63,11 @@ func TestIncompatible(t *testing.T) {
 	}
 	primary := make2(func(*serverInfo) {})
 	for want, f := range map[string]*serverInfo{
-		"":                                make2(func(f *serverInfo) { f.version = 150002 }),
-		"timeline 2, the primary's is 1":  make2(func(f *serverInfo) { f.timeline = 2 }),
-		"version 16, the primary's is 15": make2(func(f *serverInfo) { f.version = 160000 }),
-		`collation versions "libc 2.31", the primary's are "libc 2.36"`: make2(func(f *serverInfo) { f.collation = "libc 2.31" }),
-		`DateStyle is "German", the primary's is ""`:                    make2(func(f *serverInfo) { f.settings[1] = "German" }),
+		"":                                      make2(func(f *serverInfo) { f.version = 150002 }),
+		"timeline is 2, but the primary's is 1": make2(func(f *serverInfo) { f.timeline = 2 }),
+		"major version is 16, but the primary's is 15":                          make2(func(f *serverInfo) { f.version = 160000 }),
+		`collation versions are "libc 2.31", but the primary's are "libc 2.36"`: make2(func(f *serverInfo) { f.collation = "libc 2.31" }),
+		`DateStyle is "German", but the primary's is ""`:                        make2(func(f *serverInfo) { f.settings[1] = "German" }),
 	} {
 		if got := incompatibility(f, primary); got != want {
 			t.Errorf("%q, want %q", got, want)

@@ -68,7 +68,7 @@ func (p *prober) noteLateLogin(l *login) {
 }
 
 // errNoLogin means that the server did not respond to a login in time.
-var errNoLogin = errors.New("no new server process answers")
+var errNoLogin = errors.New("the server did not respond to a new login in time")
 
 // runLogin performs login l, and retains the new connection for later probes.
 func (p *prober) runLogin(ctx context.Context, l *login, last *serverInfo) {

@@ -19,8 +19,8 @@ func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 		return prometheus.NewGaugeVec(prometheus.GaugeOpts{Namespace: "pgproxy", Name: name, Help: help}, []string{"backend"})
 	}
 	m := &metrics{
-		up:         gauge("backend_up", "1 when the last probe of the backend was answered in full, else 0."),
-		primary:    gauge("backend_primary", "1 when the backend said at its last probe that it is a primary, else 0."),
+		up:         gauge("backend_up", "1 if the last probe of the backend succeeded, otherwise 0."),
+		primary:    gauge("backend_primary", "1 if the last probe found the backend running as a primary, otherwise 0."),
 		lagBytes:   gauge("replication_lag_bytes", "Write-ahead log that the standby has not replayed, in bytes."),
 		lagSeconds: gauge("replication_lag_seconds", "Upper bound of the age of the standby's data, in seconds."),
 	}

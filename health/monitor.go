@@ -84,7 +84,7 @@ func (m *Monitor) Configure(cfg Config, backends []Target) error {
 	old, next := *m.probers.Load(), make(map[string]*prober, len(backends))
 	for _, t := range backends {
 		if next[t.Name] != nil {
-			return fmt.Errorf("configure health: two backends %q", t.Name)
+			return fmt.Errorf("configure health: duplicate backend name %q", t.Name)
 		}
 		p := old[t.Name]
 		if p == nil || p.target != t {
@@ -292,9 +292,9 @@ func (m *Monitor) post(p *prober, s lastProbe) {
 	}
 	for name, o := range now {
 		if was := old[name].Incompatible; o.Incompatible != was && o.Incompatible != "" {
-			m.log.Warn("standby gets no reads: its answers could differ", "backend", name, "why", o.Incompatible)
+			m.log.Warn("standby is excluded from reads: its query results could differ from the primary's", "backend", name, "why", o.Incompatible)
 		} else if o.Incompatible != was && o.Ready {
-			m.log.Info("standby may answer reads again", "backend", name)
+			m.log.Info("standby is compatible with the primary again and may serve reads", "backend", name)
 		}
 	}
 }

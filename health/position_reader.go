@@ -153,7 +153,7 @@ func (a *positionReader) query(ctx context.Context, sql string) (*row, error) {
 		return nil, fmt.Errorf("sample: %w", result.Err)
 	}
 	if len(result.Rows) != 1 {
-		return nil, fmt.Errorf("sample: %d rows", len(result.Rows))
+		return nil, fmt.Errorf("sample: got %d rows, want 1", len(result.Rows))
 	}
 	return &row{values: result.Rows[0]}, nil
 }

@@ -152,7 +152,7 @@ func TestObserveCluster(t *testing.T) {
 	w.exec("h3", "ALTER SYSTEM SET extra_float_digits = 0")
 	w.exec("h3", "SELECT pg_reload_conf()")
 	o := w.await("h3", "incompatible", func(o cluster.Observation) bool { return o.Incompatible != "" })
-	if want := `extra_float_digits is "0", the primary's is "1"`; o.Incompatible != want {
+	if want := `extra_float_digits is "0", but the primary's is "1"`; o.Incompatible != want {
 		t.Errorf("incompatible: %s, want %s", o.Incompatible, want)
 	}
 	w.exec("h3", "ALTER SYSTEM RESET extra_float_digits")

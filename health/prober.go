@@ -341,7 +341,7 @@ type failureLog struct {
 func (f *failureLog) probed(log *slog.Logger, err error) {
 	if err == nil {
 		if f.failures > 0 {
-			log.Info("backend answers", "after_failures", f.failures)
+			log.Info("backend is ready again", "after_failures", f.failures)
 		}
 		f.failures = 0
 		f.throttle.Reset()

@@ -158,7 +158,7 @@ func queryServerInfo(ctx context.Context, conn *pgprobe.Conn, query string, last
 	}
 	results = results[max(0, len(results)-2):]
 	if len(results) != 2 || len(results[0].Rows) != 1 {
-		return nil, errors.New("query health: unexpected shape of the answer")
+		return nil, errors.New("query health: unexpected number of results or rows")
 	}
 	row := row{values: results[0].Rows[0]}
 	f := parseServerInfo(&row)
@@ -321,7 +321,7 @@ func (r *row) float(s string) float64 {
 // fileTimeline returns the timeline in a WAL file name, which is its first eight hexadecimal digits.
 func (r *row) fileTimeline(name string) uint32 {
 	if len(name) != 24 {
-		r.fail(fmt.Errorf("WAL file name %q", name))
+		r.fail(fmt.Errorf("invalid WAL file name %q", name))
 		return 0
 	}
 	n, err := strconv.ParseUint(name[:8], 16, 32)

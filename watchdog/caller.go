@@ -83,15 +83,15 @@ func (c *caller) call(ctx context.Context, to raft.ServerAddress, verb string, i
 		if cause := errors.Unwrap(err); cause != nil { // drop the URL from the message
 			err = cause
 		}
-		return fmt.Errorf("call %s of %s: %w", verb, nameOf(to), err)
+		return fmt.Errorf("call %s on %s: %w", verb, nameOf(to), err)
 	}
 	defer answer.Body.Close()
 	data, err := io.ReadAll(io.LimitReader(answer.Body, maxResponse+1))
 	switch {
 	case err != nil:
-		return fmt.Errorf("call %s of %s: %w", verb, nameOf(to), err)
+		return fmt.Errorf("call %s on %s: %w", verb, nameOf(to), err)
 	case len(data) > maxResponse:
-		return fmt.Errorf("call %s of %s: answer of more than %d bytes", verb, nameOf(to), maxResponse)
+		return fmt.Errorf("call %s on %s: response exceeds %d bytes", verb, nameOf(to), maxResponse)
 	case answer.StatusCode != http.StatusOK:
 		var e callError
 		if json.Unmarshal(data, &e) != nil || e.Text == "" {
@@ -100,7 +100,7 @@ func (c *caller) call(ctx context.Context, to raft.ServerAddress, verb string, i
 		return fmt.Errorf("%s: %w", nameOf(to), &e)
 	}
 	if err := json.Unmarshal(data, out); err != nil {
-		return fmt.Errorf("call %s of %s: %w", verb, nameOf(to), err)
+		return fmt.Errorf("call %s on %s: %w", verb, nameOf(to), err)
 	}
 	return nil
 }

@@ -160,7 +160,7 @@ func (n *node) requireMember(member, verb string) error {
 	if n != nil && slices.ContainsFunc(n.servers(), func(s raft.Server) bool { return nameOf(s.ID) == member }) {
 		return nil
 	}
-	return fmt.Errorf("%s orders %s: %w", member, verb, ErrNotMember)
+	return fmt.Errorf("%s may not call %s: %w", member, verb, ErrNotMember)
 }
 
 func readBody(from io.Reader, strict bool, into any) error {
@@ -172,7 +172,7 @@ func readBody(from io.Reader, strict bool, into any) error {
 		return fmt.Errorf("read request: %w", err)
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return errors.New("read request: bytes after its end")
+		return errors.New("read request: unexpected data after the JSON value")
 	}
 	return nil
 }
@@ -182,7 +182,7 @@ func respond(rw http.ResponseWriter, status int, body any) {
 	if err := json.NewEncoder(&b).Encode(body); err != nil {
 		status = http.StatusInternalServerError
 		b.Reset()
-		fmt.Fprintf(&b, `{"error": %q}`, "encode answer: "+err.Error())
+		fmt.Fprintf(&b, `{"error": %q}`, "encode response: "+err.Error())
 	}
 	rw.Header().Set("Content-Type", "application/json")
 	rw.WriteHeader(status)

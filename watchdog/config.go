@@ -84,7 +84,7 @@ func (c *Config) Validate(self string) error {
 		addError("listen: missing")
 	}
 	if c.member(self) == nil {
-		addError("members: this member, %q, is not among them", self)
+		addError("members: this member, %q, is not in the list", self)
 	}
 	names, addresses := map[string]bool{}, map[string]bool{}
 	for i, m := range c.Members {
@@ -92,7 +92,7 @@ func (c *Config) Validate(self string) error {
 			addError("members[%d]: %w", i, err)
 		}
 		if names[m.Name] || addresses[m.Address] {
-			addError("members[%d]: name or address is that of another", i)
+			addError("members[%d]: duplicate name or address", i)
 		}
 		names[m.Name], addresses[m.Address] = true, true
 	}

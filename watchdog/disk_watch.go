@@ -51,7 +51,7 @@ func (d *diskWatch) observe(write func() error) error {
 	d.mu.began = time.Now()
 	d.mu.Unlock()
 	hangs := time.AfterFunc(cluster.OutageAfter, func() {
-		d.log.Error("watchdog: a write to data_dir does not finish", "data_dir", d.dir, "after", cluster.OutageAfter)
+		d.log.Error("watchdog: a write to data_dir is hanging", "data_dir", d.dir, "after", cluster.OutageAfter)
 	})
 	err := write()
 	hangs.Stop()
@@ -65,10 +65,10 @@ func (d *diskWatch) observe(write func() error) error {
 	d.mu.Unlock()
 	switch {
 	case err != nil && !failedBefore:
-		d.log.Error("watchdog: data_dir takes no writes, so this member cannot serve clients", "data_dir", d.dir, "err", err)
+		d.log.Error("watchdog: cannot write to data_dir, so this member cannot serve clients", "data_dir", d.dir, "err", err)
 		d.changed()
 	case err == nil && failedBefore:
-		d.log.Info("watchdog: data_dir takes writes again", "data_dir", d.dir)
+		d.log.Info("watchdog: data_dir is writable again", "data_dir", d.dir)
 		d.changed()
 	}
 	return err
@@ -109,7 +109,7 @@ func (d *diskWatch) checkEligible() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if time.Since(d.mu.failed) < ineligibleFor {
-		return errors.New("this member cannot write its data_dir")
+		return errors.New("this member cannot write to its data_dir")
 	}
 	return nil
 }
@@ -145,7 +145,7 @@ func (s termStore) SetUint64(key []byte, value uint64) error {
 	select {
 	case <-s.started:
 		if err != nil {
-			s.fail(fmt.Errorf("data_dir %s takes no writes: %w", s.dir, err))
+			s.fail(fmt.Errorf("cannot write to data_dir %s: %w", s.dir, err))
 			select {}
 		}
 	default:

@@ -33,15 +33,15 @@ type applyResult struct {
 // ignores all later entries, because skipping one would make the members' states diverge.
 func (f *fsm) Apply(entry *raft.Log) any {
 	if f.halted.Load() {
-		return applyResult{err: errors.New("the log was left at an entry that this program does not know")}
+		return applyResult{err: errors.New("the Raft log has an earlier entry that this version of pgproxy does not understand")}
 	}
 	c, err := cluster.DecodeCommand(entry.Data)
 	if err != nil {
-		return f.halt(fmt.Errorf("entry %d of the log: %w", entry.Index, err))
+		return f.halt(fmt.Errorf("Raft log entry %d: %w", entry.Index, err))
 	}
 	next, err := cluster.Apply(*f.state(), c)
 	if errors.Is(err, cluster.ErrUnknown) {
-		return f.halt(fmt.Errorf("entry %d of the log: %w", entry.Index, err))
+		return f.halt(fmt.Errorf("Raft log entry %d: %w", entry.Index, err))
 	}
 	if err == nil && next.Epoch != f.state().Epoch {
 		f.publish(next)
@@ -58,7 +58,7 @@ func (f *fsm) halt(err error) applyResult {
 // Snapshot implements raft.FSM.
 func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	if f.halted.Load() {
-		return nil, errors.New("there is an entry that this program does not know")
+		return nil, errors.New("the Raft log has an entry that this version of pgproxy does not understand")
 	}
 	return snapshot{*f.state()}, nil
 }

@@ -119,7 +119,7 @@ func (l *leadership) runHandover(ctx context.Context) {
 			return
 		case member := <-l.handoverCandidate:
 			if err := l.handOver(ctx, member); err != nil && ctx.Err() == nil {
-				l.w.log.Warn("watchdog: hand over the leadership", "to", member, "err", err)
+				l.w.log.Warn("watchdog: leadership transfer failed", "to", member, "err", err)
 			}
 		}
 	}
@@ -146,13 +146,13 @@ func (l *leadership) handOver(ctx context.Context, member string) error {
 	defer cancel()
 	var answer reachableResponse
 	if err := l.w.caller.call(asking, to.Address, "hears", struct{}{}, &answer); err != nil {
-		return fmt.Errorf("ask whom it hears: %w", err)
+		return fmt.Errorf("get the members that it can reach: %w", err)
 	}
 	others := slices.DeleteFunc(answer.Members, func(name string) bool { return name == member || !slices.Contains(voters, name) })
 	if 1+len(others) <= len(own) {
 		return nil
 	}
-	l.w.log.Info("watchdog: hands over the leadership to a member that hears more", "to", member, "hears", others, "heard_here", own)
+	l.w.log.Info("watchdog: transferring leadership to a member that reaches more members", "to", member, "hears", others, "heard_here", own)
 	return l.n.raft.LeadershipTransferToServer(to.ID, to.Address).Error() // Raft gives up after an election timeout
 }
 

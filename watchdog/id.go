@@ -48,7 +48,7 @@ func checkName(name string) error {
 	case name == "":
 		return fmt.Errorf("a member has no name")
 	case strings.ContainsAny(name, "/@ \t\r\n\x00"):
-		return fmt.Errorf("member name %q has a space, %q or %q", name, "/", "@")
+		return fmt.Errorf("member name %q must not contain whitespace, %q or %q", name, "/", "@")
 	case len(name) > 64:
 		return fmt.Errorf("member name of %d bytes is longer than 64", len(name))
 	}

@@ -79,7 +79,7 @@ func (w *Watchdog) followLeader(ctx context.Context) {
 		}
 		l.end()
 		w.leader.CompareAndSwap(l, nil)
-		w.log.Info("watchdog: leads no more", "term", l.term)
+		w.log.Info("watchdog: this member is no longer the leader", "term", l.term)
 		l = nil
 	}
 	defer stop()
@@ -113,10 +113,10 @@ func (w *Watchdog) followLeader(ctx context.Context) {
 func (w *Watchdog) logLeader(name string, term uint64) {
 	switch name {
 	case "":
-		w.log.Warn("watchdog: nobody leads", "term", term)
+		w.log.Warn("watchdog: there is no leader", "term", term)
 	case w.deps.Name:
 	default:
-		w.log.Info("watchdog: follows", "leader", name, "term", term)
+		w.log.Info("watchdog: following a new leader", "leader", name, "term", term)
 	}
 }
 
@@ -148,7 +148,7 @@ func (l *leadership) run(ctx context.Context) {
 		w.leader.CompareAndSwap(l, nil)
 		return
 	}
-	w.log.Info("watchdog: leads", "term", l.term, "epoch", w.State().Epoch)
+	w.log.Info("watchdog: this member is now the leader", "term", l.term, "epoch", w.State().Epoch)
 	w.leaderChanged.Notify()
 	w.Nudge()
 	l.wg.Go(func() { l.runQuorumRounds(ctx) })
@@ -179,11 +179,11 @@ func (l *leadership) canWrite(ctx context.Context) bool {
 		ok, hangs = l.commitBarrier(ctx, writeGrace)
 	}
 	for hangs && len(l.n.servers()) < 2 {
-		l.w.log.Warn("watchdog: the disk of data_dir takes no writes")
+		l.w.log.Warn("watchdog: a write to data_dir is hanging; waiting for the disk")
 		ok, hangs = l.commitBarrier(ctx, standaloneWriteTimeout)
 	}
 	if hangs {
-		l.w.fail(fmt.Errorf("this member leads, and could not write to its log within %v", writeTimeout))
+		l.w.fail(fmt.Errorf("this member is the leader and could not write to its Raft log within %v", writeTimeout))
 	}
 	return ok
 }
@@ -264,7 +264,7 @@ func (w *Watchdog) Transfer(ctx context.Context) error {
 		var err error
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("hand over the leadership: %w", ctx.Err())
+			return fmt.Errorf("transfer leadership: %w", ctx.Err())
 		case err = <-done:
 		}
 		if err == nil || !n.leads(l.term) {
@@ -272,7 +272,7 @@ func (w *Watchdog) Transfer(ctx context.Context) error {
 		}
 		select { // retry: the other members were busy, or the last attempt is still finishing
 		case <-ctx.Done():
-			return fmt.Errorf("hand over the leadership: %w", err)
+			return fmt.Errorf("transfer leadership: %w", err)
 		case <-time.After(w.cfg.Heartbeat / 4):
 		}
 	}

@@ -121,7 +121,7 @@ func (w *Watchdog) logRemoval(err error) {
 		return
 	}
 	if errors.Is(err, ErrNotMember) && !w.removed.Swap(true) && !w.node.Load().empty() {
-		w.log.Warn("watchdog: the leader does not know this member: it was removed; remove its data_dir and add it again")
+		w.log.Warn("watchdog: this member was removed from the cluster; to rejoin, delete its data_dir and add it again")
 	}
 }
 
@@ -235,7 +235,7 @@ func (l *leadership) lease(ctx context.Context, member string, q leaseRequest) (
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if h := l.mu.members[member]; h == nil || h.bootID != q.Boot || h.seq != q.Seq {
-		return leaseResponse{}, fmt.Errorf("a later request of %s has come", member)
+		return leaseResponse{}, fmt.Errorf("a newer request from %s has already arrived", member)
 	}
 	g, err := l.mu.grantor.Grant(member, l.w.State(), r.sent, time.Now())
 	if err != nil {
@@ -275,7 +275,7 @@ func (l *leadership) acceptLeaseRequest(member string, q leaseRequest) error {
 	}
 	if h.bootID != q.Boot || q.Seq <= h.seq {
 		l.mu.Unlock()
-		return fmt.Errorf("a later request of %s has come", member)
+		return fmt.Errorf("a newer request from %s has already arrived", member)
 	}
 	news := q.Nudge || reportChanged(h.report.Report, q.Report)
 	moved := h.id != q.ID || h.address != q.Address

@@ -209,7 +209,7 @@ func TestConfirm(t *testing.T) {
 			confirm(m, Check{Primary: "a"}, "")
 			confirm(m, Check{Idle: true}, "")
 			confirm(m, Check{Primary: "b"}, "not the primary")
-			confirm(m, Check{Idle: true, Vacant: true, Former: "a"}, `the primary is "a"`)
+			confirm(m, Check{Idle: true, Vacant: true, Former: "a"}, `changed: primary "a"`)
 			confirm(m, Check{Operation: 3, Phase: cluster.PhaseDetach}, "not under way")
 			confirm(m, Check{Backend: "b", Recovery: 4}, "not under way")
 			confirm(m, Check{}, "nothing")

@@ -127,7 +127,7 @@ func (l *listener) logHandshakeFailure(from net.Addr, err error) {
 	}
 	l.authFailures.Inc()
 	if n := l.warnThrottle.Count("unknown"); n > 0 {
-		l.log.Warn("watchdog: refused a connection that does not know the members' secret", "from", from.String(), "times", n, "err", err)
+		l.log.Warn("watchdog: refused a connection from a peer that does not have the members' secret", "from", from.String(), "times", n, "err", err)
 	}
 }
 

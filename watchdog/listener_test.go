@@ -68,7 +68,7 @@ func TestListenerKnowsMembers(t *testing.T) {
 				}
 				select {
 				case line := <-told:
-					if !strings.Contains(line, "does not know the members' secret") || !strings.Contains(line, "from="+c.LocalAddr().String()) {
+					if !strings.Contains(line, "does not have the members' secret") || !strings.Contains(line, "from="+c.LocalAddr().String()) {
 						t.Errorf("the log says %s", line)
 					}
 				case <-time.After(time.Second):

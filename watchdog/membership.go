@@ -149,7 +149,7 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 			err := w.caller.call(joining, h.Leader, "join", q, &struct{}{})
 			cancel()
 			if err != nil && !errors.Is(err, ErrNotLeader) {
-				return fmt.Sprintf("waits to be taken in by %s: %v", nameOf(h.Leader), err)
+				return fmt.Sprintf("waiting for leader %s to accept this member: %v", nameOf(h.Leader), err)
 			}
 			return ""
 		}
@@ -162,11 +162,11 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 			absent = append(absent, m.Name)
 		case !h.Empty:
 			absent = nil
-			return fmt.Sprintf("waits without a vote: %s has a cluster that nobody leads", m.Name)
+			return fmt.Sprintf("waiting to join: %s belongs to a cluster that has no leader", m.Name)
 		}
 	}
 	if len(absent) > 0 {
-		return "waits without a vote for " + strings.Join(absent, " and ") + ": a new cluster begins when all members are there"
+		return "waiting for " + strings.Join(absent, " and ") + ": a new cluster is created only when all members are reachable"
 	}
 	servers := []raft.Server{{ID: raft.ServerID(n.id), Address: n.address}}
 	for _, m := range w.cfg.Members {
@@ -175,7 +175,7 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 		case m.Name == w.deps.Name:
 			continue
 		case h.Members != w.cfg.memberList():
-			return fmt.Sprintf("waits without a vote: the file of %s lists other members: %s", m.Name, h.Members)
+			return fmt.Sprintf("cannot create a cluster: the configuration of %s lists different members: %s", m.Name, h.Members)
 		}
 		servers = append(servers, raft.Server{ID: raft.ServerID(h.ID), Address: serverAddress(h.ID, m.Address)})
 	}
@@ -186,7 +186,7 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 	if !n.empty() {
 		return "" // another member has just created a cluster
 	}
-	w.log.Info("watchdog: a new cluster begins", "members", len(servers))
+	w.log.Info("watchdog: creating a new cluster", "members", len(servers))
 	if err := n.bootstrap(raft.Configuration{Servers: servers}); err != nil {
 		w.fail(err)
 	}
@@ -200,7 +200,7 @@ func (w *Watchdog) compareMembers(ctx context.Context, n *node) string {
 	if w.leaderAddress() == "" {
 		for name, h := range w.discoverMembers(ctx, helloRequest{}) {
 			if h.Leader != "" && h.Cluster == n.clusterID() && !strings.HasPrefix(string(h.Leader), n.id+"@") {
-				return fmt.Sprintf("%s has a leader and this member has none: it was removed, or %s does not reach it", name, nameOf(h.Leader))
+				return fmt.Sprintf("%s has a leader but this member has none: either this member was removed, or leader %s cannot reach it", name, nameOf(h.Leader))
 			}
 		}
 	}
@@ -222,10 +222,10 @@ func (w *Watchdog) compareMembers(ctx context.Context, n *node) string {
 	var parts []string
 	if len(missing) > 0 {
 		parts = append(parts, w.refuseForeignClusters(ctx, n, missing)...)
-		parts = append(parts, fmt.Sprintf("%s of the file is no member (pgproxy watchdog add)", strings.Join(missing, ", ")))
+		parts = append(parts, fmt.Sprintf("in the configuration but not in the cluster: %s (use pgproxy watchdog add)", strings.Join(missing, ", ")))
 	}
 	if len(added) > 0 {
-		parts = append(parts, fmt.Sprintf("%s is a member and not in the file (pgproxy watchdog remove)", strings.Join(added, ", ")))
+		parts = append(parts, fmt.Sprintf("in the cluster but not in the configuration: %s (use pgproxy watchdog remove)", strings.Join(added, ", ")))
 	}
 	return strings.Join(parts, "; ")
 }
@@ -238,10 +238,10 @@ func (w *Watchdog) refuseForeignClusters(ctx context.Context, n *node, missing [
 	for _, name := range missing {
 		if h := others[name]; h.Cluster != "" && h.Cluster != n.clusterID() {
 			if len(n.servers()) > 1 && w.leaderAddress() != "" {
-				warnings = append(warnings, fmt.Sprintf("%s of the file belongs to another cluster: remove its data_dir and add it", name))
+				warnings = append(warnings, fmt.Sprintf("configured member %s belongs to another cluster: delete its data_dir, then add it", name))
 				continue
 			}
-			w.fail(fmt.Errorf("member %s of the file belongs to another cluster: stop all, keep data_dir of one member, remove it on the others, start them and add them", name))
+			w.fail(fmt.Errorf("configured member %s belongs to another cluster: stop all members, delete data_dir on all but one, start them, and add the emptied members with pgproxy watchdog add", name))
 		}
 	}
 	return warnings
@@ -253,7 +253,7 @@ func (l *leadership) runMembership(ctx context.Context) {
 	defer t.Stop()
 	for {
 		if err := l.applyMembership(); err != nil && ctx.Err() == nil {
-			l.w.log.Warn("watchdog: change members", "err", err)
+			l.w.log.Warn("watchdog: membership change failed", "err", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -310,7 +310,7 @@ func (l *leadership) applyMembership() error {
 // name must be added by an operator.
 func (l *leadership) join(member string, q joinRequest) error {
 	if nameOf(q.ID) != member {
-		return fmt.Errorf("%s asks for %s", member, q.ID)
+		return fmt.Errorf("%s cannot join under another member's ID %s", member, q.ID)
 	}
 	if err := checkMember(member, q.Address); err != nil {
 		return err
@@ -323,7 +323,7 @@ func (l *leadership) join(member string, q joinRequest) error {
 	// If two hosts use the same name, keep the one that is already an active member.
 	h := l.mu.members[member]
 	if member == l.w.deps.Name || h != nil && h.id != q.ID && time.Since(h.lastRequestAt) < 2*l.w.cfg.Lease {
-		return fmt.Errorf("%s: a member of that name is alive", member)
+		return fmt.Errorf("%s: an active member already has that name", member)
 	}
 	l.mu.joining[member] = q
 	wake(l.membershipWake)
@@ -340,7 +340,7 @@ func (l *leadership) installVoter(q joinRequest) error {
 	}
 	member := nameOf(id)
 	if err := l.changeConfiguration(func() raft.Future { return l.n.raft.AddNonvoter(id, address, 0, writeTimeout) }); err != nil {
-		return fmt.Errorf("take in %s: %w", id, err)
+		return fmt.Errorf("add %s as a nonvoter: %w", id, err)
 	}
 	for _, s := range l.n.servers() {
 		if nameOf(s.ID) == member && s.ID != id {
@@ -350,10 +350,10 @@ func (l *leadership) installVoter(q joinRequest) error {
 		}
 	}
 	if err := l.changeConfiguration(func() raft.Future { return l.n.raft.AddVoter(id, address, 0, writeTimeout) }); err != nil {
-		return fmt.Errorf("give %s a vote: %w", id, err)
+		return fmt.Errorf("make %s a voter: %w", id, err)
 	}
 	l.w.reportsChanged.Notify() // the set of voters has changed
-	l.w.log.Info("watchdog: member taken in", "member", member, "id", q.ID, "address", q.Address)
+	l.w.log.Info("watchdog: member added as a voter", "member", member, "id", q.ID, "address", q.Address)
 	return nil
 }
 
@@ -385,7 +385,7 @@ func (l *leadership) add(ctx context.Context, m Member) error {
 		return err
 	}
 	if l.w.cfg.standalone() {
-		return errors.New("this member is alone: its file has no section watchdog")
+		return errors.New("this member is standalone: its configuration has no watchdog section")
 	}
 	ctx, cancel := context.WithTimeout(ctx, discoverTimeout)
 	defer cancel()
@@ -395,11 +395,11 @@ func (l *leadership) add(ctx context.Context, m Member) error {
 	}
 	switch {
 	case nameOf(h.ID) != m.Name:
-		return fmt.Errorf("add %s: at %s is member %s", m.Name, m.Address, nameOf(h.ID))
+		return fmt.Errorf("add %s: the member at %s is named %s", m.Name, m.Address, nameOf(h.ID))
 	case l.n.server(h.ID) != nil && l.n.server(h.ID).Suffrage == raft.Voter:
 		return fmt.Errorf("add %s: it is a member already", m.Name)
 	case !h.Empty && (h.Cluster != l.n.clusterID() || l.n.server(h.ID) == nil):
-		return fmt.Errorf("add %s: it has a data_dir of its own; stop it, remove that, start it and add it again", m.Name)
+		return fmt.Errorf("add %s: its data_dir is not empty; stop it, delete its data_dir, start it and add it again", m.Name)
 	}
 	return l.installVoter(joinRequest{ID: h.ID, Address: m.Address})
 }

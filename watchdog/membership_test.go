@@ -32,7 +32,7 @@ func TestNewClusterNeedsAllMembers(t *testing.T) {
 				t.Errorf("%s is in a cluster, and h3 was never asked", m.name)
 			}
 			g.until(m.name+" says that it waits for h3", func() bool {
-				return strings.Contains(m.joinCluster(t.Context(), m.node.Load()), "without a vote for h3:")
+				return strings.Contains(m.joinCluster(t.Context(), m.node.Load()), "waiting for h3:")
 			})
 			for _, other := range m.Status(t.Context()).Members {
 				if lost := other.State == StateLost; lost != (other.Name == "h3") {
@@ -57,7 +57,7 @@ func TestFilesThatDifferBeginNoCluster(t *testing.T) {
 		h1 := g.members["h1"]
 		g.until("h1 knows why", func() bool {
 			n := h1.node.Load()
-			return n != nil && strings.Contains(h1.joinCluster(t.Context(), n), "lists other members")
+			return n != nil && strings.Contains(h1.joinCluster(t.Context(), n), "lists different members")
 		})
 		if !h1.node.Load().empty() {
 			t.Error("a cluster began")
@@ -107,12 +107,12 @@ func TestWipedMemberWaits(t *testing.T) {
 		wiped.start()
 		g.until("it finds nobody", func() bool {
 			n := wiped.node.Load()
-			return n != nil && strings.Contains(wiped.joinCluster(t.Context(), n), "a new cluster begins when")
+			return n != nil && strings.Contains(wiped.joinCluster(t.Context(), n), "a new cluster is created only when")
 		})
 		leader.start()
 		g.until("it knows what it waits for", func() bool {
 			n := wiped.node.Load()
-			return n != nil && strings.Contains(wiped.joinCluster(t.Context(), n), leader.name+" has a cluster that nobody leads")
+			return n != nil && strings.Contains(wiped.joinCluster(t.Context(), n), leader.name+" belongs to a cluster that has no leader")
 		})
 		for _, other := range wiped.Status(t.Context()).Members {
 			if other.State == StateLost {
@@ -128,7 +128,7 @@ func TestSecondOfOneNameIsNotTakenIn(t *testing.T) {
 		g, leader := newLeased(t)
 		for name := range g.members {
 			q := joinRequest{ID: newID(name), Address: "h9:9000"}
-			if err := leader.leader.Load().join(name, q); err == nil || !strings.Contains(err.Error(), "alive") {
+			if err := leader.leader.Load().join(name, q); err == nil || !strings.Contains(err.Error(), "an active member") {
 				t.Errorf("a second %s: %v", name, err)
 			}
 		}
@@ -187,7 +187,7 @@ func TestWipedMajorityWaits(t *testing.T) {
 		for _, m := range wiped {
 			g.until(m.name+" waits", func() bool {
 				n := m.node.Load()
-				return n != nil && strings.Contains(m.joinCluster(t.Context(), n), leader.name+" has a cluster that nobody leads")
+				return n != nil && strings.Contains(m.joinCluster(t.Context(), n), leader.name+" belongs to a cluster that has no leader")
 			})
 			if n := m.node.Load(); !n.empty() {
 				t.Errorf("%s is in a cluster", m.name)
@@ -237,12 +237,12 @@ func TestAddAndRemove(t *testing.T) {
 		}
 		g.until("the removed one holds no lease", func() bool { return !time.Now().Before(follower.LeaseEnd()) })
 		g.until("the removed one can say why", func() bool {
-			return strings.Contains(follower.compareMembers(t.Context(), follower.node.Load()), "it was removed")
+			return strings.Contains(follower.compareMembers(t.Context(), follower.node.Load()), "this member was removed")
 		})
 		if err := h4.Remove(t.Context(), follower.name); !errors.Is(err, ErrNotMember) {
 			t.Errorf("removed twice: %v", err)
 		}
-		if err := h4.Add(t.Context(), follower.name, g.cfg.member(follower.name).Address, false); err == nil || !strings.Contains(err.Error(), "data_dir of its own") {
+		if err := h4.Add(t.Context(), follower.name, g.cfg.member(follower.name).Address, false); err == nil || !strings.Contains(err.Error(), "data_dir is not empty") {
 			t.Errorf("one with old data is added: %v", err)
 		}
 
@@ -288,7 +288,7 @@ func TestLoneMemberGetsCompany(t *testing.T) {
 		}
 		g.cfg.Members = nil
 		h1.start()
-		if err := h1.ends(); err == nil || !strings.Contains(err.Error(), "watchdog of 2 members") {
+		if err := h1.ends(); err == nil || !strings.Contains(err.Error(), "cluster of 2 members") {
 			t.Errorf("alone with the data of two: %v", err)
 		}
 	})
@@ -400,9 +400,9 @@ func TestConfig(t *testing.T) {
 		"leader lease": {func(c *Config) { c.LeaderLease = time.Second }, "leader_lease: 1s"},
 		"lease":        {func(c *Config) { c.Lease = time.Hour }, "lease: 1h"},
 		"listen":       {func(c *Config) { c.Listen = "" }, "listen: missing"},
-		"self":         {func(c *Config) { c.Members = c.Members[1:] }, "not among them"},
-		"twice":        {func(c *Config) { c.Members = append(c.Members, c.Members[0]) }, "that of another"},
-		"name":         {func(c *Config) { c.Members = append(c.Members, Member{Name: "a/b", Address: "x:1"}) }, "has a space"},
+		"self":         {func(c *Config) { c.Members = c.Members[1:] }, "not in the list"},
+		"twice":        {func(c *Config) { c.Members = append(c.Members, c.Members[0]) }, "duplicate name or address"},
+		"name":         {func(c *Config) { c.Members = append(c.Members, Member{Name: "a/b", Address: "x:1"}) }, "must not contain whitespace"},
 		"address":      {func(c *Config) { c.Members = append(c.Members, Member{Name: "h3", Address: ":1"}) }, "want host:port"},
 	} {
 		cfg := good

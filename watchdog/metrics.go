@@ -23,15 +23,15 @@ func newMetrics(reg prometheus.Registerer, leads, quorum func() bool) (*metrics,
 		})
 	}
 	m := &metrics{
-		leader: gauge("watchdog_leader", "1 when this member leads.", leads),
-		quorum: gauge("watchdog_quorum", "1 when a majority of the members is connected.", quorum),
+		leader: gauge("watchdog_leader", "1 if this member is the leader, otherwise 0.", leads),
+		quorum: gauge("watchdog_quorum", "1 if a majority of the members is connected, otherwise 0.", quorum),
 		rounds: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Namespace: "pgproxy", Name: "watchdog_rounds_total",
-			Help: "Quorum rounds of this member as the leader, by whether a majority answered.",
+			Help: "Quorum rounds that this member ran as the leader, by whether a majority confirmed its leadership.",
 		}, []string{"result"}),
 		authFailures: prometheus.NewCounter(prometheus.CounterOpts{
 			Namespace: "pgproxy", Name: "watchdog_strangers_total",
-			Help: "Connections to the members' port that did not know the secret.",
+			Help: "Connections to the watchdog port that were refused because the peer did not have the shared secret.",
 		}),
 	}
 	m.rounds.WithLabelValues(roundConfirmed) // export both series from the start, with value 0

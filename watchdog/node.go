@@ -66,7 +66,7 @@ func (w *Watchdog) open(in *listener) (n *node, err error) {
 		}
 	}()
 	if err := os.MkdirAll(w.deps.DataDir, 0o700); err != nil {
-		return nil, fmt.Errorf("make data_dir: %w", err)
+		return nil, fmt.Errorf("create data_dir: %w", err)
 	}
 	store, err := raftboltdb.New(raftboltdb.Options{
 		Path:        filepath.Join(w.deps.DataDir, "raft.db"),
@@ -74,7 +74,7 @@ func (w *Watchdog) open(in *listener) (n *node, err error) {
 	})
 	switch {
 	case errors.Is(err, bbolterrors.ErrTimeout):
-		return nil, fmt.Errorf("open data_dir %s: another process uses it", w.deps.DataDir)
+		return nil, fmt.Errorf("open data_dir %s: another process is using it", w.deps.DataDir)
 	case errors.Is(err, os.ErrPermission):
 		return nil, fmt.Errorf("open data_dir: %w", err)
 	case err != nil:
@@ -97,7 +97,7 @@ func dataDirError(dir string, err error) error {
 	if _, refused := errors.AsType[syscall.Errno](err); refused {
 		return fmt.Errorf("open data_dir %s: %w", dir, err)
 	}
-	return fmt.Errorf("data_dir %s is damaged: %w (remove raft.db and snapshots in it, and this member joins the others anew)", dir, err)
+	return fmt.Errorf("data_dir %s is damaged: %w (remove raft.db and snapshots from it, and this member will rejoin the cluster)", dir, err)
 }
 
 func (w *Watchdog) start(n *node, in *listener) error {
@@ -190,7 +190,7 @@ func (w *Watchdog) loadOrCreateID(n *node, snapshots raft.SnapshotStore) error {
 	switch {
 	case errors.Is(err, raftboltdb.ErrKeyNotFound):
 		if len(list) > 0 || first > 0 {
-			return dataDirError(w.deps.DataDir, errors.New("there are snapshots or a log, and raft.db does not say whose"))
+			return dataDirError(w.deps.DataDir, errors.New("it contains snapshots or a Raft log, but raft.db has no member ID"))
 		}
 		n.id = newID(w.deps.Name)
 		if err := n.store.Set(keyID, []byte(n.id)); err != nil {
@@ -201,11 +201,11 @@ func (w *Watchdog) loadOrCreateID(n *node, snapshots raft.SnapshotStore) error {
 		return dataDirError(w.deps.DataDir, err)
 	}
 	if first > 1 && (len(list) == 0 || list[0].Index+1 < first) {
-		return dataDirError(w.deps.DataDir, fmt.Errorf("the log begins at entry %d, and no snapshot holds what was before", first))
+		return dataDirError(w.deps.DataDir, fmt.Errorf("the Raft log begins at entry %d, and no snapshot covers the earlier entries", first))
 	}
 	n.id = string(id)
 	if name := nameOf(n.id); name != w.deps.Name && !w.cfg.standalone() {
-		return fmt.Errorf("data_dir %s belongs to member %s, this is %s", w.deps.DataDir, name, w.deps.Name)
+		return fmt.Errorf("data_dir %s belongs to member %s, but this member is %s", w.deps.DataDir, name, w.deps.Name)
 	}
 	return nil
 }
@@ -216,7 +216,7 @@ func (w *Watchdog) startStandalone(n *node) error {
 	servers := n.servers()
 	if len(servers) > 1 {
 		return errors.Join(
-			fmt.Errorf("data_dir %s is that of a watchdog of %d members, and the file has no section watchdog", w.deps.DataDir, len(servers)),
+			fmt.Errorf("data_dir %s belongs to a cluster of %d members, but the configuration has no watchdog section", w.deps.DataDir, len(servers)),
 			n.raft.Shutdown().Error())
 	}
 	if len(servers) == 1 {
@@ -231,7 +231,7 @@ func (n *node) bootstrap(c raft.Configuration) error {
 		return fmt.Errorf("write data_dir: %w", err)
 	}
 	if err := n.raft.BootstrapCluster(c).Error(); err != nil {
-		return fmt.Errorf("begin cluster: %w", err)
+		return fmt.Errorf("bootstrap cluster: %w", err)
 	}
 	return nil
 }
@@ -254,15 +254,15 @@ func (n *node) checkHandshake(g raftHandshake) error {
 		return errors.New("this member is not up yet")
 	}
 	if g.To != n.id {
-		return fmt.Errorf("the connection is for %s, this is %s", g.To, n.id)
+		return fmt.Errorf("the connection is meant for %s, but this member is %s", g.To, n.id)
 	}
 	switch ours := n.clusterID(); {
 	case g.Cluster == "":
-		return errors.New("the connection is from no cluster")
+		return errors.New("the connection has no cluster ID")
 	case ours == g.Cluster:
 		return nil
 	case !n.empty():
-		return fmt.Errorf("the connection is from cluster %s, this is one of %s", g.Cluster, ours)
+		return fmt.Errorf("the connection is from cluster %s, but this member belongs to cluster %s", g.Cluster, ours)
 	}
 	return n.store.Set(keyCluster, []byte(g.Cluster))
 }
@@ -315,7 +315,7 @@ func (n *node) closeConnections() {
 }
 
 // errDiskHung is returned by close if Raft and its store do not shut down within closeTimeout.
-var errDiskHung = errors.New("close data_dir: the disk does not answer")
+var errDiskHung = errors.New("close data_dir: the disk does not respond")
 
 // close stops Raft and closes its files. It returns errDiskHung if that takes longer than closeTimeout.
 func (n *node) close() error {

@@ -34,7 +34,7 @@ func (w *Watchdog) Operate(ctx context.Context, member, verb string, order json.
 // handleOperate handles an operator's request that another member has forwarded.
 func (w *Watchdog) handleOperate(ctx context.Context, q operateRequest) (json.RawMessage, error) {
 	if w.deps.Operate == nil {
-		return nil, errors.New("this member takes no operator's requests")
+		return nil, errors.New("this member does not accept operator requests")
 	}
 	return w.deps.Operate(ctx, q.Verb, q.Order)
 }

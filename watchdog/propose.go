@@ -121,14 +121,14 @@ func (l *leadership) propose(ctx context.Context, q proposeRequest) (proposeResp
 	}()
 	select {
 	case <-ctx.Done():
-		return proposeResponse{}, fmt.Errorf("write the log: %w", ctx.Err())
+		return proposeResponse{}, fmt.Errorf("write the Raft log: %w", ctx.Err())
 	case err = <-done:
 	}
 	switch {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
 		return proposeResponse{}, ErrNotLeader // Raft rejected the entry without writing it
 	case err != nil:
-		return proposeResponse{}, fmt.Errorf("write the log: %w", err)
+		return proposeResponse{}, fmt.Errorf("write the Raft log: %w", err)
 	case result.err != nil:
 		return proposeResponse{}, result.err
 	}
@@ -177,9 +177,9 @@ func (w *Watchdog) Confirm(ctx context.Context, c Check) error {
 	switch took := time.Since(asked.Time); {
 	case err != nil:
 	case took >= w.cfg.Lease:
-		err = fmt.Errorf("the answer took %v", took)
+		err = fmt.Errorf("the response took %v, which is longer than one lease", took)
 	case w.suspendClock.suspendedSince(asked, time.Now()):
-		err = errors.New("the machine has slept meanwhile")
+		err = errors.New("the machine was suspended during the request")
 	}
 	if err != nil {
 		return fmt.Errorf("confirm with the leader: %w", err)
@@ -212,7 +212,7 @@ func (c Check) verify(s *cluster.State) error {
 	case c.Primary != "" && (s.Primary != c.Primary || o.BarrierBegun()):
 		return fmt.Errorf("%s is not the primary", c.Primary)
 	case c.Vacant && (s.Primary != "" || s.Former != c.Former || s.Timeline != c.Timeline):
-		return fmt.Errorf("the primary is %q, after %q on timeline %d", s.Primary, s.Former, s.Timeline)
+		return fmt.Errorf("the cluster state has changed: primary %q, former primary %q, timeline %d", s.Primary, s.Former, s.Timeline)
 	}
 	if c.Backend == "" {
 		return nil

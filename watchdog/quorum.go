@@ -12,7 +12,7 @@ import (
 )
 
 // errNoQuorum is returned if a majority did not confirm the leadership in time.
-var errNoQuorum = errors.New("no majority confirms that this member leads")
+var errNoQuorum = errors.New("a majority did not confirm this member's leadership")
 
 // maxPendingNonces limits the outstanding nonce requests to one member, so that requests to an unreachable
 // member do not pile up.
@@ -157,13 +157,13 @@ func (l *leadership) sendNonce(ctx context.Context, s raft.Server, nonce string)
 func (w *Watchdog) echoNonce(q nonceRequest) (nonceResponse, error) {
 	n := w.node.Load()
 	if q.To != n.id {
-		return nonceResponse{}, fmt.Errorf("the nonce is for %s, this is %s", q.To, n.id)
+		return nonceResponse{}, fmt.Errorf("the nonce is meant for %s, but this member is %s", q.To, n.id)
 	}
 	if !n.voter() {
 		return nonceResponse{}, fmt.Errorf("%s has no vote", n.id)
 	}
 	if term := n.raft.CurrentTerm(); term > q.Term {
-		return nonceResponse{}, fmt.Errorf("term is %d, the nonce has %d: %w", term, q.Term, ErrNotLeader)
+		return nonceResponse{}, fmt.Errorf("the current term is %d, but the nonce is for term %d: %w", term, q.Term, ErrNotLeader)
 	}
 	return nonceResponse{Nonce: q.Nonce}, nil
 }

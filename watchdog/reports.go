@@ -123,7 +123,7 @@ func (w *Watchdog) ProbeLogin(ctx context.Context, member, backend string) error
 			return l.probe(ctx, s, backend, false)
 		}
 	}
-	return fmt.Errorf("have %s log in to %s: %w", member, backend, ErrNotMember)
+	return fmt.Errorf("request a login probe from %s to %s: %w", member, backend, ErrNotMember)
 }
 
 // ProbeAll makes all voters probe the backend and inspect their local servers. When it returns, Reports
@@ -152,7 +152,7 @@ func (w *Watchdog) ProbeAll(ctx context.Context, backend string) error {
 	wg.Wait()
 	if len(missing) > 0 {
 		slices.Sort(missing)
-		return fmt.Errorf("ask members about %s: no answer of %s", backend, strings.Join(missing, ", "))
+		return fmt.Errorf("request probes of %s: no response from %s", backend, strings.Join(missing, ", "))
 	}
 	return nil
 }
@@ -179,13 +179,13 @@ func (l *leadership) probe(ctx context.Context, s raft.Server, backend string, k
 func (w *Watchdog) handleProbe(ctx context.Context, q probeRequest) (leaseRequest, error) {
 	n := w.node.Load()
 	if q.To != n.id {
-		return leaseRequest{}, fmt.Errorf("the question is for %s, this is %s", q.To, n.id)
+		return leaseRequest{}, fmt.Errorf("the probe request is meant for %s, but this member is %s", q.To, n.id)
 	}
 	if w.deps.Probe != nil {
 		w.deps.Probe(ctx, q.Backend, !q.Kept)
 	}
 	if ctx.Err() != nil {
-		return leaseRequest{}, errors.New("the look was not finished in time")
+		return leaseRequest{}, errors.New("the probe did not finish in time")
 	}
 	seq := w.seq.Add(1)
 	return leaseRequest{ID: n.id, Boot: w.bootID, Seq: seq, Report: w.report()}, nil

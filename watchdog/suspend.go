@@ -34,7 +34,7 @@ func totalSuspended() time.Duration {
 	read := func(clock int32) time.Duration {
 		var t unix.Timespec
 		if err := unix.ClockGettime(clock, &t); err != nil {
-			panic("BUG: no kernel that runs Go lacks this clock: " + err.Error())
+			panic("BUG: cannot read a clock that every supported kernel has: " + err.Error())
 		}
 		return time.Duration(t.Nano())
 	}

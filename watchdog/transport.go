@@ -47,7 +47,7 @@ func readRaftHandshake(r io.Reader) (raftHandshake, error) {
 	}
 	n := binary.BigEndian.Uint16(length[:])
 	if n > maxRaftHandshake {
-		return g, fmt.Errorf("read handshake: %d bytes", n)
+		return g, fmt.Errorf("read handshake: length of %d bytes exceeds the limit", n)
 	}
 	body := make([]byte, n)
 	if _, err := io.ReadFull(r, body); err != nil {
@@ -166,7 +166,7 @@ func (w *Watchdog) dial(ctx context.Context, member, hostport, protocol string) 
 		hostport = m.Address
 	}
 	if w.deps.Identity == nil || hostport == "" {
-		return nil, errors.New("this member is alone")
+		return nil, errors.New("this member is standalone")
 	}
 	conn, err := w.dialer(ctx, "tcp", hostport)
 	if err != nil {

@@ -76,16 +76,16 @@ func TestCallsAreReadStrictly(t *testing.T) {
 		g, leader := newLeased(t)
 		client := g.stranger("h2")
 		for _, c := range []struct{ verb, body, want string }{
-			{"nonce", `{"to": "x", "term": 1, "nonce": "n"}`, "the nonce is for x"},
+			{"nonce", `{"to": "x", "term": 1, "nonce": "n"}`, "the nonce is meant for x"},
 			{"nonce", `{"to": "x", "extra": 1}`, "unknown field"},
 			{"propose", `{"command": {"kind": "dance"}}`, "unknown kind"},
 			{"propose", `{"command": {"kind": "attach", "dance": 1}}`, "unknown field"},
 			{"propose", `{`, "unexpected EOF"},
-			{"hello", `{} {}`, "bytes after"},
+			{"hello", `{} {}`, "unexpected data after"},
 			{"hello", `{"pad": "` + strings.Repeat("x", maxRequest) + `"}`, "too large"},
 			{"lease", `{"id": "h9/0", "future": true}`, "not a member"},
 			{"lease", fmt.Sprintf(`{"id": %q}`, leader.node.Load().id), "not a member"}, // h2 uses the leader's ID
-			{"join", `{"id": "h9/0", "address": "10.0.0.1:9000"}`, "h2 asks for h9/0"},
+			{"join", `{"id": "h9/0", "address": "10.0.0.1:9000"}`, "h2 cannot join under another member's ID h9/0"},
 			{"remove", `{"Name": "h9"}`, "not a member"},
 		} {
 			r, err := client.Post("https://"+g.cfg.member(leader.name).Address+"/"+c.verb, "application/json", strings.NewReader(c.body))
@@ -119,7 +119,7 @@ func TestRemovedMembersOrderNothing(t *testing.T) {
 			}
 			data, err := io.ReadAll(r.Body)
 			r.Body.Close()
-			if refused := strings.Contains(string(data), "h9 orders "+verb+": not a member"); err != nil || refused != (verb != "status") {
+			if refused := strings.Contains(string(data), "h9 may not call "+verb+": not a member"); err != nil || refused != (verb != "status") {
 				t.Errorf("%s: %s %s", verb, r.Status, data)
 			}
 		}

@@ -46,10 +46,10 @@ type Deps struct {
 }
 
 // ErrNoLeader is returned if no leader is known, or none was elected in time.
-var ErrNoLeader = errors.New("no member leads: there is no majority")
+var ErrNoLeader = errors.New("no leader: a majority of the members is not connected")
 
 // ErrNotLeader is returned if a request that needs the leader reaches another member.
-var ErrNotLeader = errors.New("this member does not lead")
+var ErrNotLeader = errors.New("this member is not the leader")
 
 // ErrNotMember is returned if the caller or the named member is not in the Raft configuration.
 var ErrNotMember = errors.New("not a member of the watchdog")
@@ -130,7 +130,7 @@ func New(cfg Config, deps Deps) (*Watchdog, error) {
 		return nil, fmt.Errorf("watchdog: %w", err)
 	}
 	if cfg.standalone() != (deps.Identity == nil) {
-		return nil, errors.New("watchdog: an identity is for those who are not alone")
+		return nil, errors.New("watchdog: a TLS identity must be given if and only if members are configured")
 	}
 	w := &Watchdog{
 		cfg: cfg, deps: deps, log: deps.Logger, bootID: newNonce(),
@@ -182,7 +182,7 @@ func (w *Watchdog) Run(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
 	case err = <-w.failed:
-		w.log.Error("watchdog: this member ends", "err", err)
+		w.log.Error("watchdog: member stops because of an error", "err", err)
 		n.closeConnections()
 	}
 	cancel()

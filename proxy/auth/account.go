@@ -83,8 +83,8 @@ func (a *Access) Admits() bool { return a.Known() && a.CanLogin && a.Entry == En
 // consoleHints maps the database names under which clients expect an admin console to a hint for the "does
 // not exist" error.
 var consoleHints = map[string]string{
-	"pgbouncer": "This is pgproxy. It shows PgBouncer's console to the roles in auth.stats_users. On its host, pgproxy pools, pgproxy sessions and pgproxy pause do the same.",
-	"pgproxy":   "pgproxy's console is the command pgproxy on its host, such as pgproxy status. In psql, SHOW pool_nodes works in every database, and SHOW POOLS in the database pgbouncer for the roles in auth.stats_users.",
+	"pgbouncer": "This is pgproxy. Its PgBouncer-compatible console is available to the roles in auth.stats_users. On its host, you can also run pgproxy pools, pgproxy sessions and pgproxy pause.",
+	"pgproxy":   "To administer pgproxy, run a command such as pgproxy status on its host. In psql, SHOW pool_nodes works in every database, and the roles in auth.stats_users can run SHOW POOLS in the database pgbouncer.",
 }
 
 // LoginError returns the error that PostgreSQL would send if the role may not connect to the named database.

@@ -47,7 +47,7 @@ type clientRules struct {
 // NewAuthenticator returns an Authenticator for cfg. cfg.Store is required.
 func NewAuthenticator(cfg AuthenticatorConfig) (*Authenticator, error) {
 	if cfg.Store == nil {
-		return nil, errors.New("new authenticator: no store of roles")
+		return nil, errors.New("new authenticator: no role store")
 	}
 	a := &Authenticator{directory: cfg.Directory, store: cfg.Store, mockSecret: cfg.MockSecret, hasher: newHasher(0), rand: cfg.Rand}
 	if a.rand == nil {
@@ -150,7 +150,7 @@ func (x *Exchange) authQueryError(ctx context.Context, err error) *Error {
 	if ctx.Err() != nil {
 		return contextError(ctx)
 	}
-	reason := "the auth query did not answer"
+	reason := "the auth query failed or timed out"
 	if errors.Is(err, ErrNoServer) {
 		reason = ErrNoServer.Error()
 		if refusal := x.auth.directory.Refusal; refusal != nil && refusal() != "" {

@@ -25,7 +25,7 @@ const (
 
 var (
 	errTooManyRules = fmt.Errorf("more than %d entries", maxConfRules)
-	errTooManyWords = fmt.Errorf("more than %d words, counting each list whenever it is named", maxConfWords)
+	errTooManyWords = fmt.Errorf("more than %d words, counting each @file every time it is used", maxConfWords)
 )
 
 // confFiles provides access to the files and directories that a pg_hba.conf or pg_ident.conf includes.
@@ -132,7 +132,7 @@ func (r *confReader) line(l confLine, fields [][]token) {
 		if !l.quotable.all {
 			subject = publicText(fmt.Sprint("field ", field))
 		}
-		r.errorf(l, "%s has %s, as word processors and web pages have it: replace it by an ordinary one", subject, mark)
+		r.errorf(l, "%s contains %s, probably copied from a word processor or web page: replace it with the ASCII character", subject, mark)
 		return
 	}
 	switch directive := publicText(fields[0][0].text); directive {

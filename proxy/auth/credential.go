@@ -33,7 +33,7 @@ func (k CredentialKind) String() string { return credentialKindWords[k] }
 
 // ErrNoCredential means that the credential does not support the authentication method that the server
 // requests.
-var ErrNoCredential = errors.New("no credential for the method that the server asks for")
+var ErrNoCredential = errors.New("no credential for the authentication method that the server requests")
 
 // ErrOtherVerifier wraps ErrNoCredential. It means that the client authenticated against a different kind of
 // verifier than the server has, which indicates a password change.
@@ -159,7 +159,7 @@ func (c *Credential) keysFor(salt []byte, iterations int) (SCRAMKeys, error) {
 	}
 	// For an LDAP login, hasher.check has not already limited the iteration count.
 	if c.Kind == CredentialLDAP && iterations > maxCheckIterations {
-		return SCRAMKeys{}, fmt.Errorf("the server asks for %d iterations: a password is proved with %d at most", iterations, maxCheckIterations)
+		return SCRAMKeys{}, fmt.Errorf("the server requests %d SCRAM iterations, but the limit is %d", iterations, maxCheckIterations)
 	}
 	if c.hasher != nil {
 		c.hasher.slots <- struct{}{}

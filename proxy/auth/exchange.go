@@ -83,7 +83,7 @@ func (x *Exchange) Start(ctx context.Context) Step {
 	case MethodPeer:
 		peer := x.peer()
 		if peer == "" {
-			return x.failed("the operating system does not tell the user")
+			return x.failed("could not determine the peer's operating system user")
 		}
 		if may, why := x.lookup.checkUserMap(ctx, x.rules.maps, x.Rule.Map, peer); !may {
 			return x.failed(why)
@@ -96,7 +96,7 @@ func (x *Exchange) Start(ctx context.Context) Step {
 		return x.startChallenge(ctx)
 	case MethodReject, MethodUnknown:
 	}
-	panic("BUG: a rule without a method was not refused at parsing")
+	panic("BUG: the parser accepted a rule without a method")
 }
 
 // peer returns the OS user at the other end of a Unix socket, or "" if the user is unknown.
@@ -226,7 +226,7 @@ func (x *Exchange) checkPassword(ctx context.Context, password string) Step {
 // same password in PostgreSQL.
 func (x *Exchange) checkLDAP(ctx context.Context, password string) Step {
 	if !Queryable(x.conn.User) {
-		return x.failed("no role can have that name")
+		return x.failed("the user name is not a valid role name")
 	}
 	if err := x.Rule.ldap.verify(ctx, x.auth.directory, x.conn.User, password); err != nil {
 		if ctx.Err() != nil {
@@ -348,7 +348,7 @@ func (x *Exchange) finish(ctx context.Context, send []byte, cred *Credential) St
 		refused = x.loginDenial()
 	}
 	if !x.current.matches(x.role.role) {
-		return x.failed("the name has passed to another role meanwhile, whose password was not asked for")
+		return x.failed("the user name now belongs to a different role than the one that was authenticated")
 	}
 	if refused == "" {
 		x.auth.store.recordProof(x.role, cred)
@@ -367,7 +367,7 @@ func (x *Exchange) certMismatch(ctx context.Context) string {
 		name = distinguishedName(x.conn.ClientCert)
 	}
 	if name == "" {
-		return "it has no name"
+		return "the client certificate has no usable name"
 	}
 	if may, why := x.lookup.checkUserMap(ctx, x.rules.maps, x.Rule.Map, name); !may {
 		return why

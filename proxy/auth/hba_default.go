@@ -9,7 +9,7 @@ import (
 )
 
 // defaultHint is the hint for a client that the built-in rules reject.
-const defaultHint = "pgproxy's built-in rules refuse physical replication and pgproxy's own roles, and let in superusers and roles that may replicate or look up passwords only from pgproxy's own host. An auth.hba_file replaces them."
+const defaultHint = "pgproxy's built-in rules reject physical replication and pgproxy's own roles. Superusers and roles that can replicate or read password verifiers may connect only from pgproxy's host. Set auth.hba_file to replace these rules."
 
 // defaultRules is the text of DefaultHBA. "own" stands for pgproxy's own roles. "privileged" stands for
 // superusers, roles with REPLICATION, and roles that may call pgproxy.user_lookup.
@@ -58,7 +58,7 @@ func FirstReleaseHBA() *HBA {
 func builtinHBA(text string) *HBA {
 	h, err := ParseHBA(strings.NewReader(strings.TrimSpace(text)), "default")
 	if err != nil {
-		panic("BUG: built-in rules have a fault: " + err.Error())
+		panic("BUG: the built-in rules are invalid: " + err.Error())
 	}
 	return h
 }
@@ -101,7 +101,7 @@ func (a *Authenticator) Notices() []string {
 	defer a.rejected.mu.Unlock()
 	var out []string
 	for _, line := range a.rejected.lines {
-		out = append(out, "the built-in rules have refused a client; to let it in, put this line into a file for auth.hba_file, and the rules for all others after it: "+line)
+		out = append(out, "the built-in rules rejected a client; to allow it, set auth.hba_file to a file with this line, followed by the rules for all other clients: "+line)
 	}
 	return out
 }

@@ -33,7 +33,7 @@ func (p *hbaParser) ldapOption(given ldapOptions, name, value string) {
 	}
 	// other options' values are logged when a login fails
 	if name != "ldapbindpasswd" && strings.Contains(value, "ldapbindpasswd") {
-		p.errorf("ldapbindpasswd is part of another option's value: check the quotes and blanks in front of it")
+		p.errorf("ldapbindpasswd is part of another option's value: check the quotes and spaces before it")
 		return
 	}
 	switch name {
@@ -46,11 +46,11 @@ func (p *hbaParser) ldapOption(given ldapOptions, name, value string) {
 		}
 	case "ldapscheme":
 		if value != "ldap" && value != "ldaps" {
-			p.errorf("invalid ldapscheme value: %q: ldap or ldaps", value)
+			p.errorf("invalid ldapscheme value: %q: want ldap or ldaps", value)
 		}
 	case "ldaptls":
 		if value != "0" && value != "1" {
-			p.errorf("invalid value for ldaptls: %q: 0 or 1", value)
+			p.errorf("invalid value for ldaptls: %q: want 0 or 1", value)
 		}
 	case "ldapserver", "ldapprefix", "ldapsuffix", "ldapbasedn", "ldapbinddn", "ldapbindpasswd", "ldapsearchattribute", "ldapsearchfilter":
 	default:
@@ -67,7 +67,7 @@ func (p *hbaParser) ldapURL(given ldapOptions, text string) {
 		return
 	}
 	if u.Scheme != "ldap" && u.Scheme != "ldaps" {
-		p.errorf("unsupported LDAP URL scheme: %q: ldap or ldaps", u.Scheme)
+		p.errorf("unsupported LDAP URL scheme: %q: want ldap or ldaps", u.Scheme)
 		return
 	}
 	parts := strings.Split(u.RawQuery, "?")
@@ -79,7 +79,7 @@ func (p *hbaParser) ldapURL(given ldapOptions, text string) {
 	}
 	parts = append(parts, "", "", "")
 	if _, ok := ldapScopes[parts[1]]; !ok {
-		p.errorf("invalid scope %q in LDAP URL: base, one or sub", parts[1])
+		p.errorf("invalid scope %q in LDAP URL: want base, one or sub", parts[1])
 	}
 	attribute, _, _ := strings.Cut(parts[0], ",")
 	given["ldapscheme"], given["ldapscope"] = u.Scheme, parts[1]
@@ -124,7 +124,7 @@ func (p *hbaParser) ldap(given ldapOptions) *ldapDirectory {
 	}
 	for _, s := range l.servers {
 		if _, err := netip.ParseAddr(s); err != nil && !isHostName(s) {
-			p.errorf("invalid name in ldapserver: %q: names or addresses, with blanks between them; ldapport has the port", s)
+			p.errorf("invalid name in ldapserver: %q: want host names or IP addresses separated by spaces; set the port with ldapport", s)
 		}
 	}
 	switch {
@@ -133,7 +133,7 @@ func (p *hbaParser) ldap(given ldapOptions) *ldapDirectory {
 	case !has("ldapprefix", "ldapsuffix"):
 		l.search = p.ldapSearch(given, has)
 		if len(l.servers) == 0 && ldapDomain(l.search.baseDN) == "" {
-			p.errorf("ldapserver is needed: ldapbasedn does not end in a domain (dc=...) whose servers DNS could tell")
+			p.errorf("ldapserver is needed: ldapbasedn does not end in a domain (dc=...), so the servers cannot be found through DNS")
 		}
 	case has("ldapbasedn", "ldapbinddn", "ldapbindpasswd", "ldapsearchattribute", "ldapsearchfilter"):
 		p.errorf("cannot mix options for simple bind (ldapprefix, ldapsuffix) and search+bind (ldapbasedn, ldapbinddn, ldapbindpasswd, ldapsearchattribute, ldapsearchfilter)")

@@ -59,11 +59,11 @@ type hbaLookup struct {
 }
 
 // errWouldBlock ends a nonblocking hbaLookup that reaches a rule that needs an external lookup.
-var errWouldBlock = errors.New("a rule depends on something that has to be looked up")
+var errWouldBlock = errors.New("a rule needs a lookup that could block")
 
 // errRoleUnknown means that a rule depends on the role's attributes or memberships, and no server could
 // supply them.
-var errRoleUnknown = fmt.Errorf("look up what the role may do: %w", ErrNoServer)
+var errRoleUnknown = fmt.Errorf("look up the role's privileges: %w", ErrNoServer)
 
 // visit returns an hbaLookup for a connection. now is the current information about the client's role.
 func (h *HBA) visit(ctx context.Context, c ConnInfo, now Present, dir Directory) *hbaLookup {
@@ -96,7 +96,7 @@ func (h *HBA) WantCertificates() []error {
 	var out []error
 	for _, e := range h.entries {
 		if e.rule.ClientCert != ClientCertNone {
-			out = append(out, fmt.Errorf("%s:%d: listen.tls.client_ca_file is not set: nobody gets in by this line", e.rule.File, e.rule.Line))
+			out = append(out, fmt.Errorf("%s:%d: this line requires a client certificate, but listen.tls.client_ca_file is not set, so no client can log in with it", e.rule.File, e.rule.Line))
 		}
 	}
 	return out

@@ -26,7 +26,7 @@ func parseHBA(r io.Reader, name string, files confFiles) (*HBA, error) {
 		}
 	})
 	if err == nil && len(h.entries) == 0 {
-		err = fmt.Errorf("%s: no entries: nobody could connect", name)
+		err = fmt.Errorf("%s: no entries, so no client could connect", name)
 	}
 	if err != nil {
 		return nil, err
@@ -122,7 +122,7 @@ func (p *hbaParser) transport(field []token) transport {
 	case "hostgssenc":
 		return transportHostGSSEnc
 	default:
-		p.errorf("invalid connection type %q: local, host, hostssl or hostnossl", t)
+		p.errorf("invalid connection type %q: want local, host, hostssl or hostnossl", t)
 	}
 	return transportUnknown
 }
@@ -179,7 +179,7 @@ func (p *hbaParser) address(fields [][]token) (m addressMatch, rest [][]token, o
 		if err != nil {
 			host, _, _ := strings.Cut(t.text, "/")
 			if _, err := netip.ParseAddr(host); err != nil && isHostName(host) {
-				p.errorf("invalid address %q: a host name has no mask", t.text)
+				p.errorf("invalid address %q: a host name cannot have a mask", t.text)
 			} else {
 				p.errorf("invalid CIDR mask in address %q", t.text)
 			}
@@ -205,11 +205,11 @@ func (p *hbaParser) address(fields [][]token) (m addressMatch, rest [][]token, o
 	}
 	mask, err := netip.ParseAddr(rest[0][0].text)
 	if err != nil || mask.Zone() != "" {
-		p.errorf("invalid netmask %q; one host alone is %s/%d", rest[0][0].text, base, base.BitLen())
+		p.errorf("invalid netmask %q; for a single host, write %s/%d", rest[0][0].text, base, base.BitLen())
 		return m, nil, false
 	}
 	if mask.BitLen() != base.BitLen() {
-		p.errorf("the address %s and the netmask %s are not of one family", base, mask)
+		p.errorf("the address %s and the netmask %s are not in the same address family", base, mask)
 		return m, nil, false
 	}
 	return addressMatch{kind: addressRange, base: base, mask: mask}, rest[1:], true
@@ -245,7 +245,7 @@ func (p *hbaParser) method(field []token, t transport) Method {
 	case m == MethodCert && t != transportHostSSL:
 		p.errorf("method cert needs a hostssl line")
 	case name == "ident" && t != transportLocal:
-		p.errorf("method ident is supported on local lines only, where it is peer")
+		p.errorf("method ident is supported only on local lines, where it means peer")
 	case m == MethodPeer && t != transportLocal:
 		p.errorf("method peer needs a local line")
 	case name == "ident":
@@ -264,7 +264,7 @@ func (p *hbaParser) option(e *entry, directory ldapOptions, number int, t token)
 	name, value, ok := strings.Cut(t.text, "=")
 	if !ok {
 		// Never quote this token: it may be a password whose option name is missing.
-		p.errorf("authentication option number %s is not in the form name=value; a value with a blank or a comma needs double quotes", publicText(strconv.Itoa(number)))
+		p.errorf("authentication option number %s is not in the form name=value; a value with a space or a comma needs double quotes", publicText(strconv.Itoa(number)))
 		return
 	}
 	switch name {
@@ -281,7 +281,7 @@ func (p *hbaParser) option(e *entry, directory ldapOptions, number int, t token)
 		case "DN":
 			e.rule.ClientName = ClientNameDN
 		default:
-			p.errorf("invalid value for clientname: %q: CN or DN", value)
+			p.errorf("invalid value for clientname: %q: want CN or DN", value)
 		}
 	case "map":
 		if e.rule.Method != MethodCert && e.rule.Method != MethodPeer {
@@ -316,6 +316,6 @@ func (p *hbaParser) clientCert(e *entry, value string) {
 		}
 		e.rule.ClientCert = ClientCertVerifyCA
 	default:
-		p.errorf("invalid value for clientcert: %q: verify-ca or verify-full", value)
+		p.errorf("invalid value for clientcert: %q: want verify-ca or verify-full", value)
 	}
 }

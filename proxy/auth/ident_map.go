@@ -43,7 +43,7 @@ func parseIdentMap(r io.Reader, name string, files confFiles) (*IdentMap, error)
 
 func (p *hbaParser) identLine(fields [][]token) (l identLine, ok bool) {
 	if len(fields) != 3 {
-		p.errorf("three fields are needed: the map, the system's user, the role")
+		p.errorf("three fields are needed: map name, system user name and role")
 		return l, false
 	}
 	for _, f := range fields {
@@ -63,7 +63,7 @@ func (p *hbaParser) identLine(fields [][]token) (l identLine, ok bool) {
 	}
 	if l.system.kind == nameRegex && l.role.kind == nameExact && strings.Contains(l.role.name, `\1`) &&
 		l.system.regex != nil && l.system.regex.NumSubexp() == 0 {
-		p.errorf(`regular expression %q has nothing in parentheses for the \1 in %q`, l.system.name[1:], l.role.name)
+		p.errorf(`regular expression %q has no capture group for the \1 in %q`, l.system.name[1:], l.role.name)
 	}
 	return l, p.reader.errorCount() == before
 }
@@ -91,7 +91,7 @@ func (h *HBA) LackMaps(m *IdentMap) []error {
 	var out []error
 	for _, e := range h.entries {
 		if name := e.rule.Map; name != "" && !known[name] {
-			out = append(out, fmt.Errorf("%s:%d: auth.ident_file has no map %q: nobody gets in by this line", e.rule.File, e.rule.Line, name))
+			out = append(out, fmt.Errorf("%s:%d: auth.ident_file has no map %q, so no client can log in with this line", e.rule.File, e.rule.Line, name))
 		}
 	}
 	return out
@@ -103,7 +103,7 @@ func (h *HBA) LackMaps(m *IdentMap) []error {
 func (v *hbaLookup) checkUserMap(ctx context.Context, m *IdentMap, name, system string) (may bool, why string) {
 	v.ctx = ctx
 	if name == "" {
-		return system == v.conn.User, fmt.Sprintf("the authenticated name is %q", system)
+		return system == v.conn.User, fmt.Sprintf("the authenticated name %q does not match the user name", system)
 	}
 	if m != nil {
 		for i := range m.lines {
@@ -112,7 +112,7 @@ func (v *hbaLookup) checkUserMap(ctx context.Context, m *IdentMap, name, system 
 			}
 		}
 	}
-	return false, fmt.Sprintf("no line of the user name map %q lets %q in", name, system)
+	return false, fmt.Sprintf("user name map %q has no matching line for %q", name, system)
 }
 
 func (v *hbaLookup) matchIdent(l *identLine, system string) bool {

@@ -62,7 +62,7 @@ func (l *ldapDirectory) GoString() string { return "auth.ldapDirectory" }
 func (l *ldapDirectory) verify(ctx context.Context, dir Directory, user, password string) error {
 	if user == "" || password == "" {
 		// unauthenticated bind; see RFC 4513, section 5.1.2
-		return errors.New("without a name and a password a directory lets everybody in")
+		return errors.New("an empty user name or password is not allowed, because LDAP would treat it as an anonymous bind")
 	}
 	ctx, cancel := context.WithTimeout(ctx, l.timeout)
 	defer cancel()
@@ -70,7 +70,7 @@ func (l *ldapDirectory) verify(ctx context.Context, dir Directory, user, passwor
 	case l.slots <- struct{}{}:
 		defer func() { <-l.slots }()
 	case <-ctx.Done():
-		return errors.New("the LDAP directory is too slow for all who log in")
+		return errors.New("timed out waiting for other LDAP logins to finish; the LDAP server is too slow")
 	}
 	conn, err := l.connect(ctx, dir)
 	if err != nil {
@@ -98,7 +98,7 @@ func (s *ldapSearch) find(conn *ldap.Conn, user string) (string, error) {
 		if s.bindPassword != "" {
 			why = strings.ReplaceAll(why, s.bindPassword, "***")
 		}
-		return "", fmt.Errorf("LDAP login as %q to search: %s", s.bindDN, why)
+		return "", fmt.Errorf("LDAP login as %q for the search: %s", s.bindDN, why)
 	}
 	filter := strings.ReplaceAll(s.filter, ldapUserName, ldap.EscapeFilter(user))
 	found, err := conn.Search(&ldap.SearchRequest{
@@ -107,11 +107,11 @@ func (s *ldapSearch) find(conn *ldap.Conn, user string) (string, error) {
 	})
 	switch {
 	case found != nil && len(found.Entries) > 1:
-		return "", fmt.Errorf("LDAP search for %s finds more than one entry", filter)
+		return "", fmt.Errorf("LDAP search for %s found more than one entry", filter)
 	case err != nil:
 		return "", fmt.Errorf("LDAP search for %s: %w", filter, err)
 	case len(found.Entries) == 0 || found.Entries[0].DN == "": // an empty DN would result in an anonymous bind
-		return "", fmt.Errorf("LDAP search for %s finds nobody", filter)
+		return "", fmt.Errorf("LDAP search for %s found no entry", filter)
 	}
 	return found.Entries[0].DN, nil
 }
@@ -204,7 +204,7 @@ func (l *ldapDirectory) addresses(ctx context.Context, dir Directory) ([]string,
 		found = append(found, net.JoinHostPort(strings.TrimSuffix(r.Target, "."), fmt.Sprint(r.Port)))
 	}
 	if found == nil {
-		return nil, fmt.Errorf("DNS has no LDAP server of %s", domain)
+		return nil, fmt.Errorf("DNS lists no LDAP server for %s", domain)
 	}
 	return found, nil
 }
@@ -235,7 +235,7 @@ type limitedConn struct {
 
 func (c *limitedConn) Read(b []byte) (int, error) {
 	if c.left <= 0 {
-		return 0, errors.New("the answer is too long")
+		return 0, errors.New("the LDAP response is too long")
 	}
 	n, err := c.Conn.Read(b[:min(len(b), c.left)])
 	c.left -= n

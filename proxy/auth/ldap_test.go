@@ -158,7 +158,7 @@ func TestLDAP(t *testing.T) {
 	for _, test := range []struct{ name, options, user, password, why, asks string }{
 		{"simple", simple, "alice", "secret", "", "bind cn=alice,dc=net"},
 		{"wrong password", simple, "alice", "guess", `LDAP login as "cn=alice,dc=net": LDAP Result Code 49 "Invalid Credentials": not ***`, "bind cn=alice,dc=net"},
-		{"no password", simple, "alice", "", "without a name and a password a directory lets everybody in", ""},
+		{"no password", simple, "alice", "", "an empty user name or password is not allowed, because LDAP would treat it as an anonymous bind", ""},
 		{"a name that would be another DN", simple, "a,cn=admin+x", "secret", "", `bind cn=a\,cn=admin\+x,dc=net`},
 		{"no DN at all", `ldapserver=127.0.0.1 ldapport=PORT ldapsuffix="@net"`, "alice", "secret", "", "bind alice@net"},
 		{"the second server", `ldapserver="127.99.0.1 127.0.0.1" ldapport=PORT ldapsuffix="@net"`, "alice", "secret", "", "bind alice@net"},
@@ -168,10 +168,10 @@ func TestLDAP(t *testing.T) {
 		{"search by a filter", search + ` ldapsearchfilter="(|(uid=$username)(mail=$username))"`, "alice", "secret", "", "bind ; search dc=net 2 (|(uid=alice)(mail=alice)); bind uid=alice,ou=1,dc=net"},
 		{"search by URL", `ldapurl="ldap://127.0.0.1:PORT/dc=net?uid?one"`, "alice", "secret", "", "bind ; search dc=net 1 (uid=alice); bind uid=alice,ou=1,dc=net"},
 		{"search as a reader", search + " ldapbinddn=reader ldapbindpasswd=looks", "alice", "secret", "", "bind reader; search dc=net 2 (uid=alice); bind uid=alice,ou=1,dc=net"},
-		{"search as nobody", search + " ldapbinddn=reader ldapbindpasswd=wrong", "alice", "secret", `LDAP login as "reader" to search: LDAP Result Code 49 "Invalid Credentials": not ***`, "bind reader"},
-		{"unknown", search, "carol", "secret", "LDAP search for (uid=carol) finds nobody", "bind ; search dc=net 2 (uid=carol)"},
-		{"an entry without a name", search, "ghost", "secret", "LDAP search for (uid=ghost) finds nobody", "bind ; search dc=net 2 (uid=ghost)"},
-		{"not unique", search, "bob", "secret", "LDAP search for (uid=bob) finds more than one entry", "bind ; search dc=net 2 (uid=bob)"},
+		{"search as nobody", search + " ldapbinddn=reader ldapbindpasswd=wrong", "alice", "secret", `LDAP login as "reader" for the search: LDAP Result Code 49 "Invalid Credentials": not ***`, "bind reader"},
+		{"unknown", search, "carol", "secret", "LDAP search for (uid=carol) found no entry", "bind ; search dc=net 2 (uid=carol)"},
+		{"an entry without a name", search, "ghost", "secret", "LDAP search for (uid=ghost) found no entry", "bind ; search dc=net 2 (uid=ghost)"},
+		{"not unique", search, "bob", "secret", "LDAP search for (uid=bob) found more than one entry", "bind ; search dc=net 2 (uid=bob)"},
 	} {
 		l := people.rule(test.options).entries[0].rule.ldap
 		got := ""
@@ -242,7 +242,7 @@ func TestLDAPCostsBounded(t *testing.T) {
 	}
 	late, cancelLate := context.WithTimeout(ctx, time.Millisecond)
 	defer cancelLate()
-	if err := l.verify(late, Directory{}, "bob", "secret"); err == nil || !strings.Contains(err.Error(), "too slow for all who log in") {
+	if err := l.verify(late, Directory{}, "bob", "secret"); err == nil || !strings.Contains(err.Error(), "the LDAP server is too slow") {
 		t.Errorf("one more than may ask: got %v", err)
 	}
 	cancel()
@@ -266,7 +266,7 @@ func TestLDAPCostsBounded(t *testing.T) {
 		}
 	}})
 	l = endless.rule(`ldapserver=127.0.0.1 ldapport=PORT ldapprefix=""`).entries[0].rule.ldap
-	if err := l.verify(t.Context(), Directory{}, "alice", "secret"); err == nil || !strings.Contains(err.Error(), "the answer is too long") {
+	if err := l.verify(t.Context(), Directory{}, "alice", "secret"); err == nil || !strings.Contains(err.Error(), "the LDAP response is too long") {
 		t.Errorf("an endless answer: got %v", err)
 	}
 }

@@ -94,7 +94,7 @@ func (l *Login) accepted() error {
 }
 
 // ErrUnproven means that the server requested an authentication method that its Trust level does not allow.
-var ErrUnproven = errors.New("the server has not proved who it is (by backend_tls.mode verify-full; monitor.require_auth does without)")
+var ErrUnproven = errors.New("the server's identity is not verified (set backend_tls.mode to verify-full, or allow the method with monitor.require_auth)")
 
 var errUnexpectedRequest = errors.New("read authentication request: out of order")
 
@@ -106,7 +106,7 @@ func (l *Login) noCredentialError(method string) error {
 	if method != "password" {
 		why = ErrOtherVerifier
 	}
-	return fmt.Errorf("%w: %s, and the client's login left only %s", why, method, l.credential.Kind)
+	return fmt.Errorf("%w: %s, and the client's login provided only a credential of kind %s", why, method, l.credential.Kind)
 }
 
 func (l *Login) cleartext() ([]byte, error) {
@@ -117,7 +117,7 @@ func (l *Login) cleartext() ([]byte, error) {
 		return nil, l.noCredentialError("password")
 	}
 	if l.trust < TrustAll {
-		return nil, fmt.Errorf("%w and asks for the password of %q in the clear", ErrUnproven, l.user)
+		return nil, fmt.Errorf("%w, and it requests the password of %q in cleartext", ErrUnproven, l.user)
 	}
 	l.state = loginAnswered
 	return encode(&pgproto3.PasswordMessage{Password: l.credential.password})
@@ -140,7 +140,7 @@ func (l *Login) md5(rest []byte) ([]byte, error) {
 		return nil, l.noCredentialError("md5")
 	}
 	if l.trust < TrustMD5 {
-		return nil, fmt.Errorf("%w and asks for the password of %q by md5", ErrUnproven, l.user)
+		return nil, fmt.Errorf("%w, and it requests md5 authentication for %q", ErrUnproven, l.user)
 	}
 	l.state = loginAnswered
 	return encode(&pgproto3.PasswordMessage{Password: md5Response(verifier, [md5SaltLen]byte(rest))})
@@ -202,7 +202,7 @@ func (l *Login) saslFinal(rest []byte) error {
 func encode(m pgproto3.FrontendMessage) ([]byte, error) {
 	b, err := m.Encode(nil)
 	if err != nil {
-		return nil, fmt.Errorf("encode authentication answer: %w", err)
+		return nil, fmt.Errorf("encode authentication response: %w", err)
 	}
 	return b, nil
 }

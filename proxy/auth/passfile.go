@@ -77,7 +77,7 @@ func ParsePassfile(r io.Reader, name string) (*Passfile, error) {
 			continue
 		}
 		if strings.TrimRight(line, " \t") != line {
-			p.trailingBlanks = append(p.trailingBlanks, fmt.Errorf("%s:%d: the password ends with a blank: take that out if the role's does not", name, number))
+			p.trailingBlanks = append(p.trailingBlanks, fmt.Errorf("%s:%d: the password ends with whitespace: remove it unless it is part of the role's password", name, number))
 		}
 		e.credential.hasher = h
 		p.entries = append(p.entries, e)
@@ -161,7 +161,7 @@ func (h *HBA) LackPasswords(p *Passfile, backends []string) []error {
 		}
 		for _, user := range e.users {
 			if work += len(backends) * len(e.databases) * entries; work > maxComparisons || len(out) > inputlimit.MaxFaults {
-				return append(out, fmt.Errorf("%s:%d: this line and later ones were not compared with the password file: there are too many", e.rule.File, e.rule.Line))
+				return append(out, fmt.Errorf("%s:%d: too many rules: this line and later ones were not compared with the password file", e.rule.File, e.rule.Line))
 			}
 			var lacking []string
 			for _, address := range backends {
@@ -177,7 +177,7 @@ func (h *HBA) LackPasswords(p *Passfile, backends []string) []error {
 			if user.kind == nameExact {
 				who = fmt.Sprintf("user %q", user.name)
 			}
-			out = append(out, fmt.Errorf("%s:%d: method %s gives no key for the servers, and the password file has no entry for %s on %s",
+			out = append(out, fmt.Errorf("%s:%d: method %s provides no password for logging in to the servers, and the password file has no entry for %s on %s",
 				e.rule.File, e.rule.Line, e.rule.Method, who, strings.Join(lacking, ", ")))
 		}
 	}

@@ -117,7 +117,7 @@ host all mallory all reject
 	for _, err := range h.LackPasswords(p, []string{"10.0.0.1:5432", "10.0.0.2:5432"}) {
 		got = append(got, err.Error())
 	}
-	const tail = " gives no key for the servers, and the password file has no entry for "
+	const tail = " provides no password for logging in to the servers, and the password file has no entry for "
 	want := []string{
 		"hba:1: method peer" + tail + `user "alice" on 10.0.0.2:5432`,
 		"hba:6: method trust" + tail + "any user on 10.0.0.2:5432",

@@ -38,7 +38,7 @@ func (h *hasher) check(ctx context.Context, v Verifier, user, password string) (
 		return NewPasswordCredential(password), nil
 	case VerifierSCRAM:
 		if v.SCRAM.Iterations > maxCheckIterations {
-			return nil, fmt.Errorf("the verifier of %q has %d iterations: a password is checked with %d at most; method scram-sha-256 knows no bound",
+			return nil, fmt.Errorf("the verifier of %q has %d iterations, but the limit for checking a plaintext password is %d; use method scram-sha-256 instead",
 				user, v.SCRAM.Iterations, maxCheckIterations)
 		}
 		select {

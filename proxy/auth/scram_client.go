@@ -122,7 +122,7 @@ func (c *SCRAMClient) readServerFirst(text string) (nonce string, salt []byte, i
 func (c *SCRAMClient) Verify(serverFinal []byte) error {
 	text := string(serverFinal)
 	if reason, ok := strings.CutPrefix(text, "e="); ok {
-		return fmt.Errorf("read SCRAM server-final-message: the server answers %q", sanitizeString(reason))
+		return fmt.Errorf("read SCRAM server-final-message: the server reports error %q", sanitizeString(reason))
 	}
 	r := attrReader{s: text}
 	value, err := r.value('v')

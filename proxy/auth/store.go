@@ -20,7 +20,9 @@ var ErrNoServer = errors.New("no server is reachable")
 // MonitorRefusedError means that the auth query cannot run because the servers reject pgproxy's monitor role.
 type MonitorRefusedError struct{ Why string }
 
-func (e *MonitorRefusedError) Error() string { return "the servers refuse pgproxy's monitor: " + e.Why }
+func (e *MonitorRefusedError) Error() string {
+	return "the servers refuse pgproxy's monitor role: " + e.Why
+}
 
 const (
 	defaultQueryTimeout = 5 * time.Second
@@ -201,7 +203,7 @@ func (s *Store) query(ctx context.Context, user string) (cachedRole, error) {
 	case s.slots <- struct{}{}:
 		defer func() { <-s.slots }()
 	case <-ctx.Done():
-		return cachedRole{}, errors.New("wait to send the auth query: too many are under way")
+		return cachedRole{}, errors.New("wait to send the auth query: too many queries are in progress")
 	}
 	at := time.Now()
 	role, err := s.cfg.AuthQuery(ctx, user)

@@ -109,7 +109,7 @@ func parseSCRAMVerifier(s string) (SCRAMVerifier, error) {
 	}
 	n, err := strconv.ParseInt(iterations, 10, 32)
 	if err != nil || n < 1 {
-		return v, errors.New("parse password verifier: iteration count is no positive number")
+		return v, errors.New("parse password verifier: iteration count is not a positive number")
 	}
 	v.Iterations = int(n)
 	if v.Salt, err = decodeBase64(salt); err != nil || len(v.Salt) == 0 {

@@ -62,7 +62,7 @@ func (c *Config) Validate(addError func(key, format string, args ...any)) {
 	if c.Address == "" {
 		addError("address", "missing")
 	} else if prefix, err := netip.ParsePrefix(c.Address); err != nil {
-		addError("address", "want an address with the length of its prefix such as 10.0.0.5/24, got %q", c.Address)
+		addError("address", "want an address with a prefix length, such as 10.0.0.5/24, got %q", c.Address)
 	} else {
 		addr = prefix.Addr()
 		if why := unusableReason(prefix); why != "" {
@@ -74,13 +74,13 @@ func (c *Config) Validate(addError func(key, format string, args ...any)) {
 		addError("interface", "missing")
 	case len(c.Interface) > 15 || strings.ContainsAny(c.Interface, "/ \t\n:"):
 		// Linux's rules: IFNAMSIZ and dev_valid_name
-		addError("interface", "%q cannot be the name of an interface", c.Interface)
+		addError("interface", "%q is not a valid interface name", c.Interface)
 	}
 	switch c.Mode {
 	case "", ModeLayer2, ModeLayer3:
 	case ModeHooks:
 		if len(c.Up) == 0 {
-			addError("mode", "hooks needs a command in up")
+			addError("mode", "hooks requires an up command")
 		}
 	default:
 		addError("mode", "want one of layer2, layer3, hooks, got %q", c.Mode)
@@ -103,9 +103,9 @@ func (c *Config) Validate(addError func(key, format string, args ...any)) {
 		case err != nil || gateway.Zone() != "" || gateway.IsUnspecified() || gateway.IsMulticast():
 			addError(key, "want the address of a gateway such as 10.0.0.1, got %q", text)
 		case addr.IsValid() && gateway.Is4() != addr.Is4():
-			addError(key, "%q is not of the family of %q", text, c.Address)
+			addError(key, "%q is not in the same address family as %q", text, c.Address)
 		case gateway == addr:
-			addError(key, "%q is the virtual address itself", text)
+			addError(key, "%q is the virtual IP itself", text)
 		}
 	}
 	for key, argv := range map[string][]string{"up": c.Up, "down": c.Down} {
@@ -120,15 +120,15 @@ func unusableReason(p netip.Prefix) string {
 	a := p.Addr()
 	switch {
 	case a.Is4In6():
-		return "is an IPv4 address in IPv6's clothes; write it as IPv4"
+		return "is an IPv4-mapped IPv6 address; write it as IPv4"
 	case a.IsUnspecified():
 		return "is unspecified"
 	case a.IsMulticast() || a == netip.AddrFrom4([4]byte{255, 255, 255, 255}):
-		return "is not the address of one host"
+		return "is a multicast or broadcast address"
 	case a.IsLoopback():
 		return "is a loopback address"
 	case a.Is6() && a.IsLinkLocalUnicast():
-		return "is link-local; clients could use it only with an interface of theirs"
+		return "is link-local, so clients would have to specify an interface to use it"
 	case p.Bits() == 0:
 		return "has a prefix of length 0"
 	case a.Is4() && p.Bits() < 31 && a == p.Masked().Addr():
@@ -149,7 +149,7 @@ func validate(all []Config) error {
 		})
 		if p, err := netip.ParsePrefix(all[i].Address); err == nil {
 			if j, dup := seen[p.Addr()]; dup {
-				errs = append(errs, fmt.Errorf("vip[%d].address: %q is that of vip[%d] already", i, p.Addr(), j))
+				errs = append(errs, fmt.Errorf("vip[%d].address: %q is already used by vip[%d]", i, p.Addr(), j))
 			}
 			seen[p.Addr()] = i
 		}

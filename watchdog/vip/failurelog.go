@@ -14,7 +14,7 @@ type failureLog struct {
 
 func (f *failureLog) failed(doing string, err error) {
 	if n := f.throttle.Count(doing + ": " + err.Error()); n > 0 {
-		f.log.Error("virtual address: cannot "+doing, "error", err, "times", n)
+		f.log.Error("virtual IP: cannot "+doing, "error", err, "times", n)
 	}
 }
 

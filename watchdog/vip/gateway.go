@@ -82,7 +82,7 @@ func (a *gatewayProber) probe(ctx context.Context, p iface) {
 	case ctx.Err() != nil:
 		return
 	case err != nil:
-		a.failures.failed("ask gateway", err)
+		a.failures.failed("probe the gateway", err)
 		a.socket.close()
 		a.socket = nil
 		if !exhaustion.Caused(err) { // a local lack of resources says nothing about the gateway
@@ -142,7 +142,7 @@ func (a *gatewayProber) miss() {
 // setGatewayReachable records whether a gateway responds, and updates the links of the virtual IPs that check
 // it.
 func (h *Holder) setGatewayReachable(gw gateway, answers bool) {
-	h.log.Info("gateway of a virtual address", "gateway", gw.addr, "interface", gw.iface, "reachable", answers)
+	h.log.Info("virtual IP: gateway reachability changed", "gateway", gw.addr, "interface", gw.iface, "reachable", answers)
 	h.mu.Lock()
 	h.mu.reachableGateways[gw] = answers
 	any := make([]bool, len(h.cfgs))

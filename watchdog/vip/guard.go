@@ -63,7 +63,7 @@ func (g *guard) run(ctx context.Context) {
 		}
 		if err := g.listen(ctx, p, changed); err != nil {
 			if !errors.Is(err, errPrivileges) { // Run has already logged missing capabilities
-				g.failures.failed("listen for others who claim the address", err)
+				g.failures.failed("listen for address conflicts", err)
 			}
 			sleep(ctx, retryEvery)
 		}

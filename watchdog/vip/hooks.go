@@ -75,7 +75,7 @@ func (h *hooks) run(context.Context) {
 			default:
 			}
 			if err != nil {
-				h.log.Error("command of a virtual address failed", "event", event(up), "error", err)
+				h.log.Error("virtual IP: up or down command failed", "event", event(up), "error", err)
 				retry = time.After(hookRetry)
 			}
 		}

@@ -76,7 +76,7 @@ func (p *ifaces) names() []string {
 
 // errNoInterface means that no interface has the given name. Other errors from readIface do not imply that
 // the interface is missing.
-var errNoInterface = errors.New("there is none of that name")
+var errNoInterface = errors.New("no such interface")
 
 // readIface reads the state of the named interface from the kernel.
 func readIface(k kernel, name string) (iface, error) {
@@ -157,7 +157,7 @@ func (h *Holder) readIfaces(k kernel, missing map[string]*failureLog) error {
 			continue
 		}
 		if was.index != 0 && was.carrier != seen.carrier {
-			h.log.Warn("interface of a virtual address changed", "interface", name, "carrier", seen.carrier)
+			h.log.Warn("virtual IP: carrier of the interface changed", "interface", name, "carrier", seen.carrier)
 		}
 		h.recordInterface(name, seen)
 	}

@@ -135,10 +135,10 @@ func (k *keeper) step(ctx context.Context, p iface) time.Time {
 		next = now.Add(retryEvery)
 	}
 	if k.held && k.iface.index != p.index {
-		k.release("the interface is another one")
+		k.release("the interface was removed or replaced")
 	}
 	if k.held && k.cfg.Mode != ModeHooks && now.Sub(k.renewed) >= staleAfter {
-		k.release("it was not renewed in time: this process was paused, or the kernel did not answer")
+		k.release("it was not renewed in time: this process was paused, or the kernel did not respond")
 		k.lapsedLeaseEnd = until // the address may have moved to another member in the meantime
 	}
 	if !k.lastConflict.IsZero() && now.Sub(k.lastConflict) >= conflictTTL {
@@ -146,7 +146,7 @@ func (k *keeper) step(ctx context.Context, p iface) time.Time {
 	}
 	switch {
 	case !wanted && k.held:
-		k.notifyAndRelease("it is not this member's any more")
+		k.notifyAndRelease("the lease ended or the address was reassigned")
 	case !p.carrier && k.held:
 		k.release("the interface has no carrier")
 	case !wanted || !p.carrier:
@@ -259,7 +259,7 @@ func (k *keeper) set(p iface) bool {
 func (k *keeper) markHeld(p iface) {
 	k.held, k.iface, k.taken = true, p, time.Now()
 	k.announced, k.nextAnnounce = 0, k.taken
-	k.log.Info("virtual address taken")
+	k.log.Info("virtual IP acquired")
 	k.holder.metrics.held.WithLabelValues(k.cfg.Address).Set(1)
 	k.guard.holds.Store(true)
 	k.guard.memberHadIt.Store(true)
@@ -340,7 +340,7 @@ func (k *keeper) announceIfDue() {
 func (k *keeper) recordConflict(owner string) {
 	now := time.Now()
 	if k.lastConflict.IsZero() {
-		k.log.Error("a host that is not a member answers for the virtual address", "hardware", owner, "held", k.held)
+		k.log.Error("address conflict: a host outside the cluster is using the virtual IP", "hardware", owner, "held", k.held)
 	}
 	k.lastConflict = now
 	k.holder.metrics.conflicts.WithLabelValues(k.cfg.Address).Inc()
@@ -350,7 +350,7 @@ func (k *keeper) recordConflict(owner string) {
 // clearConflict records that no foreign host is known to have the address.
 func (k *keeper) clearConflict() {
 	if !k.lastConflict.IsZero() {
-		k.log.Info("no foreign host answers for the virtual address any more")
+		k.log.Info("address conflict resolved: no host outside the cluster is using the virtual IP")
 	}
 	k.lastConflict = time.Time{}
 	k.updateLink(func(l *cluster.Link) { l.Foreign = "" })
@@ -370,7 +370,7 @@ func (k *keeper) release(why string) {
 		if k.cfg.Mode != ModeHooks {
 			k.remove(k.iface)
 		}
-		k.log.Info("virtual address given up", "why", why)
+		k.log.Info("virtual IP released", "why", why)
 	}
 	k.held = false
 	k.guard.holds.Store(false)

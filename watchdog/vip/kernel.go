@@ -88,7 +88,7 @@ type permanentError struct {
 }
 
 func (e *permanentError) Error() string {
-	return fmt.Sprintf("virtual address %s is configured permanently on interface %s of this host; remove it there: pgproxy adds it where it is to be", e.addr, e.on)
+	return fmt.Sprintf("virtual IP %s is configured permanently on interface %s of this host; remove it, because pgproxy adds the address itself on the member that holds it", e.addr, e.on)
 }
 
 // removeLeftovers removes the given addresses from all interfaces. If one of them is configured permanently,

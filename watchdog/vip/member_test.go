@@ -300,7 +300,7 @@ func (m *member) stop() {
 }
 
 // pauses returns how often the member released its address because it got no CPU time to renew it.
-func (m *member) pauses() int { return m.logged("given up", "it was not renewed in time") }
+func (m *member) pauses() int { return m.logged("virtual IP released", "it was not renewed in time") }
 
 // logged returns the number of log lines that contain all of the words.
 func (m *member) logged(words ...string) int {

@@ -18,11 +18,11 @@ func newMetrics(reg prometheus.Registerer, all []Config) (*metrics, error) {
 	m := &metrics{
 		held: prometheus.NewGaugeVec(prometheus.GaugeOpts{
 			Namespace: "pgproxy", Name: "vip_held",
-			Help: "1 while this member holds the virtual address, else 0.",
+			Help: "1 if this member holds the virtual IP, otherwise 0.",
 		}, []string{"address"}),
 		conflicts: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Namespace: "pgproxy", Name: "vip_conflicts_total",
-			Help: "How often a host that is not a member answered for the virtual address.",
+			Help: "Number of times that a host outside the cluster claimed the virtual IP.",
 		}, []string{"address"}),
 	}
 	if err := errors.Join(reg.Register(m.held), reg.Register(m.conflicts)); err != nil {

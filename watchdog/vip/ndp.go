@@ -63,7 +63,7 @@ func ndpAnnouncement(hw net.HardwareAddr, addr netip.Addr) ([]frame, error) {
 func ndpFrame(m ndp.Message, from, group netip.Addr) (frame, error) {
 	body, err := ndp.MarshalMessageChecksum(m, from, group)
 	if err != nil {
-		return frame{}, fmt.Errorf("make %T: %w", m, err)
+		return frame{}, fmt.Errorf("encode %T: %w", m, err)
 	}
 	b := make([]byte, ip6Header, ip6Header+len(body))
 	b[0] = 6 << 4

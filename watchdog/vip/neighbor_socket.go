@@ -35,7 +35,7 @@ type neighborSocket struct {
 func openNeighborSocket(addr netip.Addr, p iface) (*neighborSocket, error) {
 	hw := hardwareAddr(p.hardware)
 	if len(hw) != len(zeroMAC) {
-		return nil, fmt.Errorf("open packet socket: the interface has no Ethernet address but %q", p.hardware)
+		return nil, fmt.Errorf("open packet socket: the interface's hardware address %q is not an Ethernet address", p.hardware)
 	}
 	protocol, program := unix.ETH_P_IPV6, ndpFilter
 	if addr.Is4() {
@@ -73,7 +73,7 @@ func (l *neighborSocket) sendRequest(from netip.Addr, to net.HardwareAddr) error
 		f, err = ndpSolicitation(l.hw, from, l.addr, to)
 	}
 	if err != nil {
-		return fmt.Errorf("make question for %s: %w", l.addr, err)
+		return fmt.Errorf("build neighbor request for %s: %w", l.addr, err)
 	}
 	return l.send(f)
 }
@@ -86,7 +86,7 @@ func (l *neighborSocket) announce() error {
 	}
 	frames, err := make(l.hw, l.addr)
 	if err != nil {
-		return fmt.Errorf("make announcement of %s: %w", l.addr, err)
+		return fmt.Errorf("build announcement for %s: %w", l.addr, err)
 	}
 	for _, f := range frames {
 		if err := l.send(f); err != nil {
@@ -98,7 +98,7 @@ func (l *neighborSocket) announce() error {
 
 func (l *neighborSocket) send(f frame) error {
 	if _, err := l.conn.WriteTo(f.payload, &packet.Addr{HardwareAddr: f.to}); err != nil {
-		return fmt.Errorf("send for %s: %w", l.addr, withHint(err))
+		return fmt.Errorf("send packet for %s: %w", l.addr, withHint(err))
 	}
 	return nil
 }
@@ -124,7 +124,7 @@ func (l *neighborSocket) readClaim(ctx context.Context, deadline time.Time) (net
 		case errors.Is(err, os.ErrDeadlineExceeded):
 			return nil, nil
 		case err != nil:
-			return nil, fmt.Errorf("hear of %s: %w", l.addr, withHint(err))
+			return nil, fmt.Errorf("receive packets for %s: %w", l.addr, withHint(err))
 		}
 		var owner net.HardwareAddr
 		if l.addr.Is4() {
@@ -147,7 +147,7 @@ func (l *neighborSocket) readClaim(ctx context.Context, deadline time.Time) (net
 func isLocalHardware(hw net.HardwareAddr) (bool, error) {
 	all, err := net.Interfaces()
 	if err != nil {
-		return false, fmt.Errorf("look whose hardware address %s is: %w", hw, err)
+		return false, fmt.Errorf("check whether hardware address %s is local: %w", hw, err)
 	}
 	return slices.ContainsFunc(all, func(i net.Interface) bool { return bytes.Equal(i.HardwareAddr, hw) }), nil
 }

@@ -63,7 +63,7 @@ type Holder struct {
 // New validates the configuration and returns a Holder. The Holder does nothing until Run is called.
 func New(cfgs []Config, deps Deps) (*Holder, error) {
 	if err := validate(cfgs); err != nil {
-		return nil, fmt.Errorf("configure virtual addresses: %w", err)
+		return nil, fmt.Errorf("configure virtual IPs: %w", err)
 	}
 	m, err := newMetrics(deps.Registerer, cfgs)
 	if err != nil {
@@ -120,7 +120,7 @@ func (h *Holder) Run(ctx context.Context) error {
 		return err
 	}
 	if err := k.removeLeftovers(h.kernelAddrs); err != nil && len(h.kernelAddrs) > 0 {
-		h.log.Error("virtual address: cannot remove at the end", "error", err)
+		h.log.Error("virtual IP: cannot remove the address at shutdown", "error", err)
 	}
 	return nil
 }
@@ -132,17 +132,17 @@ func (h *Holder) prepare(k kernel) error {
 		return nil
 	}
 	if err := checkPrivileges(); err != nil {
-		h.log.Error("virtual addresses cannot be held", "error", err)
+		h.log.Error("this member cannot hold virtual IPs", "error", err)
 	}
 	var permanent *permanentError
 	if err := k.removeLeftovers(h.kernelAddrs); errors.As(err, &permanent) {
 		return err
 	} else if err != nil {
-		h.log.Error("virtual address: cannot remove what an earlier run left; the kernel does so within 2.5 s", "error", err)
+		h.log.Error("virtual IP: cannot remove an address left by an earlier process; it expires within 2.5 s", "error", err)
 	}
 	for i := range h.cfgs {
 		if c := &h.cfgs[i]; c.Mode != ModeHooks && c.prefix().Addr().Is4() && ignoresARP(c.Interface) {
-			h.log.Warn("the kernel will not answer ARP requests for the virtual address: sysctl arp_ignore must be 0 or 1",
+			h.log.Warn("the kernel will not answer ARP requests for the virtual IP: sysctl arp_ignore must be 0 or 1",
 				"address", c.Address, "interface", c.Interface)
 		}
 	}

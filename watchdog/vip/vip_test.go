@@ -68,7 +68,7 @@ func TestHoldsWhileWanted(t *testing.T) {
 				}
 				return renewals.Load() > int64(lifetime/renewEvery)
 			})
-			if n := m.logged("given up") - m.pauses(); n != 0 {
+			if n := m.logged("virtual IP released") - m.pauses(); n != 0 {
 				t.Errorf("a renewed address was given up %d times", n)
 			}
 			m.tell("want", c.text, "0s")
@@ -87,7 +87,7 @@ func TestReleasesWhenLeaseEnds(t *testing.T) {
 	m := h1.run(eth4)
 	var told time.Time
 	until(t, "given up", func() bool {
-		if m.logged("given up", "it is not this member's any more") > 0 {
+		if m.logged("virtual IP released", "the lease ended or the address was reassigned") > 0 {
 			return true
 		}
 		if time.Since(told) > 10*time.Second { // retry: a pause at the end of the lease logs a different reason
@@ -96,7 +96,7 @@ func TestReleasesWhenLeaseEnds(t *testing.T) {
 		}
 		return false
 	})
-	if m.logged("virtual address taken") == 0 || h1.has(vip4) {
+	if m.logged("virtual IP acquired") == 0 || h1.has(vip4) {
 		t.Errorf("it was not taken, or is still there:\n%s", m.log.String())
 	}
 }
@@ -188,7 +188,7 @@ func TestConflict(t *testing.T) {
 			until(t, "the foreign host is reported", func() bool { return m.link().Foreign == other.hardware })
 			never(t, 1500*time.Millisecond, "an address that a foreign host has is taken", func() bool { return h1.has(c.address) })
 			until(t, "the conflict is counted and logged", func() bool {
-				return m.metric("pgproxy_vip_conflicts_total") >= 1 && m.logged("not a member", other.hardware) >= 1
+				return m.metric("pgproxy_vip_conflicts_total") >= 1 && m.logged("address conflict: ", other.hardware) >= 1
 			})
 			ip(t, "-n", other.ns, "addr", "del", c.text, "dev", "eth0")
 			until(t, "taken when the foreign host has left it", func() bool { return h1.has(c.address) })
@@ -254,7 +254,7 @@ func TestDefends(t *testing.T) {
 				t.Logf("answered after %s", took)
 			}
 			until(t, "the foreign host is reported", func() bool { return m.link().Foreign == other.hardware })
-			if got := m.logged("given up") - m.pauses(); got != 0 {
+			if got := m.logged("virtual IP released") - m.pauses(); got != 0 {
 				t.Errorf("given up %d times", got)
 			}
 		})
@@ -282,7 +282,7 @@ func TestTakesOverInSpiteOfStranger(t *testing.T) {
 			m2.tell("keep", c.text)
 			until(t, "taken over", func() bool { return h2.has(c.address) })
 			until(t, "the foreign host is reported", func() bool { return m2.link().Foreign == other.hardware })
-			if got := m2.logged("given up") - m2.pauses(); got != 0 {
+			if got := m2.logged("virtual IP released") - m2.pauses(); got != 0 {
 				t.Errorf("given up %d times", got)
 			}
 		})
@@ -537,7 +537,7 @@ func TestCarrier(t *testing.T) {
 
 	ip(t, "-n", h1.ns, "link", "del", "eth0")
 	until(t, "a missing interface is reported", func() bool { return !m.link().Carrier && !m.link().Held })
-	until(t, "a missing interface is logged", func() bool { return m.logged("level=ERROR", "eth0", "there is none") == 1 })
+	until(t, "a missing interface is logged", func() bool { return m.logged("level=ERROR", "eth0", "no such interface") == 1 })
 	ip(t, "-n", h1.ns, "link", "add", "eth0", "type", "veth", "peer", "name", "p-h1", "netns", l.Name()+"-switch")
 	ip(t, "-n", l.Name()+"-switch", "link", "set", "p-h1", "master", "br0", "up")
 	ip(t, "-n", h1.ns, "link", "set", "eth0", "up")
@@ -621,7 +621,7 @@ func TestPermanentAddressIsTheOperators(t *testing.T) {
 	case <-time.After(patience):
 		t.Fatal("starts although the address is configured permanently")
 	}
-	if want := "virtual address 10.77.0.100 is configured permanently on interface eth0"; m.logged(want) != 1 {
+	if want := "virtual IP 10.77.0.100 is configured permanently on interface eth0"; m.logged(want) != 1 {
 		t.Errorf("want %q, got:\n%s", want, m.log.String())
 	}
 	if !h1.has(vip4) {
