@@ -36,7 +36,7 @@
 //	Run                         the files and Raft       -                  ctx ends or fail is called
 //	listener.run                the port                 connections        Run returns
 //	listener.admit              one TLS handshake        one connection     it is done, or after 5 s
-//	serve                       calls from other members the listener       Run returns
+//	serve                       incoming calls           the listener       Run returns
 //	followLeader                tracking the leader      Raft               ctx ends
 //	requestLeases               this member's lease      a timer, Nudge     ctx ends
 //	cancelOnNewLeader           aborting one request     leaderChanged      the request ends
