@@ -9,7 +9,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// metrics are the instruments of this package, labelled with the backend's name.
+// metrics holds the Prometheus metrics of this package, labeled by backend name.
 type metrics struct {
 	up, primary, lagBytes, lagSeconds *prometheus.GaugeVec
 }
@@ -19,23 +19,23 @@ func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 		return prometheus.NewGaugeVec(prometheus.GaugeOpts{Namespace: "pgproxy", Name: name, Help: help}, []string{"backend"})
 	}
 	m := &metrics{
-		up:         gauge("backend_up", "1 when the last probe of the backend was answered in full, else 0."),
-		primary:    gauge("backend_primary", "1 when the backend said at its last probe that it is a primary, else 0."),
+		up:         gauge("backend_up", "1 if the last probe of the backend succeeded, otherwise 0."),
+		primary:    gauge("backend_primary", "1 if the last probe found the backend running as a primary, otherwise 0."),
 		lagBytes:   gauge("replication_lag_bytes", "Write-ahead log that the standby has not replayed, in bytes."),
 		lagSeconds: gauge("replication_lag_seconds", "Upper bound of the age of the standby's data, in seconds."),
 	}
-	var faults []error
+	var errs []error
 	for _, c := range []prometheus.Collector{m.up, m.primary, m.lagBytes, m.lagSeconds} {
-		faults = append(faults, reg.Register(c))
+		errs = append(errs, reg.Register(c))
 	}
-	if err := errors.Join(faults...); err != nil {
+	if err := errors.Join(errs...); err != nil {
 		return nil, fmt.Errorf("register metrics of health: %w", err)
 	}
 	return m, nil
 }
 
-// observe shows the observations. The lag of a server that is not a standby, or
-// does not say, is left out rather than shown as none.
+// observe updates the metrics from the observations. If a server is not a standby or its probe failed, its
+// lag series are deleted instead of being set to zero.
 func (m *metrics) observe(all map[string]cluster.Observation) {
 	for name, o := range all {
 		m.up.WithLabelValues(name).Set(flag(o.Ready))
@@ -50,7 +50,7 @@ func (m *metrics) observe(all map[string]cluster.Observation) {
 	}
 }
 
-// forget leaves out a backend that is not watched any more.
+// forget deletes the series of a backend that is no longer monitored.
 func (m *metrics) forget(name string) {
 	for _, g := range []*prometheus.GaugeVec{m.up, m.primary, m.lagBytes, m.lagSeconds} {
 		g.DeleteLabelValues(name)

@@ -14,8 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// prepared serves the extended protocol: each execution of a prepared statement
-// is answered with one row, after that function returned it.
+// prepared returns a handler for the extended query protocol. It responds to each execution of a prepared
+// statement with the row that execute returns.
 func prepared(execute func(statement string) [][]byte) func(*pgproto3.Backend) {
 	return func(b *pgproto3.Backend) {
 		b.Send(&pgproto3.AuthenticationOk{})
@@ -104,15 +104,15 @@ func (w *pair) set(primary, standby cluster.LSN) {
 	w.mu.primary, w.mu.standby = primary, standby
 }
 
-// asked returns how often each statement was run on each server.
+// asked returns how often each statement has run on each server.
 func (w *pair) asked() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return fmt.Sprint(w.mu.asked)
 }
 
-// TestRoundKeepsThePromiseOfMark: a round that was under way when Mark returned
-// does not count, one that was requested later does.
+// TestRoundKeepsThePromiseOfMark checks that a round in progress when Mark is called does not exceed the
+// mark, and that a round requested later does.
 func TestRoundKeepsThePromiseOfMark(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newPair(t)
@@ -121,7 +121,7 @@ func TestRoundKeepsThePromiseOfMark(t *testing.T) {
 		w.set(100, 100)
 		w.Request()
 		<-arrived
-		mark := w.Mark() // a write was answered now; the query of the round is out
+		mark := w.Mark() // a write completes while the round's query is in progress
 		w.set(200, 100)
 		w.Request()
 		goOn <- struct{}{}
@@ -138,8 +138,8 @@ func TestRoundKeepsThePromiseOfMark(t *testing.T) {
 	})
 }
 
-// TestRequestsShareRounds: however many ask, a round each sampleGap; nobody asks,
-// nothing is sent.
+// TestRequestsShareRounds checks that any number of requests cause at most one round per minSampleGap, and
+// that nothing is sent without a request.
 func TestRequestsShareRounds(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newPair(t)
@@ -159,7 +159,7 @@ func TestRequestsShareRounds(t *testing.T) {
 		n := w.mu.asked["p primary"]
 		w.mu.Unlock()
 		if n < 99 || n > 102 {
-			t.Errorf("%d rounds in a second, want one each %v", n, sampleGap)
+			t.Errorf("%d rounds in a second, want one each %v", n, minSampleGap)
 		}
 		if uint64(n) != w.Mark() {
 			t.Errorf("%d rounds were started, Mark says %d", n, w.Mark())
@@ -167,8 +167,8 @@ func TestRequestsShareRounds(t *testing.T) {
 	})
 }
 
-// TestLaggingStandbyIsPolled: until it has caught up, without the primary being
-// asked again, and not for ever.
+// TestLaggingStandbyIsPolled checks that a lagging standby is polled until it catches up or the polling
+// window ends, without new queries to the primary.
 func TestLaggingStandbyIsPolled(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newPair(t)
@@ -176,7 +176,7 @@ func TestLaggingStandbyIsPolled(t *testing.T) {
 		w.Request()
 		pass(time.Second)
 		w.set(200, 200)
-		pass(2 * sampleGap)
+		pass(2 * minSampleGap)
 		if r := replayed(w.Samples(), "s"); r.LSN != 200 || r.Timeline != 3 {
 			t.Errorf("%+v", r)
 		}
@@ -187,7 +187,7 @@ func TestLaggingStandbyIsPolled(t *testing.T) {
 		}
 		w.set(300, 200)
 		w.Request()
-		pass(samplePoll + sampleGap)
+		pass(samplePollWindow + minSampleGap)
 		was = w.asked()
 		pass(time.Minute)
 		if got := w.asked(); got != was {
@@ -196,8 +196,8 @@ func TestLaggingStandbyIsPolled(t *testing.T) {
 	})
 }
 
-// TestSamplesAreForgotten: when a connection ends between two questions, and when
-// a standby is promoted.
+// TestSamplesAreForgotten checks that a standby's position is discarded if its idle connection closes or it
+// is promoted.
 func TestSamplesAreForgotten(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newPair(t)
@@ -213,7 +213,7 @@ func TestSamplesAreForgotten(t *testing.T) {
 		if known() {
 			t.Error("not forgotten")
 		}
-		pass(sampleGap)
+		pass(minSampleGap)
 		w.Request()
 		synctest.Wait()
 		if !known() || w.s.dials.Load() != 2 {
@@ -222,7 +222,7 @@ func TestSamplesAreForgotten(t *testing.T) {
 		w.mu.Lock()
 		w.mu.promoted = true
 		w.mu.Unlock()
-		pass(sampleGap)
+		pass(minSampleGap)
 		w.Request()
 		synctest.Wait()
 		if known() {
@@ -231,8 +231,8 @@ func TestSamplesAreForgotten(t *testing.T) {
 	})
 }
 
-// TestUnreachableStandbyIsLeftAlone: it costs one attempt each sampleWait, and the
-// primary's samples are not kept waiting.
+// TestUnreachableStandbyIsLeftAlone checks that an unreachable standby costs one connection attempt per
+// reconnectDelay and does not delay the primary's samples.
 func TestUnreachableStandbyIsLeftAlone(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newPair(t)
@@ -241,13 +241,13 @@ func TestUnreachableStandbyIsLeftAlone(t *testing.T) {
 		for range 200 {
 			mark := w.Mark()
 			w.Request()
-			pass(sampleGap)
+			pass(minSampleGap)
 			if w.Samples().Round <= mark {
-				t.Fatalf("no sample after %v", sampleGap)
+				t.Fatalf("no sample after %v", minSampleGap)
 			}
 		}
 		if n := w.s.dials.Load(); n < 3 || n > 5 {
-			t.Errorf("%d attempts in 2 s, want one each %v", n, sampleWait)
+			t.Errorf("%d attempts in 2 s, want one each %v", n, reconnectDelay)
 		}
 	})
 }

@@ -19,21 +19,21 @@ import (
 	"github.com/pgproxy/pgproxy/internal/identity"
 )
 
-// peerKey is the context's key for the name of the member that calls.
+// peerKey is the context key for the name of the calling member.
 type peerKey struct{}
 
-// memberConn hides from net/http that a connection is TLS: its handshake is done, and
-// net/http would speak only protocols whose names it knows.
+// memberConn wraps a tls.Conn so that net/http does not recognize it as one. The handshake is already done,
+// and net/http would reject the ALPN protocol name, which it does not know.
 type memberConn struct{ *tls.Conn }
 
-// serve answers the other members' calls until ctx ends. All of them know the secret;
-// bounds are there for what is broken, not for strangers.
+// serve handles calls from other members until ctx ends. Every caller has proved that it knows the secret, so
+// the limits here protect against broken peers, not attackers.
 func (w *Watchdog) serve(ctx context.Context, in net.Listener) {
 	server := &http.Server{
-		Handler:           w.verbs(),
+		Handler:           w.callHandler(),
 		ReadHeaderTimeout: 5 * time.Second,
 		ReadTimeout:       10 * time.Second,
-		WriteTimeout:      time.Minute, // a probe waits for a server that hangs
+		WriteTimeout:      time.Minute, // long, because a probe call may wait for a hung server
 		IdleTimeout:       2 * time.Minute,
 		MaxHeaderBytes:    16 << 10,
 		ErrorLog:          slog.NewLogLogger(w.log.Handler(), slog.LevelDebug),
@@ -52,63 +52,68 @@ func (w *Watchdog) serve(ctx context.Context, in net.Listener) {
 	}
 }
 
-// verbs are the calls. What becomes part of the truth is read strictly; a report of a
-// newer program may say more than this one understands.
-func (w *Watchdog) verbs() http.Handler {
+// callHandler returns the handler for all calls between members. Requests that change the cluster state or
+// affect its safety are decoded strictly. The others, such as reports, may contain unknown fields from a
+// newer version.
+func (w *Watchdog) callHandler() http.Handler {
 	mux := http.NewServeMux()
-	on(mux, "hello", lenient, func(_ context.Context, member string, q handshakeRequest) (memberInfo, error) {
+	handleCall(mux, "hello", lenient, func(_ context.Context, member string, q helloRequest) (memberInfo, error) {
 		if q.Stranded {
 			w.noteStranded(member)
 		}
 		return w.info()
 	})
-	on(mux, "hears", lenient, func(ctx context.Context, _ string, _ struct{}) (hearsAnswer, error) { return w.hears(ctx), nil })
-	on(mux, "nonce", strict, func(_ context.Context, _ string, q nonceRequest) (nonceAnswer, error) { return w.echoNonce(q) })
-	on(mux, "probe", lenient, func(ctx context.Context, _ string, q probeRequest) (leaseRequest, error) { return w.probeHere(ctx, q) })
-	on(mux, "cancel", lenient, func(ctx context.Context, _ string, q cancelRequest) (cancelAnswer, error) {
-		return w.cancelHere(ctx, q), nil
+	handleCall(mux, "hears", lenient, func(ctx context.Context, _ string, _ struct{}) (reachableResponse, error) {
+		return w.reachableMembers(ctx), nil
 	})
-	on(mux, "operate", strict, func(ctx context.Context, member string, q operateRequest) (json.RawMessage, error) {
-		if err := w.node.Load().mayOrder(member, "operate"); err != nil {
+	handleCall(mux, "nonce", strict, func(_ context.Context, _ string, q nonceRequest) (nonceResponse, error) { return w.echoNonce(q) })
+	handleCall(mux, "probe", lenient, func(ctx context.Context, _ string, q probeRequest) (leaseRequest, error) {
+		return w.handleProbe(ctx, q)
+	})
+	handleCall(mux, "cancel", lenient, func(ctx context.Context, _ string, q cancelRequest) (cancelResponse, error) {
+		return w.handleCancel(ctx, q), nil
+	})
+	handleCall(mux, "operate", strict, func(ctx context.Context, member string, q operateRequest) (json.RawMessage, error) {
+		if err := w.node.Load().requireMember(member, "operate"); err != nil {
 			return nil, err
 		}
-		return w.operateHere(ctx, q)
+		return w.handleOperate(ctx, q)
 	})
-	leader(w, mux, "lease", lenient, func(ctx context.Context, l *leadership, member string, q leaseRequest) (leaseAnswer, error) {
+	handleLeaderCall(w, mux, "lease", lenient, func(ctx context.Context, l *leadership, member string, q leaseRequest) (leaseResponse, error) {
 		return l.lease(ctx, member, q)
 	})
-	leader(w, mux, "reports", lenient, func(_ context.Context, l *leadership, _ string, _ struct{}) (reportsAnswer, error) {
+	handleLeaderCall(w, mux, "reports", lenient, func(_ context.Context, l *leadership, _ string, _ struct{}) (reportsResponse, error) {
 		return l.agedReports(), nil
 	})
-	leader(w, mux, "status", lenient, func(_ context.Context, l *leadership, _ string, _ struct{}) (Status, error) {
+	handleLeaderCall(w, mux, "status", lenient, func(_ context.Context, l *leadership, _ string, _ struct{}) (Status, error) {
 		return l.status(), nil
 	})
-	order(w, mux, "propose", strict, func(ctx context.Context, l *leadership, _ string, q proposeRequest) (proposeAnswer, error) {
+	handleLeaderCommand(w, mux, "propose", strict, func(ctx context.Context, l *leadership, _ string, q proposeRequest) (proposeResponse, error) {
 		return l.propose(ctx, q)
 	})
-	order(w, mux, "confirm", strict, func(ctx context.Context, l *leadership, _ string, q Check) (struct{}, error) {
+	handleLeaderCommand(w, mux, "confirm", strict, func(ctx context.Context, l *leadership, _ string, q Check) (struct{}, error) {
 		return struct{}{}, l.check(ctx, q)
 	})
-	leader(w, mux, "join", strict, func(_ context.Context, l *leadership, member string, q joinRequest) (struct{}, error) {
+	handleLeaderCall(w, mux, "join", strict, func(_ context.Context, l *leadership, member string, q joinRequest) (struct{}, error) {
 		return struct{}{}, l.join(member, q)
 	})
-	order(w, mux, "add", strict, func(ctx context.Context, l *leadership, _ string, q Member) (struct{}, error) {
+	handleLeaderCommand(w, mux, "add", strict, func(ctx context.Context, l *leadership, _ string, q Member) (struct{}, error) {
 		return struct{}{}, l.add(ctx, q)
 	})
-	order(w, mux, "remove", strict, func(ctx context.Context, l *leadership, _ string, q Member) (struct{}, error) {
+	handleLeaderCommand(w, mux, "remove", strict, func(ctx context.Context, l *leadership, _ string, q Member) (struct{}, error) {
 		return struct{}{}, l.remove(ctx, q.Name)
 	})
 	return mux
 }
 
-// Whether a request may have fields that this program does not know.
+// These values select whether a request may contain unknown JSON fields (lenient) or not (strict).
 const (
 	lenient = false
 	strict  = true
 )
 
-// on registers a call. do is told the name of the member that calls.
-func on[Q, A any](mux *http.ServeMux, verb string, strict bool, do func(ctx context.Context, member string, q Q) (A, error)) {
+// handleCall registers do as the handler of a call. do receives the name of the calling member.
+func handleCall[Q, A any](mux *http.ServeMux, verb string, strict bool, do func(ctx context.Context, member string, q Q) (A, error)) {
 	mux.HandleFunc("POST /"+verb, func(rw http.ResponseWriter, r *http.Request) {
 		var q Q
 		err := readBody(http.MaxBytesReader(rw, r.Body, maxRequest), strict, &q)
@@ -126,9 +131,9 @@ func on[Q, A any](mux *http.ServeMux, verb string, strict bool, do func(ctx cont
 	})
 }
 
-// leader registers a call that only the leader answers.
-func leader[Q, A any](w *Watchdog, mux *http.ServeMux, verb string, strict bool, do func(context.Context, *leadership, string, Q) (A, error)) {
-	on(mux, verb, strict, func(ctx context.Context, member string, q Q) (A, error) {
+// handleLeaderCall registers a call that only the leader handles. Other members return ErrNotLeader.
+func handleLeaderCall[Q, A any](w *Watchdog, mux *http.ServeMux, verb string, strict bool, do func(context.Context, *leadership, string, Q) (A, error)) {
+	handleCall(mux, verb, strict, func(ctx context.Context, member string, q Q) (A, error) {
 		l := w.leader.Load()
 		if l == nil {
 			var none A
@@ -138,10 +143,10 @@ func leader[Q, A any](w *Watchdog, mux *http.ServeMux, verb string, strict bool,
 	})
 }
 
-// order registers a call by which a member has the leader change something.
-func order[Q, A any](w *Watchdog, mux *http.ServeMux, verb string, strict bool, do func(context.Context, *leadership, string, Q) (A, error)) {
-	leader(w, mux, verb, strict, func(ctx context.Context, l *leadership, member string, q Q) (A, error) {
-		if err := l.n.mayOrder(member, verb); err != nil {
+// handleLeaderCommand is like handleLeaderCall, but also requires the caller to be a current member.
+func handleLeaderCommand[Q, A any](w *Watchdog, mux *http.ServeMux, verb string, strict bool, do func(context.Context, *leadership, string, Q) (A, error)) {
+	handleLeaderCall(w, mux, verb, strict, func(ctx context.Context, l *leadership, member string, q Q) (A, error) {
+		if err := l.n.requireMember(member, verb); err != nil {
 			var none A
 			return none, err
 		}
@@ -149,12 +154,13 @@ func order[Q, A any](w *Watchdog, mux *http.ServeMux, verb string, strict bool, 
 	})
 }
 
-// mayOrder refuses whom this server does not know as a member. One that was removed knows the secret still.
-func (n *node) mayOrder(member, verb string) error {
+// requireMember returns ErrNotMember unless the member is in the Raft configuration. TLS authentication is
+// not enough, because a removed member still knows the secret.
+func (n *node) requireMember(member, verb string) error {
 	if n != nil && slices.ContainsFunc(n.servers(), func(s raft.Server) bool { return nameOf(s.ID) == member }) {
 		return nil
 	}
-	return fmt.Errorf("%s orders %s: %w", member, verb, ErrNotMember)
+	return fmt.Errorf("%s may not call %s: %w", member, verb, ErrNotMember)
 }
 
 func readBody(from io.Reader, strict bool, into any) error {
@@ -166,7 +172,7 @@ func readBody(from io.Reader, strict bool, into any) error {
 		return fmt.Errorf("read request: %w", err)
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return errors.New("read request: bytes after its end")
+		return errors.New("read request: unexpected data after the JSON value")
 	}
 	return nil
 }
@@ -176,15 +182,16 @@ func respond(rw http.ResponseWriter, status int, body any) {
 	if err := json.NewEncoder(&b).Encode(body); err != nil {
 		status = http.StatusInternalServerError
 		b.Reset()
-		fmt.Fprintf(&b, `{"error": %q}`, "encode answer: "+err.Error())
+		fmt.Fprintf(&b, `{"error": %q}`, "encode response: "+err.Error())
 	}
 	rw.Header().Set("Content-Type", "application/json")
 	rw.WriteHeader(status)
-	rw.Write(b.Bytes()) // the caller sees by itself what did not arrive
+	rw.Write(b.Bytes()) // the caller detects an incomplete response itself
 }
 
-// ask has the leader do something: here when this member leads, else by a call.
-func ask[A any](ctx context.Context, w *Watchdog, verb string, q any, here func(context.Context, *leadership) (A, error)) (A, error) {
+// callLeader runs a request on the leader. If this member is the leader, it calls here directly. Otherwise it
+// sends q over the network.
+func callLeader[A any](ctx context.Context, w *Watchdog, verb string, q any, here func(context.Context, *leadership) (A, error)) (A, error) {
 	var answer A
 	if l := w.leader.Load(); l != nil {
 		return here(ctx, l)
@@ -194,24 +201,26 @@ func ask[A any](ctx context.Context, w *Watchdog, verb string, q any, here func(
 	case to == "":
 		return answer, ErrNoLeader
 	case to == n.address:
-		return answer, ErrNotLeader // not yet, or no more
+		// Raft names this member as the leader, but its leadership is not ready yet or has just ended.
+		return answer, ErrNotLeader
 	}
 	err := w.caller.call(ctx, to, verb, q, &answer)
 	return answer, err
 }
 
-// askPatiently is ask that waits for a leader, at most findTimeout.
-func askPatiently[A any](ctx context.Context, w *Watchdog, verb string, q any, here func(context.Context, *leadership) (A, error)) (A, error) {
-	find := time.NewTimer(findTimeout)
+// callLeaderWithRetry is like callLeader, but retries for up to findLeaderTimeout while there is no leader to
+// handle the request.
+func callLeaderWithRetry[A any](ctx context.Context, w *Watchdog, verb string, q any, here func(context.Context, *leadership) (A, error)) (A, error) {
+	find := time.NewTimer(findLeaderTimeout)
 	defer find.Stop()
 	for {
 		changed := w.leaderChanged.Next()
-		answer, err := ask(ctx, w, verb, q, here)
+		answer, err := callLeader(ctx, w, verb, q, here)
 		if !errors.Is(err, ErrNoLeader) && !errors.Is(err, ErrNotLeader) {
 			return answer, err
 		}
-		// Neither has written anything. A follower that forwards to one who is no
-		// longer the leader hears of the new one soon.
+		// Both errors mean that nothing was written, so it is safe to retry. A follower that called a former
+		// leader learns of the new one soon.
 		retry := time.NewTimer(retryInterval)
 		select {
 		case <-ctx.Done():
@@ -228,6 +237,6 @@ func askPatiently[A any](ctx context.Context, w *Watchdog, verb string, q any, h
 }
 
 const (
-	findTimeout   = 3 * time.Second // for an election, with room
-	retryInterval = 50 * time.Millisecond
+	findLeaderTimeout = 3 * time.Second // enough for an election, with a margin
+	retryInterval     = 50 * time.Millisecond
 )

@@ -11,53 +11,54 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// maxSnapshot bounds a snapshot, in bytes. A State is some kilobytes.
+// maxSnapshot is the maximum size of a snapshot, in bytes. A typical cluster state takes a few kilobytes.
 const maxSnapshot = 16 << 20
 
-// fsm is raft's view of the State. raft calls it from one goroutine.
+// fsm implements raft.FSM for the cluster state. Raft calls it from a single goroutine.
 type fsm struct {
 	publish func(cluster.State)
 	state   func() *cluster.State
-	fail    func(error) // ends Run
-	stuck   atomic.Bool // an entry or snapshot was met that this program does not know
+	fail    func(error) // makes Run return the error
+	// halted is set after an entry or snapshot that this version does not understand.
+	halted atomic.Bool
 }
 
-// applied is what became of one entry.
-type applied struct {
+// applyResult is the result of applying one Raft log entry.
+type applyResult struct {
 	state cluster.State
 	err   error
 }
 
-// Apply applies an entry. One that this program does not know ends it: to skip an
-// entry would fork the truth. Every entry after it is left alone too.
+// Apply implements raft.FSM. If this version does not understand the entry, Apply stops the member and
+// ignores all later entries, because skipping one would make the members' states diverge.
 func (f *fsm) Apply(entry *raft.Log) any {
-	if f.stuck.Load() {
-		return applied{err: errors.New("the log was left at an entry that this program does not know")}
+	if f.halted.Load() {
+		return applyResult{err: errors.New("the Raft log has an earlier entry that this version of pgproxy does not understand")}
 	}
 	c, err := cluster.DecodeCommand(entry.Data)
 	if err != nil {
-		return f.stop(fmt.Errorf("entry %d of the log: %w", entry.Index, err))
+		return f.halt(fmt.Errorf("Raft log entry %d: %w", entry.Index, err))
 	}
 	next, err := cluster.Apply(*f.state(), c)
 	if errors.Is(err, cluster.ErrUnknown) {
-		return f.stop(fmt.Errorf("entry %d of the log: %w", entry.Index, err))
+		return f.halt(fmt.Errorf("Raft log entry %d: %w", entry.Index, err))
 	}
 	if err == nil && next.Epoch != f.state().Epoch {
 		f.publish(next)
 	}
-	return applied{state: next, err: err}
+	return applyResult{state: next, err: err}
 }
 
-func (f *fsm) stop(err error) applied {
-	f.stuck.Store(true)
+func (f *fsm) halt(err error) applyResult {
+	f.halted.Store(true)
 	f.fail(fmt.Errorf("written by a newer pgproxy or damaged: %w", err))
-	return applied{err: err}
+	return applyResult{err: err}
 }
 
 // Snapshot implements raft.FSM.
 func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
-	if f.stuck.Load() {
-		return nil, errors.New("there is an entry that this program does not know")
+	if f.halted.Load() {
+		return nil, errors.New("the Raft log has an entry that this version of pgproxy does not understand")
 	}
 	return snapshot{*f.state()}, nil
 }
@@ -73,13 +74,13 @@ func (f *fsm) Restore(from io.ReadCloser) error {
 	}
 	s, err := cluster.DecodeState(data)
 	if err != nil {
-		return f.stop(fmt.Errorf("snapshot: %w", err)).err
+		return f.halt(fmt.Errorf("snapshot: %w", err)).err
 	}
 	f.publish(s)
 	return nil
 }
 
-// snapshot is a State, which never changes.
+// snapshot is an immutable cluster state that implements raft.FSMSnapshot.
 type snapshot struct{ state cluster.State }
 
 // Persist implements raft.FSMSnapshot.

@@ -7,13 +7,14 @@ import (
 	"time"
 )
 
-// TestCutBetweenTwoMembersOnly: the third one, which hears both, leads then, and all have leases.
+// TestCutBetweenTwoMembersOnly checks that if only the link between two members is cut, the third member
+// becomes the leader and all members get leases.
 func TestCutBetweenTwoMembersOnly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
 		followers := g.followers(leader)
 		lost, third := followers[0], followers[1]
-		time.Sleep(2 * g.cfg.Lease) // a new leader waits for those who are late
+		time.Sleep(2 * g.cfg.Lease) // a new leader does not hand over during its first two leases
 		began := time.Now()
 		g.network.cut(leader.name, lost.name)
 		g.until("the member that hears both leads", func() bool {
@@ -32,42 +33,45 @@ func TestCutBetweenTwoMembersOnly(t *testing.T) {
 	})
 }
 
-// TestOneThatIsCutOffIsVouchedForByNobody: its primary is fenced in the end.
+// TestOneThatIsCutOffIsVouchedForByNobody checks that no peer confirms the primary of an isolated member, so
+// that the primary is eventually fenced.
 func TestOneThatIsCutOffIsVouchedForByNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
 		lost := g.followers(leader)[0]
 		lost.cutOff()
 		g.until("it looks for a leader", func() bool { return lost.leaderAddress() == "" })
-		lost.askState(t.Context(), lost.node.Load())
+		lost.confirmPrimaryWithPeers(t.Context(), lost.node.Load())
 		if lost.QuorumUntil() != lost.LeaseEnd() {
 			t.Error("somebody has vouched for it")
 		}
 	})
 }
 
-// TestNobodyVouchesForAnotherPrimary: whoever knows a newer one says so by that.
+// TestNobodyVouchesForAnotherPrimary checks that peers confirm a member's primary only if they have the same
+// one.
 func TestNobodyVouchesForAnotherPrimary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
 		m := g.followers(leader)[0]
 		n := m.node.Load()
 		g.until("the others, that have the same primary and a leader, vouch for it", func() bool {
-			m.askState(t.Context(), n)
-			return m.vouched.Load() != nil
+			m.confirmPrimaryWithPeers(t.Context(), n)
+			return m.confirmedByPeer.Load() != nil
 		})
-		m.vouched.Store(nil)
+		m.confirmedByPeer.Store(nil)
 		old := *m.State()
 		old.Primary = "b"
 		m.state.Store(&old)
-		m.askState(t.Context(), n)
-		if m.vouched.Load() != nil {
+		m.confirmPrimaryWithPeers(t.Context(), n)
+		if m.confirmedByPeer.Load() != nil {
 			t.Error("a primary is vouched for that is none")
 		}
 	})
 }
 
-// TestLeaderHandsOverToOthersOnly: a member that looks for a leader may reach the leader itself, and not get its answers.
+// TestLeaderHandsOverToOthersOnly checks that the leader does not become its own handover candidate. A
+// stranded member may reach the leader itself without receiving its responses.
 func TestLeaderHandsOverToOthersOnly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
@@ -75,12 +79,13 @@ func TestLeaderHandsOverToOthersOnly(t *testing.T) {
 		end()
 		l := leader.newLeadership(leader.node.Load(), over.Done(), end)
 		for _, m := range g.running() {
-			_, _ = l.lease(over, m.name, leaseRequest{ID: m.node.Load().id, Boot: "b", Seq: 1, Stranded: []string{"h9"}}) // this leadership is over
-			if asked := len(l.better) == 1; asked != (m != leader) {
+			// fails because this leadership has ended
+			_, _ = l.lease(over, m.name, leaseRequest{ID: m.node.Load().id, Boot: "b", Seq: 1, Stranded: []string{"h9"}})
+			if asked := len(l.handoverCandidate) == 1; asked != (m != leader) {
 				t.Errorf("%s leads; whether %s hears more is asked: %t", leader.name, m.name, asked)
 			}
-			for len(l.better) > 0 {
-				<-l.better
+			for len(l.handoverCandidate) > 0 {
+				<-l.handoverCandidate
 			}
 		}
 	})

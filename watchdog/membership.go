@@ -13,28 +13,28 @@ import (
 )
 
 const (
-	membershipInterval = 5 * time.Second // how often the leader looks when nothing asked for it
+	membershipInterval = 5 * time.Second // between periodic checks of the membership
 	discoverTimeout    = time.Second
-	discoverInterval   = 250 * time.Millisecond // how often an empty member asks the others
-	quietWait          = 3 * time.Second        // for this long it does not say why it waits
-	warnInterval       = 30 * time.Second       // how often it says so then
+	discoverInterval   = 250 * time.Millisecond // between attempts to join a cluster or find the leader
+	warnDelay          = 3 * time.Second        // how long a membership problem lasts before it is logged
+	warnInterval       = 30 * time.Second       // between repeated warnings while waiting to join
 )
 
-// memberInfo is what a member tells the others about itself. Empty members tell it too.
+// memberInfo is the response to the "hello" call. A member returns it even before it has joined a cluster.
 type memberInfo struct {
 	ID      string             `json:"id"`
-	Cluster string             `json:"cluster,omitempty"` // that it belongs to
-	Empty   bool               `json:"empty,omitempty"`   // it has never been part of one
-	Members string             `json:"members"`           // of its file, in one line
+	Cluster string             `json:"cluster,omitempty"` // ID of the member's cluster
+	Empty   bool               `json:"empty,omitempty"`   // the member has never been part of a cluster
+	Members string             `json:"members"`           // configured members, as formatted by memberList
 	Leader  raft.ServerAddress `json:"leader,omitempty"`
 
-	// Of the State in force there. Members of older programs do not say so.
+	// Epoch, Primary and Timeline come from the member's cluster state. Older versions omit them.
 	Epoch    uint64 `json:"epoch,omitempty"`
 	Primary  string `json:"primary,omitempty"`
 	Timeline uint32 `json:"timeline,omitempty"`
 }
 
-// joinRequest asks the leader to take an incarnation as a member.
+// joinRequest asks the leader to accept a new Raft server ID for an existing member.
 type joinRequest struct {
 	ID      string `json:"id"`
 	Address string `json:"address"` // host:port
@@ -43,17 +43,18 @@ type joinRequest struct {
 func (w *Watchdog) info() (memberInfo, error) {
 	n, s := w.node.Load(), w.State()
 	h := memberInfo{
-		ID: n.id, Empty: n.empty(), Members: w.cfg.list(), Leader: w.leaderAddress(),
+		ID: n.id, Empty: n.empty(), Members: w.cfg.memberList(), Leader: w.leaderAddress(),
 		Epoch: s.Epoch, Primary: s.Primary, Timeline: s.Timeline,
 	}
 	if !h.Empty {
-		h.Cluster = n.cluster()
+		h.Cluster = n.clusterID()
 	}
 	return h, nil
 }
 
-// list returns the members in one line, sorted, to compare two files by.
-func (c *Config) list() string {
+// memberList returns the configured members as one sorted line, so that two members can compare their
+// configurations.
+func (c *Config) memberList() string {
 	var all []string
 	for _, m := range c.Members {
 		all = append(all, m.Name+"="+m.Address)
@@ -62,9 +63,9 @@ func (c *Config) list() string {
 	return strings.Join(all, " ")
 }
 
-// discoverMembers asks all other members of the file for their memberInfo and returns the
-// answers.
-func (w *Watchdog) discoverMembers(ctx context.Context, q handshakeRequest) map[string]memberInfo {
+// discoverMembers sends a "hello" call to all other configured members. It returns the responses that arrive
+// within discoverTimeout, by member name.
+func (w *Watchdog) discoverMembers(ctx context.Context, q helloRequest) map[string]memberInfo {
 	ctx, cancel := context.WithTimeout(ctx, discoverTimeout)
 	defer cancel()
 	type answer struct {
@@ -78,7 +79,7 @@ func (w *Watchdog) discoverMembers(ctx context.Context, q handshakeRequest) map[
 			answers <- answer{err: errors.New("itself")}
 			continue
 		}
-		go func() { // ends with ctx
+		go func() { // the call returns when ctx ends
 			a := answer{name: m.Name}
 			a.err = w.caller.call(ctx, serverAddress(m.Name, m.Address), "hello", q, &a.memberInfo)
 			answers <- a
@@ -93,15 +94,15 @@ func (w *Watchdog) discoverMembers(ctx context.Context, q handshakeRequest) map[
 	return out
 }
 
-// watchMembers brings an empty member into a cluster, and later compares the file with
-// what raft has.
+// watchMembers makes an empty member join or create a cluster. After that, it periodically warns about
+// differences between the configured members and the Raft configuration.
 func (w *Watchdog) watchMembers(ctx context.Context) {
-	if w.cfg.alone() {
+	if w.cfg.standalone() {
 		return
 	}
 	n := w.node.Load()
-	var said string
-	var since, saidAt time.Time // of the text
+	var lastText string
+	var since, loggedAt time.Time // when lastText first appeared, and when it was last logged
 	t := time.NewTimer(0)
 	defer t.Stop()
 	for {
@@ -118,12 +119,12 @@ func (w *Watchdog) watchMembers(ctx context.Context) {
 			text = w.compareMembers(ctx, n)
 		}
 		now := time.Now()
-		if text != said {
-			said, since, saidAt = text, now, time.Time{}
+		if text != lastText {
+			lastText, since, loggedAt = text, now, time.Time{}
 		}
-		if text != "" && now.Sub(since) >= quietWait && (saidAt.IsZero() || waiting && now.Sub(saidAt) > warnInterval) {
+		if text != "" && now.Sub(since) >= warnDelay && (loggedAt.IsZero() || waiting && now.Sub(loggedAt) > warnInterval) {
 			w.log.Warn("watchdog: " + text)
-			saidAt = now
+			loggedAt = now
 		}
 		if waiting {
 			t.Reset(discoverInterval)
@@ -133,13 +134,14 @@ func (w *Watchdog) watchMembers(ctx context.Context) {
 	}
 }
 
-// joinCluster makes one attempt to get an empty member into a cluster. If there is one it asks
-// its leader. If all members of the file are empty a new one begins. It returns why the member
-// still waits.
+// joinCluster makes one attempt to bring an empty member into a cluster. If another member knows a leader, it
+// sends that leader a join request. If all configured members are empty, the one whose name sorts first
+// creates a new cluster. The result is the reason why this member is still waiting, or "" if there is nothing
+// to report.
 func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
-	others := w.discoverMembers(ctx, handshakeRequest{})
-	var absent []string // nil where there is a cluster
-	defer func() { w.absent.Store(&absent) }()
+	others := w.discoverMembers(ctx, helloRequest{})
+	var absent []string // members that did not respond; nil if a cluster exists
+	defer func() { w.absentMembers.Store(&absent) }()
 	for _, name := range slices.Sorted(maps.Keys(others)) {
 		if h := others[name]; h.Leader != "" {
 			q := joinRequest{ID: n.id, Address: w.cfg.member(w.deps.Name).Address}
@@ -147,7 +149,7 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 			err := w.caller.call(joining, h.Leader, "join", q, &struct{}{})
 			cancel()
 			if err != nil && !errors.Is(err, ErrNotLeader) {
-				return fmt.Sprintf("waits to be taken in by %s: %v", nameOf(h.Leader), err)
+				return fmt.Sprintf("waiting for leader %s to accept this member: %v", nameOf(h.Leader), err)
 			}
 			return ""
 		}
@@ -160,11 +162,11 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 			absent = append(absent, m.Name)
 		case !h.Empty:
 			absent = nil
-			return fmt.Sprintf("waits without a vote: %s has a cluster that nobody leads", m.Name)
+			return fmt.Sprintf("waiting to join: %s belongs to a cluster that has no leader", m.Name)
 		}
 	}
 	if len(absent) > 0 {
-		return "waits without a vote for " + strings.Join(absent, " and ") + ": a new cluster begins when all members are there"
+		return "waiting for " + strings.Join(absent, " and ") + ": a new cluster is created only when all members are reachable"
 	}
 	servers := []raft.Server{{ID: raft.ServerID(n.id), Address: n.address}}
 	for _, m := range w.cfg.Members {
@@ -172,8 +174,8 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 		switch {
 		case m.Name == w.deps.Name:
 			continue
-		case h.Members != w.cfg.list():
-			return fmt.Sprintf("waits without a vote: the file of %s lists other members: %s", m.Name, h.Members)
+		case h.Members != w.cfg.memberList():
+			return fmt.Sprintf("cannot create a cluster: the configuration of %s lists different members: %s", m.Name, h.Members)
 		}
 		servers = append(servers, raft.Server{ID: raft.ServerID(h.ID), Address: serverAddress(h.ID, m.Address)})
 	}
@@ -182,22 +184,23 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 		return ""
 	}
 	if !n.empty() {
-		return "" // another has just begun one
+		return "" // another member has just created a cluster
 	}
-	w.log.Info("watchdog: a new cluster begins", "members", len(servers))
+	w.log.Info("watchdog: creating a new cluster", "members", len(servers))
 	if err := n.bootstrap(raft.Configuration{Servers: servers}); err != nil {
 		w.fail(err)
 	}
 	return ""
 }
 
-// compareMembers returns how the file and raft's configuration differ. A member of the file
-// that belongs to another cluster ends this one: both would lead the same backends.
+// compareMembers describes how the configured members differ from the Raft configuration. It returns "" if
+// they agree. It may stop this member if a configured member belongs to another cluster (see
+// refuseForeignClusters).
 func (w *Watchdog) compareMembers(ctx context.Context, n *node) string {
 	if w.leaderAddress() == "" {
-		for name, h := range w.discoverMembers(ctx, handshakeRequest{}) {
-			if h.Leader != "" && h.Cluster == n.cluster() && !strings.HasPrefix(string(h.Leader), n.id+"@") {
-				return fmt.Sprintf("%s has a leader and this member has none: it was removed, or %s does not reach it", name, nameOf(h.Leader))
+		for name, h := range w.discoverMembers(ctx, helloRequest{}) {
+			if h.Leader != "" && h.Cluster == n.clusterID() && !strings.HasPrefix(string(h.Leader), n.id+"@") {
+				return fmt.Sprintf("%s has a leader but this member has none: either this member was removed, or leader %s cannot reach it", name, nameOf(h.Leader))
 			}
 		}
 	}
@@ -219,62 +222,63 @@ func (w *Watchdog) compareMembers(ctx context.Context, n *node) string {
 	var parts []string
 	if len(missing) > 0 {
 		parts = append(parts, w.refuseForeignClusters(ctx, n, missing)...)
-		parts = append(parts, fmt.Sprintf("%s of the file is no member (pgproxy watchdog add)", strings.Join(missing, ", ")))
+		parts = append(parts, fmt.Sprintf("in the configuration but not in the cluster: %s (use pgproxy watchdog add)", strings.Join(missing, ", ")))
 	}
 	if len(added) > 0 {
-		parts = append(parts, fmt.Sprintf("%s is a member and not in the file (pgproxy watchdog remove)", strings.Join(added, ", ")))
+		parts = append(parts, fmt.Sprintf("in the cluster but not in the configuration: %s (use pgproxy watchdog remove)", strings.Join(added, ", ")))
 	}
 	return strings.Join(parts, "; ")
 }
 
-// refuseForeignClusters ends this member when the file lists another one whose data is of
-// another cluster: two clusters would both act on the same servers. A group that has a
-// leader goes on, and the member that comes to it ends.
-func (w *Watchdog) refuseForeignClusters(ctx context.Context, n *node, missing []string) (said []string) {
-	others := w.discoverMembers(ctx, handshakeRequest{})
+// refuseForeignClusters stops this member if one of the missing members belongs to another cluster, because
+// two clusters must not manage the same servers. If this member's cluster has several members and a leader,
+// it keeps running and returns a warning instead.
+func (w *Watchdog) refuseForeignClusters(ctx context.Context, n *node, missing []string) (warnings []string) {
+	others := w.discoverMembers(ctx, helloRequest{})
 	for _, name := range missing {
-		if h := others[name]; h.Cluster != "" && h.Cluster != n.cluster() {
+		if h := others[name]; h.Cluster != "" && h.Cluster != n.clusterID() {
 			if len(n.servers()) > 1 && w.leaderAddress() != "" {
-				said = append(said, fmt.Sprintf("%s of the file belongs to another cluster: remove its data_dir and add it", name))
+				warnings = append(warnings, fmt.Sprintf("configured member %s belongs to another cluster: delete its data_dir, then add it", name))
 				continue
 			}
-			w.fail(fmt.Errorf("member %s of the file belongs to another cluster: stop all, keep data_dir of one member, remove it on the others, start them and add them", name))
+			w.fail(fmt.Errorf("configured member %s belongs to another cluster: stop all members, delete data_dir on all but one, start them, and add the emptied members with pgproxy watchdog add", name))
 		}
 	}
-	return said
+	return warnings
 }
 
-// runMembership does what members asked for, and keeps addresses right, until ctx ends.
+// runMembership processes join requests and address changes until ctx ends.
 func (l *leadership) runMembership(ctx context.Context) {
 	t := time.NewTicker(membershipInterval)
 	defer t.Stop()
 	for {
 		if err := l.applyMembership(); err != nil && ctx.Err() == nil {
-			l.w.log.Warn("watchdog: change members", "err", err)
+			l.w.log.Warn("watchdog: membership change failed", "err", err)
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-t.C:
-		case <-l.work:
+		case <-l.membershipWake:
 		}
 	}
 }
 
-// applyMembership changes raft's configuration where members asked for it.
+// applyMembership updates the Raft configuration for pending join requests and for members whose address has
+// changed.
 func (l *leadership) applyMembership() error {
 	l.mu.Lock()
 	joining := maps.Clone(l.mu.joining)
 	clear(l.mu.joining)
 	addresses := map[string]string{}
 	for _, h := range l.mu.members {
-		if h.address != "" { // else it has answered a probe and asked for no lease yet
+		if h.address != "" { // empty until the member's first lease request
 			addresses[h.id] = h.address
 		}
 	}
 	l.mu.Unlock()
 	for _, q := range joining {
-		if err := l.replace(q); err != nil {
+		if err := l.installVoter(q); err != nil {
 			return err
 		}
 	}
@@ -285,8 +289,8 @@ func (l *leadership) applyMembership() error {
 	for _, s := range l.n.servers() {
 		_, now := splitAddress(s.Address)
 		at, known := addresses[string(s.ID)]
-		if known && s.Suffrage != raft.Voter { // an earlier leader began to take it in
-			if err := l.replace(joinRequest{ID: string(s.ID), Address: at}); err != nil {
+		if known && s.Suffrage != raft.Voter { // an earlier leader did not finish adding this server
+			if err := l.installVoter(joinRequest{ID: string(s.ID), Address: at}); err != nil {
 				return err
 			}
 			continue
@@ -302,11 +306,11 @@ func (l *leadership) applyMembership() error {
 	return nil
 }
 
-// join takes the request of an empty member whose earlier incarnation is known here.
-// Any other member has to be added by an operator.
+// join queues the request of a known member that has restarted with an empty data_dir. A member with a new
+// name must be added by an operator.
 func (l *leadership) join(member string, q joinRequest) error {
 	if nameOf(q.ID) != member {
-		return fmt.Errorf("%s asks for %s", member, q.ID)
+		return fmt.Errorf("%s cannot join under another member's ID %s", member, q.ID)
 	}
 	if err := checkMember(member, q.Address); err != nil {
 		return err
@@ -316,45 +320,46 @@ func (l *leadership) join(member string, q joinRequest) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// Two hosts with one name: the one that works stays.
+	// If two hosts use the same name, keep the one that is already an active member.
 	h := l.mu.members[member]
-	if member == l.w.deps.Name || h != nil && h.id != q.ID && time.Since(h.connected) < 2*l.w.cfg.Lease {
-		return fmt.Errorf("%s: a member of that name is alive", member)
+	if member == l.w.deps.Name || h != nil && h.id != q.ID && time.Since(h.lastRequestAt) < 2*l.w.cfg.Lease {
+		return fmt.Errorf("%s: an active member already has that name", member)
 	}
 	l.mu.joining[member] = q
-	wake(l.work)
+	wake(l.membershipWake)
 	return nil
 }
 
-// replace makes an incarnation a voter in the place of all others of its name. It is added
-// without a vote before they are removed, so that a leader that takes over in between finds it
-// and can do all of it again.
-func (l *leadership) replace(q joinRequest) error {
+// installVoter makes a Raft server a voter and removes all other servers with the same member name. It adds
+// the server as a nonvoter first, so that after a leader change the next leader finds it and can repeat the
+// steps.
+func (l *leadership) installVoter(q joinRequest) error {
 	id, address := raft.ServerID(q.ID), serverAddress(q.ID, q.Address)
 	if s := l.n.server(q.ID); s != nil && s.Suffrage == raft.Voter && s.Address == address {
 		return nil
 	}
 	member := nameOf(id)
-	if err := l.change(func() raft.Future { return l.n.raft.AddNonvoter(id, address, 0, writeTimeout) }); err != nil {
-		return fmt.Errorf("take in %s: %w", id, err)
+	if err := l.changeConfiguration(func() raft.Future { return l.n.raft.AddNonvoter(id, address, 0, writeTimeout) }); err != nil {
+		return fmt.Errorf("add %s as a nonvoter: %w", id, err)
 	}
 	for _, s := range l.n.servers() {
 		if nameOf(s.ID) == member && s.ID != id {
-			if err := l.change(func() raft.Future { return l.n.raft.RemoveServer(s.ID, 0, writeTimeout) }); err != nil {
+			if err := l.changeConfiguration(func() raft.Future { return l.n.raft.RemoveServer(s.ID, 0, writeTimeout) }); err != nil {
 				return fmt.Errorf("remove %s: %w", s.ID, err)
 			}
 		}
 	}
-	if err := l.change(func() raft.Future { return l.n.raft.AddVoter(id, address, 0, writeTimeout) }); err != nil {
-		return fmt.Errorf("give %s a vote: %w", id, err)
+	if err := l.changeConfiguration(func() raft.Future { return l.n.raft.AddVoter(id, address, 0, writeTimeout) }); err != nil {
+		return fmt.Errorf("make %s a voter: %w", id, err)
 	}
-	l.w.reportsChanged.Notify() // there is one more to be heard
-	l.w.log.Info("watchdog: member taken in", "member", member, "id", q.ID, "address", q.Address)
+	l.w.reportsChanged.Notify() // the set of voters has changed
+	l.w.log.Info("watchdog: member added as a voter", "member", member, "id", q.ID, "address", q.Address)
 	return nil
 }
 
-// change writes a step of replace. ErrNotLeader: the next leader is to begin anew, whatever became of it.
-func (l *leadership) change(begin func() raft.Future) error {
+// changeConfiguration performs one step of installVoter. It returns ErrNotLeader if the leadership was lost
+// or is being transferred. The next leader must then start over, whether or not the step was committed.
+func (l *leadership) changeConfiguration(begin func() raft.Future) error {
 	err := l.n.write(begin)
 	if errors.Is(err, raft.ErrLeadershipLost) || errors.Is(err, raft.ErrNotLeader) || errors.Is(err, raft.ErrLeadershipTransferInProgress) {
 		return ErrNotLeader
@@ -362,13 +367,14 @@ func (l *leadership) change(begin func() raft.Future) error {
 	return err
 }
 
-// Add makes the empty member that listens at that address one of the watchdog.
+// Add adds a member to the cluster as a voter. The member must be running at the given address with an empty
+// data_dir.
 func (w *Watchdog) Add(ctx context.Context, name, address string, witness bool) error {
 	if err := checkMember(name, address); err != nil {
 		return err
 	}
 	q := Member{Name: name, Address: address, Witness: witness}
-	_, err := askPatiently(ctx, w, "add", q, func(ctx context.Context, l *leadership) (struct{}, error) {
+	_, err := callLeaderWithRetry(ctx, w, "add", q, func(ctx context.Context, l *leadership) (struct{}, error) {
 		return struct{}{}, l.add(ctx, q)
 	})
 	return err
@@ -378,8 +384,8 @@ func (l *leadership) add(ctx context.Context, m Member) error {
 	if err := checkMember(m.Name, m.Address); err != nil {
 		return err
 	}
-	if l.w.cfg.alone() {
-		return errors.New("this member is alone: its file has no section watchdog")
+	if l.w.cfg.standalone() {
+		return errors.New("this member is standalone: its configuration has no watchdog section")
 	}
 	ctx, cancel := context.WithTimeout(ctx, discoverTimeout)
 	defer cancel()
@@ -389,19 +395,19 @@ func (l *leadership) add(ctx context.Context, m Member) error {
 	}
 	switch {
 	case nameOf(h.ID) != m.Name:
-		return fmt.Errorf("add %s: at %s is member %s", m.Name, m.Address, nameOf(h.ID))
+		return fmt.Errorf("add %s: the member at %s is named %s", m.Name, m.Address, nameOf(h.ID))
 	case l.n.server(h.ID) != nil && l.n.server(h.ID).Suffrage == raft.Voter:
 		return fmt.Errorf("add %s: it is a member already", m.Name)
-	case !h.Empty && (h.Cluster != l.n.cluster() || l.n.server(h.ID) == nil):
-		return fmt.Errorf("add %s: it has a data_dir of its own; stop it, remove that, start it and add it again", m.Name)
+	case !h.Empty && (h.Cluster != l.n.clusterID() || l.n.server(h.ID) == nil):
+		return fmt.Errorf("add %s: its data_dir is not empty; stop it, delete its data_dir, start it and add it again", m.Name)
 	}
-	return l.replace(joinRequest{ID: h.ID, Address: m.Address})
+	return l.installVoter(joinRequest{ID: h.ID, Address: m.Address})
 }
 
-// Remove takes a member out, whether it answers or not.
+// Remove removes a member from the cluster. The member does not have to be reachable.
 func (w *Watchdog) Remove(ctx context.Context, name string) error {
 	q := Member{Name: name}
-	_, err := askPatiently(ctx, w, "remove", q, func(ctx context.Context, l *leadership) (struct{}, error) {
+	_, err := callLeaderWithRetry(ctx, w, "remove", q, func(ctx context.Context, l *leadership) (struct{}, error) {
 		return struct{}{}, l.remove(ctx, name)
 	})
 	return err

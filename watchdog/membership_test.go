@@ -21,7 +21,7 @@ func TestNewClusterNeedsAllMembers(t *testing.T) {
 		g.until("both look around", func() bool {
 			for _, m := range g.running() {
 				n := m.node.Load()
-				if n == nil || n.raft == nil || len(m.discoverMembers(t.Context(), handshakeRequest{})) != 1 {
+				if n == nil || n.raft == nil || len(m.discoverMembers(t.Context(), helloRequest{})) != 1 {
 					return false
 				}
 			}
@@ -32,7 +32,7 @@ func TestNewClusterNeedsAllMembers(t *testing.T) {
 				t.Errorf("%s is in a cluster, and h3 was never asked", m.name)
 			}
 			g.until(m.name+" says that it waits for h3", func() bool {
-				return strings.Contains(m.joinCluster(t.Context(), m.node.Load()), "without a vote for h3:")
+				return strings.Contains(m.joinCluster(t.Context(), m.node.Load()), "waiting for h3:")
 			})
 			for _, other := range m.Status(t.Context()).Members {
 				if lost := other.State == StateLost; lost != (other.Name == "h3") {
@@ -57,7 +57,7 @@ func TestFilesThatDifferBeginNoCluster(t *testing.T) {
 		h1 := g.members["h1"]
 		g.until("h1 knows why", func() bool {
 			n := h1.node.Load()
-			return n != nil && strings.Contains(h1.joinCluster(t.Context(), n), "lists other members")
+			return n != nil && strings.Contains(h1.joinCluster(t.Context(), n), "lists different members")
 		})
 		if !h1.node.Load().empty() {
 			t.Error("a cluster began")
@@ -94,7 +94,8 @@ func TestWipedMemberRejoinsAsAnother(t *testing.T) {
 	})
 }
 
-// TestWipedMemberWaits: one that has lost its data while nobody leads waits for the cluster that the others have, and for no new one.
+// TestWipedMemberWaits checks that a member that loses its data while there is no leader waits for the
+// existing cluster and not for a new one.
 func TestWipedMemberWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
@@ -106,12 +107,12 @@ func TestWipedMemberWaits(t *testing.T) {
 		wiped.start()
 		g.until("it finds nobody", func() bool {
 			n := wiped.node.Load()
-			return n != nil && strings.Contains(wiped.joinCluster(t.Context(), n), "a new cluster begins when")
+			return n != nil && strings.Contains(wiped.joinCluster(t.Context(), n), "a new cluster is created only when")
 		})
 		leader.start()
 		g.until("it knows what it waits for", func() bool {
 			n := wiped.node.Load()
-			return n != nil && strings.Contains(wiped.joinCluster(t.Context(), n), leader.name+" has a cluster that nobody leads")
+			return n != nil && strings.Contains(wiped.joinCluster(t.Context(), n), leader.name+" belongs to a cluster that has no leader")
 		})
 		for _, other := range wiped.Status(t.Context()).Members {
 			if other.State == StateLost {
@@ -121,13 +122,13 @@ func TestWipedMemberWaits(t *testing.T) {
 	})
 }
 
-// Two hosts with one name, one of them new: the one that works stays.
+// TestSecondOfOneNameIsNotTakenIn checks that a new host cannot replace an active member with the same name.
 func TestSecondOfOneNameIsNotTakenIn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
 		for name := range g.members {
 			q := joinRequest{ID: newID(name), Address: "h9:9000"}
-			if err := leader.leader.Load().join(name, q); err == nil || !strings.Contains(err.Error(), "alive") {
+			if err := leader.leader.Load().join(name, q); err == nil || !strings.Contains(err.Error(), "an active member") {
 				t.Errorf("a second %s: %v", name, err)
 			}
 		}
@@ -137,8 +138,8 @@ func TestSecondOfOneNameIsNotTakenIn(t *testing.T) {
 	})
 }
 
-// A leader that ends between the steps of taking a member in leaves the rest to the
-// next one.
+// TestNextLeaderTakesIn checks that the next leader finishes adding a member if the old leader stops between
+// the steps.
 func TestNextLeaderTakesIn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
@@ -150,7 +151,7 @@ func TestNextLeaderTakesIn(t *testing.T) {
 		if err := os.RemoveAll(wiped.dir); err != nil {
 			t.Fatal(err)
 		}
-		wiped.tune = func(c *Config) { // it knows nobody whom it could ask itself
+		wiped.tune = func(c *Config) { // configure no reachable peer, so that it cannot send a join request
 			c.Members = []Member{*c.member(wiped.name), {Name: "h9", Address: "h0:9000"}}
 		}
 		wiped.start()
@@ -164,7 +165,8 @@ func TestNextLeaderTakesIn(t *testing.T) {
 	})
 }
 
-// A majority that lost its disks must not forget what the third one knows.
+// TestWipedMajorityWaits checks that two members that lost their disks do not form a majority that discards
+// the third member's state.
 func TestWipedMajorityWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
@@ -177,14 +179,15 @@ func TestWipedMajorityWaits(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		g.until("nobody leads", func() bool { return leader.leaderAddress() == "" }) // who still does would take them in
+		// a remaining leader would accept the wiped members
+		g.until("nobody leads", func() bool { return leader.leaderAddress() == "" })
 		for _, m := range wiped {
 			m.start()
 		}
 		for _, m := range wiped {
 			g.until(m.name+" waits", func() bool {
 				n := m.node.Load()
-				return n != nil && strings.Contains(m.joinCluster(t.Context(), n), leader.name+" has a cluster that nobody leads")
+				return n != nil && strings.Contains(m.joinCluster(t.Context(), n), leader.name+" belongs to a cluster that has no leader")
 			})
 			if n := m.node.Load(); !n.empty() {
 				t.Errorf("%s is in a cluster", m.name)
@@ -234,12 +237,12 @@ func TestAddAndRemove(t *testing.T) {
 		}
 		g.until("the removed one holds no lease", func() bool { return !time.Now().Before(follower.LeaseEnd()) })
 		g.until("the removed one can say why", func() bool {
-			return strings.Contains(follower.compareMembers(t.Context(), follower.node.Load()), "it was removed")
+			return strings.Contains(follower.compareMembers(t.Context(), follower.node.Load()), "this member was removed")
 		})
 		if err := h4.Remove(t.Context(), follower.name); !errors.Is(err, ErrNotMember) {
 			t.Errorf("removed twice: %v", err)
 		}
-		if err := h4.Add(t.Context(), follower.name, g.cfg.member(follower.name).Address, false); err == nil || !strings.Contains(err.Error(), "data_dir of its own") {
+		if err := h4.Add(t.Context(), follower.name, g.cfg.member(follower.name).Address, false); err == nil || !strings.Contains(err.Error(), "data_dir is not empty") {
 			t.Errorf("one with old data is added: %v", err)
 		}
 
@@ -285,7 +288,7 @@ func TestLoneMemberGetsCompany(t *testing.T) {
 		}
 		g.cfg.Members = nil
 		h1.start()
-		if err := h1.ends(); err == nil || !strings.Contains(err.Error(), "watchdog of 2 members") {
+		if err := h1.ends(); err == nil || !strings.Contains(err.Error(), "cluster of 2 members") {
 			t.Errorf("alone with the data of two: %v", err)
 		}
 	})
@@ -296,7 +299,7 @@ func TestTwoClustersDoNotMix(t *testing.T) {
 		g := newGroup(t, "h1", "h2")
 		two := g.cfg
 		g.cfg.Members = nil
-		for _, m := range g.members { // each its own
+		for _, m := range g.members { // each member creates its own cluster
 			m.start()
 			g.until(m.name+" leads itself", func() bool { _, _, ok := m.Leading(); return ok })
 			m.propose(configure(m.name))
@@ -335,7 +338,7 @@ func TestDamagedDataDirIsRefused(t *testing.T) {
 			garbled[i] ^= 0x5a
 		}
 		pages := append([]byte(nil), whole...)
-		for i := 2 * os.Getpagesize(); i < len(pages); i++ { // behind the two meta pages
+		for i := 2 * os.Getpagesize(); i < len(pages); i++ { // skip the two meta pages
 			pages[i] = 0xff
 		}
 		for name, content := range map[string][]byte{
@@ -362,7 +365,7 @@ func TestDamagedDataDirIsRefused(t *testing.T) {
 		if err := os.RemoveAll(filepath.Join(h1.dir, "snapshots")); err != nil {
 			t.Fatal(err)
 		}
-		h1.start() // the log is whole: nothing is lost with the snapshot
+		h1.start() // the Raft log is complete, so the snapshot is not needed
 		g.until("it has its state", func() bool { return isReady(h1) && h1.State().Epoch > 0 })
 
 		refused := func(name, want string) {
@@ -374,7 +377,7 @@ func TestDamagedDataDirIsRefused(t *testing.T) {
 				t.Errorf("%s ended with %v", name, err)
 			}
 		}
-		refused("h1", "another process") // h1 holds the same lock as one would
+		refused("h1", "another process") // the running h1 holds the file lock, as another process would
 		if err := h1.stop(); err != nil {
 			t.Fatal(err)
 		}
@@ -389,7 +392,7 @@ func TestConfig(t *testing.T) {
 	good.Members = []Member{{Name: "h1", Address: "10.0.0.1:9000"}, {Name: "h2", Address: "10.0.0.2:9000"}}
 	for name, c := range map[string]struct {
 		change func(*Config)
-		want   string // "" none
+		want   string // expected error; empty for success
 	}{
 		"good":         {func(*Config) {}, ""},
 		"alone":        {func(c *Config) { c.Listen, c.Members = "", nil }, ""},
@@ -397,9 +400,9 @@ func TestConfig(t *testing.T) {
 		"leader lease": {func(c *Config) { c.LeaderLease = time.Second }, "leader_lease: 1s"},
 		"lease":        {func(c *Config) { c.Lease = time.Hour }, "lease: 1h"},
 		"listen":       {func(c *Config) { c.Listen = "" }, "listen: missing"},
-		"self":         {func(c *Config) { c.Members = c.Members[1:] }, "not among them"},
-		"twice":        {func(c *Config) { c.Members = append(c.Members, c.Members[0]) }, "that of another"},
-		"name":         {func(c *Config) { c.Members = append(c.Members, Member{Name: "a/b", Address: "x:1"}) }, "has a space"},
+		"self":         {func(c *Config) { c.Members = c.Members[1:] }, "not in the list"},
+		"twice":        {func(c *Config) { c.Members = append(c.Members, c.Members[0]) }, "duplicate name or address"},
+		"name":         {func(c *Config) { c.Members = append(c.Members, Member{Name: "a/b", Address: "x:1"}) }, "must not contain whitespace"},
 		"address":      {func(c *Config) { c.Members = append(c.Members, Member{Name: "h3", Address: ":1"}) }, "want host:port"},
 	} {
 		cfg := good
@@ -416,13 +419,14 @@ func TestConfig(t *testing.T) {
 	}
 }
 
-// TestFullDiskIsNoDamage: nobody is to remove what a member has promised because its disk was full.
+// TestFullDiskIsNoDamage checks that the error for a full disk does not advise the operator to remove the
+// Raft files.
 func TestFullDiskIsNoDamage(t *testing.T) {
 	full := &os.PathError{Op: "write", Path: "raft.db", Err: syscall.ENOSPC}
-	if err := damaged("/data", full); !errors.Is(err, syscall.ENOSPC) || strings.Contains(err.Error(), "remove") {
+	if err := dataDirError("/data", full); !errors.Is(err, syscall.ENOSPC) || strings.Contains(err.Error(), "remove") {
 		t.Error(err)
 	}
-	if err := damaged("/data", errors.New("invalid database")); !strings.Contains(err.Error(), "remove raft.db") {
+	if err := dataDirError("/data", errors.New("invalid database")); !strings.Contains(err.Error(), "remove raft.db") {
 		t.Error(err)
 	}
 }

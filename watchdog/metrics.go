@@ -6,11 +6,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// metrics are the instruments of this package.
+// metrics holds the Prometheus metrics of this package.
 type metrics struct {
 	leader, quorum prometheus.GaugeFunc
 	rounds         *prometheus.CounterVec
-	strangers      prometheus.Counter
+	authFailures   prometheus.Counter
 }
 
 func newMetrics(reg prometheus.Registerer, leads, quorum func() bool) (*metrics, error) {
@@ -23,20 +23,20 @@ func newMetrics(reg prometheus.Registerer, leads, quorum func() bool) (*metrics,
 		})
 	}
 	m := &metrics{
-		leader: gauge("watchdog_leader", "1 when this member leads.", leads),
-		quorum: gauge("watchdog_quorum", "1 when a majority of the members is connected.", quorum),
+		leader: gauge("watchdog_leader", "1 if this member is the leader, otherwise 0.", leads),
+		quorum: gauge("watchdog_quorum", "1 if a majority of the members is connected, otherwise 0.", quorum),
 		rounds: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Namespace: "pgproxy", Name: "watchdog_rounds_total",
-			Help: "Quorum rounds of this member as the leader, by whether a majority answered.",
+			Help: "Quorum rounds that this member ran as the leader, by whether a majority confirmed its leadership.",
 		}, []string{"result"}),
-		strangers: prometheus.NewCounter(prometheus.CounterOpts{
+		authFailures: prometheus.NewCounter(prometheus.CounterOpts{
 			Namespace: "pgproxy", Name: "watchdog_strangers_total",
-			Help: "Connections to the members' port that did not know the secret.",
+			Help: "Connections to the watchdog port that were refused because the peer did not have the shared secret.",
 		}),
 	}
-	m.rounds.WithLabelValues(roundConfirmed) // shown as 0
+	m.rounds.WithLabelValues(roundConfirmed) // export both series from the start, with value 0
 	m.rounds.WithLabelValues(roundRefused)
-	for _, c := range []prometheus.Collector{m.leader, m.quorum, m.rounds, m.strangers} {
+	for _, c := range []prometheus.Collector{m.leader, m.quorum, m.rounds, m.authFailures} {
 		if err := reg.Register(c); err != nil {
 			return nil, fmt.Errorf("register metrics of watchdog: %w", err)
 		}
@@ -44,7 +44,7 @@ func newMetrics(reg prometheus.Registerer, leads, quorum func() bool) (*metrics,
 	return m, nil
 }
 
-// Labels of watchdog_rounds_total.
+// These are the values of the result label of watchdog_rounds_total.
 const (
 	roundConfirmed = "confirmed"
 	roundRefused   = "refused"

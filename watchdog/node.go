@@ -19,49 +19,54 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// Keys of this program beside raft's own in raft.db.
+// pgproxy stores these keys in raft.db in addition to Raft's own.
 var (
 	keyID      = []byte("pgproxy/id")
 	keyCluster = []byte("pgproxy/cluster")
 )
 
 const (
-	// openTimeout is how long another process may hold raft.db.
+	// openTimeout is how long to wait for another process to release its lock on raft.db.
 	openTimeout = 3 * time.Second
-	// commitTimeout is how often the leader repeats what is committed. Nobody waits
-	// for it: an entry that matters is followed by a barrier.
+	// commitTimeout is how often an idle leader resends its commit index. It does not delay commands, because
+	// propose follows each one with a raft.Barrier entry.
 	commitTimeout = 250 * time.Millisecond
-	// closeTimeout bounds the wait for raft at the end: a disk that hangs must not
-	// hold the process.
+	// closeTimeout limits the wait for Raft to shut down, so that a hung disk cannot keep the process from
+	// exiting.
 	closeTimeout = time.Second
 )
 
-// node is raft and its files.
+// node holds the Raft instance of this member, with its store and transport.
 type node struct {
-	id       string
-	raft     *raft.Raft
-	store    *raftboltdb.BoltStore
-	network  *raft.NetworkTransport // nil: alone
-	notify   chan bool              // raft waits until it is read
-	observed chan raft.Observation  // of leaders; filled without waiting
-	address  raft.ServerAddress
-	started  chan struct{}       // closed when raft is there
-	writing  *semaphore.Weighted // each write holds one until raft has answered it, close has all in the end
+	id      string
+	raft    *raft.Raft
+	store   *raftboltdb.BoltStore
+	network *raft.NetworkTransport // nil for a standalone member
+	// leadershipCh reports when this member gains or loses leadership. Raft blocks if the channel is not
+	// read.
+	leadershipCh chan bool
+	// leaderObservations reports changes of the leader. Raft drops observations if the channel is full.
+	leaderObservations chan raft.Observation
+	address            raft.ServerAddress
+	started            chan struct{} // closed when the raft field is set
+	// pendingWrites lets close wait for writes. Each write holds one unit until Raft completes it, and close
+	// acquires all units.
+	pendingWrites *semaphore.Weighted
 }
 
-// open opens the files and starts raft.
+// open opens the files in data_dir and starts Raft.
 func (w *Watchdog) open(in *listener) (n *node, err error) {
 	defer func() {
-		// bbolt panics on pages that make no sense.
+		// bbolt panics on corrupt pages.
 		if r := recover(); r != nil {
-			err = damaged(w.deps.DataDir, fmt.Errorf("%v", r))
+			err = dataDirError(w.deps.DataDir, fmt.Errorf("%v", r))
 		}
 		if err != nil && n != nil {
 			n.closeConnections()
 		}
 	}()
 	if err := os.MkdirAll(w.deps.DataDir, 0o700); err != nil {
-		return nil, fmt.Errorf("make data_dir: %w", err)
+		return nil, fmt.Errorf("create data_dir: %w", err)
 	}
 	store, err := raftboltdb.New(raftboltdb.Options{
 		Path:        filepath.Join(w.deps.DataDir, "raft.db"),
@@ -69,15 +74,15 @@ func (w *Watchdog) open(in *listener) (n *node, err error) {
 	})
 	switch {
 	case errors.Is(err, bbolterrors.ErrTimeout):
-		return nil, fmt.Errorf("open data_dir %s: another process uses it", w.deps.DataDir)
+		return nil, fmt.Errorf("open data_dir %s: another process is using it", w.deps.DataDir)
 	case errors.Is(err, os.ErrPermission):
 		return nil, fmt.Errorf("open data_dir: %w", err)
 	case err != nil:
-		return nil, damaged(w.deps.DataDir, err)
+		return nil, dataDirError(w.deps.DataDir, err)
 	}
 	n = &node{
-		store: store, notify: make(chan bool, 1), observed: make(chan raft.Observation, 16),
-		started: make(chan struct{}), writing: semaphore.NewWeighted(math.MaxInt64),
+		store: store, leadershipCh: make(chan bool, 1), leaderObservations: make(chan raft.Observation, 16),
+		started: make(chan struct{}), pendingWrites: semaphore.NewWeighted(math.MaxInt64),
 	}
 	if err := w.start(n, in); err != nil {
 		return n, errors.Join(err, store.Close())
@@ -85,18 +90,20 @@ func (w *Watchdog) open(in *listener) (n *node, err error) {
 	return n, nil
 }
 
-// damaged says what an operator can do: nothing is lost while the others have it. What the system refuses says nothing about the
-// files: the disk may be full.
-func damaged(dir string, err error) error {
+// dataDirError wraps an error from opening data_dir. It normally advises the operator to remove the Raft
+// files, which loses nothing as long as the other members have the data. It omits that advice for a system
+// call error, such as a full disk, which does not indicate damaged files.
+func dataDirError(dir string, err error) error {
 	if _, refused := errors.AsType[syscall.Errno](err); refused {
 		return fmt.Errorf("open data_dir %s: %w", dir, err)
 	}
-	return fmt.Errorf("data_dir %s is damaged: %w (remove raft.db and snapshots in it, and this member joins the others anew)", dir, err)
+	return fmt.Errorf("data_dir %s is damaged: %w (remove raft.db and snapshots from it, and this member will rejoin the cluster)", dir, err)
 }
 
 func (w *Watchdog) start(n *node, in *listener) error {
 	logger := newRaftLogger(w.log)
-	// Raft makes its snapshots readable by all, and the events in them may name clients.
+	// Raft creates world-readable snapshots, and the events in them may name clients, so restrict the
+	// directory.
 	private := filepath.Join(w.deps.DataDir, "snapshots")
 	if err := errors.Join(os.MkdirAll(private, 0o700), os.Chmod(private, 0o700)); err != nil {
 		return fmt.Errorf("open snapshots in data_dir: %w", err)
@@ -105,7 +112,7 @@ func (w *Watchdog) start(n *node, in *listener) error {
 	if err != nil {
 		return fmt.Errorf("open snapshots in data_dir: %w", err)
 	}
-	if err := w.identify(n, snapshots); err != nil {
+	if err := w.loadOrCreateID(n, snapshots); err != nil {
 		return err
 	}
 	var transport raft.Transport
@@ -116,11 +123,12 @@ func (w *Watchdog) start(n *node, in *listener) error {
 		n.address = serverAddress(n.id, w.cfg.member(w.deps.Name).Address)
 		dialing, stop := context.WithCancel(context.Background())
 		network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-			Stream: &streams{
+			Stream: &streamLayer{
 				in: in.raft, address: n.address, dial: w.raftDial, dialing: dialing, stopDialing: stop,
-				cluster: n.cluster, checkHandshake: n.checkHandshake,
+				clusterID: n.clusterID, checkHandshake: n.checkHandshake,
 			},
-			// With more in flight raft may stop to replicate to a member, and never end (hashicorp/raft#612).
+			// With more than one RPC in flight, Raft may stop replicating to a member and hang at shutdown
+			// (hashicorp/raft#612).
 			MaxPool: 3, MaxRPCsInFlight: 1, Timeout: raftTimeout, Logger: logger,
 		})
 		transport, n.network = candidateTransport{network, w.disk}, network
@@ -128,7 +136,7 @@ func (w *Watchdog) start(n *node, in *listener) error {
 	f := &fsm{publish: w.publish, state: w.State, fail: w.fail}
 	cfg := w.raftConfig(n)
 	cfg.Logger = logger
-	if n.raft, err = raft.NewRaft(cfg, f, watchedLog{w.logStore(n.store), w.disk}, termStore{n.store, w.fail, w.deps.DataDir, n.started}, snapshots, transport); err != nil || f.stuck.Load() {
+	if n.raft, err = raft.NewRaft(cfg, f, watchedLog{w.logStore(n.store), w.disk}, termStore{n.store, w.fail, w.deps.DataDir, n.started}, snapshots, transport); err != nil || f.halted.Load() {
 		if n.raft != nil {
 			err = errors.Join(err, n.raft.Shutdown().Error())
 		}
@@ -136,52 +144,53 @@ func (w *Watchdog) start(n *node, in *listener) error {
 		case stuck := <-w.failed:
 			return fmt.Errorf("open data_dir %s: %w", w.deps.DataDir, stuck)
 		default:
-			return damaged(w.deps.DataDir, err)
+			return dataDirError(w.deps.DataDir, err)
 		}
 	}
 	close(n.started)
-	n.raft.RegisterObserver(raft.NewObserver(n.observed, false, func(o *raft.Observation) bool {
+	n.raft.RegisterObserver(raft.NewObserver(n.leaderObservations, false, func(o *raft.Observation) bool {
 		_, leader := o.Data.(raft.LeaderObservation)
 		return leader
 	}))
 	if in == nil {
-		return w.startAlone(n)
+		return w.startStandalone(n)
 	}
 	return nil
 }
 
-// raftConfig returns raft's settings. Entries are few and small: what is kept of
-// them after a snapshot is enough for a member that was away for an hour.
+// raftConfig returns the settings for Raft. Log entries are few and small, and enough of them are kept after
+// a snapshot for a member that was offline for an hour to catch up.
 func (w *Watchdog) raftConfig(n *node) *raft.Config {
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(n.id)
 	c.HeartbeatTimeout, c.ElectionTimeout = w.cfg.Heartbeat, w.cfg.Heartbeat
 	c.LeaderLeaseTimeout = cmp.Or(w.cfg.LeaderLease, w.cfg.Heartbeat)
-	c.NotifyCh = n.notify
+	c.NotifyCh = n.leadershipCh
 	c.CommitTimeout = commitTimeout
-	c.ShutdownOnRemove = false // a leader that was removed is a member without a vote, as others are
+	// A leader that is removed keeps running without a vote, like any other removed member.
+	c.ShutdownOnRemove = false
 	c.SnapshotThreshold, c.TrailingLogs = 2048, 1024
 	c.NoLegacyTelemetry = true
 	return c
 }
 
-// identify reads the id of this incarnation, or begins one in an empty directory.
-// What is there must fit together: if the log begins after the end of the last
-// snapshot, what was between them is lost.
-func (w *Watchdog) identify(n *node, snapshots raft.SnapshotStore) error {
+// loadOrCreateID reads the Raft server ID from raft.db, or creates one if data_dir is empty. It also checks
+// that the files are consistent: a gap between the last snapshot and the start of the Raft log means that
+// entries were lost.
+func (w *Watchdog) loadOrCreateID(n *node, snapshots raft.SnapshotStore) error {
 	list, err := snapshots.List()
 	if err != nil {
-		return damaged(w.deps.DataDir, err)
+		return dataDirError(w.deps.DataDir, err)
 	}
 	first, err := n.store.FirstIndex()
 	if err != nil {
-		return damaged(w.deps.DataDir, err)
+		return dataDirError(w.deps.DataDir, err)
 	}
 	id, err := n.store.Get(keyID)
 	switch {
 	case errors.Is(err, raftboltdb.ErrKeyNotFound):
 		if len(list) > 0 || first > 0 {
-			return damaged(w.deps.DataDir, errors.New("there are snapshots or a log, and raft.db does not say whose"))
+			return dataDirError(w.deps.DataDir, errors.New("it contains snapshots or a Raft log, but raft.db has no member ID"))
 		}
 		n.id = newID(w.deps.Name)
 		if err := n.store.Set(keyID, []byte(n.id)); err != nil {
@@ -189,24 +198,25 @@ func (w *Watchdog) identify(n *node, snapshots raft.SnapshotStore) error {
 		}
 		return nil
 	case err != nil:
-		return damaged(w.deps.DataDir, err)
+		return dataDirError(w.deps.DataDir, err)
 	}
 	if first > 1 && (len(list) == 0 || list[0].Index+1 < first) {
-		return damaged(w.deps.DataDir, fmt.Errorf("the log begins at entry %d, and no snapshot holds what was before", first))
+		return dataDirError(w.deps.DataDir, fmt.Errorf("the Raft log begins at entry %d, and no snapshot covers the earlier entries", first))
 	}
 	n.id = string(id)
-	if name := nameOf(n.id); name != w.deps.Name && !w.cfg.alone() {
-		return fmt.Errorf("data_dir %s belongs to member %s, this is %s", w.deps.DataDir, name, w.deps.Name)
+	if name := nameOf(n.id); name != w.deps.Name && !w.cfg.standalone() {
+		return fmt.Errorf("data_dir %s belongs to member %s, but this member is %s", w.deps.DataDir, name, w.deps.Name)
 	}
 	return nil
 }
 
-// startAlone makes a member without others lead itself.
-func (w *Watchdog) startAlone(n *node) error {
+// startStandalone bootstraps a single-server cluster, unless data_dir already holds one. It fails if data_dir
+// belongs to a cluster with several members.
+func (w *Watchdog) startStandalone(n *node) error {
 	servers := n.servers()
 	if len(servers) > 1 {
 		return errors.Join(
-			fmt.Errorf("data_dir %s is that of a watchdog of %d members, and the file has no section watchdog", w.deps.DataDir, len(servers)),
+			fmt.Errorf("data_dir %s belongs to a cluster of %d members, but the configuration has no watchdog section", w.deps.DataDir, len(servers)),
 			n.raft.Shutdown().Error())
 	}
 	if len(servers) == 1 {
@@ -215,19 +225,19 @@ func (w *Watchdog) startAlone(n *node) error {
 	return n.bootstrap(raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(n.id), Address: n.address}}})
 }
 
-// bootstrap begins a cluster of those servers.
+// bootstrap creates a new cluster with a random cluster ID and the given servers.
 func (n *node) bootstrap(c raft.Configuration) error {
 	if err := n.store.Set(keyCluster, []byte(newNonce())); err != nil {
 		return fmt.Errorf("write data_dir: %w", err)
 	}
 	if err := n.raft.BootstrapCluster(c).Error(); err != nil {
-		return fmt.Errorf("begin cluster: %w", err)
+		return fmt.Errorf("bootstrap cluster: %w", err)
 	}
 	return nil
 }
 
-// cluster returns what tells the cluster of this data_dir from all others; "" none.
-func (n *node) cluster() string {
+// clusterID returns the ID of the cluster that this data_dir belongs to, or "" if there is none.
+func (n *node) clusterID() string {
 	id, err := n.store.Get(keyCluster)
 	if err != nil {
 		return ""
@@ -235,8 +245,8 @@ func (n *node) cluster() string {
 	return string(id)
 }
 
-// checkHandshake decides about an incoming connection of raft. An empty member belongs to
-// the cluster that addresses it first.
+// checkHandshake returns an error if an incoming Raft connection is meant for another server or comes from
+// another cluster. An empty member adopts the ID of the first cluster that contacts it.
 func (n *node) checkHandshake(g raftHandshake) error {
 	select {
 	case <-n.started:
@@ -244,23 +254,23 @@ func (n *node) checkHandshake(g raftHandshake) error {
 		return errors.New("this member is not up yet")
 	}
 	if g.To != n.id {
-		return fmt.Errorf("the connection is for %s, this is %s", g.To, n.id)
+		return fmt.Errorf("the connection is meant for %s, but this member is %s", g.To, n.id)
 	}
-	switch ours := n.cluster(); {
+	switch ours := n.clusterID(); {
 	case g.Cluster == "":
-		return errors.New("the connection is from no cluster")
+		return errors.New("the connection has no cluster ID")
 	case ours == g.Cluster:
 		return nil
 	case !n.empty():
-		return fmt.Errorf("the connection is from cluster %s, this is one of %s", g.Cluster, ours)
+		return fmt.Errorf("the connection is from cluster %s, but this member belongs to cluster %s", g.Cluster, ours)
 	}
 	return n.store.Set(keyCluster, []byte(g.Cluster))
 }
 
-// servers returns raft's latest configuration, which is this member's view of it.
+// servers returns the servers in the latest Raft configuration that this member knows.
 func (n *node) servers() []raft.Server { return n.raft.GetConfiguration().Configuration().Servers }
 
-// server returns the entry of that id, or nil.
+// server returns the Raft server with the given ID, or nil.
 func (n *node) server(id string) *raft.Server {
 	servers := n.servers()
 	i := slices.IndexFunc(servers, func(s raft.Server) bool { return string(s.ID) == id })
@@ -270,52 +280,53 @@ func (n *node) server(id string) *raft.Server {
 	return &servers[i]
 }
 
-// voter reports whether this server has a vote, as far as it knows.
+// voter reports whether this member has a vote in the latest Raft configuration that it knows.
 func (n *node) voter() bool {
 	s := n.server(n.id)
 	return s != nil && s.Suffrage == raft.Voter
 }
 
-// empty reports whether this incarnation has promised nothing to any cluster.
+// empty reports whether this Raft server has never been part of a cluster: it has no term, no log entries and
+// no configuration.
 func (n *node) empty() bool {
 	return n.raft.CurrentTerm() == 0 && n.raft.LastIndex() == 0 && len(n.servers()) == 0
 }
 
-// leads reports whether raft leads in that term now.
+// leads reports whether this member is currently the Raft leader in the given term.
 func (n *node) leads(term uint64) bool {
 	return n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term
 }
 
-// write returns when raft has committed what begin asks of it and applied it here, or
-// will not. All writes but the first configuration go through it.
+// write calls begin to start a Raft write, and waits until the entry is committed and applied locally or has
+// failed. All Raft writes except bootstrapping use this method.
 func (n *node) write(begin func() raft.Future) error {
-	_ = n.writing.Acquire(context.Background(), 1) // never fails
-	defer n.writing.Release(1)
+	_ = n.pendingWrites.Acquire(context.Background(), 1) // cannot fail with a background context
+	defer n.pendingWrites.Release(1)
 	return begin().Error()
 }
 
-// closeConnections ends all of raft's connections and lets it make no new ones. A leader whose
-// disk hangs would go on to send heartbeats otherwise.
+// closeConnections closes all Raft connections and prevents new ones. Without this, a leader whose disk hangs
+// would keep sending heartbeats.
 func (n *node) closeConnections() {
 	if n.network == nil {
 		return
 	}
-	n.network.Close() // never fails
+	n.network.Close() // never returns an error
 }
 
-// errHung is returned by close when the disk does not answer.
-var errHung = errors.New("close data_dir: the disk does not answer")
+// errDiskHung is returned by close if Raft and its store do not shut down within closeTimeout.
+var errDiskHung = errors.New("close data_dir: the disk does not respond")
 
-// close stops raft and closes the files, unless the disk hangs.
+// close stops Raft and closes its files. It returns errDiskHung if that takes longer than closeTimeout.
 func (n *node) close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
 	done := make(chan error, 1)
 	drain := make(chan struct{})
-	go func() { // raft's last word about its leadership may come before it sees the end
+	go func() { // Raft may report a last leadership change during shutdown, and blocks until it is read
 		for {
 			select {
-			case <-n.notify:
+			case <-n.leadershipCh:
 			case <-drain:
 				return
 			}
@@ -323,21 +334,23 @@ func (n *node) close() error {
 	}()
 	go func() {
 		defer close(drain)
-		// Raft answers every write, but forgets those that it has still to apply when it
-		// is shut down. A leader that hears nobody gives up what it cannot commit.
+		// Wait for pending writes first, because Raft never completes a write that is still unapplied at
+		// shutdown. If they take too long, close the connections: a leader without contact to its followers
+		// fails the writes that it cannot commit.
 		giveUp := time.AfterFunc(closeTimeout/4, n.closeConnections)
-		_ = n.writing.Acquire(context.Background(), math.MaxInt64)
+		_ = n.pendingWrites.Acquire(context.Background(), math.MaxInt64)
 		giveUp.Stop()
 		ended := n.raft.Shutdown()
-		n.closeConnections() // else it waits for answers of a host that is lost
+		// Otherwise Raft would wait for responses from unreachable hosts.
+		n.closeConnections()
 		err := ended.Error()
-		n.writing.Release(math.MaxInt64)
+		n.pendingWrites.Release(math.MaxInt64)
 		done <- errors.Join(err, n.store.Close())
 	}()
 	select {
 	case err := <-done:
 		return err
 	case <-ctx.Done():
-		return errHung
+		return errDiskHung
 	}
 }

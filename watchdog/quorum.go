@@ -11,44 +11,44 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// errRound is returned when no majority confirmed the leadership in time.
-var errRound = errors.New("no majority confirms that this member leads")
+// errNoQuorum is returned if a majority did not confirm the leadership in time.
+var errNoQuorum = errors.New("a majority did not confirm this member's leadership")
 
-// maxAsked bounds the questions to one member that have no answer yet. One that is
-// gone answers none.
-const maxAsked = 4
+// maxPendingNonces limits the outstanding nonce requests to one member, so that requests to an unreachable
+// member do not pile up.
+const maxPendingNonces = 4
 
-// quorumRounds are the rounds of S1 in which a majority confirms the leader. A round
-// answers all requests that came before it began. Later ones wait for the next round.
+// quorumRounds batches requests into quorum rounds, in which a majority confirms the leader (S1). A round
+// serves all requests that arrived before it started. Later requests wait for the next round.
 type quorumRounds struct {
-	wake chan struct{} // capacity 1
+	wake chan struct{} // wakes runQuorumRounds; capacity 1
 
 	mu struct {
 		sync.Mutex
 		waiting []chan<- quorumResult
 	}
-	asked sync.Map // server id -> *atomic.Int32
+	pendingNonces sync.Map // Raft server ID -> *atomic.Int32 with its outstanding requests
 }
 
-// quorumResult is the result of one round.
+// quorumResult is the result of one quorum round.
 type quorumResult struct {
-	sent time.Time // of its nonce
+	sent time.Time // when the round's nonce was sent
 	err  error
 }
 
-// nonceRequest asks a voter whether it knows of a newer leader.
+// nonceRequest asks a voter to confirm that it knows of no term newer than Term.
 type nonceRequest struct {
-	To    string `json:"to"` // id of the server that is asked
+	To    string `json:"to"` // Raft server ID of the recipient
 	Term  uint64 `json:"term"`
 	Nonce string `json:"nonce"`
 }
 
-// nonceAnswer is the echo.
-type nonceAnswer struct {
+// nonceResponse echoes the nonce of a nonceRequest.
+type nonceResponse struct {
 	Nonce string `json:"nonce"`
 }
 
-// confirmQuorum waits for a round that begins after this call.
+// confirmQuorum returns the result of a quorum round that starts after this call.
 func (l *leadership) confirmQuorum(ctx context.Context) (quorumResult, error) {
 	done := make(chan quorumResult, 1)
 	l.quorum.mu.Lock()
@@ -58,7 +58,7 @@ func (l *leadership) confirmQuorum(ctx context.Context) (quorumResult, error) {
 	select {
 	case r := <-done:
 		return r, r.err
-	case <-l.over:
+	case <-l.done:
 		return quorumResult{}, ErrNotLeader
 	case <-ctx.Done():
 		return quorumResult{}, fmt.Errorf("confirm the leadership: %w", ctx.Err())
@@ -76,7 +76,7 @@ func (l *leadership) runQuorumRounds(ctx context.Context) {
 		waiting := l.quorum.mu.waiting
 		l.quorum.mu.waiting = nil
 		l.quorum.mu.Unlock()
-		r := l.askQuorum(ctx)
+		r := l.runQuorumRound(ctx)
 		if r.err == nil {
 			l.w.metrics.rounds.WithLabelValues(roundConfirmed).Inc()
 		} else {
@@ -88,9 +88,9 @@ func (l *leadership) runQuorumRounds(ctx context.Context) {
 	}
 }
 
-// askQuorum makes one round: a fresh nonce goes to every voter, and a majority, this
-// server counted directly, must echo it. It does not wait for the others.
-func (l *leadership) askQuorum(ctx context.Context) quorumResult {
+// runQuorumRound sends a fresh nonce to all other voters. It succeeds as soon as a majority, counting this
+// leader, has confirmed it, and does not wait for the remaining voters.
+func (l *leadership) runQuorumRound(ctx context.Context) quorumResult {
 	r := quorumResult{sent: time.Now()}
 	ctx, cancel := context.WithTimeout(ctx, l.w.cfg.Lease/2)
 	nonce := newNonce()
@@ -109,18 +109,18 @@ func (l *leadership) askQuorum(ctx context.Context) quorumResult {
 			continue
 		}
 		open++
-		asked.Go(func() { echoes <- l.askVoter(ctx, s, nonce) })
+		asked.Go(func() { echoes <- l.sendNonce(ctx, s, nonce) })
 	}
-	l.wg.Go(func() { // the slow ones
+	l.wg.Go(func() { // release ctx after the slower voters have responded
 		asked.Wait()
 		cancel()
 	})
 	for need := voters/2 + 1; votes < need; open-- {
 		if votes+open < need {
-			r.err = fmt.Errorf("%w: %w", errRound, errors.Join(refusals...))
+			r.err = fmt.Errorf("%w: %w", errNoQuorum, errors.Join(refusals...))
 			return r
 		}
-		// Comes when ctx ends at the latest.
+		// Every request returns when ctx ends, at the latest.
 		if err := <-echoes; err == nil {
 			votes++
 		} else {
@@ -133,37 +133,37 @@ func (l *leadership) askQuorum(ctx context.Context) quorumResult {
 	return r
 }
 
-// askVoter asks one voter, which must return this round's nonce.
-func (l *leadership) askVoter(ctx context.Context, s raft.Server, nonce string) error {
-	v, _ := l.quorum.asked.LoadOrStore(string(s.ID), new(atomic.Int32))
+// sendNonce sends the nonce to one voter and returns an error unless the voter echoes it.
+func (l *leadership) sendNonce(ctx context.Context, s raft.Server, nonce string) error {
+	v, _ := l.quorum.pendingNonces.LoadOrStore(string(s.ID), new(atomic.Int32))
 	count := v.(*atomic.Int32)
 	defer count.Add(-1)
-	if count.Add(1) > maxAsked {
-		return errRound
+	if count.Add(1) > maxPendingNonces {
+		return errNoQuorum
 	}
-	var a nonceAnswer
+	var a nonceResponse
 	if err := l.w.caller.call(ctx, s.Address, "nonce", nonceRequest{To: string(s.ID), Term: l.term, Nonce: nonce}, &a); err != nil {
 		return err
 	}
 	if a.Nonce != nonce {
-		return errRound
+		return errNoQuorum
 	}
 	return nil
 }
 
-// echoNonce answers a leader's nonce: only while no term higher than the leader's is
-// known here, read after the question arrived. A voter raises its term, on disk too,
-// before it votes; so the echo says that it had not voted for a newer leader.
-func (w *Watchdog) echoNonce(q nonceRequest) (nonceAnswer, error) {
+// echoNonce echoes the leader's nonce, unless this member knows a newer term. It reads its term after the
+// request has arrived. A voter durably raises its term before it votes, so the echo proves that it had not
+// voted for a newer leader.
+func (w *Watchdog) echoNonce(q nonceRequest) (nonceResponse, error) {
 	n := w.node.Load()
 	if q.To != n.id {
-		return nonceAnswer{}, fmt.Errorf("the nonce is for %s, this is %s", q.To, n.id)
+		return nonceResponse{}, fmt.Errorf("the nonce is meant for %s, but this member is %s", q.To, n.id)
 	}
 	if !n.voter() {
-		return nonceAnswer{}, fmt.Errorf("%s has no vote", n.id)
+		return nonceResponse{}, fmt.Errorf("%s has no vote", n.id)
 	}
 	if term := n.raft.CurrentTerm(); term > q.Term {
-		return nonceAnswer{}, fmt.Errorf("term is %d, the nonce has %d: %w", term, q.Term, ErrNotLeader)
+		return nonceResponse{}, fmt.Errorf("the current term is %d, but the nonce is for term %d: %w", term, q.Term, ErrNotLeader)
 	}
-	return nonceAnswer{Nonce: q.Nonce}, nil
+	return nonceResponse{Nonce: q.Nonce}, nil
 }

@@ -9,29 +9,31 @@ import (
 	"github.com/go-ldap/ldap/v3"
 )
 
-// ldapUserName stands for the user in ldapsearchfilter.
+// ldapUserName is the placeholder for the user name in ldapsearchfilter.
 const ldapUserName = "$username"
 
-// maxLDAPValue limits the value of an option, in bytes. The compiler of search filters is recursive.
+// maxLDAPValue limits the length of an option's value, in bytes, because the search filter compiler is
+// recursive.
 const maxLDAPValue = 4096
 
-// ldapOptions are the options of a line with method ldap, by their names. What a URL says stands there
-// as the options that it replaces, and ldapscope, which only a URL can say.
+// ldapOptions holds the options of an ldap rule by name. An ldapurl is stored as the equivalent individual
+// options, plus "ldapscope", which only a URL can set.
 type ldapOptions map[string]string
 
-// ldapScopes are the words of a URL.
+// ldapScopes maps the scope keywords of an LDAP URL to search scopes.
 var ldapScopes = map[string]int{
 	"": ldap.ScopeBaseObject, "base": ldap.ScopeBaseObject, "one": ldap.ScopeSingleLevel, "sub": ldap.ScopeWholeSubtree,
 }
 
-// ldapOption notes an option (PostgreSQL, parse_hba_auth_opt).
+// ldapOption validates one LDAP option and stores it in given, like PostgreSQL's parse_hba_auth_opt.
 func (p *hbaParser) ldapOption(given ldapOptions, name, value string) {
 	if len(value) > maxLDAPValue {
-		p.fault("the value of %s is longer than %s bytes", name, word(strconv.Itoa(maxLDAPValue)))
+		p.errorf("the value of %s is longer than %s bytes", name, publicText(strconv.Itoa(maxLDAPValue)))
 		return
 	}
-	if name != "ldapbindpasswd" && strings.Contains(value, "ldapbindpasswd") { // failed logins log these values
-		p.fault("ldapbindpasswd is part of another option's value: check the quotes and blanks in front of it")
+	// other options' values are logged when a login fails
+	if name != "ldapbindpasswd" && strings.Contains(value, "ldapbindpasswd") {
+		p.errorf("ldapbindpasswd is part of another option's value: check the quotes and spaces before it")
 		return
 	}
 	switch name {
@@ -40,44 +42,44 @@ func (p *hbaParser) ldapOption(given ldapOptions, name, value string) {
 		return
 	case "ldapport":
 		if n, err := strconv.Atoi(value); err != nil || n < 1 || n > 65535 {
-			p.fault("invalid LDAP port number: %q", value)
+			p.errorf("invalid LDAP port number: %q", value)
 		}
 	case "ldapscheme":
 		if value != "ldap" && value != "ldaps" {
-			p.fault("invalid ldapscheme value: %q: ldap or ldaps", value)
+			p.errorf("invalid ldapscheme value: %q: want ldap or ldaps", value)
 		}
 	case "ldaptls":
 		if value != "0" && value != "1" {
-			p.fault("invalid value for ldaptls: %q: 0 or 1", value)
+			p.errorf("invalid value for ldaptls: %q: want 0 or 1", value)
 		}
 	case "ldapserver", "ldapprefix", "ldapsuffix", "ldapbasedn", "ldapbinddn", "ldapbindpasswd", "ldapsearchattribute", "ldapsearchfilter":
 	default:
-		p.fault("authentication option %q is not supported", name)
+		p.errorf("authentication option %q is not supported", name)
 	}
 	given[name] = value
 }
 
-// ldapURL takes a URL apart: ldap[s]://host[:port]/basedn?attribute?scope?filter (RFC 4516).
+// ldapURL parses a URL of the form ldap[s]://host[:port]/basedn?attribute?scope?filter (RFC 4516) into given.
 func (p *hbaParser) ldapURL(given ldapOptions, text string) {
 	u, err := url.Parse(text)
 	if err != nil || u.Opaque != "" {
-		p.fault("could not parse LDAP URL %q", text)
+		p.errorf("could not parse LDAP URL %q", text)
 		return
 	}
 	if u.Scheme != "ldap" && u.Scheme != "ldaps" {
-		p.fault("unsupported LDAP URL scheme: %q: ldap or ldaps", u.Scheme)
+		p.errorf("unsupported LDAP URL scheme: %q: want ldap or ldaps", u.Scheme)
 		return
 	}
 	parts := strings.Split(u.RawQuery, "?")
 	for i := range parts {
 		if parts[i], err = url.PathUnescape(parts[i]); err != nil {
-			p.fault("could not parse LDAP URL %q", text)
+			p.errorf("could not parse LDAP URL %q", text)
 			return
 		}
 	}
 	parts = append(parts, "", "", "")
 	if _, ok := ldapScopes[parts[1]]; !ok {
-		p.fault("invalid scope %q in LDAP URL: base, one or sub", parts[1])
+		p.errorf("invalid scope %q in LDAP URL: want base, one or sub", parts[1])
 	}
 	attribute, _, _ := strings.Cut(parts[0], ",")
 	given["ldapscheme"], given["ldapscope"] = u.Scheme, parts[1]
@@ -91,8 +93,8 @@ func (p *hbaParser) ldapURL(given ldapOptions, text string) {
 	}
 }
 
-// ldap makes a directory of the options. Which ones go together is checked as PostgreSQL does (parse_hba_line), and
-// what could only fail at each login is a fault here.
+// ldap builds an ldapDirectory from a rule's options. It checks their combination like PostgreSQL's
+// parse_hba_line, and also rejects settings that would make every login fail.
 func (p *hbaParser) ldap(given ldapOptions) *ldapDirectory {
 	has := func(names ...string) bool {
 		for _, n := range names {
@@ -104,11 +106,11 @@ func (p *hbaParser) ldap(given ldapOptions) *ldapDirectory {
 	}
 	l := &ldapDirectory{
 		servers: strings.Fields(given["ldapserver"]), port: given["ldapport"],
-		prefix: given["ldapprefix"], suffix: given["ldapsuffix"], slots: make(chan struct{}, ldapAtOnce), patience: ldapTimeout,
+		prefix: given["ldapprefix"], suffix: given["ldapsuffix"], slots: make(chan struct{}, ldapMaxConcurrent), timeout: ldapTimeout,
 	}
 	switch {
 	case given["ldapscheme"] == "ldaps" && given["ldaptls"] == "1":
-		p.fault("cannot use ldaptls together with ldapscheme ldaps, which is encrypted from the start")
+		p.errorf("cannot use ldaptls together with ldapscheme ldaps, which is encrypted from the start")
 	case given["ldapscheme"] == "ldaps":
 		l.secure = ldapTLS
 	case given["ldaptls"] == "1":
@@ -122,21 +124,21 @@ func (p *hbaParser) ldap(given ldapOptions) *ldapDirectory {
 	}
 	for _, s := range l.servers {
 		if _, err := netip.ParseAddr(s); err != nil && !isHostName(s) {
-			p.fault("invalid name in ldapserver: %q: names or addresses, with blanks between them; ldapport has the port", s)
+			p.errorf("invalid name in ldapserver: %q: want host names or IP addresses separated by spaces; set the port with ldapport", s)
 		}
 	}
 	switch {
 	case !has("ldapprefix", "ldapsuffix") && !has("ldapbasedn"):
-		p.fault(`authentication method ldap requires argument "ldapbasedn", "ldapprefix", or "ldapsuffix" to be set`)
+		p.errorf(`authentication method ldap requires argument "ldapbasedn", "ldapprefix", or "ldapsuffix" to be set`)
 	case !has("ldapprefix", "ldapsuffix"):
 		l.search = p.ldapSearch(given, has)
 		if len(l.servers) == 0 && ldapDomain(l.search.baseDN) == "" {
-			p.fault("ldapserver is needed: ldapbasedn does not end in a domain (dc=...) whose servers DNS could tell")
+			p.errorf("ldapserver is needed: ldapbasedn does not end in a domain (dc=...), so the servers cannot be found through DNS")
 		}
 	case has("ldapbasedn", "ldapbinddn", "ldapbindpasswd", "ldapsearchattribute", "ldapsearchfilter"):
-		p.fault("cannot mix options for simple bind (ldapprefix, ldapsuffix) and search+bind (ldapbasedn, ldapbinddn, ldapbindpasswd, ldapsearchattribute, ldapsearchfilter)")
+		p.errorf("cannot mix options for simple bind (ldapprefix, ldapsuffix) and search+bind (ldapbasedn, ldapbinddn, ldapbindpasswd, ldapsearchattribute, ldapsearchfilter)")
 	case len(l.servers) == 0:
-		p.fault("ldapserver is needed with ldapprefix or ldapsuffix")
+		p.errorf("ldapserver is needed with ldapprefix or ldapsuffix")
 	}
 	return l
 }
@@ -151,7 +153,7 @@ func (p *hbaParser) ldapSearch(given ldapOptions, has func(...string) bool) *lda
 	}
 	switch {
 	case has("ldapsearchattribute") && has("ldapsearchfilter"):
-		p.fault("cannot use ldapsearchattribute together with ldapsearchfilter")
+		p.errorf("cannot use ldapsearchattribute together with ldapsearchfilter")
 		return s
 	case has("ldapsearchattribute"):
 		s.filter = "(" + given["ldapsearchattribute"] + "=" + ldapUserName + ")"
@@ -161,7 +163,7 @@ func (p *hbaParser) ldapSearch(given ldapOptions, has func(...string) bool) *lda
 		s.filter = "(" + s.filter + ")"
 	}
 	if _, err := ldap.CompileFilter(strings.ReplaceAll(s.filter, ldapUserName, "x")); err != nil {
-		p.fault("invalid LDAP search filter %s: %v", s.filter, err)
+		p.errorf("invalid LDAP search filter %s: %v", s.filter, err)
 	}
 	return s
 }

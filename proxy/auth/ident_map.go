@@ -11,19 +11,19 @@ import (
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
 )
 
-// IdentMap is a pg_ident.conf: which user of the operating system, or whose certificate, may log in as
-// which role. It is immutable; nil has no lines.
+// IdentMap holds the user name maps of a pg_ident.conf, which specify the roles that an OS user or a
+// certificate name may log in as. It is immutable. A nil IdentMap is empty.
 type IdentMap struct{ lines []identLine }
 
-// identLine is one line: a system's user who may be those roles.
+// identLine is one parsed line of pg_ident.conf.
 type identLine struct {
 	name   string
-	system nameMatch // nameExact or nameRegex
-	role   nameMatch // \1 in a nameExact stands for what system has in parentheses
+	system nameMatch // system user name; its kind is nameExact or nameRegex
+	role   nameMatch // in a nameExact, \1 stands for the first capture group of system
 }
 
-// ParseIdentMap reads pg_ident.conf as PostgreSQL 16 does (manual, "User Name Maps"). The error names every
-// fault, one a line.
+// ParseIdentMap parses a pg_ident.conf as PostgreSQL 16 does (manual, "User Name Maps"). The error lists the
+// problems, one on each line.
 func ParseIdentMap(r io.Reader, name string) (*IdentMap, error) {
 	return parseIdentMap(r, name, hostFiles)
 }
@@ -43,16 +43,16 @@ func parseIdentMap(r io.Reader, name string, files confFiles) (*IdentMap, error)
 
 func (p *hbaParser) identLine(fields [][]token) (l identLine, ok bool) {
 	if len(fields) != 3 {
-		p.fault("three fields are needed: the map, the system's user, the role")
+		p.errorf("three fields are needed: map name, system user name and role")
 		return l, false
 	}
 	for _, f := range fields {
 		if len(f) != 1 {
-			p.fault("one name is needed in each field, not a list")
+			p.errorf("one name is needed in each field, not a list")
 			return l, false
 		}
 	}
-	before := p.reader.faultCount()
+	before := p.reader.errorCount()
 	l.name = fields[0][0].text
 	l.system = nameMatch{kind: nameExact, name: fields[1][0].text}
 	if pattern, is := strings.CutPrefix(l.system.name, "/"); is {
@@ -63,23 +63,24 @@ func (p *hbaParser) identLine(fields [][]token) (l identLine, ok bool) {
 	}
 	if l.system.kind == nameRegex && l.role.kind == nameExact && strings.Contains(l.role.name, `\1`) &&
 		l.system.regex != nil && l.system.regex.NumSubexp() == 0 {
-		p.fault(`regular expression %q has nothing in parentheses for the \1 in %q`, l.system.name[1:], l.role.name)
+		p.errorf(`regular expression %q has no capture group for the \1 in %q`, l.system.name[1:], l.role.name)
 	}
-	return l, p.reader.faultCount() == before
+	return l, p.reader.errorCount() == before
 }
 
-// regex compiles a regular expression. It returns nil if there is a fault.
+// regex compiles a regular expression. If that fails, it records the error and returns nil.
 func (p *hbaParser) regex(pattern string) *regexp.Regexp {
 	re, err := p.reader.patterns.Compile(pattern)
 	if errors.Is(err, inputlimit.ErrPatterns) {
 		p.reader.stop(p.line, err)
 	} else if err != nil {
-		p.fault("invalid regular expression %q: %v", pattern, err)
+		p.errorf("invalid regular expression %q: %v", pattern, err)
 	}
 	return re
 }
 
-// LackMaps names each rule whose map has no line in m, which may be nil: it lets nobody in.
+// LackMaps returns an error for each rule whose map is not defined in m. No client can log in through such a
+// rule. m may be nil.
 func (h *HBA) LackMaps(m *IdentMap) []error {
 	known := make(map[string]bool)
 	if m != nil {
@@ -90,18 +91,19 @@ func (h *HBA) LackMaps(m *IdentMap) []error {
 	var out []error
 	for _, e := range h.entries {
 		if name := e.rule.Map; name != "" && !known[name] {
-			out = append(out, fmt.Errorf("%s:%d: auth.ident_file has no map %q: nobody gets in by this line", e.rule.File, e.rule.Line, name))
+			out = append(out, fmt.Errorf("%s:%d: auth.ident_file has no map %q, so no client can log in with this line", e.rule.File, e.rule.Line, name))
 		}
 	}
 	return out
 }
 
-// mayBe tells if a user of a system, or the owner of a certificate, may log in as the client's role
-// (PostgreSQL, check_usermap). why is for the log where not.
-func (v *visit) mayBe(ctx context.Context, m *IdentMap, name, system string) (may bool, why string) {
+// checkUserMap reports whether system, an OS user or certificate name, may log in as the client's role
+// according to the named map. Without a map name, the two names must be equal, as in PostgreSQL's
+// check_usermap. If the result is false, why is the reason to log.
+func (v *hbaLookup) checkUserMap(ctx context.Context, m *IdentMap, name, system string) (may bool, why string) {
 	v.ctx = ctx
 	if name == "" {
-		return system == v.from.User, fmt.Sprintf("the authenticated name is %q", system)
+		return system == v.conn.User, fmt.Sprintf("the authenticated name %q does not match the user name", system)
 	}
 	if m != nil {
 		for i := range m.lines {
@@ -110,10 +112,10 @@ func (v *visit) mayBe(ctx context.Context, m *IdentMap, name, system string) (ma
 			}
 		}
 	}
-	return false, fmt.Sprintf("no line of the user name map %q lets %q in", name, system)
+	return false, fmt.Sprintf("user name map %q has no matching line for %q", name, system)
 }
 
-func (v *visit) matchIdent(l *identLine, system string) bool {
+func (v *hbaLookup) matchIdent(l *identLine, system string) bool {
 	if l.system.kind != nameRegex {
 		return l.system.name == system && v.matchUser(l.role)
 	}

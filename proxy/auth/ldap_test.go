@@ -20,16 +20,16 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
 
-// mockLDAP is an LDAP directory on this host.
+// mockLDAP is a mock LDAP server on this host.
 type mockLDAP struct {
 	t         *testing.T
 	listener  net.Listener
-	passwords map[string]string             // by the name to bind as
-	found     map[string][]string           // the names that a filter finds
-	cert      *tls.Certificate              // for StartTLS and ldaps
-	fromStart bool                          // ldaps
-	answer    func(m *mockLDAP, c net.Conn) // what it does with each request; nil: what it should
-	asked     chan string                   // what was asked for, in words
+	passwords map[string]string             // by bind DN
+	found     map[string][]string           // DNs to return for each search filter
+	cert      *tls.Certificate              // server certificate for StartTLS and ldaps
+	fromStart bool                          // true for ldaps
+	answer    func(m *mockLDAP, c net.Conn) // overrides the response to each request; nil for normal behavior
+	asked     chan string                   // receives a description of each request
 }
 
 func startLDAP(t *testing.T, m *mockLDAP) *mockLDAP {
@@ -52,7 +52,7 @@ func startLDAP(t *testing.T, m *mockLDAP) *mockLDAP {
 	return m
 }
 
-// serve answers one connection until it is closed.
+// serve handles one connection until it is closed.
 func (m *mockLDAP) serve(c net.Conn) {
 	defer func() { c.Close() }()
 	if m.fromStart {
@@ -123,18 +123,18 @@ func (m *mockLDAP) port() string {
 	return port
 }
 
-// rule parses options of method ldap for this directory; PORT stands for its port.
+// rule parses an ldap rule with the given options. PORT in the options stands for this server's port.
 func (m *mockLDAP) rule(options string) *HBA {
 	m.t.Helper()
 	h, err := ParseHBA(strings.NewReader("host all all all ldap "+strings.ReplaceAll(options, "PORT", m.port())+"\n"), "hba")
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	h.entries[0].rule.ldap.patience = time.Minute // this host may be busy
+	h.entries[0].rule.ldap.timeout = time.Minute // allow for a busy machine
 	return h
 }
 
-// questions returns what was asked for since the last call.
+// questions returns the requests received since the last call.
 func (m *mockLDAP) questions() string {
 	var all []string
 	for len(m.asked) > 0 {
@@ -158,7 +158,7 @@ func TestLDAP(t *testing.T) {
 	for _, test := range []struct{ name, options, user, password, why, asks string }{
 		{"simple", simple, "alice", "secret", "", "bind cn=alice,dc=net"},
 		{"wrong password", simple, "alice", "guess", `LDAP login as "cn=alice,dc=net": LDAP Result Code 49 "Invalid Credentials": not ***`, "bind cn=alice,dc=net"},
-		{"no password", simple, "alice", "", "without a name and a password a directory lets everybody in", ""},
+		{"no password", simple, "alice", "", "an empty user name or password is not allowed, because LDAP would treat it as an anonymous bind", ""},
 		{"a name that would be another DN", simple, "a,cn=admin+x", "secret", "", `bind cn=a\,cn=admin\+x,dc=net`},
 		{"no DN at all", `ldapserver=127.0.0.1 ldapport=PORT ldapsuffix="@net"`, "alice", "secret", "", "bind alice@net"},
 		{"the second server", `ldapserver="127.99.0.1 127.0.0.1" ldapport=PORT ldapsuffix="@net"`, "alice", "secret", "", "bind alice@net"},
@@ -168,10 +168,10 @@ func TestLDAP(t *testing.T) {
 		{"search by a filter", search + ` ldapsearchfilter="(|(uid=$username)(mail=$username))"`, "alice", "secret", "", "bind ; search dc=net 2 (|(uid=alice)(mail=alice)); bind uid=alice,ou=1,dc=net"},
 		{"search by URL", `ldapurl="ldap://127.0.0.1:PORT/dc=net?uid?one"`, "alice", "secret", "", "bind ; search dc=net 1 (uid=alice); bind uid=alice,ou=1,dc=net"},
 		{"search as a reader", search + " ldapbinddn=reader ldapbindpasswd=looks", "alice", "secret", "", "bind reader; search dc=net 2 (uid=alice); bind uid=alice,ou=1,dc=net"},
-		{"search as nobody", search + " ldapbinddn=reader ldapbindpasswd=wrong", "alice", "secret", `LDAP login as "reader" to search: LDAP Result Code 49 "Invalid Credentials": not ***`, "bind reader"},
-		{"unknown", search, "carol", "secret", "LDAP search for (uid=carol) finds nobody", "bind ; search dc=net 2 (uid=carol)"},
-		{"an entry without a name", search, "ghost", "secret", "LDAP search for (uid=ghost) finds nobody", "bind ; search dc=net 2 (uid=ghost)"},
-		{"not unique", search, "bob", "secret", "LDAP search for (uid=bob) finds more than one entry", "bind ; search dc=net 2 (uid=bob)"},
+		{"search as nobody", search + " ldapbinddn=reader ldapbindpasswd=wrong", "alice", "secret", `LDAP login as "reader" for the search: LDAP Result Code 49 "Invalid Credentials": not ***`, "bind reader"},
+		{"unknown", search, "carol", "secret", "LDAP search for (uid=carol) found no entry", "bind ; search dc=net 2 (uid=carol)"},
+		{"an entry without a name", search, "ghost", "secret", "LDAP search for (uid=ghost) found no entry", "bind ; search dc=net 2 (uid=ghost)"},
+		{"not unique", search, "bob", "secret", "LDAP search for (uid=bob) found more than one entry", "bind ; search dc=net 2 (uid=bob)"},
 	} {
 		l := people.rule(test.options).entries[0].rule.ldap
 		got := ""
@@ -228,25 +228,25 @@ func TestLDAPServersProveWhoTheyAre(t *testing.T) {
 	}
 }
 
-// TestLDAPCostsBounded has directories that do not answer, or do not end.
+// TestLDAPCostsBounded checks the limits on LDAP servers that never respond or never stop sending.
 func TestLDAPCostsBounded(t *testing.T) {
 	silent := startLDAP(t, &mockLDAP{answer: func(m *mockLDAP, _ net.Conn) { m.asked <- "something" }})
 	l := silent.rule(`ldapserver=127.0.0.1 ldapport=PORT ldapprefix=""`).entries[0].rule.ldap
 	ctx, cancel := context.WithCancel(t.Context())
 	results := make(chan error)
-	for range ldapAtOnce {
+	for range ldapMaxConcurrent {
 		go func() { results <- l.verify(ctx, Directory{}, "alice", "secret") }()
 	}
-	for range ldapAtOnce {
+	for range ldapMaxConcurrent {
 		<-silent.asked
 	}
 	late, cancelLate := context.WithTimeout(ctx, time.Millisecond)
 	defer cancelLate()
-	if err := l.verify(late, Directory{}, "bob", "secret"); err == nil || !strings.Contains(err.Error(), "too slow for all who log in") {
+	if err := l.verify(late, Directory{}, "bob", "secret"); err == nil || !strings.Contains(err.Error(), "the LDAP server is too slow") {
 		t.Errorf("one more than may ask: got %v", err)
 	}
 	cancel()
-	for range ldapAtOnce {
+	for range ldapMaxConcurrent {
 		if err := <-results; err == nil {
 			t.Error("let in without an answer")
 		}
@@ -254,7 +254,7 @@ func TestLDAPCostsBounded(t *testing.T) {
 	if n := len(l.slots); n != 0 {
 		t.Errorf("%d places are still taken", n)
 	}
-	l.patience = time.Millisecond
+	l.timeout = time.Millisecond
 	if err := l.verify(t.Context(), Directory{}, "alice", "secret"); err == nil {
 		t.Error("let in by a directory that is silent")
 	}
@@ -266,12 +266,12 @@ func TestLDAPCostsBounded(t *testing.T) {
 		}
 	}})
 	l = endless.rule(`ldapserver=127.0.0.1 ldapport=PORT ldapprefix=""`).entries[0].rule.ldap
-	if err := l.verify(t.Context(), Directory{}, "alice", "secret"); err == nil || !strings.Contains(err.Error(), "the answer is too long") {
+	if err := l.verify(t.Context(), Directory{}, "alice", "secret"); err == nil || !strings.Contains(err.Error(), "the LDAP response is too long") {
 		t.Errorf("an endless answer: got %v", err)
 	}
 }
 
-// TestLDAPLogin goes through whole logins.
+// TestLDAPLogin checks complete logins with the ldap method.
 func TestLDAPLogin(t *testing.T) {
 	m := startLDAP(t, &mockLDAP{passwords: map[string]string{"alice": "secret", "carol": "secret"}})
 	store := NewStore(StoreConfig{TTL: time.Hour, AuthQuery: func(_ context.Context, user string) (Role, error) {
@@ -302,7 +302,7 @@ func TestLDAPLogin(t *testing.T) {
 		}
 	}
 	done := login("alice", "secret").Done
-	if done == nil || len(done.Candidates()) != 1 || store.keysOf(cachedRole{user: "alice"}).credential() != nil {
+	if done == nil || len(done.Candidates()) != 1 || store.roleKeysFor(cachedRole{user: "alice"}).credential() != nil {
 		t.Fatalf("got %v; the directory's password must not pass for the role's", done)
 	}
 	if strings.Contains(fmt.Sprintf("%v %+v %#v", done, done, a.rules.Load().hba.entries[0].rule), "secret") {

@@ -7,125 +7,128 @@ import (
 	"strings"
 )
 
-// Mode says how an address is held.
+// Mode selects how a virtual IP is configured and announced.
 type Mode string
 
-// The modes; doc.go tells them apart.
+// The modes are described in the package documentation.
 const (
 	ModeLayer2 Mode = "layer2"
 	ModeLayer3 Mode = "layer3"
 	ModeHooks  Mode = "hooks"
 )
 
-// Role says whose clients connect to an address.
+// Role selects which clients a virtual IP is for.
 type Role string
 
-// The roles.
+// These are the roles of a virtual IP.
 const (
-	RolePrimary     Role = "primary"     // all
-	RoleStandby     Role = "standby"     // those who only read: it is held where a standby is
-	RoleReplication Role = "replication" // those who receive the log from PostgreSQL itself: it is held where the primary is
+	RolePrimary Role = "primary" // for all clients
+	RoleStandby Role = "standby" // for read-only clients; held on a standby's host
+	// RoleReplication is for WAL receivers that connect directly to PostgreSQL. The address is held on the
+	// primary's host.
+	RoleReplication Role = "replication"
 )
 
-// Fallback says who serves the clients of an address for standbys while there is none.
+// Fallback selects what happens to a virtual IP for reads while no standby is available.
 type Fallback string
 
-// The fallbacks.
+// These are the values of Fallback.
 const (
 	FallbackPrimary Fallback = "primary"
-	FallbackNone    Fallback = "none" // nobody holds the address
+	FallbackNone    Fallback = "none" // no member holds the address
 )
 
-// Config is one entry of the section `vip`.
+// Config is one entry in the `vip` section of the configuration.
 type Config struct {
-	Address   string   `yaml:"address"` // with the length of its prefix: 10.77.0.100/24
+	Address   string   `yaml:"address"` // with prefix length, such as 10.77.0.100/24
 	Interface string   `yaml:"interface"`
-	Mode      Mode     `yaml:"mode"`     // "": layer2
-	Role      Role     `yaml:"role"`     // "": primary
-	Fallback  Fallback `yaml:"fallback"` // "": primary
-	// Check are gateways of the interface's segment; a member that reaches none of
-	// them should not hold the address while another does.
+	Mode      Mode     `yaml:"mode"`     // empty means layer2
+	Role      Role     `yaml:"role"`     // empty means primary
+	Fallback  Fallback `yaml:"fallback"` // empty means primary
+	// Check lists gateways on the interface's network segment. A member that reaches none of them should not
+	// hold the address if another member reaches one.
 	Check []string `yaml:"check"`
-	Up    []string `yaml:"up"`   // command and arguments, run when the address was taken
-	Down  []string `yaml:"down"` // and when it was given up
+	Up    []string `yaml:"up"`   // command and arguments to run after acquiring the address
+	Down  []string `yaml:"down"` // command and arguments to run after releasing the address
 }
 
-// prefix returns what Address says; the Config must be valid.
+// prefix returns Address in parsed form. It panics if Address is invalid.
 func (c *Config) prefix() netip.Prefix { return netip.MustParsePrefix(c.Address) }
 
-// Validate calls fault for everything that is wrong, with the key below the entry.
-// Whether the interface exists is known only when it is used.
-func (c *Config) Validate(fault func(key, format string, args ...any)) {
+// Validate calls addError for each error in the entry, with the key relative to the entry. It does not check
+// that the interface exists.
+func (c *Config) Validate(addError func(key, format string, args ...any)) {
 	var addr netip.Addr
 	if c.Address == "" {
-		fault("address", "missing")
+		addError("address", "missing")
 	} else if prefix, err := netip.ParsePrefix(c.Address); err != nil {
-		fault("address", "want an address with the length of its prefix such as 10.0.0.5/24, got %q", c.Address)
+		addError("address", "want an address with a prefix length, such as 10.0.0.5/24, got %q", c.Address)
 	} else {
 		addr = prefix.Addr()
-		if why := unfit(prefix); why != "" {
-			fault("address", "%q %s", c.Address, why)
+		if why := unusableReason(prefix); why != "" {
+			addError("address", "%q %s", c.Address, why)
 		}
 	}
 	switch {
 	case c.Interface == "":
-		fault("interface", "missing")
-	case len(c.Interface) > 15 || strings.ContainsAny(c.Interface, "/ \t\n:"): // IFNAMSIZ, dev_valid_name of Linux
-		fault("interface", "%q cannot be the name of an interface", c.Interface)
+		addError("interface", "missing")
+	case len(c.Interface) > 15 || strings.ContainsAny(c.Interface, "/ \t\n:"):
+		// Linux's rules: IFNAMSIZ and dev_valid_name
+		addError("interface", "%q is not a valid interface name", c.Interface)
 	}
 	switch c.Mode {
 	case "", ModeLayer2, ModeLayer3:
 	case ModeHooks:
 		if len(c.Up) == 0 {
-			fault("mode", "hooks needs a command in up")
+			addError("mode", "hooks requires an up command")
 		}
 	default:
-		fault("mode", "want one of layer2, layer3, hooks, got %q", c.Mode)
+		addError("mode", "want one of layer2, layer3, hooks, got %q", c.Mode)
 	}
 	switch c.Role {
 	case "", RolePrimary, RoleStandby, RoleReplication:
 	default:
-		fault("role", "want one of primary, standby, replication, got %q", c.Role)
+		addError("role", "want one of primary, standby, replication, got %q", c.Role)
 	}
 	switch {
 	case c.Fallback != "" && c.Fallback != FallbackPrimary && c.Fallback != FallbackNone:
-		fault("fallback", "want one of primary, none, got %q", c.Fallback)
+		addError("fallback", "want one of primary, none, got %q", c.Fallback)
 	case c.Fallback != "" && c.Role != RoleStandby:
-		fault("fallback", "needs role: standby")
+		addError("fallback", "needs role: standby")
 	}
 	for i, text := range c.Check {
 		gateway, err := netip.ParseAddr(text)
 		key := fmt.Sprintf("check[%d]", i)
 		switch {
 		case err != nil || gateway.Zone() != "" || gateway.IsUnspecified() || gateway.IsMulticast():
-			fault(key, "want the address of a gateway such as 10.0.0.1, got %q", text)
+			addError(key, "want the address of a gateway such as 10.0.0.1, got %q", text)
 		case addr.IsValid() && gateway.Is4() != addr.Is4():
-			fault(key, "%q is not of the family of %q", text, c.Address)
+			addError(key, "%q is not in the same address family as %q", text, c.Address)
 		case gateway == addr:
-			fault(key, "%q is the virtual address itself", text)
+			addError(key, "%q is the virtual IP itself", text)
 		}
 	}
 	for key, argv := range map[string][]string{"up": c.Up, "down": c.Down} {
 		if len(argv) > 0 && argv[0] == "" {
-			fault(key, "the command is empty")
+			addError(key, "the command is empty")
 		}
 	}
 }
 
-// unfit says why no member can hold that address; "" it can.
-func unfit(p netip.Prefix) string {
+// unusableReason returns why p cannot be a virtual IP, or "" if it can.
+func unusableReason(p netip.Prefix) string {
 	a := p.Addr()
 	switch {
 	case a.Is4In6():
-		return "is an IPv4 address in IPv6's clothes; write it as IPv4"
+		return "is an IPv4-mapped IPv6 address; write it as IPv4"
 	case a.IsUnspecified():
 		return "is unspecified"
 	case a.IsMulticast() || a == netip.AddrFrom4([4]byte{255, 255, 255, 255}):
-		return "is not the address of one host"
+		return "is a multicast or broadcast address"
 	case a.IsLoopback():
 		return "is a loopback address"
 	case a.Is6() && a.IsLinkLocalUnicast():
-		return "is link-local; clients could use it only with an interface of theirs"
+		return "is link-local, so clients would have to specify an interface to use it"
 	case p.Bits() == 0:
 		return "has a prefix of length 0"
 	case a.Is4() && p.Bits() < 31 && a == p.Masked().Addr():
@@ -136,25 +139,25 @@ func unfit(p netip.Prefix) string {
 	return ""
 }
 
-// validate returns all faults of all entries.
+// validate checks all entries, including for duplicate addresses, and returns the errors joined.
 func validate(all []Config) error {
-	var faults []error
+	var errs []error
 	seen := make(map[netip.Addr]int)
 	for i := range all {
 		all[i].Validate(func(key, format string, args ...any) {
-			faults = append(faults, fmt.Errorf("vip[%d].%s: "+format, append([]any{i, key}, args...)...))
+			errs = append(errs, fmt.Errorf("vip[%d].%s: "+format, append([]any{i, key}, args...)...))
 		})
 		if p, err := netip.ParsePrefix(all[i].Address); err == nil {
 			if j, dup := seen[p.Addr()]; dup {
-				faults = append(faults, fmt.Errorf("vip[%d].address: %q is that of vip[%d] already", i, p.Addr(), j))
+				errs = append(errs, fmt.Errorf("vip[%d].address: %q is already used by vip[%d]", i, p.Addr(), j))
 			}
 			seen[p.Addr()] = i
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
-// hasNeighbours reports whether there are neighbours to probe and to tell.
-func (c *Config) hasNeighbours(p iface) bool {
-	return !p.silent && c.Mode != ModeLayer3 && c.Mode != ModeHooks
+// hasNeighbors reports whether ARP or neighbor discovery is used for this address on interface p.
+func (c *Config) hasNeighbors(p iface) bool {
+	return !p.noNeighbors && c.Mode != ModeLayer3 && c.Mode != ModeHooks
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 )
 
-// failureLog logs what keeps failing once, then each minute with a count.
+// failureLog logs a recurring error the first time, and then once a minute with a count.
 type failureLog struct {
 	log      *slog.Logger
 	throttle logthrottle.Throttle
@@ -14,9 +14,9 @@ type failureLog struct {
 
 func (f *failureLog) failed(doing string, err error) {
 	if n := f.throttle.Count(doing + ": " + err.Error()); n > 0 {
-		f.log.Error("virtual address: cannot "+doing, "error", err, "times", n)
+		f.log.Error("virtual IP: cannot "+doing, "error", err, "times", n)
 	}
 }
 
-// recovered says that it works again.
+// recovered resets the throttle after a success, so that the next error is logged at once.
 func (f *failureLog) recovered() { f.throttle.Reset() }

@@ -11,20 +11,20 @@ import (
 )
 
 const (
-	askEvery = time.Second
-	// askWait bounds the wait for an answer.
-	askWait = 500 * time.Millisecond
-	// misses in a row after which a gateway counts as unreachable.
+	gatewayProbeEvery = time.Second
+	// gatewayProbeTimeout is how long to wait for the gateway's response.
+	gatewayProbeTimeout = 500 * time.Millisecond
+	// maxMisses is the number of consecutive unanswered probes after which a gateway counts as unreachable.
 	maxMisses = 3
 )
 
-// gateway is one to ask on one interface.
+// gateway identifies a gateway to probe by its interface and IP address.
 type gateway struct {
 	iface string
 	addr  netip.Addr
 }
 
-// gateways returns each once, whatever number of addresses names it.
+// gateways returns the configured gateways without duplicates.
 func (h *Holder) gateways() []gateway {
 	var all []gateway
 	seen := make(map[gateway]bool)
@@ -39,29 +39,30 @@ func (h *Holder) gateways() []gateway {
 	return all
 }
 
-// gatewayProber knows whether one gateway can be reached. It asks for its hardware address
-// rather than for an ICMP echo: that needs no privilege of its own, and gateways
-// that drop echoes answer it.
+// gatewayProber tracks whether one gateway is reachable. It uses ARP or neighbor discovery instead of ICMP
+// echo, because that needs no additional privilege and works with gateways that drop pings.
 type gatewayProber struct {
-	holder   *Holder
-	kernel   kernel
-	gw       gateway
-	socket   *neighbourSocket
-	known    net.HardwareAddr // that answered; asked alone, so that not all hosts are woken
-	misses   int              // in a row; begins as if it had never answered
-	failures failureLog
+	holder *Holder
+	kernel kernel
+	gw     gateway
+	socket *neighborSocket
+	// gatewayMAC is the MAC address that last responded. Probes go to it by unicast, so that other hosts are
+	// not disturbed.
+	gatewayMAC net.HardwareAddr
+	misses     int // consecutive unanswered probes; starts at maxMisses
+	failures   failureLog
 }
 
-// probeGateway asks a gateway every second until ctx ends.
+// probeGateway probes a gateway every second until ctx ends.
 func (h *Holder) probeGateway(ctx context.Context, k kernel, gw gateway) {
 	a := &gatewayProber{holder: h, kernel: k, gw: gw, misses: maxMisses, failures: failureLog{log: h.log.With("gateway", gw.addr)}}
 	defer func() { a.socket.close() }()
-	ticker := time.NewTicker(askEvery)
+	ticker := time.NewTicker(gatewayProbeEvery)
 	defer ticker.Stop()
 	for {
 		p, changed := h.ifaces.get(gw.iface)
-		if p.carrier && !p.silent {
-			a.ask(ctx, p)
+		if p.carrier && !p.noNeighbors {
+			a.probe(ctx, p)
 		} else {
 			a.miss()
 		}
@@ -74,46 +75,47 @@ func (h *Holder) probeGateway(ctx context.Context, k kernel, gw gateway) {
 	}
 }
 
-// ask asks once and notes the outcome.
-func (a *gatewayProber) ask(ctx context.Context, p iface) {
-	owner, err := a.once(ctx, p)
+// probe sends one probe to the gateway and records the result.
+func (a *gatewayProber) probe(ctx context.Context, p iface) {
+	owner, err := a.resolve(ctx, p)
 	switch {
 	case ctx.Err() != nil:
 		return
 	case err != nil:
-		a.failures.failed("ask gateway", err)
+		a.failures.failed("probe the gateway", err)
 		a.socket.close()
 		a.socket = nil
-		if !exhaustion.Caused(err) { // else it was not asked
+		if !exhaustion.Caused(err) { // a local lack of resources says nothing about the gateway
 			a.miss()
 		}
 		return
 	case owner == nil:
 		a.miss()
 	default:
-		a.known = owner
+		a.gatewayMAC = owner
 		if a.misses >= maxMisses {
-			a.holder.reachable(a.gw, true)
+			a.holder.setGatewayReachable(a.gw, true)
 		}
 		a.misses = 0
 	}
 	a.failures.recovered()
 }
 
-func (a *gatewayProber) once(ctx context.Context, p iface) (net.HardwareAddr, error) {
+func (a *gatewayProber) resolve(ctx context.Context, p iface) (net.HardwareAddr, error) {
 	if a.socket != nil && a.socket.iface != p {
 		a.socket.close()
 		a.socket = nil
 	}
 	if a.socket == nil {
 		var err error
-		if a.socket, err = openNeighbourSocket(a.gw.addr, p); err != nil {
+		if a.socket, err = openNeighborSocket(a.gw.addr, p); err != nil {
 			return nil, err
 		}
 	}
-	// What came in since the last question is no answer to this one.
+	// Discard packets that arrived since the last probe, so that they are not mistaken for a response to this
+	// one.
 	for {
-		owner, err := a.socket.hear(ctx, time.Now().Add(time.Millisecond))
+		owner, err := a.socket.readClaim(ctx, time.Now().Add(time.Millisecond))
 		if err != nil {
 			return nil, err
 		}
@@ -121,31 +123,32 @@ func (a *gatewayProber) once(ctx context.Context, p iface) (net.HardwareAddr, er
 			break
 		}
 	}
-	to := a.known
+	to := a.gatewayMAC
 	if a.misses > 0 {
 		to = nil
 	}
-	if err := a.socket.ask(a.kernel.source(p.index, a.gw.addr, a.holder.ours), to); err != nil {
+	if err := a.socket.sendRequest(a.kernel.sourceAddr(p.index, a.gw.addr, a.holder.kernelAddrs), to); err != nil {
 		return nil, err
 	}
-	return a.socket.hear(ctx, time.Now().Add(askWait))
+	return a.socket.readClaim(ctx, time.Now().Add(gatewayProbeTimeout))
 }
 
 func (a *gatewayProber) miss() {
 	if a.misses++; a.misses == maxMisses {
-		a.holder.reachable(a.gw, false)
+		a.holder.setGatewayReachable(a.gw, false)
 	}
 }
 
-// reachable notes whether a gateway answers, and what follows for the addresses.
-func (h *Holder) reachable(gw gateway, answers bool) {
-	h.log.Info("gateway of a virtual address", "gateway", gw.addr, "interface", gw.iface, "reachable", answers)
+// setGatewayReachable records whether a gateway responds, and updates the links of the virtual IPs that check
+// it.
+func (h *Holder) setGatewayReachable(gw gateway, answers bool) {
+	h.log.Info("virtual IP: gateway reachability changed", "gateway", gw.addr, "interface", gw.iface, "reachable", answers)
 	h.mu.Lock()
-	h.mu.answers[gw] = answers
+	h.mu.reachableGateways[gw] = answers
 	any := make([]bool, len(h.cfgs))
 	for i := range h.cfgs {
 		for _, text := range h.cfgs[i].Check {
-			any[i] = any[i] || h.mu.answers[gateway{h.cfgs[i].Interface, netip.MustParseAddr(text)}]
+			any[i] = any[i] || h.mu.reachableGateways[gateway{h.cfgs[i].Interface, netip.MustParseAddr(text)}]
 		}
 	}
 	h.mu.Unlock()

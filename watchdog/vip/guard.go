@@ -11,48 +11,50 @@ import (
 )
 
 const (
-	// answersEvery and answersAtOnce bound the answers to others who claim the address: ten claims of
-	// two packets each, then one packet a second. RFC 5227 section 2.4 allows one in ten seconds, in
-	// which the stranger would have all clients. Two clusters with one address must not answer each
-	// other without an end.
-	answersEvery  = time.Second
-	answersAtOnce = 20
+	// defendEvery and defendBurst limit the announcements that counter a foreign host's claims. The burst
+	// covers ten claims of two packets each, and after that one packet a second is countered. RFC 5227
+	// section 2.4 allows only one defense in ten seconds, but the foreign host would receive all client
+	// traffic during that time. A limit is still needed, so that two clusters with the same address do not
+	// flood each other.
+	defendEvery = time.Second
+	defendBurst = 20
 )
 
-// guard hears who claims one address, as long as Run goes on, and answers strangers at once while this host
-// holds it: whoever has heard the claim then comes back before his connection notices. Its goroutine
-// owns the socket.
+// guard listens for other hosts' claims to one virtual IP for as long as Run is running. While this host
+// holds the address, the guard counters a foreign claim at once, so that neighbors switch back before their
+// connections are affected. Only the guard's goroutine uses its socket.
 type guard struct {
-	holder   *Holder
-	cfg      *Config
-	addr     netip.Addr
-	failures failureLog
-	answers  *rate.Limiter
+	holder        *Holder
+	cfg           *Config
+	addr          netip.Addr
+	failures      failureLog
+	defendLimiter *rate.Limiter
 
-	holds atomic.Bool // this host has the address; the keeper says so
-	// memberHadIt: a member has had the address, so no stranger gets it any more.
+	holds atomic.Bool // true while this host holds the address; set by the keeper
+	// memberHadIt is true if some member is known to have held the address. A foreign host's claim then no
+	// longer prevents acquiring it.
 	memberHadIt atomic.Bool
-	// strangers are hosts that are no members and claim the address, for the keeper.
-	strangers chan string
-	// members tells the keeper that another member's host claims it.
-	members chan struct{}
+	// foreignClaims sends the keeper the MAC address of each foreign host that claims the address.
+	foreignClaims chan string
+	// memberClaims notifies the keeper that another member claims the address.
+	memberClaims chan struct{}
 }
 
 func newGuard(h *Holder, cfg *Config) *guard {
 	return &guard{
 		holder: h, cfg: cfg, addr: cfg.prefix().Addr(),
-		failures:  failureLog{log: h.log.With("address", cfg.Address, "interface", cfg.Interface)},
-		answers:   rate.NewLimiter(rate.Every(answersEvery), answersAtOnce),
-		strangers: make(chan string, 1),
-		members:   make(chan struct{}, 1),
+		failures:      failureLog{log: h.log.With("address", cfg.Address, "interface", cfg.Interface)},
+		defendLimiter: rate.NewLimiter(rate.Every(defendEvery), defendBurst),
+		foreignClaims: make(chan string, 1),
+		memberClaims:  make(chan struct{}, 1),
 	}
 }
 
-// run listens until ctx ends.
+// run listens for claims to the address until ctx ends.
 func (g *guard) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		p, changed := g.holder.ifaces.get(g.cfg.Interface)
-		if !p.carrier || !g.cfg.hasNeighbours(p) {
+		if !p.carrier || !g.cfg.hasNeighbors(p) {
 			select {
 			case <-ctx.Done():
 			case <-changed:
@@ -60,17 +62,17 @@ func (g *guard) run(ctx context.Context) {
 			continue
 		}
 		if err := g.listen(ctx, p, changed); err != nil {
-			if !errors.Is(err, errPrivileges) { // Run has said so
-				g.failures.failed("listen for others who claim the address", err)
+			if !errors.Is(err, errPrivileges) { // Run has already logged missing capabilities
+				g.failures.failed("listen for address conflicts", err)
 			}
 			sleep(ctx, retryEvery)
 		}
 	}
 }
 
-// listen does so on one interface, until any has changed.
+// listen handles claims that arrive on interface p, until ctx ends or changed is closed.
 func (g *guard) listen(ctx context.Context, p iface, changed <-chan struct{}) error {
-	socket, err := openNeighbourSocket(g.addr, p)
+	socket, err := openNeighborSocket(g.addr, p)
 	if err != nil {
 		return err
 	}
@@ -85,28 +87,28 @@ func (g *guard) listen(ctx context.Context, p iface, changed <-chan struct{}) er
 		}
 	}()
 	for {
-		owner, err := socket.hear(ctx, time.Time{})
+		owner, err := socket.readClaim(ctx, time.Time{})
 		if err != nil || owner == nil {
 			return err
 		}
-		if g.holder.member(owner) {
+		if g.holder.isMemberHardware(owner) {
 			g.memberHadIt.Store(true)
 			select {
-			case g.members <- struct{}{}:
+			case g.memberClaims <- struct{}{}:
 			default:
 			}
 			continue
 		}
-		if g.holds.Load() && g.answers.Allow() {
-			if err := socket.claim(); err != nil {
+		if g.holds.Load() && g.defendLimiter.Allow() {
+			if err := socket.announce(); err != nil {
 				return err
 			}
 		}
 		if !g.holder.knowsMembers() {
-			continue // it may be one
+			continue // the sender may be a member whose MAC address is not known yet
 		}
 		select {
-		case g.strangers <- owner.String():
+		case g.foreignClaims <- owner.String():
 		default:
 		}
 	}

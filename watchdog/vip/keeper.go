@@ -11,59 +11,66 @@ import (
 )
 
 const (
-	// probeWait is how long the owner of an address may take to answer (S8).
+	// probeWait is how long to wait for another host to respond to a probe for the address (S8).
 	probeWait = 100 * time.Millisecond
-	// retryEvery is the pause after something could not be done.
+	// retryEvery is the delay before a failed action is retried.
 	retryEvery = 200 * time.Millisecond
-	// foreignRetry is the pause after a foreign host answered.
-	foreignRetry = time.Second
-	// foreignStays is how long its answer is reported.
-	foreignStays = 10 * time.Second
-	// refreshEvery repeats the announcement for who missed all of them.
+	// conflictRetry is the delay before the next probe after a foreign host has claimed the address.
+	conflictRetry = time.Second
+	// conflictTTL is how long a conflict is reported after the foreign host's last claim.
+	conflictTTL = 10 * time.Second
+	// refreshEvery is the interval between periodic announcements, for neighbors that missed the initial
+	// ones.
 	refreshEvery = 5 * time.Second
-	// disputeEvery repeats the announcement while a foreign host claims the address, and asks whether
-	// it still does.
-	disputeEvery = time.Second
-	// memberWait is how long another member's claim waits for an answer. That member may have been given the
-	// address, and this one hears of it later. A claim by the kernel of a frozen member must be answered.
-	memberWait = 100 * time.Millisecond
-	// formerWait is for how long after the address was taken the kernel of the former holder may still claim it.
-	// Later claims are those of a new holder and are not answered, though this host's lease may still run.
-	formerWait = lifetime + time.Second
+	// conflictAnnounceEvery is the interval between announcements while a foreign host claims the address. A
+	// probe follows each one, to check whether the conflict persists.
+	conflictAnnounceEvery = time.Second
+	// memberClaimDelay is how long to wait before countering another member's claim with an announcement.
+	// That member may be the new holder, which this member has yet to learn. But the claim may also come from
+	// the kernel of a frozen former holder, and then it must be countered.
+	memberClaimDelay = 100 * time.Millisecond
+	// formerHolderWindow is how long the former holder's kernel may still claim the address after this member
+	// has acquired it. A later claim by a member comes from a new holder and is not countered, even if this
+	// member's lease is still valid.
+	formerHolderWindow = lifetime + time.Second
 )
 
-// announcements are sent that long after an address was taken: the first ones in
-// case some are lost, the others because the kernel of a frozen holder answers
-// requests for it up to 2.5 s more.
+// announcements lists when announcements are sent, relative to acquiring the address. The early repetitions
+// make up for lost packets. The later ones are needed because the kernel of a frozen former holder answers
+// for the address for up to 2.5 s.
 var announcements = []time.Duration{
 	0, 50 * time.Millisecond, 200 * time.Millisecond, 500 * time.Millisecond,
 	time.Second, 1500 * time.Millisecond, 2 * time.Second, 2500 * time.Millisecond, 3 * time.Second, 5 * time.Second,
 }
 
-// keeper holds one address while it is wanted. Its goroutine owns all fields.
+// keeper holds one virtual IP while it is wanted. Only its own goroutine accesses its fields.
 type keeper struct {
 	holder           *Holder
-	index            int // in Holder.cfgs
+	index            int // index in Holder.cfgs
 	cfg              *Config
 	addr             netip.Addr
 	kernel           kernel
 	hooks            *hooks
 	guard            *guard
 	log              *slog.Logger
-	failures         failureLog // with taking and keeping it
-	announceFailures failureLog // with announcing it
+	failures         failureLog // errors in adding, renewing and removing the address
+	announceFailures failureLog // errors in announcing the address
 
-	held      bool
-	iface     iface // on which it is held
-	socket    *neighbourSocket
-	renewed   time.Time // before the last call that set the kernel's lifetime
-	taken     time.Time
-	announced int       // of announcements
-	announce  time.Time // when the next one is due
-	retry     time.Time // the address is not taken before that
-	lapsed    time.Time // the end of the lease under which the kernel has removed it; it is taken only under a newer one
-	foreign   time.Time // when a foreign host claimed the address last; zero: none does
-	unremoved *iface    // where the address could not be removed
+	held         bool
+	iface        iface // interface on which the address is held
+	socket       *neighborSocket
+	renewed      time.Time // time just before the kernel lifetime was last set
+	taken        time.Time
+	announced    int       // number of announcements sent so far
+	nextAnnounce time.Time // when the next announcement is due
+	retryAt      time.Time // earliest time for the next attempt to acquire the address
+	// lapsedLeaseEnd is the end of the lease during which the address expired in the kernel. The address is
+	// acquired again only with a lease that ends later.
+	lapsedLeaseEnd time.Time
+	// lastConflict is when a foreign host last claimed the address, or zero if there is no conflict.
+	lastConflict time.Time
+	// pendingRemoval is the interface from which removing the address failed, or nil.
+	pendingRemoval *iface
 }
 
 func newKeeper(h *Holder, i int, kern kernel) *keeper {
@@ -100,84 +107,86 @@ func (k *keeper) run(ctx context.Context) {
 		case <-ctx.Done():
 		case <-changed:
 		case <-ifaceChanged:
-		case owner := <-k.guard.strangers:
-			k.conflict(owner)
-			k.announce = earlier(k.announce, k.foreign.Add(disputeEvery))
-		case <-k.guard.members:
-			if now := time.Now(); now.Sub(k.taken) < formerWait {
-				k.announce = earlier(k.announce, now.Add(memberWait))
+		case owner := <-k.guard.foreignClaims:
+			k.recordConflict(owner)
+			k.nextAnnounce = earlier(k.nextAnnounce, k.lastConflict.Add(conflictAnnounceEvery))
+		case <-k.guard.memberClaims:
+			if now := time.Now(); now.Sub(k.taken) < formerHolderWindow {
+				k.nextAnnounce = earlier(k.nextAnnounce, now.Add(memberClaimDelay))
 			}
 		case <-timer.C:
 		}
 	}
-	k.giveUp("pgproxy stops")
+	k.notifyAndRelease("pgproxy stops")
 }
 
-// step does what is due and returns when the next thing is.
+// step acquires, renews or releases the address as needed, and returns when it should be called again.
 func (k *keeper) step(ctx context.Context, p iface) time.Time {
 	now := time.Now()
-	if k.holder.deps.Given(k.cfg.Address) { // the state says so until the next member is given it
+	// Remember this, because Given is true only until the address is assigned again.
+	if k.holder.deps.Given(k.cfg.Address) {
 		k.guard.memberHadIt.Store(true)
 	}
 	until := k.holder.deps.Wanted(k.cfg.Address)
 	wanted := now.Before(until)
 	next := now.Add(time.Minute)
-	if k.unremoved != nil {
-		k.remove(*k.unremoved)
+	if k.pendingRemoval != nil {
+		k.remove(*k.pendingRemoval)
 		next = now.Add(retryEvery)
 	}
 	if k.held && k.iface.index != p.index {
-		k.release("the interface is another one")
+		k.release("the interface was removed or replaced")
 	}
-	if k.held && k.cfg.Mode != ModeHooks && now.Sub(k.renewed) >= stale {
-		k.release("it was not renewed in time: this process was paused, or the kernel did not answer")
-		k.lapsed = until // another member may have been given it meanwhile
+	if k.held && k.cfg.Mode != ModeHooks && now.Sub(k.renewed) >= staleAfter {
+		k.release("it was not renewed in time: this process was paused, or the kernel did not respond")
+		k.lapsedLeaseEnd = until // the address may have moved to another member in the meantime
 	}
-	if !k.foreign.IsZero() && now.Sub(k.foreign) >= foreignStays {
+	if !k.lastConflict.IsZero() && now.Sub(k.lastConflict) >= conflictTTL {
 		k.clearConflict()
 	}
 	switch {
 	case !wanted && k.held:
-		k.giveUp("it is not this member's any more")
+		k.notifyAndRelease("the lease ended or the address was reassigned")
 	case !p.carrier && k.held:
 		k.release("the interface has no carrier")
 	case !wanted || !p.carrier:
-	case !k.held && !until.After(k.lapsed):
+	case !k.held && !until.After(k.lapsedLeaseEnd):
 		next = now.Add(retryEvery)
-	case !k.held && now.Before(k.retry):
-		next = k.retry
+	case !k.held && now.Before(k.retryAt):
+		next = k.retryAt
 	case !k.held:
 		k.acquire(ctx, p)
 		return time.Now()
 	default:
 		if k.iface != p && k.cfg.Mode != ModeHooks {
-			k.move(p)
+			k.followInterfaceChange(p)
 		}
 		next = k.renew(now, until)
 	}
-	if !k.foreign.IsZero() {
-		next = earlier(next, k.foreign.Add(foreignStays))
+	if !k.lastConflict.IsZero() {
+		next = earlier(next, k.lastConflict.Add(conflictTTL))
 	}
 	return next
 }
 
-// acquire takes the address. Where no member is known to have had it, a foreign host that answers for it keeps it
-// (S8); else it is taken at once, and who answers is only reported.
+// acquire tries to add the address to the interface. If no member is known to have held the address, it waits
+// for a probe and backs off if a foreign host responds (S8). Otherwise it adds the address at once, and a
+// conflict is only reported.
 func (k *keeper) acquire(ctx context.Context, p iface) {
-	k.retry = time.Now().Add(retryEvery)
+	k.retryAt = time.Now().Add(retryEvery)
 	if k.cfg.Mode == ModeHooks {
 		k.markHeld(p)
 		return
 	}
-	silent := false // nobody can be told yet
-	if k.cfg.hasNeighbours(p) {
-		ours := k.guard.memberHadIt.Load()
-		free, err := k.probe(ctx, p, ours)
+	deferAnnouncement := false // true if a lack of resources prevents the announcement for now
+	if k.cfg.hasNeighbors(p) {
+		memberHadIt := k.guard.memberHadIt.Load()
+		free, err := k.probe(ctx, p, memberHadIt)
 		if err != nil {
 			k.failures.failed("probe for the address", err)
 		}
-		silent = ours && exhaustion.Caused(err)
-		if !free && !silent {
+		deferAnnouncement = memberHadIt && exhaustion.Caused(err)
+		if !free && !deferAnnouncement {
 			k.closeSocket()
 			return
 		}
@@ -187,44 +196,46 @@ func (k *keeper) acquire(ctx context.Context, p iface) {
 		return
 	}
 	k.markHeld(p)
-	if silent {
-		k.iface.hardware = "" // the next step opens the socket, and announces it
+	if deferAnnouncement {
+		// Fake an interface change, so that the next step opens the socket and announces the address.
+		k.iface.hardware = ""
 	}
 	k.announceIfDue()
 }
 
-// probe asks whether somebody has the address, and waits for the answer unless it is ours anyway: clients that were
-// just told that the old holder leaves it are on their way. It opens the socket, which stays open.
-func (k *keeper) probe(ctx context.Context, p iface, ours bool) (free bool, err error) {
+// probe sends a probe for the address and reports whether the address may be acquired. If memberHadIt is
+// true, it does not wait for a response, because clients of the old holder are already reconnecting. It opens
+// k.socket and leaves it open.
+func (k *keeper) probe(ctx context.Context, p iface, memberHadIt bool) (free bool, err error) {
 	k.closeSocket()
-	if k.socket, err = openNeighbourSocket(k.addr, p); err != nil {
+	if k.socket, err = openNeighborSocket(k.addr, p); err != nil {
 		return false, err
 	}
-	if err := k.socket.ask(netip.Addr{}, nil); err != nil {
+	if err := k.socket.sendRequest(netip.Addr{}, nil); err != nil {
 		return false, err
 	}
-	if ours {
-		return true, nil // the guard hears the answer
+	if memberHadIt {
+		return true, nil // the guard receives any response
 	}
 	for deadline := time.Now().Add(probeWait); ; {
-		owner, err := k.socket.hear(ctx, deadline)
+		owner, err := k.socket.readClaim(ctx, deadline)
 		switch {
 		case err != nil || ctx.Err() != nil:
 			return false, err
 		case owner == nil:
 			k.clearConflict()
 			return true, nil
-		case k.holder.member(owner):
+		case k.holder.isMemberHardware(owner):
 			continue
 		}
-		k.conflict(owner.String())
-		k.retry = time.Now().Add(foreignRetry)
+		k.recordConflict(owner.String())
+		k.retryAt = time.Now().Add(conflictRetry)
 		return false, nil
 	}
 }
 
-// set gives the address its lifetime in the kernel, if it is still wanted, and
-// tells whether it has it now.
+// set adds the address to the interface or renews its lifetime, if the address is still wanted. It reports
+// whether that succeeded.
 func (k *keeper) set(p iface) bool {
 	now := time.Now()
 	if !now.Before(k.holder.deps.Wanted(k.cfg.Address)) {
@@ -236,8 +247,7 @@ func (k *keeper) set(p iface) bool {
 	}
 	k.renewed = now
 	k.failures.recovered()
-	// The process may have been paused, or the kernel busy, between the look at the
-	// lease and the call.
+	// Check the lease again, because the process may have been paused or the netlink call may have been slow.
 	if !time.Now().Before(k.holder.deps.Wanted(k.cfg.Address)) {
 		k.remove(p)
 		return false
@@ -245,11 +255,11 @@ func (k *keeper) set(p iface) bool {
 	return true
 }
 
-// markHeld records that the address is held.
+// markHeld records that the address is held, restarts the announcement schedule and triggers the up command.
 func (k *keeper) markHeld(p iface) {
 	k.held, k.iface, k.taken = true, p, time.Now()
-	k.announced, k.announce = 0, k.taken
-	k.log.Info("virtual address taken")
+	k.announced, k.nextAnnounce = 0, k.taken
+	k.log.Info("virtual IP acquired")
 	k.holder.metrics.held.WithLabelValues(k.cfg.Address).Set(1)
 	k.guard.holds.Store(true)
 	k.guard.memberHadIt.Store(true)
@@ -259,25 +269,26 @@ func (k *keeper) markHeld(p iface) {
 	}
 }
 
-// move follows a change of the interface under a held address: neighbours must
-// learn the new hardware address, connections go on.
-func (k *keeper) move(p iface) {
+// followInterfaceChange handles a change of the interface, such as a new MAC address, while the virtual IP is
+// held. It restarts the announcements but keeps the address, so connections survive.
+func (k *keeper) followInterfaceChange(p iface) {
 	k.iface = p
 	k.closeSocket()
-	if !k.cfg.hasNeighbours(p) {
+	if !k.cfg.hasNeighbors(p) {
 		return
 	}
-	socket, err := openNeighbourSocket(k.addr, p)
+	socket, err := openNeighborSocket(k.addr, p)
 	if err != nil {
 		k.announceFailures.failed("announce the address", err)
-		k.iface.hardware = "" // not done: again at the next step
+		k.iface.hardware = "" // makes the next step try again
 		return
 	}
 	k.socket, k.announced, k.taken = socket, 0, time.Now()
-	k.announce = k.taken
+	k.nextAnnounce = k.taken
 }
 
-// renew extends the address's lifetime, announces it, and returns when it must be called again.
+// renew extends the address's lifetime and announces the address if either is due. It returns when it must be
+// called again.
 func (k *keeper) renew(now, until time.Time) time.Time {
 	if k.cfg.Mode == ModeHooks {
 		return until
@@ -285,29 +296,30 @@ func (k *keeper) renew(now, until time.Time) time.Time {
 	renew := k.renewed.Add(renewEvery)
 	if !now.Before(renew) {
 		if !k.set(k.iface) {
-			return earlier(now.Add(retryEvery), until) // unannounced: it may be another member's by now
+			return earlier(now.Add(retryEvery), until) // do not announce: another member may hold the address by now
 		}
 		renew = k.renewed.Add(renewEvery)
 	}
 	k.announceIfDue()
 	next := earlier(renew, until)
 	if k.socket != nil {
-		next = earlier(next, k.announce)
+		next = earlier(next, k.nextAnnounce)
 	}
 	return next
 }
 
-// announceIfDue announces the address if that is due.
+// announceIfDue sends an announcement if one is due, and schedules the next one.
 func (k *keeper) announceIfDue() {
 	now := time.Now()
-	if k.socket == nil || now.Before(k.announce) {
+	if k.socket == nil || now.Before(k.nextAnnounce) {
 		return
 	}
-	err := k.socket.claim()
-	// A foreign host that has the address may say so only when it is asked, and its answer may be lost: each refresh asks. The
-	// first announcements do not, since the kernel of the former holder may still answer.
-	if err == nil && (!k.foreign.IsZero() || k.announced >= len(announcements)) {
-		err = k.socket.ask(netip.Addr{}, nil) // the guard hears the answer
+	err := k.socket.announce()
+	// A foreign host with the same address may reveal itself only in response to a probe, and that response
+	// may be lost, so each periodic announcement includes a probe. The initial announcements do not, because
+	// the former holder's kernel may still respond.
+	if err == nil && (!k.lastConflict.IsZero() || k.announced >= len(announcements)) {
+		err = k.socket.sendRequest(netip.Addr{}, nil) // the guard receives any response
 	}
 	if err != nil {
 		k.announceFailures.failed("announce the address", err)
@@ -315,50 +327,50 @@ func (k *keeper) announceIfDue() {
 		k.announceFailures.recovered()
 	}
 	if k.announced++; k.announced < len(announcements) {
-		k.announce = k.taken.Add(announcements[k.announced])
+		k.nextAnnounce = k.taken.Add(announcements[k.announced])
 	} else {
-		k.announce = now.Add(refreshEvery)
+		k.nextAnnounce = now.Add(refreshEvery)
 	}
-	if !k.foreign.IsZero() {
-		k.announce = earlier(k.announce, now.Add(disputeEvery))
+	if !k.lastConflict.IsZero() {
+		k.nextAnnounce = earlier(k.nextAnnounce, now.Add(conflictAnnounceEvery))
 	}
 }
 
-// conflict notes that a foreign host has the address.
-func (k *keeper) conflict(owner string) {
+// recordConflict records that the foreign host with MAC address owner claims the address.
+func (k *keeper) recordConflict(owner string) {
 	now := time.Now()
-	if k.foreign.IsZero() {
-		k.log.Error("a host that is not a member answers for the virtual address", "hardware", owner, "held", k.held)
+	if k.lastConflict.IsZero() {
+		k.log.Error("address conflict: a host outside the cluster is using the virtual IP", "hardware", owner, "held", k.held)
 	}
-	k.foreign = now
+	k.lastConflict = now
 	k.holder.metrics.conflicts.WithLabelValues(k.cfg.Address).Inc()
 	k.updateLink(func(l *cluster.Link) { l.Foreign = owner })
 }
 
 // clearConflict records that no foreign host is known to have the address.
 func (k *keeper) clearConflict() {
-	if !k.foreign.IsZero() {
-		k.log.Info("no foreign host answers for the virtual address any more")
+	if !k.lastConflict.IsZero() {
+		k.log.Info("address conflict resolved: no host outside the cluster is using the virtual IP")
 	}
-	k.foreign = time.Time{}
+	k.lastConflict = time.Time{}
 	k.updateLink(func(l *cluster.Link) { l.Foreign = "" })
 }
 
-// giveUp releases the address, after what must still be sent from it.
-func (k *keeper) giveUp(why string) {
+// notifyAndRelease calls Deps.Leaving if the address is held, and then releases the address.
+func (k *keeper) notifyAndRelease(why string) {
 	if k.held && k.holder.deps.Leaving != nil {
 		k.holder.deps.Leaving(k.cfg.Address)
 	}
 	k.release(why)
 }
 
-// release gives the address up.
+// release removes the address from the interface and triggers the down command. why is the reason to log.
 func (k *keeper) release(why string) {
 	if k.held {
 		if k.cfg.Mode != ModeHooks {
 			k.remove(k.iface)
 		}
-		k.log.Info("virtual address given up", "why", why)
+		k.log.Info("virtual IP released", "why", why)
 	}
 	k.held = false
 	k.guard.holds.Store(false)
@@ -370,13 +382,13 @@ func (k *keeper) release(why string) {
 	}
 }
 
-// remove takes the address from the interface, later if it cannot be done now.
+// remove removes the address from the interface. If that fails, it schedules a retry.
 func (k *keeper) remove(p iface) {
-	k.unremoved = nil
+	k.pendingRemoval = nil
 	if err := k.kernel.remove(k.addr, p.index); err != nil {
 		k.failures.failed("remove the address", err)
-		if time.Since(k.renewed) < lifetime+time.Second { // else the kernel has
-			k.unremoved = &p
+		if time.Since(k.renewed) < lifetime+time.Second { // after that, the address has expired in the kernel
+			k.pendingRemoval = &p
 		}
 	}
 }

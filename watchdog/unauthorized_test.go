@@ -27,7 +27,7 @@ func TestStrangersAreRefused(t *testing.T) {
 		dial := func() net.Conn { return g.network.dialStranger(t, address) }
 		refused := func(name string, c io.Reader) {
 			t.Helper()
-			// TLS may say why before it closes; an answer to what was asked is longer.
+			// The server may send a short TLS alert before it closes. A real response would be longer.
 			if data, err := io.ReadAll(c); len(data) > 100 || errors.Is(err, os.ErrDeadlineExceeded) {
 				t.Errorf("%s: %d bytes, %v", name, len(data), err)
 			}
@@ -37,7 +37,7 @@ func TestStrangersAreRefused(t *testing.T) {
 			"garbage": strings.Repeat("\x00\xff\x16\x03", 1000),
 		} {
 			c := dial()
-			io.WriteString(c, text) // it may be closed before all is written
+			io.WriteString(c, text) // the server may close the connection during the write
 			refused(name, c)
 		}
 		for _, protocol := range []string{protocolRaft, protocolCall} {
@@ -48,14 +48,14 @@ func TestStrangersAreRefused(t *testing.T) {
 			refused("another secret, "+protocol, c)
 		}
 
-		// One who knows the secret and means another server, or is of another cluster.
+		// This peer knows the secret, but addresses another server or belongs to another cluster.
 		friend, err := identity.New(secret, "h2")
 		if err != nil {
 			t.Fatal(err)
 		}
 		n := leader.node.Load()
 		for name, hello := range map[string]raftHandshake{
-			"old incarnation": {To: leader.name + "/0000000000000000", Cluster: n.cluster()},
+			"old incarnation": {To: leader.name + "/0000000000000000", Cluster: n.clusterID()},
 			"other cluster":   {To: n.id, Cluster: "0000000000000000"},
 			"no cluster":      {To: n.id},
 		} {
@@ -76,16 +76,16 @@ func TestCallsAreReadStrictly(t *testing.T) {
 		g, leader := newLeased(t)
 		client := g.stranger("h2")
 		for _, c := range []struct{ verb, body, want string }{
-			{"nonce", `{"to": "x", "term": 1, "nonce": "n"}`, "the nonce is for x"},
+			{"nonce", `{"to": "x", "term": 1, "nonce": "n"}`, "the nonce is meant for x"},
 			{"nonce", `{"to": "x", "extra": 1}`, "unknown field"},
 			{"propose", `{"command": {"kind": "dance"}}`, "unknown kind"},
 			{"propose", `{"command": {"kind": "attach", "dance": 1}}`, "unknown field"},
 			{"propose", `{`, "unexpected EOF"},
-			{"hello", `{} {}`, "bytes after"},
+			{"hello", `{} {}`, "unexpected data after"},
 			{"hello", `{"pad": "` + strings.Repeat("x", maxRequest) + `"}`, "too large"},
 			{"lease", `{"id": "h9/0", "future": true}`, "not a member"},
-			{"lease", fmt.Sprintf(`{"id": %q}`, leader.node.Load().id), "not a member"}, // h2 as another
-			{"join", `{"id": "h9/0", "address": "10.0.0.1:9000"}`, "h2 asks for h9/0"},
+			{"lease", fmt.Sprintf(`{"id": %q}`, leader.node.Load().id), "not a member"}, // h2 uses the leader's ID
+			{"join", `{"id": "h9/0", "address": "10.0.0.1:9000"}`, "h2 cannot join under another member's ID h9/0"},
 			{"remove", `{"Name": "h9"}`, "not a member"},
 		} {
 			r, err := client.Post("https://"+g.cfg.member(leader.name).Address+"/"+c.verb, "application/json", strings.NewReader(c.body))
@@ -102,7 +102,8 @@ func TestCallsAreReadStrictly(t *testing.T) {
 	})
 }
 
-// TestRemovedMembersOrderNothing: who is no member may ask, and changes nothing, although he knows the secret.
+// TestRemovedMembersOrderNothing checks that a peer that knows the secret but is not a member can query the
+// cluster but cannot change it.
 func TestRemovedMembersOrderNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader := newLeased(t)
@@ -118,14 +119,14 @@ func TestRemovedMembersOrderNothing(t *testing.T) {
 			}
 			data, err := io.ReadAll(r.Body)
 			r.Body.Close()
-			if refused := strings.Contains(string(data), "h9 orders "+verb+": not a member"); err != nil || refused != (verb != "status") {
+			if refused := strings.Contains(string(data), "h9 may not call "+verb+": not a member"); err != nil || refused != (verb != "status") {
 				t.Errorf("%s: %s %s", verb, r.Status, data)
 			}
 		}
 	})
 }
 
-// dialStranger opens a connection to a member's port that has said nothing yet.
+// dialStranger connects to a member's port without sending anything.
 func (n *network) dialStranger(t *testing.T, address string) net.Conn {
 	t.Helper()
 	c, err := n.dialer("stranger")(t.Context(), "tcp", address)
@@ -139,7 +140,7 @@ func (n *network) dialStranger(t *testing.T, address string) net.Conn {
 	return c
 }
 
-// stranger returns a client that makes calls under that name.
+// stranger returns an HTTP client that makes calls under the given member name.
 func (g *group) stranger(name string) *http.Client {
 	g.t.Helper()
 	id, err := identity.New(secret, name)

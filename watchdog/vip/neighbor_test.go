@@ -20,13 +20,13 @@ var (
 	own6 = netip.MustParseAddr(vip6)
 )
 
-// The kernel's filter and the reader agree: what we send as an announcement is an
-// owner's word, what we send as a probe or question is not.
+// TestOwner checks that the BPF filter and the parser agree: an announcement counts as a claim to the
+// address, and a probe or request does not.
 func TestOwner(t *testing.T) {
 	for _, addr := range []netip.Addr{own4, own6} {
-		claim, ask, owner, program := arpClaim, arpAsk, func(b []byte, a netip.Addr) net.HardwareAddr { return arpOwner(b, a) }, arpFilter
+		claim, ask, owner, program := arpAnnouncement, arpRequest, func(b []byte, a netip.Addr) net.HardwareAddr { return arpOwner(b, a) }, arpFilter
 		if addr.Is6() {
-			claim, ask, program = ndpClaim, ndpAsk, ndpFilter
+			claim, ask, program = ndpAnnouncement, ndpSolicitation, ndpFilter
 			owner = func(b []byte, a netip.Addr) net.HardwareAddr { return ndpOwner(b, a, nil) }
 		}
 		vm := func(a netip.Addr) *bpf.VM {
@@ -52,7 +52,7 @@ func TestOwner(t *testing.T) {
 				t.Errorf("announcement of %s is taken for one of %s", addr, addr.Next())
 			}
 			for n := range f.payload {
-				owner(f.payload[:n], addr) // whatever it says of a part, it must not panic
+				owner(f.payload[:n], addr) // a truncated packet must not cause a panic
 			}
 		}
 		for _, from := range []netip.Addr{{}, addr.Prev()} {
@@ -67,9 +67,9 @@ func TestOwner(t *testing.T) {
 	}
 }
 
-// An advertisement that a router forwarded is none.
+// TestOwnerBehindRouter checks that a neighbor advertisement that a router has forwarded is ignored.
 func TestOwnerBehindRouter(t *testing.T) {
-	frames, err := ndpClaim(hw1, own6)
+	frames, err := ndpAnnouncement(hw1, own6)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -81,9 +81,9 @@ func TestOwnerBehindRouter(t *testing.T) {
 
 func FuzzOwner(f *testing.F) {
 	for _, addr := range []netip.Addr{own4, own6} {
-		claim := arpClaim
+		claim := arpAnnouncement
 		if addr.Is6() {
-			claim = ndpClaim
+			claim = ndpAnnouncement
 		}
 		frames, err := claim(hw1, addr)
 		if err != nil {
@@ -111,7 +111,7 @@ func TestFailureIsLoggedOnceAndEachMinute(t *testing.T) {
 		for i, step := range []struct {
 			after time.Duration
 			err   error
-			want  int // lines in all
+			want  int // total number of log lines
 		}{
 			{0, gone, 1},
 			{time.Second, gone, 1},

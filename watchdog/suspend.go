@@ -1,0 +1,65 @@
+package watchdog
+
+import (
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// minSuspend is the shortest suspend that is detected. Gradual clock adjustments amount to less than this
+// within one lease.
+const minSuspend = 10 * time.Millisecond
+
+// suspendClock detects that the machine was suspended. Leases are measured with the monotonic clock, which
+// stops during a suspend. Tests replace both functions.
+type suspendClock struct {
+	// wallClockJump returns how much further the wall clock has advanced between t and now than the monotonic
+	// clock. The result is negative if the wall clock was set back. It makes no system call.
+	wallClockJump func(t, now time.Time) time.Duration
+	// totalSuspended returns the total time that the machine has been suspended since it booted.
+	totalSuspended func() time.Duration
+}
+
+func newSuspendClock() suspendClock {
+	return suspendClock{
+		wallClockJump:  func(t, now time.Time) time.Duration { return now.Round(0).Sub(t.Round(0)) - now.Sub(t) },
+		totalSuspended: totalSuspended,
+	}
+}
+
+// totalSuspended returns the difference between CLOCK_BOOTTIME, which runs during a suspend, and
+// CLOCK_MONOTONIC, which does not. It reads the clocks again if the thread was descheduled between the
+// readings.
+func totalSuspended() time.Duration {
+	read := func(clock int32) time.Duration {
+		var t unix.Timespec
+		if err := unix.ClockGettime(clock, &t); err != nil {
+			panic("BUG: cannot read a clock that every supported kernel has: " + err.Error())
+		}
+		return time.Duration(t.Nano())
+	}
+	for {
+		before, all := read(unix.CLOCK_MONOTONIC), read(unix.CLOCK_BOOTTIME)
+		if read(unix.CLOCK_MONOTONIC)-before < minSuspend/10 {
+			return all - before
+		}
+	}
+}
+
+// instant is a clock reading together with the machine's total suspend time at that moment.
+type instant struct {
+	time.Time
+	totalSuspended time.Duration
+}
+
+func (c suspendClock) now() instant {
+	// Read the suspend time first, so that a suspend between the two readings is detected later.
+	slept := c.totalSuspended()
+	return instant{time.Now(), slept}
+}
+
+// suspendedSince reports whether the machine was suspended between i and now. It runs for every statement, so
+// it makes system calls only if the wall clock has jumped.
+func (c suspendClock) suspendedSince(i instant, now time.Time) bool {
+	return c.wallClockJump(i.Time, now).Abs() >= minSuspend && c.totalSuspended()-i.totalSuspended >= minSuspend
+}
