@@ -44,17 +44,17 @@ type archiveReport struct {
 type archiveKeeper struct {
 	a *Agent
 
-	position atomic.Pointer[archivePosition] // nil while archive_mode is off or not known
-	left     atomic.Pointer[archivePosition] // of the last term as the primary, once all WAL that it left is in the kept directory
-	reported atomic.Pointer[archiveReport]
+	position       atomic.Pointer[archivePosition] // nil while archive_mode is off or not known
+	formerPosition atomic.Pointer[archivePosition] // of the last term as the primary, once all WAL that it left is in the kept directory
+	reported       atomic.Pointer[archiveReport]
 
-	promoted    time.Time            // when the server was first seen as the primary of a timeline for which it has yet to inherit
-	handingOver bool                 // the server has been replaced, and is about to know what it has left
-	wasPrimary  time.Time            // when it was last seen as the primary
-	switchDue   time.Time            // when a new primary is to finish its first segment; zero if it has
-	failedAt    map[string]time.Time // when the archive last refused each kept file
-	backlog     time.Time            // since when kept files wait
-	lastError   string               // why they do
+	promoted     time.Time            // when the server was first seen as the primary of a timeline for which it has yet to inherit
+	handingOver  bool                 // the server has been replaced, and is about to know what it has left
+	wasPrimary   time.Time            // when it was last seen as the primary
+	switchDue    time.Time            // when a new primary is to finish its first segment; zero if it has
+	failedAt     map[string]time.Time // when the archive last refused each kept file
+	backlogSince time.Time            // since when kept files wait
+	lastError    string               // why they do
 }
 
 // load reads the records of pgproxy's previous run. A record that cannot be read counts as missing.
@@ -62,23 +62,23 @@ func (k *archiveKeeper) load() {
 	position, _ := readJSON[archivePosition](k.a.files.archivePosition())
 	left, _ := readJSON[archivePosition](k.a.files.archiveLeft())
 	k.position.Store(position)
-	k.left.Store(left)
+	k.formerPosition.Store(left)
 	k.failedAt = make(map[string]time.Time)
 }
 
 // run looks after the archive until ctx ends.
 func (k *archiveKeeper) run(ctx context.Context) {
-	for said := ""; ; {
+	for lastLogged := ""; ; {
 		changed := k.a.deps.Changed()
-		err := k.look(ctx)
-		if text := fmt.Sprint(err); text != said && ctx.Err() == nil {
-			if said = text; err != nil {
+		err := k.check(ctx)
+		if text := fmt.Sprint(err); text != lastLogged && ctx.Err() == nil {
+			if lastLogged = text; err != nil {
 				k.a.log.Warn("keep the WAL archive whole", "err", err)
 			}
 		}
-		wait := lookEvery
+		wait := inspectInterval
 		if !k.promoted.IsZero() || k.handingOver {
-			wait = lookInOperation
+			wait = inspectIntervalInOperation
 		}
 		select {
 		case <-ctx.Done():
@@ -90,8 +90,8 @@ func (k *archiveKeeper) run(ctx context.Context) {
 }
 
 // look does what is due, and updates the report.
-func (k *archiveKeeper) look(ctx context.Context) error {
-	l, state, known := k.a.local.Load().Local, k.a.deps.State(), k.a.known.Load()
+func (k *archiveKeeper) check(ctx context.Context) error {
+	l, state, known := k.a.local.Load().Local, k.a.deps.State(), k.a.savedLayout.Load()
 	if state.Primary == "" || known.Segment == 0 || l.Server == cluster.ServerHung || l.DiskSlow || state.Passive(l.Backend) { // a read may not return
 		return nil
 	}
@@ -99,13 +99,13 @@ func (k *archiveKeeper) look(ctx context.Context) error {
 	if !primary && state.Primary == l.Backend { // a fenced primary does not know yet whether there is a fork
 		return nil
 	}
-	v := archiveView{state: state, segment: known.Segment, history: state.History}
+	v := archiveView{state: state, segmentSize: known.Segment, history: state.History}
 	var err error
 	if len(v.history) == 0 {
 		v.history, err = historyOf(k.a.dataDir(), state.Timeline)
 	}
 	if err == nil {
-		v.kept, err = k.sortKept(v, primary)
+		v.kept, err = k.pruneKept(v, primary)
 	}
 	running := primary || l.Server == cluster.ServerStandby && l.Task == ""
 	if err == nil && running {
@@ -127,20 +127,22 @@ func (k *archiveKeeper) look(ctx context.Context) error {
 
 // archiveView is what one look at the archive goes by.
 type archiveView struct {
-	state   *cluster.State
-	history []cluster.Fork // of the recorded timeline
-	segment uint64         // the size of one
-	kept    []string       // the files that wait in the kept directory, oldest first
+	state       *cluster.State
+	history     []cluster.Fork // of the recorded timeline
+	segmentSize uint64         // the size of one
+	kept        []string       // the files that wait in the kept directory, oldest first
 }
 
 // floor returns the start of the segment that has a position.
-func (v archiveView) floor(at cluster.LSN) cluster.LSN { return at - at%cluster.LSN(v.segment) }
+func (v archiveView) segmentStart(at cluster.LSN) cluster.LSN {
+	return at - at%cluster.LSN(v.segmentSize)
+}
 
 // firstUnarchived returns the start of the oldest segment among the files that wait for the archive, or else of the one with end.
 func (v archiveView) firstUnarchived(end cluster.LSN, waiting []string) cluster.LSN {
-	first := v.floor(end)
+	first := v.segmentStart(end)
 	for _, name := range waiting {
-		if f := parseWALFile(name, v.segment); f.segment {
+		if f := parseWALFile(name, v.segmentSize); f.segment {
 			first = min(first, f.start)
 		}
 	}
@@ -150,14 +152,14 @@ func (v archiveView) firstUnarchived(end cluster.LSN, waiting []string) cluster.
 // covers reports whether a server's record shows that the archive has a file. A history file is archived before the first segment
 // of its timeline. No restore needs a partial segment or a backup history file, so they count once a later primary has got past them.
 func (v archiveView) covers(a *cluster.Archived, name string) bool {
-	f := parseWALFile(name, v.segment)
+	f := parseWALFile(name, v.segmentSize)
 	if a == nil || a.Timeline < f.timeline {
 		return false
 	}
 	if strings.HasSuffix(name, ".history") {
 		for _, fork := range v.history {
 			if fork.Timeline < f.timeline {
-				f.start = v.floor(fork.End)
+				f.start = v.segmentStart(fork.End)
 			}
 		}
 	} else if !f.segment {
@@ -171,7 +173,7 @@ func (k *archiveKeeper) dropArchived(ctx context.Context, v archiveView) (kept [
 	if len(k.failedAt) == 0 {
 		return v.kept, nil
 	}
-	others := k.a.locals(ctx)
+	others := k.a.agentReports(ctx)
 	delete(others, k.a.deps.Backend)
 	for _, name := range v.kept {
 		_, refused := k.failedAt[name]
@@ -180,7 +182,7 @@ func (k *archiveKeeper) dropArchived(ctx context.Context, v archiveView) (kept [
 			continue
 		}
 		k.a.log.Info("another server has archived a kept file", "file", name)
-		err = errors.Join(err, remove(filepath.Join(k.a.unarchived(), name)))
+		err = errors.Join(err, remove(filepath.Join(k.a.keptWALDir(), name)))
 	}
 	return kept, err
 }
@@ -190,11 +192,11 @@ func (k *archiveKeeper) followPrimary(ctx context.Context, v archiveView, l *clu
 	known := k.position.Load()
 	next := archivePosition{SystemID: v.state.SystemID}
 	if known != nil && known.SystemID == next.SystemID {
-		if next = *known; known.Timeline == v.state.Timeline && known.To >= v.floor(l.End) {
+		if next = *known; known.Timeline == v.state.Timeline && known.To >= v.segmentStart(l.End) {
 			return nil
 		}
 	}
-	if p := k.a.locals(ctx)[v.state.Primary]; p != nil && p.Archived != nil && p.Archived.Timeline == v.state.Timeline {
+	if p := k.a.agentReports(ctx)[v.state.Primary]; p != nil && p.Archived != nil && p.Archived.Timeline == v.state.Timeline {
 		next = archivePosition{SystemID: v.state.SystemID, Archived: *p.Archived}
 	}
 	return k.setPosition(&next)
@@ -233,24 +235,24 @@ func (k *archiveKeeper) publish(ctx context.Context, v archiveView, primary bool
 	} else {
 		k.promoted = time.Time{}
 	}
-	p, left := k.position.Load(), k.left.Load()
+	p, left := k.position.Load(), k.formerPosition.Load()
 	own := p != nil && p.Own && p.SystemID == v.state.SystemID
 	k.handingOver = own && !primary && left == nil && time.Since(k.wasPrimary) < time.Minute
 	if own && (primary && p.Timeline == v.state.Timeline || !primary && left == nil) {
 		r.archived = &p.Archived
 	} else if !primary && left != nil && left.SystemID == v.state.SystemID && left.Timeline < v.state.Timeline {
 		// The directory is read again, because the record may be newer than the view.
-		kept, _ := k.sortKept(v, false)
+		kept, _ := k.pruneKept(v, false)
 		end, _ := cluster.LeftAt(v.history, left.Timeline)
 		r.archived = &cluster.Archived{Timeline: left.Timeline, From: left.From, To: v.firstUnarchived(end, kept), Final: true}
 	}
 	switch {
 	case len(v.kept) == 0:
-		k.backlog = time.Time{}
-	case k.backlog.IsZero():
-		k.backlog = time.Now()
-	case time.Since(k.backlog) >= backlogWait:
-		detail := fmt.Sprintf("files wait in %s: %s. Remove a file there if the archive has an identical one", k.a.unarchived(), k.lastError)
+		k.backlogSince = time.Time{}
+	case k.backlogSince.IsZero():
+		k.backlogSince = time.Now()
+	case time.Since(k.backlogSince) >= backlogWait:
+		detail := fmt.Sprintf("files wait in %s: %s. Remove a file there if the archive has an identical one", k.a.keptWALDir(), k.lastError)
 		r.problems = append(r.problems, cluster.LocalProblem{Kind: cluster.ProblemArchiveBacklog.String(), Detail: detail})
 	}
 	hole, err := k.openHole(ctx, v)

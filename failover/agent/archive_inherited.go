@@ -29,7 +29,7 @@ const (
 // archive_library. inherits is false with archive_mode = always, where the server has archived as a standby too, and on a shared disk,
 // which brings the status of the WAL with it.
 func (k *archiveKeeper) asPrimary(ctx context.Context, v archiveView, l *cluster.Local, inherits bool) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*upkeepEvery)
+	ctx, cancel := context.WithTimeout(ctx, 2*housekeepingInterval)
 	defer cancel()
 	next := archivePosition{SystemID: l.SystemID, Own: true, Archived: cluster.Archived{Timeline: l.Timeline, From: math.MaxUint64}}
 	switch known := k.position.Load(); {
@@ -37,7 +37,7 @@ func (k *archiveKeeper) asPrimary(ctx context.Context, v archiveView, l *cluster
 	case known.Timeline == l.Timeline:
 		next.Archived = known.Archived
 	case inherits && len(v.history) > 0:
-		from, final := k.leftByLastPrimary(ctx, v, known.Archived)
+		from, final := k.archivedByLastPrimary(ctx, v, known.Archived)
 		if k.promoted = cmp.Or(k.promoted, time.Now()); !final && time.Since(k.promoted) < finalWait {
 			return nil
 		}
@@ -46,7 +46,7 @@ func (k *archiveKeeper) asPrimary(ctx context.Context, v archiveView, l *cluster
 		}
 		k.promoted, k.switchDue = time.Time{}, time.Now().Add(switchWait)
 	}
-	if k.left.Swap(nil) != nil {
+	if k.formerPosition.Swap(nil) != nil {
 		err = remove(k.a.files.archiveLeft())
 	}
 	ready := readyFiles(k.a.dataDir())
@@ -57,19 +57,19 @@ func (k *archiveKeeper) asPrimary(ctx context.Context, v archiveView, l *cluster
 	if !k.switchDue.IsZero() && time.Now().After(k.switchDue) {
 		k.switchDue, err = time.Time{}, errors.Join(err, k.switchSegment(ctx))
 	}
-	inherited := slices.DeleteFunc(ready, func(name string) bool { return parseWALFile(name, v.segment).timeline >= l.Timeline })
+	inherited := slices.DeleteFunc(ready, func(name string) bool { return parseWALFile(name, v.segmentSize).timeline >= l.Timeline })
 	if len(inherited)+len(v.kept) == 0 {
 		clear(k.failedAt)
 		return err
 	}
-	return errors.Join(err, k.tendArchiver(ctx, v, inherited))
+	return errors.Join(err, k.superviseArchiver(ctx, v, inherited))
 }
 
 // leftByLastPrimary returns the best record of what earlier primaries have archived, and whether it is useless to wait for a better one.
-func (k *archiveKeeper) leftByLastPrimary(ctx context.Context, v archiveView, known cluster.Archived) (best cluster.Archived, final bool) {
+func (k *archiveKeeper) archivedByLastPrimary(ctx context.Context, v archiveView, known cluster.Archived) (best cluster.Archived, final bool) {
 	best, final = known, true
 	last := v.history[len(v.history)-1].Timeline
-	for _, l := range k.a.locals(ctx) {
+	for _, l := range k.a.agentReports(ctx) {
 		if a := l.Archived; a != nil && a.Timeline == last {
 			if final = a.Final; best.Timeline < last || a.To > best.To {
 				best = *a
@@ -102,21 +102,21 @@ func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to
 	left, earlier := cluster.LeftAt(v.history, known.Timeline)
 	if !earlier {
 		if v.state.Format >= cluster.FourthRelease { // the agents of earlier releases never tell
-			err = k.recordHole("it is not known how far the last primary had archived", walFileName(last.Timeline, uint64(last.End)/v.segment-1, v.segment))
+			err = k.recordHole("it is not known how far the last primary had archived", walFileName(last.Timeline, uint64(last.End)/v.segmentSize-1, v.segmentSize))
 		}
-		return v.floor(last.End), v.floor(last.End), err
+		return v.segmentStart(last.End), v.segmentStart(last.End), err
 	}
-	to = min(known.To, v.floor(left))
+	to = min(known.To, v.segmentStart(left))
 	from = to
 	var missing []string
-	names := unarchivedBefore(to, v.history, v.state.Timeline, v.segment)
+	names := unarchivedBefore(to, v.history, v.state.Timeline, v.segmentSize)
 	for _, name := range names {
 		switch {
 		case slices.Contains(v.kept, name):
 		case exists(filepath.Join(k.a.walDir(), name)):
 			err = errors.Join(err, k.markReady(name))
 		default:
-			missing, from = append(missing, name), max(from, parseWALFile(name, v.segment).start+cluster.LSN(v.segment))
+			missing, from = append(missing, name), max(from, parseWALFile(name, v.segmentSize).start+cluster.LSN(v.segmentSize))
 		}
 	}
 	if len(names) > 0 {
@@ -135,7 +135,7 @@ func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to
 // past the fork. inherit marks those as ready that the archive needs. A failure is only logged: it is no reason to go without a server.
 func (a *Agent) markOldSegmentsDone() {
 	entries, err := os.ReadDir(a.walDir())
-	timeline, segment, archived := a.deps.State().Timeline, a.known.Load().Segment, a.archive.position.Load()
+	timeline, segment, archived := a.deps.State().Timeline, a.savedLayout.Load().Segment, a.archive.position.Load()
 	for _, e := range entries {
 		name := e.Name()
 		f := parseWALFile(name, segment)
@@ -179,12 +179,12 @@ func (k *archiveKeeper) switchSegment(ctx context.Context) error {
 
 // tendArchiver sets an inherited file aside when the archive refuses it, and gives the archiver the kept files, one at a time. The
 // last primary may have archived such a file, and many commands then fail for ever, which would block all later WAL.
-func (k *archiveKeeper) tendArchiver(ctx context.Context, v archiveView, inherited []string) error {
-	row, err := query(ctx, &k.a.session, `SELECT last_failed_wal, (extract(epoch FROM last_failed_time) * 1e6)::bigint FROM pg_stat_archiver`)
+func (k *archiveKeeper) superviseArchiver(ctx context.Context, v archiveView, inherited []string) error {
+	row, err := query(ctx, &k.a.localConn, `SELECT last_failed_wal, (extract(epoch FROM last_failed_time) * 1e6)::bigint FROM pg_stat_archiver`)
 	if err != nil {
 		return fmt.Errorf("look at the archiver: %w", err)
 	}
-	r := reader{row: row}
+	r := rowReader{row: row}
 	failed, failedAt := r.text(), time.UnixMicro(int64(r.number()))
 	marked, err := os.Stat(k.a.statusFile(failed, ".ready"))
 	failing := err == nil && failedAt.After(marked.ModTime())
@@ -193,23 +193,23 @@ func (k *archiveKeeper) tendArchiver(ctx context.Context, v archiveView, inherit
 	}
 	if failing && slices.Contains(inherited, failed) {
 		k.failedAt[failed] = time.Now()
-		return errors.Join(k.a.keep([]string{failed}, v.segment), k.wakeArchiver())
+		return errors.Join(k.a.keepForArchive([]string{failed}, v.segmentSize), k.wakeArchiver())
 	}
 	kept, err := k.dropArchived(ctx, v)
 	if i := k.nextDue(kept); i >= 0 && !failing && len(inherited) == 0 {
-		err = errors.Join(err, k.offer(kept[i]))
+		err = errors.Join(err, k.handToArchiver(kept[i]))
 	}
 	return errors.Join(err, r.err)
 }
 
 // nextDue returns the index of the first kept file that the archive has not refused lately, or -1.
 func (k *archiveKeeper) nextDue(kept []string) int {
-	return slices.IndexFunc(kept, func(name string) bool { return time.Since(k.failedAt[name]) >= archiveEvery })
+	return slices.IndexFunc(kept, func(name string) bool { return time.Since(k.failedAt[name]) >= archiveRetryInterval })
 }
 
 // offer moves a kept file into pg_wal for the archiver. It is marked first, so that no checkpoint removes it.
-func (k *archiveKeeper) offer(name string) error {
-	kept, placed := filepath.Join(k.a.unarchived(), name), filepath.Join(k.a.walDir(), name)
+func (k *archiveKeeper) handToArchiver(name string) error {
+	kept, placed := filepath.Join(k.a.keptWALDir(), name), filepath.Join(k.a.walDir(), name)
 	err := k.markReady(name)
 	if err == nil && !exists(placed) {
 		err = copyToDisk(kept, placed)
@@ -246,7 +246,7 @@ func (k *archiveKeeper) openHole(ctx context.Context, v archiveView) (*archiveHo
 		return nil, err
 	}
 	closed := k.backedUpSince(hole.At)
-	for backend, l := range k.a.locals(ctx) {
+	for backend, l := range k.a.agentReports(ctx) {
 		closed = closed || backend != k.a.deps.Backend && !slices.ContainsFunc(hole.Files, func(name string) bool { return !v.covers(l.Archived, name) })
 	}
 	if closed {
@@ -261,7 +261,7 @@ func (k *archiveKeeper) backedUpSince(at time.Time) bool {
 	return slices.ContainsFunc(paths, func(path string) bool {
 		info, statErr := os.Stat(path)
 		content, err := os.ReadFile(path)
-		own := bytes.Contains(content, []byte("LABEL: "+strings.TrimPrefix(copyLabel, "--label=")+"\n"))
+		own := bytes.Contains(content, []byte("LABEL: "+strings.TrimPrefix(backupLabel, "--label=")+"\n"))
 		return statErr == nil && err == nil && !own && info.ModTime().After(at)
 	})
 }

@@ -27,7 +27,7 @@ const (
 	// archiveTimeout bounds one run of archive_command.
 	archiveTimeout = 5 * time.Minute
 	// archiveEvery is the pause before a file that the archive has refused is tried again.
-	archiveEvery = 15 * time.Second
+	archiveRetryInterval = 15 * time.Second
 )
 
 // keepUnarchived copies the WAL that a stopped former primary has yet to archive. A failure is only logged, so that a full disk
@@ -35,7 +35,7 @@ const (
 func (a *Agent) keepUnarchived(ctx context.Context) {
 	dir := a.dataDir()
 	ready := readyFiles(dir)
-	if a.files.marked(dir) || isCopy(dir) || len(ready) == 0 && a.archive.position.Load() == nil { // the files may be its source's
+	if a.files.marked(dir) || isUnstartedBackup(dir) || len(ready) == 0 && a.archive.position.Load() == nil { // the files may be its source's
 		return
 	}
 	c, err := a.readControl(ctx)
@@ -45,7 +45,7 @@ func (a *Agent) keepUnarchived(ctx context.Context) {
 	if a.deps.State().WasSplitBrain(c.timeline, a.deps.Backend) { // the cluster's timeline of that number has other WAL
 		return
 	}
-	if err := a.keep(ready, c.segment); err != nil {
+	if err := a.keepForArchive(ready, c.segmentSize); err != nil {
 		a.log.Error("log that is not archived yet is lost to the archive", "first", ready[0], "files", len(ready), "err", err)
 		return
 	}
@@ -53,22 +53,22 @@ func (a *Agent) keepUnarchived(ctx context.Context) {
 	if p := a.archive.position.Load(); p != nil && p.Own && p.SystemID == c.systemID && p.Timeline == c.timeline {
 		left.From = p.From
 	}
-	a.archive.left.Store(&left)
+	a.archive.formerPosition.Store(&left)
 	if err := writeJSON(a.files.archiveLeft(), left); err != nil {
 		a.log.Warn("what this server has archived is forgotten when pgproxy is restarted", "err", err)
 	}
 	if len(ready) > 0 {
-		a.log.Info("log that is not archived yet is kept", "in", a.unarchived(), "files", len(ready))
+		a.log.Info("log that is not archived yet is kept", "in", a.keptWALDir(), "files", len(ready))
 	}
 }
 
 // keep copies files that wait for the archiver into the kept directory, and marks them as done. None is larger than size.
-func (a *Agent) keep(names []string, size uint64) error {
+func (a *Agent) keepForArchive(names []string, size uint64) error {
 	if len(names) == 0 {
 		return nil
 	}
-	to := a.unarchived()
-	if err := checkRoom(filepath.Dir(to), "the log that is not archived yet", uint64(len(names))*size+spare); err != nil {
+	to := a.keptWALDir()
+	if err := checkDiskSpace(filepath.Dir(to), "the log that is not archived yet", uint64(len(names))*size+backupSpareBytes); err != nil {
 		return err
 	}
 	for _, name := range names {
@@ -87,8 +87,8 @@ func (a *Agent) keep(names []string, size uint64) error {
 }
 
 // unarchived returns the directory in which kept WAL waits for the archive.
-func (a *Agent) unarchived() string {
-	if dir := a.dataDir(); a.checkRoomBeside(dir) == nil {
+func (a *Agent) keptWALDir() string {
+	if dir := a.dataDir(); a.checkSiblingDir(dir) == nil {
 		return dir + unarchivedSuffix
 	}
 	return a.files.path("unarchived")
@@ -123,8 +123,8 @@ func (f walFile) onHistory(history []cluster.Fork, segment uint64) bool {
 
 // sortKept returns the kept files that are to be archived, oldest first, and removes those that the cluster has discarded. The
 // State must have a primary.
-func (k *archiveKeeper) sortKept(v archiveView, primary bool) (kept []string, err error) {
-	dir := k.a.unarchived()
+func (k *archiveKeeper) pruneKept(v archiveView, primary bool) (kept []string, err error) {
+	dir := k.a.keptWALDir()
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -136,9 +136,9 @@ func (k *archiveKeeper) sortKept(v archiveView, primary bool) (kept []string, er
 		return nil, errors.New("the kept WAL waits, because it is not known where its timeline was left")
 	}
 	for _, e := range entries {
-		switch f := parseWALFile(e.Name(), v.segment); {
+		switch f := parseWALFile(e.Name(), v.segmentSize); {
 		case strings.HasSuffix(e.Name(), ".tmp") || f.timeline == 0:
-		case f.onHistory(v.history, v.segment), primary && f.timeline == v.state.Timeline:
+		case f.onHistory(v.history, v.segmentSize), primary && f.timeline == v.state.Timeline:
 			kept = append(kept, e.Name())
 		default:
 			k.a.log.Info("WAL past the fork is not archived", "file", e.Name())
@@ -161,14 +161,14 @@ func (k *archiveKeeper) archiveKept(ctx context.Context, v archiveView) error {
 	if i < 0 || err != nil {
 		return err
 	}
-	bounded, cancel := context.WithTimeout(ctx, upkeepEvery)
+	bounded, cancel := context.WithTimeout(ctx, housekeepingInterval)
 	defer cancel()
-	row, err := query(bounded, &k.a.session, "SHOW archive_command")
+	row, err := query(bounded, &k.a.localConn, "SHOW archive_command")
 	if err != nil {
 		return fmt.Errorf("archive kept WAL: %w", err)
 	}
 	// The report has to follow, because the new primary goes by it.
-	for began := time.Now(); i >= 0 && time.Since(began) < lookEvery; i = k.nextDue(kept) {
+	for began := time.Now(); i >= 0 && time.Since(began) < inspectInterval; i = k.nextDue(kept) {
 		name := kept[i]
 		if err := k.runCommand(ctx, row[0], name); err != nil {
 			if k.failedAt[name] = time.Now(); err.Error() != k.lastError && i == 0 {
@@ -178,7 +178,7 @@ func (k *archiveKeeper) archiveKept(ctx context.Context, v archiveView) error {
 			continue
 		}
 		k.a.log.Info("kept WAL is archived", "file", name)
-		if err := remove(filepath.Join(k.a.unarchived(), name)); err != nil {
+		if err := remove(filepath.Join(k.a.keptWALDir(), name)); err != nil {
 			return err
 		}
 		kept = slices.Delete(kept, i, i+1)
@@ -197,7 +197,7 @@ func (k *archiveKeeper) runCommand(ctx context.Context, command, name string) (e
 		defer func() { err = errors.Join(err, remove(placed)) }()
 	}
 	defer func() { err = errors.Join(err, remove(ready)) }()
-	if err := errors.Join(copyToDisk(filepath.Join(k.a.unarchived(), name), placed), os.WriteFile(ready, nil, 0o600)); err != nil {
+	if err := errors.Join(copyToDisk(filepath.Join(k.a.keptWALDir(), name), placed), os.WriteFile(ready, nil, 0o600)); err != nil {
 		return err
 	}
 	file, err := os.Open(placed)

@@ -10,10 +10,10 @@ import (
 )
 
 // suspendWait bounds how long a server may take to suspend archiving.
-const suspendWait = 500 * time.Millisecond
+const suspendTimeout = 500 * time.Millisecond
 
 // suspension is what postgresql.auto.conf had for the settings that the agent has emptied.
-type suspension map[string]archiveSetting
+type suspension map[string]savedSetting
 
 // stopReplaced stops a primary that has been replaced, or may be. PostgreSQL archives its last segment when it shuts down, and
 // that may have WAL past the fork. So archiving is suspended first, if the server can be told; keepUnarchived takes care of the rest.
@@ -21,8 +21,8 @@ func (a *Agent) stopReplaced(ctx context.Context) error {
 	if a.archive.position.Load() == nil || a.deps.Disk != nil || a.local.Load().Server != cluster.ServerPrimary {
 		return a.stopHard(ctx)
 	}
-	a.suspending.Lock()
-	defer a.suspending.Unlock()
+	a.suspendMu.Lock()
+	defer a.suspendMu.Unlock()
 	if err := a.suspendArchiving(ctx); err != nil {
 		a.log.Warn("the server may archive WAL past the fork while it shuts down", "err", err)
 	}
@@ -33,10 +33,10 @@ func (a *Agent) stopReplaced(ctx context.Context) error {
 }
 
 func (a *Agent) suspendArchiving(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, suspendWait)
+	ctx, cancel := context.WithTimeout(ctx, suspendTimeout)
 	defer cancel()
 	empty := []setting{{"archive_command", ""}}
-	if a.known.Load().Version >= 150000 {
+	if a.savedLayout.Load().Version >= 150000 {
 		empty = append(empty, setting{"archive_library", ""})
 	}
 	if !exists(a.files.suspension()) {
@@ -47,7 +47,7 @@ func (a *Agent) suspendArchiving(ctx context.Context) error {
 		was := make(suspension)
 		for _, s := range empty {
 			value, set := altered[s.name]
-			was[s.name] = archiveSetting{set, value}
+			was[s.name] = savedSetting{set, value}
 		}
 		if err := writeJSON(a.files.suspension(), was); err != nil {
 			return err
@@ -57,18 +57,18 @@ func (a *Agent) suspendArchiving(ctx context.Context) error {
 		return err
 	}
 	return pollUntil(ctx, func() (bool, error) {
-		row, err := query(ctx, &a.session, "SHOW archive_command")
+		row, err := query(ctx, &a.localConn, "SHOW archive_command")
 		return err == nil && row[0] == "", err
 	})
 }
 
 // resumeArchiving ends a suspension that has outlasted its stop, on the running server.
 func (a *Agent) resumeArchiving(ctx context.Context) error {
-	if !a.suspending.TryLock() {
+	if !a.suspendMu.TryLock() {
 		return nil
 	}
-	defer a.suspending.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, settingWait)
+	defer a.suspendMu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 	defer cancel()
 	return a.endSuspension(func(set []setting, reset ...string) error { return a.alterSystem(ctx, set, reset...) })
 }

@@ -93,14 +93,14 @@ func TestNewPrimaryArchivesTheRest(t *testing.T) {
 	w.outage(false)
 	w.failover("h2")
 	w.awaitArchived(h2, append(names, w.value("h2", "SELECT pg_walfile_name(pg_current_wal_lsn())"))...)
-	l := h2.wait("the refused file is kept", func(*cluster.Local) bool { return exists(filepath.Join(h2.agent.unarchived(), names[0])) })
-	if refused := parseWALFile(names[0], h2.agent.known.Load().Segment).start; l.Archived.To > refused || len(l.Problems) > 0 {
+	l := h2.wait("the refused file is kept", func(*cluster.Local) bool { return exists(filepath.Join(h2.agent.keptWALDir(), names[0])) })
+	if refused := parseWALFile(names[0], h2.agent.savedLayout.Load().Segment).start; l.Archived.To > refused || len(l.Problems) > 0 {
 		t.Errorf("%s is not known to be archived, and the agent reports %+v and %+v", names[0], *l.Archived, l.Problems)
 	}
 	h1.run()
 	for _, h := range w.hosts {
 		h.wait("no WAL is kept", func(l *cluster.Local) bool {
-			return l.Archived != nil && l.Archived.To >= w.log.State().History[0].End&^(1<<24-1) && !exists(h.agent.unarchived())
+			return l.Archived != nil && l.Archived.To >= w.log.State().History[0].End&^(1<<24-1) && !exists(h.agent.keptWALDir())
 		})
 	}
 }
@@ -122,7 +122,7 @@ func TestOldPrimaryFillsTheHole(t *testing.T) {
 	w.exec("h2", "CHECKPOINT")
 	w.exec("h2", "ALTER SYSTEM SET primary_conninfo = ''")
 	w.exec("h2", "SELECT pg_reload_conf()")
-	h2.until("SELECT NOT EXISTS (SELECT FROM pg_stat_wal_receiver)")
+	h2.waitTrue("SELECT NOT EXISTS (SELECT FROM pg_stat_wal_receiver)")
 	w.setFile(filepath.Join(h2.cfg.DataDirectory, "pg_wal", lacked), false)
 	discarded := []string{w.switchWAL("h1"), w.switchWAL("h1")}
 	w.do(cluster.Command{Kind: cluster.KindDetach, Backend: "h2"}) // so that it does not stream again
@@ -136,7 +136,7 @@ func TestOldPrimaryFillsTheHole(t *testing.T) {
 	h1.run()
 	w.awaitArchived(h1, lacked)
 	h2.wait("the hole is filled", func(l *cluster.Local) bool { return problem(l, cluster.ProblemArchiveHole) == "" })
-	h1.wait("no WAL is kept", func(*cluster.Local) bool { return !exists(h1.agent.unarchived()) })
+	h1.wait("no WAL is kept", func(*cluster.Local) bool { return !exists(h1.agent.keptWALDir()) })
 
 	// pg_rewind has left the segment with the fork in pg_wal, where a checkpoint of a primary would find it.
 	h1.waitStreaming("h2")
@@ -165,7 +165,7 @@ func TestFencedPrimaryArchivesLater(t *testing.T) {
 	w := newArchiveWorld(t)
 	h1 := w.hosts["h1"]
 	h1.wait("archive_mode is known", func(*cluster.Local) bool { return h1.agent.archive.position.Load() != nil })
-	h1.remembered()
+	h1.waitLayoutSaved()
 	w.exec("h1", "INSERT INTO t VALUES (1)")
 	last := w.value("h1", "SELECT pg_walfile_name(pg_current_wal_lsn())")
 	w.alone.Store(true)
@@ -212,7 +212,7 @@ func TestUnarchivedBefore(t *testing.T) {
 // TestCovers checks which files a server's record proves to be archived.
 func TestCovers(t *testing.T) {
 	const segment = 1 << 24
-	v := archiveView{segment: segment, history: []cluster.Fork{{Timeline: 1, End: 5*segment + 9}, {Timeline: 2, End: 9*segment + 9}}}
+	v := archiveView{segmentSize: segment, history: []cluster.Fork{{Timeline: 1, End: 5*segment + 9}, {Timeline: 2, End: 9*segment + 9}}}
 	second := &cluster.Archived{Timeline: 2, From: 4 * segment, To: 7 * segment}
 	for name, want := range map[string]bool{
 		walFileName(1, 3, segment):              false, // before what it has inherited
@@ -269,7 +269,7 @@ func TestSwitchoverNeedsNoArchive(t *testing.T) {
 		if h.name != "h2" {
 			h.waitStreaming("h2")
 		}
-		h.until("SELECT current_setting('restore_command') <> ''")
+		h.waitTrue("SELECT current_setting('restore_command') <> ''")
 	}
 	if exists(hangs + ".asked") {
 		t.Error("a server has asked the archive")
@@ -294,6 +294,6 @@ func TestNeedlessOverridesAreRemoved(t *testing.T) {
 		h.run()
 	}
 	const overrides = "SELECT coalesce(string_agg(name, ' '), '') = '%s' FROM pg_file_settings WHERE name LIKE 'recovery_target%%' AND sourcefile LIKE '%%auto.conf'"
-	w.hosts["h1"].until(fmt.Sprintf(overrides, ""))
-	w.hosts["h2"].until(fmt.Sprintf(overrides, "recovery_target_name"))
+	w.hosts["h1"].waitTrue(fmt.Sprintf(overrides, ""))
+	w.hosts["h2"].waitTrue(fmt.Sprintf(overrides, "recovery_target_name"))
 }

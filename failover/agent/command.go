@@ -56,7 +56,7 @@ func (e *notStartedError) Unwrap() error { return e.err }
 // runTied runs a program that dies with this process, however that ends
 // (Pdeathsig), and hands each line of its output to line. The error has its last
 // lines.
-func runTied(ctx context.Context, cmd *exec.Cmd, line func(string)) error {
+func runChild(ctx context.Context, cmd *exec.Cmd, line func(string)) error {
 	var mu struct {
 		sync.Mutex
 		tail []string

@@ -32,7 +32,7 @@ func (a *Agent) portOptions(ctx context.Context, options []string) []string {
 		return nil
 	}
 	want := fmt.Sprint(cfg.Port)
-	if port, err := a.configured(ctx, options, "port"); err != nil || port == want {
+	if port, err := a.configuredValue(ctx, options, "port"); err != nil || port == want {
 		return nil // the server itself says what is wrong with its files
 	}
 	return []string{portOption + want}
@@ -97,8 +97,8 @@ func forgetOwnOptions(dataDir string) error {
 
 // overrides is what the command line of the running server overrides.
 type overrides struct {
-	of   string // the result of commandLineQuery for which text was worked out
-	text string
+	queryResult string // the result of commandLineQuery for which text was worked out
+	text        string
 }
 
 // commandLineQuery returns the settings that come from the command line, with what the files have for them. Those that say where
@@ -110,17 +110,17 @@ const commandLineQuery = `SELECT name, setting, unit, files FROM (SELECT name, s
 
 // overriddenSettings names the settings that the running server has from its command line, and that its files would give another value.
 func (a *Agent) overriddenSettings(ctx context.Context, last *overrides) (string, error) {
-	rows, err := queryRows(ctx, &a.session, commandLineQuery)
+	rows, err := queryRows(ctx, &a.localConn, commandLineQuery)
 	if err != nil {
 		return "", fmt.Errorf("look at the server's command line: %w", err)
 	}
-	if fmt.Sprint(rows) == last.of {
+	if fmt.Sprint(rows) == last.queryResult {
 		return last.text, nil
 	}
 	var differ []string
 	for _, row := range rows {
 		name, running, unit := row[0], row[1], row[2]
-		files, err := a.configured(ctx, a.configOption(), name) // in the same unit and spelling
+		files, err := a.configuredValue(ctx, a.configOption(), name) // in the same unit and spelling
 		if ctx.Err() != nil {
 			return "", ctx.Err()
 		}
@@ -131,7 +131,7 @@ func (a *Agent) overriddenSettings(ctx context.Context, last *overrides) (string
 			differ = append(differ, fmt.Sprintf("%s is %s, not %s", name, showSetting(running, unit), showSetting(files, unit)))
 		}
 	}
-	*last = overrides{of: fmt.Sprint(rows), text: strings.Join(differ, "; ")}
+	*last = overrides{queryResult: fmt.Sprint(rows), text: strings.Join(differ, "; ")}
 	return last.text, nil
 }
 

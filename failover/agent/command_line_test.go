@@ -35,7 +35,7 @@ func TestHostOptions(t *testing.T) {
 func TestOptionsDoNotOutliveTheirReason(t *testing.T) {
 	w := newWorld(t, pgtest.Options{})
 	h1 := w.hosts["h1"]
-	h1.remembered()
+	h1.waitLayoutSaved()
 	h1.stop()
 	if err := h1.server.Stop(t.Context(), pgtest.StopFast); err != nil {
 		t.Fatal(err)

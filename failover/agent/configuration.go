@@ -20,27 +20,27 @@ import (
 type setting struct{ name, value string }
 
 // maxKept bounds a file of the configuration, in bytes. What is longer is a log.
-const maxKept = 4 << 20
+const maxConfigFileSize = 4 << 20
 
 // serverNames are what PostgreSQL itself has at the top of a data directory (manual, "Database File Layout").
-var serverNames = []string{
+var postgresNames = []string{
 	"PG_VERSION", "base", "global", "current_logfiles", "postmaster.pid", "postmaster.opts", "standby.signal",
 	"recovery.signal", "backup_label", "backup_label.old", "backup_manifest", "tablespace_map", "tablespace_map.old",
 	"pg_commit_ts", "pg_dynshmem", "pg_logical", "pg_multixact", "pg_notify", "pg_replslot", "pg_serial", "pg_snapshots", "pg_stat",
 	"pg_stat_tmp", "pg_subtrans", "pg_tblspc", "pg_twophase", "pg_wal", "pg_xact", "pg_internal.init", "autoprewarm.blocks",
 }
 
-func ofPostgres(name string) bool {
-	return slices.Contains(serverNames, name) || strings.HasPrefix(name, "pgsql_tmp") || strings.HasSuffix(name, ".tmp")
+func isPostgresFile(name string) bool {
+	return slices.Contains(postgresNames, name) || strings.HasPrefix(name, "pgsql_tmp") || strings.HasSuffix(name, ".tmp")
 }
 
 // isLogs reports whether a name at the top of a data directory is that of the server's own log, by default.
-func isLogs(name string) bool { return name == "log" || name == "pg_log" }
+func isLogDirectory(name string) bool { return name == "log" || name == "pg_log" }
 
 // ofServer reports whether a name at the top of a data directory is none of this server's configuration, keys and certificates,
 // which a copy from another server must not replace.
-func ofServer(name string) bool {
-	return ofPostgres(name) || isLogs(name) || name == "lost+found" || name == "core" || strings.HasPrefix(name, "core.") || name == markerInData
+func isNotConfiguration(name string) bool {
+	return isPostgresFile(name) || isLogDirectory(name) || name == "lost+found" || name == "core" || strings.HasPrefix(name, "core.") || name == markerInData
 }
 
 // saveConfiguration copies the configuration in a data directory to where it outlives it. What was kept before
@@ -53,7 +53,7 @@ func (f files) saveConfiguration(dataDir string, l *layout) error {
 	if err := copyConfiguration(dataDir, fresh); err != nil {
 		return fmt.Errorf("keep configuration: %w", err)
 	}
-	if !l.configured(fresh) {
+	if !l.hasConfigFiles(fresh) {
 		return removeAll(fresh)
 	}
 	if err := os.RemoveAll(f.configurationCopy()); err != nil {
@@ -64,7 +64,7 @@ func (f files) saveConfiguration(dataDir string, l *layout) error {
 
 // configured reports whether a directory has the files that the server reads in its data directory. Initdb makes
 // postgresql.auto.conf, which is always there.
-func (l *layout) configured(dir string) bool {
+func (l *layout) hasConfigFiles(dir string) bool {
 	if l.DataDirectory == "" {
 		return true // it was never seen running
 	}
@@ -78,7 +78,7 @@ func (l *layout) configured(dir string) bool {
 }
 
 // signature changes when the configuration in a data directory does.
-func signature(dataDir string) string {
+func configSignature(dataDir string) string {
 	var b strings.Builder
 	_ = walkConfiguration(dataDir, func(rel string, info fs.FileInfo) error {
 		fmt.Fprintf(&b, "%s %d %d\n", rel, info.Size(), info.ModTime().UnixNano())
@@ -89,21 +89,21 @@ func signature(dataDir string) string {
 
 // restore replaces the configuration that came with a copy by the one that was
 // kept. Without a kept one, as on a new host, the copy's stays.
-func (f files) restore(dataDir string) error {
-	if err := f.clear(dataDir); err != nil {
+func (f files) restoreConfiguration(dataDir string) error {
+	if err := f.removeSourceFiles(dataDir); err != nil {
 		return err
 	}
-	return f.giveBack(dataDir)
+	return f.copyBackConfiguration(dataDir)
 }
 
 // clear removes what came from another server and is not PostgreSQL's, but for a configuration that nothing stands for here.
-func (f files) clear(dataDir string) error {
-	names, err := foreign(dataDir)
+func (f files) removeSourceFiles(dataDir string) error {
+	names, err := userFiles(dataDir)
 	if exists(f.configurationCopy()) {
 		var entries []fs.DirEntry
 		entries, err = os.ReadDir(dataDir)
 		for _, e := range entries {
-			if !ofServer(e.Name()) {
+			if !isNotConfiguration(e.Name()) {
 				names = append(names, e.Name())
 			}
 		}
@@ -118,7 +118,7 @@ func (f files) clear(dataDir string) error {
 }
 
 // giveBack puts the kept configuration into a data directory, where there may be some of it.
-func (f files) giveBack(dataDir string) error {
+func (f files) copyBackConfiguration(dataDir string) error {
 	if !exists(f.configurationCopy()) {
 		return nil
 	}
@@ -154,14 +154,14 @@ func copyConfiguration(from, to string) error {
 		if err := writeFile(target, content); err != nil {
 			return err
 		}
-		return os.Chmod(target, keptMode(info))
+		return os.Chmod(target, copiedMode(info))
 	})
 	return err
 }
 
 // keptMode returns the permissions of a file that was copied: it is this user's now. PostgreSQL lets the group read a key of root's,
 // and refuses that of a key of its own.
-func keptMode(info fs.FileInfo) fs.FileMode {
+func copiedMode(info fs.FileInfo) fs.FileMode {
 	if st, ok := info.Sys().(*syscall.Stat_t); ok && int(st.Uid) != os.Geteuid() {
 		return info.Mode().Perm() & 0o700
 	}
@@ -189,7 +189,7 @@ func walkConfiguration(dir string, visit func(rel string, info fs.FileInfo) erro
 		if err != nil {
 			return err
 		}
-		if filepath.Dir(rel) == "." && ofServer(rel) {
+		if filepath.Dir(rel) == "." && isNotConfiguration(rel) {
 			if e.IsDir() {
 				return fs.SkipDir
 			}
@@ -202,7 +202,7 @@ func walkConfiguration(dir string, visit func(rel string, info fs.FileInfo) erro
 		if err != nil {
 			return err
 		}
-		plain := info.Mode().IsRegular() && info.Size() <= maxKept &&
+		plain := info.Mode().IsRegular() && info.Size() <= maxConfigFileSize &&
 			!logName.MatchString(info.Name()) && (filepath.Dir(path) != logs || logs == dir)
 		if !plain && !info.IsDir() && info.Mode()&fs.ModeSymlink == 0 {
 			return nil
@@ -256,7 +256,7 @@ func (a *Agent) alterSystem(ctx context.Context, settings []setting, reset ...st
 	if err := a.editAutoConf(ctx, settings, reset...); err != nil {
 		return err
 	}
-	_, err := query(ctx, &a.session, "SELECT pg_reload_conf()")
+	_, err := query(ctx, &a.localConn, "SELECT pg_reload_conf()")
 	return err
 }
 
@@ -271,7 +271,7 @@ func (a *Agent) editAutoConf(ctx context.Context, settings []setting, reset ...s
 		changes = append(changes, "RESET "+name)
 	}
 	for _, change := range changes { // each alone: it runs outside of a transaction only
-		_, err := queryRows(ctx, &a.session, "ALTER SYSTEM "+change)
+		_, err := queryRows(ctx, &a.localConn, "ALTER SYSTEM "+change)
 		if pg, refused := asPgError(err); refused && pg.SeverityUnlocalized == "ERROR" { // else the session has ended
 			err = writeSettings(a.dataDir(), settings, reset...)
 		}

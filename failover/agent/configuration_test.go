@@ -34,8 +34,8 @@ func tree(t *testing.T, names ...string) string {
 func TestHalfRewoundConfiguration(t *testing.T) {
 	data := tree(t, "PG_VERSION", "postgresql.conf")
 	a := &Agent{cfg: Config{DataDirectory: data}, files: files{dir: t.TempDir()}}
-	a.known.Store(&layout{})
-	if err := a.keepConfiguration(); err != nil {
+	a.savedLayout.Store(&layout{})
+	if err := a.saveCurrentConfiguration(); err != nil {
 		t.Fatal(err)
 	}
 	if err := a.files.mark(data, marker{}); err != nil {
@@ -47,7 +47,7 @@ func TestHalfRewoundConfiguration(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(data, "postgresql.conf"), []byte("port = 1"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.keepConfiguration(); err != nil {
+	if err := a.saveCurrentConfiguration(); err != nil {
 		t.Fatal(err)
 	}
 	kept, err := os.ReadFile(filepath.Join(a.files.configurationCopy(), "postgresql.conf"))
@@ -62,17 +62,17 @@ func TestKeepAndRestore(t *testing.T) {
 	f := files{dir: t.TempDir()}
 	old := tree(t, "PG_VERSION", "base/1/2", "pg_wal/3", "postgresql.conf", "pg_hba.conf", "conf.d/a.conf", "server.key", "log/today", "standby.signal")
 	fresh := tree(t, "PG_VERSION", "base/1/2", "postgresql.conf", "pg_hba.conf", "conf.d/b.conf", "extra.conf", "backup_label")
-	if err := f.restore(fresh); err != nil {
+	if err := f.restoreConfiguration(fresh); err != nil {
 		t.Fatal(err)
 	}
 	if !exists(filepath.Join(fresh, "extra.conf")) {
 		t.Error("what the copy brought is gone although there was nothing to put in its place")
 	}
-	before := signature(old)
+	before := configSignature(old)
 	if err := f.saveConfiguration(old, &layout{}); err != nil {
 		t.Fatal(err)
 	}
-	if err := f.restore(fresh); err != nil {
+	if err := f.restoreConfiguration(fresh); err != nil {
 		t.Fatal(err)
 	}
 	for name, from := range map[string]string{
@@ -91,7 +91,7 @@ func TestKeepAndRestore(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(old, "conf.d", "a.conf"), []byte("changed"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if signature(old) == before {
+	if configSignature(old) == before {
 		t.Error("a change is not seen")
 	}
 }
@@ -132,7 +132,7 @@ func TestKeepOfADirectoryThatIsBeingDeleted(t *testing.T) {
 			t.Fatal(err)
 		}
 		fresh := tree(t, "PG_VERSION", "postgresql.conf", "pg_hba.conf", "postgresql.auto.conf")
-		if err := f.restore(fresh); err != nil {
+		if err := f.restoreConfiguration(fresh); err != nil {
 			t.Fatal(err)
 		}
 		if content, err := os.ReadFile(filepath.Join(fresh, gone)); err != nil || string(content) != filepath.Base(old)+gone {
@@ -162,7 +162,7 @@ func TestSetReplication(t *testing.T) {
 		t.Fatal(err)
 	}
 	a := &Agent{}
-	a.known.Store(&layout{})
+	a.savedLayout.Store(&layout{})
 	for range 2 {
 		if err := a.setReplication(dir, `host=h passfile='/a b\c'`, "pgproxy_h2"); err != nil {
 			t.Fatal(err)
@@ -212,7 +212,7 @@ func TestReadFrom(t *testing.T) {
 	a := &Agent{deps: Deps{Backend: "h2"}}
 	a.password.Store(new(""))
 	a.cfg.Replication.Options = "keepalives_idle=99"
-	settings, err := pgconn.ParseConfig(a.readFrom(&cluster.Backend{Address: "h1:5432"}))
+	settings, err := pgconn.ParseConfig(a.toolConninfo(&cluster.Backend{Address: "h1:5432"}))
 	if err != nil || settings.RuntimeParams["keepalives_idle"] != "99" || settings.RuntimeParams["tcp_user_timeout"] != "30000" {
 		t.Errorf("%v, %v", settings, err)
 	}
@@ -253,7 +253,7 @@ func TestMove(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if err := a.move(s); err != nil {
+		if err := a.moveIntoPlace(s); err != nil {
 			t.Fatalf("after %d steps: %v", stop, err)
 		}
 		for _, d := range s.Dirs {
@@ -287,7 +287,7 @@ func TestMoveWithoutOldTablespace(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if err := a.move(&swap{Phase: swapMoving, Dirs: withLeftovers([]string{data}, []string{space, data})}); err != nil {
+		if err := a.moveIntoPlace(&swap{Phase: swapMoving, Dirs: withLeftovers([]string{data}, []string{space, data})}); err != nil {
 			t.Errorf("left %t: %v", left, err)
 		}
 		if err := a.removeLeftovers(); err != nil || exists(space+oldSuffix) {
@@ -309,7 +309,7 @@ func TestMoveWaitsForDisk(t *testing.T) {
 	}
 	for _, dirs := range [][]string{{space, dir}, {data}} {
 		err := a.finishMove(t.Context(), &task{}, nil, &swap{Phase: swapMoving, Dirs: dirs})
-		if _, away := errors.AsType[*awayError](err); !away {
+		if _, away := errors.AsType[*missingDirError](err); !away {
 			t.Errorf("%v: %v", dirs, err)
 		}
 	}
@@ -318,7 +318,7 @@ func TestMoveWaitsForDisk(t *testing.T) {
 // TestBeginBelowRoot: a data directory may lie directly below the root directory.
 func TestBeginBelowRoot(t *testing.T) {
 	a := &Agent{cfg: Config{DataDirectory: "/no-such-pgdata"}, files: files{dir: t.TempDir()}}
-	if err := a.resume(); err != nil {
+	if err := a.resumeRebuild(); err != nil {
 		t.Error(err)
 	}
 }
@@ -337,7 +337,7 @@ func TestLeftoversOnReadOnlyDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.Chmod(filepath.Dir(data), 0o700) })
-	if err := a.begin(); err != nil {
+	if err := a.initialize(); err != nil {
 		t.Errorf("pgproxy ends: %v", err)
 	}
 	s.Phase = swapMoving

@@ -26,12 +26,12 @@ func (a *Agent) localConfig() (*pgconn.Config, error) {
 	if cfg.Database == "" {
 		cfg.Database = "postgres" // not the user's name, that libpq would take
 	}
-	setSession(cfg)
+	setSessionParams(cfg)
 	return cfg, nil
 }
 
 // asker answers statements: a connection, or the session that the agent keeps.
-type asker interface {
+type execer interface {
 	exec(ctx context.Context, sql string) ([]*pgconn.Result, error)
 }
 
@@ -57,15 +57,15 @@ func (a *Agent) connect(ctx context.Context) (connection, error) {
 
 // quiet is for what a session cannot ask for when it is opened: transaction_timeout is of version 17 on, and who is no superuser
 // may not keep statements out of the log.
-const quiet = `SELECT set_config(name, value, false) FROM (VALUES ('transaction_timeout', '0'), ('log_statement', 'none'),
+const sessionSetupSQL = `SELECT set_config(name, value, false) FROM (VALUES ('transaction_timeout', '0'), ('log_statement', 'none'),
 	('log_duration', 'off'), ('log_min_duration_statement', '-1'), ('log_min_duration_sample', '-1')) s(name, value)
 	WHERE current_setting(name, true) IS NOT NULL AND (name = 'transaction_timeout' OR current_setting('is_superuser') = 'on')`
 
 // setSession makes what is asked in a session mean the same everywhere, whatever an operator has set for all, and never
 // wait for a standby.
-func setSession(cfg *pgconn.Config) {
+func setSessionParams(cfg *pgconn.Config) {
 	cfg.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
-		_, err := conn.Exec(ctx, quiet).ReadAll()
+		_, err := conn.Exec(ctx, sessionSetupSQL).ReadAll()
 		return err
 	}
 	for k, v := range map[string]string{
@@ -91,7 +91,7 @@ func (a *Agent) connectTo(ctx context.Context, b *cluster.Backend, replication b
 	if replication {
 		cfg.RuntimeParams["replication"] = "true"
 	} else {
-		setSession(cfg)
+		setSessionParams(cfg)
 	}
 	conn, err := pgconn.ConnectConfig(ctx, cfg)
 	if err != nil {
@@ -124,7 +124,7 @@ func (a *Agent) conninfo(b *cluster.Backend) string {
 
 // readFrom is conninfo for PostgreSQL's own programs that read from b. The kernel would wait for hours for a host that is
 // gone; it gets half a minute, unless agent.replication.options say otherwise.
-func (a *Agent) readFrom(b *cluster.Backend) string {
+func (a *Agent) toolConninfo(b *cluster.Backend) string {
 	return "keepalives_idle=10 keepalives_interval=5 keepalives_count=4 tcp_user_timeout=30000 " + a.conninfo(b)
 }
 
@@ -160,7 +160,7 @@ func slotName(backend string) string {
 const slotPrefix = "pgproxy_"
 
 // query runs a query of one row and returns its columns as text, "" for NULL.
-func query(ctx context.Context, conn asker, sql string) ([]string, error) {
+func query(ctx context.Context, conn execer, sql string) ([]string, error) {
 	rows, err := queryRows(ctx, conn, sql)
 	if err != nil {
 		return nil, err
@@ -172,7 +172,7 @@ func query(ctx context.Context, conn asker, sql string) ([]string, error) {
 }
 
 // queryRows runs statements and returns the rows of the last as text.
-func queryRows(ctx context.Context, conn asker, sql string) ([][]string, error) {
+func queryRows(ctx context.Context, conn execer, sql string) ([][]string, error) {
 	results, err := conn.exec(ctx, sql)
 	if err != nil {
 		return nil, fmt.Errorf("query: %w", err)

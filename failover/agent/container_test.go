@@ -76,10 +76,10 @@ func TestMountPoint(t *testing.T) {
 	container := startIn(t, fmt.Sprintf("mount --bind '%[1]s' '%[1]s'; mount --bind %[2]s %[2]s; echo here; exec cat", data, wal), ownMounts())
 	table := fmt.Sprintf("/proc/%d/mountinfo", container)
 	for _, d := range []string{data, wal, filepath.Dir(wal)} {
-		if itself, err := mounted(mountTable, d); itself || err != nil {
+		if itself, err := isMountPoint(mountTable, d); itself || err != nil {
 			t.Errorf("%s: %t, %v", d, itself, err)
 		}
-		itself, err := mounted(table, d)
+		itself, err := isMountPoint(table, d)
 		if below := d == filepath.Dir(wal); itself == below || (err != nil) != below {
 			t.Errorf("%s is a mount point: %t, %v", d, itself, err)
 		}

@@ -51,7 +51,7 @@ func (a *Agent) Weaknesses(ctx context.Context) []string {
 		return nil
 	}
 	defer closeConn(conn)
-	found, _ := a.durability(ctx, conn, new(commitLevel), true)
+	found, _ := a.durabilityProblems(ctx, conn, new(commitLevel), true)
 	var lines []string
 	for _, p := range found {
 		lines = append(lines, a.deps.Backend+": "+p.Text())
@@ -61,7 +61,7 @@ func (a *Agent) Weaknesses(ctx context.Context) []string {
 
 // durability finds the settings with which a failover can lose an acknowledged commit although replication is synchronous. Roles,
 // databases and subscriptions are the same on all servers, so a standby reports them only if catalogs is set.
-func (a *Agent) durability(ctx context.Context, conn asker, level *commitLevel, catalogs bool) ([]cluster.Problem, error) {
+func (a *Agent) durabilityProblems(ctx context.Context, conn execer, level *commitLevel, catalogs bool) ([]cluster.Problem, error) {
 	results, err := conn.exec(ctx, durabilityQuery)
 	if err != nil {
 		return nil, fmt.Errorf("look for settings that weaken synchronous replication: %w", err)

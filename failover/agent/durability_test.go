@@ -34,7 +34,7 @@ func TestWeakDurability(t *testing.T) {
 		"CREATE ROLE safe", "ALTER ROLE safe SET synchronous_commit = 'Remote_Apply'", "ALTER DATABASE template1 SET synchronous_commit = off",
 		"CREATE SUBSCRIPTION orders CONNECTION 'dbname=x' PUBLICATION p WITH (connect = false)", "SELECT pg_reload_conf()")
 	h1.run()
-	h1.until("SELECT current_setting('synchronous_commit') = 'remote_write'")
+	h1.waitTrue("SELECT current_setting('synchronous_commit') = 'remote_write'")
 	if lines := h1.agent.Weaknesses(t.Context()); len(lines) > 0 {
 		t.Errorf("without synchronous replication the agent reports %q", lines)
 	}
@@ -61,7 +61,7 @@ func TestWeakDurability(t *testing.T) {
 			alter(strings.Split("ALTER"+remedy, "; ")...)
 		}
 	}
-	h1.until("SELECT current_setting('fsync') = 'on' AND current_setting('synchronous_commit') = 'on'")
+	h1.waitTrue("SELECT current_setting('fsync') = 'on' AND current_setting('synchronous_commit') = 'on'")
 	if lines := h1.agent.Weaknesses(t.Context()); len(lines) > 0 {
 		t.Errorf("after the remedies the agent reports %q", lines)
 	}

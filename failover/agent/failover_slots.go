@@ -17,7 +17,7 @@ const staleSlots = `SELECT slot_name FROM pg_replication_slots r WHERE slot_type
 
 // dropStaleSlots drops a failover slot of this former primary once the primary has one of that name which is as far on.
 func (a *Agent) dropStaleSlots(ctx context.Context, source *cluster.Backend) error {
-	rows, err := queryRows(ctx, &a.session, staleSlots)
+	rows, err := queryRows(ctx, &a.localConn, staleSlots)
 	if len(rows) == 0 || err != nil {
 		return err
 	}
@@ -28,7 +28,7 @@ func (a *Agent) dropStaleSlots(ctx context.Context, source *cluster.Backend) err
 	defer closeConn(conn)
 	for _, row := range rows {
 		name := sqlquote.Literal(row[0])
-		own, err := query(ctx, &a.session, "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE slot_name = "+name)
+		own, err := query(ctx, &a.localConn, "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE slot_name = "+name)
 		if err != nil {
 			return fmt.Errorf("look at slot %s: %w", row[0], err)
 		}
@@ -39,7 +39,7 @@ func (a *Agent) dropStaleSlots(ctx context.Context, source *cluster.Backend) err
 		if len(further) == 0 {
 			continue // its consumer may have to look at what this one has
 		}
-		if _, err := query(ctx, &a.session, "SELECT pg_drop_replication_slot("+name+")"); err != nil {
+		if _, err := query(ctx, &a.localConn, "SELECT pg_drop_replication_slot("+name+")"); err != nil {
 			return fmt.Errorf("drop slot %s: %w", row[0], err)
 		}
 		a.log.Info("the slot of the time as the primary is dropped, and is synchronized from now on", "slot", row[0], "with", source.Name)

@@ -17,9 +17,9 @@ func TestPauseIsNoReasonToFence(t *testing.T) {
 			Backend: "h1", State: &cluster.State{Primary: "h1", Timeline: 3, SystemID: 7}, QuorumUntil: start, FenceAfter: fenceAfter,
 			Server: Server{State: cluster.ServerPrimary, Timeline: 3},
 		}
-		v.wakeAt(start, usual)
+		v.setNow(start, usual)
 		for awake := time.Duration(0); ; awake += time.Second {
-			v.wakeAt(start.Add(pause+awake), usual)
+			v.setNow(start.Add(pause+awake), usual)
 			if v.fenceDue() {
 				return awake
 			}

@@ -44,7 +44,7 @@ const markerInData = "pgproxy.rewind"
 
 func (f files) path(name string) string   { return filepath.Join(f.dir, name) }
 func (f files) passfile() string          { return f.path("pgpass") }
-func (f files) keptName() string          { return f.path("application_name") }
+func (f files) syncListNameFile() string  { return f.path("application_name") }
 func (f files) syncNames() string         { return f.path("synchronous_standby_names") } // it is there while the setting is pgproxy's
 func (f files) ownsSyncNames() bool       { return exists(f.syncNames()) }
 func (f files) archivePosition() string   { return f.path("archive_position.json") }
@@ -144,15 +144,17 @@ func (f files) setRebuilt(id uint64) error {
 }
 
 // copiedSlots are those slots of this server that are not pgproxy's, and are or were a primary's.
-func (f files) copiedSlots() (copies, error) {
-	all, err := readJSON[copies](f.path("copied_slots.json"))
+func (f files) mirroredSlots() (mirroredSlots, error) {
+	all, err := readJSON[mirroredSlots](f.path("copied_slots.json"))
 	if all == nil || err != nil {
 		return nil, err
 	}
 	return *all, nil
 }
 
-func (f files) setCopiedSlots(all copies) error { return writeJSON(f.path("copied_slots.json"), all) }
+func (f files) setMirroredSlots(all mirroredSlots) error {
+	return writeJSON(f.path("copied_slots.json"), all)
+}
 
 func (f files) layout() (layout, error) {
 	l, err := readJSON[layout](f.path("server.json"))

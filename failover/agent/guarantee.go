@@ -14,15 +14,15 @@ import (
 
 const (
 	// guaranteeEvery is how often the Guarantee of a running primary is looked after.
-	guaranteeEvery = 250 * time.Millisecond
+	guaranteeInterval = 250 * time.Millisecond
 	// testWait bounds a test write.
-	testWait = 3 * time.Second
+	testWriteTimeout = 3 * time.Second
 	// changedShown is for how long it is reported that somebody else has changed synchronous_standby_names.
-	changedShown = 10 * time.Second
+	changeReportTime = 10 * time.Second
 )
 
 // guaranteed is what the leader is told of a primary's synchronous replication.
-type guaranteed struct {
+type syncReport struct {
 	id                 uint64 // as cluster.Local has it
 	followers, stalled []string
 	renamed            bool
@@ -42,28 +42,28 @@ type replicationWatch struct {
 // keepGuarantee keeps synchronous_standby_names as the State has it, and watches the WAL senders of a primary, until ctx ends.
 func (a *Agent) keepGuarantee(ctx context.Context) {
 	var watch replicationWatch
-	var before, said string
+	var before, lastLogged string
 	for {
 		changed := a.deps.Changed() // taken before State is read
 		managing := a.deps.State().Guarantee != nil || a.deps.Bounds().Synchronous || a.files.ownsSyncNames()
-		bounded, cancel := context.WithTimeout(ctx, 3*testWait)
-		err := a.lookAfterGuarantee(bounded, &watch, managing)
+		bounded, cancel := context.WithTimeout(ctx, 3*testWriteTimeout)
+		err := a.reconcileGuarantee(bounded, &watch, managing)
 		cancel()
 		text := ""
 		if err != nil && ctx.Err() == nil {
 			text = err.Error()
 		}
 		if text != "" && !errors.Is(err, errCommandLine) {
-			a.reportGuarantee(guaranteed{})
+			a.reportGuarantee(syncReport{})
 		}
-		if text != "" && text == before && text != said { // else the server may have been stopped just then
+		if text != "" && text == before && text != lastLogged { // else the server may have been stopped just then
 			a.log.Warn("keep synchronous_standby_names", "err", err)
-			said = text
+			lastLogged = text
 		}
 		before = text
-		wait := upkeepEvery
-		if managing || watch.setting != "" || watch.impostors.suspects() {
-			wait = guaranteeEvery
+		wait := housekeepingInterval
+		if managing || watch.setting != "" || watch.impostors.hasSuspects() {
+			wait = guaranteeInterval
 		}
 		select {
 		case <-ctx.Done():
@@ -76,7 +76,7 @@ func (a *Agent) keepGuarantee(ctx context.Context) {
 
 // lookAfterGuarantee looks at the server once, and does the next step. Unless pgproxy manages synchronous_standby_names, it only
 // looks for impostors.
-func (a *Agent) lookAfterGuarantee(ctx context.Context, watch *replicationWatch, managing bool) error {
+func (a *Agent) reconcileGuarantee(ctx context.Context, watch *replicationWatch, managing bool) error {
 	v := GuaranteeView{Backend: a.deps.Backend, State: a.deps.State(), Own: a.files.ownsSyncNames()}
 	if g := v.State.Guarantee; g != nil && g.Setting() != watch.wanted { // the names may change without a new ID
 		watch.wanted, watch.tested = g.Setting(), TestWrite{}
@@ -90,7 +90,7 @@ func (a *Agent) lookAfterGuarantee(ctx context.Context, watch *replicationWatch,
 		a.reportImpostors(&watch.impostors)
 	}
 	if !v.Standby && l.Server != cluster.ServerPrimary || !a.deps.Managed || !managing && !v.Primary {
-		a.reportGuarantee(guaranteed{})
+		a.reportGuarantee(syncReport{})
 		return nil
 	}
 	flushed, err := a.readSenders(ctx, &v)
@@ -104,14 +104,14 @@ func (a *Agent) lookAfterGuarantee(ctx context.Context, watch *replicationWatch,
 		}
 	}
 	if !managing {
-		a.reportGuarantee(guaranteed{})
+		a.reportGuarantee(syncReport{})
 		return nil
 	}
 	if err := a.watchSenders(ctx, &watch.senders, &v, flushed); err != nil {
 		return err
 	}
 	step := NextGuarantee(v)
-	now := guaranteed{id: step.InForce}
+	now := syncReport{id: step.InForce}
 	if v.Primary {
 		now.followers, now.stalled, now.renamed = v.Followers(), v.stalled(), v.Renamed()
 	}
@@ -122,7 +122,7 @@ func (a *Agent) lookAfterGuarantee(ctx context.Context, watch *replicationWatch,
 	a.reportGuarantee(now)
 	switch {
 	case step.HandBack:
-		return a.handBackSyncNames(ctx, v.State)
+		return a.resetSyncNames(ctx, v.State)
 	case step.Set != nil:
 		if v.Primary {
 			if err := a.confirmGuarantee(ctx, v.State); err != nil {
@@ -141,12 +141,12 @@ func (a *Agent) lookAfterGuarantee(ctx context.Context, watch *replicationWatch,
 }
 
 // reportGuarantee has the leader told. A change by somebody else is seen once, so it stays in the report whatever fails next.
-func (a *Agent) reportGuarantee(now guaranteed) {
-	before := cmp.Or(a.guaranteed.Load(), &guaranteed{})
+func (a *Agent) reportGuarantee(now syncReport) {
+	before := cmp.Or(a.syncReport.Load(), &syncReport{})
 	if now.changedAt.IsZero() {
 		now.changed, now.changedAt = before.changed, before.changedAt
 	}
-	a.guaranteed.Store(&now)
+	a.syncReport.Store(&now)
 	if before.id != now.id || before.renamed != now.renamed || !slices.Equal(before.followers, now.followers) || !slices.Equal(before.stalled, now.stalled) {
 		a.deps.Nudge()
 	}
@@ -154,12 +154,12 @@ func (a *Agent) reportGuarantee(now guaranteed) {
 
 // addGuarantee adds what the leader is to know to a report.
 func (a *Agent) addGuarantee(l *cluster.Local) {
-	g := a.guaranteed.Load()
+	g := a.syncReport.Load()
 	if g == nil || l.Server != cluster.ServerPrimary {
 		return
 	}
 	l.Guaranteed, l.Followers, l.Stalled, l.Renamed = g.id, g.followers, g.stalled, g.renamed
-	if !g.changedAt.IsZero() && time.Since(g.changedAt) < changedShown {
+	if !g.changedAt.IsZero() && time.Since(g.changedAt) < changeReportTime {
 		p := cluster.LocalProblem{Kind: cluster.ProblemSyncChanged.String(), Detail: sqlquote.Literal(g.changed)}
 		l.Problems = append(slices.Clip(l.Problems), p)
 	}
@@ -176,21 +176,21 @@ func (a *Agent) confirmGuarantee(ctx context.Context, seen *cluster.State) error
 	now := a.deps.State()
 	if now.Primary != seen.Primary || now.Timeline != seen.Timeline || now.Operation.BarrierBegun() || (now.Guarantee == nil) != (seen.Guarantee == nil) ||
 		now.Guarantee != nil && (now.Guarantee.ID != seen.Guarantee.ID || now.Guarantee.Setting() != seen.Guarantee.Setting()) {
-		return &unconfirmedError{errMoved}
+		return &unconfirmedError{errStateChanged}
 	}
 	return nil
 }
 
 // readSenders reads the setting and the WAL senders. It returns the end of a primary's flushed WAL.
 func (a *Agent) readSenders(ctx context.Context, v *GuaranteeView) (flushed cluster.LSN, err error) {
-	results, err := a.session.exec(ctx, `SELECT current_setting('synchronous_standby_names'), CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END;
+	results, err := a.localConn.exec(ctx, `SELECT current_setting('synchronous_standby_names'), CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END;
 		SELECT application_name, slot_name, state = 'streaming', sync_priority, flush_lsn, replay_lsn, pid,
 			sync_state IN ('sync', 'quorum'), coalesce(host(client_addr), 'a local socket')
 		FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid`)
 	if err != nil {
 		return 0, fmt.Errorf("look at the synchronous standbys: %w", err)
 	}
-	r := reader{row: textRows(results[0])[0]}
+	r := rowReader{row: textRows(results[0])[0]}
 	v.Setting, flushed = r.text(), r.lsn()
 	for _, r.row = range textRows(results[1]) {
 		v.Senders = append(v.Senders, Sender{
@@ -209,7 +209,7 @@ var errCommandLine = errors.New("synchronous_standby_names stays as it is: it is
 
 // setSyncNames sets synchronous_standby_names and waits until new sessions have it.
 func (a *Agent) setSyncNames(ctx context.Context, value string) error {
-	row, err := query(ctx, &a.session, "SELECT source = 'command line', setting FROM pg_settings WHERE name = 'synchronous_standby_names'")
+	row, err := query(ctx, &a.localConn, "SELECT source = 'command line', setting FROM pg_settings WHERE name = 'synchronous_standby_names'")
 	switch {
 	case err != nil:
 		return fmt.Errorf("set synchronous_standby_names: %w", err)
@@ -226,10 +226,10 @@ func (a *Agent) setSyncNames(ctx context.Context, value string) error {
 	if err := a.alterSystem(ctx, []setting{{"synchronous_standby_names", value}}); err != nil {
 		return fmt.Errorf("set synchronous_standby_names: %w", err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, settingWait)
+	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 	defer cancel()
 	err = pollUntil(ctx, func() (bool, error) {
-		row, err := query(ctx, &a.session, "SHOW synchronous_standby_names")
+		row, err := query(ctx, &a.localConn, "SHOW synchronous_standby_names")
 		return err == nil && row[0] == value, err
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
@@ -239,7 +239,7 @@ func (a *Agent) setSyncNames(ctx context.Context, value string) error {
 }
 
 // handBackSyncNames has the operator's value of synchronous_standby_names in force again.
-func (a *Agent) handBackSyncNames(ctx context.Context, seen *cluster.State) error {
+func (a *Agent) resetSyncNames(ctx context.Context, seen *cluster.State) error {
 	if err := a.confirmGuarantee(ctx, seen); err != nil {
 		return err
 	}
@@ -253,7 +253,7 @@ func (a *Agent) handBackSyncNames(ctx context.Context, seen *cluster.State) erro
 // writeTest commits something that changes nothing, sees that the commit waits for a standby, and returns where the log ended
 // after it. The wait may last for less than a millisecond, so the server itself looks for it in a loop.
 func (a *Agent) writeTest(ctx context.Context) (cluster.LSN, error) {
-	ctx, cancel := context.WithTimeout(ctx, testWait)
+	ctx, cancel := context.WithTimeout(ctx, testWriteTimeout)
 	defer cancel()
 	writer, err := a.connect(ctx)
 	if err != nil {
@@ -275,12 +275,12 @@ func (a *Agent) writeTest(ctx context.Context) (cluster.LSN, error) {
 		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.cfg.Timeout)
 		defer cancel()
-		_, _ = queryRows(ctx, &a.session, fmt.Sprintf("SELECT pg_terminate_backend(%d)", writer.PID()))
+		_, _ = queryRows(ctx, &a.localConn, fmt.Sprintf("SELECT pg_terminate_backend(%d)", writer.PID()))
 	}()
 	watch := fmt.Sprintf(`SELECT EXISTS (SELECT FROM generate_series(1, 2000) n, pg_stat_get_activity(%d + 0 * n) WHERE wait_event = 'SyncRep')`, writer.PID())
 	for {
 		written := make(chan error, 1)
-		a.extras.Go(func() {
+		a.background.Go(func() {
 			_, err := queryRows(ctx, writer, "SELECT pg_logical_emit_message(true, 'pgproxy', '')")
 			written <- err
 		})
@@ -294,7 +294,7 @@ func (a *Agent) writeTest(ctx context.Context) (cluster.LSN, error) {
 				ended = true
 			case <-ctx.Done():
 			}
-			r := reader{row: row}
+			r := rowReader{row: row}
 			return r.lsn(), r.err
 		}
 		if err = errors.Join(err, <-written); err != nil {

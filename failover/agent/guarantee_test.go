@@ -43,19 +43,19 @@ func TestHandBackRefused(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "h1")
 	h1 := w.hosts["h1"]
 	w.do(cluster.Command{Kind: cluster.KindGuarantee, Chosen: &cluster.Chosen{Rule: cluster.SyncRule{Method: cluster.SyncFirst, Standbys: 1}, Num: 1, Names: []string{"h2"}}})
-	h1.until("SELECT current_setting('synchronous_standby_names') <> ''")
+	h1.waitTrue("SELECT current_setting('synchronous_standby_names') <> ''")
 	if err := os.Mkdir(filepath.Join(h1.cfg.DataDirectory, "postgresql.auto.conf.tmp"), 0o700); err != nil { // allow_alter_system came later
 		t.Fatal(err)
 	}
 	w.do(cluster.Command{Kind: cluster.KindGuarantee})
-	h1.until("SELECT current_setting('synchronous_standby_names') = ''")
+	h1.waitTrue("SELECT current_setting('synchronous_standby_names') = ''")
 }
 
 // TestChangeIsReportedAfterAFailedLook: the leader hears of somebody else's setting also when it cannot be put back at the first try.
 func TestChangeIsReportedAfterAFailedLook(t *testing.T) {
 	a := &Agent{deps: Deps{Nudge: func() {}}}
-	a.reportGuarantee(guaranteed{changed: "mine", changedAt: time.Now()})
-	a.reportGuarantee(guaranteed{})
+	a.reportGuarantee(syncReport{changed: "mine", changedAt: time.Now()})
+	a.reportGuarantee(syncReport{})
 	l := cluster.Local{Server: cluster.ServerPrimary}
 	if a.addGuarantee(&l); len(l.Problems) != 1 || l.Problems[0].Detail != "'mine'" {
 		t.Errorf("the report has %+v", l.Problems)

@@ -21,11 +21,11 @@ import (
 
 const (
 	// askAgain is the pause between two attempts to ask a backend that does not answer.
-	askAgain = time.Second
+	verifyRetryInterval = time.Second
 	// unverifiedWait is how long a connection may confirm commits while its backend does not answer.
-	unverifiedWait = 5 * time.Second
+	verifyTimeout = 5 * time.Second
 	// impostorShown is how long an impostor is still reported after it was last seen, so that the leader hears of it.
-	impostorShown = 10 * time.Second
+	impostorReportTime = 10 * time.Second
 )
 
 // Identity says whether a WAL sender serves the backend whose slot or name it has.
@@ -44,8 +44,8 @@ func (s *Sender) impostor() bool {
 }
 
 // claimed returns the backend that a sender appears to serve, or "". A name matters only if commits may wait for it.
-func (w *impostorWatch) claimed(v *GuaranteeView, s *Sender) string {
-	if s.Name == copyName { // a copy for a backend uses the slot of that backend
+func (w *impostorWatch) claimedBackend(v *GuaranteeView, s *Sender) string {
+	if s.Name == backupApplicationName { // a copy for a backend uses the slot of that backend
 		return ""
 	}
 	byName, byKeptName, ambiguous := "", "", false
@@ -58,7 +58,7 @@ func (w *impostorWatch) claimed(v *GuaranteeView, s *Sender) string {
 		case b.Agent != "" && s.Slot == slotName(b.Name):
 			return b.Name
 		case s.Priority == 0:
-		case b.Agent != "" && (strings.EqualFold(s.Name, b.Name) || v.named(s, b.Name)):
+		case b.Agent != "" && (strings.EqualFold(s.Name, b.Name) || v.hasAcceptedName(s, b.Name)):
 			byName = b.Name
 		case seen && strings.EqualFold(s.Name, kept) && (byKeptName == "" || !connected):
 			byKeptName = b.Name
@@ -73,10 +73,10 @@ func (w *impostorWatch) claimed(v *GuaranteeView, s *Sender) string {
 }
 
 // standbyAnswer is what is known about a backend after its sender was seen.
-type standbyAnswer struct {
+type standbyStatus struct {
 	err      error       // why the backend could not be asked; then only has and streamed are set, from older observations
 	receiver bool        // it has a WAL receiver
-	has      cluster.LSN // the end of its WAL
+	walEnd   cluster.LSN // the end of its WAL
 	streamed cluster.LSN // the end of the WAL that it has received by streaming
 }
 
@@ -87,15 +87,15 @@ type claim struct {
 	walEnd   cluster.LSN // of the primary when the sender was first seen
 	// stale is the sender's flush position if it was connected before the agent began to look. The host of such a sender may be
 	// lost, so it is doubted only when it confirms more.
-	stale cluster.LSN
+	initialFlush cluster.LSN
 	// proven is set when the backend has received WAL beyond walEnd. Only one connection can use a slot, so this one is the
 	// backend's for as long as it lasts.
-	proven   bool
-	verified cluster.LSN // the flush position up to which the backend had the WAL
-	lacks    bool        // the last answer did not show the WAL that the sender has confirmed
-	against  int         // answers in a row that speak against the sender; a single one may be from a standby that just disconnects
-	silent   time.Time   // since when the backend has not answered
-	asked    time.Time
+	proven           bool
+	verified         cluster.LSN // the flush position up to which the backend had the WAL
+	missingWAL       bool        // the last answer did not show the WAL that the sender has confirmed
+	contradictions   int         // answers in a row that speak against the sender; a single one may be from a standby that just disconnects
+	unreachableSince time.Time   // since when the backend has not answered
+	queriedAt        time.Time
 }
 
 // due reports whether the backend has to be asked about the sender.
@@ -103,40 +103,40 @@ func (c claim) due(s *Sender, now time.Time) bool {
 	switch {
 	case c.proven, c.identity == IdentityVerified && s.Flush <= c.verified:
 		return false
-	case c.silent.IsZero(), c.against == 1:
+	case c.unreachableSince.IsZero(), c.contradictions == 1:
 		return true
 	}
-	return now.Sub(c.asked) >= askAgain
+	return now.Sub(c.queriedAt) >= verifyRetryInterval
 }
 
 // next returns the claim after an answer.
-func (c claim) next(s *Sender, answer standbyAnswer, now time.Time) claim {
-	c.asked = now
+func (c claim) next(s *Sender, answer standbyStatus, now time.Time) claim {
+	c.queriedAt = now
 	exclusive := s.Slot == slotName(c.backend)
-	c.lacks = answer.has < s.Flush && s.Flush > c.stale
+	c.missingWAL = answer.walEnd < s.Flush && s.Flush > c.initialFlush
 	switch refused := errors.Is(answer.err, syscall.ECONNREFUSED); {
-	case answer.err == nil && (!answer.receiver || answer.has < s.Flush):
-		c.silent = time.Time{}
-		if c.against++; c.against > 1 {
+	case answer.err == nil && (!answer.receiver || answer.walEnd < s.Flush):
+		c.unreachableSince = time.Time{}
+		if c.contradictions++; c.contradictions > 1 {
 			c.identity = IdentityRefuted
 		} else if c.identity == IdentityVerified {
 			c.identity = IdentityPending
 		}
-	case answer.has >= s.Flush || answer.streamed > c.walEnd && exclusive:
+	case answer.walEnd >= s.Flush || answer.streamed > c.walEnd && exclusive:
 		c.identity, c.verified, c.proven = IdentityVerified, s.Flush, answer.streamed > c.walEnd && exclusive
-		c.lacks, c.against, c.silent = false, 0, time.Time{}
+		c.missingWAL, c.contradictions, c.unreachableSince = false, 0, time.Time{}
 	default:
-		if c.silent.IsZero() {
-			c.silent = now
+		if c.unreachableSince.IsZero() {
+			c.unreachableSince = now
 		}
 		if refused {
-			c.against++
+			c.contradictions++
 		}
 		if c.identity == IdentityVerified {
 			c.identity = IdentityPending
 		}
-		overdue := refused && c.against > 1 || now.Sub(c.silent) >= unverifiedWait
-		if c.identity == IdentityPending && overdue && s.Counts && s.Streams && c.lacks {
+		overdue := refused && c.contradictions > 1 || now.Sub(c.unreachableSince) >= verifyTimeout
+		if c.identity == IdentityPending && overdue && s.Counts && s.Streams && c.missingWAL {
 			c.identity = IdentityDoubted
 		}
 	}
@@ -145,10 +145,10 @@ func (c claim) next(s *Sender, answer standbyAnswer, now time.Time) claim {
 
 // impostorWatch is what the agent remembers about the identity of the WAL senders.
 type impostorWatch struct {
-	claims map[int]claim // by process ID; nil before the first look
-	found  map[string]foundImpostor
-	names  map[string]string      // the application_name with which each backend has last used its slot
-	has    map[string]cluster.LSN // the last verified flush position of each backend
+	claims        map[int]claim // by process ID; nil before the first look
+	found         map[string]foundImpostor
+	names         map[string]string      // the application_name with which each backend has last used its slot
+	verifiedFlush map[string]cluster.LSN // the last verified flush position of each backend
 }
 
 // foundImpostor is the last impostor of one backend.
@@ -162,7 +162,7 @@ type foundImpostor struct {
 }
 
 // verify sets the Identity of each sender in v. flushed is the end of the primary's flushed WAL.
-func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.Time, ask func(backend string) standbyAnswer) {
+func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.Time, ask func(backend string) standbyStatus) {
 	claims := make([]claim, len(v.Senders))
 	var asking sync.WaitGroup
 	for i := range v.Senders {
@@ -172,12 +172,12 @@ func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.T
 		switch slot := slotName(c.backend); {
 		case c.backend == "" || s.Flush == 0: // it has confirmed nothing yet
 		case s.Slot != slot && slices.ContainsFunc(v.Senders, func(o Sender) bool { return o.Slot == slot }):
-			claims[i] = c.next(s, standbyAnswer{}, now) // a standby has only one connection
+			claims[i] = c.next(s, standbyStatus{}, now) // a standby has only one connection
 		case c.due(s, now):
 			asking.Go(func() {
 				answer := ask(c.backend)
 				if answer.err != nil {
-					answer.has = max(answer.has, w.has[c.backend])
+					answer.walEnd = max(answer.walEnd, w.verifiedFlush[c.backend])
 				}
 				claims[i] = c.next(s, answer, now)
 			})
@@ -185,7 +185,7 @@ func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.T
 	}
 	asking.Wait()
 	if w.names == nil {
-		w.names, w.has = make(map[string]string), make(map[string]cluster.LSN)
+		w.names, w.verifiedFlush = make(map[string]string), make(map[string]cluster.LSN)
 	}
 	w.claims = make(map[int]claim, len(claims))
 	for i, c := range claims {
@@ -194,34 +194,34 @@ func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.T
 			continue
 		}
 		if s.Identity = c.identity; c.identity == IdentityVerified && s.Slot == slotName(c.backend) {
-			w.names[c.backend], w.has[c.backend] = s.Name, s.Flush
+			w.names[c.backend], w.verifiedFlush[c.backend] = s.Name, s.Flush
 		}
 	}
-	w.remember(v, flushed, now)
+	w.updateFound(v, flushed, now)
 }
 
 // claimOf returns what is known about a sender, or begins its verification.
 func (w *impostorWatch) claimOf(v *GuaranteeView, s *Sender, flushed cluster.LSN) claim {
-	backend := w.claimed(v, s)
+	backend := w.claimedBackend(v, s)
 	if c, known := w.claims[s.PID]; known && c.backend == backend {
 		return c
 	}
 	c := claim{backend: backend, identity: IdentityPending, walEnd: flushed}
 	if w.claims == nil {
-		c.stale = s.Flush
+		c.initialFlush = s.Flush
 	}
 	if f := w.found[backend]; f.Certain && f.Name == s.Name && f.address == s.Address {
-		c.against = 1 // an impostor that reconnects at once would never leave the slot to the standby
+		c.contradictions = 1 // an impostor that reconnects at once would never leave the slot to the standby
 	}
 	return c
 }
 
 // remember keeps each impostor until enough real standbys have the commits that it has confirmed. A connection that has confirmed
 // commits and ends before it is verified counts as one.
-func (w *impostorWatch) remember(v *GuaranteeView, flushed cluster.LSN, now time.Time) {
+func (w *impostorWatch) updateFound(v *GuaranteeView, flushed cluster.LSN, now time.Time) {
 	found := make(map[string]foundImpostor)
 	for backend, f := range w.found {
-		if c, there := w.claims[f.pid]; f.Pending && there && !c.lacks {
+		if c, there := w.claims[f.pid]; f.Pending && there && !c.missingWAL {
 			continue
 		}
 		if f.confirming {
@@ -236,7 +236,7 @@ func (w *impostorWatch) remember(v *GuaranteeView, flushed cluster.LSN, now time
 		c := w.claims[s.PID]
 		f := found[c.backend]
 		confirming := s.Counts || s.Priority > 0 && s.Identity == IdentityRefuted
-		pending := !s.impostor() && c.lacks && s.Counts && s.Streams && (!f.Confirmed || f.Pending)
+		pending := !s.impostor() && c.missingWAL && s.Counts && s.Streams && (!f.Confirmed || f.Pending)
 		if !s.impostor() && !pending {
 			continue
 		}
@@ -254,7 +254,7 @@ func (w *impostorWatch) remember(v *GuaranteeView, flushed cluster.LSN, now time
 	}
 	for backend, f := range found {
 		f.Confirmed = f.confirming || f.Confirmed && !v.replicated(f.upTo)
-		if found[backend] = f; !f.Confirmed && now.Sub(f.seen) >= impostorShown {
+		if found[backend] = f; !f.Confirmed && now.Sub(f.seen) >= impostorReportTime {
 			delete(found, backend)
 		}
 	}
@@ -284,16 +284,16 @@ func (f foundImpostor) text() string {
 
 // watchImpostors verifies the senders of a primary, reports the impostors, and ends those that hold the slot of a standby.
 func (a *Agent) watchImpostors(ctx context.Context, w *impostorWatch, v *GuaranteeView, flushed cluster.LSN) error {
-	w.verify(v, flushed, time.Now(), func(backend string) standbyAnswer { return a.askStandby(ctx, v.State, backend) })
+	w.verify(v, flushed, time.Now(), func(backend string) standbyStatus { return a.standbyStatus(ctx, v.State, backend) })
 	a.reportImpostors(w)
 	for i := range v.Senders {
 		s := &v.Senders[i]
-		if s.Identity != IdentityRefuted || ofOthers(s.Slot) {
+		if s.Identity != IdentityRefuted || isExternalSlot(s.Slot) {
 			continue
 		}
 		a.log.Warn("end a replication connection that uses the slot of a standby and is not that standby", "slot", s.Slot, "client", s.Address)
 		end := fmt.Sprintf("SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE active_pid = %d", s.PID)
-		if _, err := queryRows(ctx, &a.session, end); err != nil {
+		if _, err := queryRows(ctx, &a.localConn, end); err != nil {
 			return fmt.Errorf("end the connection that uses slot %s: %w", s.Slot, err)
 		}
 	}
@@ -331,41 +331,41 @@ func (a *Agent) addImpostors(l *cluster.Local) {
 
 // askStandby asks a backend how much WAL it has. If the backend does not answer, this member's last probe of it and the last
 // report of its own agent give a lower bound.
-func (a *Agent) askStandby(ctx context.Context, state *cluster.State, backend string) standbyAnswer {
+func (a *Agent) standbyStatus(ctx context.Context, state *cluster.State, backend string) standbyStatus {
 	answer := a.queryStandby(ctx, state.Backend(backend))
 	if answer.err == nil {
 		return answer
 	}
 	if o := a.deps.Observations()[backend]; o.Ready && o.Role == cluster.RoleStandby && o.Timeline == state.Timeline {
-		if answer.has = o.LSN; o.Streaming {
+		if answer.walEnd = o.LSN; o.Streaming {
 			answer.streamed = o.LSN
 		}
 	}
-	if l := a.locals(ctx)[backend]; l != nil {
-		answer.has, answer.streamed = max(answer.has, l.Streamed), max(answer.streamed, l.Streamed)
+	if l := a.agentReports(ctx)[backend]; l != nil {
+		answer.walEnd, answer.streamed = max(answer.walEnd, l.Streamed), max(answer.streamed, l.Streamed)
 	}
 	return answer
 }
 
-func (a *Agent) queryStandby(ctx context.Context, b *cluster.Backend) standbyAnswer {
+func (a *Agent) queryStandby(ctx context.Context, b *cluster.Backend) standbyStatus {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
 	defer cancel()
 	conn, err := a.connectTo(ctx, b, false)
 	if err != nil {
-		return standbyAnswer{err: err}
+		return standbyStatus{err: err}
 	}
 	defer closeConn(conn)
 	row, err := query(ctx, conn, "SELECT EXISTS (SELECT FROM pg_stat_wal_receiver), pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()")
 	if err != nil {
-		return standbyAnswer{err: err}
+		return standbyStatus{err: err}
 	}
-	r := reader{row: row}
-	answer := standbyAnswer{receiver: r.text() == "t", streamed: r.lsn()}
-	answer.has, answer.err = max(answer.streamed, r.lsn()), r.err
+	r := rowReader{row: row}
+	answer := standbyStatus{receiver: r.text() == "t", streamed: r.lsn()}
+	answer.walEnd, answer.err = max(answer.streamed, r.lsn()), r.err
 	return answer
 }
 
 // suspects reports whether the next look should come soon, because it may refute a sender.
-func (w *impostorWatch) suspects() bool {
-	return len(w.found) > 0 || slices.ContainsFunc(slices.Collect(maps.Values(w.claims)), func(c claim) bool { return c.against == 1 })
+func (w *impostorWatch) hasSuspects() bool {
+	return len(w.found) > 0 || slices.ContainsFunc(slices.Collect(maps.Values(w.claims)), func(c claim) bool { return c.contradictions == 1 })
 }

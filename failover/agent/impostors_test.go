@@ -19,23 +19,25 @@ func TestVerifySenders(t *testing.T) {
 	state := &cluster.State{Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, {Name: "h2", Agent: "h2"}}}
 	onSlot := Sender{Name: "h2", Slot: "pgproxy_h2", Streams: true, Priority: 1, Counts: true, PID: 1}
 	async, copying, byName := onSlot, onSlot, onSlot
-	async.Priority, async.Counts, copying.Name, byName.Name, byName.Slot, byName.PID = 0, false, copyName, "H2", "", 2
+	async.Priority, async.Counts, copying.Name, byName.Name, byName.Slot, byName.PID = 0, false, backupApplicationName, "H2", "", 2
 	potential, byKeptName, kept := onSlot, byName, onSlot
 	potential.Counts, byKeptName.Name, kept.Name = false, "site_b", "site_b"
 	// Each function returns the answer of h2 when the senders have confirmed that much.
-	streaming := func(at cluster.LSN) standbyAnswer { return standbyAnswer{receiver: true, has: at, streamed: at} }
-	lockedOut := func(at cluster.LSN) standbyAnswer { return standbyAnswer{has: at} }
-	deadLink := func(cluster.LSN) standbyAnswer { return standbyAnswer{receiver: true, has: 100, streamed: 100} }
-	stopped := func(cluster.LSN) standbyAnswer { return standbyAnswer{err: syscall.ECONNREFUSED} }
-	silent := func(cluster.LSN) standbyAnswer { return standbyAnswer{err: context.DeadlineExceeded} }
-	probed := func(at cluster.LSN) standbyAnswer {
-		return standbyAnswer{err: context.DeadlineExceeded, has: at - 1, streamed: at - 1}
+	streaming := func(at cluster.LSN) standbyStatus { return standbyStatus{receiver: true, walEnd: at, streamed: at} }
+	lockedOut := func(at cluster.LSN) standbyStatus { return standbyStatus{walEnd: at} }
+	deadLink := func(cluster.LSN) standbyStatus { return standbyStatus{receiver: true, walEnd: 100, streamed: 100} }
+	stopped := func(cluster.LSN) standbyStatus { return standbyStatus{err: syscall.ECONNREFUSED} }
+	silent := func(cluster.LSN) standbyStatus { return standbyStatus{err: context.DeadlineExceeded} }
+	probed := func(at cluster.LSN) standbyStatus {
+		return standbyStatus{err: context.DeadlineExceeded, walEnd: at - 1, streamed: at - 1}
 	}
-	restoring := func(at cluster.LSN) standbyAnswer { return standbyAnswer{err: context.DeadlineExceeded, has: at - 1} }
+	restoring := func(at cluster.LSN) standbyStatus {
+		return standbyStatus{err: context.DeadlineExceeded, walEnd: at - 1}
+	}
 	for _, c := range []struct {
 		name    string
 		senders []Sender
-		answer  func(cluster.LSN) standbyAnswer
+		answer  func(cluster.LSN) standbyStatus
 		looks   int
 		want    string
 		asks    int // at most
@@ -63,7 +65,7 @@ func TestVerifySenders(t *testing.T) {
 				s.Flush = at
 				v.Senders = append(v.Senders, s)
 			}
-			w.verify(&v, at, now.Add(time.Duration(look)*guaranteeEvery), func(string) standbyAnswer {
+			w.verify(&v, at, now.Add(time.Duration(look)*guaranteeInterval), func(string) standbyStatus {
 				asks++
 				return c.answer(at)
 			})
@@ -87,7 +89,7 @@ func TestImpostorIsRememberedUntilReplicated(t *testing.T) {
 	look := func(flushed cluster.LSN, senders ...Sender) bool {
 		now = now.Add(time.Hour)
 		w.claims = map[int]claim{0: {backend: "h2"}}
-		w.remember(&GuaranteeView{Backend: "h1", State: state, Setting: "h2", Senders: senders}, flushed, now)
+		w.updateFound(&GuaranteeView{Backend: "h1", State: state, Setting: "h2", Senders: senders}, flushed, now)
 		return w.found["h2"].Confirmed
 	}
 	h2 := func(flush cluster.LSN, identity Identity) Sender {
@@ -106,13 +108,13 @@ func TestUnverifiedSenderIsNotForgotten(t *testing.T) {
 	sender := Sender{Name: "h2", Slot: "pgproxy_h2", Streams: true, Priority: 1, Counts: true, PID: 1, Flush: 100}
 	for want, then := range map[string][]Sender{"{h2 h2 false true false}": nil, "{  false false false}": {sender}} {
 		w, now := impostorWatch{claims: map[int]claim{}}, time.Now()
-		look := func(senders []Sender, answer standbyAnswer) {
-			now = now.Add(askAgain)
-			w.verify(&GuaranteeView{Backend: "h1", State: state, Setting: "h2", Senders: senders}, 100, now, func(string) standbyAnswer { return answer })
+		look := func(senders []Sender, answer standbyStatus) {
+			now = now.Add(verifyRetryInterval)
+			w.verify(&GuaranteeView{Backend: "h1", State: state, Setting: "h2", Senders: senders}, 100, now, func(string) standbyStatus { return answer })
 		}
-		look([]Sender{sender}, standbyAnswer{err: context.DeadlineExceeded})
+		look([]Sender{sender}, standbyStatus{err: context.DeadlineExceeded})
 		for range 60 {
-			look(then, standbyAnswer{receiver: true, has: 100})
+			look(then, standbyStatus{receiver: true, walEnd: 100})
 		}
 		if got := fmt.Sprint(w.found["h2"].Impostor); got != want {
 			t.Errorf("with the senders %v the impostor is %s, want %s", then, got, want)
@@ -129,12 +131,12 @@ func TestCopyOfStandbyIsFoundOut(t *testing.T) {
 	w.do(cluster.Command{Kind: cluster.KindGuarantee, Chosen: &cluster.Chosen{Rule: cluster.SyncRule{Method: cluster.SyncFirst, Standbys: 1}, Num: 1, Names: []string{"h2"}}})
 	h2.stop()
 	w.do(cluster.Command{Kind: cluster.KindRenameStandbys, Token: "first"})
-	h1.until("SELECT current_setting('synchronous_standby_names') LIKE '%h2\\_%'")
-	h1.until("SELECT bool_or(sync_state = 'sync') FROM pg_stat_replication WHERE application_name = 'h2'") // so commits go on
+	h1.waitTrue("SELECT current_setting('synchronous_standby_names') LIKE '%h2\\_%'")
+	h1.waitTrue("SELECT bool_or(sync_state = 'sync') FROM pg_stat_replication WHERE application_name = 'h2'") // so commits go on
 	h2.run()
 	h1.wait("the standby has its unique name", func(l *cluster.Local) bool { return l.Renamed })
 	g := w.do(cluster.Command{Kind: cluster.KindRenameStandbys}).Guarantee
-	h1.until(fmt.Sprintf(`SELECT current_setting('synchronous_standby_names') = 'FIRST 1 ("%s")'`, g.StandbyName("h2")))
+	h1.waitTrue(fmt.Sprintf(`SELECT current_setting('synchronous_standby_names') = 'FIRST 1 ("%s")'`, g.StandbyName("h2")))
 	l := h1.wait("in force", func(l *cluster.Local) bool { return l.Guaranteed == g.ID })
 	if len(l.Impostors) > 0 || problem(l, cluster.ProblemSyncChanged) != "" {
 		t.Fatalf("the change of names has caused problems: %+v", l.Problems)
@@ -169,5 +171,5 @@ func TestCopyOfStandbyIsFoundOut(t *testing.T) {
 	h1.wait("in force by the real standby", func(l *cluster.Local) bool {
 		return l.Guaranteed == g.ID && (len(l.Impostors) == 0 || !l.Impostors[0].Confirmed)
 	})
-	h2.until("SELECT to_regclass('confirmed_by_the_copy') IS NOT NULL")
+	h2.waitTrue("SELECT to_regclass('confirmed_by_the_copy') IS NOT NULL")
 }

@@ -27,18 +27,18 @@ type inspection struct {
 	ended time.Time
 	pid   int // of the postmaster; 0 none
 	Server
-	files    Files
-	filesErr error
-	layout   layout // of a server that has told; else zero
-	quiet    bool   // a standby with an empty primary_conninfo and without a walreceiver
-	err      error  // why not all could be seen; nil else
+	files      Files
+	filesErr   error
+	layout     layout // of a server that has told; else zero
+	noReceiver bool   // a standby with an empty primary_conninfo and without a walreceiver
+	err        error  // why not all could be seen; nil else
 	// asksForLog: a standby has replayed all that it has. One that does not may get the rest from its archive, and be held by a query.
-	asksForLog bool
-	connected  bool // a standby's WAL receiver has connected, however recently
+	waitsForWAL bool
+	connected   bool // a standby's WAL receiver has connected, however recently
 
-	postmaster cluster.Postmaster
-	made       time.Time // that the data directory has a server's first file
-	program    string    // stands for the file of the server's program; another one after an update
+	postmaster     cluster.Postmaster
+	dataDirCreated time.Time // that the data directory has a server's first file
+	binaryStamp    string    // stands for the file of the server's program; another one after an update
 }
 
 // inspect looks at the local server. It returns within agent.timeout or a little more
@@ -68,28 +68,28 @@ func (a *Agent) inspect(ctx context.Context) inspection {
 
 func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 	dir := a.dataDir()
-	a.inspected.Store(&dir)
+	a.inspectedDir.Store(&dir)
 	s.StandbySignal = exists(filepath.Join(dir, "standby.signal"))
-	s.Backup = isCopy(dir)
+	s.Backup = isUnstartedBackup(dir)
 	s.files, s.filesErr = a.files.read(dir)
-	s.program = a.program()
+	s.binaryStamp = a.binaryStamp()
 	if info, err := os.Stat(filepath.Join(dir, "PG_VERSION")); err == nil {
 		if st, ok := info.Sys().(*syscall.Stat_t); ok {
-			s.made = time.Unix(st.Ctim.Unix())
+			s.dataDirCreated = time.Unix(st.Ctim.Unix())
 		}
 	}
-	pid, orphans, err := serverIn(ctx, dir)
+	pid, orphans, err := findServer(ctx, dir)
 	if err != nil {
 		s.State, s.err = cluster.ServerUnknown, errors.Join(err, s.filesErr)
 		return s
 	}
 	s.pid, s.postmaster = pid, cluster.PostmasterGone
-	a.postmaster.Store(int64(pid))
+	a.postmasterPID.Store(int64(pid))
 	switch {
 	case pid != 0:
 		if s.postmaster = cluster.PostmasterRunning; stopping(dir) {
 			s.postmaster, s.Stopping = cluster.PostmasterStopping, true
-			a.session.close() // a smart shutdown waits for it
+			a.localConn.close() // a smart shutdown waits for it
 			if c, err := a.readControl(ctx); err == nil && c.clean() {
 				s.State = cluster.ServerStopped // it only waits for its archive now
 				s.err = a.inspectControl(ctx, dir, &s)
@@ -121,7 +121,7 @@ func (a *Agent) inspectSettings(dir string, s *inspection) {
 		return
 	}
 	maps.Copy(settings, altered)
-	s.Follows = a.follows(settings["primary_conninfo"], settings["primary_slot_name"])
+	s.Follows = a.upstreamBackend(settings["primary_conninfo"], settings["primary_slot_name"])
 	_ = a.eachProcess("walreceiver", func(_ int, title string) error { // without the list of processes, it is not known to stream
 		_, position, _ := strings.Cut(title, " streaming ")
 		s.Streamed, _ = cluster.ParseLSN(position)
@@ -134,7 +134,7 @@ func (a *Agent) inspectSettings(dir string, s *inspection) {
 
 // isCopy reports whether a data directory is a copy that was never started. Before version 15 a server has the same file during an
 // exclusive backup. When it crashes then, postmaster.opts tells it from a copy: postmaster.pid is gone after a start that fails.
-func isCopy(dir string) bool {
+func isUnstartedBackup(dir string) bool {
 	path := filepath.Join(dir, "backup_label")
 	label, err := os.ReadFile(path)
 	ownBackup := err == nil && bytes.Contains(label, []byte("BACKUP METHOD: pg_start_backup\n")) && exists(filepath.Join(dir, "postmaster.opts"))
@@ -144,7 +144,7 @@ func isCopy(dir string) bool {
 // trouble says why not all could be seen. To a rebuild that is about to begin it does not matter
 // what the old server answers, only whether the agent knows its own files: the leader would take
 // the rest for the rebuild's failure.
-func (s *inspection) trouble(rebuilding bool) string {
+func (s *inspection) errorText(rebuilding bool) string {
 	err := s.err
 	if rebuilding {
 		err = s.filesErr
@@ -218,12 +218,12 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 		s.State, s.err = stateOf(err), err
 		return
 	}
-	r := reader{row: textRows(results[0])[0]}
+	r := rowReader{row: textRows(results[0])[0]}
 	s.layout.DataDirectory, s.layout.ConfigFile = r.text(), r.text()
 	s.layout.HBAFile, s.layout.IdentFile = r.text(), r.text()
 	s.layout.Version, s.layout.Segment, s.layout.ArchiveMode = int(r.number()), r.number(), r.text()
 	conninfo, slot := r.text(), r.text()
-	a.noteOwnName(r.text(), conninfo, r.text())
+	a.recordOriginalName(r.text(), conninfo, r.text())
 	s.Rewindable = r.text() == "t"
 	id, err := strconv.ParseInt(r.text(), 10, 64) // a bigint in the catalog, unsigned in pg_control
 	if err != nil {
@@ -244,7 +244,7 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 
 	r.row = textRows(results[1])[0]
 	flushed, inserted, walFile := r.lsn(), r.lsn(), r.text()
-	a.disk.flushed(flushed, inserted)
+	a.disk.recordFlush(flushed, inserted)
 	receivedTo, replayed := r.lsn(), r.lsn()
 	control := max(uint32(r.number()), uint32(r.number()))
 	dir := a.dataDir()
@@ -257,21 +257,21 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 		s.Timeline = uint32(tli)
 	} else {
 		s.State, s.End = cluster.ServerStandby, max(receivedTo, replayed)
-		s.Follows = a.follows(conninfo, slot)
+		s.Follows = a.upstreamBackend(conninfo, slot)
 		if s.Streaming = status == "streaming"; s.Streaming {
 			s.Streamed = receivedTo
 		}
 		s.Restores = restores
-		s.quiet, s.connected = conninfo == "" && !s.Receiver, received != 0
+		s.noReceiver, s.connected = conninfo == "" && !s.Receiver, received != 0
 		// The startup process asks for a walreceiver when it has read all log that is there.
 		// If there was none yet, its wait event tells whether it has.
-		s.Replays = receivedTo == 0 && !waitsForLog[waits]
-		if known := a.localLog.Load(); s.Replays && s.quiet && known != nil && known.pid == s.pid {
+		s.Replays = receivedTo == 0 && !walWaitEvents[waits]
+		if known := a.localWALEnd.Load(); s.Replays && s.noReceiver && known != nil && known.pid == s.pid {
 			s.Replays, s.End = false, max(s.End, known.end)
 		}
-		s.asksForLog = waitsForLog[waits] && waits != waitsForResume
-		if waits == waitsForResume {
-			s.Insufficient, s.err = a.insufficient(ctx)
+		s.waitsForWAL = walWaitEvents[waits] && waits != pauseWaitEvent
+		if waits == pauseWaitEvent {
+			s.Insufficient, s.err = a.insufficientSettings(ctx)
 		}
 		if s.Timeline = received; received == 0 {
 			newest, err := timelineAt(dir, s.End, s.layout.Segment)
@@ -291,19 +291,19 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 
 // waitsForLog are the wait events of a startup process that has read all there is
 // (PostgreSQL manual, "Wait Events").
-var waitsForLog = map[string]bool{
+var walWaitEvents = map[string]bool{
 	"RecoveryRetrieveRetryInterval": true, // asks its sources in turn
 	"RecoveryWalStream":             true, // a walreceiver is to bring more
 	"RecoveryWalAll":                true, // the name of that before version 13
-	waitsForResume:                  true,
+	pauseWaitEvent:                  true,
 }
 
 // waitsForResume is the wait event of a startup process after pg_wal_replay_pause(), or because the standby has
 // insufficient settings (from version 14 on; before, the server shuts down).
-const waitsForResume = "RecoveryPause"
+const pauseWaitEvent = "RecoveryPause"
 
 func (a *Agent) runInspectQuery(ctx context.Context) ([]*pgconn.Result, error) {
-	results, err := a.session.exec(ctx, inspectQuery)
+	results, err := a.localConn.exec(ctx, inspectQuery)
 	if err != nil {
 		return nil, fmt.Errorf("ask the local server: %w", err)
 	}
@@ -336,7 +336,7 @@ func stateOf(err error) cluster.ServerState {
 }
 
 // follows names the backend that a primary_conninfo is of.
-func (a *Agent) follows(conninfo, slot string) string {
+func (a *Agent) upstreamBackend(conninfo, slot string) string {
 	if conninfo == "" {
 		return ""
 	}
@@ -359,18 +359,18 @@ func (a *Agent) slotOn(b *cluster.Backend) string {
 }
 
 // reader takes the columns of a row in turn and keeps the first error.
-type reader struct {
+type rowReader struct {
 	row []string
 	err error
 }
 
-func (r *reader) fail(err error) {
+func (r *rowReader) fail(err error) {
 	if r.err == nil {
 		r.err = err
 	}
 }
 
-func (r *reader) text() string {
+func (r *rowReader) text() string {
 	if len(r.row) == 0 {
 		r.fail(errors.New("a column is missing"))
 		return ""
@@ -381,7 +381,7 @@ func (r *reader) text() string {
 }
 
 // number is 0 for NULL.
-func (r *reader) number() uint64 {
+func (r *rowReader) number() uint64 {
 	v := r.text()
 	if v == "" {
 		return 0
@@ -394,7 +394,7 @@ func (r *reader) number() uint64 {
 }
 
 // lsn is 0 for NULL.
-func (r *reader) lsn() cluster.LSN {
+func (r *rowReader) lsn() cluster.LSN {
 	v := r.text()
 	if v == "" {
 		return 0

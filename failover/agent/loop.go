@@ -15,37 +15,37 @@ type loop struct {
 	a    *Agent
 	view View
 
-	last       inspection
-	fresh      bool // last was begun after the last step ended
-	inspecting bool
-	asked      []chan struct{} // wait for an inspection that begins later
-	waiting    []chan struct{} // wait for the inspection under way
+	last          inspection
+	fresh         bool // last was begun after the last step ended
+	inspecting    bool
+	queuedWaiters []chan struct{} // wait for an inspection that begins later
+	activeWaiters []chan struct{} // wait for the inspection under way
 	// answered wait until what was seen is reported.
-	answered []chan struct{}
+	readyWaiters []chan struct{}
 
-	task           *task
-	doing          Action    // of the task, or of the last one until the server has been looked at again
-	ended          time.Time // of the last task
-	mayHaveStopped bool      // a step may have stopped the server since it was last seen running
-	missing        time.Time // when there was no data directory, and no step has made one since; zero: there was
-	program        string    // stands for the server's program when it was last seen running
-	quiet          time.Time // since when the standby has been without a walreceiver
-	logGone        string    // purpose: the primary and timeline that no longer have the log
-	leftArchiveFor uint64    // the switchover for which the standby has been told to do without its archive
-	crashed        time.Time // when the server last crashed
-	upkept         time.Time
-	upkeeping      bool
-	upkeepErr      string
+	task               *task
+	lastAction         Action    // of the task, or of the last one until the server has been looked at again
+	taskEndedAt        time.Time // of the last task
+	mayHaveStopped     bool      // a step may have stopped the server since it was last seen running
+	dataDirMissingAt   time.Time // when there was no data directory, and no step has made one since; zero: there was
+	binaryStamp        string    // stands for the server's program when it was last seen running
+	noReceiverSince    time.Time // since when the standby has been without a walreceiver
+	walRemovedOn       string    // purpose: the primary and timeline that no longer have the log
+	restoreDisabledFor uint64    // the switchover for which the standby has been told to do without its archive
+	crashedAt          time.Time // when the server last crashed
+	housekeepingAt     time.Time
+	housekeepingRuns   bool
+	housekeepingErr    string
 
-	inspections chan inspection
-	done        chan error
-	upkeeps     chan upkeepResult
+	inspections      chan inspection
+	taskDone         chan error
+	housekeepingDone chan housekeepingResult
 }
 
-type upkeepResult struct {
+type housekeepingResult struct {
 	began        time.Time
 	notStreaming time.Time // View.NotStreamingSince then
-	logGone      bool
+	walRemoved   bool
 	primary      string
 	err          error
 }
@@ -55,58 +55,58 @@ func newLoop(a *Agent) *loop {
 	return &loop{
 		a: a,
 		view: View{
-			Backend: a.deps.Backend, Tried: make(map[Action]Attempt), Stopped: a.files.stopped(), QuorumUntil: now,
+			Backend: a.deps.Backend, Tried: make(map[Action]Attempt), Stopped: a.files.stopCause(), QuorumUntil: now,
 			Managed: a.deps.Managed,
 		},
-		inspections: make(chan inspection), done: make(chan error), upkeeps: make(chan upkeepResult),
+		inspections: make(chan inspection), taskDone: make(chan error), housekeepingDone: make(chan housekeepingResult),
 	}
 }
 
 // run inspects, reports and steps on a tick and whenever something has changed.
 func (l *loop) run(ctx context.Context) error {
-	under, cancel := context.WithCancel(ctx)
+	childCtx, cancel := context.WithCancel(ctx)
 	defer l.drain()
 	defer cancel()
 	tick := time.NewTimer(0)
 	defer tick.Stop()
 	for {
 		changed := l.a.deps.Changed() // taken before State is read
-		l.advance(under)
+		l.advance(childCtx)
 		tick.Reset(l.untilNext())
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-tick.C:
-			l.startInspection(under)
+			l.startInspection(childCtx)
 		case <-changed:
 		case s := <-l.inspections:
 			l.inspecting = false
 			l.applyInspection(s)
-		case err := <-l.done:
+		case err := <-l.taskDone:
 			l.taskEnded(err)
-			l.startInspection(under)
-		case u := <-l.upkeeps:
-			l.upkeepEnded(u)
-		case done := <-l.a.wanted:
-			l.asked = append(l.asked, done)
-			l.startInspection(under)
+			l.startInspection(childCtx)
+		case u := <-l.housekeepingDone:
+			l.housekeepingEnded(u)
+		case done := <-l.a.inspectRequests:
+			l.queuedWaiters = append(l.queuedWaiters, done)
+			l.startInspection(childCtx)
 		}
 	}
 }
 
 // drain awaits the goroutines of the loop. An inspection ends by its own timeout.
 func (l *loop) drain() {
-	for l.inspecting || l.task != nil || l.upkeeping {
+	for l.inspecting || l.task != nil || l.housekeepingRuns {
 		select {
 		case <-l.inspections:
 			l.inspecting = false
-		case <-l.done:
+		case <-l.taskDone:
 			l.task = nil
-		case <-l.upkeeps:
-			l.upkeeping = false
+		case <-l.housekeepingDone:
+			l.housekeepingRuns = false
 		}
 	}
-	for _, done := range slices.Concat(l.asked, l.waiting, l.answered) {
+	for _, done := range slices.Concat(l.queuedWaiters, l.activeWaiters, l.readyWaiters) {
 		close(done)
 	}
 }
@@ -117,10 +117,10 @@ func (l *loop) untilNext() time.Duration {
 	switch {
 	case l.inspecting:
 		wait = time.Hour // its end wakes the loop
-	case len(l.asked) > 0 || !l.fresh && l.task == nil:
+	case len(l.queuedWaiters) > 0 || !l.fresh && l.task == nil:
 		wait = 0
-	case !l.quiet.IsZero() && time.Since(l.quiet) < 2*quietWait:
-		wait = quietWait
+	case !l.noReceiverSince.IsZero() && time.Since(l.noReceiverSince) < 2*receiverGracePeriod:
+		wait = receiverGracePeriod
 	}
 	for _, t := range l.view.Tried {
 		if until := time.Until(t.Again); !t.Final && until > 0 {
@@ -135,11 +135,11 @@ func (l *loop) interval() time.Duration {
 	o := l.a.deps.State().Operation
 	switch {
 	case o == nil:
-		return lookEvery
+		return inspectInterval
 	case o.Phase == cluster.PhaseStop && o.Target == l.a.deps.Backend:
-		return lookAsTarget
+		return inspectIntervalAsTarget
 	}
-	return lookInOperation
+	return inspectIntervalInOperation
 }
 
 // startInspection begins an inspection unless one is under way.
@@ -148,26 +148,26 @@ func (l *loop) startInspection(ctx context.Context) {
 		return
 	}
 	l.inspecting = true
-	l.waiting, l.asked = append(l.waiting, l.asked...), nil
+	l.activeWaiters, l.queuedWaiters = append(l.activeWaiters, l.queuedWaiters...), nil
 	go func() { l.inspections <- l.a.inspect(context.WithoutCancel(ctx)) }()
 }
 
 // applyInspection updates the view with the result of an inspection.
 func (l *loop) applyInspection(s inspection) {
-	if s.began.Before(l.ended) { // from before the last step
-		l.asked, l.waiting = append(l.asked, l.waiting...), nil
+	if s.began.Before(l.taskEndedAt) { // from before the last step
+		l.queuedWaiters, l.activeWaiters = append(l.queuedWaiters, l.activeWaiters...), nil
 		return
 	}
-	l.answered, l.waiting = append(l.answered, l.waiting...), nil
+	l.readyWaiters, l.activeWaiters = append(l.readyWaiters, l.activeWaiters...), nil
 	if s.State == cluster.ServerStandby {
-		if !s.quiet {
-			l.quiet = time.Time{}
-		} else if l.quiet.IsZero() {
-			l.quiet = s.began
+		if !s.noReceiver {
+			l.noReceiverSince = time.Time{}
+		} else if l.noReceiverSince.IsZero() {
+			l.noReceiverSince = s.began
 		}
-		s.ReceiverMayStart = s.quiet && s.began.Sub(l.quiet) < quietWait
+		s.ReceiverMayStart = s.noReceiver && s.began.Sub(l.noReceiverSince) < receiverGracePeriod
 	} else {
-		l.quiet = time.Time{}
+		l.noReceiverSince = time.Time{}
 	}
 	if s.State == cluster.ServerStandby && s.layout.Segment != 0 && s.pid == l.last.pid && l.last.State == cluster.ServerStandby {
 		// A running server's timeline never goes back.
@@ -181,14 +181,14 @@ func (l *loop) applyInspection(s inspection) {
 }
 
 // unseen reports whether a look could not tell whether the server runs, or how it has ended.
-func (s *inspection) unseen() bool {
+func (s *inspection) inconclusive() bool {
 	notLooked := s.postmaster == cluster.PostmasterUnknown && (s.State == cluster.ServerUnknown || s.State == cluster.ServerHung)
-	return notLooked || s.unread()
+	return notLooked || s.controlUnreadable()
 }
 
 // ending reports that the processes that a look has found are on their way out: they are no sign that the server runs again. A
 // logger outlives its postmaster.
-func (s *inspection) ending() bool { return s.Stopping || s.postmaster == cluster.PostmasterGone }
+func (s *inspection) shuttingDown() bool { return s.Stopping || s.postmaster == cluster.PostmasterGone }
 
 // trackChanges derives what only successive inspections tell: since when the server is
 // down or does not stream.
@@ -196,13 +196,13 @@ func (l *loop) trackChanges(s inspection) {
 	v := &l.view
 	switch {
 	case s.State == cluster.ServerMissing && l.task == nil:
-		l.missing = s.began
+		l.dataDirMissingAt = s.began
 	case s.State != cluster.ServerStopped:
-		l.missing = time.Time{}
-	case !l.missing.IsZero() && s.made.After(l.missing) && l.task == nil && !s.files.Left: // else its disk was not mounted
+		l.dataDirMissingAt = time.Time{}
+	case !l.dataDirMissingAt.IsZero() && s.dataDirCreated.After(l.dataDirMissingAt) && l.task == nil && !s.files.Left: // else its disk was not mounted
 		l.setStopped(StoppedFilled)
 	}
-	if s.unseen() {
+	if s.inconclusive() {
 		return
 	}
 	if !s.Stopping {
@@ -213,15 +213,15 @@ func (l *loop) trackChanges(s inspection) {
 	switch s.State {
 	case cluster.ServerPrimary, cluster.ServerStandby, cluster.ServerStarting, cluster.ServerHung, cluster.ServerUnknown:
 		// One that was ending when the agent began may have been told so by the agent before it.
-		if v.DownSince = (time.Time{}); !s.ending() || v.Stopped != StoppedBeforeAgent {
+		if v.DownSince = (time.Time{}); !s.shuttingDown() || v.Stopped != StoppedBeforeAgent {
 			l.setStopped(StoppedUnknown)
 		}
-		l.program, v.CrashedAgain = s.program, false
-		if l.task == nil && !s.ending() { // else a step may have told it to
+		l.binaryStamp, v.CrashedAgain = s.binaryStamp, false
+		if l.task == nil && !s.shuttingDown() { // else a step may have told it to
 			l.mayHaveStopped = false
 		}
 	case cluster.ServerStopped, cluster.ServerMissing, cluster.ServerBusy:
-		v.Updated = l.program != "" && s.program != l.program && !installs()
+		v.Updated = l.binaryStamp != "" && s.binaryStamp != l.binaryStamp && !packageManagerRunning()
 		if v.DownSince.IsZero() {
 			v.DownSince = s.began
 			switch {
@@ -229,7 +229,7 @@ func (l *loop) trackChanges(s inspection) {
 			case s.Clean:
 				l.setStopped(StoppedByOperator)
 			default:
-				v.CrashedAgain, l.crashed = s.began.Sub(l.crashed) < cluster.CrashWindow, s.began
+				v.CrashedAgain, l.crashedAt = s.began.Sub(l.crashedAt) < cluster.CrashWindow, s.began
 			}
 		}
 	}
@@ -247,12 +247,12 @@ func (l *loop) setStopped(cause StopCause) {
 		return
 	}
 	l.view.Stopped = cause
-	l.a.stopped.Store(uint32(cause))
-	l.a.extras.Go(l.a.noteStopped) // its disk may hang
+	l.a.stopCause.Store(uint32(cause))
+	l.a.background.Go(l.a.saveStopCause) // its disk may hang
 }
 
 // takeState takes over the cluster's state and forgets what an earlier one had made so.
-func (l *loop) takeState(now *cluster.State) {
+func (l *loop) applyState(now *cluster.State) {
 	v := &l.view
 	was := v.State
 	v.State = now
@@ -274,34 +274,34 @@ func (l *loop) takeState(now *cluster.State) {
 // advance looks at all there is and begins the next step.
 func (l *loop) advance(ctx context.Context) {
 	v := &l.view
-	v.wakeAt(time.Now(), lookEvery+3*l.a.cfg.Timeout) // an inspection takes two timeouts at most
-	l.takeState(l.a.deps.State())
+	v.setNow(time.Now(), inspectInterval+3*l.a.cfg.Timeout) // an inspection takes two timeouts at most
+	l.applyState(l.a.deps.State())
 	bounds := l.a.deps.Bounds()
 	v.FenceAfter, v.StartWait, v.RestartWait = bounds.FenceAfter, bounds.StartWait, bounds.RestartWait
-	v.PrimaryOf = l.a.known.Load().PrimaryOf
+	v.PrimaryOf = l.a.savedLayout.Load().PrimaryOf
 	if l.a.deps.Disk != nil {
 		v.Disk = DiskView{Shared: true, Usable: l.a.deps.Disk()}
 	}
 	if until := l.a.deps.QuorumUntil(); until.After(v.QuorumUntil) {
 		v.QuorumUntil = until
 	}
-	v.Server.LogGone = l.logGone != "" && l.logGone == primaryOf(v.State)
+	v.Server.LogGone = l.walRemovedOn != "" && l.walRemovedOn == primaryOf(v.State)
 	l.report()
-	for _, done := range l.answered {
+	for _, done := range l.readyWaiters {
 		close(done)
 	}
-	l.answered = nil
+	l.readyWaiters = nil
 	if l.last.ended.IsZero() || l.last.filesErr != nil {
 		return
 	}
-	if o := v.State.Operation; o != nil && o.Kind == cluster.Switchover && o.ID != l.leftArchiveFor && l.last.connected && l.last.Restores {
-		l.leftArchiveFor = o.ID
-		l.a.extras.Go(func() { l.a.leaveArchiveForSwitchover(ctx) })
+	if o := v.State.Operation; o != nil && o.Kind == cluster.Switchover && o.ID != l.restoreDisabledFor && l.last.connected && l.last.Restores {
+		l.restoreDisabledFor = o.ID
+		l.a.background.Go(func() { l.a.disableRestoreForSwitchover(ctx) })
 	}
 	s := Next(*v)
 	if l.task != nil {
 		if l.task.step.Action == ActionRebuild { // for hours, and the old server's slots keep log on the disk that it needs
-			l.maybeUpkeep(ctx)
+			l.maybeStartHousekeeping(ctx)
 		}
 		l.preempt(s)
 		return
@@ -309,7 +309,7 @@ func (l *loop) advance(ctx context.Context) {
 	if !l.fresh {
 		return
 	}
-	l.maybeUpkeep(ctx)
+	l.maybeStartHousekeeping(ctx)
 	if s.Action != ActionNone {
 		l.beginTask(ctx, s)
 	}
@@ -346,13 +346,13 @@ func (l *loop) preempt(s Step) {
 func (l *loop) beginTask(ctx context.Context, s Step) {
 	ctx, cancel := context.WithCancel(ctx)
 	t := &task{step: s, state: l.view.State, timeline: l.view.Server.Timeline, ctx: ctx, cancel: cancel}
-	t.switchedOver = l.view.Server.WasPrimary && l.view.Server.Clean && !l.view.Server.Backup
-	t.notes.progress(0, s.Why)
-	l.task, l.doing, l.fresh = t, s.Action, false
+	t.stoppedAsPrimary = l.view.Server.WasPrimary && l.view.Server.Clean && !l.view.Server.Backup
+	t.progress.set(0, s.Why)
+	l.task, l.lastAction, l.fresh = t, s.Action, false
 	if t := l.view.Tried[s.Action]; t.For != s.For {
 		l.a.log.Info(s.String(), "epoch", l.view.State.Epoch)
 	}
-	go func() { l.done <- l.a.runStep(ctx, t) }()
+	go func() { l.taskDone <- l.a.runStep(ctx, t) }()
 	l.report()
 }
 
@@ -362,22 +362,22 @@ func (l *loop) taskEnded(err error) {
 	cancelled := l.task.ctx.Err() != nil
 	l.task.cancel()
 	l.task = nil
-	if _, ok := errors.AsType[*unconfirmedError](err); ok && !confirmedAgain(s.Action) {
+	if _, ok := errors.AsType[*unconfirmedError](err); ok && !confirmsAfterStop(s.Action) {
 		// Nothing was done: what was seen, and is being seen, is still so. (A server that
 		// hangs takes longer to look at than the leader to be asked again.)
 		l.fresh = true
 		l.a.metrics.count(s.Action, err)
-		l.failed(s, err)
+		l.recordFailure(s, err)
 		return
 	}
-	l.ended, l.fresh, l.missing = time.Now(), false, time.Time{}
-	if stops(s.Action) {
+	l.taskEndedAt, l.fresh, l.dataDirMissingAt = time.Now(), false, time.Time{}
+	if mayStopServer(s.Action) {
 		l.mayHaveStopped = true
 	}
-	l.quiet, l.upkept, l.logGone = time.Time{}, time.Time{}, ""
+	l.noReceiverSince, l.housekeepingAt, l.walRemovedOn = time.Time{}, time.Time{}, ""
 	l.view.NotStreamingSince = time.Time{} // it may follow another server now
 	if s.Action == ActionDetach && err == nil {
-		l.quiet = l.ended // it has seen the walreceiver gone
+		l.noReceiverSince = l.taskEndedAt // it has seen the walreceiver gone
 	}
 	l.a.metrics.count(s.Action, err)
 	if err == nil {
@@ -390,40 +390,40 @@ func (l *loop) taskEnded(err error) {
 	if cancelled {
 		return
 	}
-	l.failed(s, err)
+	l.recordFailure(s, err)
 }
 
 // failed notes a failed attempt and when there may be another.
-func (l *loop) failed(s Step, err error) {
+func (l *loop) recordFailure(s Step, err error) {
 	t := l.view.Tried[s.Action]
 	if t.For != s.For {
 		t = Attempt{For: s.For}
 	}
-	said := t.Err
+	previousErr := t.Err
 	t.Err = err.Error()
 	wait := leaseLength / 4
 	if _, ok := errors.AsType[*unconfirmedError](err); !ok { // else nothing was tried
 		t.Count++
 		wait = min(time.Second<<min(t.Count-1, 6), time.Minute)
 	}
-	if _, ok := errors.AsType[*roomError](err); ok && s.Action == ActionRewind {
-		wait = min(wait, roomWait)
+	if _, ok := errors.AsType[*diskSpaceError](err); ok && s.Action == ActionRewind {
+		wait = min(wait, diskSpaceRetryInterval)
 	}
 	_, t.Final = errors.AsType[*finalError](err)
 	t.Again = time.Now().Add(wait)
 	l.view.Tried[s.Action] = t
-	if said != t.Err {
+	if previousErr != t.Err {
 		l.a.log.Warn(s.Action.String()+" has failed", "err", err, "final", t.Final, "times", t.Count)
 	}
 }
 
 // confirmedAgain reports whether a step asks the leader once more when it may have stopped the server.
-func confirmedAgain(a Action) bool {
+func confirmsAfterStop(a Action) bool {
 	return a == ActionRestartPrimary || a == ActionRewind || a == ActionRebuild
 }
 
 // stops reports whether a step may leave the server stopped, or restarted.
-func stops(a Action) bool {
+func mayStopServer(a Action) bool {
 	switch a {
 	case ActionStartPrimary, ActionStartStandby, ActionRestartPrimary, ActionRestartStandby, ActionStopClean, ActionStopHard, ActionKill,
 		ActionRewind, ActionRebuild, ActionFence:
@@ -434,58 +434,58 @@ func stops(a Action) bool {
 }
 
 // maybeUpkeep begins an upkeep when it is time for one.
-func (l *loop) maybeUpkeep(ctx context.Context) {
-	if l.upkeeping || time.Since(l.upkept) < upkeepEvery {
+func (l *loop) maybeStartHousekeeping(ctx context.Context) {
+	if l.housekeepingRuns || time.Since(l.housekeepingAt) < housekeepingInterval {
 		return
 	}
-	s, u, slotsOnly := l.last, l.beginUpkeep(), l.task != nil
+	s, u, slotsOnly := l.last, l.beginHousekeeping(), l.task != nil
 	go func() {
-		u.logGone, u.err = l.a.upkeep(ctx, s, u.notStreaming, slotsOnly)
-		l.upkeeps <- u
+		u.walRemoved, u.err = l.a.housekeeping(ctx, s, u.notStreaming, slotsOnly)
+		l.housekeepingDone <- u
 	}()
 }
 
-func (l *loop) beginUpkeep() upkeepResult {
-	l.upkeeping, l.upkept = true, time.Now()
-	return upkeepResult{began: l.upkept, notStreaming: l.view.NotStreamingSince, primary: primaryOf(l.view.State)}
+func (l *loop) beginHousekeeping() housekeepingResult {
+	l.housekeepingRuns, l.housekeepingAt = true, time.Now()
+	return housekeepingResult{began: l.housekeepingAt, notStreaming: l.view.NotStreamingSince, primary: primaryOf(l.view.State)}
 }
 
-func (l *loop) upkeepEnded(u upkeepResult) {
-	l.upkeeping = false
-	l.logGone = ""
+func (l *loop) housekeepingEnded(u housekeepingResult) {
+	l.housekeepingRuns = false
+	l.walRemovedOn = ""
 	// Since then a step may have copied the server, or it has got the log from an archive.
-	if u.logGone && u.began.After(l.ended) && u.notStreaming.Equal(l.view.NotStreamingSince) {
-		l.logGone = u.primary
+	if u.walRemoved && u.began.After(l.taskEndedAt) && u.notStreaming.Equal(l.view.NotStreamingSince) {
+		l.walRemovedOn = u.primary
 	}
 	text := ""
 	if u.err != nil {
 		text = u.err.Error()
 	}
-	if text != "" && text != l.upkeepErr {
+	if text != "" && text != l.housekeepingErr {
 		l.a.log.Warn("keep up slots and configuration", "err", u.err)
 	}
-	l.upkeepErr = text
+	l.housekeepingErr = text
 }
 
 // report publishes what the leader is told, and tells that there is news.
 func (l *loop) report() {
-	r := &reported{Local: Report(l.view), at: l.last.ended}
+	r := &localReport{Local: Report(l.view), at: l.last.ended}
 	if r.at.IsZero() {
 		r.at = time.Now()
 	}
 	r.Postmaster = l.last.postmaster
 	if r.Trouble == "" {
-		r.Trouble = l.last.trouble(r.Recovery != 0 && !r.Rebuilt)
+		r.Trouble = l.last.errorText(r.Recovery != 0 && !r.Rebuilt)
 	}
 	if !l.upstreamStable() {
 		r.Detached = false
 	}
 	if l.task != nil {
-		r.task = &l.task.notes
+		r.progress = &l.task.progress
 	}
-	if l.task != nil || !l.fresh && l.doing != ActionNone {
-		r.Task, r.Trouble = l.doing.String(), ""
-		if stops(l.doing) {
+	if l.task != nil || !l.fresh && l.lastAction != ActionNone {
+		r.Task, r.Trouble = l.lastAction.String(), ""
+		if mayStopServer(l.lastAction) {
 			r.Restarted = false // what was seen may be from before
 			if !r.Stopped && (r.Server == cluster.ServerStopped || r.Server == cluster.ServerMissing) {
 				r.Server = cluster.ServerBusy

@@ -73,7 +73,7 @@ func TestReportAfterStep(t *testing.T) {
 		l.report()
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	l.task, l.doing = &task{step: Step{Action: ActionRebuild}, ctx: ctx, cancel: cancel}, ActionRebuild
+	l.task, l.lastAction = &task{step: Step{Action: ActionRebuild}, ctx: ctx, cancel: cancel}, ActionRebuild
 	look(cluster.ServerStopped, errors.New("the control file is being replaced"))
 	l.taskEnded(nil)
 	l.report()
@@ -103,7 +103,7 @@ func TestReportWhileStopping(t *testing.T) {
 		t.Error("it runs, and does not count as started again")
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	l.task, l.doing, l.fresh = &task{step: Step{Action: ActionStopClean}, ctx: ctx, cancel: cancel}, ActionStopClean, false
+	l.task, l.lastAction, l.fresh = &task{step: Step{Action: ActionStopClean}, ctx: ctx, cancel: cancel}, ActionStopClean, false
 	l.report()
 	if l.a.Local().Restarted {
 		t.Error("it is being stopped, and counts as started again")
@@ -123,18 +123,18 @@ func TestReportWhileStopping(t *testing.T) {
 // something is tried ever less often.
 func TestFailedStepsWait(t *testing.T) {
 	l := newLoop(idleAgent(t))
-	full := checkRoom(t.TempDir(), "it", 1<<60)
+	full := checkDiskSpace(t.TempDir(), "it", 1<<60)
 	for _, c := range []struct {
 		action Action
 		err    error
 		want   time.Duration // at the tenth time
 	}{
-		{ActionRewind, full, roomWait},
+		{ActionRewind, full, diskSpaceRetryInterval},
 		{ActionRewind, errors.New("the connection broke"), time.Minute},
 		{ActionRebuild, full, time.Minute},
 	} {
 		for range 10 {
-			l.failed(Step{Action: c.action, For: c.err.Error()}, c.err)
+			l.recordFailure(Step{Action: c.action, For: c.err.Error()}, c.err)
 		}
 		if wait := time.Until(l.view.Tried[c.action].Again); wait > c.want || wait < c.want/2 {
 			t.Errorf("%s: %v: the next attempt is after %v, want %v", c.action, c.err, wait, c.want)
@@ -177,7 +177,7 @@ func TestFilledByHand(t *testing.T) {
 		l := newLoop(idleAgent(t))
 		now := time.Now()
 		l.applyInspection(inspection{began: now, ended: now, Server: Server{State: cluster.ServerMissing}})
-		half := inspection{began: now.Add(time.Minute), ended: now.Add(time.Minute), made: now.Add(made), Server: Server{State: cluster.ServerStopped}}
+		half := inspection{began: now.Add(time.Minute), ended: now.Add(time.Minute), dataDirCreated: now.Add(made), Server: Server{State: cluster.ServerStopped}}
 		l.applyInspection(half)
 		if l.view.Stopped != want {
 			t.Errorf("made %v after it was missing: %d, want %d", made, l.view.Stopped, want)
@@ -252,7 +252,7 @@ func TestRewoundAndIdle(t *testing.T) {
 			l.advance(t.Context())
 		}
 		look()
-		l.view.NotStreamingSince = time.Now().Add(-2 * idleWait)
+		l.view.NotStreamingSince = time.Now().Add(-2 * streamAfterRewindTimeout)
 		c.change(l)
 		look()
 		if s := Next(l.view); s.Action != c.want {
@@ -287,11 +287,11 @@ func TestLogGoneBefore(t *testing.T) {
 			l.advance(t.Context())
 		}
 		look(100)
-		u := l.beginUpkeep()
+		u := l.beginHousekeeping()
 		c.since(l)
 		look(c.end)
-		u.logGone = true
-		l.upkeepEnded(u)
+		u.walRemoved = true
+		l.housekeepingEnded(u)
 		l.advance(t.Context())
 		if s := Next(l.view); s.Action != c.want {
 			t.Errorf("%s: %s, want %s", c.name, s, c.want)
@@ -337,7 +337,7 @@ func TestPromotionUnconfirmed(t *testing.T) {
 		if s.Action != ActionPromote {
 			t.Fatalf("next is %v", s)
 		}
-		l.failed(s, err)
+		l.recordFailure(s, err)
 		return Report(l.view).Failed
 	}
 	for range 10 {

@@ -117,7 +117,7 @@ const (
 
 // last reports whether no other server runs, and none is about to: whoever has stopped this one, the cluster needs it. An update of
 // PostgreSQL may stop one after the other, and start none.
-func (v View) last() bool {
+func (v View) neededAsLastServer() bool {
 	for i := range v.State.Backends {
 		if b := &v.State.Backends[i]; b.Name != v.Backend && b.Status == cluster.StatusUp {
 			return false
@@ -127,11 +127,13 @@ func (v View) last() bool {
 }
 
 // respected reports whether the server stays down because its operator has shut it down.
-func (v View) respected() bool { return v.Stopped == StoppedByOperator && !v.Updated && !v.last() }
+func (v View) staysStopped() bool {
+	return v.Stopped == StoppedByOperator && !v.Updated && !v.neededAsLastServer()
+}
 
 // idleWait is for how long a standby that was rewound may run without streaming
 // while there is a primary, before it is rebuilt.
-const idleWait = 2 * time.Minute
+const streamAfterRewindTimeout = 2 * time.Minute
 
 // Next returns what the agent does next. It is level-triggered: while what was
 // done shows in View, the same step does not come again.
@@ -167,34 +169,34 @@ func next(v View) Step {
 	case b == nil && !fence:
 		return wait("%s is not a backend of the cluster", v.Backend)
 	case v.Disk.Shared && !v.Disk.Usable:
-		return withoutDisk(v)
+		return nextWithoutDisk(v)
 	case v.Stopped == StoppedFilled && (b == nil || b.Recovery == nil):
 		return refuse("somebody has put files into its data directory: start it when they are whole, or pgproxy recover %s copies the primary", v.Backend)
-	case v.foreign():
+	case v.isOtherCluster():
 		return refuse("its system identifier is %d, the cluster's is %d: it is never touched. Is it the cluster's after a major upgrade, pgproxy adopt %s says so", v.Server.SystemID, v.State.SystemID, v.Backend)
 	case b != nil && b.Status == cluster.StatusDetached:
-		return detached(v, b)
+		return nextDetached(v, b)
 	case fence:
 		return Step{Action: ActionFence, Why: fmt.Sprintf("no quorum for %v", v.fenceAfter())}
 	case b.Recovery != nil && v.Files.Rebuilt != b.Recovery.ID && v.State.Operation == nil:
-		return recovery(v, b)
+		return nextRecovery(v, b)
 	case !v.Managed && v.Server.Streaming && (v.Files.Marker || v.Files.Left):
 		return Step{Action: ActionCleanUp, Why: "it was rebuilt and streams"}
 	case !v.Managed:
 		return wait("failover.mode is not managed")
 	case v.State.Operation != nil:
-		return operation(v, b)
+		return nextInOperation(v, b)
 	case v.State.Primary == v.Backend, v.State.Primary == "" && v.State.Former == v.Backend:
-		return asPrimary(v, b)
+		return nextAsPrimary(v, b)
 	case v.State.Primary != "":
-		return asStandby(v, b)
+		return nextAsStandby(v, b)
 	}
-	return withoutPrimary(v, b)
+	return nextWithoutPrimary(v, b)
 }
 
 // foreign: another cluster's data. A directory that is being made anew has no
 // identity yet.
-func (v View) foreign() bool {
+func (v View) isOtherCluster() bool {
 	if b := v.State.Backend(v.Backend); v.Server.SystemID == v.State.Replaced && b != nil && b.Rebuild {
 		return false // of before a major upgrade
 	}
@@ -203,7 +205,7 @@ func (v View) foreign() bool {
 
 // wakeAt sets Now. If it was set longer ago than usual, the process was paused and could not ask for a lease. Then it
 // gets FenceAfter to do so, or each pause would cost a failover (S7).
-func (v *View) wakeAt(now time.Time, usual time.Duration) {
+func (v *View) setNow(now time.Time, usual time.Duration) {
 	if !v.Now.IsZero() && now.Sub(v.Now) > usual && now.After(v.QuorumUntil) {
 		v.QuorumUntil = now
 	}
@@ -211,12 +213,12 @@ func (v *View) wakeAt(now time.Time, usual time.Duration) {
 }
 
 // unread reports that nobody knows how a server has ended that does not run, nor what it was: its control file was not read.
-func (s *Server) unread() bool {
+func (s *Server) controlUnreadable() bool {
 	return s.State == cluster.ServerStopped && !s.Clean && s.SystemID == 0
 }
 
 // unread is Server.unread where it matters: a copy that was not finished is made again.
-func (v View) unread() bool { return v.Server.unread() && !v.Files.Marker }
+func (v View) controlUnreadable() bool { return v.Server.controlUnreadable() && !v.Files.Marker }
 
 // fenceDue: this member has been without the quorum for so long that others may
 // have another primary (S7). Only the cluster's own is fenced: what another holds is
@@ -246,23 +248,23 @@ func (v View) isPrimary() bool {
 }
 
 // detached: an operator has it. One that was replaced must not be a second primary all the same; one that he has promoted is his.
-func detached(v View, b *cluster.Backend) Step {
+func nextDetached(v View, b *cluster.Backend) Step {
 	term := cluster.PrimaryTerm{Timeline: v.Server.Timeline, Backend: v.Backend}
 	if v.Managed && v.Server.State == cluster.ServerPrimary && v.Server.Timeline < v.State.Timeline && slices.Contains(v.State.PrimaryTerms, term) {
-		return falsePrimary(v, b)
+		return nextFalsePrimary(v, b)
 	}
 	return wait("detached by an operator")
 }
 
 // recovery makes a copy of the primary. An old server that runs as a standby goes
 // on until the copy takes its place.
-func recovery(v View, b *cluster.Backend) Step {
+func nextRecovery(v View, b *cluster.Backend) Step {
 	switch {
 	case v.Server.State == cluster.ServerPrimary:
 		return Step{Action: ActionStopHard, Source: v.State.Primary, Why: "it is to be rebuilt and runs as a primary"}
 	case v.State.Primary == "":
 		return wait("the recovery waits for a primary to copy")
-	case v.Server.State == cluster.ServerStandby && v.Managed && !b.Rebuild && v.Server.Follows != v.State.Primary && v.ancestor():
+	case v.Server.State == cluster.ServerStandby && v.Managed && !b.Rebuild && v.Server.Follows != v.State.Primary && v.canFollow():
 		follow := Step{Action: ActionFollow, Source: v.State.Primary, Why: "its data may be needed until the copy is there"}
 		if t, tried := v.Tried[ActionFollow]; !tried || t.For != v.purpose(follow) || !t.Final && !v.Now.Before(t.Again) {
 			return follow
@@ -276,7 +278,7 @@ func recovery(v View, b *cluster.Backend) Step {
 
 // asPrimary: this server is the recorded primary, or the last one, and nobody is
 // about to take its place.
-func asPrimary(v View, b *cluster.Backend) Step {
+func nextAsPrimary(v View, b *cluster.Backend) Step {
 	switch v.Server.State {
 	case cluster.ServerPrimary:
 		if v.Files.Marker || v.Files.Left || v.Files.Fenced {
@@ -292,7 +294,7 @@ func asPrimary(v View, b *cluster.Backend) Step {
 		}
 		return refuse("it is the recorded primary and runs as a standby")
 	case cluster.ServerStopped:
-		return stoppedPrimary(v, b)
+		return nextStoppedPrimary(v, b)
 	case cluster.ServerMissing:
 		return refuse("it is the recorded primary and its data directory is gone")
 	case cluster.ServerHung:
@@ -310,18 +312,18 @@ func asPrimary(v View, b *cluster.Backend) Step {
 
 // stoppedPrimary: after a crash the leader decides, as long as another server may take
 // its place.
-func stoppedPrimary(v View, b *cluster.Backend) Step {
+func nextStoppedPrimary(v View, b *cluster.Backend) Step {
 	start := Step{Action: ActionStartPrimary}
 	switch {
 	case v.Files.Marker || b.Rebuild:
 		return refuse("it is the recorded primary and can only be rebuilt")
-	case v.unread():
+	case v.controlUnreadable():
 		return refuse("it is the recorded primary and its control file cannot be read")
 	case v.Files.Fenced && v.Now.Before(v.QuorumUntil):
 		start.Why = "it was fenced, the quorum is back and it is still the recorded primary"
 	case v.Stopped == StoppedBeforeAgent:
 		start.Why = "it is the recorded primary"
-	case v.respected():
+	case v.staysStopped():
 		return wait("it was shut down by its operator")
 	case v.Stopped == StoppedByOperator:
 		start.Why = "it was shut down, and no other server runs"
@@ -351,14 +353,14 @@ func (v View) replaceable() bool {
 }
 
 // asStandby: another server is the recorded primary and this one follows it.
-func asStandby(v View, b *cluster.Backend) Step {
+func nextAsStandby(v View, b *cluster.Backend) Step {
 	switch v.Server.State {
 	case cluster.ServerPrimary:
-		return falsePrimary(v, b)
+		return nextFalsePrimary(v, b)
 	case cluster.ServerStandby:
-		return follower(v, b)
+		return nextRunningStandby(v, b)
 	case cluster.ServerStopped:
-		s := stopped(v, b)
+		s := nextStoppedStandby(v, b)
 		if s.Action == ActionNone && v.startsAsPrimary(b) {
 			// Without Source, it has another purpose than to stop one that runs: that does not wait if this has failed.
 			return Step{Action: ActionStopHard, Why: "it was a primary, and is to come up as a standby"}
@@ -366,17 +368,17 @@ func asStandby(v View, b *cluster.Backend) Step {
 		return s
 	case cluster.ServerMissing:
 		if v.Files.Marker {
-			return rebuild(v, "a copy in place was not finished")
+			return rebuildStep(v, "a copy in place was not finished")
 		}
 		if v.Files.Moving {
-			return rebuild(v, "its copy has not come to its place")
+			return rebuildStep(v, "its copy has not come to its place")
 		}
 		return refuse("its data directory is gone: pgproxy recover %s makes it anew", v.Backend)
 	case cluster.ServerHung:
 		return refuse("it does not answer")
 	case cluster.ServerStarting:
 		if v.Files.Marker && v.Server.LogGone {
-			return rebuild(v, "it was rewound, and neither "+v.State.Primary+" nor an archive has the log that it needs")
+			return rebuildStep(v, "it was rewound, and neither "+v.State.Primary+" nor an archive has the log that it needs")
 		}
 		// Only the control file of the stopped server tells whether it can follow, or has to be rewound.
 		if v.Server.NoHotStandby && v.Server.Follows != v.State.Primary {
@@ -388,11 +390,11 @@ func asStandby(v View, b *cluster.Backend) Step {
 }
 
 // falsePrimary: it runs as a primary and is not the recorded one (S6).
-func falsePrimary(v View, b *cluster.Backend) Step {
+func nextFalsePrimary(v View, b *cluster.Backend) Step {
 	if v.Server.Timeline > v.State.Timeline && !b.Rebuild {
 		return refuse("it is a primary on timeline %d, newer than the recorded %d: an operator decides", v.Server.Timeline, v.State.Timeline)
 	}
-	return Step{Action: ActionStopHard, Source: v.State.Primary, Why: "it runs as a primary and " + orNobody(v.State.Primary) + " is the recorded one"}
+	return Step{Action: ActionStopHard, Source: v.State.Primary, Why: "it runs as a primary and " + nameOrNone(v.State.Primary) + " is the recorded one"}
 }
 
 // startsAsPrimary reports whether this server, which was replaced and is down, would be a second primary if its host started it. One
@@ -402,7 +404,7 @@ func (v View) startsAsPrimary(b *cluster.Backend) bool {
 	return s.WasPrimary && !s.StandbySignal && !s.Backup && !v.Files.Marker && (s.Timeline <= v.State.Timeline || b.Rebuild)
 }
 
-func orNobody(name string) string {
+func nameOrNone(name string) string {
 	if name == "" {
 		return "nobody"
 	}
@@ -411,36 +413,36 @@ func orNobody(name string) string {
 
 // stopped: brought back as a standby, after a rewind where its log has gone
 // another way.
-func stopped(v View, b *cluster.Backend) Step {
+func nextStoppedStandby(v View, b *cluster.Backend) Step {
 	// One that somebody promoted since had come to the end of its rewind or copy.
 	promoted := v.Server.WasPrimary && !v.Server.Backup && v.Server.Timeline > v.State.Timeline && !b.Rebuild
 	switch {
 	case v.Files.Marker && !v.Files.Rewound && !promoted:
-		return rebuild(v, "a rewind or a copy was begun and not finished")
+		return rebuildStep(v, "a rewind or a copy was begun and not finished")
 	case b.Rebuild && b.Recovery == nil:
 		return wait("it is to be rebuilt")
-	case v.respected():
+	case v.staysStopped():
 		return wait("it was shut down by its operator")
 	case v.Server.Timeline > v.State.Timeline && b.Recovery == nil:
 		return refuse("its data is on timeline %d, newer than the recorded %d: an operator decides", v.Server.Timeline, v.State.Timeline)
-	case v.Server.Backup && v.Server.Timeline < v.State.Timeline && len(v.history()) > 0 && !v.ancestor():
-		return rebuild(v, "its source was lost before it was started: "+v.diverged())
+	case v.Server.Backup && v.Server.Timeline < v.State.Timeline && len(v.history()) > 0 && !v.canFollow():
+		return rebuildStep(v, "its source was lost before it was started: "+v.describeDivergence())
 	case v.Server.Backup:
 		return Step{Action: ActionStartStandby, Source: v.State.Primary, Why: "it is a new copy"}
-	case v.unread():
+	case v.controlUnreadable():
 		return refuse("its control file cannot be read: pgproxy recover %s makes it anew", v.Backend)
 	case v.divergedTimeline():
-		return rebuild(v, fmt.Sprintf("there was another timeline %d, and a rewind would see nothing to do", v.Server.Timeline))
+		return rebuildStep(v, fmt.Sprintf("there was another timeline %d, and a rewind would see nothing to do", v.Server.Timeline))
 	case v.Server.WasPrimary && !v.Server.Clean:
-		return rewind(v, "it was a primary and has crashed")
-	case !v.ancestor():
-		return rewind(v, v.diverged())
+		return rewindStep(v, "it was a primary and has crashed")
+	case !v.canFollow():
+		return rewindStep(v, v.describeDivergence())
 	}
 	return Step{Action: ActionStartStandby, Source: v.State.Primary, Why: "it is a standby of " + v.State.Primary}
 }
 
 // follower: it runs as a standby.
-func follower(v View, b *cluster.Backend) Step {
+func nextRunningStandby(v View, b *cluster.Backend) Step {
 	s := v.Server
 	switch {
 	case b.Rebuild && b.Recovery == nil:
@@ -448,9 +450,9 @@ func follower(v View, b *cluster.Backend) Step {
 	case s.Timeline > v.State.Timeline:
 		return refuse("it is a standby on timeline %d, newer than the recorded %d: an operator decides", s.Timeline, v.State.Timeline)
 	case v.divergedTimeline():
-		return rebuild(v, fmt.Sprintf("there was another timeline %d, and a rewind would see nothing to do", s.Timeline))
-	case !v.ancestor():
-		return rewind(v, v.diverged())
+		return rebuildStep(v, fmt.Sprintf("there was another timeline %d, and a rewind would see nothing to do", s.Timeline))
+	case !v.canFollow():
+		return rewindStep(v, v.describeDivergence())
 	case s.Insufficient != "" && v.State.Operation == nil:
 		return Step{Action: ActionRestartStandby, Source: v.State.Primary, Why: "it replays no more log: " + s.Insufficient}
 	case s.Follows != v.State.Primary:
@@ -460,9 +462,9 @@ func follower(v View, b *cluster.Backend) Step {
 	case s.Streaming:
 		return wait("it streams from %s", v.State.Primary)
 	case s.LogGone:
-		return rebuild(v, v.State.Primary+" no longer has the log that it needs")
-	case v.Files.Marker && !v.NotStreamingSince.IsZero() && v.Now.Sub(v.NotStreamingSince) >= idleWait:
-		return rebuild(v, fmt.Sprintf("it was rewound and has not streamed for %v", idleWait))
+		return rebuildStep(v, v.State.Primary+" no longer has the log that it needs")
+	case v.Files.Marker && !v.NotStreamingSince.IsZero() && v.Now.Sub(v.NotStreamingSince) >= streamAfterRewindTimeout:
+		return rebuildStep(v, fmt.Sprintf("it was rewound and has not streamed for %v", streamAfterRewindTimeout))
 	}
 	return wait("it does not stream from %s yet", v.State.Primary)
 }
@@ -482,7 +484,7 @@ func (v View) divergedTimeline() bool {
 // nobody knows the history of that timeline, a server that was a primary is taken
 // for one that has diverged, since a rewind that is not needed changes nothing, and a
 // standby for one that has not: when it connects it gets the history.
-func (v View) ancestor() bool {
+func (v View) canFollow() bool {
 	state := *v.State
 	state.History = v.history()
 	if len(state.History) == 0 && v.Server.Timeline < state.Timeline {
@@ -500,7 +502,7 @@ func (v View) history() []cluster.Fork {
 }
 
 // diverged says how far a server is beyond the point where its timeline was left.
-func (v View) diverged() string {
+func (v View) describeDivergence() string {
 	if left, ok := cluster.LeftAt(v.history(), v.Server.Timeline); ok && v.Server.End > left {
 		return fmt.Sprintf("timeline %d was left at %v and its log ends at %v: %d bytes are discarded",
 			v.Server.Timeline, left, v.Server.End, uint64(v.Server.End-left))
@@ -510,7 +512,7 @@ func (v View) diverged() string {
 
 // leftEarlier reports that pg_rewind would miss changes: it ends what this server and the primary have in common where the
 // last common timeline ends by its history, and not by those behind it (cluster.LeftAt).
-func (v View) leftEarlier() bool {
+func (v View) rewindMissesFork() bool {
 	source, own := v.history(), append(slices.Clone(v.Server.History), cluster.Fork{Timeline: v.Server.Timeline, End: math.MaxUint64})
 	common := 0
 	for common < min(len(source), len(own)) && source[common].Timeline == own[common].Timeline &&
@@ -525,25 +527,25 @@ func (v View) leftEarlier() bool {
 }
 
 // rewind, or rebuild where that cannot work or has failed.
-func rewind(v View, why string) Step {
+func rewindStep(v View, why string) Step {
 	s := Step{Action: ActionRewind, Source: v.State.Primary, Why: why}
 	if v.Files.Marker {
-		return rebuild(v, why+"; the rewind before has not come to its end")
+		return rebuildStep(v, why+"; the rewind before has not come to its end")
 	}
-	if v.leftEarlier() {
-		return rebuild(v, why+"; a rewind would take a later position for the one where they part")
+	if v.rewindMissesFork() {
+		return rebuildStep(v, why+"; a rewind would take a later position for the one where they part")
 	}
 	if !v.Server.Rewindable {
-		return rebuild(v, why+"; it has neither checksums nor wal_log_hints for a rewind")
+		return rebuildStep(v, why+"; it has neither checksums nor wal_log_hints for a rewind")
 	}
 	if t, ok := v.Tried[ActionRewind]; ok && t.Final && t.For == v.purpose(s) {
-		return rebuild(v, why+"; the rewind failed: "+t.Err)
+		return rebuildStep(v, why+"; the rewind failed: "+t.Err)
 	}
 	return s
 }
 
 // rebuild is for a server that can come back in no other way, whether or not an operator has asked for it.
-func rebuild(v View, why string) Step {
+func rebuildStep(v View, why string) Step {
 	s := Step{Action: ActionRebuild, Source: v.State.Primary, InPlace: v.Files.InPlace, Why: why}
 	if b := v.State.Backend(v.Backend); b.Recovery != nil {
 		s.Recovery = b.Recovery.ID
@@ -553,7 +555,7 @@ func rebuild(v View, why string) Step {
 
 // withoutPrimary: there is no primary and nobody is being promoted. A server that runs is
 // left as it is. A standby that does not is started, so that its state can be seen.
-func withoutPrimary(v View, b *cluster.Backend) Step {
+func nextWithoutPrimary(v View, b *cluster.Backend) Step {
 	switch {
 	case v.Server.State != cluster.ServerStopped:
 		return wait("there is no primary")
@@ -561,9 +563,9 @@ func withoutPrimary(v View, b *cluster.Backend) Step {
 		return refuse("it does not run, and no primary was ever adopted: start the servers of the cluster")
 	case v.Files.Marker || b.Rebuild:
 		return wait("it is to be rebuilt when there is a primary")
-	case v.respected():
+	case v.staysStopped():
 		return wait("it was shut down by its operator")
-	case v.unread():
+	case v.controlUnreadable():
 		return refuse("its control file cannot be read")
 	case v.Server.WasPrimary:
 		return wait("it was a primary, and comes back when there is another")

@@ -9,7 +9,7 @@ type DiskView struct {
 }
 
 // withoutDisk: the server's disk is not to be used here.
-func withoutDisk(v View) Step {
+func nextWithoutDisk(v View) Step {
 	switch v.Server.State {
 	case cluster.ServerPrimary, cluster.ServerStandby, cluster.ServerStarting, cluster.ServerHung:
 		if v.State.Passive(v.Backend) {

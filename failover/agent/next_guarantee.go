@@ -118,11 +118,11 @@ func (v GuaranteeView) chosen(s *Sender) bool {
 
 // serves reports whether a sender has the slot of a backend and a name under which that can confirm commits, and is no impostor.
 func (v GuaranteeView) serves(s *Sender, backend string) bool {
-	return s.Slot == slotName(backend) && v.named(s, backend) && !s.impostor()
+	return s.Slot == slotName(backend) && v.hasAcceptedName(s, backend) && !s.impostor()
 }
 
 // named reports whether a sender has a name under which a backend can confirm commits. PostgreSQL ignores case.
-func (v GuaranteeView) named(s *Sender, backend string) bool {
+func (v GuaranteeView) hasAcceptedName(s *Sender, backend string) bool {
 	names := []string{backend}
 	if g := v.State.Guarantee; g != nil {
 		names = g.AcceptedNames(backend)

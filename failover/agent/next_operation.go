@@ -7,24 +7,24 @@ import (
 )
 
 // operation does this server's part of the change of the primary that is under way.
-func operation(v View, b *cluster.Backend) Step {
+func nextInOperation(v View, b *cluster.Backend) Step {
 	o := v.State.Operation
 	var s Step
 	switch {
 	case !o.BarrierBegun():
-		s = draining(v, b, o)
+		s = nextBeforeBarrier(v, b, o)
 	case b.Recovery != nil || b.Rebuild:
-		s = awaitingRebuild(v, b, o)
-	case v.unread():
+		s = nextAwaitingRebuild(v, b, o)
+	case v.controlUnreadable():
 		s = refuse("its control file cannot be read")
 	case o.Phase == cluster.PhasePromote && o.Candidate == v.Backend:
-		s = candidate(v)
+		s = nextAsCandidate(v)
 	case o.Old == v.Backend && o.Kind == cluster.Switchover:
-		s = switchedOver(v, o)
+		s = nextSwitchoverOldPrimary(v, o)
 	case o.Old == v.Backend && v.Server.State != cluster.ServerStandby:
-		s = failedOver(v, b)
+		s = nextFailoverOldPrimary(v, b)
 	default:
-		s = uninvolved(v, o)
+		s = nextOtherStandby(v, o)
 	}
 	if s.Action != ActionNone {
 		s.Operation = o.ID
@@ -34,12 +34,12 @@ func operation(v View, b *cluster.Backend) Step {
 
 // draining: the primary still is one, and all goes on as before. Its checkpoint is written before
 // any client has to wait.
-func draining(v View, b *cluster.Backend, o *cluster.Operation) Step {
+func nextBeforeBarrier(v View, b *cluster.Backend, o *cluster.Operation) Step {
 	if o.Old != v.Backend {
-		return asStandby(v, b)
+		return nextAsStandby(v, b)
 	}
 	// On a full disk a checkpoint would crash the server, and during an outage no client gains by it.
-	if v.Server.State == cluster.ServerPrimary && !v.done(ActionCheckpoint, o.ID) && v.State.Outage == nil {
+	if v.Server.State == cluster.ServerPrimary && !v.stepDone(ActionCheckpoint, o.ID) && v.State.Outage == nil {
 		return Step{Action: ActionCheckpoint, Why: "it is about to be stopped"}
 	}
 	return wait("its sessions come to their end")
@@ -47,13 +47,13 @@ func draining(v View, b *cluster.Backend, o *cluster.Operation) Step {
 
 // done reports whether a step that leaves no trace was made for that operation: the
 // shell notes it like a failed one, without an error.
-func (v View) done(a Action, operation uint64) bool {
+func (v View) stepDone(a Action, operation uint64) bool {
 	t, ok := v.Tried[a]
 	return ok && t.Final && t.For == v.purpose(Step{Action: a, Operation: operation})
 }
 
 // candidate: this server is to become the primary.
-func candidate(v View) Step {
+func nextAsCandidate(v View) Step {
 	switch v.Server.State {
 	case cluster.ServerStandby:
 		return Step{Action: ActionPromote, Why: "it is the candidate"}
@@ -80,7 +80,7 @@ func candidate(v View) Step {
 }
 
 // switchedOver: this server is the old primary of a switchover.
-func switchedOver(v View, o *cluster.Operation) Step {
+func nextSwitchoverOldPrimary(v View, o *cluster.Operation) Step {
 	state := v.Server.State
 	switch o.Phase {
 	case cluster.PhaseStop:
@@ -108,7 +108,7 @@ func switchedOver(v View, o *cluster.Operation) Step {
 // failedOver: this server is the lost primary of a failover and its agent is there.
 // What is left of it must not answer those who connect to it directly, and a frozen
 // one stops no other way.
-func failedOver(v View, b *cluster.Backend) Step {
+func nextFailoverOldPrimary(v View, b *cluster.Backend) Step {
 	switch v.Server.State {
 	case cluster.ServerStarting:
 		if v.Server.StandbySignal {
@@ -117,7 +117,7 @@ func failedOver(v View, b *cluster.Backend) Step {
 		return Step{Action: ActionKill, Why: "another server takes its place"}
 	case cluster.ServerPrimary:
 		if v.Server.Timeline > v.State.Timeline {
-			return falsePrimary(v, b)
+			return nextFalsePrimary(v, b)
 		}
 		return Step{Action: ActionKill, Why: "another server takes its place"}
 	case cluster.ServerHung, cluster.ServerUnknown:
@@ -129,7 +129,7 @@ func failedOver(v View, b *cluster.Backend) Step {
 
 // uninvolved is for a standby that is neither the candidate nor lost. In a failover it is
 // cut off from the old primary, so that what it says about its log stays true (S5).
-func uninvolved(v View, o *cluster.Operation) Step {
+func nextOtherStandby(v View, o *cluster.Operation) Step {
 	detaching := o.Kind == cluster.Failover && (o.Phase == cluster.PhaseDetach || o.Phase == cluster.PhasePromote)
 	switch v.Server.State {
 	case cluster.ServerStandby:
@@ -137,12 +137,12 @@ func uninvolved(v View, o *cluster.Operation) Step {
 			return Step{Action: ActionDetach, Why: "the primary is lost"}
 		}
 	case cluster.ServerStopped:
-		if !v.Files.Marker && !v.respected() && !v.Server.WasPrimary && v.Server.Timeline <= v.State.Timeline {
+		if !v.Files.Marker && !v.staysStopped() && !v.Server.WasPrimary && v.Server.Timeline <= v.State.Timeline {
 			return Step{Action: ActionStartStandby, Why: "it is a standby"}
 		}
 	case cluster.ServerPrimary:
 		if o.Phase != cluster.PhaseBarrier {
-			return falsePrimary(v, v.State.Backend(v.Backend))
+			return nextFalsePrimary(v, v.State.Backend(v.Backend))
 		}
 	case cluster.ServerUnknown, cluster.ServerMissing, cluster.ServerStarting, cluster.ServerHung, cluster.ServerBusy:
 	}
@@ -151,14 +151,14 @@ func uninvolved(v View, o *cluster.Operation) Step {
 
 // awaitingRebuild: this server is to be rebuilt and has no part in the operation. But if it runs as a
 // primary it is stopped.
-func awaitingRebuild(v View, b *cluster.Backend, o *cluster.Operation) Step {
+func nextAwaitingRebuild(v View, b *cluster.Backend, o *cluster.Operation) Step {
 	switch {
 	case v.Server.State == cluster.ServerPrimary:
-		return falsePrimary(v, b)
+		return nextFalsePrimary(v, b)
 	case o.Old == v.Backend && v.Server.State != cluster.ServerStandby:
-		return failedOver(v, b)
+		return nextFailoverOldPrimary(v, b)
 	case v.Server.State == cluster.ServerStandby:
-		return uninvolved(v, o)
+		return nextOtherStandby(v, o)
 	}
 	return wait("it is to be rebuilt when there is a primary")
 }
@@ -199,8 +199,8 @@ func reportOperation(v View, o *cluster.Operation, l *cluster.Local) {
 	switch o.Phase {
 	case cluster.PhaseCheckpoint:
 		if o.Old == v.Backend {
-			l.Failed = v.failed(o.ID, ActionCheckpoint)
-			l.Flushed = l.Failed == "" && v.done(ActionCheckpoint, o.ID)
+			l.Failed = v.finalFailure(o.ID, ActionCheckpoint)
+			l.Flushed = l.Failed == "" && v.stepDone(ActionCheckpoint, o.ID)
 		}
 	case cluster.PhaseDetach:
 		l.Detached = s.detached()
@@ -211,7 +211,7 @@ func reportOperation(v View, o *cluster.Operation, l *cluster.Local) {
 		}
 		l.Promoted = s.State == cluster.ServerPrimary && (s.Timeline > v.State.Timeline || v.Disk.Shared && v.Disk.Usable)
 		if !l.Promoted {
-			l.Failed = v.failed(o.ID, ActionPromote, ActionStartStandby, ActionStartPrimary)
+			l.Failed = v.finalFailure(o.ID, ActionPromote, ActionStartStandby, ActionStartPrimary)
 		}
 		if !l.Promoted && s.State == cluster.ServerPrimary && s.Timeline <= v.State.Timeline || v.Files.Marker {
 			l.Failed = l.Trouble
@@ -222,17 +222,17 @@ func reportOperation(v View, o *cluster.Operation, l *cluster.Local) {
 		}
 		l.Stopped = s.State == cluster.ServerStopped && s.Clean && s.WasPrimary
 		switch {
-		case l.Stopped, v.unread():
+		case l.Stopped, v.controlUnreadable():
 		case s.State == cluster.ServerStopped:
 			l.Failed = "it has not shut down cleanly"
 		default:
-			l.Failed = v.failed(o.ID, ActionStopClean)
+			l.Failed = v.finalFailure(o.ID, ActionStopClean)
 		}
 	case cluster.PhaseRestart:
 		if o.Old == v.Backend {
 			l.Restarted = s.State == cluster.ServerPrimary && s.Timeline == v.State.Timeline
 			if !l.Restarted {
-				l.Failed = v.failed(o.ID, ActionStartPrimary, ActionRestartPrimary)
+				l.Failed = v.finalFailure(o.ID, ActionStartPrimary, ActionRestartPrimary)
 			}
 		}
 	case cluster.PhaseUnknown, cluster.PhaseDrain, cluster.PhaseBarrier:
@@ -248,7 +248,7 @@ func (s Server) detached() bool {
 const promoteTries = 3
 
 // failed returns why one of these steps has failed for good in the operation.
-func (v View) failed(operation uint64, actions ...Action) string {
+func (v View) finalFailure(operation uint64, actions ...Action) string {
 	for _, a := range actions {
 		t, ok := v.Tried[a]
 		if final := t.Final || a == ActionPromote && t.Count >= promoteTries; ok && final && t.Err != "" && t.For == v.purpose(Step{Action: a, Operation: operation}) {

@@ -12,17 +12,17 @@ import (
 
 // slot is a physical replication slot on the local server.
 type slot struct {
-	name    string
-	restart cluster.LSN   // the oldest log that it keeps; 0 none
-	held    uint64        // bytes between that and the server's position
-	active  bool          // a standby streams by it
-	unused  time.Duration // on a primary: since a standby last did, or was replaying the log that it has
-	lost    bool          // the log that it should keep is gone (max_slot_wal_keep_size)
-	rows    bool          // it keeps dead rows from vacuum, for a standby with hot_standby_feedback
+	name          string
+	restart       cluster.LSN   // the oldest log that it keeps; 0 none
+	retainedBytes uint64        // bytes between that and the server's position
+	active        bool          // a standby streams by it
+	unused        time.Duration // on a primary: since a standby last did, or was replaying the log that it has
+	lost          bool          // the log that it should keep is gone (max_slot_wal_keep_size)
+	hasXmin       bool          // it keeps dead rows from vacuum, for a standby with hot_standby_feedback
 }
 
 // ofOthers reports that a slot is not pgproxy's: it is for a receiver outside of the cluster.
-func ofOthers(slot string) bool { return !strings.HasPrefix(slot, slotPrefix) }
+func isExternalSlot(slot string) bool { return !strings.HasPrefix(slot, slotPrefix) }
 
 // slotChange makes, drops or advances a slot.
 type slotChange struct {
@@ -38,7 +38,7 @@ type slotView struct {
 	timeline uint32
 	// needed is from where on a standby keeps log for all: its last checkpoint began there. Who is rewound to this server when it
 	// has been promoted replays from a checkpoint that both have.
-	needed cluster.LSN
+	keepFrom cluster.LSN
 	// unarchived is from where on a standby keeps WAL because the primary has not archived it, or 0.
 	unarchived cluster.LSN
 	// checkpoint is where a primary's last checkpoint record is, and redo where that checkpoint began.
@@ -46,19 +46,19 @@ type slotView struct {
 	slots            []slot
 	// replays are the positions that the standbys on timeline have replayed, as this
 	// member sees them.
-	replays  map[string]cluster.LSN
-	maxSlots int    // max_replication_slots
-	keep     uint64 // failover.slot_keep; 0: no bound
+	replayed    map[string]cluster.LSN
+	maxSlots    int    // max_replication_slots
+	maxRetained uint64 // failover.slot_keep; 0: no bound
 
 	// Of slots that are not pgproxy's: on a standby those of the primary, with the oldest log that they keep; nil: not known. Those by
 	// which somebody receives from it. And the local ones that are, or were, a primary's.
-	primary  map[string]cluster.LSN
-	received []string
-	copies   copies
+	primarySlots    map[string]cluster.LSN
+	activeOnPrimary []string
+	mirrored        mirroredSlots
 }
 
 // copies has the timeline of the last primary that was seen to have a slot; 0: its receiver gets the log from this standby.
-type copies map[string]uint32
+type mirroredSlots map[string]uint32
 
 // nextSlots keeps one slot for each other backend, on standbys too, so that it is
 // there when they are promoted:
@@ -89,7 +89,7 @@ func nextSlots(v slotView) []slotChange {
 		backend, ok := wanted[s.name]
 		delete(wanted, s.name)
 		switch {
-		case s.active, ofOthers(s.name):
+		case s.active, isExternalSlot(s.name):
 		case backend == v.backend && !s.lost:
 			all = append(all, v.advanceOwn(s)...)
 		case !ok:
@@ -97,7 +97,7 @@ func nextSlots(v slotView) []slotChange {
 		case s.lost, v.tooLarge(s):
 			all = append(all, slotChange{drop: s.name}, slotChange{create: s.name})
 		case v.standby:
-			all = append(all, v.advance(s, v.advanced(s, backend))...)
+			all = append(all, v.advance(s, v.advanceTarget(s, backend))...)
 		}
 	}
 	missing := make([]string, 0, len(wanted))
@@ -108,7 +108,7 @@ func nextSlots(v slotView) []slotChange {
 	for _, name := range missing {
 		all = append(all, slotChange{create: name})
 	}
-	return append(all, nextOfOthers(v)...)
+	return append(all, nextExternalSlots(v)...)
 }
 
 // keepsOwn reports whether the server keeps a slot under its own name. A primary with standbys does, unless that would take the
@@ -116,7 +116,7 @@ func nextSlots(v slotView) []slotChange {
 func (v slotView) keepsOwn(standbys int) bool {
 	foreign := 0
 	for _, s := range v.slots {
-		if ofOthers(s.name) {
+		if isExternalSlot(s.name) {
 			foreign++
 		}
 	}
@@ -127,8 +127,8 @@ func (v slotView) keepsOwn(standbys int) bool {
 // WAL from the last checkpoint before the fork, and any checkpoint after the fork would remove that: a timed one, that of a
 // fence, or that at the end of crash recovery.
 func (v slotView) advanceOwn(own slot) []slotChange {
-	received := slices.ContainsFunc(v.slots, func(s slot) bool { return s.active && !ofOthers(s.name) && s.restart > v.checkpoint })
-	if v.redo > own.restart && (received || v.keep > 0 && own.held > v.keep) {
+	received := slices.ContainsFunc(v.slots, func(s slot) bool { return s.active && !isExternalSlot(s.name) && s.restart > v.checkpoint })
+	if v.redo > own.restart && (received || v.maxRetained > 0 && own.retainedBytes > v.maxRetained) {
 		return []slotChange{{advance: own.name, to: v.redo}}
 	}
 	return nil
@@ -142,23 +142,23 @@ const spareSlots = 1
 //  2. it is dropped when the primary's is, but not where the primary never had it, or its receiver gets the log from this standby
 //  3. on a standby that was promoted it is bounded until somebody uses it: its receiver may have stayed with another server
 //  4. a slot that was made or used on the primary, or made on a standby, is left alone: what it keeps is its owner's matter
-func nextOfOthers(v slotView) []slotChange {
+func nextExternalSlots(v slotView) []slotChange {
 	var all []slotChange
-	missing := maps.Clone(v.primary)
+	missing := maps.Clone(v.primarySlots)
 	for _, s := range v.slots {
-		restart, there := v.primary[s.name]
+		restart, there := v.primarySlots[s.name]
 		delete(missing, s.name)
-		seen, copied := v.copies[s.name]
+		seen, copied := v.mirrored[s.name]
 		switch {
-		case s.active, !ofOthers(s.name), !copied:
+		case s.active, !isExternalSlot(s.name), !copied:
 		case !v.standby && seen < v.timeline && v.tooLarge(s), v.standby && there && s.lost:
 			all = append(all, slotChange{drop: s.name}, slotChange{create: s.name})
-		case v.standby && v.primary != nil && !there && seen == v.state.Timeline:
+		case v.standby && v.primarySlots != nil && !there && seen == v.state.Timeline:
 			all = append(all, slotChange{drop: s.name})
 		case v.standby:
 			switch {
-			case v.keep > 0 && s.held > v.keep:
-				restart = v.needed
+			case v.maxRetained > 0 && s.retainedBytes > v.maxRetained:
+				restart = v.keepFrom
 			case seen == 0: // the primary's says nothing of this receiver
 				restart = 0
 			}
@@ -172,23 +172,23 @@ func nextOfOthers(v slotView) []slotChange {
 }
 
 // nextCopies returns what the next copies are. A primary's own slots are copies as soon as it follows another server.
-func (v slotView) nextCopies() copies {
-	next := make(copies)
-	for name := range v.primary {
+func (v slotView) nextMirrored() mirroredSlots {
+	next := make(mirroredSlots)
+	for name := range v.primarySlots {
 		next[name] = v.state.Timeline
 	}
 	for _, s := range v.slots {
-		seen, copied := v.copies[s.name]
-		_, there := v.primary[s.name]
+		seen, copied := v.mirrored[s.name]
+		_, there := v.primarySlots[s.name]
 		switch {
-		case !ofOthers(s.name):
+		case !isExternalSlot(s.name):
 		case !v.standby && (s.active || !copied):
 			next[s.name] = v.timeline
 		case !copied:
 			delete(next, s.name)
 		case v.standby && s.active:
 			next[s.name] = 0
-		case !there, seen == 0 && !slices.Contains(v.received, s.name):
+		case !there, seen == 0 && !slices.Contains(v.activeOnPrimary, s.name):
 			next[s.name] = seen
 		}
 	}
@@ -196,33 +196,33 @@ func (v slotView) nextCopies() copies {
 }
 
 // slotWait is for how long a standby may be between two connections, and a copy between its end and its start.
-const slotWait = time.Minute
+const slotGracePeriod = time.Minute
 
 // tooLarge: the slot of a primary holds too much for a backend that does not stream by it.
 func (v slotView) tooLarge(s slot) bool {
-	return !v.standby && v.keep > 0 && s.held > v.keep && s.unused >= slotWait
+	return !v.standby && v.maxRetained > 0 && s.retainedBytes > v.maxRetained && s.unused >= slotGracePeriod
 }
 
 // advance moves the slot of a standby forward. One that keeps dead rows is made again as soon as that loses no log: it was used when this
 // server was the primary, nobody else moves that on, and by hot_standby_feedback the present primary would keep them, too.
 func (v slotView) advance(s slot, to cluster.LSN) []slotChange {
 	switch {
-	case s.rows && to >= v.needed:
+	case s.hasXmin && to >= v.keepFrom:
 		return []slotChange{{drop: s.name}, {create: s.name}}
-	case min(to, v.needed) > s.restart:
-		return []slotChange{{advance: s.name, to: min(to, v.needed)}}
+	case min(to, v.keepFrom) > s.restart:
+		return []slotChange{{advance: s.name, to: min(to, v.keepFrom)}}
 	}
 	return nil
 }
 
 // advanced returns how far a standby's slot may go; 0 is not at all.
-func (v slotView) advanced(s slot, backend string) cluster.LSN {
-	if v.keep > 0 && s.held > v.keep { // the disk must not fill
-		return v.needed
+func (v slotView) advanceTarget(s slot, backend string) cluster.LSN {
+	if v.maxRetained > 0 && s.retainedBytes > v.maxRetained { // the disk must not fill
+		return v.keepFrom
 	}
-	to := min(v.needed, cmp.Or(v.unarchived, v.needed))
+	to := min(v.keepFrom, cmp.Or(v.unarchived, v.keepFrom))
 	if backend == v.state.Primary { // it has all that is here
 		return to
 	}
-	return min(v.replays[backend], to)
+	return min(v.replayed[backend], to)
 }

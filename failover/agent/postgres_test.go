@@ -23,19 +23,19 @@ import (
 )
 
 // patience bounds every wait for the real thing.
-const patience = 90 * time.Second
+const waitTimeout = 90 * time.Second
 
 // world is a cluster of real servers with an agent each, and a leader that is the
 // test: it proposes commands to the log that they all read.
 type world struct {
-	t           *testing.T
-	cluster     *pgtest.Cluster
-	log         *clustertest.Log
-	hosts       map[string]*host
-	alone       atomic.Bool // no member has a lease, and nobody confirms
-	refuse      atomic.Bool // the leader confirms nothing
-	unmet       atomic.Bool // no member has met a leader since it began
-	synchronous atomic.Bool // failover.synchronous is on
+	t            *testing.T
+	cluster      *pgtest.Cluster
+	log          *clustertest.Log
+	hosts        map[string]*host
+	alone        atomic.Bool // no member has a lease, and nobody confirms
+	refuse       atomic.Bool // the leader confirms nothing
+	noLeaderSeen atomic.Bool // no member has met a leader since it began
+	synchronous  atomic.Bool // failover.synchronous is on
 	// syncNames is the primary's synchronous_standby_names as probes see it; nil: none has asked.
 	syncNames atomic.Pointer[string]
 	began     time.Time
@@ -43,16 +43,16 @@ type world struct {
 
 // host is one server and its agent.
 type host struct {
-	w      *world
-	name   string
-	server *pgtest.Server
-	agent  *Agent
-	seen   atomic.Pointer[Agent] // agent, for the other hosts' agents
-	cfg    Config
-	dir    string // data_dir of its pgproxy
-	stop   func()
-	lost   atomic.Pointer[cluster.Loss] // that the agent has told last
-	ended  atomic.Pointer[string]       // sessions, likewise
+	w            *world
+	name         string
+	server       *pgtest.Server
+	agent        *Agent
+	seen         atomic.Pointer[Agent] // agent, for the other hosts' agents
+	cfg          Config
+	dir          string // data_dir of its pgproxy
+	stop         func()
+	reportedLoss atomic.Pointer[cluster.Loss] // that the agent has told last
+	ended        atomic.Pointer[string]       // sessions, likewise
 }
 
 // newWorld starts servers h1 (the primary), h2, ... and the agents of those named,
@@ -101,7 +101,7 @@ func (w *world) newHost(s *pgtest.Server) *host {
 	w.t.Cleanup(func() {
 		h.stop()
 		// What the agent has started is nobody's child.
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 		defer cancel()
 		for _, dir := range []string{s.DataDir, s.DataDir + oldSuffix} {
 			if err := killAll(ctx, dir); err != nil {
@@ -128,7 +128,7 @@ func (h *host) run() {
 	a, err := New(h.cfg, Deps{
 		Backend: h.name, DataDir: h.dir, Password: pgtest.Password(pgtest.ReplUser),
 		State: func() *cluster.State {
-			if h.w.unmet.Load() {
+			if h.w.noLeaderSeen.Load() {
 				return &cluster.State{}
 			}
 			return h.w.log.State()
@@ -147,7 +147,7 @@ func (h *host) run() {
 			return nil
 		},
 		Nudge:        func() {},
-		Loss:         func(l *cluster.Loss, _ string) { h.lost.Store(l) },
+		Loss:         func(l *cluster.Loss, _ string) { h.reportedLoss.Store(l) },
 		Ended:        func(sessions string) { h.ended.Store(&sessions) },
 		Observations: h.w.observations,
 		Reports:      h.w.reports,
@@ -236,7 +236,7 @@ func (h *host) wait(what string, ok func(*cluster.Local) bool) *cluster.Local {
 		if l.Server == cluster.ServerPrimary && (h.w.alone.Load() || s.Operation == nil && s.Primary != h.name) {
 			h.w.t.Fatalf("%s: %s: it is still a primary, and must not be: %+v\n%s", h.name, what, *l, h.logTail())
 		}
-		h.w.late("%s: %s\nit is %+v\n%s", h.name, what, *l, h.logTail())
+		h.w.failTimeout("%s: %s\nit is %+v\n%s", h.name, what, *l, h.logTail())
 	}
 	return l
 }
@@ -244,7 +244,7 @@ func (h *host) wait(what string, ok func(*cluster.Local) bool) *cluster.Local {
 // poll asks again and again until the answer is yes, for no longer than patience. The processor is for the servers, too: to
 // look costs a login.
 func (w *world) poll(yes func(context.Context) bool) bool {
-	ctx, cancel := context.WithTimeout(w.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(w.t.Context(), waitTimeout)
 	defer cancel()
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
@@ -259,9 +259,9 @@ func (w *world) poll(yes func(context.Context) bool) bool {
 }
 
 // late ends the test for what poll has waited for in vain.
-func (w *world) late(what string, args ...any) {
+func (w *world) failTimeout(what string, args ...any) {
 	w.t.Helper()
-	late.Fatal(w.t, &late.Error{Bound: patience, Err: fmt.Errorf(what, args...)})
+	late.Fatal(w.t, &late.Error{Bound: waitTimeout, Err: fmt.Errorf(what, args...)})
 }
 
 func (h *host) logTail() string { return h.server.LogTail(15) }
@@ -407,7 +407,7 @@ func TestFailover(t *testing.T) {
 	}
 	w.hosts["h3"].waitStreaming("h2")
 	w.hosts["h1"].waitStreaming("h2")
-	w.hosts["h2"].until("SELECT count(*) = 2 FROM pg_replication_slots WHERE active AND slot_name IN ('pgproxy_h1', 'pgproxy_h3')")
+	w.hosts["h2"].waitTrue("SELECT count(*) = 2 FROM pg_replication_slots WHERE active AND slot_name IN ('pgproxy_h1', 'pgproxy_h3')")
 	if got := w.value("h1", "SHOW port"); got != fmt.Sprint(w.hosts["h1"].server.Port) {
 		t.Errorf("the rewound server has the port %s, of its source", got)
 	}

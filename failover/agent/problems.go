@@ -30,13 +30,13 @@ const settingsQuery = `SELECT (SELECT string_agg(name, ', ' ORDER BY name) FROM 
 
 const (
 	// fullBytes is so little room that PostgreSQL finds none for the next file of its log.
-	fullBytes = 16 << 20
+	diskFullBytes = 16 << 20
 	// fillingShare is the share of a file system, in per cent, below which its disk is nearly full.
-	fillingShare = 5
+	diskFillingPercent = 5
 	// lateWait is for how long log may wait for an archive that works.
-	lateWait = 5 * time.Minute
+	archiveDelayThreshold = 5 * time.Minute
 	// replayWait is for how long a standby may keep log that it does not replay.
-	replayWait = 2 * time.Minute
+	replayStallThreshold = 2 * time.Minute
 )
 
 // findProblems looks for what is wrong with the running server and is no reason for a step.
@@ -54,17 +54,17 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 		add(cluster.ProblemDiskFilling, filling)
 	}
 	if primary {
-		row, err := query(ctx, &a.session, problemQuery)
+		row, err := query(ctx, &a.localConn, problemQuery)
 		if err != nil {
 			return fmt.Errorf("look for problems: %w", err)
 		}
-		r := reader{row: row}
+		r := rowReader{row: row}
 		if a.readOnly.Store(r.text() == "t"); a.readOnly.Load() && full == "" {
 			add(cluster.ProblemWritesFail, "default_transaction_read_only is on")
 		}
 		names, waiting := r.text(), r.number()
 		standbys := strings.FieldsFunc(r.text(), func(c rune) bool { return c == '\n' })
-		if waiting > 0 && tooFew(names, a.deps.State().NotDown(standbys)) {
+		if waiting > 0 && tooFewStandbys(names, a.deps.State().NotDown(standbys)) {
 			add(cluster.ProblemCommitsWait, names)
 		}
 		if lost := a.lostReceivers(); len(lost) > 0 {
@@ -73,21 +73,21 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 		status := filepath.Join(a.dataDir(), "pg_wal", "archive_status")
 		file, waited := r.text(), time.Duration(0)
 		if r.text() == "t" { // else the archive has not had the time for what waited when the server was down
-			waited = longestReady(status)
+			waited = oldestReadyAge(status)
 		}
-		a.archiveLate = lateFor(a.archiveLate, waited)
+		a.reportedArchiveDelay = delayToReport(a.reportedArchiveDelay, waited)
 		inherited := a.deps.Managed && parseWALFile(file, 0).timeline < s.Timeline // the archiveKeeper sets it aside, and reports it if it stays
 		if !inherited && exists(filepath.Join(status, file+".ready")) {
 			add(cluster.ProblemArchiveFails, file)
-		} else if a.archiveLate > 0 {
-			add(cluster.ProblemArchiveLate, fmt.Sprintf("%.0f minutes", a.archiveLate.Minutes()))
+		} else if a.reportedArchiveDelay > 0 {
+			add(cluster.ProblemArchiveLate, fmt.Sprintf("%.0f minutes", a.reportedArchiveDelay.Minutes()))
 		}
 	} else if why, err := a.whyNoReplay(ctx, s); err != nil {
 		return fmt.Errorf("look for problems: %w", err)
 	} else if why != "" {
 		add(cluster.ProblemNotReplaying, why)
 	}
-	row, err := query(ctx, &a.session, settingsQuery)
+	row, err := query(ctx, &a.localConn, settingsQuery)
 	if err != nil {
 		return fmt.Errorf("look for problems: %w", err)
 	}
@@ -97,13 +97,13 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 	}
 	found, err := a.settingProblems(ctx)
 	if err == nil { // otherwise the last result stands
-		a.settingsFound = found
+		a.lastSettingProblems = found
 	}
-	for _, p := range a.settingsFound {
+	for _, p := range a.lastSettingProblems {
 		add(p.Kind, p.Detail)
 	}
-	if len(a.lacked) > 0 {
-		add(cluster.ProblemUnprepared, strings.Join(a.lacked, "; "))
+	if len(a.missingPrerequisites) > 0 {
+		add(cluster.ProblemUnprepared, strings.Join(a.missingPrerequisites, "; "))
 	}
 	a.problems.Store(&all)
 	return err
@@ -115,7 +115,7 @@ func (a *Agent) settingProblems(ctx context.Context) ([]cluster.Problem, error) 
 	if err != nil {
 		return nil, err
 	}
-	found, err := a.durability(ctx, &a.session, &a.commitLevel, false)
+	found, err := a.durabilityProblems(ctx, &a.localConn, &a.commitLevel, false)
 	if overridden != "" {
 		found = append(found, cluster.Problem{Kind: cluster.ProblemCommandLine, Detail: overridden})
 	}
@@ -123,13 +123,13 @@ func (a *Agent) settingProblems(ctx context.Context) ([]cluster.Problem, error) 
 }
 
 // tooFew reports whether commits wait for more synchronous standbys than there are.
-func tooFew(syncNames string, there int) bool {
+func tooFewStandbys(syncNames string, available int) bool {
 	names, _ := cluster.ParseSyncNames(syncNames)
-	return there < max(1, names.Num)
+	return available < max(1, names.Num)
 }
 
 // longestReady returns for how long the oldest log has waited for the archive.
-func longestReady(status string) (longest time.Duration) {
+func oldestReadyAge(status string) (longest time.Duration) {
 	files, _ := os.ReadDir(status)
 	for _, f := range files {
 		if info, err := f.Info(); err == nil && strings.HasSuffix(f.Name(), ".ready") {
@@ -141,34 +141,34 @@ func longestReady(status string) (longest time.Duration) {
 
 // lateFor returns what is said of log that has waited for so long, where said was said before: lateWait, or twice that, and so on; 0
 // nothing. Each change is an event, so it only grows, until the archive has clearly caught up.
-func lateFor(said, waited time.Duration) time.Duration {
-	if waited < lateWait/2 || said == 0 && waited < lateWait {
+func delayToReport(previous, waited time.Duration) time.Duration {
+	if waited < archiveDelayThreshold/2 || previous == 0 && waited < archiveDelayThreshold {
 		return 0
 	}
-	for said = max(said, lateWait); waited >= 2*said; {
-		said *= 2
+	for previous = max(previous, archiveDelayThreshold); waited >= 2*previous; {
+		previous *= 2
 	}
-	return said
+	return previous
 }
 
 // replay is how far a standby had replayed its log, and since when.
-type replay struct {
-	to    string // and since when the server runs: after a restart it begins again
-	since time.Time
+type replayProgress struct {
+	position string // and since when the server runs: after a restart it begins again
+	since    time.Time
 }
 
 // whyNoReplay says why a standby keeps log that it does not replay; "" it does, or is to wait (recovery_min_apply_delay).
 func (a *Agent) whyNoReplay(ctx context.Context, s *inspection) (string, error) {
-	row, err := query(ctx, &a.session, `SELECT concat(pg_last_wal_replay_lsn(), ' ', pg_postmaster_start_time()), pg_is_wal_replay_paused(),
+	row, err := query(ctx, &a.localConn, `SELECT concat(pg_last_wal_replay_lsn(), ' ', pg_postmaster_start_time()), pg_is_wal_replay_paused(),
 		(SELECT wait_event = 'RecoveryApplyDelay' FROM pg_stat_activity WHERE backend_type = 'startup')`)
 	if err != nil {
 		return "", err
 	}
 	paused := row[1] == "t"
-	if row[0] != a.replay.to || s.asksForLog || row[2] == "t" {
-		a.replay = replay{row[0], time.Now()}
+	if row[0] != a.replayProgress.position || s.waitsForWAL || row[2] == "t" {
+		a.replayProgress = replayProgress{row[0], time.Now()}
 	}
-	if time.Since(a.replay.since) < replayWait {
+	if time.Since(a.replayProgress.since) < replayStallThreshold {
 		return "", nil
 	}
 	if paused {
@@ -201,9 +201,9 @@ func fullDisks(dirs []string) (full, filling string) {
 		switch free := st.Bavail * uint64(st.Bsize); {
 		case st.Flags&unix.ST_RDONLY != 0:
 			full = "the file system of " + resolve(d) + " is read-only"
-		case free < fullBytes:
+		case free < diskFullBytes:
 			full, filling = "the disk of "+resolve(d)+" is full", resolve(d)
-		case st.Bavail*100/st.Blocks < fillingShare:
+		case st.Bavail*100/st.Blocks < diskFillingPercent:
 			filling = resolve(d)
 		}
 	}

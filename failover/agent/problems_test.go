@@ -46,7 +46,7 @@ func TestArchiveLate(t *testing.T) {
 		{2, 0},
 		{4, 0},
 	} {
-		if said = lateFor(said, step.waited*time.Minute); said != step.want*time.Minute {
+		if said = delayToReport(said, step.waited*time.Minute); said != step.want*time.Minute {
 			t.Errorf("log has waited for %d minutes: said %v, want %d minutes", step.waited, said, step.want)
 		}
 	}
@@ -64,7 +64,7 @@ func TestTooFew(t *testing.T) {
 		{"ANY 1 (h2, h3)", 0, true},
 		{"h2, h3", 1, false},
 	} {
-		if got := tooFew(c.names, c.there); got != c.want {
+		if got := tooFewStandbys(c.names, c.there); got != c.want {
 			t.Errorf("%s, and %d are there: %t, want %t", c.names, c.there, got, c.want)
 		}
 	}

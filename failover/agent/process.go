@@ -17,7 +17,7 @@ import (
 )
 
 // pollEvery is how often what only polling shows is looked at.
-const pollEvery = 5 * time.Millisecond
+const pollInterval = 5 * time.Millisecond
 
 // postmaster returns the process id of the running postmaster of dir, 0 when there
 // is none. The file may be left from one that was killed, and its number be
@@ -62,12 +62,12 @@ func killed(dir string, pid int) bool {
 
 // beginTime is what a postmaster has to write its file, from when it is in the directory. Nothing
 // else is one for that long but somebody's postgres --single.
-const beginTime = time.Second
+const postmasterStartTime = time.Second
 
 // serverIn returns the running postmaster of dir, 0 when there is none, and whether others of
 // its processes are there without it. One that has just begun is waited for.
-func serverIn(ctx context.Context, dir string) (pid int, orphans bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, beginTime)
+func findServer(ctx context.Context, dir string) (pid int, orphans bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, postmasterStartTime)
 	defer cancel()
 	err = pollUntil(ctx, func() (bool, error) {
 		if pid, err = postmaster(dir); pid != 0 || err != nil {
@@ -118,7 +118,7 @@ func killAll(ctx context.Context, dir string) error {
 // killCopies kills the copying into dir of a pgproxy that was killed itself: a
 // pg_basebackup dies with it, its child that receives the log not at once, and would
 // go on writing into what the next one makes.
-func killCopies(dir string) error {
+func killBaseBackups(dir string) error {
 	all, err := pgproc.All()
 	if err != nil {
 		return err
@@ -130,7 +130,7 @@ func killCopies(dir string) error {
 		}
 		args := strings.Split(string(content), "\x00")
 		if filepath.Base(args[0]) != "pg_basebackup" ||
-			!slices.Contains(args, dir) || !slices.Contains(args, copyLabel) { // an operator's own
+			!slices.Contains(args, dir) || !slices.Contains(args, backupLabel) { // an operator's own
 			continue
 		}
 		if err := signal(pid, syscall.SIGKILL); err != nil {
@@ -157,7 +157,7 @@ func awaitGone(ctx context.Context, dir string) error {
 
 // pollUntil calls done again and again until it says so, fails, or ctx ends.
 func pollUntil(ctx context.Context, done func() (bool, error)) error {
-	t := time.NewTicker(pollEvery)
+	t := time.NewTicker(pollInterval)
 	defer t.Stop()
 	for {
 		if ok, err := done(); ok || err != nil {

@@ -18,13 +18,13 @@ func TestServerThatBegins(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if pid, orphans, err := serverIn(t.Context(), dir); pid != 0 || orphans || err != nil {
+	if pid, orphans, err := findServer(t.Context(), dir); pid != 0 || orphans || err != nil {
 		t.Errorf("nobody is there: postmaster %d, others %v, %v", pid, orphans, err)
 	}
 	server := postgresIn(t)
 	for attempt := 1; ; attempt++ { // one that has no processor for a second takes too long
 		begins := startIn(t, fmt.Sprintf("cd %s; exec %s -c 'echo here; sleep 0.4; echo $$ > postmaster.pid; read x'", dir, server), nil)
-		pid, orphans, err := serverIn(t.Context(), dir)
+		pid, orphans, err := findServer(t.Context(), dir)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -43,7 +43,7 @@ func TestServerThatBegins(t *testing.T) {
 		t.Fatal(err)
 	}
 	startIn(t, fmt.Sprintf(`cd %s; exec bash -c 'exec -a "postgres: checkpointer " %s -c "echo here; read x"'`, left, server), nil)
-	if pid, orphans, err := serverIn(t.Context(), left); pid != 0 || !orphans || err != nil {
+	if pid, orphans, err := findServer(t.Context(), left); pid != 0 || !orphans || err != nil {
 		t.Errorf("without a postmaster: %d, others %v, %v", pid, orphans, err)
 	}
 }
@@ -72,21 +72,21 @@ func TestNoDescriptorLeft(t *testing.T) {
 		t.Fatal(err)
 	}
 	server := startIn(t, fmt.Sprintf("cd %s; echo $$ > postmaster.pid; exec %s -c 'echo here; read x'", dir, postgresIn(t)), nil)
-	if pid, _, err := serverIn(t.Context(), dir); pid != server || err != nil {
+	if pid, _, err := findServer(t.Context(), dir); pid != server || err != nil {
 		t.Fatalf("postmaster %d, %v, want %d", pid, err, server)
 	}
 	var pid int
 	var orphans, wasKilled bool
 	var killErr, goneErr error
 	lookErr := exhaustiontest.WithoutDescriptors(t, func() (err error) {
-		pid, orphans, err = serverIn(t.Context(), dir)
+		pid, orphans, err = findServer(t.Context(), dir)
 		wasKilled, killErr, goneErr = killed(dir, server), killAll(t.Context(), dir), awaitGone(t.Context(), dir)
 		return err
 	})
 	late, cancel := context.WithCancel(t.Context())
 	cancel()
 	lateErr := exhaustiontest.WithoutDescriptors(t, func() error {
-		_, _, err := serverIn(late, dir)
+		_, _, err := findServer(late, dir)
 		return err
 	})
 	if !errors.Is(lateErr, syscall.EMFILE) {

@@ -17,22 +17,22 @@ import (
 const (
 	// wakeWait is how long a promotion may take until the startup process is woken by a reload. Where its walreceiver has just ended,
 	// it may have read the order and wait for wal_retrieve_retry_interval all the same, 5 s (xlogrecovery.c, WaitForWALToBecomeAvailable).
-	wakeWait = 50 * time.Millisecond
+	wakeDelay = 50 * time.Millisecond
 	// blockedWait is how long a promotion may take until it is looked for what holds it up.
-	blockedWait = 200 * time.Millisecond
+	blockerCheckDelay = 200 * time.Millisecond
 	// restoreWait is how long one restore_command may take meanwhile. The startup process may begin several, for a segment and for
 	// histories, before it knows that it has none any more.
-	restoreWait = 3 * time.Second
+	restoreCommandTimeout = 3 * time.Second
 )
 
 // promote makes the standby a primary and waits until it is one. It waits for no
 // checkpoint; one is asked for when the promotion is done. It asks in the session that is kept: the server may let nobody in
 // any more.
 func (a *Agent) promote(ctx context.Context, t *task) error {
-	if _, err := query(ctx, &a.session, "SELECT 1"); err != nil { // it may have to be opened
+	if _, err := query(ctx, &a.localConn, "SELECT 1"); err != nil { // it may have to be opened
 		return fmt.Errorf("promote: %w", err)
 	}
-	if err := a.skipRecorded(); err != nil {
+	if err := a.reserveRecordedTimeline(); err != nil {
 		return err
 	}
 	a.markOldSegmentsDone()
@@ -42,10 +42,10 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 		} else if err != nil {
 			return fmt.Errorf("promote: %w", err)
 		}
-	} else if err := a.awaitOther(ctx, t.state.Operation.Old); err != nil { // no reason not to have a primary
+	} else if err := a.replaceOwnSyncName(ctx, t.state.Operation.Old); err != nil { // no reason not to have a primary
 		a.log.Warn("synchronous_standby_names has this server, and commits may wait for it", "err", err)
 	}
-	if err := a.leaveArchive(ctx); err != nil {
+	if err := a.disableRestore(ctx); err != nil {
 		a.log.Warn("the standby may wait for its archive", "err", err)
 	}
 	if err := a.confirm(ctx, t); err != nil { // all that takes time is done
@@ -56,7 +56,7 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 		"SELECT CASE WHEN pg_is_in_recovery() AND pg_is_wal_replay_paused() THEN pg_wal_replay_resume()::text END",
 		"SELECT CASE WHEN pg_is_in_recovery() THEN pg_promote(false) END",
 	} {
-		row, err := query(ctx, &a.session, sql)
+		row, err := query(ctx, &a.localConn, sql)
 		if pg, ok := asPgError(err); ok && pg.Code == pgerrcode.ObjectNotInPrerequisiteState {
 			continue // it is being promoted already, by the agent of before
 		}
@@ -68,31 +68,31 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 		}
 	}
 	// It replays its log first, which may take long. The leader knows whether another one has as much.
-	replayed, began, looked, woken := "", time.Now(), time.Now(), false
+	replayed, began, checkedAt, woken := "", time.Now(), time.Now(), false
 	restores := make(map[int]time.Time)
 	var sessions []string
 	defer func() {
 		if len(sessions) > 0 && a.deps.Ended != nil {
-			a.extras.Go(func() { a.deps.Ended(strings.Join(sessions, ", ")) })
+			a.background.Go(func() { a.deps.Ended(strings.Join(sessions, ", ")) })
 		}
 	}()
 	err := pollUntil(ctx, func() (bool, error) {
-		bounded, cancel := context.WithTimeout(ctx, promoteWait)
+		bounded, cancel := context.WithTimeout(ctx, promoteQueryTimeout)
 		defer cancel()
-		row, err := query(bounded, &a.session, "SELECT pg_is_in_recovery()")
+		row, err := query(bounded, &a.localConn, "SELECT pg_is_in_recovery()")
 		if err != nil || row[0] == "f" {
 			return err == nil, err
 		}
-		if !stillOrdered(t, a.deps.State(), a.deps.Backend) {
+		if !stillWanted(t, a.deps.State(), a.deps.Backend) {
 			return false, final("it was given up")
 		}
-		if !woken && time.Since(began) >= wakeWait {
+		if !woken && time.Since(began) >= wakeDelay {
 			woken = true
-			if _, err := query(bounded, &a.session, "SELECT pg_reload_conf()"); err != nil {
+			if _, err := query(bounded, &a.localConn, "SELECT pg_reload_conf()"); err != nil {
 				return false, err
 			}
 		}
-		if time.Since(began) >= blockedWait {
+		if time.Since(began) >= blockerCheckDelay {
 			var names []string
 			replayed, names, err = a.blockers(bounded, replayed, true)
 			for _, name := range names {
@@ -102,22 +102,22 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 				}
 			}
 		}
-		if err == nil && time.Since(looked) >= blockedWait {
-			looked, err = time.Now(), a.endRestore(bounded, restores)
+		if err == nil && time.Since(checkedAt) >= blockerCheckDelay {
+			checkedAt, err = time.Now(), a.killHungRestore(bounded, restores)
 		}
 		return false, err
 	})
 	if err != nil {
 		return fmt.Errorf("promote: %w", err)
 	}
-	a.askCheckpoint()
+	a.startCheckpoint()
 	return nil
 }
 
 // awaitOther has commits wait for the old primary where synchronous_standby_names has this server: one list for all, or one that came
 // with a copy, would have it wait for itself for ever. The rest of the list stays as it is.
-func (a *Agent) awaitOther(ctx context.Context, old string) error {
-	row, err := query(ctx, &a.session, "SHOW synchronous_standby_names")
+func (a *Agent) replaceOwnSyncName(ctx context.Context, old string) error {
+	row, err := query(ctx, &a.localConn, "SHOW synchronous_standby_names")
 	if err != nil {
 		return err
 	}
@@ -138,7 +138,7 @@ func (a *Agent) awaitOther(ctx context.Context, old string) error {
 // skipRecorded makes the number of the recorded timeline one that the server has
 // seen. A candidate that never followed the last primary would take it a second time;
 // PostgreSQL takes the first number without a history file (xlog.c, findNewestTimeLine).
-func (a *Agent) skipRecorded() error {
+func (a *Agent) reserveRecordedTimeline() error {
 	state := a.deps.State()
 	if state.Timeline < 2 || len(state.History) == 0 {
 		return nil

@@ -17,10 +17,10 @@ import (
 )
 
 // copyLabel tells our copies from those of others.
-const copyLabel = "--label=pgproxy"
+const backupLabel = "--label=pgproxy"
 
 // copyName is the application_name of a copy.
-const copyName = "pg_basebackup"
+const backupApplicationName = "pg_basebackup"
 
 // tablespace is a directory of the source that lies outside of its data directory.
 type tablespace struct {
@@ -32,7 +32,7 @@ type tablespace struct {
 }
 
 // plan is where all parts of a copy go.
-type plan struct {
+type rebuildPlan struct {
 	data        string // the data directory
 	wal         string // that pg_wal is a link to; "" it is none
 	tablespaces []tablespace
@@ -51,12 +51,12 @@ func (a *Agent) rebuild(ctx context.Context, t *task, source *cluster.Backend) e
 		old.Recovery = t.step.Recovery // a later order is served by the copy that is there
 		return a.finishMove(ctx, t, source, old)
 	}
-	a.keepFromPrimary()
-	p, err := a.plan(ctx, source)
+	a.preventPrimaryStart()
+	p, err := a.planRebuild(ctx, source)
 	if err != nil {
 		return err
 	}
-	a.tellLoss(ctx, t)
+	a.reportLoss(ctx, t)
 	s := &swap{Recovery: t.step.Recovery, Phase: swapCopying, InPlace: t.step.InPlace, Dirs: p.dirs()}
 	if old != nil && old.Phase == swapDone && !s.InPlace {
 		s.Dirs = withLeftovers(s.Dirs, old.Dirs)
@@ -64,20 +64,20 @@ func (a *Agent) rebuild(ctx context.Context, t *task, source *cluster.Backend) e
 	if s.InPlace {
 		err = a.beginInPlace(ctx, t, p, s)
 	} else {
-		err = a.beginBeside(p, s)
+		err = a.beginSideBySide(p, s)
 	}
 	if err != nil {
 		return err
 	}
-	if err := a.copyFrom(ctx, t, source, p, s.InPlace); err != nil {
+	if err := a.runBaseBackup(ctx, t, source, p, s.InPlace); err != nil {
 		if !s.InPlace && ctx.Err() == nil { // else something is more urgent, and it goes later
-			err = errors.Join(err, a.dropCopy(s))
+			err = errors.Join(err, a.removeNewDirs(s))
 		}
 		return err
 	}
 	err = a.replaceDataDir(ctx, t, source, p, s)
-	if errors.Is(err, errMoved) && s.Phase == swapCopying && !s.InPlace {
-		return errors.Join(err, a.dropCopy(s))
+	if errors.Is(err, errStateChanged) && s.Phase == swapCopying && !s.InPlace {
+		return errors.Join(err, a.removeNewDirs(s))
 	}
 	if err != nil {
 		return err
@@ -97,7 +97,7 @@ func (a *Agent) finishMove(ctx context.Context, t *task, source *cluster.Backend
 		return err
 	}
 	a.keepUnarchived(ctx)
-	if err := a.move(s); err != nil {
+	if err := a.moveIntoPlace(s); err != nil {
 		return err
 	}
 	return a.startStandby(ctx, source)
@@ -116,16 +116,16 @@ func withLeftovers(dirs, former []string) []string {
 }
 
 // plan asks the source what there is to copy, and decides where it goes.
-func (a *Agent) plan(ctx context.Context, source *cluster.Backend) (plan, error) {
-	ctx, cancel := context.WithTimeout(ctx, checkpointWait)
+func (a *Agent) planRebuild(ctx context.Context, source *cluster.Backend) (rebuildPlan, error) {
+	ctx, cancel := context.WithTimeout(ctx, checkpointTimeout)
 	defer cancel()
 	conn, err := a.connectTo(ctx, source, false)
 	if err != nil {
-		return plan{}, err
+		return rebuildPlan{}, err
 	}
 	defer closeConn(conn)
-	p := plan{data: a.dataDir()}
-	known := *a.known.Load()
+	p := rebuildPlan{data: a.dataDir()}
+	known := *a.savedLayout.Load()
 	p.wal = known.WALDirectory
 	if wal := filepath.Join(p.data, "pg_wal"); resolve(wal) != wal {
 		p.wal = resolve(wal)
@@ -134,7 +134,7 @@ func (a *Agent) plan(ctx context.Context, source *cluster.Backend) (plan, error)
 	}
 	rows, err := queryRows(ctx, conn, `SELECT oid, pg_tablespace_location(oid) FROM pg_tablespace WHERE oid NOT IN (1663, 1664)`)
 	if err != nil {
-		return plan{}, fmt.Errorf("list tablespaces of %s: %w", source.Name, err)
+		return rebuildPlan{}, fmt.Errorf("list tablespaces of %s: %w", source.Name, err)
 	}
 	for _, row := range rows {
 		if filepath.IsAbs(row[1]) { // else it lies in the data directory
@@ -142,8 +142,8 @@ func (a *Agent) plan(ctx context.Context, source *cluster.Backend) (plan, error)
 			p.tablespaces = append(p.tablespaces, tablespace{oid: row[0], source: row[1], link: link, local: local})
 		}
 	}
-	if err := p.sizes(ctx, conn); err != nil {
-		return plan{}, err
+	if err := p.querySizes(ctx, conn); err != nil {
+		return rebuildPlan{}, err
 	}
 	return p, a.createSlot(ctx, source) // who is refused there would not stream either
 }
@@ -151,7 +151,7 @@ func (a *Agent) plan(ctx context.Context, source *cluster.Backend) (plan, error)
 // firstWALDirectory returns where the first copy on this host gets its WAL: where the source has its own, if that is outside of the
 // data directory and an empty directory here. Otherwise it returns "".
 func (a *Agent) firstWALDirectory(ctx context.Context, source *cluster.Backend) string {
-	l := a.locals(ctx)[source.Name]
+	l := a.agentReports(ctx)[source.Name]
 	if l == nil || !filepath.IsAbs(l.WALDirectory) {
 		return ""
 	}
@@ -168,13 +168,13 @@ func (a *Agent) firstWALDirectory(ctx context.Context, source *cluster.Backend) 
 
 // takeSlot makes the slot of this server on source anew, for the copy. An old server that streams by it goes on without one: it would
 // let go of the log between the end of the copy and its own. "": there is none, or it stays in use.
-func (a *Agent) takeSlot(ctx context.Context, source *cluster.Backend) (string, error) {
+func (a *Agent) recreateSlot(ctx context.Context, source *cluster.Backend) (string, error) {
 	slot := a.slotOn(source)
 	if slot == "" {
 		return "", nil
 	}
 	a.useSlot(ctx, "")
-	bounded, cancel := context.WithTimeout(ctx, settingWait+detachWait)
+	bounded, cancel := context.WithTimeout(ctx, reloadTimeout+detachTimeout)
 	defer cancel()
 	conn, err := a.connectTo(bounded, source, false)
 	if err != nil {
@@ -197,9 +197,9 @@ func (a *Agent) takeSlot(ctx context.Context, source *cluster.Backend) (string, 
 
 // useSlot has the server that runs stream by that slot; "" by none. One that does not answer goes on as it does.
 func (a *Agent) useSlot(ctx context.Context, slot string) {
-	ctx, cancel := context.WithTimeout(ctx, settingWait)
+	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 	defer cancel()
-	if row, err := query(ctx, &a.session, "SHOW primary_conninfo"); err == nil {
+	if row, err := query(ctx, &a.localConn, "SHOW primary_conninfo"); err == nil {
 		_ = a.setUpstream(ctx, row[0], slot)
 	}
 }
@@ -220,7 +220,7 @@ func (a *Agent) localTablespace(data string, known layout, oid, source string) (
 }
 
 // sizes asks how large everything is. The role may lack the right to know.
-func (p *plan) sizes(ctx context.Context, conn asker) error {
+func (p *rebuildPlan) querySizes(ctx context.Context, conn execer) error {
 	rows, err := queryRows(ctx, conn, "SELECT oid, pg_tablespace_size(oid) FROM pg_tablespace")
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Code == pgerrcode.InsufficientPrivilege {
 		return nil
@@ -229,7 +229,7 @@ func (p *plan) sizes(ctx context.Context, conn asker) error {
 		return fmt.Errorf("ask for the size of the source: %w", err)
 	}
 	for _, row := range rows {
-		r := reader{row: row}
+		r := rowReader{row: row}
 		oid, bytes := r.text(), r.number()
 		inside := true
 		for i := range p.tablespaces {
@@ -245,7 +245,7 @@ func (p *plan) sizes(ctx context.Context, conn asker) error {
 }
 
 // dirs are the directories that are replaced, the data directory last.
-func (p plan) dirs() []string {
+func (p rebuildPlan) dirs() []string {
 	var all []string
 	for _, t := range p.tablespaces {
 		all = append(all, t.local)
@@ -257,11 +257,11 @@ func (p plan) dirs() []string {
 }
 
 // beginBeside checks that there is place for the copy, and clears it.
-func (a *Agent) beginBeside(p plan, s *swap) error {
+func (a *Agent) beginSideBySide(p rebuildPlan, s *swap) error {
 	need := make(map[uint64]uint64) // bytes by file system
 	at := make(map[uint64]string)
 	add := func(dir string, bytes uint64) error {
-		if err := a.checkRoomBeside(dir); err != nil {
+		if err := a.checkSiblingDir(dir); err != nil {
 			return err
 		}
 		on, err := device(filepath.Dir(dir))
@@ -294,26 +294,26 @@ func (a *Agent) beginBeside(p plan, s *swap) error {
 		if bytes == 0 {
 			continue
 		}
-		if err := checkRoom(at[on], "a copy", bytes+spare); err != nil {
-			return fmt.Errorf("%w; %s", err, a.otherWay())
+		if err := checkDiskSpace(at[on], "a copy", bytes+backupSpareBytes); err != nil {
+			return fmt.Errorf("%w; %s", err, a.inPlaceHint())
 		}
 	}
 	return a.files.setSwap(s)
 }
 
-func (a *Agent) otherWay() string {
+func (a *Agent) inPlaceHint() string {
 	return "pgproxy recover --in-place " + a.deps.Backend + " removes the old data first"
 }
 
 // beginInPlace removes the old data. From here on the marker has it made anew.
-func (a *Agent) beginInPlace(ctx context.Context, t *task, p plan, s *swap) error {
+func (a *Agent) beginInPlace(ctx context.Context, t *task, p rebuildPlan, s *swap) error {
 	for _, d := range p.dirs() {
 		if err := checkRefillable(d); err != nil {
 			return err
 		}
 	}
 	if exists(p.data) {
-		if err := a.checkForeign(p.data); err != nil {
+		if err := a.checkUserFiles(p.data); err != nil {
 			return err
 		}
 	}
@@ -328,16 +328,16 @@ func (a *Agent) beginInPlace(ctx context.Context, t *task, p plan, s *swap) erro
 		return err
 	}
 	a.keepUnarchived(ctx)
-	if err := a.keepConfiguration(); err != nil {
+	if err := a.saveCurrentConfiguration(); err != nil {
 		return err
 	}
 	if exists(p.data) {
-		if err := a.putAsideForeign(p.data); err != nil {
-			return errors.Join(err, returnForeign(p.data))
+		if err := a.putAsideUserFiles(p.data); err != nil {
+			return errors.Join(err, restoreUserFiles(p.data))
 		}
 	}
 	if exists(p.data + oldSuffix) { // of a copy that never streamed
-		if err := rescueForeign(p.data+oldSuffix, p.data+asideSuffix); err != nil {
+		if err := rescueUserFiles(p.data+oldSuffix, p.data+asideSuffix); err != nil {
 			return err
 		}
 	}
@@ -353,7 +353,7 @@ func (a *Agent) beginInPlace(ctx context.Context, t *task, p plan, s *swap) erro
 				return err
 			}
 		}
-		if err := empty(d); err != nil {
+		if err := emptyDir(d); err != nil {
 			return err
 		}
 	}
@@ -364,8 +364,8 @@ func (a *Agent) beginInPlace(ctx context.Context, t *task, p plan, s *swap) erro
 }
 
 // copyFrom runs pg_basebackup into the new directories, or in place.
-func (a *Agent) copyFrom(ctx context.Context, t *task, source *cluster.Backend, p plan, inPlace bool) error {
-	slot, err := a.takeSlot(ctx, source)
+func (a *Agent) runBaseBackup(ctx context.Context, t *task, source *cluster.Backend, p rebuildPlan, inPlace bool) error {
+	slot, err := a.recreateSlot(ctx, source)
 	if err != nil {
 		return err
 	}
@@ -376,8 +376,8 @@ func (a *Agent) copyFrom(ctx context.Context, t *task, source *cluster.Backend, 
 	args := []string{
 		// The database is what a line of a .pgpass for replication names. By the name of the server commits would wait
 		// for the copy, which flushes log a file at a time: with a slot PostgreSQL takes it for a synchronous standby.
-		"-D", p.data + suffix, "-d", a.readFrom(source) + " dbname=replication application_name=" + copyName, "-X", "stream", "--checkpoint=fast", "--progress", "--no-password",
-		copyLabel,
+		"-D", p.data + suffix, "-d", a.toolConninfo(source) + " dbname=replication application_name=" + backupApplicationName, "-X", "stream", "--checkpoint=fast", "--progress", "--no-password",
+		backupLabel,
 	}
 	if slot != "" {
 		args = append(args, "--slot="+slot)
@@ -390,13 +390,13 @@ func (a *Agent) copyFrom(ctx context.Context, t *task, source *cluster.Backend, 
 	}
 	copying, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	err = runTied(copying, a.command(copying, "pg_basebackup", args...), func(line string) {
+	err = runChild(copying, a.command(copying, "pg_basebackup", args...), func(line string) {
 		a.log.Debug("pg_basebackup", "line", line)
-		if !inPlace && !stillOrdered(t, a.deps.State(), a.deps.Backend) { // an operator has taken the order back
-			stop(errMoved)
+		if !inPlace && !stillWanted(t, a.deps.State(), a.deps.Backend) { // an operator has taken the order back
+			stop(errStateChanged)
 		}
 		if p, ok := progressOf(line); ok {
-			t.notes.progress(p, strings.TrimSpace(line))
+			t.progress.set(p, strings.TrimSpace(line))
 		}
 	})
 	if err != nil {
@@ -405,7 +405,7 @@ func (a *Agent) copyFrom(ctx context.Context, t *task, source *cluster.Backend, 
 		}
 		return errors.Join(context.Cause(copying), err)
 	}
-	return a.finish(p, p.data+suffix, source)
+	return a.prepareBackup(p, p.data+suffix, source)
 }
 
 // escapeMapping escapes a path for --tablespace-mapping: to pg_basebackup a backslash is one
@@ -413,11 +413,11 @@ func (a *Agent) copyFrom(ctx context.Context, t *task, source *cluster.Backend, 
 func escapeMapping(path string) string { return strings.ReplaceAll(path, "=", `\=`) }
 
 // finish makes a copy this server's: its configuration, its links, a standby.
-func (a *Agent) finish(p plan, dir string, source *cluster.Backend) error {
-	if err := a.keepConfiguration(); err != nil { // as it is now, not as it was at the last look
+func (a *Agent) prepareBackup(p rebuildPlan, dir string, source *cluster.Backend) error {
+	if err := a.saveCurrentConfiguration(); err != nil { // as it is now, not as it was at the last look
 		return err
 	}
-	if err := a.files.restore(dir); err != nil {
+	if err := a.files.restoreConfiguration(dir); err != nil {
 		return err
 	}
 	if err := remove(filepath.Join(dir, markerInData)); err != nil { // of the source
@@ -441,12 +441,12 @@ func (a *Agent) finish(p plan, dir string, source *cluster.Backend) error {
 
 // keepConfiguration saves the configuration that the server has now. In a directory that is half rewound, or copied in place, it may
 // be the source's.
-func (a *Agent) keepConfiguration() error {
+func (a *Agent) saveCurrentConfiguration() error {
 	dir := a.dataDir()
 	if a.files.marked(dir) || !exists(filepath.Join(dir, "PG_VERSION")) {
 		return nil
 	}
-	return a.files.saveConfiguration(dir, a.known.Load())
+	return a.files.saveConfiguration(dir, a.savedLayout.Load())
 }
 
 // relink makes a link of the copy point to where its directory comes to lie.
@@ -462,7 +462,7 @@ func relink(link, to string) error {
 
 // replaceDataDir stops what runs on the old directories and puts the new ones in their
 // place.
-func (a *Agent) replaceDataDir(ctx context.Context, t *task, source *cluster.Backend, p plan, s *swap) error {
+func (a *Agent) replaceDataDir(ctx context.Context, t *task, source *cluster.Backend, p rebuildPlan, s *swap) error {
 	// The primary may be another by now.
 	if now := a.deps.State(); now.Primary != "" && now.Primary != source.Name {
 		if b := now.Backend(now.Primary); b != nil && now.Primary != a.deps.Backend {
@@ -476,7 +476,7 @@ func (a *Agent) replaceDataDir(ctx context.Context, t *task, source *cluster.Bac
 		}
 	}
 	if !s.InPlace {
-		if err := a.confirmSoon(ctx, t); err != nil {
+		if err := a.awaitConfirmation(ctx, t); err != nil {
 			return err
 		}
 	}
@@ -489,7 +489,7 @@ func (a *Agent) replaceDataDir(ctx context.Context, t *task, source *cluster.Bac
 				return err
 			}
 		}
-		if err := errors.Join(returnForeign(p.data), a.files.unmark(p.data)); err != nil {
+		if err := errors.Join(restoreUserFiles(p.data), a.files.unmark(p.data)); err != nil {
 			return err
 		}
 		return errors.Join(a.files.setFenced(false), a.files.setSwap(nil))
@@ -502,5 +502,5 @@ func (a *Agent) replaceDataDir(ctx context.Context, t *task, source *cluster.Bac
 	if err := a.files.setSwap(s); err != nil {
 		return err
 	}
-	return a.move(s)
+	return a.moveIntoPlace(s)
 }

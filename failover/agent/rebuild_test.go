@@ -39,13 +39,13 @@ func TestRebuildDeleted(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"log_replication_commands": "on", "log_line_prefix": "%a: "}})
 	h2 := w.hosts["h2"]
 	h2.waitStreaming("h1")
-	h2.remembered()
+	h2.waitLayoutSaved()
 	if err := h2.server.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	// The agent would start it again.
 	h2.stop()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if err := killAll(ctx, h2.cfg.DataDirectory); err != nil {
 		t.Fatal(err)
@@ -161,7 +161,7 @@ func TestRebuildInterrupted(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h2 := w.hosts["h2"]
 	h2.waitStreaming("h1")
-	h2.remembered()
+	h2.waitLayoutSaved()
 	data := h2.cfg.DataDirectory
 	h2.stop()
 
@@ -189,7 +189,7 @@ func TestRebuildInterrupted(t *testing.T) {
 	if err := h2.agent.files.setSwap(moving); err != nil {
 		t.Fatal(err)
 	}
-	if err := h2.agent.resume(); err != nil {
+	if err := h2.agent.resumeRebuild(); err != nil {
 		t.Fatal(err)
 	}
 	if exists(half) || exists(data+oldSuffix) || postmasterOf(t, data) == 0 {
@@ -201,7 +201,7 @@ func TestRebuildInterrupted(t *testing.T) {
 
 	// Its host starts the old server when it was just stopped for the renames.
 	w.recoverUntilCopied(h2)
-	if err := h2.agent.move(&swap{Recovery: w.log.State().Backend("h2").Recovery.ID, Phase: swapMoving, Dirs: []string{data}}); err != nil {
+	if err := h2.agent.moveIntoPlace(&swap{Recovery: w.log.State().Backend("h2").Recovery.ID, Phase: swapMoving, Dirs: []string{data}}); err != nil {
 		t.Fatal(err)
 	}
 	if pid := postmasterOf(t, data+oldSuffix); pid != 0 {
@@ -249,7 +249,7 @@ func (w *world) interruptMove(h *host) {
 	if err != nil || s == nil {
 		w.t.Fatalf("no rebuild is written down: %v", err)
 	}
-	ctx, cancel := context.WithTimeout(w.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(w.t.Context(), waitTimeout)
 	defer cancel()
 	data := h.cfg.DataDirectory
 	if err := killAll(ctx, data); err != nil {
@@ -287,7 +287,7 @@ func (h *host) waitCopied() {
 }
 
 // servesOrder orders a recovery while such a copy waits, and then lets that into its place: no other one is made.
-func (h *host) servesOrder() {
+func (h *host) recoverWithPendingBackup() {
 	h.w.t.Helper()
 	h.waitCopied()
 	ordered := h.w.do(cluster.Command{Kind: cluster.KindRecover, Backend: h.name})
@@ -316,7 +316,7 @@ func TestRecoverWhileCopying(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h2 := w.hosts["h2"]
 	h2.waitStreaming("h1")
-	h2.remembered()
+	h2.waitLayoutSaved()
 	h2.stop()
 	h2.killServer(t)
 	if err := writeFile(filepath.Join(h2.cfg.DataDirectory, markerInData), nil); err != nil {
@@ -324,7 +324,7 @@ func TestRecoverWhileCopying(t *testing.T) {
 	}
 	w.refuse.Store(true) // else the copy might have come to its end before the order
 	h2.run()
-	h2.servesOrder()
+	h2.recoverWithPendingBackup()
 }
 
 // TestPromotedWhileCopying: the primary is lost while the only standby is copied anew by order. It takes its place with its old data.
@@ -335,10 +335,10 @@ func TestPromotedWhileCopying(t *testing.T) {
 	h2.replaceProgram(t, "pg_basebackup", ": >"+begun+"\nexec sleep 1000\n")
 	h2.run()
 	h2.waitStreaming("h1")
-	h2.remembered()
+	h2.waitLayoutSaved()
 	w.do(cluster.Command{Kind: cluster.KindRecover, Backend: "h2"})
 	if !w.poll(func(context.Context) bool { return exists(begun) }) {
-		w.late("a copy has begun")
+		w.failTimeout("a copy has begun")
 	}
 	h1.stop()
 	h1.killServer(t)
@@ -358,11 +358,11 @@ func TestRecoverAgainWhileCopying(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h2 := w.hosts["h2"]
 	h2.waitStreaming("h1")
-	h2.remembered()
+	h2.waitLayoutSaved()
 	w.refuse.Store(true)
 	w.do(cluster.Command{Kind: cluster.KindRecover, Backend: "h2"})
 	w.do(cluster.Command{Kind: cluster.KindRecoverFailed, Backend: "h2", Reason: "the source could not be reached"})
-	h2.servesOrder()
+	h2.recoverWithPendingBackup()
 }
 
 // TestCopyWaitsForALeader: a copy that took hours is not thrown away because nobody leads for long.
@@ -378,7 +378,7 @@ func TestCopyWaitsForALeader(t *testing.T) {
 				return nil
 			},
 		}}
-		if err := a.confirmSoon(t.Context(), &task{step: Step{Action: ActionRebuild}, state: state}); err != nil {
+		if err := a.awaitConfirmation(t.Context(), &task{step: Step{Action: ActionRebuild}, state: state}); err != nil {
 			t.Errorf("after %v: %v", time.Since(began), err)
 		}
 	})
@@ -390,7 +390,7 @@ func TestLogAfterCopy(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"min_wal_size": "32", "max_wal_size": "32", "hot_standby_feedback": "on"}})
 	h2 := w.hosts["h2"]
 	h2.waitStreaming("h1")
-	h2.remembered()
+	h2.waitLayoutSaved()
 	w.refuse.Store(true)
 	s := w.do(cluster.Command{Kind: cluster.KindRecover, Backend: "h2"})
 	h2.waitCopied()
@@ -418,7 +418,7 @@ func TestRebuildRefused(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h2 := w.hosts["h2"]
 	h2.waitStreaming("h1")
-	h2.remembered()
+	h2.waitLayoutSaved()
 	parent := filepath.Dir(h2.cfg.DataDirectory)
 	if err := os.Chmod(parent, 0o500); err != nil {
 		t.Fatal(err)

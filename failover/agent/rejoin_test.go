@@ -26,7 +26,7 @@ func TestDivergedStandby(t *testing.T) {
 	h2.stop()
 	w.exec("h2", "ALTER SYSTEM SET primary_conninfo = ''")
 	w.exec("h2", "SELECT pg_reload_conf()")
-	h2.until("SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type = 'walreceiver'")
+	h2.waitTrue("SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type = 'walreceiver'")
 	w.exec("h1", "CREATE TABLE lost AS SELECT generate_series(1, 1000) AS n")
 	if err := w.cluster.WaitForCatchup(t.Context(), "h3"); err != nil {
 		t.Fatal(err)
@@ -41,27 +41,27 @@ func TestDivergedStandby(t *testing.T) {
 		t.Error("the diverged standby has kept what the new primary does not have")
 	}
 	w.exec("h2", "CREATE TABLE after_failover ()")
-	h3.until("SELECT to_regclass('after_failover') IS NOT NULL")
+	h3.waitTrue("SELECT to_regclass('after_failover') IS NOT NULL")
 	w.hosts["h1"].waitStreaming("h2")
-	if lost := w.hosts["h1"].lost.Load(); lost == nil || lost.Transactions == 0 || lost.Bytes < 1000 {
+	if lost := w.hosts["h1"].reportedLoss.Load(); lost == nil || lost.Transactions == 0 || lost.Bytes < 1000 {
 		t.Errorf("%+v are said to be lost; it was a table with 1000 rows", lost)
 	}
 }
 
 // until waits until a query of one boolean is true on the server.
-func (h *host) until(sql string) {
+func (h *host) waitTrue(sql string) {
 	h.w.t.Helper()
 	if !h.w.poll(func(ctx context.Context) bool {
 		v, err := h.server.QueryValue(ctx, "postgres", sql)
 		return err == nil && v == "t"
 	}) {
-		h.w.late("%s: %s\n%s", h.name, sql, h.logTail())
+		h.w.failTimeout("%s: %s\n%s", h.name, sql, h.logTail())
 	}
 }
 
 // remembered waits until the agent has written down what it needs when its server
 // is gone.
-func (h *host) remembered() {
+func (h *host) waitLayoutSaved() {
 	h.w.t.Helper()
 	h.wait("remembered", func(*cluster.Local) bool { return exists(filepath.Join(h.dir, "agent", "server.json")) })
 }
@@ -72,9 +72,9 @@ func TestRewindInterrupted(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h2 := w.hosts["h2"]
 	h2.waitStreaming("h1")
-	h2.remembered()
+	h2.waitLayoutSaved()
 	h2.stop()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if err := killAll(ctx, h2.cfg.DataDirectory); err != nil {
 		t.Fatal(err)
@@ -104,7 +104,7 @@ func newReplaced(t *testing.T) *host {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h1 := w.hosts["h1"]
 	w.hosts["h2"].waitStreaming("h1")
-	h1.remembered()
+	h1.waitLayoutSaved()
 	h1.stop()
 	h1.killServer(t)
 	w.failover("h2")
@@ -120,7 +120,7 @@ func TestStoppedWhileRewinding(t *testing.T) {
 	h1.replaceProgram(t, "pg_rewind", ": >"+begun+"\nexec sleep 1000\n")
 	h1.run()
 	if !h1.w.poll(func(context.Context) bool { return exists(begun) }) {
-		h1.w.late("a rewind has begun")
+		h1.w.failTimeout("a rewind has begun")
 	}
 	h1.stop()
 	if !exists(filepath.Join(h1.cfg.DataDirectory, "standby.signal")) {
@@ -166,7 +166,7 @@ func killedBeforeSync(t *testing.T, program string) {
 	}
 	h1.run()
 	if !h1.w.poll(func(context.Context) bool { return exists(copied) }) {
-		h1.w.late("the files are copied")
+		h1.w.failTimeout("the files are copied")
 	}
 	h1.stop() // it leaves all as it is
 	port := fmt.Sprintf("-p %d", h1.server.Port)
@@ -192,7 +192,7 @@ func TestKilledWhileReplaying(t *testing.T) {
 	h1.replaceProgram(t, "postgres", `case "$*" in --single*) `+postgres+" && : >"+replayed+" && exec sleep 1000 ;; esac\nexec "+postgres+"\n")
 	h1.run()
 	if !h1.w.poll(func(context.Context) bool { return exists(replayed) }) {
-		h1.w.late("it has replayed its log")
+		h1.w.failTimeout("it has replayed its log")
 	}
 	if !exists(filepath.Join(h1.cfg.DataDirectory, "standby.signal")) {
 		t.Error("it would come up as a primary")
@@ -207,7 +207,7 @@ func TestStoppedAfterRewind(t *testing.T) {
 	h1.replaceProgram(t, "pg_ctl", ": >"+begun+"\nexec sleep 4\n") // for less than aliveWait
 	h1.run()
 	if !h1.w.poll(func(context.Context) bool { return exists(begun) }) {
-		h1.w.late("it is started")
+		h1.w.failTimeout("it is started")
 	}
 	h1.stop()
 	h1.cfg.BinDirectory = programs
@@ -260,7 +260,7 @@ func rewindFromArchive(t *testing.T, prepare func(*host)) {
 		h.run()
 	}
 	h2.waitStreaming("h1")
-	h1.remembered()
+	h1.waitLayoutSaved()
 	h1.stop()
 	w.exec("h1", "CHECKPOINT") // the last that both have
 	shared := w.value("h1", "SELECT redo_wal_file FROM pg_control_checkpoint()")
@@ -270,11 +270,11 @@ func rewindFromArchive(t *testing.T, prepare func(*host)) {
 	h2.stop()
 	w.exec("h2", "ALTER SYSTEM SET primary_conninfo = ''")
 	w.exec("h2", "SELECT pg_reload_conf()")
-	h2.until("SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type = 'walreceiver'")
+	h2.waitTrue("SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type = 'walreceiver'")
 	w.exec("h1", "SELECT pg_switch_wal()")
 	w.exec("h1", "CREATE TABLE lost AS SELECT 1 AS n")
 	w.exec("h1", "CHECKPOINT")
-	h1.until("SELECT last_archived_wal >= '" + shared + "' FROM pg_stat_archiver")
+	h1.waitTrue("SELECT last_archived_wal >= '" + shared + "' FROM pg_stat_archiver")
 	h1.killServer(t)
 	if err := os.Remove(filepath.Join(h1.cfg.DataDirectory, "pg_wal", shared)); err != nil {
 		t.Fatal(err)
@@ -300,7 +300,7 @@ func rewindFromArchive(t *testing.T, prepare func(*host)) {
 func TestPrimaryHadMore(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 2}, "h1 h3")
 	h1, h2, h3 := w.hosts["h1"], w.hosts["h2"], w.hosts["h3"]
-	h1.remembered()
+	h1.waitLayoutSaved()
 	w.exec("h2", "ALTER SYSTEM SET max_connections = 300")
 	if err := h2.server.Restart(t.Context(), pgtest.StopFast); err != nil {
 		t.Fatal(err)
@@ -319,7 +319,7 @@ func TestPrimaryHadMore(t *testing.T) {
 	w.failover("h2", "h3")
 	w.exec("h2", "CREATE TABLE later ()")
 	for _, h := range []*host{h1, h3} {
-		h.until(hasLater)
+		h.waitTrue(hasLater)
 		h.waitStreaming("h2")
 		if got := w.value(h.name, "SHOW max_connections"); got != "300" {
 			t.Errorf("%s has %s connections", h.name, got)

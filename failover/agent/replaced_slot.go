@@ -19,7 +19,7 @@ var errNotProven = errors.New("it is not known to be this standby's alone")
 
 // findReplaced returns the slot by which the standby streams from the server that conn is a session of, "" where that is
 // not certain.
-func (a *Agent) findReplaced(ctx context.Context, conn asker, before receiver) (string, error) {
+func (a *Agent) findReplacedSlot(ctx context.Context, conn execer, before receiver) (string, error) {
 	if before.slot == "" || strings.HasPrefix(before.slot, slotPrefix) {
 		return "", nil
 	}
@@ -36,7 +36,7 @@ func (a *Agent) findReplaced(ctx context.Context, conn asker, before receiver) (
 }
 
 // dropReplaced drops the slot that findReplaced has found, once it is not in use.
-func dropReplaced(ctx context.Context, conn asker, slot string) error {
+func dropReplacedSlot(ctx context.Context, conn execer, slot string) error {
 	if slot == "" {
 		return errNotProven
 	}
@@ -53,7 +53,7 @@ func dropReplaced(ctx context.Context, conn asker, slot string) error {
 }
 
 // tellReplaced says what became of the slot by which the standby streamed before. err is why it was not dropped.
-func (a *Agent) tellReplaced(slot string, err error) {
+func (a *Agent) logReplacedSlot(slot string, err error) {
 	switch {
 	case slot == "", strings.HasPrefix(slot, slotPrefix): // the agent of its server keeps it
 	case err == nil:
@@ -65,17 +65,17 @@ func (a *Agent) tellReplaced(slot string, err error) {
 }
 
 // idleSlotKeeps is how much log, in bytes, a slot that is not pgproxy's may keep for nobody before Lacks names it.
-const idleSlotKeeps = 1 << 30
+const idleSlotThreshold = 1 << 30
 
 // idleSlots names the slots that nobody uses and that keep log: physical ones of others, such as those of standbys that did not run
 // when they were taken over, and logical ones that a former primary still has. Those that version 17 synchronizes are in use, and so
 // are the copies of a standby.
-func idleSlots(ctx context.Context, conn asker, most uint64, copied copies) ([]string, error) {
+func idleSlots(ctx context.Context, conn execer, threshold uint64, copied mirroredSlots) ([]string, error) {
 	rows, err := queryRows(ctx, conn, fmt.Sprintf(`SELECT slot_name, slot_type, pg_is_in_recovery() FROM (
 			SELECT slot_name, slot_type, coalesce((to_jsonb(r) ->> 'synced')::bool, false) AS synced,
 				pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, restart_lsn) AS held
 			FROM pg_replication_slots r WHERE NOT active AND NOT starts_with(slot_name, '%s')) s
-		WHERE slot_type = 'physical' AND held >= %d OR slot_type = 'logical' AND pg_is_in_recovery() AND NOT synced ORDER BY slot_name`, slotPrefix, most))
+		WHERE slot_type = 'physical' AND held >= %d OR slot_type = 'logical' AND pg_is_in_recovery() AND NOT synced ORDER BY slot_name`, slotPrefix, threshold))
 	if err != nil {
 		return nil, fmt.Errorf("look for slots that nobody uses: %w", err)
 	}

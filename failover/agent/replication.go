@@ -18,13 +18,13 @@ import (
 
 const (
 	// settingWait bounds how long a reload may take to be seen.
-	settingWait = 5 * time.Second
+	reloadTimeout = 5 * time.Second
 	// detachWait bounds how long a walreceiver may take to end.
-	detachWait = 5 * time.Second
+	detachTimeout = 5 * time.Second
 	// promoteWait bounds the answer of a server that is being promoted.
-	promoteWait = time.Minute
+	promoteQueryTimeout = time.Minute
 	// checkpointWait bounds a checkpoint.
-	checkpointWait = 10 * time.Minute
+	checkpointTimeout = 10 * time.Minute
 )
 
 // detach cuts the standby off: no primary_conninfo, its walreceiver seen gone, and the end of its log known.
@@ -32,16 +32,16 @@ func (a *Agent) detach(ctx context.Context) error {
 	if err := a.setUpstream(ctx, "", ""); err != nil {
 		return fmt.Errorf("detach standby: %w", err)
 	}
-	bounded, cancel := context.WithTimeout(ctx, detachWait)
+	bounded, cancel := context.WithTimeout(ctx, detachTimeout)
 	defer cancel()
 	err := pollUntil(bounded, func() (bool, error) {
-		row, err := query(bounded, &a.session, "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walreceiver'")
+		row, err := query(bounded, &a.localConn, "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walreceiver'")
 		return err == nil && row[0] == "0", err
 	})
 	if err != nil {
 		return fmt.Errorf("detach standby: wait for the end of its walreceiver: %w", err)
 	}
-	if err := a.findLogEnd(ctx); err != nil {
+	if err := a.findWALEnd(ctx); err != nil {
 		return fmt.Errorf("detach standby: %w", err)
 	}
 	return nil
@@ -61,12 +61,12 @@ func (a *Agent) follow(ctx context.Context, source *cluster.Backend) error {
 // reconnect calls change, which has a running standby connect to source anew. One that streams goes on as it does until
 // source was seen to let it in and to have its slot, and lets go of the log that it gets while no other standby does.
 func (a *Agent) reconnect(ctx context.Context, source *cluster.Backend, change func() error) error {
-	receivers, err := queryRows(ctx, &a.session, "SELECT pid, slot_name, conninfo FROM pg_stat_wal_receiver WHERE status = 'streaming'")
+	receivers, err := queryRows(ctx, &a.localConn, "SELECT pid, slot_name, conninfo FROM pg_stat_wal_receiver WHERE status = 'streaming'")
 	if err != nil {
 		return err
 	}
 	streams := len(receivers) > 0
-	if !streams && a.awaited(source) {
+	if !streams && a.commitsMayWait(source) {
 		return change()
 	}
 	if err := a.reserveSlot(ctx, source); err != nil && streams {
@@ -76,19 +76,19 @@ func (a *Agent) reconnect(ctx context.Context, source *cluster.Backend, change f
 		return change()
 	}
 	r := receivers[0]
-	return a.inTurn(ctx, source, receiver{pid: r[0], slot: r[1], name: libpq.ReceiverName(r[2])}, change)
+	return a.reconnectExclusively(ctx, source, receiver{pid: r[0], slot: r[1], name: libpq.ReceiverName(r[2])}, change)
 }
 
 // awaited reports that commits of the new primary source may wait for this standby, which has its slot there. To log in to ask for
 // that would take longer than to stream.
-func (a *Agent) awaited(source *cluster.Backend) bool {
+func (a *Agent) commitsMayWait(source *cluster.Backend) bool {
 	o := a.deps.Observations()[source.Name]
-	return a.deps.State().Guarantee != nil && time.Since(o.At) < observedLately &&
+	return a.deps.State().Guarantee != nil && time.Since(o.At) < maxObservationAge &&
 		slices.ContainsFunc(o.KeepsLog, func(s cluster.Slot) bool { return s.Name == a.slotOn(source) })
 }
 
 // transient reports whether a server that refuses with this code may not do so a little later.
-func transient(code string) bool {
+func isTransient(code string) bool {
 	return code == pgerrcode.CannotConnectNow || code == pgerrcode.TooManyConnections || code == pgerrcode.AdminShutdown
 }
 
@@ -99,10 +99,10 @@ func (a *Agent) setUpstream(ctx context.Context, conninfo, slot string) error {
 	if err := a.alterSystem(ctx, []setting{{"primary_slot_name", slot}, {"primary_conninfo", conninfo}}); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, settingWait)
+	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 	defer cancel()
 	err := pollUntil(ctx, func() (bool, error) {
-		row, err := query(ctx, &a.session, "SELECT current_setting('primary_conninfo'), current_setting('primary_slot_name')")
+		row, err := query(ctx, &a.localConn, "SELECT current_setting('primary_conninfo'), current_setting('primary_slot_name')")
 		return err == nil && row[0] == conninfo && row[1] == slot, err
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
@@ -113,7 +113,7 @@ func (a *Agent) setUpstream(ctx context.Context, conninfo, slot string) error {
 
 // checkpoint makes one and waits for it.
 func (a *Agent) checkpoint(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, checkpointWait)
+	ctx, cancel := context.WithTimeout(ctx, checkpointTimeout)
 	defer cancel()
 	conn, err := a.connect(ctx)
 	if err != nil {
@@ -131,7 +131,7 @@ func (a *Agent) checkpoint(ctx context.Context) error {
 // that no rewind is required (measured on 15). Where the replication role may not
 // make one (before PostgreSQL 15), source's own agent does after its promotion.
 func (a *Agent) checkpointOn(ctx context.Context, source *cluster.Backend, timeline uint32) error {
-	ctx, cancel := context.WithTimeout(ctx, checkpointWait)
+	ctx, cancel := context.WithTimeout(ctx, checkpointTimeout)
 	defer cancel()
 	conn, err := a.connectTo(ctx, source, false)
 	if err != nil {
@@ -147,7 +147,7 @@ func (a *Agent) checkpointOn(ctx context.Context, source *cluster.Backend, timel
 		if err != nil {
 			return false, err
 		}
-		r := reader{row: row}
+		r := rowReader{row: row}
 		return r.number() >= uint64(timeline), r.err
 	})
 	if err != nil {
@@ -158,7 +158,7 @@ func (a *Agent) checkpointOn(ctx context.Context, source *cluster.Backend, timel
 
 // logGone asks source for the log that a standby needs next, as its walreceiver
 // would, and tells whether it was removed. segment is the size of a log file.
-func (a *Agent) logGone(ctx context.Context, source *cluster.Backend, end cluster.LSN, timeline uint32, segment uint64) (bool, error) {
+func (a *Agent) walRemovedOn(ctx context.Context, source *cluster.Backend, end cluster.LSN, timeline uint32, segment uint64) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*connectTimeout)
 	defer cancel()
 	conn, err := a.connectTo(ctx, source, true)
@@ -174,14 +174,14 @@ func (a *Agent) logGone(ctx context.Context, source *cluster.Backend, end cluste
 	for {
 		msg, err := conn.ReceiveMessage(ctx)
 		if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
-			return removed(pg.Code, pg.Message), nil
+			return isWALRemovedError(pg.Code, pg.Message), nil
 		}
 		if err != nil {
 			return false, fmt.Errorf("ask %s for log: %w", source.Name, err)
 		}
 		switch m := msg.(type) {
 		case *pgproto3.ErrorResponse:
-			return removed(m.Code, m.Message), nil
+			return isWALRemovedError(m.Code, m.Message), nil
 		case *pgproto3.CopyData:
 			if len(m.Data) > 0 && m.Data[0] == 'w' {
 				return false, nil // it has it
@@ -194,6 +194,6 @@ func (a *Agent) logGone(ctx context.Context, source *cluster.Backend, end cluste
 
 // removed reports whether a walsender's error is that of a file that is gone: the code
 // is that of ENOENT.
-func removed(code, message string) bool {
+func isWALRemovedError(code, message string) bool {
 	return code == pgerrcode.UndefinedFile || strings.Contains(message, "has already been removed")
 }

@@ -21,12 +21,12 @@ import (
 const reloadsRestoreCommand = 140000
 
 // archiveSetting is the value that postgresql.auto.conf had for a setting, before the agent emptied it.
-type archiveSetting struct {
+type savedSetting struct {
 	Set   bool   `json:"set"` // else the setting stands elsewhere
 	Value string `json:"value,omitempty"`
 }
 
-func (f files) archiveFile() string { return f.path("restore_command.json") }
+func (f files) restoreCommandFile() string { return f.path("restore_command.json") }
 
 // startWithArchive starts the server as a standby, and where that fails once more without its archive.
 func (a *Agent) startWithArchive(ctx context.Context) error {
@@ -34,8 +34,8 @@ func (a *Agent) startWithArchive(ctx context.Context) error {
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
-	changed, changeErr := a.withoutArchive(ctx)
-	dropped, dropErr := a.dropHistories()
+	changed, changeErr := a.disableRestoreOffline(ctx)
+	dropped, dropErr := a.removeNewerHistories()
 	if !changed && !dropped || changeErr != nil || dropErr != nil {
 		return err
 	}
@@ -45,7 +45,7 @@ func (a *Agent) startWithArchive(ctx context.Context) error {
 
 // dropHistories removes the histories of timelines that are newer than the cluster's: they came from an archive that others use, too,
 // and PostgreSQL follows the newest timeline that it knows.
-func (a *Agent) dropHistories() (dropped bool, err error) {
+func (a *Agent) removeNewerHistories() (dropped bool, err error) {
 	state := a.deps.State()
 	if state.Primary == "" || state.Operation != nil {
 		return false, nil
@@ -62,20 +62,20 @@ func (a *Agent) dropHistories() (dropped bool, err error) {
 }
 
 // withoutArchive has the stopped server start without its archive. false: it has none, or does without already.
-func (a *Agent) withoutArchive(ctx context.Context) (bool, error) {
-	command, err := a.configured(ctx, a.configOption(), "restore_command")
+func (a *Agent) disableRestoreOffline(ctx context.Context) (bool, error) {
+	command, err := a.configuredValue(ctx, a.configOption(), "restore_command")
 	if err != nil || command == "" {
 		return false, err
 	}
-	if err := a.noteArchive(); err != nil {
+	if err := a.saveRestoreCommand(); err != nil {
 		return false, err
 	}
 	return true, writeSettings(a.dataDir(), []setting{{"restore_command", ""}})
 }
 
 // noteArchive writes down what the setting was, before it is changed.
-func (a *Agent) noteArchive() error {
-	if exists(a.files.archiveFile()) { // it may have been changed since
+func (a *Agent) saveRestoreCommand() error {
+	if exists(a.files.restoreCommandFile()) { // it may have been changed since
 		return nil
 	}
 	altered, err := readSettings(filepath.Join(a.dataDir(), "postgresql.auto.conf"))
@@ -83,18 +83,18 @@ func (a *Agent) noteArchive() error {
 		return err
 	}
 	value, set := altered["restore_command"]
-	return writeJSON(a.files.archiveFile(), archiveSetting{set, value})
+	return writeJSON(a.files.restoreCommandFile(), savedSetting{set, value})
 }
 
 // leaveArchive has the running standby do without its archive, from its next question on. Before version 14 that needs a restart.
-func (a *Agent) leaveArchive(ctx context.Context) error {
-	a.restoreSetting.Lock()
-	defer a.restoreSetting.Unlock()
-	row, err := query(ctx, &a.session, "SHOW restore_command")
+func (a *Agent) disableRestore(ctx context.Context) error {
+	a.restoreCommandMu.Lock()
+	defer a.restoreCommandMu.Unlock()
+	row, err := query(ctx, &a.localConn, "SHOW restore_command")
 	if err != nil || row[0] == "" {
 		return err
 	}
-	if err := a.noteArchive(); err != nil {
+	if err := a.saveRestoreCommand(); err != nil {
 		return err
 	}
 	return a.alterSystem(ctx, []setting{{"restore_command", ""}})
@@ -103,19 +103,19 @@ func (a *Agent) leaveArchive(ctx context.Context) error {
 // leaveArchiveForSwitchover has a streaming standby do without its archive before the primary stops. It would otherwise ask
 // the archive when its stream ends, and neither be promoted nor follow the new primary until the command returns. Before version 14
 // the setting needs a restart.
-func (a *Agent) leaveArchiveForSwitchover(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, settingWait)
+func (a *Agent) disableRestoreForSwitchover(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 	defer cancel()
-	if err := a.leaveArchive(ctx); err != nil {
+	if err := a.disableRestore(ctx); err != nil {
 		a.log.Warn("the standby may wait for its archive", "err", err)
 	}
 }
 
 // returnArchive takes that back on the running server, if it was done and no operation is under way.
-func (a *Agent) returnArchive(ctx context.Context) error {
-	a.restoreSetting.Lock()
-	defer a.restoreSetting.Unlock()
-	was, err := readJSON[archiveSetting](a.files.archiveFile())
+func (a *Agent) reenableRestore(ctx context.Context) error {
+	a.restoreCommandMu.Lock()
+	defer a.restoreCommandMu.Unlock()
+	was, err := readJSON[savedSetting](a.files.restoreCommandFile())
 	if was == nil || err != nil || a.deps.State().Operation != nil {
 		return err
 	}
@@ -127,13 +127,13 @@ func (a *Agent) returnArchive(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("return restore_command: %w", err)
 	}
-	return remove(a.files.archiveFile())
+	return remove(a.files.restoreCommandFile())
 }
 
 // endRestore ends a restore_command that the startup process has waited for during restoreWait. That ends the server, too, which
 // comes back without it. seen is since when each has been there, and is kept from call to call.
-func (a *Agent) endRestore(ctx context.Context, seen map[int]time.Time) error {
-	row, err := query(ctx, &a.session, "SELECT (SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'), current_setting('recovery_end_command')")
+func (a *Agent) killHungRestore(ctx context.Context, seen map[int]time.Time) error {
+	row, err := query(ctx, &a.localConn, "SELECT (SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'), current_setting('recovery_end_command')")
 	if err != nil || row[0] == "" { // it is promoted
 		return err
 	}
@@ -151,7 +151,7 @@ func (a *Agent) endRestore(ctx context.Context, seen map[int]time.Time) error {
 			if _, ok := seen[pid]; !ok {
 				seen[pid] = time.Now()
 			}
-			if time.Since(seen[pid]) < restoreWait {
+			if time.Since(seen[pid]) < restoreCommandTimeout {
 				continue
 			}
 			a.log.Warn("restore_command is ended: the standby is to become the primary, and needs nothing from the archive")

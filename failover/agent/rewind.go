@@ -18,15 +18,15 @@ import (
 // standby of source (PostgreSQL manual, pg_rewind). The marker stands from before
 // the first change that cannot be undone until the server streams.
 func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) error {
-	a.keepFromPrimary()
+	a.preventPrimaryStart()
 	// One that breaks off leaves nothing to go on with.
 	for _, dir := range []string{a.dataDir(), filepath.Join(a.dataDir(), "pg_wal")} {
-		if err := checkRoom(dir, "a rewind", rewindSpare); err != nil {
+		if err := checkDiskSpace(dir, "a rewind", rewindSpareBytes); err != nil {
 			return err
 		}
 	}
-	if err := a.checkForeign(a.dataDir()); err != nil {
-		if a.checkRoomBeside(a.dataDir()) == nil {
+	if err := a.checkUserFiles(a.dataDir()); err != nil {
+		if a.checkSiblingDir(a.dataDir()) == nil {
 			return &finalError{err} // a copy leaves the old directory as it is until it streams
 		}
 		return err
@@ -43,15 +43,15 @@ func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) er
 	if err := a.stopHard(ctx); err != nil {
 		return err
 	}
-	a.tellLoss(ctx, t)
+	a.reportLoss(ctx, t)
 	dir := a.dataDir()
-	if err := a.files.saveConfiguration(dir, a.known.Load()); err != nil {
+	if err := a.files.saveConfiguration(dir, a.savedLayout.Load()); err != nil {
 		return err
 	}
 	if err := a.rewindFiles(ctx, t, source); err != nil {
 		return err
 	}
-	if err := a.checkLog(ctx, t, source); err != nil {
+	if err := a.checkWALAvailable(ctx, t, source); err != nil {
 		if _, ok := errors.AsType[*finalError](err); ok {
 			return errors.Join(err, setStartable(dir, false)) // only a copy makes it a server again
 		}
@@ -90,28 +90,28 @@ func (a *Agent) checkChecksums(ctx context.Context, source *cluster.Backend) err
 }
 
 func (a *Agent) rewindFiles(ctx context.Context, t *task, source *cluster.Backend) error {
-	if err := a.endRecovery(ctx); err != nil {
+	if err := a.runCrashRecovery(ctx); err != nil {
 		return err
 	}
 	a.keepUnarchived(ctx)
 	// What is missing on source, or not allowed there, shows before anything changes.
 	var archive []string
 	err := a.runRewind(ctx, t, source, "--dry-run")
-	if err != nil && reachable(err) {
+	if err != nil && reachedSource(err) {
 		// Log that this server has recycled since the fork may be in the archive.
 		archive = []string{"--restore-target-wal"}
-		takeBack, archived := a.lendRestoreCommand(ctx)
-		defer takeBack()
-		if archived == nil {
-			archived = a.runRewind(ctx, t, source, append([]string{"--dry-run"}, archive...)...)
+		undo, archiveErr := a.exposeRestoreCommand(ctx)
+		defer undo()
+		if archiveErr == nil {
+			archiveErr = a.runRewind(ctx, t, source, append([]string{"--dry-run"}, archive...)...)
 		}
-		if archived != nil && !reachable(archived) {
-			return archived
+		if archiveErr != nil && !reachedSource(archiveErr) {
+			return archiveErr
 		}
-		if archived != nil && !strings.Contains(archived.Error(), "restore_command is not set") {
-			err = fmt.Errorf("%w; with the archive: %w", err, archived)
+		if archiveErr != nil && !strings.Contains(archiveErr.Error(), "restore_command is not set") {
+			err = fmt.Errorf("%w; with the archive: %w", err, archiveErr)
 		}
-		if archived != nil {
+		if archiveErr != nil {
 			return finalUnlessFull(err)
 		}
 		err = nil
@@ -126,12 +126,12 @@ func (a *Agent) rewindFiles(ctx context.Context, t *task, source *cluster.Backen
 	if err := errors.Join(a.files.mark(dir, marker{}), setStartable(dir, false)); err != nil {
 		return errors.Join(err, a.files.unmark(dir)) // half of it may be there
 	}
-	if err := a.putAsideForeign(dir); err != nil {
-		return errors.Join(err, a.files.unmark(dir), returnForeign(dir))
+	if err := a.putAsideUserFiles(dir); err != nil {
+		return errors.Join(err, a.files.unmark(dir), restoreUserFiles(dir))
 	}
 	err = a.runRewind(ctx, t, source, archive...)
 	if _, ok := errors.AsType[*notStartedError](err); ok {
-		return errors.Join(finalUnlessFull(err), a.files.unmark(dir), returnForeign(dir))
+		return errors.Join(finalUnlessFull(err), a.files.unmark(dir), restoreUserFiles(dir))
 	}
 	if err != nil {
 		return &finalError{err}
@@ -142,14 +142,14 @@ func (a *Agent) rewindFiles(ctx context.Context, t *task, source *cluster.Backen
 // restoreRewound makes the rewound server a standby with its own configuration. While that fails, as on a full disk, it is tried
 // again: the server would be copied anew otherwise.
 func (a *Agent) restoreRewound(ctx context.Context, t *task, dir string) error {
-	for said, cleared := "", false; ; {
+	for lastLogged, cleared := "", false; ; {
 		err := a.files.markData(dir)
 		if err == nil && !cleared { // once, before this server's own is back
-			err = a.files.clear(dir)
+			err = a.files.removeSourceFiles(dir)
 			cleared = err == nil
 		}
 		if err == nil {
-			err = errors.Join(returnForeign(dir), a.files.giveBack(dir))
+			err = errors.Join(restoreUserFiles(dir), a.files.copyBackConfiguration(dir))
 		}
 		if err == nil {
 			err = a.markStandby() // pg_rewind has removed the file: its source has none
@@ -160,22 +160,22 @@ func (a *Agent) restoreRewound(ctx context.Context, t *task, dir string) error {
 		if err == nil {
 			return nil
 		}
-		if text := err.Error(); text != said {
-			said = text
+		if text := err.Error(); text != lastLogged {
+			lastLogged = text
 			a.log.Warn("configuration of the rewound server is not restored yet", "err", err)
-			t.notes.progress(1, text)
+			t.progress.set(1, text)
 		}
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(lookEvery):
+		case <-time.After(inspectInterval):
 		}
 	}
 }
 
 // endRecovery has a crashed server replay its log to its end, as pg_rewind needs it,
 // and would do itself where the configuration file is in the data directory.
-func (a *Agent) endRecovery(ctx context.Context) error {
+func (a *Agent) runCrashRecovery(ctx context.Context) error {
 	c, err := a.readControl(ctx)
 	if err != nil {
 		return err
@@ -183,7 +183,7 @@ func (a *Agent) endRecovery(ctx context.Context) error {
 	if c.clean() {
 		return nil
 	}
-	if err := a.releaseLocks(ctx, a.dataDir()); err != nil {
+	if err := a.removeStaleLocks(ctx, a.dataDir()); err != nil {
 		return err
 	}
 	args := slices.Concat([]string{"--single", "-F", "-D", a.cfg.DataDirectory, "-c", "lc_messages=C", "-c", "log_min_messages=warning"}, a.configOption(), []string{"template1"})
@@ -193,7 +193,7 @@ func (a *Agent) endRecovery(ctx context.Context) error {
 		return err
 	}
 	cmd := a.command(ctx, "postgres", args...) // without input it ends at once
-	err = runTied(ctx, cmd, func(line string) {
+	err = runChild(ctx, cmd, func(line string) {
 		if strings.Contains(line, "automatic recovery in progress") {
 			_ = a.markStandby() // tried again below
 		}
@@ -202,7 +202,7 @@ func (a *Agent) endRecovery(ctx context.Context) error {
 		return errors.Join(signalErr, err)
 	}
 	if err != nil {
-		if _, bad := a.configured(ctx, a.configOption(), "port"); bad != nil {
+		if _, bad := a.configuredValue(ctx, a.configOption(), "port"); bad != nil {
 			return &configurationError{bad}
 		}
 		return finalUnlessFull(fmt.Errorf("replay its log: %w", err))
@@ -212,12 +212,12 @@ func (a *Agent) endRecovery(ctx context.Context) error {
 
 // lendRestoreCommand puts a postgresql.conf with the server's restore_command into the data directory until takeBack,
 // where the server's own lies elsewhere: pg_rewind looks there, and before version 15 nowhere else.
-func (a *Agent) lendRestoreCommand(ctx context.Context) (takeBack func(), err error) {
+func (a *Agent) exposeRestoreCommand(ctx context.Context) (undo func(), err error) {
 	path := filepath.Join(a.dataDir(), "postgresql.conf")
 	if a.configFile() == "" || exists(path) {
 		return func() {}, nil
 	}
-	command, err := a.configured(ctx, a.configOption(), "restore_command")
+	command, err := a.configuredValue(ctx, a.configOption(), "restore_command")
 	if err == nil {
 		err = writeFile(path, []byte("restore_command = "+quoteSetting(command)+"\n"))
 	}
@@ -232,24 +232,24 @@ func (a *Agent) lendRestoreCommand(ctx context.Context) (takeBack func(), err er
 // to compile that takes ten times as long as to run it.
 func (a *Agent) runRewind(ctx context.Context, t *task, source *cluster.Backend, more ...string) error {
 	args := append([]string{
-		"--target-pgdata=" + a.cfg.DataDirectory, "--source-server=options='-c jit=off' " + a.readFrom(source),
+		"--target-pgdata=" + a.cfg.DataDirectory, "--source-server=options='-c jit=off' " + a.toolConninfo(source),
 		"--no-ensure-shutdown", "--progress",
 	}, more...)
-	return runTied(ctx, a.command(ctx, "pg_rewind", args...), func(line string) {
+	return runChild(ctx, a.command(ctx, "pg_rewind", args...), func(line string) {
 		a.log.Debug("pg_rewind", "line", line)
 		if p, ok := progressOf(line); ok {
-			t.notes.progress(p, strings.TrimSpace(line))
+			t.progress.set(p, strings.TrimSpace(line))
 		}
 	})
 }
 
 // percent is in the progress lines of pg_rewind and pg_basebackup:
 // "12345/67890 kB (18%) copied".
-var percent = regexp.MustCompile(`^\s*(\d+)/(\d+) kB \((\d+)%\)`)
+var progressLine = regexp.MustCompile(`^\s*(\d+)/(\d+) kB \((\d+)%\)`)
 
 // progressOf reads the share that is done.
 func progressOf(line string) (float64, bool) {
-	m := percent.FindStringSubmatch(line)
+	m := progressLine.FindStringSubmatch(line)
 	if m == nil {
 		return 0, false
 	}
@@ -259,7 +259,7 @@ func progressOf(line string) (float64, bool) {
 
 // reachable reports whether pg_rewind failed for another reason than its connection: libpq says what became of that. What stands
 // before the last message of pg_rewind may be from a restore_command.
-func reachable(err error) bool {
+func reachedSource(err error) bool {
 	text := err.Error()
 	text = text[max(0, strings.LastIndex(text, "pg_rewind: ")):]
 	return !slices.ContainsFunc([]string{

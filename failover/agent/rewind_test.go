@@ -43,7 +43,7 @@ END
 `
 
 // rewinds returns the agent of a server that was shut down and is to be rewound by that program. confirm is called after its dry run.
-func rewinds(t *testing.T, program func(path string), confirm func(data, program string) error) (a *Agent, data string, run func() error) {
+func newRewindAgent(t *testing.T, program func(path string), confirm func(data, program string) error) (a *Agent, data string, run func() error) {
 	t.Helper()
 	bin, data := t.TempDir(), t.TempDir()
 	writeProgram(t, filepath.Join(bin, "pg_controldata"), cleanControl)
@@ -60,9 +60,9 @@ func rewinds(t *testing.T, program func(path string), confirm func(data, program
 			Confirm: func(context.Context, string) error { return confirm(data, rewind) },
 		},
 	}
-	a.known.Store(&layout{})
+	a.savedLayout.Store(&layout{})
 	a.password.Store(new(string))
-	a.ownName.Store(new(string))
+	a.originalName.Store(new(string))
 	return a, data, func() error {
 		return a.rewindFiles(t.Context(), &task{state: state}, &cluster.Backend{Name: "h1", Address: "127.0.0.1:1"})
 	}
@@ -75,7 +75,7 @@ func TestRewindNotStarted(t *testing.T) {
 		"the program is not run":   func(_, program string) error { return os.Chmod(program, 0) },
 		"the server is not marked": func(data, _ string) error { return os.Chmod(data, 0o500) },
 	} {
-		a, data, run := rewinds(t, succeeds, confirm)
+		a, data, run := newRewindAgent(t, succeeds, confirm)
 		if err := run(); !errors.Is(err, syscall.EACCES) {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -86,7 +86,7 @@ func TestRewindNotStarted(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	a, _, _ := rewinds(t, succeeds, nil)
+	a, _, _ := newRewindAgent(t, succeeds, nil)
 	err := exhaustiontest.WithoutDescriptors(t, func() error {
 		return finalUnlessFull(a.runRewind(t.Context(), &task{}, &cluster.Backend{Address: "127.0.0.1:1"}))
 	})
@@ -97,7 +97,7 @@ func TestRewindNotStarted(t *testing.T) {
 
 // TestConfigurationOfRewound: what a rewind has done is not lost because the server's configuration cannot be written at once.
 func TestConfigurationOfRewound(t *testing.T) {
-	a, data, run := rewinds(t, func(path string) {
+	a, data, run := newRewindAgent(t, func(path string) {
 		writeProgram(t, path, `case "$*" in *--dry-run*) ;; *) chmod 500 "$(cat `+path+`.data)" ;; esac`)
 	}, func(data, program string) error { return os.WriteFile(program+".data", []byte(data), 0o600) })
 	if err := os.MkdirAll(a.files.configurationCopy(), 0o700); err != nil {
@@ -109,7 +109,7 @@ func TestConfigurationOfRewound(t *testing.T) {
 	ended := make(chan struct{})
 	defer close(ended)
 	go func() { // somebody makes the directory writable again
-		for tick := time.NewTicker(lookEvery / 2); ; {
+		for tick := time.NewTicker(inspectInterval / 2); ; {
 			select {
 			case <-tick.C:
 				_ = os.Chmod(data, 0o700)
@@ -134,7 +134,7 @@ func TestRewindWithoutSource(t *testing.T) {
 		"could not fetch file list: SSL SYSCALL error: Connection timed out",
 		`could not open file "/d/pg_wal/000000010000000000000003": No such file or directory`, // which the archive may have
 	} {
-		_, _, run := rewinds(t, func(path string) {
+		_, _, run := newRewindAgent(t, func(path string) {
 			writeProgram(t, path, "case \"$*\" in *--restore-target-wal*) echo '"+lost+"' ;; *) echo '"+first+"' ;; esac\nexit 1\n")
 		}, nil)
 		err := run()
@@ -146,7 +146,7 @@ func TestRewindWithoutSource(t *testing.T) {
 
 // TestArchiveOutOfReach: what a restore_command says of its connection is not about the source. A copy needs no archive.
 func TestArchiveOutOfReach(t *testing.T) {
-	_, _, run := rewinds(t, func(path string) {
+	_, _, run := newRewindAgent(t, func(path string) {
 		writeProgram(t, path, "case \"$*\" in *--restore-target-wal*) echo 'fetch: could not connect to archive' ;; esac\n"+
 			"echo 'pg_rewind: error: could not find previous WAL record at 0/3000028'\nexit 1\n")
 	}, nil)

@@ -23,13 +23,13 @@ import (
 const (
 	// startWait is for how long a start is watched. What takes longer, such as a long
 	// recovery, goes on by itself and is seen by looks.
-	startWait = 5 * time.Second
+	startWatchTime = 5 * time.Second
 	// aliveWait is for how long a postmaster may take to write its postmaster.pid.
-	aliveWait = 5 * time.Second
+	pidFileTimeout = 5 * time.Second
 	// immediateWait is for how long an immediate shutdown may take before SIGKILL.
-	immediateWait = 5 * time.Second
+	immediateShutdownTimeout = 5 * time.Second
 	// killWait bounds the kill of the lost primary in a failover (S6).
-	killWait = 300 * time.Millisecond
+	killTimeout = 300 * time.Millisecond
 )
 
 // configurationError is of a server that has ended before it replayed any log, or because it may not with its
@@ -43,25 +43,25 @@ func (e *configurationError) Unwrap() error { return e.err }
 // connections, or lives for startWait.
 func (a *Agent) start(ctx context.Context) error {
 	dir := a.dataDir()
-	orphans, cancel := context.WithTimeout(ctx, immediateWait)
+	orphans, cancel := context.WithTimeout(ctx, immediateShutdownTimeout)
 	defer cancel()
 	if err := awaitGone(orphans, dir); err != nil && ctx.Err() != nil {
 		return ctx.Err()
 	} else if err != nil {
 		return fmt.Errorf("start server: its last processes do not end: %s", processesIn(dir))
 	}
-	if err := a.releaseLocks(ctx, dir); err != nil {
+	if err := a.removeStaleLocks(ctx, dir); err != nil {
 		return fmt.Errorf("start server: %w", err)
 	}
-	logAt, replayAt := fileSize(a.logFile()), a.replayBegun()
+	logAt, replayAt := fileSize(a.logFile()), a.controlFileModTime()
 	refusals := []string{"the database system is "} // what the server logs of those who connect too early
 	failed := func(err error) error {
-		err = fmt.Errorf("start server: %w; %s", err, a.logSince(logAt, refusals))
+		err = fmt.Errorf("start server: %w; %s", err, a.fatalMessagesSince(logAt, refusals))
 		short := a.configuredShortages(ctx, a.configOption())
 		if len(short) > 0 {
 			err = fmt.Errorf("%w; in its configuration %v", err, short)
 		}
-		if a.replayBegun().Equal(replayAt) || a.cfg.StartCommand != "" && len(short) > 0 {
+		if a.controlFileModTime().Equal(replayAt) || a.cfg.StartCommand != "" && len(short) > 0 {
 			return &configurationError{err}
 		}
 		return err
@@ -82,13 +82,13 @@ func (a *Agent) start(ctx context.Context) error {
 		switch alive := pid != 0; {
 		case err != nil:
 			return false, err
-		case !alive && (seen || time.Since(began) > aliveWait):
+		case !alive && (seen || time.Since(began) > pidFileTimeout):
 			return false, failed(errors.New("it has ended"))
 		case !alive:
 			return false, nil
 		}
 		seen = true
-		if time.Since(began) > startWait {
+		if time.Since(began) > startWatchTime {
 			return true, nil
 		}
 		asked, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
@@ -132,7 +132,7 @@ func (a *Agent) launch(ctx context.Context) (ended <-chan struct{}, err error) {
 	if err != nil {
 		return nil, err
 	}
-	args := []string{"start", "-w", "-t", fmt.Sprint(int(startWait.Seconds())), "-s", "-D", a.cfg.DataDirectory, "-l", a.logFile()}
+	args := []string{"start", "-w", "-t", fmt.Sprint(int(startWatchTime.Seconds())), "-s", "-D", a.cfg.DataDirectory, "-l", a.logFile()}
 	args = append(args, host.Control...)
 	options := slices.Concat(a.configOption(), host.Options)
 	if raised := a.configuredShortages(ctx, options).options(); len(raised) > 0 {
@@ -183,7 +183,7 @@ func (a *Agent) configFile() string {
 	if a.cfg.ConfigFile != "" {
 		return a.cfg.ConfigFile
 	}
-	l := a.known.Load()
+	l := a.savedLayout.Load()
 	if l.ConfigFile == "" || filepath.Dir(l.ConfigFile) == a.cfg.DataDirectory || filepath.Dir(l.ConfigFile) == a.dataDir() {
 		return ""
 	}
@@ -212,7 +212,7 @@ func (a *Agent) logFile() string {
 
 // replayBegun returns when the control file has changed last: a server that starts notes there that it is about to
 // replay log (StartupXLOG). Before that it has found its configuration to be good.
-func (a *Agent) replayBegun() time.Time {
+func (a *Agent) controlFileModTime() time.Time {
 	info, err := os.Stat(filepath.Join(a.dataDir(), "global", "pg_control"))
 	if err != nil {
 		return time.Time{}
@@ -222,12 +222,12 @@ func (a *Agent) replayBegun() time.Time {
 
 // logSince returns what speaks of a fault in the server's log since it had that size, without the lines that have one
 // of the texts but.
-func (a *Agent) logSince(size int64, but []string) string {
+func (a *Agent) fatalMessagesSince(size int64, ignore []string) string {
 	content, err := os.ReadFile(a.logFile())
 	if err != nil || int64(len(content)) < size {
 		return "see the server's log"
 	}
-	if faults := faultsIn(string(content[size:]), but); len(faults) > 0 {
+	if faults := fatalMessages(string(content[size:]), ignore); len(faults) > 0 {
 		return strings.Join(faults[max(0, len(faults)-3):], "; ")
 	}
 	return "see the server's log " + a.logFile()
@@ -235,8 +235,8 @@ func (a *Agent) logSince(size int64, but []string) string {
 
 // faultsIn returns the fatal messages of a log with their details, and without what stands before them, such as the
 // time.
-func faultsIn(log string, but []string) []string {
-	var faults []string
+func fatalMessages(log string, ignore []string) []string {
+	var messages []string
 	fatal := false
 	for line := range strings.Lines(log) {
 		line = strings.TrimSpace(line)
@@ -244,15 +244,15 @@ func faultsIn(log string, but []string) []string {
 		detail := strings.Index(line, "DETAIL:")
 		switch {
 		case at >= 0:
-			if fatal = !slices.ContainsFunc(but, func(text string) bool { return strings.Contains(line, text) }); fatal {
-				faults = append(faults, line[at:])
+			if fatal = !slices.ContainsFunc(ignore, func(text string) bool { return strings.Contains(line, text) }); fatal {
+				messages = append(messages, line[at:])
 			}
 		case detail >= 0 && fatal:
-			faults[len(faults)-1] += " " + line[detail:]
+			messages[len(messages)-1] += " " + line[detail:]
 			fatal = false
 		}
 	}
-	return faults
+	return messages
 }
 
 func fileSize(path string) int64 {
@@ -281,21 +281,21 @@ func (a *Agent) shutDown(ctx context.Context, within time.Duration, done func() 
 		return fmt.Errorf("stop server: %w", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, within)
-	asked := make(chan error, 1)
-	go func() { asked <- a.askToStop(ctx, pid) }()
-	answered := false
+	requestDone := make(chan error, 1)
+	go func() { requestDone <- a.requestStop(ctx, pid) }()
+	requestReturned := false
 	err = pollUntil(ctx, func() (bool, error) {
 		select {
-		case err := <-asked:
-			if answered = true; err != nil {
+		case err := <-requestDone:
+			if requestReturned = true; err != nil {
 				return false, err
 			}
 		default:
 		}
 		return done()
 	})
-	if cancel(); !answered {
-		<-asked // its command ends with ctx
+	if cancel(); !requestReturned {
+		<-requestDone // its command ends with ctx
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("it has not stopped within %v: %s", within, processesIn(dir))
@@ -311,7 +311,7 @@ const stopCommandWait = 3 * time.Second
 
 // askToStop asks a postmaster for a fast shutdown. What the stop command does not know, such as a server that was started by hand
 // and not by its unit, is told by a signal.
-func (a *Agent) askToStop(ctx context.Context, pid int) error {
+func (a *Agent) requestStop(ctx context.Context, pid int) error {
 	if pid == 0 { // what it has left may still be there
 		return nil
 	}
@@ -331,22 +331,22 @@ func (a *Agent) askToStop(ctx context.Context, pid int) error {
 }
 
 // senderWait is how long the shutdown of a switchover may wait for those who receive its log, but for the target.
-const senderWait = time.Second
+const walSenderTimeout = time.Second
 
 // stopClean shuts the server down until its log is complete. The postmaster may go on, for as long as its archive takes. Who does not
 // take the rest of the log, such as a slow consumer or a frozen standby, is cut off, but not the server that target names.
 func (a *Agent) stopClean(ctx context.Context, target string) error {
-	row, err := query(ctx, &a.session, "SELECT max(active_pid) FROM pg_replication_slots WHERE slot_name = "+sqlquote.Literal(slotName(target)))
+	row, err := query(ctx, &a.localConn, "SELECT max(active_pid) FROM pg_replication_slots WHERE slot_name = "+sqlquote.Literal(slotName(target)))
 	if err != nil {
 		return fmt.Errorf("stop server: %w", err)
 	}
 	spared, _ := strconv.Atoi(row[0]) // 0: it has none
-	dir, began, looked := a.dataDir(), time.Now(), time.Time{}
+	dir, began, checkedAt := a.dataDir(), time.Now(), time.Time{}
 	return a.shutDown(ctx, a.cfg.StopTimeout, func() (bool, error) {
-		if time.Since(looked) < 20*pollEvery {
+		if time.Since(checkedAt) < 20*pollInterval {
 			return false, nil
 		}
-		looked = time.Now()
+		checkedAt = time.Now()
 		pid, err := postmaster(dir)
 		if err != nil || pid != 0 && !stopping(dir) {
 			return false, err
@@ -359,7 +359,7 @@ func (a *Agent) stopClean(ctx context.Context, target string) error {
 			return true, nil
 		case pid == 0:
 			return false, fmt.Errorf("it has ended %s", c.state)
-		case time.Since(began) >= senderWait:
+		case time.Since(began) >= walSenderTimeout:
 			return false, a.endSenders(spared)
 		}
 		return false, nil
@@ -367,9 +367,9 @@ func (a *Agent) stopClean(ctx context.Context, target string) error {
 }
 
 // endSenders ends the WAL senders, which a shutdown would wait for without end, except for one process.
-func (a *Agent) endSenders(but int) error {
+func (a *Agent) endSenders(except int) error {
 	return a.eachProcess("walsender", func(pid int, title string) error {
-		if pid == but {
+		if pid == except {
 			return nil
 		}
 		a.log.Warn("cut off, because the server is shutting down and waits for it", "process", title)
@@ -406,7 +406,7 @@ func (a *Agent) endLingering(ctx context.Context, wait time.Duration) error {
 
 // hardWait is what a fast shutdown gets where it may be made harder: it waits for
 // standbys to receive the rest of a log that nobody may follow.
-const hardWait = 2 * time.Second
+const fastShutdownTimeout = 2 * time.Second
 
 // stopHard stops the server in any case: a fast shutdown, an immediate one, SIGKILL.
 func (a *Agent) stopHard(ctx context.Context) error {
@@ -414,7 +414,7 @@ func (a *Agent) stopHard(ctx context.Context) error {
 	if left, err := pgproc.In(dir); len(left) == 0 {
 		return err
 	}
-	within := hardWait
+	within := fastShutdownTimeout
 	if a.cfg.StopCommand != "" {
 		within = a.cfg.StopTimeout // what the command does takes its time
 	}
@@ -427,14 +427,14 @@ func (a *Agent) stopHard(ctx context.Context) error {
 		if err := signal(pid, syscall.SIGQUIT); err != nil {
 			return fmt.Errorf("stop server: %w", err)
 		}
-		immediate, cancel := context.WithTimeout(ctx, immediateWait)
+		immediate, cancel := context.WithTimeout(ctx, immediateShutdownTimeout)
 		defer cancel()
 		if awaitGone(immediate, dir) == nil {
 			return nil
 		}
 		a.log.Warn("stop server: next SIGKILL")
 	}
-	killed, cancel := context.WithTimeout(ctx, immediateWait)
+	killed, cancel := context.WithTimeout(ctx, immediateShutdownTimeout)
 	defer cancel()
 	if err := killAll(killed, dir); err != nil {
 		return fmt.Errorf("kill server: %w", err)
@@ -444,7 +444,7 @@ func (a *Agent) stopHard(ctx context.Context) error {
 
 // kill kills the server, for at most killWait.
 func (a *Agent) kill(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, killWait)
+	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
 	if err := killAll(ctx, a.dataDir()); err != nil {
 		return fmt.Errorf("kill server: %w", err)
@@ -462,7 +462,7 @@ func (a *Agent) markStandby() error {
 
 // keepFromPrimary is markStandby before a step that takes long: the host may start the old server meanwhile. A full disk is no
 // reason against the step.
-func (a *Agent) keepFromPrimary() {
+func (a *Agent) preventPrimaryStart() {
 	if pid, err := postmaster(a.dataDir()); pid != 0 || err != nil {
 		return // it is what it is
 	}

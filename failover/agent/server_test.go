@@ -22,7 +22,7 @@ func TestFaultsIn(t *testing.T) {
 2026-12-21 02:00:00.500 UTC [7] LOG:  startup process (PID 8) exited with exit code 1
 `
 	want := []string{"FATAL:  recovery aborted because of insufficient parameter settings DETAIL:  max_connections = 100 is a lower setting than on the primary server, where its value was 300."}
-	if got := faultsIn(log, []string{"the database system is ", "das Datenbanksystem startet"}); !slices.Equal(got, want) {
+	if got := fatalMessages(log, []string{"the database system is ", "das Datenbanksystem startet"}); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
@@ -35,7 +35,7 @@ func TestStopOrphans(t *testing.T) {
 		t.Fatal(err)
 	}
 	startIn(t, fmt.Sprintf("cd %s; exec %s -c 'echo here; read x'", a.dataDir(), postgresIn(t)), nil)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if err := a.stopHard(ctx); err != nil {
 		t.Error(err)
@@ -51,7 +51,7 @@ func TestStopCommandThatWaits(t *testing.T) {
 	if err := os.MkdirAll(a.files.dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.stopFast(t.Context(), patience); err != nil {
+	if err := a.stopFast(t.Context(), waitTimeout); err != nil {
 		t.Error(err)
 	}
 }

@@ -17,7 +17,7 @@ import (
 
 // observedLately bounds the age of what this member has seen of other servers, for
 // advancing their slots.
-const observedLately = 10 * time.Second
+const maxObservationAge = 10 * time.Second
 
 // slotQuery reads the physical slots.
 const slotQuery = `SELECT slot_name, restart_lsn,
@@ -28,9 +28,9 @@ const slotQuery = `SELECT slot_name, restart_lsn,
 func readSlots(rows [][]string) []slot {
 	all := make([]slot, 0, len(rows))
 	for _, row := range rows {
-		r := reader{row: row}
+		r := rowReader{row: row}
 		all = append(all, slot{
-			name: r.text(), restart: r.lsn(), held: r.number(), active: r.text() == "t", lost: r.text() == "t", rows: r.text() == "t",
+			name: r.text(), restart: r.lsn(), retainedBytes: r.number(), active: r.text() == "t", lost: r.text() == "t", hasXmin: r.text() == "t",
 		})
 	}
 	return all
@@ -39,7 +39,7 @@ func readSlots(rows [][]string) []slot {
 // updateSlots makes the slots of the local server what nextSlots wants. It asks in the session of the looks: only to
 // make or drop a slot, which waits for the disk, it logs in.
 func (a *Agent) updateSlots(ctx context.Context, last inspection) error {
-	results, err := a.session.exec(ctx, slotQuery+`; SELECT checkpoint_lsn, redo_lsn, current_setting('max_replication_slots'),
+	results, err := a.localConn.exec(ctx, slotQuery+`; SELECT checkpoint_lsn, redo_lsn, current_setting('max_replication_slots'),
 		least(pg_last_wal_replay_lsn(), redo_lsn) FROM pg_control_checkpoint()`)
 	if err != nil {
 		return fmt.Errorf("look at the slots: %w", err)
@@ -48,30 +48,30 @@ func (a *Agent) updateSlots(ctx context.Context, last inspection) error {
 	a.trackUnused(slots, last.State == cluster.ServerPrimary)
 	v := slotView{
 		backend: a.deps.Backend, state: a.deps.State(), standby: last.State == cluster.ServerStandby,
-		timeline: last.Timeline, slots: slots, keep: a.deps.Bounds().SlotKeep, replays: map[string]cluster.LSN{},
+		timeline: last.Timeline, slots: slots, maxRetained: a.deps.Bounds().SlotKeep, replayed: map[string]cluster.LSN{},
 	}
-	if v.copies, err = a.files.copiedSlots(); err != nil {
+	if v.mirrored, err = a.files.mirroredSlots(); err != nil {
 		return err
 	}
-	r := reader{row: textRows(results[1])[0]}
+	r := rowReader{row: textRows(results[1])[0]}
 	v.checkpoint, v.redo, v.maxSlots = r.lsn(), r.lsn(), int(r.number())
 	if v.standby {
-		v.needed, v.unarchived, a.standbyAt = r.lsn(), a.archive.keepFrom(), time.Now()
+		v.keepFrom, v.unarchived, a.lastStandbyAt = r.lsn(), a.archive.keepFrom(), time.Now()
 		for _, o := range a.deps.Observations() {
-			if o.Role == cluster.RoleStandby && o.Timeline == v.timeline && time.Since(o.At) < observedLately {
-				v.replays[o.Backend] = o.ReplayLSN
+			if o.Role == cluster.RoleStandby && o.Timeline == v.timeline && time.Since(o.At) < maxObservationAge {
+				v.replayed[o.Backend] = o.ReplayLSN
 			}
-			if o.Backend == v.state.Primary && o.Backend != v.backend && o.Ready && o.Role == cluster.RolePrimary && o.Timeline == v.state.Timeline && time.Since(o.At) < observedLately {
-				v.primary = a.slotsOfOthers(o.KeepsLog)
-				v.received, a.unslotted = a.received, slices.Clone(o.Unslotted)
+			if o.Backend == v.state.Primary && o.Backend != v.backend && o.Ready && o.Role == cluster.RolePrimary && o.Timeline == v.state.Timeline && time.Since(o.At) < maxObservationAge {
+				v.primarySlots = a.externalSlots(o.KeepsLog)
+				v.activeOnPrimary, a.slotlessReceivers = a.externalSlotsInUse, slices.Clone(o.Unslotted)
 			}
 		}
 	}
-	if next := v.nextCopies(); !maps.Equal(next, v.copies) { // first: a slot that is not known to be a copy stays for ever
-		if err := a.files.setCopiedSlots(next); err != nil {
+	if next := v.nextMirrored(); !maps.Equal(next, v.mirrored) { // first: a slot that is not known to be a copy stays for ever
+		if err := a.files.setMirroredSlots(next); err != nil {
 			return err
 		}
-		v.copies = next
+		v.mirrored = next
 	}
 	var failed error
 	for _, c := range nextSlots(v) {
@@ -83,48 +83,48 @@ func (a *Agent) updateSlots(ctx context.Context, last inspection) error {
 }
 
 // slotsOfOthers returns those slots of the primary that are not pgproxy's, and notes which are in use.
-func (a *Agent) slotsOfOthers(all []cluster.Slot) map[string]cluster.LSN {
+func (a *Agent) externalSlots(all []cluster.Slot) map[string]cluster.LSN {
 	found := make(map[string]cluster.LSN)
-	a.received = nil
+	a.externalSlotsInUse = nil
 	for _, s := range all {
-		if !ofOthers(s.Name) {
+		if !isExternalSlot(s.Name) {
 			continue
 		}
 		if found[s.Name] = s.Restart; s.Active {
-			a.received = append(a.received, s.Name)
+			a.externalSlotsInUse = append(a.externalSlotsInUse, s.Name)
 		}
 	}
 	return found
 }
 
 // unslottedWait is for how long after a promotion a receiver without a slot is missed: nothing tells that it is gone for good.
-const unslottedWait = 15 * time.Minute
+const slotlessReportTime = 15 * time.Minute
 
 // lostReceivers names who received from the last primary, and does not from this one, nor from a standby.
 func (a *Agent) lostReceivers() []string {
 	elsewhere := make(map[string]bool)
 	for _, o := range a.deps.Observations() {
-		if time.Since(o.At) >= observedLately {
+		if time.Since(o.At) >= maxObservationAge {
 			continue
 		}
 		for _, s := range o.KeepsLog {
 			elsewhere[s.Name] = elsewhere[s.Name] || s.Active
 		}
 		if o.Backend == a.deps.Backend { // it has come, and is not missed if it leaves later
-			a.unslotted = slices.DeleteFunc(a.unslotted, func(name string) bool { return slices.Contains(o.Unslotted, name) })
+			a.slotlessReceivers = slices.DeleteFunc(a.slotlessReceivers, func(name string) bool { return slices.Contains(o.Unslotted, name) })
 		}
 		for _, name := range o.Unslotted {
 			elsewhere[name] = true
 		}
 	}
 	var lost []string
-	for _, name := range a.received {
-		if u, ok := a.unused[name]; ok && time.Since(u.since) >= slotWait && !elsewhere[name] {
+	for _, name := range a.externalSlotsInUse {
+		if u, ok := a.unusedSlots[name]; ok && time.Since(u.since) >= slotGracePeriod && !elsewhere[name] {
 			lost = append(lost, "slot "+name)
 		}
 	}
-	for _, name := range a.unslotted {
-		if since := time.Since(a.standbyAt); since >= slotWait && since < unslottedWait && !elsewhere[name] {
+	for _, name := range a.slotlessReceivers {
+		if since := time.Since(a.lastStandbyAt); since >= slotGracePeriod && since < slotlessReportTime && !elsewhere[name] {
 			lost = append(lost, name)
 		}
 	}
@@ -135,7 +135,7 @@ func (a *Agent) lostReceivers() []string {
 type slotUse struct{ since, starting time.Time }
 
 // startGap is for how long nobody may listen at a server that was starting, before that counts as its end.
-const startGap = 10 * time.Second
+const startingGracePeriod = 10 * time.Second
 
 // trackUnused notes for how long no standby has used the slots of a primary. One that is starting, for hours after a copy, replays
 // the log that it has, and then needs what its slot keeps. One that ends each time before it is done does not.
@@ -151,10 +151,10 @@ func (a *Agent) trackUnused(slots []slot, primary bool) {
 			continue
 		}
 		if s.active {
-			a.received = slices.DeleteFunc(a.received, func(name string) bool { return name == s.name })
+			a.externalSlotsInUse = slices.DeleteFunc(a.externalSlotsInUse, func(name string) bool { return name == s.name })
 			continue
 		}
-		now, u, o := time.Now(), a.unused[s.name], seen[s.name]
+		now, u, o := time.Now(), a.unusedSlots[s.name], seen[s.name]
 		switch {
 		case o.Alive && !o.Ready && stateOf(o.Err) == cluster.ServerStarting:
 			u.starting = now
@@ -164,21 +164,21 @@ func (a *Agent) trackUnused(slots []slot, primary bool) {
 		if u.since.IsZero() {
 			u.since = now
 		}
-		gap := slotWait
+		gap := slotGracePeriod
 		if o.Refused {
-			gap = startGap
+			gap = startingGracePeriod
 		}
 		if now.Sub(u.starting) >= gap {
 			s.unused = now.Sub(u.since)
 		}
 		unused[s.name] = u
 	}
-	a.unused = unused
+	a.unusedSlots = unused
 }
 
 func (a *Agent) changeSlot(ctx context.Context, c slotChange) error {
 	if c.advance != "" {
-		_, err := a.session.exec(ctx, c.sql())
+		_, err := a.localConn.exec(ctx, c.sql())
 		return err
 	}
 	conn, err := a.connect(ctx)
@@ -220,7 +220,7 @@ func (a *Agent) createSlot(ctx context.Context, source *cluster.Backend) error {
 	defer closeConn(conn)
 	row, err := query(ctx, conn, "SHOW synchronous_standby_names")
 	if err == nil {
-		err = a.keepNameOf(row[0])
+		err = a.matchSyncList(row[0])
 	}
 	if err != nil {
 		return fmt.Errorf("ask for the synchronous standbys: %w", err)

@@ -39,8 +39,8 @@ func TestSlotsOfAServerThatWasDown(t *testing.T) {
 		Observations: func() map[string]cluster.Observation { return nil },
 	}}
 	a.trackUnused([]slot{{name: "pgproxy_h2"}}, true)
-	a.unused["pgproxy_h2"] = slotUse{since: time.Now().Add(-time.Hour)}
-	if _, err := a.upkeep(t.Context(), inspection{Server: Server{State: cluster.ServerStopped}}, time.Time{}, false); err != nil {
+	a.unusedSlots["pgproxy_h2"] = slotUse{since: time.Now().Add(-time.Hour)}
+	if _, err := a.housekeeping(t.Context(), inspection{Server: Server{State: cluster.ServerStopped}}, time.Time{}, false); err != nil {
 		t.Fatal(err)
 	}
 	again := []slot{{name: "pgproxy_h2"}}
@@ -54,12 +54,12 @@ func TestSlotsOfAServerThatWasDown(t *testing.T) {
 func TestSlotOfAServerThatReplays(t *testing.T) {
 	seen := cluster.Observation{Backend: "h2", Alive: true, Err: &pgconn.PgError{Code: pgerrcode.CannotConnectNow}}
 	a := &Agent{deps: Deps{Observations: func() map[string]cluster.Observation { return map[string]cluster.Observation{"h2": seen} }}}
-	a.unused = map[string]slotUse{"pgproxy_h2": {since: time.Now().Add(-time.Hour)}}
+	a.unusedSlots = map[string]slotUse{"pgproxy_h2": {since: time.Now().Add(-time.Hour)}}
 	kept := func() bool {
-		slots := []slot{{name: "pgproxy_h2", held: 2000}}
+		slots := []slot{{name: "pgproxy_h2", retainedBytes: 2000}}
 		a.trackUnused(slots, true)
 		return len(nextSlots(slotView{
-			backend: "h1", keep: 1000, slots: slots,
+			backend: "h1", maxRetained: 1000, slots: slots,
 			state: &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1"}, {Name: "h2", Status: cluster.StatusRecovering, Rebuild: true}}},
 		})) == 0
 	}
@@ -70,9 +70,9 @@ func TestSlotOfAServerThatReplays(t *testing.T) {
 	if !kept() {
 		t.Error("it was not seen for a moment, and what it needs next goes")
 	}
-	use := a.unused["pgproxy_h2"]
-	use.starting = use.starting.Add(-startGap)
-	a.unused["pgproxy_h2"] = use
+	use := a.unusedSlots["pgproxy_h2"]
+	use.starting = use.starting.Add(-startingGracePeriod)
+	a.unusedSlots["pgproxy_h2"] = use
 	if kept() {
 		t.Error("it ends again and again before it streams, and its slot fills the disk")
 	}
@@ -87,8 +87,8 @@ func TestSlotsWhileCopying(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h2 := w.hosts["h2"]
 	h2.waitStreaming("h1")
-	h2.remembered()
-	h2.until("SELECT count(*) = 1 FROM pg_replication_slots")
+	h2.waitLayoutSaved()
+	h2.waitTrue("SELECT count(*) = 1 FROM pg_replication_slots")
 	w.refuse.Store(true)
 	w.do(cluster.Command{Kind: cluster.KindRecover, Backend: "h2"})
 	h2.waitCopied()
@@ -98,20 +98,20 @@ func TestSlotsWhileCopying(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.exec("h2", "CHECKPOINT")
-	h2.until("SELECT restart_lsn = (SELECT redo_lsn FROM pg_control_checkpoint()) FROM pg_replication_slots")
+	h2.waitTrue("SELECT restart_lsn = (SELECT redo_lsn FROM pg_control_checkpoint()) FROM pg_replication_slots")
 }
 
 // TestLostReceivers: a receiver that has stayed with the old primary, now a standby, is not lost.
 func TestLostReceivers(t *testing.T) {
 	old := cluster.Observation{Backend: "h1", At: time.Now(), KeepsLog: []cluster.Slot{{Name: "archive", Active: true}, {Name: "report"}}}
 	a := &Agent{
-		deps:     Deps{Backend: "h2", Observations: func() map[string]cluster.Observation { return map[string]cluster.Observation{"h1": old} }},
-		received: []string{"archive", "report"},
-		unused:   map[string]slotUse{"archive": {since: time.Now().Add(-time.Hour)}, "report": {since: time.Now().Add(-time.Hour)}},
+		deps:               Deps{Backend: "h2", Observations: func() map[string]cluster.Observation { return map[string]cluster.Observation{"h1": old} }},
+		externalSlotsInUse: []string{"archive", "report"},
+		unusedSlots:        map[string]slotUse{"archive": {since: time.Now().Add(-time.Hour)}, "report": {since: time.Now().Add(-time.Hour)}},
 	}
-	old.Unslotted, a.unslotted = []string{"stayed"}, []string{"stayed", "gone"}
+	old.Unslotted, a.slotlessReceivers = []string{"stayed"}, []string{"stayed", "gone"}
 	for promoted, want := range map[time.Duration][]string{time.Second: {"slot report"}, 2 * time.Minute: {"slot report", "gone"}, time.Hour: {"slot report"}} {
-		a.standbyAt = time.Now().Add(-promoted)
+		a.lastStandbyAt = time.Now().Add(-promoted)
 		if lost := a.lostReceivers(); !slices.Equal(lost, want) {
 			t.Errorf("%v after the promotion %q are lost, want %q", promoted, lost, want)
 		}
@@ -123,21 +123,21 @@ func TestLostReceivers(t *testing.T) {
 func TestSlotsOfANewPrimary(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h1 := w.hosts["h1"]
-	h1.until("SELECT count(*) = 2 FROM pg_replication_slots WHERE starts_with(slot_name, 'pgproxy_')")
+	h1.waitTrue("SELECT count(*) = 2 FROM pg_replication_slots WHERE starts_with(slot_name, 'pgproxy_')")
 	h1.stop()
 	a := h1.agent
-	a.session.base = t.Context()
-	defer a.session.end()
+	a.localConn.runCtx = t.Context()
+	defer a.localConn.shutdown()
 	last := a.inspect(t.Context())
-	last.State, a.received = cluster.ServerStandby, []string{"archive"}
+	last.State, a.externalSlotsInUse = cluster.ServerStandby, []string{"archive"}
 	a.deps.Observations = func() map[string]cluster.Observation {
 		return map[string]cluster.Observation{"h1": {Backend: "h1", At: time.Now(), Ready: true, Role: cluster.RolePrimary, Timeline: w.log.State().Timeline}}
 	}
 	if err := a.updateSlots(t.Context(), last); err != nil {
 		t.Fatal(err)
 	}
-	if !slices.Equal(a.received, []string{"archive"}) {
-		t.Errorf("of the last primary's receivers it knows %q", a.received)
+	if !slices.Equal(a.externalSlotsInUse, []string{"archive"}) {
+		t.Errorf("of the last primary's receivers it knows %q", a.externalSlotsInUse)
 	}
 }
 
@@ -146,7 +146,7 @@ func TestVacuumAfterSwitchover(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"hot_standby_feedback": "on", "wal_receiver_status_interval": "1"}})
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
 	h2.waitStreaming("h1")
-	h1.until("SELECT xmin IS NOT NULL FROM pg_replication_slots WHERE slot_name = 'pgproxy_h2'")
+	h1.waitTrue("SELECT xmin IS NOT NULL FROM pg_replication_slots WHERE slot_name = 'pgproxy_h2'")
 	old := w.stopFor("h2")
 	h2.wait("all received", func(l *cluster.Local) bool { return l.Server == cluster.ServerStandby && l.End >= old.End })
 	w.do(cluster.Command{Kind: cluster.KindAdvance, Phase: cluster.PhasePromote, Backend: "h2"})
@@ -154,5 +154,5 @@ func TestVacuumAfterSwitchover(t *testing.T) {
 	h1.waitStreaming("h2")
 	w.exec("h2", "CREATE TABLE t ()")
 	after := w.value("h2", "SELECT pg_snapshot_xmax(pg_current_snapshot())")
-	h2.until("SELECT xmin::text::bigint >= " + after + " FROM pg_replication_slots WHERE slot_name = 'pgproxy_h1'")
+	h2.waitTrue("SELECT xmin::text::bigint >= " + after + " FROM pg_replication_slots WHERE slot_name = 'pgproxy_h1'")
 }

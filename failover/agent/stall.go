@@ -13,7 +13,7 @@ import (
 )
 
 // stallWait is how long a standby may confirm nothing while WAL is waiting for it.
-const stallWait = 3 * time.Second
+const stallTimeout = 3 * time.Second
 
 // senderWatch is what the agent remembers between two looks at the WAL senders.
 type senderWatch struct {
@@ -30,7 +30,7 @@ const oldestCommitQuery = `SELECT (SELECT backend_xid FROM pg_stat_activity WHER
 func (a *Agent) watchSenders(ctx context.Context, w *senderWatch, v *GuaranteeView, flushed cluster.LSN) error {
 	now, commit := time.Now(), ""
 	if w.stalls.replayLags(v.Senders, now) {
-		row, err := query(ctx, &a.session, oldestCommitQuery)
+		row, err := query(ctx, &a.localConn, oldestCommitQuery)
 		if err != nil {
 			return fmt.Errorf("look for commits that wait: %w", err)
 		}
@@ -39,7 +39,7 @@ func (a *Agent) watchSenders(ctx context.Context, w *senderWatch, v *GuaranteeVi
 	if commit != w.commit || commit == "" {
 		w.commit, w.commitSince = commit, now
 	}
-	w.stalls = w.stalls.next(v.Senders, flushed, now.Sub(w.commitSince) >= stallWait, now)
+	w.stalls = w.stalls.next(v.Senders, flushed, now.Sub(w.commitSince) >= stallTimeout, now)
 	for i := range v.Senders {
 		v.Senders[i].Stalled = w.stalls.stalled(&v.Senders[i], now)
 	}
@@ -90,7 +90,7 @@ func (all stalls) next(senders []Sender, flushed cluster.LSN, commitWaits bool, 
 			p.replay, p.replaySince = s.Replay, now
 		}
 		switch {
-		case s.Replay >= p.replayTo && commitWaits && s.Priority > 0 && now.Sub(p.replaySince) >= stallWait:
+		case s.Replay >= p.replayTo && commitWaits && s.Priority > 0 && now.Sub(p.replaySince) >= stallTimeout:
 			p.replayTo = s.Flush
 		case s.Replay >= p.replayTo:
 			p.replayTo = 0
@@ -103,7 +103,7 @@ func (all stalls) next(senders []Sender, flushed cluster.LSN, commitWaits bool, 
 // stalled reports whether the receiver of a sender has stopped confirming.
 func (all stalls) stalled(s *Sender, now time.Time) bool {
 	p, known := all[s.PID]
-	return known && (now.Sub(p.flushSince) >= stallWait || p.replayTo != 0)
+	return known && (now.Sub(p.flushSince) >= stallTimeout || p.replayTo != 0)
 }
 
 // replayLags reports whether a standby that commits wait for has WAL that it does not replay. Only then is it worth
@@ -111,6 +111,6 @@ func (all stalls) stalled(s *Sender, now time.Time) bool {
 func (all stalls) replayLags(senders []Sender, now time.Time) bool {
 	return slices.ContainsFunc(senders, func(s Sender) bool {
 		p, known := all[s.PID]
-		return known && s.Priority > 0 && now.Sub(p.replaySince) >= guaranteeEvery
+		return known && s.Priority > 0 && now.Sub(p.replaySince) >= guaranteeInterval
 	})
 }

@@ -20,7 +20,7 @@ func (a *Agent) standbyName() string {
 	if g := a.deps.State().Guarantee; g != nil {
 		return g.StandbyName(a.deps.Backend)
 	}
-	if kept := a.keptName.Load(); kept != nil && *kept != "" {
+	if kept := a.syncListName.Load(); kept != nil && *kept != "" {
 		return *kept
 	}
 	return a.deps.Backend
@@ -33,32 +33,32 @@ func (a *Agent) isOwnName(name string) bool {
 
 // noteOwnName notes the name that this server has as a standby when pgproxy gives it none: by its walreceiver, its
 // primary_conninfo or its cluster_name.
-func (a *Agent) noteOwnName(receiver, conninfo, clusterName string) {
+func (a *Agent) recordOriginalName(receiver, conninfo, clusterName string) {
 	if name := cmp.Or(libpq.ReceiverName(receiver), libpq.ApplicationName(conninfo), clusterName); name != "" && name != a.deps.Backend && !cluster.IsUniqueName(name, a.deps.Backend) {
-		a.ownName.Store(&name)
+		a.originalName.Store(&name)
 	}
 }
 
 // keepNameOf has this server stream by the name that a list of synchronous standbys has. A name that is in it, and any
 // name where it has none of this server, stays as it is.
-func (a *Agent) keepNameOf(list string) error {
+func (a *Agent) matchSyncList(list string) error {
 	names, err := cluster.ParseSyncNames(list)
 	if err != nil || a.deps.State().Guarantee != nil { // which names backends
 		return nil // PostgreSQL took it; it is a form that is not known here
 	}
 	now := a.standbyName()
-	for _, name := range []string{now, a.deps.Backend, *a.ownName.Load()} {
+	for _, name := range []string{now, a.deps.Backend, *a.originalName.Load()} {
 		if !slices.ContainsFunc(names.Names, func(n string) bool { return n == "*" || strings.EqualFold(n, name) }) {
 			continue
 		}
 		if name == now {
 			return nil
 		}
-		if err := writeFile(a.files.keptName(), []byte(name)); err != nil {
+		if err := writeFile(a.files.syncListNameFile(), []byte(name)); err != nil {
 			return fmt.Errorf("keep the name of a synchronous standby: %w", err)
 		}
 		a.log.Info("synchronous_standby_names has this standby by another name", "application_name", name, "before", now)
-		a.keptName.Store(&name)
+		a.syncListName.Store(&name)
 		return nil
 	}
 	return nil
@@ -66,11 +66,11 @@ func (a *Agent) keepNameOf(list string) error {
 
 // readNames reads what the agent of before has noted.
 func (a *Agent) readNames(known *layout) error {
-	a.ownName.Store(&known.StandbyName)
-	kept, err := os.ReadFile(a.files.keptName())
+	a.originalName.Store(&known.StandbyName)
+	kept, err := os.ReadFile(a.files.syncListNameFile())
 	if err != nil && !os.IsNotExist(err) {
 		return fmt.Errorf("read the name of a synchronous standby: %w", err)
 	}
-	a.keptName.Store(new(string(kept)))
+	a.syncListName.Store(new(string(kept)))
 	return nil
 }

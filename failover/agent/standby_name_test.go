@@ -29,9 +29,9 @@ func TestStandbyName(t *testing.T) {
 		if err := a.files.prepare("repl", ""); err != nil {
 			t.Fatal(err)
 		}
-		a.noteOwnName("", "", c.own)
-		a.keptName.Store(&c.kept)
-		if err := a.keepNameOf(c.list); err != nil {
+		a.recordOriginalName("", "", c.own)
+		a.syncListName.Store(&c.kept)
+		if err := a.matchSyncList(c.list); err != nil {
 			t.Fatal(err)
 		}
 		if got := a.standbyName(); got != c.want {
@@ -52,7 +52,7 @@ func TestSynchronousByAnotherName(t *testing.T) {
 	// awaitCommit: the standby is synchronous by that name, and streams by its slot.
 	awaitCommit := func(primary *host, standby, name string) {
 		t.Helper()
-		primary.until(fmt.Sprintf(`SELECT count(*) = 1 FROM pg_stat_replication r JOIN pg_replication_slots s ON s.active_pid = r.pid
+		primary.waitTrue(fmt.Sprintf(`SELECT count(*) = 1 FROM pg_stat_replication r JOIN pg_replication_slots s ON s.active_pid = r.pid
 			WHERE r.state = 'streaming' AND r.sync_state = 'sync' AND r.application_name = '%s' AND s.slot_name = '%s'`, name, slotName(standby)))
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
@@ -62,7 +62,7 @@ func TestSynchronousByAnotherName(t *testing.T) {
 	}
 	set("h1", "primary_conninfo", "application_name=node1") // as it was before it became the primary
 	set("h2", "primary_conninfo", strings.Replace(w.value("h2", "SHOW primary_conninfo"), "application_name=h2", "application_name=node2", 1))
-	h1.until("SELECT count(*) = 1 FROM pg_stat_replication WHERE application_name = 'node2' AND state = 'streaming'")
+	h1.waitTrue("SELECT count(*) = 1 FROM pg_stat_replication WHERE application_name = 'node2' AND state = 'streaming'")
 	for _, name := range []string{"h1", "h2"} {
 		set(name, "synchronous_standby_names", "FIRST 1 (node1, node2)")
 	}
@@ -70,7 +70,7 @@ func TestSynchronousByAnotherName(t *testing.T) {
 	h2.run()
 	awaitCommit(h1, "h2", "node2")
 
-	h1.remembered()
+	h1.waitLayoutSaved()
 	if err := h1.server.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -29,7 +29,7 @@ func (a *Agent) startup() (startup, error) {
 	if file := a.configFile(); isDebianCluster(file) {
 		return debianStartup(file, a.dataDir())
 	}
-	if known := a.known.Load().Startup; known != nil {
+	if known := a.savedLayout.Load().Startup; known != nil {
 		return *known, nil
 	}
 	return startup{Environment: ownEnvironment()}, nil
@@ -59,12 +59,12 @@ func (a *Agent) archiveEnvironment() []string {
 }
 
 // ownEnvironment is that of this process without what is meant for it alone.
-func ownEnvironment() []string { return slices.DeleteFunc(os.Environ(), ofItsProcess) }
+func ownEnvironment() []string { return slices.DeleteFunc(os.Environ(), isPrivateVariable) }
 
 // ofItsProcess reports whether a variable says something about one process only, or would
 // come between a server and its primary: PGPASSWORD beats the password file that
 // primary_conninfo names.
-func ofItsProcess(e string) bool {
+func isPrivateVariable(e string) bool {
 	name, _, _ := strings.Cut(e, "=")
 	switch name {
 	case "NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", "LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES", // systemd's (sd_notify(3), sd_listen_fds(3))
@@ -93,7 +93,7 @@ func (a *Agent) hostStartup(pid int, known *startup) *startup {
 	return &startup{
 		Environment: slices.DeleteFunc(environment, func(e string) bool {
 			// Earlier releases gave the file to the servers that they started.
-			return ofItsProcess(e) || e == "PGPASSFILE="+a.files.passfile()
+			return isPrivateVariable(e) || e == "PGPASSFILE="+a.files.passfile()
 		}),
 		Options: hostOptions(known, serverOptions(splitNull(command)), byService),
 	}
@@ -134,7 +134,7 @@ func isDebianCluster(configFile string) bool {
 func debianLogFile(configFile string) string {
 	dir := filepath.Dir(configFile)
 	if target, err := os.Readlink(filepath.Join(dir, "log")); err == nil {
-		return from(configFile, target)
+		return resolveRelative(configFile, target)
 	}
 	return fmt.Sprintf("/var/log/postgresql/postgresql-%s-%s.log", filepath.Base(filepath.Dir(dir)), filepath.Base(dir))
 }
@@ -176,7 +176,7 @@ func debianStartup(configFile, dataDir string) (startup, error) {
 	}
 	s := startup{Control: strings.Fields(control["pg_ctl_options"])}
 	for name, value := range environment {
-		if e := name + "=" + value; !ofItsProcess(e) {
+		if e := name + "=" + value; !isPrivateVariable(e) {
 			s.Environment = append(s.Environment, e)
 		}
 	}

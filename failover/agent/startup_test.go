@@ -26,7 +26,7 @@ func TestStartedAsByItsHost(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	h1.run()
-	h1.remembered()
+	h1.waitLayoutSaved()
 	for range 2 { // what the agent has started is started the same again
 		before := postmasterOf(t, h1.cfg.DataDirectory)
 		h1.killServer(t)

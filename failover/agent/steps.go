@@ -32,17 +32,17 @@ func (e *unconfirmedError) Error() string {
 }
 func (e *unconfirmedError) Unwrap() error { return e.err }
 
-var errMoved = errors.New("the cluster state has changed")
+var errStateChanged = errors.New("the cluster state has changed")
 
 // task is a step that is being carried out.
 type task struct {
-	step         Step
-	state        *cluster.State // that it follows from
-	timeline     uint32         // of the server's log, as it was seen before
-	switchedOver bool           // the server was shut down as a primary
-	ctx          context.Context
-	cancel       context.CancelFunc
-	notes        notes
+	step             Step
+	state            *cluster.State // that it follows from
+	timeline         uint32         // of the server's log, as it was seen before
+	stoppedAsPrimary bool           // the server was shut down as a primary
+	ctx              context.Context
+	cancel           context.CancelFunc
+	progress         taskProgress
 }
 
 // runStep carries out a step.
@@ -59,8 +59,8 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 		return a.startPrimary(ctx)
 	case ActionStartStandby:
 		// Commits of the new primary may wait for the one that it has replaced, which needs nothing from the archive.
-		if t.switchedOver && a.known.Load().Version >= reloadsRestoreCommand {
-			if _, err := a.withoutArchive(ctx); err != nil {
+		if t.stoppedAsPrimary && a.savedLayout.Load().Version >= reloadsRestoreCommand {
+			if _, err := a.disableRestoreOffline(ctx); err != nil {
 				a.log.Warn("the standby may wait for its archive", "err", err)
 			}
 		}
@@ -122,14 +122,14 @@ func (a *Agent) confirm(ctx context.Context, t *task) error {
 		return &unconfirmedError{errors.New("the answer came too late")}
 	}
 	// The leader has confirmed what is applied now.
-	if !stillOrdered(t, a.deps.State(), a.deps.Backend) {
-		return &unconfirmedError{errMoved}
+	if !stillWanted(t, a.deps.State(), a.deps.Backend) {
+		return &unconfirmedError{errStateChanged}
 	}
 	return nil
 }
 
 // stillOrdered reports whether a state still asks for the task.
-func stillOrdered(t *task, now *cluster.State, self string) bool {
+func stillWanted(t *task, now *cluster.State, self string) bool {
 	was := t.state
 	if t.step.Action == ActionRebuild {
 		// A copy takes long. It is good for as long as this server is no primary and not
@@ -150,7 +150,7 @@ func stillOrdered(t *task, now *cluster.State, self string) bool {
 }
 
 func (a *Agent) startPrimary(ctx context.Context) error {
-	if err := a.endLingering(ctx, hardWait); err != nil {
+	if err := a.endLingering(ctx, fastShutdownTimeout); err != nil {
 		return err
 	}
 	if a.deps.Disk != nil { // it names a process of the other host, whose number somebody may have here
@@ -231,7 +231,7 @@ func (a *Agent) clearMarkers() error {
 	if err := a.files.setFenced(false); err != nil {
 		return err
 	}
-	if err := errors.Join(returnForeign(a.dataDir()), a.removeLeftovers()); err != nil {
+	if err := errors.Join(restoreUserFiles(a.dataDir()), a.removeLeftovers()); err != nil {
 		return err
 	}
 	return a.files.unmark(a.dataDir())

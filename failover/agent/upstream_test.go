@@ -49,7 +49,7 @@ func TestAlterSystemRefused(t *testing.T) {
 // its primary has not made it, and the primary lets the role in for replication only.
 func TestSlotBeforeFollowing(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "none")
-	w.hosts["h1"].admit(t, "local all all trust\nhost all repl 127.0.0.1/32 reject\nhost all all 127.0.0.1/32 scram-sha-256\nhost replication repl 127.0.0.1/32 scram-sha-256\n")
+	w.hosts["h1"].setHBA(t, "local all all trust\nhost all repl 127.0.0.1/32 reject\nhost all all 127.0.0.1/32 scram-sha-256\nhost replication repl 127.0.0.1/32 scram-sha-256\n")
 	h2 := w.hosts["h2"]
 	h2.run()
 	h2.waitStreaming("h1")
@@ -64,7 +64,7 @@ func TestFollowBusyPrimary(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "none")
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
 	const streams = "SELECT count(*) = 1 FROM pg_stat_wal_receiver WHERE status = 'streaming'"
-	h2.until(streams)
+	h2.waitTrue(streams)
 	before := w.value("h2", "SHOW primary_slot_name")
 	pid := postmasterOf(t, h1.cfg.DataDirectory)
 	if pid == 0 {
@@ -110,7 +110,7 @@ func TestReplacedPassword(t *testing.T) {
 	if err := h2.agent.checkpointOn(t.Context(), h1, 1); err != nil {
 		t.Errorf("before a rewind: %v", err)
 	}
-	if _, err := h2.agent.plan(t.Context(), h1); err != nil {
+	if _, err := h2.agent.planRebuild(t.Context(), h1); err != nil {
 		t.Errorf("before a copy: %v", err)
 	}
 }
@@ -124,16 +124,16 @@ func TestFollowInTurn(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close(t.Context())
-	if _, err := conn.Exec(t.Context(), "SELECT pg_advisory_lock($1)", turnLock); err != nil {
+	if _, err := conn.Exec(t.Context(), "SELECT pg_advisory_lock($1)", reconnectLockKey); err != nil {
 		t.Fatal(err)
 	}
 	w.hosts["h2"].run()
 	w.hosts["h3"].run()
-	h1.until("SELECT count(*) = 2 FROM pg_locks WHERE locktype = 'advisory' AND NOT granted")
-	if _, err := conn.Exec(t.Context(), "SELECT pg_advisory_unlock($1)", turnLock); err != nil {
+	h1.waitTrue("SELECT count(*) = 2 FROM pg_locks WHERE locktype = 'advisory' AND NOT granted")
+	if _, err := conn.Exec(t.Context(), "SELECT pg_advisory_unlock($1)", reconnectLockKey); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	for ours := 0; ours < 2; {
 		var streams int
@@ -155,7 +155,7 @@ func TestReplacedSlot(t *testing.T) {
 	w.exec("h1", "SELECT pg_create_physical_replication_slot('backup', true)")
 	h2.run()
 	h2.waitStreaming("h1")
-	h1.until("SELECT string_agg(slot_name, ' ' ORDER BY slot_name) = 'backup h3 pgproxy_h1 pgproxy_h2 pgproxy_h3' FROM pg_replication_slots")
+	h1.waitTrue("SELECT string_agg(slot_name, ' ' ORDER BY slot_name) = 'backup h3 pgproxy_h1 pgproxy_h2 pgproxy_h3' FROM pg_replication_slots")
 	conn, err := h1.agent.connect(t.Context())
 	if err != nil {
 		t.Fatal(err)

@@ -13,13 +13,13 @@ import (
 )
 
 // config is what `drbdadm dump-xml all` prints. The dump of one resource leaves out what that inherits from `common`.
-type config struct {
-	Common    sections `xml:"common>section"`
-	Resources []dump   `xml:"resource"`
+type xmlConfig struct {
+	Common    sections      `xml:"common>section"`
+	Resources []xmlResource `xml:"resource"`
 }
 
 // dump is one resource.
-type dump struct {
+type xmlResource struct {
 	Name  string `xml:"name,attr"`
 	Hosts []struct {
 		Name     string   `xml:"name,attr"`
@@ -54,7 +54,7 @@ func (all sections) values(section, name string) (values []string) {
 
 // values returns those of an option: first that of the resource, "" for DRBD's default, then those of single hosts, volumes and
 // connections.
-func (d dump) values(section, name string) []string {
+func (d xmlResource) values(section, name string) []string {
 	all := append(d.Sections.values(section, name), "")[:1]
 	for _, h := range d.Hosts {
 		all = append(all, h.Sections.values(section, name)...)
@@ -75,7 +75,7 @@ func (c Config) Lacks(ctx context.Context, run Run) []string {
 	device, wrong := NewDevice(c, run), ""
 	status, err := device.status(ctx)
 	if err == nil && status.Configured {
-		wrong, err = device.wrongInKernel(ctx, status.nine)
+		wrong, err = device.wrongInKernel(ctx, status.isV9)
 	}
 	switch {
 	case err != nil:
@@ -94,12 +94,12 @@ func (c Config) LacksInFiles(ctx context.Context, run Run) []string {
 		return []string{err.Error()}
 	}
 	version, _ := run(ctx, "drbdadm", "--version")
-	all := d.lacks(strings.Contains(version, "DRBD_KERNEL_VERSION_CODE=0x09"))
-	return append(all, c.startsByItself("/")...)
+	all := d.configErrors(strings.Contains(version, "DRBD_KERNEL_VERSION_CODE=0x09"))
+	return append(all, c.autostartConflicts("/")...)
 }
 
 // readResource returns a resource of DRBD's configuration files, with the options that it inherits.
-func readResource(ctx context.Context, run Run, name string) (dump, error) {
+func readResource(ctx context.Context, run Run, name string) (xmlResource, error) {
 	d, common, err := dumpResource(ctx, run, name)
 	switch {
 	case err != nil:
@@ -115,18 +115,18 @@ func readResource(ctx context.Context, run Run, name string) (dump, error) {
 // openTemplate matches the element that drbdadm prints for `template-file` and never closes.
 var openTemplate = regexp.MustCompile(`(<template file="[^"]*")>(\s*</template>)?`)
 
-func dumpResource(ctx context.Context, run Run, name string, flags ...string) (resource dump, common sections, err error) {
-	var whole config
+func dumpResource(ctx context.Context, run Run, name string, flags ...string) (resource xmlResource, common sections, err error) {
+	var whole xmlConfig
 	text, err := run(ctx, "drbdadm", append(flags, "dump-xml", "all")...)
 	if err == nil {
 		err = xml.Unmarshal([]byte(openTemplate.ReplaceAllString(text, "$1/>")), &whole)
 	}
 	if err != nil {
-		return dump{}, nil, fmt.Errorf("DRBD's configuration of %s cannot be read: %w", name, err)
+		return xmlResource{}, nil, fmt.Errorf("DRBD's configuration of %s cannot be read: %w", name, err)
 	}
-	i := slices.IndexFunc(whole.Resources, func(d dump) bool { return d.Name == name })
+	i := slices.IndexFunc(whole.Resources, func(d xmlResource) bool { return d.Name == name })
 	if i < 0 {
-		return dump{}, nil, errors.New("DRBD's configuration has no resource " + name)
+		return xmlResource{}, nil, errors.New("DRBD's configuration has no resource " + name)
 	}
 	return whole.Resources[i], whole.Common, nil
 }
@@ -139,7 +139,7 @@ type requirement struct {
 }
 
 // requirements returns the options that both the files and the kernel must have.
-func requirements(nine bool) []requirement {
+func requirements(isV9 bool) []requirement {
 	const fenced = "a host that has lost the other one must write nothing until pgproxy says so"
 	all := []requirement{
 		{"disk", "fencing", "resource-and-stonith", false, fenced},
@@ -149,7 +149,7 @@ func requirements(nine bool) []requirement {
 	for _, name := range []string{"after-sb-0pri", "after-sb-1pri", "after-sb-2pri", "rr-conflict"} {
 		all = append(all, requirement{"net", name, "disconnect", true, "DRBD would throw data away by itself"})
 	}
-	if nine {
+	if isV9 {
 		all[0].section = "net"
 		all = append(all,
 			requirement{"options", "auto-promote", "no", false, "whoever mounts the disk would become its holder"},
@@ -159,7 +159,7 @@ func requirements(nine bool) []requirement {
 }
 
 // wrongHandler returns the line that the files need for a handler, or "" if they have it.
-func (d dump) wrongHandler(handler string) string {
+func (d xmlResource) wrongHandler(handler string) string {
 	is := d.values("handlers", handler)[0]
 	if strings.HasSuffix(is, "pgproxy "+handler) {
 		return ""
@@ -168,8 +168,8 @@ func (d dump) wrongHandler(handler string) string {
 }
 
 // lacks returns the lines that are missing in DRBD's configuration, or wrong.
-func (d dump) lacks(nine bool) (all []string) {
-	for _, r := range requirements(nine) {
+func (d xmlResource) configErrors(isV9 bool) (all []string) {
+	for _, r := range requirements(isV9) {
 		if slices.ContainsFunc(d.values(r.section, r.name), func(is string) bool { return is != r.value && (is != "" || !r.isDefault) }) {
 			all = append(all, fmt.Sprintf("%s { %s %s; }   # %s", r.section, r.name, r.value, r.why))
 		}
@@ -191,7 +191,7 @@ func (d dump) lacks(nine bool) (all []string) {
 }
 
 // startsByItself returns what would use the disk before pgproxy says who holds it. root is that of the host's files.
-func (c Config) startsByItself(root string) (all []string) {
+func (c Config) autostartConflicts(root string) (all []string) {
 	table, _ := os.ReadFile(filepath.Join(root, "etc/fstab")) // without one nothing is mounted by it
 	for line := range strings.Lines(string(table)) {
 		fields := strings.Fields(line)
@@ -205,7 +205,7 @@ func (c Config) startsByItself(root string) (all []string) {
 	}
 	units, _ := filepath.Glob(filepath.Join(root, "etc/systemd/system/*.wants/*"))
 	for _, unit := range units {
-		if name := filepath.Base(unit); c.usedBy(name) {
+		if name := filepath.Base(unit); c.conflictsWithUnit(name) {
 			all = append(all, fmt.Sprintf("%s starts with the host: systemctl disable %s", name, name))
 		}
 	}
@@ -220,7 +220,7 @@ func (c Config) startsByItself(root string) (all []string) {
 }
 
 // usedBy reports whether a unit of systemd would promote or mount the disk, or start the server.
-func (c Config) usedBy(unit string) bool {
+func (c Config) conflictsWithUnit(unit string) bool {
 	// The name of a mount unit is its path (systemd.unit(5), "String Escaping").
 	mount := strings.NewReplacer("-", `\x2d`, " ", `\x20`, "/", "-").Replace(strings.Trim(filepath.Clean(c.Mount), "/"))
 	switch unit {

@@ -19,7 +19,7 @@ const goodResource = `<resource name="r0" conf-file-line="/etc/drbd.conf:2">
         <option name="unfence-peer" value="/usr/bin/pgproxy unfence-peer"/></section>
 </resource>`
 
-func lacksOf(t *testing.T, xml, version string) []string {
+func configErrorsOf(t *testing.T, xml, version string) []string {
 	t.Helper()
 	run := func(_ context.Context, _ string, args ...string) (string, error) {
 		switch args[0] {
@@ -40,7 +40,7 @@ func lacksOf(t *testing.T, xml, version string) []string {
 }
 
 func TestResourceIsSafe(t *testing.T) {
-	if all := lacksOf(t, goodResource, "0x08040b"); len(all) != 0 {
+	if all := configErrorsOf(t, goodResource, "0x08040b"); len(all) != 0 {
 		t.Errorf("a good resource lacks %q", all)
 	}
 	for _, c := range []struct{ old, new, want string }{
@@ -59,7 +59,7 @@ func TestResourceIsSafe(t *testing.T) {
 		{`name="r0"`, `name="r1"`, "has no resource r0"},
 	} {
 		xml := strings.Replace(goodResource, c.old, c.new, 1)
-		if all := lacksOf(t, xml, "0x08040b"); len(all) != 1 || !strings.Contains(all[0], c.want) {
+		if all := configErrorsOf(t, xml, "0x08040b"); len(all) != 1 || !strings.Contains(all[0], c.want) {
 			t.Errorf("%s: got %q, want one line with %q", c.new, all, c.want)
 		}
 	}
@@ -70,14 +70,14 @@ func TestCommonIsInherited(t *testing.T) {
 	const fencing = `<section name="disk"><option name="fencing" value="resource-and-stonith"/></section>`
 	const common = `<common>` + fencing + `
 	<section name="net"><option name="protocol" value="A"/><option name="after-sb-0pri" value="discard-zero-changes"/></section></common>`
-	all := lacksOf(t, common+strings.Replace(goodResource, fencing, "", 1), "0x08040b")
+	all := configErrorsOf(t, common+strings.Replace(goodResource, fencing, "", 1), "0x08040b")
 	if len(all) != 1 || !strings.HasPrefix(all[0], "net { after-sb-0pri disconnect; }") {
 		t.Errorf("got %q, want only after-sb-0pri: fencing is inherited, and the resource has its own protocol", all)
 	}
 }
 
 func TestResourceOfNine(t *testing.T) {
-	all := lacksOf(t, goodResource, "0x090110")
+	all := configErrorsOf(t, goodResource, "0x090110")
 	for _, want := range []string{"net { fencing resource-and-stonith; }", "options { auto-promote no; }"} {
 		if !slices.ContainsFunc(all, func(s string) bool { return strings.HasPrefix(s, want) }) {
 			t.Errorf("got %q, want a line with %q", all, want)
@@ -105,7 +105,7 @@ func TestTemplateFile(t *testing.T) {
 			}
 			return "<config>" + c.plain + "</config>", nil
 		}, "r0")
-		if got, _, _ := strings.Cut(strings.Join(d.lacks(false), "\n"), "   #"); err != nil || got != c.want {
+		if got, _, _ := strings.Cut(strings.Join(d.configErrors(false), "\n"), "   #"); err != nil || got != c.want {
 			t.Errorf("%s: got %q, %v; want %q", name, got, err, c.want)
 		}
 	}
@@ -122,14 +122,14 @@ func TestWhatStartsByItself(t *testing.T) {
 	write("etc/fstab", "# /dev/drbd0 /data ext4 defaults 0 0\n/dev/drbd0 /data ext4 noauto 0 0\n")
 	write("etc/systemd/system/multi-user.target.wants/postgresql.service", "")
 	write("etc/postgresql/15/main/start.conf", "# auto is possible, too\nmanual\n")
-	if all := testConfig.startsByItself(root); len(all) != 0 {
+	if all := testConfig.autostartConflicts(root); len(all) != 0 {
 		t.Errorf("got %q, want nothing", all)
 	}
 	write("etc/fstab", "/dev/drbd0 /data ext4 defaults 0 0\n")
 	write("etc/systemd/system/multi-user.target.wants/pacemaker.service", "")
 	write("etc/systemd/system/multi-user.target.wants/drbd.service", "")
 	write("etc/postgresql/15/main/start.conf", "auto\n")
-	if all := testConfig.startsByItself(root); len(all) != 4 {
+	if all := testConfig.autostartConflicts(root); len(all) != 4 {
 		t.Errorf("got %q, want 4 lines", all)
 	}
 	root = t.TempDir()
@@ -137,7 +137,7 @@ func TestWhatStartsByItself(t *testing.T) {
 	for _, unit := range []string{"data.mount", "data.automount", "drbd-promote@r0.service", "other.mount", "postgresql-dump.timer"} {
 		write("etc/systemd/system/local-fs.target.wants/"+unit, "")
 	}
-	if all := testConfig.startsByItself(root); len(all) != 5 {
+	if all := testConfig.autostartConflicts(root); len(all) != 5 {
 		t.Errorf("got %q, want 2 lines of fstab and 3 units", all)
 	}
 }

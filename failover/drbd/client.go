@@ -17,9 +17,9 @@ type Client struct{ Socket string }
 
 // Look tells how the disk stands.
 func (c Client) Look(ctx context.Context) (Look, error) {
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout+time.Second)
+	ctx, cancel := context.WithTimeout(ctx, inspectTimeout+time.Second)
 	defer cancel()
-	a, err := c.ask(ctx, request{Look: true})
+	a, err := c.roundTrip(ctx, request{Look: true})
 	if err != nil {
 		return Look{}, err
 	}
@@ -31,9 +31,9 @@ func (c Client) Look(ctx context.Context) (Look, error) {
 
 // Do has a step carried out. alone: a majority has recorded that the other disk gets nothing.
 func (c Client) Do(ctx context.Context, action Action, alone bool) error {
-	ctx, cancel := context.WithTimeout(ctx, stepTimeout+busyWait)
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout+busyTimeout)
 	defer cancel()
-	_, err := c.ask(ctx, request{Action: action, Alone: alone})
+	_, err := c.roundTrip(ctx, request{Action: action, Alone: alone})
 	return err
 }
 
@@ -41,7 +41,7 @@ func (c Client) Do(ctx context.Context, action Action, alone bool) error {
 func (c Client) MayGoAlone(ctx context.Context, resource string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
-	a, err := c.ask(ctx, request{Fence: resource})
+	a, err := c.roundTrip(ctx, request{Fence: resource})
 	return a.Alone, err
 }
 
@@ -49,42 +49,42 @@ func (c Client) MayGoAlone(ctx context.Context, resource string) (bool, error) {
 func (c Client) Unfence(ctx context.Context, resource string) error {
 	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
-	_, err := c.ask(ctx, request{Unfence: resource})
+	_, err := c.roundTrip(ctx, request{Unfence: resource})
 	return err
 }
 
 // AwaitUnfence returns at the next Unfence, or after a minute without one.
 func (c Client) AwaitUnfence(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, awaitTimeout+busyWait)
+	ctx, cancel := context.WithTimeout(ctx, awaitTimeout+busyTimeout)
 	defer cancel()
-	_, err := c.ask(ctx, request{Await: true})
+	_, err := c.roundTrip(ctx, request{Await: true})
 	return err
 }
 
 // ShuttingDown reports whether this host is shutting down.
 func (c Client) ShuttingDown(ctx context.Context) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout+time.Second)
+	ctx, cancel := context.WithTimeout(ctx, inspectTimeout+time.Second)
 	defer cancel()
-	a, err := c.ask(ctx, request{Shutdown: true})
+	a, err := c.roundTrip(ctx, request{Shutdown: true})
 	return a.Shutdown, err
 }
 
-func (c Client) ask(ctx context.Context, q request) (answer, error) {
+func (c Client) roundTrip(ctx context.Context, q request) (response, error) {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", c.Socket)
 	if err != nil {
-		return answer{}, fmt.Errorf("ask pgproxy disk, which root has to run on this host: %w", err)
+		return response{}, fmt.Errorf("ask pgproxy disk, which root has to run on this host: %w", err)
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	var a answer
+	var a response
 	if err = json.NewEncoder(conn).Encode(q); err == nil {
 		err = json.NewDecoder(conn).Decode(&a)
 	}
 	switch {
 	case ctx.Err() != nil:
-		return answer{}, fmt.Errorf("ask pgproxy disk: %w", ctx.Err())
+		return response{}, fmt.Errorf("ask pgproxy disk: %w", ctx.Err())
 	case err != nil:
-		return answer{}, fmt.Errorf("ask pgproxy disk: %w", err)
+		return response{}, fmt.Errorf("ask pgproxy disk: %w", err)
 	case a.Later:
 		return a, fmt.Errorf("%w: %s", ErrLater, a.Error)
 	case a.Error != "":

@@ -20,7 +20,7 @@ type Config struct {
 }
 
 // systemFolders hold other things than a disk of PostgreSQL's.
-var systemFolders = []string{
+var systemDirectories = []string{
 	"/", "/bin", "/boot", "/dev", "/etc", "/home", "/lib", "/lib64", "/proc", "/root", "/run", "/sbin", "/sys", "/tmp", "/usr", "/usr/bin", "/usr/lib",
 	"/usr/local", "/usr/sbin", "/usr/share", "/var", "/var/lib", "/var/log", "/var/tmp",
 }
@@ -37,7 +37,7 @@ func (c Config) Validate(dataDirectory string, fault func(key, format string, ar
 		fault("filesystem", "want the type of the file system, such as ext4 or xfs, got %q", c.Filesystem)
 	}
 	switch below, err := filepath.Rel(c.Mount, dataDirectory); {
-	case !filepath.IsAbs(c.Mount) || slices.Contains(systemFolders, filepath.Clean(c.Mount)):
+	case !filepath.IsAbs(c.Mount) || slices.Contains(systemDirectories, filepath.Clean(c.Mount)):
 		fault("mount", "want the absolute path of a directory where nothing else is, got %q", c.Mount)
 	case err != nil || below == ".." || strings.HasPrefix(below, "../"):
 		fault("mount", "agent.data_directory, %s, is not below %s: it would not be on the disk that both hosts have", dataDirectory, c.Mount)
@@ -133,7 +133,7 @@ func unescape(name string) string {
 
 // busyWait bounds what comes a moment later than it is told: the lock file of a server that stops is gone before the server is, and a
 // disk that is detached goes away when what it is doing has ended.
-const busyWait = 5 * time.Second
+const busyTimeout = 5 * time.Second
 
 // Do carries out one step, and leaves what is done already as it is.
 func (d *Device) Do(ctx context.Context, action Action) error {
@@ -203,7 +203,7 @@ func (d *Device) abandon(ctx context.Context) error {
 			return err
 		case now.Disk == Diskless:
 			return d.drbdadm(ctx, "resume-io")
-		case time.Since(began) >= busyWait:
+		case time.Since(began) >= busyTimeout:
 			return fmt.Errorf("the disk is %s after detach: writes stay frozen", now.Disk)
 		}
 		if err := pause(ctx); err != nil {
@@ -243,8 +243,8 @@ func (d *Device) unmount(ctx context.Context) error {
 		switch {
 		case err == nil:
 			return nil
-		case time.Since(began) >= busyWait:
-			return fmt.Errorf("%w%s", err, users(d.cfg.Mount))
+		case time.Since(began) >= busyTimeout:
+			return fmt.Errorf("%w%s", err, processesUsing(d.cfg.Mount))
 		}
 		if err := pause(ctx); err != nil {
 			return err
@@ -253,7 +253,7 @@ func (d *Device) unmount(ctx context.Context) error {
 }
 
 // users names the processes that keep a mounted directory in use, by their links in /proc, which reach no file system.
-func users(mount string) string {
+func processesUsing(mount string) string {
 	links, _ := filepath.Glob("/proc/[0-9]*/cwd")
 	files, _ := filepath.Glob("/proc/[0-9]*/fd/*")
 	var names []string

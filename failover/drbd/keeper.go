@@ -14,14 +14,14 @@ import (
 )
 
 const (
-	lookEvery = time.Second
+	inspectInterval = time.Second
 	// GiveUpWait is for how long a former holder that is still connected may take to stop its server and give the disk up. Then
 	// nobody answers there, and the link is cut.
 	GiveUpWait = 10 * time.Second
 	// repeatWait is the least time between two steps of the same kind that have done their work and are needed again, such as to
 	// connect with a host that refuses.
-	repeatWait = 5 * time.Second
-	maxWait    = time.Minute
+	repeatDelay   = 5 * time.Second
+	maxRetryDelay = time.Minute
 )
 
 // Deps is what a Keeper needs of the other parts.
@@ -83,20 +83,20 @@ func (k *Keeper) Usable() bool {
 
 // attempt is what became of the last step of a kind.
 type attempt struct {
-	term  uint64
-	err   string
-	count int // of failures
-	again time.Time
+	term    uint64
+	err     string
+	count   int // of failures
+	retryAt time.Time
 }
 
 // keeping is what Run owns.
-type keeping struct {
+type keeperLoop struct {
 	*Keeper
-	since time.Time // that this host is to hold the disk
-	term  uint64    // since then
-	tried map[Action]attempt
-	under []Action
-	done  chan outcome
+	since   time.Time // that this host is to hold the disk
+	term    uint64    // since then
+	tried   map[Action]attempt
+	running []Action
+	done    chan outcome
 }
 
 type outcome struct {
@@ -107,10 +107,10 @@ type outcome struct {
 
 // Run keeps the disk until ctx ends, and leaves it as it is then.
 func (k *Keeper) Run(ctx context.Context) error {
-	r := &keeping{Keeper: k, tried: make(map[Action]attempt), done: make(chan outcome)}
+	r := &keeperLoop{Keeper: k, tried: make(map[Action]attempt), done: make(chan outcome)}
 	defer func() {
-		for len(r.under) > 0 {
-			r.ended(<-r.done)
+		for len(r.running) > 0 {
+			r.stepEnded(<-r.done)
 		}
 	}()
 	unfenced := make(chan struct{}, 1)
@@ -120,7 +120,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 	for {
 		changed := k.deps.Changed() // taken before Record is read
 		r.advance(ctx)
-		tick := time.NewTimer(lookEvery)
+		tick := time.NewTimer(inspectInterval)
 		select {
 		case <-ctx.Done():
 			tick.Stop()
@@ -129,7 +129,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 		case <-unfenced:
 		case <-tick.C:
 		case o := <-r.done:
-			r.ended(o)
+			r.stepEnded(o)
 		}
 		tick.Stop()
 	}
@@ -141,7 +141,7 @@ func (k *Keeper) listen(ctx context.Context, unfenced chan<- struct{}) {
 		if k.deps.AwaitUnfence(ctx) != nil { // the next look reports what is wrong with the Service
 			select {
 			case <-ctx.Done():
-			case <-time.After(lookEvery):
+			case <-time.After(inspectInterval):
 			}
 			continue
 		}
@@ -153,13 +153,13 @@ func (k *Keeper) listen(ctx context.Context, unfenced chan<- struct{}) {
 }
 
 // advance looks at the disk and begins the next step.
-func (r *keeping) advance(ctx context.Context) {
+func (r *keeperLoop) advance(ctx context.Context) {
 	record, epoch := r.deps.Record() // before the look: what is seen then is at least as new
 	look, err := r.deps.Look(ctx)
 	if err != nil {
 		report := r.Report() // what nobody can look at is as it was: a busy host is no reason to end its server
 		report.Trouble = err.Error()
-		r.tell(report)
+		r.publish(report)
 		return
 	}
 	if last := r.Report(); look.Connection != Connected && len(look.Generations) == 0 {
@@ -173,20 +173,20 @@ func (r *keeping) advance(ctx context.Context) {
 	if tried && last.err != "" {
 		report.Trouble = fmt.Sprintf("%s: %s", step.Action, last.err)
 	}
-	r.tell(report)
-	if step.Action == None || tried && time.Now().Before(last.again) || len(r.under) > 0 && (step.Action != Abandon || slices.Contains(r.under, Abandon)) {
+	r.publish(report)
+	if step.Action == None || tried && time.Now().Before(last.retryAt) || len(r.running) > 0 && (step.Action != Abandon || slices.Contains(r.running, Abandon)) {
 		return
 	}
 	if last.err == "" {
 		r.deps.Logger.Info("disk: "+string(step.Action), "why", step.Why, "term", record.Term)
 	}
-	r.under = append(r.under, step.Action)
+	r.running = append(r.running, step.Action)
 	go func() {
 		r.done <- outcome{step.Action, record.Term, r.deps.Take(ctx, look, step.Action, record, epoch)}
 	}()
 }
 
-func (r *keeping) view(record diskowner.Disk, look Look) View {
+func (r *keeperLoop) view(record diskowner.Disk, look Look) View {
 	v := ViewOf(record, r.deps.Self, look)
 	v.Split = r.deps.Split()
 	if r.term != record.Term {
@@ -215,27 +215,27 @@ func orderOf(record diskowner.Disk, host string) Order {
 	return GiveUp
 }
 
-func (r *keeping) tell(now Report) {
+func (r *keeperLoop) publish(now Report) {
 	if before := r.report.Swap(&now); now.Trouble != "" && before.Trouble != now.Trouble {
 		r.deps.Logger.Warn("disk", "trouble", now.Trouble, "term", now.Term)
 	}
 }
 
-func (r *keeping) ended(o outcome) {
-	r.under = slices.DeleteFunc(r.under, func(a Action) bool { return a == o.action })
+func (r *keeperLoop) stepEnded(o outcome) {
+	r.running = slices.DeleteFunc(r.running, func(a Action) bool { return a == o.action })
 	t := r.tried[o.action]
 	if t.term != o.term {
 		t = attempt{term: o.term}
 	}
-	wait := repeatWait
+	wait := repeatDelay
 	if t.err = ""; o.err != nil {
 		t.err = o.err.Error()
-		wait = min(time.Second<<min(t.count, 6), maxWait)
+		wait = min(time.Second<<min(t.count, 6), maxRetryDelay)
 		t.count++
 	} else if t.count = 0; o.action != Adjust && o.action != Renew {
 		wait = 0
 	}
-	t.again = time.Now().Add(wait)
+	t.retryAt = time.Now().Add(wait)
 	r.tried[o.action] = t
 }
 

@@ -53,7 +53,7 @@ func newCluster(t *testing.T) *rig {
 				}
 				return s.Look(ctx)
 			},
-			AwaitUnfence: func(ctx context.Context) error { s.answer(ctx, request{Await: true}); return nil },
+			AwaitUnfence: func(ctx context.Context) error { s.handle(ctx, request{Await: true}); return nil },
 			Do: func(ctx context.Context, action Action, alone bool) error {
 				c.mu.Lock()
 				defer c.mu.Unlock()
@@ -242,7 +242,7 @@ func TestUnfenceIsAReasonToLook(t *testing.T) {
 		c := newCluster(t)
 		unfence := func() {
 			synctest.Wait()
-			c.services[0].answer(t.Context(), request{Unfence: drbdpair.Resource})
+			c.services[0].handle(t.Context(), request{Unfence: drbdpair.Resource})
 			synctest.Wait() // no time passes
 		}
 		c.give(t, "h1")

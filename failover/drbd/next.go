@@ -77,30 +77,30 @@ func Next(v View) Step {
 	case !v.Configured:
 		return Step{Action: Adjust, Why: "DRBD does not have the resource yet"}
 	case v.Order == Hold && v.Role == Primary:
-		return holder(v)
+		return nextAsOwner(v)
 	case v.Order == Hold:
-		return candidate(v)
+		return nextAsCandidate(v)
 	case v.Role == Primary && (v.Frozen || v.Suspended): // the disk could not be unmounted
 		return Step{Action: Abandon, Why: "it holds the disk no more: what was not acknowledged fails"}
 	case v.Role == Primary:
-		return leave(v, "it holds the disk no more")
+		return releaseDisk(v, "it holds the disk no more")
 	}
-	return follower(v)
+	return nextAsSecondary(v)
 }
 
 // together reports whether each write is on both disks before it is acknowledged.
-func (s Status) together() bool {
+func (s Status) inSync() bool {
 	return s.Connection == Connected && s.Disk == UpToDate && s.PeerDisk == UpToDate
 }
 
-func holder(v View) Step {
+func nextAsOwner(v View) Step {
 	switch {
 	case v.Disk != UpToDate && v.Own && v.PeerDisk == UpToDate:
 		return Step{Action: Rely, Why: "its disk has failed, and it works on that of the other host"}
 	case v.Disk == Diskless && v.PeerDisk == UpToDate:
 		return refuse("its disk has failed, and it works on that of the other host: move the server there")
 	case v.Disk == Diskless:
-		return leave(v, "every write fails since its disk was taken away") // when another host was to hold it, or by an error
+		return releaseDisk(v, "every write fails since its disk was taken away") // when another host was to hold it, or by an error
 	case v.Frozen && v.Disk == Inconsistent: // whatever the record would let it do
 		return refuse("its disk is half a copy, and the other host, which has everything, is lost: bring that back")
 	case v.Disk == Outdated && v.PeerDisk != UpToDate:
@@ -109,15 +109,15 @@ func holder(v View) Step {
 		// Also where the record says so already: what was seen before the connection broke may still be on its way.
 		// During an operator's suspend-io only the record changes. It cannot wait, because resume-io ends DRBD's freeze, too.
 		return Step{Action: GoAlone, Why: "it has lost the other host, and writes stand still"}
-	case v.Disk == UpToDate && !v.together() && v.Peer:
+	case v.Disk == UpToDate && !v.inSync() && v.Peer:
 		return Step{Action: GoAlone, Why: "the other disk does not get what is written"}
 	case v.Unsafe != "" && v.Own && v.Peer && v.Disk == UpToDate:
 		return Step{Action: GoAlone, Why: "DRBD's settings do not guarantee that the other disk gets what is written"}
 	case v.Suspended:
-		return suspended(v)
+		return refuseSuspended(v)
 	case !v.Mounted:
 		return Step{Action: Mount, Why: "this host holds the disk"}
-	case v.together() && (!v.Own || !v.Peer && v.Unsafe == "" && v.Unchecked == ""):
+	case v.inSync() && (!v.Own || !v.Peer && v.Unsafe == "" && v.Unchecked == ""):
 		return Step{Action: Rejoin, Why: "both disks have everything again"}
 	case v.Connection == StandAlone:
 		return Step{Action: Adjust, Why: "it is not connected with the other host, and does not try"}
@@ -127,7 +127,7 @@ func holder(v View) Step {
 
 // candidate: this host is to hold the disk and is not primary yet. The record has let it, and so its disk has everything,
 // unless DRBD knows better.
-func candidate(v View) Step {
+func nextAsCandidate(v View) Step {
 	switch {
 	case v.Disk == Diskless:
 		return Step{Action: Renew, Why: "it has no disk"}
@@ -136,23 +136,23 @@ func candidate(v View) Step {
 	case v.Disk != UpToDate && v.Disk != Consistent:
 		return refuse("its disk is %s", v.Disk)
 	case v.Suspended: // the mount would hang
-		return suspended(v)
+		return refuseSuspended(v)
 	case v.Connection == Connected && v.PeerRole == Primary && !v.Waited:
 		return wait("the other host is giving up the disk")
 	case v.Connection == Connected && v.PeerRole == Primary:
 		return Step{Action: Cut, Why: "the other host does not give up the disk"}
-	case !v.together():
+	case !v.inSync():
 		return Step{Action: GoAlone, Why: "it takes over without the other disk"}
 	}
 	return Step{Action: Promote, Why: "it takes over"}
 }
 
-func suspended(v View) Step {
+func refuseSuspended(v View) Step {
 	return refuse("an operator has suspended writes to its disk; to end that, run on that host: drbdadm resume-io %s", v.Resource)
 }
 
 // leave makes a primary one no more. The agent stops the server meanwhile.
-func leave(v View, why string) Step {
+func releaseDisk(v View, why string) Step {
 	if v.Mounted {
 		return Step{Action: Unmount, Why: why}
 	}
@@ -160,7 +160,7 @@ func leave(v View, why string) Step {
 }
 
 // follower: this host gets what the other one writes.
-func follower(v View) Step {
+func nextAsSecondary(v View) Step {
 	switch {
 	case v.Disk == Diskless:
 		return Step{Action: Renew, Why: "it has no disk"}

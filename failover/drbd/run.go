@@ -16,8 +16,8 @@ import (
 // Execute is Run for the programs of this host. What touches a frozen disk cannot be killed: it is left behind, and ends when the
 // disk does.
 func Execute(ctx context.Context, program string, args ...string) (string, error) {
-	cmd := exec.Command(find(program), args...) // not CommandContext: its Wait would wait for what cannot be killed
-	cmd.Env = []string{"PATH=" + strings.Join(directories, ":"), "LC_ALL=C"}
+	cmd := exec.Command(findProgram(program), args...) // not CommandContext: its Wait would wait for what cannot be killed
+	cmd.Env = []string{"PATH=" + strings.Join(searchPath, ":"), "LC_ALL=C"}
 	cmd.Dir = "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	var output bytes.Buffer
@@ -41,10 +41,10 @@ func Execute(ctx context.Context, program string, args ...string) (string, error
 }
 
 // directories are where root finds programs. Who runs `pgproxy check` may not have all of them in his PATH.
-var directories = []string{"/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/local/bin", "/usr/bin", "/bin"}
+var searchPath = []string{"/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/local/bin", "/usr/bin", "/bin"}
 
-func find(program string) string {
-	for _, directory := range directories {
+func findProgram(program string) string {
+	for _, directory := range searchPath {
 		if path := filepath.Join(directory, program); unix.Access(path, unix.X_OK) == nil {
 			return path
 		}

@@ -22,7 +22,7 @@ import (
 const Socket = "/run/pgproxy-disk.sock"
 
 const (
-	lookTimeout = 5 * time.Second
+	inspectTimeout = 5 * time.Second
 	// stepTimeout is long: `drbdadm primary` waits for a host that has just died, and tries four times.
 	stepTimeout = time.Minute
 	// fenceTimeout is for a question that this process answers from memory.
@@ -53,7 +53,7 @@ type request struct {
 	Shutdown bool `json:"shutdown,omitempty"`
 }
 
-type answer struct {
+type response struct {
 	Look  *Look  `json:"look,omitempty"`
 	Alone bool   `json:"alone,omitempty"` // of Fence: this host may go on without the other one
 	Error string `json:"error,omitempty"`
@@ -73,15 +73,15 @@ type Service struct {
 
 	mu struct {
 		sync.Mutex
-		under map[Action]time.Time // steps that have not ended, and since when
-		alone bool                 // a Promote without the other disk is one of them
+		running map[Action]time.Time // steps that have not ended, and since when
+		alone   bool                 // a Promote without the other disk is one of them
 	}
 }
 
 // NewService returns a service for one disk.
 func NewService(cfg Config, run Run, log *slog.Logger) *Service {
 	s := &Service{device: NewDevice(cfg, run), cfg: cfg, log: log}
-	s.mu.under = make(map[Action]time.Time)
+	s.mu.running = make(map[Action]time.Time)
 	return s
 }
 
@@ -104,7 +104,7 @@ func (s *Service) Run(ctx context.Context, in net.Listener) error {
 		select {
 		case slots <- struct{}{}:
 		default:
-			_ = json.NewEncoder(conn).Encode(answer{Error: fmt.Sprintf("pgproxy disk has %d requests open already", maxClients), Later: true})
+			_ = json.NewEncoder(conn).Encode(response{Error: fmt.Sprintf("pgproxy disk has %d requests open already", maxClients), Later: true})
 			conn.Close()
 			continue
 		}
@@ -120,11 +120,11 @@ func (s *Service) Run(ctx context.Context, in net.Listener) error {
 func (s *Service) serve(ctx context.Context, conn net.Conn) {
 	_ = conn.SetReadDeadline(time.Now().Add(fenceTimeout))
 	var q request
-	a := answer{}
+	a := response{}
 	limited := &io.LimitedReader{R: conn, N: maxRequest}
 	switch err := json.NewDecoder(limited).Decode(&q); {
 	case err == nil:
-		a = s.answer(ctx, q)
+		a = s.handle(ctx, q)
 	case limited.N == 0:
 		a.Error = fmt.Sprintf("read request: longer than %d bytes", maxRequest)
 	default:
@@ -133,7 +133,7 @@ func (s *Service) serve(ctx context.Context, conn net.Conn) {
 	_ = json.NewEncoder(conn).Encode(a) // a client that has gone asks again
 }
 
-func (s *Service) answer(ctx context.Context, q request) (a answer) {
+func (s *Service) handle(ctx context.Context, q request) (a response) {
 	var err error
 	switch {
 	case q.Fence != "":
@@ -151,7 +151,7 @@ func (s *Service) answer(ctx context.Context, q request) (a answer) {
 		case <-ctx.Done():
 		}
 	case q.Look:
-		ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+		ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 		defer cancel()
 		var l Look
 		if l, err = s.Look(ctx); err == nil {
@@ -172,7 +172,7 @@ func (s *Service) answer(ctx context.Context, q request) (a answer) {
 func (s *Service) Look(ctx context.Context) (Look, error) {
 	l, err := s.device.Look(ctx)
 	if err == nil && l.Configured {
-		l.Unsafe, l.Unchecked = s.settings.check(ctx, s.device, l.nine)
+		l.Unsafe, l.Unchecked = s.settings.check(ctx, s.device, l.isV9)
 	}
 	return l, err
 }
@@ -180,7 +180,7 @@ func (s *Service) Look(ctx context.Context) (Look, error) {
 // shuttingDown reports whether systemd is shutting the host down. It returns false on a host without systemd. The question is the
 // Service's because other users than root reach systemd only through D-Bus, which may have stopped already.
 func (s *Service) shuttingDown(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
 	state, _ := s.device.run(ctx, "systemctl", "is-system-running") // every state but "running" is an error
 	return slices.Contains(strings.Split(state, "\n"), "stopping")
@@ -190,11 +190,11 @@ func (s *Service) shuttingDown(ctx context.Context) bool {
 // out of that is another step.
 func (s *Service) Do(ctx context.Context, action Action, alone bool) error {
 	s.mu.Lock()
-	if since, busy := s.mu.under[action]; busy {
+	if since, busy := s.mu.running[action]; busy {
 		s.mu.Unlock()
 		return fmt.Errorf("%s is under way since %v", action, time.Since(since).Round(time.Second))
 	}
-	s.mu.under[action] = time.Now()
+	s.mu.running[action] = time.Now()
 	if action == Promote {
 		s.mu.alone = alone
 	}
@@ -202,7 +202,7 @@ func (s *Service) Do(ctx context.Context, action Action, alone bool) error {
 	defer func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		delete(s.mu.under, action)
+		delete(s.mu.running, action)
 		if action == Promote {
 			s.mu.alone = false
 		}

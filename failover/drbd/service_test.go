@@ -29,7 +29,7 @@ func serviceOn(h *drbdpair.Host) *Service {
 		return output, nil
 	}
 	s := NewService(testConfig, run, slog.New(slog.DiscardHandler))
-	h.Handler = func() int { return FenceCode(s.answer(context.Background(), request{Fence: drbdpair.Resource}).Alone) }
+	h.Handler = func() int { return FenceCode(s.handle(context.Background(), request{Fence: drbdpair.Resource}).Alone) }
 	return s
 }
 
@@ -62,7 +62,7 @@ func TestClientTakesTheDisk(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if l, err := c.Look(t.Context()); err != nil || l.Role != Primary || !l.Mounted || !l.together() {
+	if l, err := c.Look(t.Context()); err != nil || l.Role != Primary || !l.Mounted || !l.inSync() {
 		t.Errorf("got %+v, %v; want a mounted primary", l, err)
 	}
 	other := serve(t, serviceOn(pair.Host(1)))

@@ -10,19 +10,19 @@ import (
 )
 
 // handlerEvery is how often a Service reads DRBD's configuration files again.
-const handlerEvery = 10 * time.Second
+const handlerCheckInterval = 10 * time.Second
 
 // wrongInKernel describes the options of the running resource that differ from the requirements. It returns "" if none does.
 //
 // An option that the kernel does not list is not in effect: DRBD 8.4 has no net options while it is StandAlone, and no disk options
 // while it is Diskless.
-func (d *Device) wrongInKernel(ctx context.Context, nine bool) (string, error) {
+func (d *Device) wrongInKernel(ctx context.Context, isV9 bool) (string, error) {
 	text, err := d.run(ctx, "drbdsetup", "show", d.cfg.Resource, "--show-defaults")
 	if err != nil {
 		return "", err
 	}
 	var wrong []string
-	required := requirements(nine)
+	required := requirements(isV9)
 	for line := range strings.Lines(text) { // such as "protocol C; # default"
 		option, _, _ := strings.Cut(line, ";")
 		words := strings.Fields(option)
@@ -61,12 +61,12 @@ type settingsWatch struct {
 }
 
 // check returns Look.Unsafe and Look.Unchecked.
-func (w *settingsWatch) check(ctx context.Context, d *Device, nine bool) (unsafe, unchecked string) {
+func (w *settingsWatch) check(ctx context.Context, d *Device, isV9 bool) (unsafe, unchecked string) {
 	w.mu.Lock()
-	filesDue := time.Since(w.mu.filesRead) >= handlerEvery
+	filesDue := time.Since(w.mu.filesRead) >= handlerCheckInterval
 	w.mu.Unlock()
 
-	kernel, kernelErr := d.wrongInKernel(ctx, nine)
+	kernel, kernelErr := d.wrongInKernel(ctx, isV9)
 	var handler string
 	var handlerErr error
 	if filesDue {

@@ -53,26 +53,26 @@ func TestSettingsChangeWhileRunning(t *testing.T) {
 	} {
 		onBothVersions(t, want, func(t *testing.T, c *rig) {
 			c.with(func(p *drbdpair.Pair) { spoil(p.Host(1)) })
-			time.Sleep(handlerEvery + 2*time.Second)
-			c.troubled(t, 1, want)
+			time.Sleep(handlerCheckInterval + 2*time.Second)
+			c.wantTrouble(t, 1, want)
 			c.holds(t, 0, "h1", "h2") // the settings of the waiting host do not affect writes
 
 			c.give(t, "h2")
 			time.Sleep(5 * time.Second)
-			c.troubled(t, 1, want)
+			c.wantTrouble(t, 1, want)
 			c.holds(t, 1, "h2")
 			c.idles(t)
 
 			c.with(func(p *drbdpair.Pair) { p.Host(1).FencePeer = "" })
 			c.drbdadm(t, 1, "adjust")
-			time.Sleep(handlerEvery + 2*time.Second)
+			time.Sleep(handlerCheckInterval + 2*time.Second)
 			c.holds(t, 1, "h2", "h1")
 			if got := c.keepers[1].Report().Trouble; got != "" {
 				t.Errorf("after the correction it reports %q", got)
 			}
 
 			c.with(func(p *drbdpair.Pair) { spoil(p.Host(1)) })
-			time.Sleep(handlerEvery + 2*time.Second)
+			time.Sleep(handlerCheckInterval + 2*time.Second)
 			c.holds(t, 1, "h2")
 		})
 	}

@@ -53,7 +53,7 @@ type Status struct {
 	Synced     float64    `json:"synced,omitempty"` // per cent, while one copy is made from the other
 
 	minor string // of the device
-	nine  bool   // the kernel runs DRBD 9
+	isV9  bool   // the kernel runs DRBD 9
 }
 
 // parseStatus reads what `drbdsetup status RESOURCE --verbose` prints. Versions 8.4 and 9 use the same words; 8.4 has no JSON. The
@@ -71,7 +71,7 @@ func parseStatus(text string) (Status, error) {
 		case "minor":
 			s.minor = value
 		case "node-id":
-			s.nine = true
+			s.isV9 = true
 		case "connection":
 			peers++
 			s.Connection = Connection(value)

@@ -46,7 +46,7 @@ func TestParseStatus(t *testing.T) {
   h2 node-id:1 connection:Connecting role:Unknown tls:no
       congested:no ap-in-flight:0 rs-in-flight:0
     volume:0 replication:Off peer-disk:Outdated resync-suspended:no
-`, Status{Role: Secondary, Disk: UpToDate, Connection: "Connecting", PeerRole: RoleUnknown, PeerDisk: Outdated, nine: true}},
+`, Status{Role: Secondary, Disk: UpToDate, Connection: "Connecting", PeerRole: RoleUnknown, PeerDisk: Outdated, isV9: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c.want.Configured = c.want.Role != ""

@@ -34,7 +34,7 @@ func (c *rig) drbdadm(t *testing.T, n int, command string) {
 	})
 }
 
-func (c *rig) troubled(t *testing.T, n int, want string) {
+func (c *rig) wantTrouble(t *testing.T, n int, want string) {
 	t.Helper()
 	if got := c.keepers[n].Report().Trouble; !strings.Contains(got, want) {
 		t.Errorf("%s reports %q, want %q", hosts[n], got, want)
@@ -86,7 +86,7 @@ func TestSuspendIO(t *testing.T) {
 		c.drbdadm(t, 0, "suspend-io")
 		c.idles(t)
 		c.holds(t, 0, "h1", "h2")
-		c.troubled(t, 0, "drbdadm resume-io r0")
+		c.wantTrouble(t, 0, "drbdadm resume-io r0")
 		if c.writes(0) {
 			t.Error("writes go on")
 		}
@@ -108,7 +108,7 @@ func TestSuspendIO(t *testing.T) {
 		c.drbdadm(t, 1, "suspend-io")
 		c.give(t, "h2")
 		time.Sleep(5 * time.Second)
-		c.troubled(t, 1, "drbdadm resume-io r0")
+		c.wantTrouble(t, 1, "drbdadm resume-io r0")
 		c.drbdadm(t, 1, "resume-io")
 		time.Sleep(3 * time.Second)
 		c.holds(t, 1, "h1", "h2")

@@ -16,7 +16,7 @@ import (
 )
 
 // control is what pg_controldata prints about a server that does not run.
-type control struct {
+type controlData struct {
 	state       string
 	systemID    uint64
 	checkpoint  cluster.LSN // of the latest checkpoint record
@@ -24,24 +24,24 @@ type control struct {
 	timeline    uint32      // of it
 	minRecovery cluster.LSN // a standby has replayed at least this far
 	minTimeline uint32
-	segment     uint64 // bytes of a log file
+	segmentSize uint64 // bytes of a log file
 	checksums   bool
 	rewindable  bool
 	limits      limits // of the primary that wrote the log
 }
 
 // readControl runs pg_controldata.
-func (a *Agent) readControl(ctx context.Context) (control, error) {
+func (a *Agent) readControl(ctx context.Context) (controlData, error) {
 	out, err := a.command(ctx, "pg_controldata", "-D", a.cfg.DataDirectory).Output()
 	if err != nil {
-		return control{}, fmt.Errorf("run pg_controldata: %w", commandError(err))
+		return controlData{}, fmt.Errorf("run pg_controldata: %w", commandError(err))
 	}
 	return parseControl(string(out))
 }
 
 // parseControl reads the untranslated output of PostgreSQL 13 to 18.
-func parseControl(text string) (control, error) {
-	var c control
+func parseControl(text string) (controlData, error) {
+	var c controlData
 	fields := make(map[string]string)
 	for s := bufio.NewScanner(strings.NewReader(text)); s.Scan(); {
 		if key, value, ok := strings.Cut(s.Text(), ":"); ok {
@@ -77,7 +77,7 @@ func parseControl(text string) (control, error) {
 	c.timeline = uint32(number("Latest checkpoint's TimeLineID", 32))
 	c.minRecovery = lsn("Minimum recovery ending location")
 	c.minTimeline = uint32(number("Min recovery ending loc's timeline", 32))
-	c.segment = number("Bytes per WAL segment", 64)
+	c.segmentSize = number("Bytes per WAL segment", 64)
 	c.checksums = get("Data page checksum version") != "0"
 	c.rewindable = get("wal_log_hints setting") == "on" || c.checksums
 	for i, l := range standbyLimits {
@@ -87,22 +87,24 @@ func parseControl(text string) (control, error) {
 }
 
 // clean: the server was shut down, as a primary or in recovery.
-func (c control) clean() bool { return c.state == "shut down" || c.state == "shut down in recovery" }
+func (c controlData) clean() bool {
+	return c.state == "shut down" || c.state == "shut down in recovery"
+}
 
 // wasPrimary: it was a primary when it ended.
-func (c control) wasPrimary() bool {
+func (c controlData) wasPrimary() bool {
 	return c.state != "shut down in recovery" && c.state != "in archive recovery"
 }
 
 // end returns where the log ends as far as the control file tells, and the
 // timeline of that. Nothing follows the shutdown checkpoint of a primary.
-func (c control) end(dataDir string) (cluster.LSN, uint32, error) {
+func (c controlData) end(dataDir string) (cluster.LSN, uint32, error) {
 	if c.state == "shut down" {
 		length, err := recordLength(dataDir, c)
 		if err != nil {
 			return 0, 0, err
 		}
-		return recordEnd(c.checkpoint, length, c.segment), c.timeline, nil
+		return recordEnd(c.checkpoint, length, c.segmentSize), c.timeline, nil
 	}
 	if c.minRecovery > c.checkpoint {
 		return c.minRecovery, c.minTimeline, nil
@@ -113,15 +115,15 @@ func (c control) end(dataDir string) (cluster.LSN, uint32, error) {
 // recordLength reads the length of the latest checkpoint's record from the log: the
 // first field of its header, which is never split between two pages (XLogRecord in
 // access/xlogrecord.h).
-func recordLength(dataDir string, c control) (uint32, error) {
-	name := filepath.Join(dataDir, "pg_wal", walFileName(c.timeline, uint64(c.checkpoint)/c.segment, c.segment))
+func recordLength(dataDir string, c controlData) (uint32, error) {
+	name := filepath.Join(dataDir, "pg_wal", walFileName(c.timeline, uint64(c.checkpoint)/c.segmentSize, c.segmentSize))
 	f, err := os.Open(name)
 	if err != nil {
 		return 0, fmt.Errorf("read shutdown checkpoint: %w", err)
 	}
 	defer f.Close()
 	var raw [4]byte
-	if _, err := f.ReadAt(raw[:], int64(uint64(c.checkpoint)%c.segment)); err != nil {
+	if _, err := f.ReadAt(raw[:], int64(uint64(c.checkpoint)%c.segmentSize)); err != nil {
 		return 0, fmt.Errorf("read shutdown checkpoint: %w", err)
 	}
 	n := binary.LittleEndian.Uint32(raw[:])

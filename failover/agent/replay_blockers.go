@@ -26,7 +26,7 @@ const blockersQuery = `WITH startup AS (
 // blockers names the sessions of this standby that hold up its replay, and ends them if it is to. before is how far the replay was at
 // the call before, "" for the first one, and replayed how far it is.
 func (a *Agent) blockers(ctx context.Context, before string, end bool) (replayed string, names []string, err error) {
-	row, err := query(ctx, &a.session, fmt.Sprintf(blockersQuery, before, end))
+	row, err := query(ctx, &a.localConn, fmt.Sprintf(blockersQuery, before, end))
 	if err != nil {
 		return "", nil, err
 	}

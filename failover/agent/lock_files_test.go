@@ -54,7 +54,7 @@ func TestZombiePostmaster(t *testing.T) {
 func TestSilentServer(t *testing.T) {
 	dir := t.TempDir()
 	a := &Agent{cfg: Config{Connect: "port=5432 user=postgres host=" + dir, Timeout: 100 * time.Millisecond}}
-	if err := a.unanswered(t.Context()); err != nil {
+	if err := a.checkNoListener(t.Context()); err != nil {
 		t.Errorf("nobody has ever listened: %v", err)
 	}
 	silent, err := net.ListenUnix("unix", &net.UnixAddr{Name: filepath.Join(dir, ".s.PGSQL.5432")})
@@ -62,16 +62,16 @@ func TestSilentServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	silent.SetUnlinkOnClose(false)
-	if err := a.unanswered(t.Context()); err == nil {
+	if err := a.checkNoListener(t.Context()); err == nil {
 		t.Error("a server that hangs is taken for none")
 	}
-	if err := exhaustiontest.WithoutDescriptors(t, func() error { return a.unanswered(t.Context()) }); !errors.Is(err, syscall.EMFILE) {
+	if err := exhaustiontest.WithoutDescriptors(t, func() error { return a.checkNoListener(t.Context()) }); !errors.Is(err, syscall.EMFILE) {
 		t.Errorf("without a file descriptor: %v", err)
 	}
 	if err := silent.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.unanswered(t.Context()); err != nil {
+	if err := a.checkNoListener(t.Context()); err != nil {
 		t.Errorf("nobody listens any more: %v", err)
 	}
 }

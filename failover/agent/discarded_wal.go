@@ -15,7 +15,7 @@ const lossTimeout = 10 * time.Second
 
 // tellLoss says what this server has in its log that the present primary did not get, before a rewind
 // or a copy removes it. It is for people: where it cannot be read the server comes back all the same.
-func (a *Agent) tellLoss(ctx context.Context, t *task) {
+func (a *Agent) reportLoss(ctx context.Context, t *task) {
 	if a.deps.Loss == nil {
 		return
 	}

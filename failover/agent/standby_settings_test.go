@@ -66,11 +66,11 @@ func TestFirstCopyKeepsLinkedWAL(t *testing.T) {
 		t.Fatal(err)
 	}
 	// The two hosts share one file system here, so the source can only pretend to have the same path.
-	h1.remembered()
+	h1.waitLayoutSaved()
 	h1.stop()
-	pretended := *h1.agent.known.Load()
+	pretended := *h1.agent.savedLayout.Load()
 	pretended.WALDirectory = target
-	h1.agent.known.Store(&pretended)
+	h1.agent.savedLayout.Store(&pretended)
 	h2.cfg.Connect = strings.ReplaceAll(h2.cfg.Connect, "/h2", "/h1") // the copy has the source's socket directory
 	h2.run()
 	w.recover("h2", false)

@@ -22,30 +22,30 @@ func TestForeignSurvives(t *testing.T) {
 		}
 	}
 	for name, size := range map[string]int{
-		"PG_VERSION": 1, "base/1": maxKept + 1, "postgresql.conf": 9, "dumps/sunday": maxKept + 1, "dumps/notes": 5, "log/today": 7, "autoprewarm.blocks": maxKept + 1,
+		"PG_VERSION": 1, "base/1": maxConfigFileSize + 1, "postgresql.conf": 9, "dumps/sunday": maxConfigFileSize + 1, "dumps/notes": 5, "log/today": 7, "autoprewarm.blocks": maxConfigFileSize + 1,
 	} {
 		write(name, size)
 	}
 	if err := a.files.saveConfiguration(dir, &layout{}); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.putAsideForeign(dir); err != nil {
+	if err := a.putAsideUserFiles(dir); err != nil {
 		t.Fatal(err)
 	}
 	if exists(filepath.Join(dir, "dumps")) || exists(filepath.Join(dir, "log")) || !exists(filepath.Join(dir, "autoprewarm.blocks")) {
 		t.Error("not all is put aside, or too much")
 	}
-	write("dumps/source", maxKept+1)
+	write("dumps/source", maxConfigFileSize+1)
 	write("log/source", 1)
 	write("postgresql.conf", 99)
-	if err := a.files.clear(dir); err != nil {
+	if err := a.files.removeSourceFiles(dir); err != nil {
 		t.Fatal(err)
 	}
 	for range 2 { // it may have to be done again
-		if err := returnForeign(dir); err != nil {
+		if err := restoreUserFiles(dir); err != nil {
 			t.Fatal(err)
 		}
-		if err := a.files.giveBack(dir); err != nil {
+		if err := a.files.copyBackConfiguration(dir); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -59,7 +59,7 @@ func TestForeignSurvives(t *testing.T) {
 		}
 	}
 	check(map[string]int{
-		"dumps/sunday": maxKept + 1, "dumps/notes": 5, "log/today": 7, "postgresql.conf": 9, "dumps/source": -1, "log/source": -1, "dumps/notes.before": -1,
+		"dumps/sunday": maxConfigFileSize + 1, "dumps/notes": 5, "log/today": 7, "postgresql.conf": 9, "dumps/source": -1, "log/source": -1, "dumps/notes.before": -1,
 	})
 
 	// A copy has taken its place, and logs into a file of the same name.
@@ -74,5 +74,5 @@ func TestForeignSurvives(t *testing.T) {
 	if err := a.removeLeftovers(); err != nil || exists(dir+oldSuffix) {
 		t.Errorf("the old directory: %v", err)
 	}
-	check(map[string]int{"dumps/sunday": maxKept + 1, "log/today": 3, "log/today.before": 7})
+	check(map[string]int{"dumps/sunday": maxConfigFileSize + 1, "log/today": 3, "log/today.before": 7})
 }

@@ -18,18 +18,18 @@ import (
 // disk tries again and again whether a small write to the data directory reaches
 // the disk. A write that never ends cannot be given up: its goroutine ends with it,
 // if need be after the agent.
-type disk struct {
+type diskProbe struct {
 	path func() string // of the data directory
 
 	mu struct {
 		sync.Mutex
-		began time.Time // of the write under way; zero: none
-		took  time.Duration
-		fault string // see Storage in cluster.Local
+		began     time.Time // of the write under way; zero: none
+		took      time.Duration
+		errorText string // see Storage in cluster.Local
 
-		log      cluster.LSN // up to which the server has flushed its own; 0: it is no primary
-		progress time.Time   // when it was last seen to get on with that, or to have nothing to flush
-		looked   time.Time   // when it was last asked
+		flushedTo  cluster.LSN // up to which the server has flushed its own; 0: it is no primary
+		progressAt time.Time   // when it was last seen to get on with that, or to have nothing to flush
+		observedAt time.Time   // when it was last asked
 	}
 }
 
@@ -39,77 +39,77 @@ const probeFile = "pgsql_tmp_pgproxy_probe"
 
 // slow begins a write when none is under way, and tells whether the last or present
 // one took longer than bound.
-func (d *disk) slow(bound time.Duration) bool {
+func (d *diskProbe) slow(limit time.Duration) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !d.mu.began.IsZero() {
-		return time.Since(d.mu.began) > bound
+		return time.Since(d.mu.began) > limit
 	}
 	d.mu.began = time.Now()
 	go func() { d.write(d.path()) }()
-	return d.mu.took > bound
+	return d.mu.took > limit
 }
 
 // flushed notes up to where a primary has flushed its log, and how far that goes; 0 and 0 for a
 // standby.
-func (d *disk) flushed(to, end cluster.LSN) {
+func (d *diskProbe) recordFlush(to, end cluster.LSN) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.mu.looked = time.Now(); to != d.mu.log || end <= to {
-		d.mu.log, d.mu.progress = to, d.mu.looked
+	if d.mu.observedAt = time.Now(); to != d.mu.flushedTo || end <= to {
+		d.mu.flushedTo, d.mu.progressAt = to, d.mu.observedAt
 	}
 }
 
 // hangs returns for how long the write under way has not ended, and the server's log has not got
 // any further either although there is more of it; 0: none is. Beside a large checkpoint a small
 // write may take long, and commits go on.
-func (d *disk) hangs() time.Duration {
+func (d *diskProbe) hangs() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.mu.began.IsZero() {
 		return 0
 	}
 	since := d.mu.began
-	if d.mu.log != 0 && d.mu.progress.After(since) {
-		since = d.mu.progress
+	if d.mu.flushedTo != 0 && d.mu.progressAt.After(since) {
+		since = d.mu.progressAt
 	}
 	return time.Since(since)
 }
 
 // writeHangs returns how long the write under way has taken, or 0 if there is none.
-func (d *disk) writeHangs() time.Duration {
+func (d *diskProbe) writeHangs() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return since(time.Now(), d.mu.began)
 }
 
 // walStalled returns how long a primary has had WAL to flush without flushing any.
-func (d *disk) walStalled() time.Duration {
+func (d *diskProbe) walStalled() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.mu.log == 0 {
+	if d.mu.flushedTo == 0 {
 		return 0
 	}
-	return d.mu.looked.Sub(d.mu.progress)
+	return d.mu.observedAt.Sub(d.mu.progressAt)
 }
 
 // fault returns why the server's writes are expected to fail, or "".
-func (d *disk) fault() string {
+func (d *diskProbe) writeError() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.mu.fault
+	return d.mu.errorText
 }
 
-func (d *disk) write(dir string) {
-	fault := ""
+func (d *diskProbe) write(dir string) {
+	errorText := ""
 	if exists(filepath.Join(dir, "PG_VERSION")) {
 		wal := resolve(filepath.Join(dir, "pg_wal"))
 		full, _ := fullDisks(serverDirs(dir))
-		fault = cmp.Or(full, writeFault(dir, writeProbeFile(filepath.Join(dir, probeFile))), writeFault(wal, createUnnamed(wal)))
+		errorText = cmp.Or(full, describeWriteError(dir, writeProbeFile(filepath.Join(dir, probeFile))), describeWriteError(wal, createUnnamed(wal)))
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.mu.took, d.mu.began, d.mu.fault = time.Since(d.mu.began), time.Time{}, fault
+	d.mu.took, d.mu.began, d.mu.errorText = time.Since(d.mu.began), time.Time{}, errorText
 }
 
 func writeProbeFile(path string) error {
@@ -135,7 +135,7 @@ func createUnnamed(dir string) error {
 }
 
 // writeFault describes the error of a write to a directory if it is one that the server's writes would get, too.
-func writeFault(dir string, err error) string {
+func describeWriteError(dir string, err error) string {
 	errno, _ := errors.AsType[syscall.Errno](err)
 	if slices.Contains([]syscall.Errno{syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS, syscall.EIO, syscall.EACCES}, errno) {
 		return "a write to " + dir + " fails: " + errno.Error()

@@ -11,7 +11,7 @@ import (
 )
 
 // raise restarts the primary h1 with more than its standbys have, and makes the table later.
-func (w *world) raise() {
+func (w *world) raisePrimaryLimits() {
 	w.t.Helper()
 	h1 := w.hosts["h1"]
 	h1.stop() // it would start the server, too
@@ -41,11 +41,11 @@ func TestPrimaryGetsMore(t *testing.T) {
 	h2, h3 := w.hosts["h2"], w.hosts["h3"]
 	h2.waitStreaming("h1")
 	h3.waitStreaming("h1")
-	h3.remembered()
+	h3.waitLayoutSaved()
 	w.exec("h3", "SELECT pg_wal_replay_pause()")
 	before := postmasterOf(t, h3.cfg.DataDirectory)
-	w.raise()
-	h2.until(hasLater)
+	w.raisePrimaryLimits()
+	h2.waitTrue(hasLater)
 	h2.waitStreaming("h1")
 	if got := w.value("h2", "SELECT concat_ws(' ', current_setting('max_connections'), current_setting('max_locks_per_transaction'))"); got != "150 70" {
 		t.Errorf("it has %s", got)
@@ -53,7 +53,7 @@ func TestPrimaryGetsMore(t *testing.T) {
 	if n := h2.stepsOf(t, ActionRestartStandby); n != restarts(t) {
 		t.Errorf("%d restarts", n)
 	}
-	h3.until("SELECT pg_is_wal_replay_paused() AND pg_last_wal_receive_lsn() > pg_last_wal_replay_lsn()")
+	h3.waitTrue("SELECT pg_is_wal_replay_paused() AND pg_last_wal_receive_lsn() > pg_last_wal_replay_lsn()")
 	if l := h3.agent.Inspect(t.Context()); l.Task != "" || postmasterOf(t, h3.cfg.DataDirectory) != before {
 		t.Error("it was restarted although an operator has paused its replay")
 	}
@@ -75,7 +75,7 @@ func TestPrimaryGetsMore(t *testing.T) {
 	if err := os.WriteFile(conf, good, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	h3.until(hasLater)
+	h3.waitTrue(hasLater)
 	h3.waitStreaming("h1")
 	if n := h3.stepsOf(t, ActionRestartStandby); n != restarts(t) {
 		t.Errorf("%d restarts", n)
@@ -90,13 +90,13 @@ func TestPromotedWithLess(t *testing.T) {
 	h2.waitStreaming("h1")
 	h2.stop()
 	before := postmasterOf(t, h2.cfg.DataDirectory)
-	w.raise()
+	w.raisePrimaryLimits()
 	if restarts(t) == 0 { // it has shut down, and its agent brings it back
 		h2.run()
-		h2.until(hasLater)
+		h2.waitTrue(hasLater)
 		h2.stop()
 	} else {
-		h2.until("SELECT pg_is_wal_replay_paused()")
+		h2.waitTrue("SELECT pg_is_wal_replay_paused()")
 		h2.cfg.StartCommand, h2.cfg.StopCommand = "exit 1", "exit 1"
 		h2.run()
 		h2.wait("said", func(l *cluster.Local) bool {
@@ -107,7 +107,7 @@ func TestPromotedWithLess(t *testing.T) {
 			t.Error("it was stopped")
 		}
 	}
-	h2.until("SELECT pg_last_wal_receive_lsn() >= '" + w.value("h1", "SELECT pg_current_wal_flush_lsn()") + "'")
+	h2.waitTrue("SELECT pg_last_wal_receive_lsn() >= '" + w.value("h1", "SELECT pg_current_wal_flush_lsn()") + "'")
 	if err := h1.server.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -57,9 +57,9 @@ func TestMissedFor(t *testing.T) {
 		{"it is there", 7, 200, false, false},
 		{"it was started again", 8, 200, true, false},
 	} {
-		a.missed, a.missedBy, a.missedSince = 200, 7, time.Now().Add(-time.Hour)
-		a.postmaster.Store(c.postmaster)
-		if d := a.missedFor(c.missing, c.gone); d >= archiveWait != c.long {
+		a.missingWAL, a.missingWALPostmaster, a.missingWALSince = 200, 7, time.Now().Add(-time.Hour)
+		a.postmasterPID.Store(c.postmaster)
+		if d := a.missingWALFor(c.missing, c.gone); d >= archiveRestoreTimeout != c.long {
 			t.Errorf("%s: for %v", c.name, d)
 		}
 	}

@@ -23,7 +23,7 @@ import (
 )
 
 // lacksEvery is how often Lacks is asked for.
-const lacksEvery = time.Minute
+const prerequisitesInterval = time.Minute
 
 // Lack is something that an agent will need and does not find.
 type Lack struct {
@@ -75,7 +75,7 @@ func (a *Agent) Lacks(ctx context.Context) []string {
 	if !a.deps.Managed || state.Backend(a.deps.Backend) == nil {
 		return nil
 	}
-	all, err := a.missing(ctx, state.Backends)
+	all, err := a.checkPrerequisites(ctx, state.Backends)
 	if err != nil {
 		return nil
 	}
@@ -87,13 +87,13 @@ func (a *Agent) Lacks(ctx context.Context) []string {
 func Missing(ctx context.Context, cfg Config, backend, password string, backends []cluster.Backend, bounds Bounds) ([]string, error) {
 	a := &Agent{cfg: cfg, deps: Deps{Backend: backend, Bounds: func() Bounds { return bounds }}}
 	a.password.Store(&password)
-	a.known.Store(&layout{})
-	all, err := a.missing(ctx, backends)
+	a.savedLayout.Store(&layout{})
+	all, err := a.checkPrerequisites(ctx, backends)
 	return append(all, a.Weaknesses(ctx)...), err
 }
 
 // missing asks all servers at the same time, so that it takes no longer than the slowest one.
-func (a *Agent) missing(ctx context.Context, backends []cluster.Backend) ([]string, error) {
+func (a *Agent) checkPrerequisites(ctx context.Context, backends []cluster.Backend) ([]string, error) {
 	if a.cfg.Storage != nil { // the other host has this same server: nothing is replicated between them
 		backends = slices.DeleteFunc(slices.Clone(backends), func(b cluster.Backend) bool { return b.Storage != "" && b.Name != a.deps.Backend })
 	}
@@ -101,15 +101,15 @@ func (a *Agent) missing(ctx context.Context, backends []cluster.Backend) ([]stri
 	var all []string
 	var own limits
 	var err error
-	asked.Go(func() { all, own, err = a.localLacks(ctx, backends) })
+	asked.Go(func() { all, own, err = a.checkLocalPrerequisites(ctx, backends) })
 	refusals, theirs := make([]string, 2*len(backends)), make([]limits, len(backends))
 	for i := range backends {
 		b := &backends[i]
 		if b.Name == a.deps.Backend || b.Status == cluster.StatusDetached {
 			continue
 		}
-		asked.Go(func() { refusals[2*i] = a.refusal(ctx, b, "replication", nil) })
-		asked.Go(func() { refusals[2*i+1] = a.refusal(ctx, b, "database postgres, for pg_rewind", &theirs[i]) })
+		asked.Go(func() { refusals[2*i] = a.loginError(ctx, b, "replication", nil) })
+		asked.Go(func() { refusals[2*i+1] = a.loginError(ctx, b, "database postgres, for pg_rewind", &theirs[i]) })
 	}
 	asked.Wait()
 	if err == nil {
@@ -138,7 +138,7 @@ func (a *Agent) lowLimits(own limits, backends []cluster.Backend, theirs []limit
 
 // localLacks looks at the settings of the local server (PostgreSQL manual, "Replication" and
 // pg_rewind) and at the replication role, which is the same on all servers.
-func (a *Agent) localLacks(ctx context.Context, backends []cluster.Backend) ([]string, limits, error) {
+func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.Backend) ([]string, limits, error) {
 	others := len(backends) - 1
 	conn, err := a.connect(ctx)
 	if err != nil {
@@ -174,84 +174,84 @@ func (a *Agent) localLacks(ctx context.Context, backends []cluster.Backend) ([]s
 		return nil, limits{}, err
 	}
 	var all []string
-	lack := func(format string, args ...any) {
+	add := func(format string, args ...any) {
 		all = append(all, a.deps.Backend+": "+fmt.Sprintf(format, args...))
 	}
 	// A server on two hosts is never rewound or copied, and may have no standby.
-	shared, forStandbys := a.cfg.Storage != nil, lack
+	shared, addForStandbys := a.cfg.Storage != nil, add
 	if shared && others == 0 {
-		forStandbys = func(string, ...any) {}
+		addForStandbys = func(string, ...any) {}
 	}
-	r := reader{row: row}
+	r := rowReader{row: row}
 	if user, super := r.text(), r.text(); super != "on" {
-		lack("%s is no superuser (agent.connect): in a failover it can neither be promoted nor follow another server", user)
+		add("%s is no superuser (agent.connect): in a failover it can neither be promoted nor follow another server", user)
 	}
 	if err := a.checkReplaceable(); err != nil && !shared {
-		lack("%v", err)
+		add("%v", err)
 	}
 	data := a.dataDir()
-	if err := a.checkForeign(data); err != nil && !shared {
-		lack("%v", err)
+	if err := a.checkUserFiles(data); err != nil && !shared {
+		add("%v", err)
 	}
 	_ = walkConfiguration(data, func(rel string, _ fs.FileInfo) error {
 		if errors.Is(unix.Access(filepath.Join(data, rel), unix.R_OK), fs.ErrPermission) {
-			forStandbys("%s may not be read by the server: while it is there, no other one can be copied from this or rewound to it", filepath.Join(data, rel))
+			addForStandbys("%s may not be read by the server: while it is there, no other one can be copied from this or rewound to it", filepath.Join(data, rel))
 		}
 		return nil
 	})
 	if level := r.text(); level == "minimal" {
-		forStandbys("wal_level is minimal: no standby can follow it")
+		addForStandbys("wal_level is minimal: no standby can follow it")
 	}
 	if r.text() == "off" && !shared {
-		lack("hot_standby is off: as a standby it cannot be asked, and is never promoted")
+		add("hot_standby is off: as a standby it cannot be asked, and is never promoted")
 	}
 	if r.text() == "off" {
-		forStandbys("full_page_writes is off: no other server can be rewound to it")
+		addForStandbys("full_page_writes is off: no other server can be rewound to it")
 	}
 	if r.text() == "f" && !shared {
-		lack("it has neither data checksums nor wal_log_hints: after a crash as the primary it is copied anew instead of rewound")
+		add("it has neither data checksums nor wal_log_hints: after a crash as the primary it is copied anew instead of rewound")
 	}
 	senders, slots, foreign := r.number(), r.number(), r.number()
 	if want := uint64(others) + 2; senders < want {
-		forStandbys("max_wal_senders is %d: as the primary it needs %d, one for each standby and two for a copy", senders, want)
+		addForStandbys("max_wal_senders is %d: as the primary it needs %d, one for each standby and two for a copy", senders, want)
 	}
 	if want := uint64(others) + foreign; slots < want {
-		forStandbys("max_replication_slots is %d: it needs %d, one for each other server beside the %d of others", slots, want, foreign)
+		addForStandbys("max_replication_slots is %d: it needs %d, one for each other server beside the %d of others", slots, want, foreign)
 	}
 	if receivers := r.text(); receivers != "" { // pg_receivewal and subscribers
-		lack("synchronous_standby_names lets %s acknowledge, which is no standby: rows that only it has are lost in a failover", receivers)
+		add("synchronous_standby_names lets %s acknowledge, which is no standby: rows that only it has are lost in a failover", receivers)
 	}
-	if strangers := r.text(); strangers != "" {
-		lack("synchronous_standby_names lets %s acknowledge, which is not in backends: a failover waits for you, because it may alone have a commit", strangers)
+	if unknownStandbys := r.text(); unknownStandbys != "" {
+		add("synchronous_standby_names lets %s acknowledge, which is not in backends: a failover waits for you, because it may alone have a commit", unknownStandbys)
 	}
 	names, namesErr := cluster.ParseSyncNames(r.text())
 	if targets := r.text(); targets != "" {
-		lack("%s is left from a restore: if this server is started as a standby by others than pgproxy, it replays no more log than that", targets)
+		add("%s is left from a restore: if this server is started as a standby by others than pgproxy, it replays no more log than that", targets)
 	}
 	if needed, _ := targetOverrides(data, a.configFile()); len(needed) > 0 && exists(filepath.Join(data, "standby.signal")) {
-		lack("%s is left from a restore: remove it from postgresql.conf, because pgproxy overrides it, also in backups of this standby", needed[0].name)
+		add("%s is left from a restore: remove it from postgresql.conf, because pgproxy overrides it, also in backups of this standby", needed[0].name)
 	}
 	if fixed := r.text() == "t"; fixed && a.deps.State != nil && a.deps.State().Guarantee != nil {
-		lack("synchronous_standby_names is set on its command line: as the primary it does not wait for the standbys that pgproxy chooses (failover.synchronous)")
+		add("synchronous_standby_names is set on its command line: as the primary it does not wait for the standbys that pgproxy chooses (failover.synchronous)")
 	}
-	if update := waitsFromStart(r.number()); update != "" && a.deps.Bounds().Synchronous {
-		lack("for a moment after each start commits wait for no standby (failover.synchronous): update it to PostgreSQL %s", update)
+	if update := releaseWithSyncFix(r.number()); update != "" && a.deps.Bounds().Synchronous {
+		add("for a moment after each start commits wait for no standby (failover.synchronous): update it to PostgreSQL %s", update)
 	}
 	if namesErr == nil && !a.files.ownsSyncNames() { // else a promotion sets it
-		if beside := slices.DeleteFunc(names.Names, a.isOwnName); len(beside) < names.Num && !slices.Contains(beside, "*") {
-			lack("synchronous_standby_names has %d names beside its own, and commits wait for %d: as the primary it would keep them waiting for ever", len(beside), names.Num)
+		if otherNames := slices.DeleteFunc(names.Names, a.isOwnName); len(otherNames) < names.Num && !slices.Contains(otherNames, "*") {
+			add("synchronous_standby_names has %d names beside its own, and commits wait for %d: as the primary it would keep them waiting for ever", len(otherNames), names.Num)
 		}
 	}
-	copies, err := a.files.copiedSlots()
+	copies, err := a.files.mirroredSlots()
 	if err != nil {
 		return nil, limits{}, err
 	}
-	idle, err := idleSlots(ctx, conn, idleSlotKeeps, copies)
+	idle, err := idleSlots(ctx, conn, idleSlotThreshold, copies)
 	if err != nil {
 		return nil, limits{}, err
 	}
 	for _, text := range idle {
-		lack("%s", text)
+		add("%s", text)
 	}
 	role := a.cfg.Replication.User
 	rights, err := queryRows(ctx, conn, `SELECT rolcanlogin AND (rolreplication OR rolsuper), bool_and(has_function_privilege(r.oid, f, 'EXECUTE'))
@@ -262,11 +262,11 @@ func (a *Agent) localLacks(ctx context.Context, backends []cluster.Backend) ([]s
 	case err != nil:
 		return nil, limits{}, err
 	case len(rights) == 0:
-		forStandbys("there is no role %q (agent.replication.user)", role)
+		addForStandbys("there is no role %q (agent.replication.user)", role)
 	case rights[0][0] != "t":
-		forStandbys("the role %q needs LOGIN and REPLICATION", role)
+		addForStandbys("the role %q needs LOGIN and REPLICATION", role)
 	case rights[0][1] != "t":
-		forStandbys("the role %q may not read what pg_rewind needs: as a superuser run what `pgproxy setup-sql --replication %s` prints", role, role)
+		addForStandbys("the role %q may not read what pg_rewind needs: as a superuser run what `pgproxy setup-sql --replication %s` prints", role, role)
 	}
 	return all, own, r.err
 }
@@ -274,7 +274,7 @@ func (a *Agent) localLacks(ctx context.Context, backends []cluster.Backend) ([]s
 // waitsFromStart returns the first release in which commits wait for a synchronous standby from the start of the server, if it is newer
 // than the one with that number. (Release notes of May 2025: "Fix race condition in handling of synchronous_standby_names immediately
 // after startup".)
-func waitsFromStart(version uint64) (newer string) {
+func releaseWithSyncFix(version uint64) (newer string) {
 	major, minor := version/10000, version%10000
 	if first := map[uint64]uint64{13: 21, 14: 18, 15: 13, 16: 9, 17: 5}[major]; minor < first {
 		return fmt.Sprintf("%d.%d", major, first)
@@ -285,7 +285,7 @@ func waitsFromStart(version uint64) (newer string) {
 // refusal logs in to another server, for replication or to read its limits, and returns why that fails; "": it does
 // not. One that cannot be reached is the matter of the probes, where there are any, and options that cannot be read are
 // that of Config.Lacks. Of two hosts that have one disk, one has no server.
-func (a *Agent) refusal(ctx context.Context, b *cluster.Backend, need string, theirs *limits) string {
+func (a *Agent) loginError(ctx context.Context, b *cluster.Backend, purpose string, theirs *limits) string {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
 	defer cancel()
 	conn, err := a.connectTo(ctx, b, theirs == nil)
@@ -298,29 +298,29 @@ func (a *Agent) refusal(ctx context.Context, b *cluster.Backend, need string, th
 	pg, refused := errors.AsType[*pgconn.PgError](err)
 	_, unreadable := errors.AsType[*pgconn.ParseConfigError](err)
 	switch {
-	case err == nil, unreadable, refused && transient(pg.Code), (a.deps.Observations != nil || b.Storage != "") && unanswered(err):
+	case err == nil, unreadable, refused && isTransient(pg.Code), (a.deps.Observations != nil || b.Storage != "") && isUnreachable(err):
 		return ""
 	case refused:
-		return fmt.Sprintf("%s does not let %s in from %s (%s): %s", b.Name, a.cfg.Replication.User, a.deps.Backend, need, pg.Message)
+		return fmt.Sprintf("%s does not let %s in from %s (%s): %s", b.Name, a.cfg.Replication.User, a.deps.Backend, purpose, pg.Message)
 	}
 	why := strings.Join(strings.Fields(errors.Unwrap(err).Error()), " ")
 	return fmt.Sprintf("%s cannot connect to %s (%s): %s", a.deps.Backend, b.Name, b.Address, why)
 }
 
 // unanswered reports that a server was not reached, or has hung up. What is wrong with TLS is neither.
-func unanswered(err error) bool {
+func isUnreachable(err error) bool {
 	op, ok := errors.AsType[*net.OpError](err)
 	return ok && op.Op != "remote error" || pgconn.Timeout(err) || errors.Is(err, context.Canceled) ||
 		errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 }
 
 // logLacks tells of each lack once for as long as it lasts.
-func (a *Agent) logLacks(ctx context.Context) {
+func (a *Agent) logMissingPrerequisites(ctx context.Context) {
 	now := a.Lacks(ctx)
 	for _, text := range now {
-		if !slices.Contains(a.lacked, text) {
+		if !slices.Contains(a.missingPrerequisites, text) {
 			a.log.Warn("missing for a failover", "what", text)
 		}
 	}
-	a.lacked, a.lookedAt = now, time.Now()
+	a.missingPrerequisites, a.prerequisitesCheckedAt = now, time.Now()
 }

@@ -25,7 +25,7 @@ func oldPrimaryAway(t *testing.T, restoreCommand string) {
 	}})
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
 	h2.waitStreaming("h1")
-	h1.remembered()
+	h1.waitLayoutSaved()
 	h1.killServer(t)
 	h1.wait("stopped", func(l *cluster.Local) bool { return l.Server == cluster.ServerStopped })
 	h1.stop()
@@ -34,7 +34,7 @@ func oldPrimaryAway(t *testing.T, restoreCommand string) {
 		w.exec("h2", "SELECT pg_switch_wal(); CREATE TABLE IF NOT EXISTS t (n int); INSERT INTO t VALUES (1)")
 		w.exec("h2", "CHECKPOINT")
 	}
-	h2.until("SELECT pg_wal_lsn_diff(pg_current_wal_lsn(), restart_lsn) < 32 * 1024 * 1024 FROM pg_replication_slots WHERE slot_name = 'pgproxy_h1'")
+	h2.waitTrue("SELECT pg_wal_lsn_diff(pg_current_wal_lsn(), restart_lsn) < 32 * 1024 * 1024 FROM pg_replication_slots WHERE slot_name = 'pgproxy_h1'")
 	w.exec("h2", "CHECKPOINT")
 	h1.run()
 	h1.waitStreaming("h2")
@@ -50,7 +50,7 @@ func TestCheckpointTookLong(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"checkpoint_timeout": "30", "checkpoint_completion_target": "0.1"}})
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
 	h2.waitStreaming("h1")
-	h1.remembered()
+	h1.waitLayoutSaved()
 	w.exec("h1", "CREATE TABLE t AS SELECT generate_series(1, 100000) AS n")
 	slow, begun := "SELECT pg_backup_start('it takes its time')", "SELECT wait_event = 'CheckpointWriteDelay' FROM pg_stat_activity WHERE backend_type = 'checkpointer'"
 	if binaries(t).Major < 15 {
@@ -60,7 +60,7 @@ func TestCheckpointTookLong(t *testing.T) {
 	go func() {
 		done <- h1.server.Exec(t.Context(), "postgres", slow)
 	}()
-	h1.until(begun)
+	h1.waitTrue(begun)
 	for range 3 {
 		w.exec("h1", "INSERT INTO t VALUES (1)")
 		w.exec("h1", "SELECT pg_switch_wal()")
@@ -71,7 +71,7 @@ func TestCheckpointTookLong(t *testing.T) {
 	if err := w.cluster.WaitForCatchup(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	h2.keepUp()
+	h2.runHousekeeping()
 	h1.killServer(t)
 	h1.wait("stopped", func(l *cluster.Local) bool { return l.Server == cluster.ServerStopped })
 	h1.stop()
@@ -98,14 +98,14 @@ func TestDelayedStandbyRestarted(t *testing.T) {
 		w.exec("h1", "INSERT INTO t VALUES (1)")
 		w.exec("h1", "SELECT pg_switch_wal()")
 	}
-	h1.until("SELECT flush_lsn >= pg_current_wal_lsn() FROM pg_stat_replication")
+	h1.waitTrue("SELECT flush_lsn >= pg_current_wal_lsn() FROM pg_stat_replication")
 	w.exec("h1", "CHECKPOINT")
 	w.exec("h1", "CHECKPOINT")
 	if err := h2.server.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	h2.wait("a standby again", func(l *cluster.Local) bool { return l.Server == cluster.ServerStandby && l.Task == "" })
-	if h2.keepUp() {
+	if h2.runHousekeeping() {
 		t.Error("its log is said to be gone")
 	}
 }
@@ -136,7 +136,7 @@ func TestReplayHeldByQuery(t *testing.T) {
 	}
 	w.exec("h1", "ALTER ROLE repl NOLOGIN")
 	w.exec("h1", "SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
-	h1.until("SELECT NOT EXISTS (SELECT FROM pg_stat_replication)")
+	h1.waitTrue("SELECT NOT EXISTS (SELECT FROM pg_stat_replication)")
 	w.exec("h1", "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots")
 	w.exec("h1", "DROP TABLE t")
 	var ended string // the last file of the log that has
@@ -145,28 +145,28 @@ func TestReplayHeldByQuery(t *testing.T) {
 		w.exec("h1", "CREATE TABLE IF NOT EXISTS u (n int); INSERT INTO u VALUES (1)")
 		w.exec("h1", "CHECKPOINT")
 	}
-	h2.until("SELECT wait_event_type = 'Lock' FROM pg_stat_activity WHERE backend_type = 'startup'")
-	h1.until("SELECT last_archived_wal >= '" + ended + "' FROM pg_stat_archiver")
+	h2.waitTrue("SELECT wait_event_type = 'Lock' FROM pg_stat_activity WHERE backend_type = 'startup'")
+	h1.waitTrue("SELECT last_archived_wal >= '" + ended + "' FROM pg_stat_archiver")
 	w.exec("h1", "CHECKPOINT")
 	w.exec("h1", "CHECKPOINT")
 	w.exec("h1", "ALTER ROLE repl LOGIN")
-	if h2.keepUp() {
+	if h2.runHousekeeping() {
 		t.Error("its log is said to be gone")
 	}
 }
 
 // keepUp has the agent do now what it does every few seconds, as if the server had not streamed for long. It returns whether the log
 // is gone that the server needs.
-func (h *host) keepUp() (logGone bool) {
+func (h *host) runHousekeeping() (logGone bool) {
 	h.w.t.Helper()
 	h.stop()
 	a := h.agent
-	a.session.base = h.w.t.Context()
-	logGone, err := a.upkeep(h.w.t.Context(), a.inspect(h.w.t.Context()), time.Now().Add(-time.Hour), false)
+	a.localConn.runCtx = h.w.t.Context()
+	logGone, err := a.housekeeping(h.w.t.Context(), a.inspect(h.w.t.Context()), time.Now().Add(-time.Hour), false)
 	if err != nil {
 		h.w.t.Error(err)
 	}
-	a.session.end()
+	a.localConn.shutdown()
 	h.run()
 	return logGone
 }
@@ -212,7 +212,7 @@ func TestSourceLostAfterRewind(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	if !w.poll(func(context.Context) bool { return postmasterOf(t, h3.cfg.DataDirectory) != 0 }) {
-		w.late("it starts")
+		w.failTimeout("it starts")
 	}
 	h3.run()
 	h3.waitStreaming("h2")
@@ -229,7 +229,7 @@ func TestPromotedBehindItsTimeline(t *testing.T) {
 	h1, h2, h3 := w.hosts["h1"], w.hosts["h2"], w.hosts["h3"]
 	h2.waitStreaming("h1")
 	h3.waitStreaming("h1")
-	h1.remembered()
+	h1.waitLayoutSaved()
 	w.exec("h1", "CREATE TABLE accounts AS SELECT n, 0 AS balance FROM generate_series(1, 1000) n")
 	if err := w.cluster.WaitForCatchup(t.Context()); err != nil {
 		t.Fatal(err)
@@ -237,7 +237,7 @@ func TestPromotedBehindItsTimeline(t *testing.T) {
 	h3.stop()
 	w.exec("h3", "ALTER SYSTEM SET primary_conninfo = ''")
 	w.exec("h3", "SELECT pg_reload_conf()")
-	h3.until("SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type = 'walreceiver'")
+	h3.waitTrue("SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type = 'walreceiver'")
 	w.exec("h1", "CREATE TABLE much AS SELECT generate_series(1, 1500000) AS n") // takes h3 a while to receive
 	w.exec("h1", "UPDATE accounts SET balance = 1")
 	w.exec("h1", "SELECT sum(balance) FROM accounts")
@@ -261,7 +261,7 @@ func TestPromotedBehindItsTimeline(t *testing.T) {
 	h1.wait("back", func(l *cluster.Local) bool { return h1.streams("h3") && l.Task == "" && !l.Marker })
 	const sum = "SELECT count(*) || ' accounts, sum ' || sum(balance) FROM accounts"
 	w.exec("h3", "CREATE TABLE after ()")
-	h1.until("SELECT pg_last_wal_replay_lsn() >= '" + w.value("h3", "SELECT pg_current_wal_lsn()") + "'")
+	h1.waitTrue("SELECT pg_last_wal_replay_lsn() >= '" + w.value("h3", "SELECT pg_current_wal_lsn()") + "'")
 	if a, b := w.value("h1", sum), w.value("h3", sum); a != b {
 		t.Errorf("the standby has %s, its primary %s", a, b)
 	}

@@ -8,7 +8,7 @@ import (
 
 func TestFullDiskIsNotFinal(t *testing.T) {
 	full := errors.New(`run postgres: exit status 1: FATAL:  could not write to file "pg_wal/xlogtemp.1": No space left on device`)
-	if err := finalUnlessFull(full); !errors.Is(err, errFull) {
+	if err := finalUnlessFull(full); !errors.Is(err, errDiskFull) {
 		t.Errorf("a full disk is %v", err)
 	}
 	other := errors.New("run postgres: exit status 1: FATAL:  invalid page")
@@ -18,10 +18,10 @@ func TestFullDiskIsNotFinal(t *testing.T) {
 }
 
 func TestRoom(t *testing.T) {
-	if err := checkRoom(t.TempDir(), "a rewind", 1<<60); err == nil || !strings.Contains(err.Error(), "too little space for a rewind") {
+	if err := checkDiskSpace(t.TempDir(), "a rewind", 1<<60); err == nil || !strings.Contains(err.Error(), "too little space for a rewind") {
 		t.Errorf("an exabyte is there: %v", err)
 	}
-	if err := checkRoom(t.TempDir(), "a rewind", 0); err != nil {
+	if err := checkDiskSpace(t.TempDir(), "a rewind", 0); err != nil {
 		t.Error(err)
 	}
 }

@@ -73,7 +73,7 @@ func limitsQuery() string {
 	return "SELECT " + strings.Join(columns, ", ")
 }
 
-func queryLimits(ctx context.Context, conn asker) (limits, error) {
+func queryLimits(ctx context.Context, conn execer) (limits, error) {
 	row, err := query(ctx, conn, limitsQuery())
 	if err != nil {
 		return limits{}, err
@@ -83,7 +83,7 @@ func queryLimits(ctx context.Context, conn asker) (limits, error) {
 
 func parseLimits(row []string) (limits, error) {
 	var own limits
-	r := reader{row: row}
+	r := rowReader{row: row}
 	for i := range own {
 		own[i] = r.number()
 	}
@@ -92,8 +92,8 @@ func parseLimits(row []string) (limits, error) {
 
 // insufficient says of which settings the running standby has less than its primary; "": of none. The server has what
 // it replays of the primary's settings in its control file before it compares them with its own (xlog_redo in xlog.c).
-func (a *Agent) insufficient(ctx context.Context) (string, error) {
-	results, err := a.session.exec(ctx, limitsQuery())
+func (a *Agent) insufficientSettings(ctx context.Context) (string, error) {
+	results, err := a.localConn.exec(ctx, limitsQuery())
 	if err != nil {
 		return "", fmt.Errorf("ask the local server: %w", err)
 	}
@@ -115,7 +115,7 @@ func (a *Agent) checkRestart(ctx context.Context) error {
 		return err
 	}
 	options := slices.Concat(a.configOption(), host.Options)
-	if _, err := a.configured(ctx, options, "port"); err != nil || a.cfg.StartCommand == "" {
+	if _, err := a.configuredValue(ctx, options, "port"); err != nil || a.cfg.StartCommand == "" {
 		return err
 	}
 	if short := a.configuredShortages(ctx, options); len(short) > 0 {
@@ -138,7 +138,7 @@ func (a *Agent) configuredShortages(ctx context.Context, options []string) short
 	var asked sync.WaitGroup
 	for i, l := range standbyLimits {
 		asked.Go(func() {
-			value, err := a.configured(ctx, options, l.name)
+			value, err := a.configuredValue(ctx, options, l.name)
 			n, parseErr := strconv.ParseUint(value, 10, 31)
 			if err == nil && parseErr == nil {
 				own[i] = n
@@ -150,7 +150,7 @@ func (a *Agent) configuredShortages(ctx context.Context, options []string) short
 }
 
 // configured returns what a server that does not run has for a setting. An error is mostly one of its configuration.
-func (a *Agent) configured(ctx context.Context, options []string, name string) (string, error) {
+func (a *Agent) configuredValue(ctx context.Context, options []string, name string) (string, error) {
 	args := slices.Concat([]string{"-D", a.cfg.DataDirectory}, options, []string{"-C", name})
 	out, err := a.command(ctx, "postgres", args...).Output()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {

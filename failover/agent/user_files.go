@@ -21,7 +21,7 @@ import (
 const asideSuffix = ".pgproxy-aside"
 
 // foreign returns the names at the top of a data directory that are not PostgreSQL's and hold more than configuration.
-func foreign(dataDir string) ([]string, error) {
+func userFiles(dataDir string) ([]string, error) {
 	entries, err := os.ReadDir(dataDir)
 	if err != nil {
 		return nil, fmt.Errorf("look at data directory: %w", err)
@@ -39,7 +39,7 @@ func foreign(dataDir string) ([]string, error) {
 	}
 	var all []string
 	for _, e := range entries {
-		if name := e.Name(); !isLogs(name) && ofServer(name) {
+		if name := e.Name(); !isLogDirectory(name) && isNotConfiguration(name) {
 			continue
 		}
 		files := 0
@@ -58,17 +58,17 @@ func foreign(dataDir string) ([]string, error) {
 
 // checkForeign returns which of it could not be put aside: directories of other users, and beside a mount point, where there is no
 // room on the same disk, all but logs.
-func (a *Agent) checkForeign(dataDir string) error {
-	names, err := foreign(dataDir)
+func (a *Agent) checkUserFiles(dataDir string) error {
+	names, err := userFiles(dataDir)
 	if err != nil {
 		return err
 	}
-	room := a.checkRoomBeside(dataDir) == nil
+	room := a.checkSiblingDir(dataDir) == nil
 	names = slices.DeleteFunc(names, func(name string) bool {
 		path := filepath.Join(dataDir, name)
 		info, err := os.Lstat(path)
 		movable := err == nil && (!info.IsDir() || unix.Access(path, unix.W_OK) == nil)
-		return room && movable || !room && (isLogs(name) || name == "logfile" || logName.MatchString(name))
+		return room && movable || !room && (isLogDirectory(name) || name == "logfile" || logName.MatchString(name))
 	})
 	if len(names) == 0 {
 		return nil
@@ -77,22 +77,22 @@ func (a *Agent) checkForeign(dataDir string) error {
 }
 
 // putAsideForeign moves it out of a data directory that is about to be rewound or emptied.
-func (a *Agent) putAsideForeign(dataDir string) error {
-	names, err := foreign(dataDir)
+func (a *Agent) putAsideUserFiles(dataDir string) error {
+	names, err := userFiles(dataDir)
 	if err != nil || len(names) == 0 {
 		return err
 	}
-	if a.checkRoomBeside(dataDir) != nil {
-		return a.checkForeign(dataDir)
+	if a.checkSiblingDir(dataDir) != nil {
+		return a.checkUserFiles(dataDir)
 	}
 	if err := os.MkdirAll(dataDir+asideSuffix, 0o700); err != nil {
 		return fmt.Errorf("put aside what is not PostgreSQL's: %w", err)
 	}
-	return moveForeign(dataDir, dataDir+asideSuffix, names)
+	return moveUserFiles(dataDir, dataDir+asideSuffix, names)
 }
 
 // returnForeign puts back what putAsideForeign has moved.
-func returnForeign(dataDir string) error {
+func restoreUserFiles(dataDir string) error {
 	entries, err := os.ReadDir(dataDir + asideSuffix)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -104,25 +104,25 @@ func returnForeign(dataDir string) error {
 	for i, e := range entries {
 		names[i] = e.Name()
 	}
-	if err := moveForeign(dataDir+asideSuffix, dataDir, names); err != nil {
+	if err := moveUserFiles(dataDir+asideSuffix, dataDir, names); err != nil {
 		return err
 	}
 	return removeAll(dataDir + asideSuffix)
 }
 
 // rescueForeign moves it out of a directory that is about to be removed.
-func rescueForeign(from, to string) error {
-	names, err := foreign(from)
+func rescueUserFiles(from, to string) error {
+	names, err := userFiles(from)
 	if err != nil || len(names) == 0 {
 		return err
 	}
 	if err := os.MkdirAll(to, 0o700); err != nil {
 		return fmt.Errorf("put aside what is not PostgreSQL's: %w", err)
 	}
-	return moveForeign(from, to, names)
+	return moveUserFiles(from, to, names)
 }
 
-func moveForeign(from, to string, names []string) error {
+func moveUserFiles(from, to string, names []string) error {
 	for _, name := range names {
 		if err := mergeInto(filepath.Join(from, name), filepath.Join(to, name)); err != nil {
 			return fmt.Errorf("move what is not PostgreSQL's: %w", err)
@@ -134,7 +134,7 @@ func moveForeign(from, to string, names []string) error {
 // sameFile reports whether two files have the same content: the kept configuration is there already.
 func sameFile(a, b string) bool {
 	one, err := os.Stat(a)
-	if err != nil || !one.Mode().IsRegular() || one.Size() > maxKept {
+	if err != nil || !one.Mode().IsRegular() || one.Size() > maxConfigFileSize {
 		return false
 	}
 	x, err1 := os.ReadFile(a)

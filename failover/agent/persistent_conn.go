@@ -15,54 +15,54 @@ import (
 
 // sessionWait is for how long the server may take to let the agent in. One that needs longer
 // than a look is slow.
-const sessionWait = 10 * time.Second
+const loginTimeout = 10 * time.Second
 
 // session is the one in which looks ask the local server. It is kept, so that a look costs the
 // server no new process, and a question that is not answered tells which process has it.
-type session struct {
-	open  func(context.Context) (*pgprobe.Conn, error)
-	base  context.Context // of Run: attempts to open it end with that
-	tasks sync.WaitGroup
+type persistentConn struct {
+	open   func(context.Context) (*pgprobe.Conn, error)
+	runCtx context.Context // of Run: attempts to open it end with that
+	tasks  sync.WaitGroup
 
 	mu struct {
 		sync.Mutex
-		conn     *pgprobe.Conn // nil: none was opened
-		opening  *opening      // nil: none is being opened
-		asked    time.Time     // when the first attempt since the last success began; zero: none has failed
-		answered time.Time     // of sessions before conn
+		conn            *pgprobe.Conn   // nil: none was opened
+		opening         *connectAttempt // nil: none is being opened
+		connectingSince time.Time       // when the first attempt since the last success began; zero: none has failed
+		lastResponse    time.Time       // of sessions before conn
 
 		postmaster, process activity // process: that serves conn
 	}
 }
 
 // openSession logs in for looks. The server's end has the agent look at once.
-func (a *Agent) openSession(ctx context.Context) (*pgprobe.Conn, error) {
+func (a *Agent) openLocalConn(ctx context.Context) (*pgprobe.Conn, error) {
 	cfg, err := a.localConfig()
 	if err != nil {
 		return nil, err
 	}
-	pg, raw, err := pgprobe.Login(ctx, cfg, sessionWait)
+	pg, raw, err := pgprobe.Login(ctx, cfg, loginTimeout)
 	if err != nil {
 		return nil, fmt.Errorf("connect to the local server: %w", err)
 	}
-	return pgprobe.Keep(pg, raw, func() { a.extras.Go(func() { a.Inspect(a.base) }) }), nil
+	return pgprobe.Keep(pg, raw, func() { a.background.Go(func() { a.Inspect(a.runCtx) }) }), nil
 }
 
 // opening is an attempt to open a session.
-type opening struct {
+type connectAttempt struct {
 	done chan struct{} // closed when err is set
 	err  error
 }
 
 // exec runs statements in the session, which it opens where there is none. What is not answered
 // when ctx ends goes on being asked.
-func (s *session) exec(ctx context.Context, sql string) ([]*pgconn.Result, error) {
+func (c *persistentConn) exec(ctx context.Context, sql string) ([]*pgconn.Result, error) {
 	for {
-		s.mu.Lock()
-		conn := s.mu.conn
-		s.mu.Unlock()
+		c.mu.Lock()
+		conn := c.mu.conn
+		c.mu.Unlock()
 		if conn == nil || conn.Ended() {
-			if err := s.reopen(ctx); err != nil {
+			if err := c.reopen(ctx); err != nil {
 				return nil, err
 			}
 			continue
@@ -71,7 +71,7 @@ func (s *session) exec(ctx context.Context, sql string) ([]*pgconn.Result, error
 		if err == nil || ctx.Err() != nil {
 			return results, err
 		}
-		if answer, ok := asPgError(err); ok && answer.Code != pgerrcode.AdminShutdown { // that one has ended this session only
+		if pgErr, ok := asPgError(err); ok && pgErr.Code != pgerrcode.AdminShutdown { // that one has ended this session only
 			return nil, err
 		}
 		conn.Close()
@@ -79,18 +79,18 @@ func (s *session) exec(ctx context.Context, sql string) ([]*pgconn.Result, error
 }
 
 // reopen waits for a new session, which is one attempt for all who wait.
-func (s *session) reopen(ctx context.Context) error {
-	s.mu.Lock()
-	o := s.mu.opening
+func (c *persistentConn) reopen(ctx context.Context) error {
+	c.mu.Lock()
+	o := c.mu.opening
 	if o == nil {
-		o = &opening{done: make(chan struct{})}
-		s.mu.opening = o
-		if s.mu.asked.IsZero() {
-			s.mu.asked = time.Now()
+		o = &connectAttempt{done: make(chan struct{})}
+		c.mu.opening = o
+		if c.mu.connectingSince.IsZero() {
+			c.mu.connectingSince = time.Now()
 		}
-		s.tasks.Go(func() { s.complete(s.base, o) })
+		c.tasks.Go(func() { c.runAttempt(c.runCtx, o) })
 	}
-	s.mu.Unlock()
+	c.mu.Unlock()
 	select {
 	case <-o.done:
 		return o.err
@@ -99,35 +99,35 @@ func (s *session) reopen(ctx context.Context) error {
 	}
 }
 
-func (s *session) complete(ctx context.Context, o *opening) {
-	ctx, cancel := context.WithTimeout(ctx, sessionWait)
+func (c *persistentConn) runAttempt(ctx context.Context, o *connectAttempt) {
+	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
 	defer close(o.done)
 	var conn *pgprobe.Conn
-	conn, o.err = s.open(ctx)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.mu.opening = nil
+	conn, o.err = c.open(ctx)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.opening = nil
 	if _, answered := asPgError(o.err); answered {
-		s.mu.asked, s.mu.answered = time.Time{}, time.Now()
+		c.mu.connectingSince, c.mu.lastResponse = time.Time{}, time.Now()
 	}
 	if o.err == nil {
-		s.mu.conn, s.mu.asked, s.mu.process = conn, time.Time{}, activity{}
+		c.mu.conn, c.mu.connectingSince, c.mu.process = conn, time.Time{}, activity{}
 	}
 }
 
 // end is close when base has ended.
-func (s *session) end() {
-	s.tasks.Wait()
-	s.close()
+func (c *persistentConn) shutdown() {
+	c.tasks.Wait()
+	c.close()
 }
 
 // close ends the session. The next look opens another one.
-func (s *session) close() {
-	s.mu.Lock()
-	conn := s.mu.conn
-	s.mu.conn = nil
-	s.mu.Unlock()
+func (c *persistentConn) close() {
+	c.mu.Lock()
+	conn := c.mu.conn
+	c.mu.conn = nil
+	c.mu.Unlock()
 	if conn != nil {
 		conn.Close()
 	}
@@ -135,18 +135,18 @@ func (s *session) close() {
 
 // evidence returns what the server's processes do now; dir is its data directory and
 // postmaster its first process, 0 when that does not run. nil: they cannot be seen.
-func (s *session) evidence(dir string, postmaster int) *cluster.ProcessEvidence {
+func (c *persistentConn) processEvidence(dir string, postmaster int) *cluster.ProcessEvidence {
 	now := time.Now()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	e := &cluster.ProcessEvidence{Answered: since(now, s.mu.answered), Unanswered: since(now, s.mu.asked)}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e := &cluster.ProcessEvidence{Answered: since(now, c.mu.lastResponse), Unanswered: since(now, c.mu.connectingSince)}
 	state := stateOfProcess(dir, postmaster)
 	if state.unknown() {
 		return nil
 	}
-	s.mu.postmaster = s.mu.postmaster.observe(now, state, state.stopped())
-	e.Frozen = since(now, s.mu.postmaster.idle)
-	conn := s.mu.conn
+	c.mu.postmaster = c.mu.postmaster.observe(now, state, state.stopped())
+	e.Frozen = since(now, c.mu.postmaster.idle)
+	conn := c.mu.conn
 	if conn == nil || conn.Ended() {
 		e.Idle = e.Frozen
 		return e
@@ -156,8 +156,8 @@ func (s *session) evidence(dir string, postmaster int) *cluster.ProcessEvidence 
 	// What a statement waits for, such as a lock, may well take long. That it is there a process
 	// says as soon as it runs.
 	idle := !q.Asked.IsZero() && (state.stopped() || state.sleeps() && !q.Begun)
-	s.mu.process = s.mu.process.observe(now, state, idle)
-	e.Idle = since(now, s.mu.process.idle)
+	c.mu.process = c.mu.process.observe(now, state, idle)
+	e.Idle = since(now, c.mu.process.idle)
 	return e
 }
 

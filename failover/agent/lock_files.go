@@ -21,7 +21,7 @@ import (
 // ever), or that of another process of this user. PostgreSQL takes him for the postmaster and
 // does not start (CreateLockFile in miscinit.c). To be called when no process of the server is
 // left; where the number is nobody's the files stay, and PostgreSQL looks itself.
-func (a *Agent) releaseLocks(ctx context.Context, dir string) error {
+func (a *Agent) removeStaleLocks(ctx context.Context, dir string) error {
 	path := filepath.Join(dir, "postmaster.pid")
 	lock, err := lockLines(path)
 	if err != nil || len(lock) < 2 {
@@ -31,7 +31,7 @@ func (a *Agent) releaseLocks(ctx context.Context, dir string) error {
 	if err != nil || pid <= 0 || syscall.Kill(pid, 0) != nil {
 		return nil
 	}
-	if err := a.unanswered(ctx); err != nil {
+	if err := a.checkNoListener(ctx); err != nil {
 		return err
 	}
 	// Lines of the file: number, data directory, start time, port, first directory of sockets.
@@ -59,7 +59,7 @@ func (a *Agent) releaseLocks(ctx context.Context, dir string) error {
 
 // unanswered returns an error unless nobody listens on agent.connect. A server may be there whose processes cannot be seen:
 // pgproxy may be in another container. The lock is that server's, which stops when it is gone.
-func (a *Agent) unanswered(ctx context.Context) error {
+func (a *Agent) checkNoListener(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
 	defer cancel()
 	conn, err := a.connect(ctx)

@@ -14,23 +14,23 @@ import (
 
 // What is needed beside the files that are copied, in bytes.
 const (
-	spare       = 256 << 20 // the log that is written while a copy is made
-	rewindSpare = 64 << 20  // what a rewind adds: most files are there already, and are written over
+	backupSpareBytes = 256 << 20 // the log that is written while a copy is made
+	rewindSpareBytes = 64 << 20  // what a rewind adds: most files are there already, and are written over
 )
 
 // errFull is not final: somebody will make room.
-var errFull = errors.New("no space is left on its disk; it is tried again")
+var errDiskFull = errors.New("no space is left on its disk; it is tried again")
 
 // roomError says that there is too little room to begin.
-type roomError struct{ text string }
+type diskSpaceError struct{ text string }
 
-func (e *roomError) Error() string { return e.text }
+func (e *diskSpaceError) Error() string { return e.text }
 
 // roomWait is how often a rewind looks whether there is room by now: that costs nothing.
-const roomWait = 5 * time.Second
+const diskSpaceRetryInterval = 5 * time.Second
 
 // free returns the bytes that a directory's file system has for us.
-func free(dir string) (uint64, error) {
+func freeBytes(dir string) (uint64, error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
 		return 0, fmt.Errorf("look at the space of %s: %w", dir, err)
@@ -40,8 +40,8 @@ func free(dir string) (uint64, error) {
 
 // checkRoom returns an error that is not final when a file system has less room than is needed: somebody
 // will make some.
-func checkRoom(dir, what string, bytes uint64) error {
-	has, err := free(dir)
+func checkDiskSpace(dir, what string, bytes uint64) error {
+	has, err := freeBytes(dir)
 	if err != nil {
 		return err
 	}
@@ -51,7 +51,7 @@ func checkRoom(dir, what string, bytes uint64) error {
 		if bytes >= 1<<30 {
 			needed = fmt.Sprintf("%d GB", (bytes+1<<30-1)>>30)
 		}
-		return &roomError{fmt.Sprintf("too little space for %s in %s: %s are needed, and less is free", what, dir, needed)}
+		return &diskSpaceError{fmt.Sprintf("too little space for %s in %s: %s are needed, and less is free", what, dir, needed)}
 	}
 	return nil
 }
@@ -63,7 +63,7 @@ func finalUnlessFull(err error) error {
 		return err
 	}
 	if strings.Contains(err.Error(), "No space left on device") {
-		return errFull
+		return errDiskFull
 	}
 	return &finalError{err}
 }

@@ -51,14 +51,14 @@ func (f files) setSwap(s *swap) error {
 
 // resume ends or takes back what a killed pgproxy has left of a rebuild, before
 // anything else is looked at. Where it fails, the next rebuild does that, or the server when it streams.
-func (a *Agent) resume() error {
+func (a *Agent) resumeRebuild() error {
 	s, err := a.files.swap()
 	if err != nil {
 		return err
 	}
 	dir := a.dataDir()
 	for _, d := range []string{dir, dir + newSuffix} {
-		if err := killCopies(d); err != nil {
+		if err := killBaseBackups(d); err != nil {
 			return err
 		}
 	}
@@ -74,19 +74,19 @@ func (a *Agent) resume() error {
 		// Somebody has started the old server meanwhile. Its directory is the first to go,
 		// so nothing was moved yet.
 		a.log.Warn("rebuild: the old server runs again, what was copied is removed", "after", "an interruption")
-		return a.dropCopy(s)
+		return a.removeNewDirs(s)
 	case s.Phase == swapMoving:
 		a.log.Info("rebuild: new directories take the places of the old", "after", "an interruption")
-		return a.move(s) // and finishMove tries again
+		return a.moveIntoPlace(s) // and finishMove tries again
 	case s.Phase == swapCopying && !s.InPlace:
 		a.log.Info("rebuild: what was copied is removed", "after", "an interruption")
-		return a.dropCopy(s)
+		return a.removeNewDirs(s)
 	}
 	return nil // done, or a copy in place, whose marker has it made again
 }
 
 // dropCopy removes new directories. Those that were whole are not when it is interrupted.
-func (a *Agent) dropCopy(s *swap) error {
+func (a *Agent) removeNewDirs(s *swap) error {
 	if s.Phase == swapMoving {
 		s.Phase = swapCopying
 		if err := a.files.setSwap(s); err != nil {
@@ -113,9 +113,9 @@ func (a *Agent) leftoversOf(s *swap) *swap {
 }
 
 // awayError is of a directory that is neither in its place nor about to be.
-type awayError struct{ dir string }
+type missingDirError struct{ dir string }
 
-func (e *awayError) Error() string { return e.dir + " is not there: its disk may not be mounted" }
+func (e *missingDirError) Error() string { return e.dir + " is not there: its disk may not be mounted" }
 
 // checkDirs returns an awayError when not all directories can be moved. A tablespace that the source has dropped may only have
 // left its old directory.
@@ -123,7 +123,7 @@ func (s *swap) checkDirs() error {
 	data := s.Dirs[len(s.Dirs)-1]
 	for _, d := range s.Dirs {
 		if !exists(d) && !exists(d+newSuffix) && (d == data || !exists(d+oldSuffix)) {
-			return &awayError{d}
+			return &missingDirError{d}
 		}
 	}
 	return nil
@@ -133,7 +133,7 @@ func (s *swap) checkDirs() error {
 // and be begun again: the data directory goes out of the way first and comes last,
 // so that nothing can be started meanwhile. What is in the place of an old directory
 // that is still there never streamed, and is removed.
-func (a *Agent) move(s *swap) error {
+func (a *Agent) moveIntoPlace(s *swap) error {
 	if err := s.checkDirs(); err != nil {
 		return err
 	}
@@ -144,7 +144,7 @@ func (a *Agent) move(s *swap) error {
 		}
 	}
 	// The host may have started the old server again just before: it would keep the port and the socket.
-	ctx, cancel := context.WithTimeout(context.Background(), immediateWait)
+	ctx, cancel := context.WithTimeout(context.Background(), immediateShutdownTimeout)
 	defer cancel()
 	if err := killAll(ctx, data+oldSuffix); err != nil {
 		return fmt.Errorf("kill old server: %w", err)
@@ -179,7 +179,7 @@ func putAside(dir string) error {
 	case !exists(dir):
 		return nil
 	case exists(dir + oldSuffix):
-		return errors.Join(rescueForeign(dir, dir+oldSuffix), removeAll(dir))
+		return errors.Join(rescueUserFiles(dir, dir+oldSuffix), removeAll(dir))
 	}
 	return rename(dir, dir+oldSuffix)
 }
@@ -191,15 +191,15 @@ func (a *Agent) removeLeftovers() error {
 	case err != nil || s == nil:
 		return err
 	case s.Phase == swapMoving, s.Phase == swapCopying && !s.InPlace:
-		if err := a.dropCopy(s); err != nil { // of an attempt that nobody wants any more
+		if err := a.removeNewDirs(s); err != nil { // of an attempt that nobody wants any more
 			return err
 		}
 	}
 	data := s.Dirs[len(s.Dirs)-1]
 	if exists(data+oldSuffix) && exists(data) {
-		names, err := foreign(data + oldSuffix)
+		names, err := userFiles(data + oldSuffix)
 		if err == nil {
-			err = moveForeign(data+oldSuffix, data, names)
+			err = moveUserFiles(data+oldSuffix, data, names)
 		}
 		if err != nil {
 			return err
@@ -222,7 +222,7 @@ func removeAll(dir string) error {
 }
 
 // empty removes all that is in a directory, but not itself: it may be a mount point.
-func empty(dir string) error {
+func emptyDir(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -240,7 +240,7 @@ func empty(dir string) error {
 
 // checkRefillable tells why a directory could not be emptied and get a copy, or be made for one; nil when it can.
 func checkRefillable(dir string) error {
-	if _, err := mounted(mountTable, dir); err != nil {
+	if _, err := isMountPoint(mountTable, dir); err != nil {
 		return err
 	}
 	there := dir
@@ -279,7 +279,7 @@ func (a *Agent) checkReplaceable() error {
 		}
 	}
 	for _, dir := range dirs {
-		if err := a.checkRoomBeside(dir); err != nil {
+		if err := a.checkSiblingDir(dir); err != nil {
 			return err
 		}
 	}
@@ -287,16 +287,16 @@ func (a *Agent) checkReplaceable() error {
 }
 
 // checkRoomBeside tells why no copy can be made beside a directory and take its place; nil when one can.
-func (a *Agent) checkRoomBeside(dir string) error {
-	itself, err := mounted(mountTable, dir)
+func (a *Agent) checkSiblingDir(dir string) error {
+	itself, err := isMountPoint(mountTable, dir)
 	if err != nil {
 		return err
 	}
 	if itself {
-		return final("no copy can be made beside %s: it is a mount point; %s", dir, a.otherWay())
+		return final("no copy can be made beside %s: it is a mount point; %s", dir, a.inPlaceHint())
 	}
 	if err := unix.Access(filepath.Dir(dir), unix.W_OK|unix.X_OK); err != nil {
-		return final("no copy can be made beside %s: %w; %s", dir, err, a.otherWay())
+		return final("no copy can be made beside %s: %w; %s", dir, err, a.inPlaceHint())
 	}
 	return nil
 }
@@ -307,7 +307,7 @@ const mountTable = "/proc/self/mountinfo"
 var mountEscapes = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
 
 // mounted reports whether a directory is a mount point. The error names one below it, which can neither be moved nor removed.
-func mounted(table, dir string) (itself bool, err error) {
+func isMountPoint(table, dir string) (itself bool, err error) {
 	content, err := os.ReadFile(table)
 	if err != nil {
 		return false, fmt.Errorf("look for mount points: %w", err)

@@ -87,7 +87,7 @@ func TestShutdownThatHangs(t *testing.T) {
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
 	h2.waitStreaming("h1")
 	w.exec("h1", "SELECT pg_switch_wal()")
-	h1.until("SELECT count(modification) = 1 FROM pg_stat_file('archiving', true)")
+	h1.waitTrue("SELECT count(modification) = 1 FROM pg_stat_file('archiving', true)")
 	w.orderStop("h2")
 	h1.wait("stopping", func(l *cluster.Local) bool { return l.Postmaster == cluster.PostmasterStopping })
 	w.do(cluster.Command{Kind: cluster.KindAdvance, Phase: cluster.PhaseRestart})
@@ -161,14 +161,14 @@ func TestFence(t *testing.T) {
 
 	// pgproxy is started anew and meets no leader.
 	h1.wait("settled", func(*cluster.Local) bool {
-		return h1.agent.known.Load().PrimaryOf == 1 && !exists(h1.agent.files.path("fenced"))
+		return h1.agent.savedLayout.Load().PrimaryOf == 1 && !exists(h1.agent.files.path("fenced"))
 	})
 	h1.stop()
 	w.alone.Store(true)
-	w.unmet.Store(true)
+	w.noLeaderSeen.Store(true)
 	h1.run()
 	h1.wait("fenced", func(l *cluster.Local) bool { return l.Server == cluster.ServerStandby && l.Task == "" })
-	w.unmet.Store(false)
+	w.noLeaderSeen.Store(false)
 	w.alone.Store(false)
 	h1.wait("primary", func(l *cluster.Local) bool { return l.Server == cluster.ServerPrimary && l.Task == "" })
 }
@@ -178,7 +178,7 @@ func TestFenceOnAFullDisk(t *testing.T) {
 	w := newWorld(t, pgtest.Options{}, "h1")
 	h1 := w.hosts["h1"]
 	h1.wait("primary", func(l *cluster.Local) bool { return l.Server == cluster.ServerPrimary })
-	h1.remembered()
+	h1.waitLayoutSaved()
 	files := filepath.Dir(h1.agent.files.path("fenced"))
 	if err := os.Chmod(files, 0o500); err != nil {
 		t.Fatal(err)
@@ -219,7 +219,7 @@ func TestColdStart(t *testing.T) {
 	h1.wait("primary", func(l *cluster.Local) bool { return l.Server == cluster.ServerPrimary })
 	h2.waitStreaming("h1")
 
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if err := h2.agent.stopFast(ctx, h2.agent.cfg.StopTimeout); err != nil { // as an operator would
 		t.Fatal(err)
@@ -251,7 +251,7 @@ func TestSlots(t *testing.T) {
 	w.exec("h1", "SELECT pg_create_physical_replication_slot('pgproxy_gone')")
 	w.exec("h1", "SELECT pg_create_physical_replication_slot('mine')")
 	for name, others := range map[string]string{"h1": "{mine,pgproxy_h1,pgproxy_h2,pgproxy_h3}", "h2": "{pgproxy_h1,pgproxy_h3}", "h3": "{pgproxy_h1,pgproxy_h2}"} {
-		w.hosts[name].until("SELECT array_agg(slot_name::text ORDER BY slot_name) FILTER (WHERE slot_name NOT IN ('h2', 'h3')) = '" + others + "' FROM pg_replication_slots")
+		w.hosts[name].waitTrue("SELECT array_agg(slot_name::text ORDER BY slot_name) FILTER (WHERE slot_name NOT IN ('h2', 'h3')) = '" + others + "' FROM pg_replication_slots")
 	}
 	before := w.value("h2", "SELECT min(restart_lsn) FROM pg_replication_slots")
 	w.exec("h1", "CREATE TABLE t AS SELECT generate_series(1, 10000)")
@@ -259,9 +259,9 @@ func TestSlots(t *testing.T) {
 	if err := w.cluster.WaitForCatchup(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	w.hosts["h1"].until("SELECT restart_lsn = (SELECT redo_lsn FROM pg_control_checkpoint()) FROM pg_replication_slots WHERE slot_name = 'pgproxy_h1'")
+	w.hosts["h1"].waitTrue("SELECT restart_lsn = (SELECT redo_lsn FROM pg_control_checkpoint()) FROM pg_replication_slots WHERE slot_name = 'pgproxy_h1'")
 	w.exec("h2", "CHECKPOINT")
-	w.hosts["h2"].until("SELECT min(restart_lsn) > '" + before + "' AND max(restart_lsn) <= pg_last_wal_replay_lsn() FROM pg_replication_slots")
+	w.hosts["h2"].waitTrue("SELECT min(restart_lsn) > '" + before + "' AND max(restart_lsn) <= pg_last_wal_replay_lsn() FROM pg_replication_slots")
 }
 
 // TestSlotsNeedNoLogin: to look after the slots costs a server no new process.
@@ -269,13 +269,13 @@ func TestSlotsNeedNoLogin(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	for _, name := range []string{"h1", "h2"} {
 		h := w.hosts[name]
-		h.until("SELECT count(*) = 2 - pg_is_in_recovery()::int FROM pg_replication_slots WHERE starts_with(slot_name, 'pgproxy_')")
+		h.waitTrue("SELECT count(*) = 2 - pg_is_in_recovery()::int FROM pg_replication_slots WHERE starts_with(slot_name, 'pgproxy_')")
 		h.stop()
 		a := h.agent
-		a.session.base = t.Context()
+		a.localConn.runCtx = t.Context()
 		if name == "h1" { // somebody ends all sessions while the server is asked
 			w.exec("h1", "CREATE SEQUENCE times")
-			if _, err := a.session.exec(t.Context(), "SELECT CASE WHEN nextval('public.times') = 1 THEN pg_terminate_backend(pg_backend_pid()) END"); err != nil {
+			if _, err := a.localConn.exec(t.Context(), "SELECT CASE WHEN nextval('public.times') = 1 THEN pg_terminate_backend(pg_backend_pid()) END"); err != nil {
 				t.Errorf("a session that was ended is not opened again: %v", err)
 			}
 		}
@@ -284,7 +284,7 @@ func TestSlotsNeedNoLogin(t *testing.T) {
 		if err := a.updateSlots(t.Context(), last); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
-		a.session.end()
+		a.localConn.shutdown()
 	}
 }
 
@@ -294,15 +294,15 @@ func TestLogGone(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"min_wal_size": "32", "max_wal_size": "32"}})
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
 	h2.waitStreaming("h1")
-	h2.remembered()
+	h2.waitLayoutSaved()
 	h1.stop()
 	h2.stop()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if err := killAll(ctx, h2.cfg.DataDirectory); err != nil {
 		t.Fatal(err)
 	}
-	h1.until("SELECT NOT bool_or(active) FROM pg_replication_slots")
+	h1.waitTrue("SELECT NOT bool_or(active) FROM pg_replication_slots")
 	w.exec("h1", "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots")
 	for range 4 {
 		w.exec("h1", "SELECT pg_switch_wal(); CREATE TABLE IF NOT EXISTS t (n int); INSERT INTO t VALUES (1)")
@@ -328,8 +328,8 @@ func TestDebianLayout(t *testing.T) {
 	h1.run()
 	h2.run()
 	h2.waitStreaming("h1")
-	h1.remembered()
-	h2.remembered()
+	h1.waitLayoutSaved()
+	h2.waitLayoutSaved()
 	h1.killServer(t)
 	h1.wait("stopped", func(l *cluster.Local) bool { return l.Server == cluster.ServerStopped })
 	w.failover("h2")
@@ -395,7 +395,7 @@ func (h *host) moveConfiguration(t *testing.T) {
 // killServer kills a server that is not the child of this process.
 func (h *host) killServer(t *testing.T) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if err := killAll(ctx, h.cfg.DataDirectory); err != nil {
 		t.Fatal(err)

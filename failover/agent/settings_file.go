@@ -46,9 +46,9 @@ func readIncluded(path string, depth int) (map[string]string, error) {
 		var files []string
 		switch name {
 		case "include", "include_if_exists":
-			files = []string{from(path, value)}
+			files = []string{resolveRelative(path, value)}
 		case "include_dir":
-			if files, err = filepath.Glob(filepath.Join(from(path, value), "[^.]*.conf")); err != nil {
+			if files, err = filepath.Glob(filepath.Join(resolveRelative(path, value), "[^.]*.conf")); err != nil {
 				return nil, fmt.Errorf("read settings: include_dir %s: %w", value, err)
 			}
 		default:
@@ -69,7 +69,7 @@ func readIncluded(path string, depth int) (map[string]string, error) {
 }
 
 // from resolves a path that stands in a file.
-func from(file, path string) string {
+func resolveRelative(file, path string) string {
 	if filepath.IsAbs(path) {
 		return path
 	}

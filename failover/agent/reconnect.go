@@ -14,9 +14,9 @@ import (
 
 const (
 	// turnLength bounds how long a standby may take to stream again before the next one connects anew.
-	turnLength = 10 * time.Second
+	reconnectTimeout = 10 * time.Second
 	// turnLock is the key of the advisory lock that stands for a turn, in the database postgres of the source.
-	turnLock = 0x706770726f7879 // "pgproxy"
+	reconnectLockKey = 0x706770726f7879 // "pgproxy"
 )
 
 // receiver is a walreceiver that streams.
@@ -29,57 +29,57 @@ type receiver struct {
 // inTurn calls change, which has this standby connect to source anew, while no other standby does so, and returns when
 // it streams again: what the primary acknowledges meanwhile is on the others. before is how it streams until then.
 // Where source lets the role in for replication only nobody can wait.
-func (a *Agent) inTurn(ctx context.Context, source *cluster.Backend, before receiver, change func() error) error {
-	turn, err := a.connectTo(ctx, source, false)
-	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && !transient(pg.Code) {
+func (a *Agent) reconnectExclusively(ctx context.Context, source *cluster.Backend, before receiver, change func() error) error {
+	lockConn, err := a.connectTo(ctx, source, false)
+	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && !isTransient(pg.Code) {
 		if err := change(); err != nil {
 			return err
 		}
-		a.tellReplaced(before.slot, err)
+		a.logReplacedSlot(before.slot, err)
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	defer closeConn(turn)
+	defer closeConn(lockConn)
 	// The server ends the turn of a host that is lost.
-	_, err = queryRows(ctx, turn, fmt.Sprintf(`BEGIN; SET LOCAL lock_timeout = %d; SET LOCAL idle_in_transaction_session_timeout = %d;
-		SELECT pg_advisory_xact_lock(%d)`, turnLength.Milliseconds(), 2*turnLength.Milliseconds(), turnLock))
+	_, err = queryRows(ctx, lockConn, fmt.Sprintf(`BEGIN; SET LOCAL lock_timeout = %d; SET LOCAL idle_in_transaction_session_timeout = %d;
+		SELECT pg_advisory_xact_lock(%d)`, reconnectTimeout.Milliseconds(), 2*reconnectTimeout.Milliseconds(), reconnectLockKey))
 	if err != nil {
 		return fmt.Errorf("wait until another standby streams again: %w", err)
 	}
-	replaced, err := a.findReplaced(ctx, turn, before)
+	replaced, err := a.findReplacedSlot(ctx, lockConn, before)
 	if err != nil {
 		return err
 	}
 	if err := change(); err != nil {
 		return err
 	}
-	bounded, cancel := context.WithTimeout(ctx, turnLength)
+	bounded, cancel := context.WithTimeout(ctx, reconnectTimeout)
 	defer cancel()
-	if err := a.awaitStreaming(bounded, turn, a.slotOn(source), before.pid); err != nil {
+	if err := a.awaitStreaming(bounded, lockConn, a.slotOn(source), before.pid); err != nil {
 		a.log.Warn("the standby does not stream again yet", "from", source.Name, "err", err)
-		a.tellReplaced(before.slot, err)
+		a.logReplacedSlot(before.slot, err)
 		return nil
 	}
-	a.tellReplaced(before.slot, dropReplaced(bounded, turn, replaced))
+	a.logReplacedSlot(before.slot, dropReplacedSlot(bounded, lockConn, replaced))
 	return nil
 }
 
 // awaitStreaming waits until another receiver than the one of before streams, and the source, which turn is a session
 // of, has sent it all that there is.
-func (a *Agent) awaitStreaming(ctx context.Context, turn asker, slot, before string) error {
-	is := func(conn asker, sql string) func() (bool, error) {
+func (a *Agent) awaitStreaming(ctx context.Context, sourceConn execer, slot, before string) error {
+	is := func(conn execer, sql string) func() (bool, error) {
 		return func() (bool, error) {
 			row, err := query(ctx, conn, sql)
 			return err == nil && row[0] == "t", err
 		}
 	}
-	err := pollUntil(ctx, is(&a.session, "SELECT EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming' AND pid <> "+before+")"))
+	err := pollUntil(ctx, is(&a.localConn, "SELECT EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming' AND pid <> "+before+")"))
 	if err != nil || slot == "" {
 		return err
 	}
 	// The view of the same rows is of the transaction's begin.
-	return pollUntil(ctx, is(turn, `SELECT EXISTS (SELECT FROM pg_stat_get_wal_senders() w JOIN pg_replication_slots s ON s.active_pid = w.pid
+	return pollUntil(ctx, is(sourceConn, `SELECT EXISTS (SELECT FROM pg_stat_get_wal_senders() w JOIN pg_replication_slots s ON s.active_pid = w.pid
 		WHERE s.slot_name = `+sqlquote.Literal(slot)+` AND coalesce(w.state, 'streaming') = 'streaming')`))
 }

@@ -16,32 +16,32 @@ import (
 
 // localLog is where the log in pg_wal ends of a standby that has not read all of it since it was started: with
 // recovery_min_apply_delay that takes hours, and a query can hold it up as long.
-type localLog struct {
+type localWALEnd struct {
 	pid int // of the postmaster
 	end cluster.LSN
 }
 
 // findLogEnd notes where the log of the running standby ends, which gets no more of it. One that has read all knows itself.
-func (a *Agent) findLogEnd(ctx context.Context) error {
-	row, err := query(ctx, &a.session, `SELECT pg_last_wal_receive_lsn() IS NULL, pg_last_wal_replay_lsn(), pg_size_bytes(current_setting('wal_segment_size'))`)
+func (a *Agent) findWALEnd(ctx context.Context) error {
+	row, err := query(ctx, &a.localConn, `SELECT pg_last_wal_receive_lsn() IS NULL, pg_last_wal_replay_lsn(), pg_size_bytes(current_setting('wal_segment_size'))`)
 	if err != nil {
 		return err
 	}
-	r := reader{row: row}
+	r := rowReader{row: row}
 	unread, replayed, segment := r.text() == "t", r.lsn(), r.number()
 	if r.err != nil || !unread || replayed == 0 {
 		return r.err
 	}
-	end, err := a.logEnd(ctx, replayed, segment)
+	end, err := a.walEndAfter(ctx, replayed, segment)
 	if err != nil {
 		return fmt.Errorf("find the end of the log: %w", err)
 	}
-	a.localLog.Store(&localLog{pid: int(a.postmaster.Load()), end: max(end, replayed)})
+	a.localWALEnd.Store(&localWALEnd{pid: int(a.postmasterPID.Load()), end: max(end, replayed)})
 	return nil
 }
 
 // logEnd returns where the log in pg_wal ends behind a position that is in it.
-func (a *Agent) logEnd(ctx context.Context, from cluster.LSN, segment uint64) (cluster.LSN, error) {
+func (a *Agent) walEndAfter(ctx context.Context, from cluster.LSN, segment uint64) (cluster.LSN, error) {
 	dir := filepath.Join(a.dataDir(), "pg_wal")
 	number, files := uint64(from)/segment, []string(nil)
 	for timeline := uint32(0); ; number++ {
@@ -57,7 +57,7 @@ func (a *Agent) logEnd(ctx context.Context, from cluster.LSN, segment uint64) (c
 	for len(files) > 0 { // the last one may have no more than the rest of a record
 		last := files[len(files)-1]
 		files = files[:len(files)-1]
-		if end, err := a.lastRecord(ctx, filepath.Join(dir, last), segment); end > from || err != nil {
+		if end, err := a.lastRecordEnd(ctx, filepath.Join(dir, last), segment); end > from || err != nil {
 			return end, err
 		}
 	}
@@ -92,12 +92,12 @@ func newestSegment(dir string, timeline uint32, number, segment uint64) (file st
 }
 
 // record is in a line of pg_waldump.
-var record = regexp.MustCompile(`len \(rec/tot\): *\d+/ *(\d+),.* lsn: ([0-9A-F]+/[0-9A-F]+),`)
+var waldumpRecord = regexp.MustCompile(`len \(rec/tot\): *\d+/ *(\d+),.* lsn: ([0-9A-F]+/[0-9A-F]+),`)
 
 // lastRecord returns where the last whole record ends that begins in a file of the log; 0: none does.
-func (a *Agent) lastRecord(ctx context.Context, file string, segment uint64) (end cluster.LSN, err error) {
+func (a *Agent) lastRecordEnd(ctx context.Context, file string, segment uint64) (end cluster.LSN, err error) {
 	last := ""
-	err = runTied(ctx, a.command(ctx, "pg_waldump", file), func(line string) {
+	err = runChild(ctx, a.command(ctx, "pg_waldump", file), func(line string) {
 		if strings.HasPrefix(line, "rmgr:") {
 			last = line
 		}
@@ -108,7 +108,7 @@ func (a *Agent) lastRecord(ctx context.Context, file string, segment uint64) (en
 	if _, ok := errors.AsType[*notStartedError](err); ok {
 		return 0, err
 	}
-	m := record.FindStringSubmatch(last) // it ends with an error, where the log does
+	m := waldumpRecord.FindStringSubmatch(last) // it ends with an error, where the log does
 	if m == nil {
 		return 0, nil
 	}

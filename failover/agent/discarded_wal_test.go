@@ -34,7 +34,7 @@ func TestLossAfterFence(t *testing.T) {
 	h2.stop()
 	w.exec("h2", "ALTER SYSTEM SET primary_conninfo = ''")
 	w.exec("h2", "SELECT pg_reload_conf()")
-	h2.until("SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type = 'walreceiver'")
+	h2.waitTrue("SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type = 'walreceiver'")
 	w.exec("h1", "CREATE TABLE lost AS SELECT generate_series(1, 1000) AS n")
 	w.alone.Store(true)
 	h1.wait("fenced", func(l *cluster.Local) bool { return l.Server == cluster.ServerStandby && l.Task == "" })
@@ -44,7 +44,7 @@ func TestLossAfterFence(t *testing.T) {
 	w.failover("h2")
 	h1.run()
 	h1.waitStreaming("h2")
-	if lost := h1.lost.Load(); lost == nil || lost.Transactions != 1 || lost.Bytes < 1000 {
+	if lost := h1.reportedLoss.Load(); lost == nil || lost.Transactions != 1 || lost.Bytes < 1000 {
 		t.Errorf("%+v are said to be lost; it was a table with 1000 rows", lost)
 	}
 }

@@ -9,8 +9,8 @@ import (
 
 // processState is what the kernel says of a process (proc(5), /proc/PID/stat).
 type processState struct {
-	letter byte   // R, S, D, T, t, ...; 0: not known
-	used   string // processor time in ticks, of the user and of the system
+	letter  byte   // R, S, D, T, t, ...; 0: not known
+	cpuTime string // processor time in ticks, of the user and of the system
 }
 
 // stateOfProcess reads the state of a process of the server in dir; unknown if pid is not one. A pid from
@@ -35,7 +35,7 @@ func parseProcessState(stat string) processState {
 	if len(fields) < 13 {
 		return processState{}
 	}
-	return processState{letter: fields[0][0], used: fields[11] + "+" + fields[12]}
+	return processState{letter: fields[0][0], cpuTime: fields[11] + "+" + fields[12]}
 }
 
 func (s processState) unknown() bool { return s.letter == 0 }
@@ -58,7 +58,7 @@ func (a activity) observe(now time.Time, s processState, idle bool) activity {
 	switch {
 	case !idle:
 		next.idle = time.Time{}
-	case a.idle.IsZero() || a.last.used != s.used:
+	case a.idle.IsZero() || a.last.cpuTime != s.cpuTime:
 		next.idle = now
 	}
 	return next

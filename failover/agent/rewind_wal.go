@@ -15,13 +15,13 @@ import (
 )
 
 // archiveWait is for how long a rewound server may wait for log that only its archive can have.
-const archiveWait = 30 * time.Second
+const archiveRestoreTimeout = 30 * time.Second
 
 // checkLog reports an error if source has removed log that the rewound server has yet to replay. pg_rewind does not look, and
 // the server would ask for it for ever, without ever letting anybody in. With a restore_command it may be in the archive, which
 // waitsInVain sees.
-func (a *Agent) checkLog(ctx context.Context, t *task, source *cluster.Backend) error {
-	if command, err := a.configured(ctx, a.configOption(), "restore_command"); err != nil || command != "" {
+func (a *Agent) checkWALAvailable(ctx context.Context, t *task, source *cluster.Backend) error {
+	if command, err := a.configuredValue(ctx, a.configOption(), "restore_command"); err != nil || command != "" {
 		return nil // the start of the server says what is wrong
 	}
 	from, err := replaysFrom(a.dataDir())
@@ -32,7 +32,7 @@ func (a *Agent) checkLog(ctx context.Context, t *task, source *cluster.Backend) 
 	if err != nil {
 		return err
 	}
-	missing, gone, err := a.missingLog(ctx, source, from, t.state.Timeline, c.segment)
+	missing, gone, err := a.findMissingWAL(ctx, source, from, t.state.Timeline, c.segmentSize)
 	if err != nil {
 		a.log.Warn("ask for the log that a rewound server needs", "err", err)
 	}
@@ -44,7 +44,7 @@ func (a *Agent) checkLog(ctx context.Context, t *task, source *cluster.Backend) 
 
 // waitsInVain reports whether a rewound server that is starting has got no log for archiveWait, and source has removed what it
 // needs next. What comes from the archive is kept in pg_wal.
-func (a *Agent) waitsInVain(ctx context.Context, source *cluster.Backend, timeline uint32) (bool, error) {
+func (a *Agent) waitsForRemovedWAL(ctx context.Context, source *cluster.Backend, timeline uint32) (bool, error) {
 	if err := a.followStarting(ctx, source); err != nil {
 		return false, err
 	}
@@ -59,14 +59,14 @@ func (a *Agent) waitsInVain(ctx context.Context, source *cluster.Backend, timeli
 	if from == 0 {
 		from = c.redo
 	}
-	missing, gone, err := a.missingLog(ctx, source, from, timeline, c.segment)
-	return a.missedFor(missing, gone) >= archiveWait && gone, err
+	missing, gone, err := a.findMissingWAL(ctx, source, from, timeline, c.segmentSize)
+	return a.missingWALFor(missing, gone) >= archiveRestoreTimeout && gone, err
 }
 
 // followStarting has a server that lets nobody in yet get its log from source: the one that it was rewound to may be lost.
 func (a *Agent) followStarting(ctx context.Context, source *cluster.Backend) error {
 	conninfo := a.conninfo(source)
-	if now, err := a.configured(ctx, a.configOption(), "primary_conninfo"); err != nil || now == conninfo {
+	if now, err := a.configuredValue(ctx, a.configOption(), "primary_conninfo"); err != nil || now == conninfo {
 		return err
 	}
 	pid, err := postmaster(a.dataDir())
@@ -81,15 +81,15 @@ func (a *Agent) followStarting(ctx context.Context, source *cluster.Backend) err
 }
 
 // missedFor returns for how long the server that runs has been without the log that its source has removed.
-func (a *Agent) missedFor(missing cluster.LSN, gone bool) time.Duration {
-	if by := a.postmaster.Load(); !gone || missing != a.missed || by != a.missedBy {
-		a.missed, a.missedBy, a.missedSince = missing, by, time.Now()
+func (a *Agent) missingWALFor(missing cluster.LSN, gone bool) time.Duration {
+	if by := a.postmasterPID.Load(); !gone || missing != a.missingWAL || by != a.missingWALPostmaster {
+		a.missingWAL, a.missingWALPostmaster, a.missingWALSince = missing, by, time.Now()
 	}
-	return time.Since(a.missedSince)
+	return time.Since(a.missingWALSince)
 }
 
 // missingLog returns the first position after from of which this server has no log, and whether source has removed that.
-func (a *Agent) missingLog(ctx context.Context, source *cluster.Backend, from cluster.LSN, timeline uint32, segment uint64) (missing cluster.LSN, gone bool, err error) {
+func (a *Agent) findMissingWAL(ctx context.Context, source *cluster.Backend, from cluster.LSN, timeline uint32, segment uint64) (missing cluster.LSN, gone bool, err error) {
 	history, err := historyOf(a.dataDir(), timeline)
 	if err != nil {
 		return 0, false, err
@@ -98,7 +98,7 @@ func (a *Agent) missingLog(ctx context.Context, source *cluster.Backend, from cl
 		history = state.History
 	}
 	missing, timeline = firstMissing(a.dataDir(), history, from, timeline, segment)
-	gone, err = a.logGone(ctx, source, missing, timeline, segment)
+	gone, err = a.walRemovedOn(ctx, source, missing, timeline, segment)
 	return missing, gone, err
 }
 

@@ -24,15 +24,15 @@ func TestFollowRefused(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "none")
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
 	const streams = "SELECT count(*) = 1 FROM pg_stat_wal_receiver WHERE status = 'streaming'"
-	h2.until(streams)
+	h2.waitTrue(streams)
 	conninfo := w.value("h2", "SHOW primary_conninfo")
-	h1.admit(t, "host replication repl 127.0.0.1/32 reject\n"+others)
+	h1.setHBA(t, "host replication repl 127.0.0.1/32 reject\n"+others)
 	h2.run()
 	l := h2.wait("refused", func(l *cluster.Local) bool { return strings.Contains(l.Trouble, "would not stream any more") })
 	if got := w.value("h2", "SHOW primary_conninfo"); got != conninfo {
 		t.Errorf("it follows %s, and reports %s", got, l.Trouble)
 	}
-	h2.until(streams)
+	h2.waitTrue(streams)
 	lacks := h2.agent.Lacks(t.Context())
 	if len(lacks) != 1 || !strings.HasPrefix(lacks[0], "h1 does not let repl in from h2 (replication): pg_hba.conf rejects") {
 		t.Errorf("missing: %q", lacks)
@@ -40,7 +40,7 @@ func TestFollowRefused(t *testing.T) {
 	if before, err := Missing(t.Context(), h2.cfg, "h2", h2.agent.deps.Password, h2.agent.deps.State().Backends, Bounds{}); err != nil || !slices.Equal(before, lacks) {
 		t.Errorf("without an agent: %q, %v", before, err)
 	}
-	h1.admit(t, others)
+	h1.setHBA(t, others)
 	h2.waitStreaming("h1")
 	if lacks := h2.agent.Lacks(t.Context()); len(lacks) != 0 {
 		t.Errorf("missing: %q", lacks)
@@ -65,7 +65,7 @@ func TestUnreachableServers(t *testing.T) {
 	}
 	a := &Agent{cfg: cfg, deps: Deps{Backend: "h1", Observations: func() map[string]cluster.Observation { return nil }}}
 	a.password.Store(new(string))
-	if probed, _ := a.missing(t.Context(), backends); !slices.Equal(probed, got[:1]) {
+	if probed, _ := a.checkPrerequisites(t.Context(), backends); !slices.Equal(probed, got[:1]) {
 		t.Errorf("with probes: %q", probed)
 	}
 }
@@ -98,13 +98,13 @@ func TestLacksOfOneServerOnTwoHosts(t *testing.T) {
 }
 
 // admit replaces pg_hba.conf, which counts for new connections.
-func (h *host) admit(t *testing.T, rules string) {
+func (h *host) setHBA(t *testing.T, rules string) {
 	t.Helper()
 	if err := os.WriteFile(filepath.Join(h.cfg.DataDirectory, "pg_hba.conf"), []byte(rules), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	h.w.exec(h.name, "SELECT pg_reload_conf()")
-	h.until("SELECT count(*) = " + fmt.Sprint(strings.Count(rules, "\n")) + " FROM pg_hba_file_rules")
+	h.waitTrue("SELECT count(*) = " + fmt.Sprint(strings.Count(rules, "\n")) + " FROM pg_hba_file_rules")
 }
 
 // TestLacks names what a server needs before the failover that would show it.
@@ -141,7 +141,7 @@ func TestReceiverAcknowledges(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = cmd.Wait() }) // the test's context has ended it
-	h1.until("SELECT count(*) = 1 FROM pg_stat_replication WHERE application_name = 'pg_receivewal' AND sync_state = 'quorum'")
+	h1.waitTrue("SELECT count(*) = 1 FROM pg_stat_replication WHERE application_name = 'pg_receivewal' AND sync_state = 'quorum'")
 	if got := strings.Join(h1.agent.Lacks(t.Context()), "\n"); !strings.Contains(got, missing) {
 		t.Errorf("missing: %q", got)
 	}
@@ -162,7 +162,7 @@ func TestLacksSuperuser(t *testing.T) {
 // TestWaitsFromStart: the first good release of each version needs no update, and neither do later versions.
 func TestWaitsFromStart(t *testing.T) {
 	for version, want := range map[uint64]string{150012: "15.13", 150013: "", 150018: "", 130020: "13.21", 170004: "17.5", 170005: "", 180000: ""} {
-		if got := waitsFromStart(version); got != want {
+		if got := releaseWithSyncFix(version); got != want {
 			t.Errorf("%d: update to %q, want %q", version, got, want)
 		}
 	}

@@ -44,7 +44,7 @@ func TestLogNotRead(t *testing.T) {
 	}
 	a := &Agent{cfg: Config{DataDirectory: data, BinDirectory: bin}, files: files{dir: t.TempDir()}}
 	a.deps.State = func() *cluster.State { return &cluster.State{Timeline: 1} }
-	a.known.Store(&layout{})
+	a.savedLayout.Store(&layout{})
 	writeProgram(t, filepath.Join(bin, "pg_controldata"), cleanControl)
 	var s inspection
 	if err := a.inspectControl(t.Context(), data, &s); err != nil || !s.Clean || s.SystemID != 7 || s.End != 0x30000A0 {
@@ -157,11 +157,11 @@ func TestCopyOrExclusiveBackup(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(dir, "backup_label"), []byte(label), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if got := isCopy(dir); got != c.copied {
+		if got := isUnstartedBackup(dir); got != c.copied {
 			t.Errorf("method %s, beside %s: a copy %t", c.method, c.file, got)
 		}
 	}
-	if isCopy(t.TempDir()) {
+	if isUnstartedBackup(t.TempDir()) {
 		t.Error("without a label it is a copy")
 	}
 }

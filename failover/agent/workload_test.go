@@ -31,7 +31,7 @@ func TestFailoverDuringWork(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, h := range []*host{h1, h2} {
-		h.admit(t, "local all all trust\nhost all all 127.0.0.1/32 scram-sha-256\nhost replication all 127.0.0.1/32 scram-sha-256\n")
+		h.setHBA(t, "local all all trust\nhost all all 127.0.0.1/32 scram-sha-256\nhost replication all 127.0.0.1/32 scram-sha-256\n")
 		h.cfg.Connect = strings.Replace(h.cfg.Connect, "user="+pgtest.Superuser, "user=agent", 1)
 		h.run()
 	}
@@ -48,12 +48,12 @@ func TestFailoverDuringWork(t *testing.T) {
 	if err := os.MkdirAll(filepath.Dir(dump), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(dump, make([]byte, maxKept+1), 0o600); err != nil {
+	if err := os.WriteFile(dump, make([]byte, maxConfigFileSize+1), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	w.exec("h1", "ALTER ROLE agent NOLOGIN; TRUNCATE r; INSERT INTO r VALUES (2), (3)")
 	segment := w.value("h1", "SELECT pg_walfile_name(pg_switch_wal())")
-	h2.until("SELECT wait_event_type = 'Lock' FROM pg_stat_activity WHERE backend_type = 'startup'")
+	h2.waitTrue("SELECT wait_event_type = 'Lock' FROM pg_stat_activity WHERE backend_type = 'startup'")
 	blockers := h2.agent.Blockers(t.Context())
 	if who := fmt.Sprintf("%d %s@postgres since 2", report.PgConn().PID(), pgtest.Superuser); !strings.HasPrefix(blockers, who) {
 		t.Errorf("the replay waits for %q, want %s...", blockers, who)
@@ -64,7 +64,7 @@ func TestFailoverDuringWork(t *testing.T) {
 	if !w.poll(func(context.Context) bool { return h2.ended.Load() != nil }) || *h2.ended.Load() != blockers {
 		t.Errorf("it has not told that it ended %s", blockers)
 	}
-	if err := h2.agent.endRestore(t.Context(), nil); err != nil {
+	if err := h2.agent.killHungRestore(t.Context(), nil); err != nil {
 		t.Errorf("a promotion that ends while it is looked for its restore_command: %v", err)
 	}
 	if n := w.value("h2", "SELECT count(*) FROM r"); n != "2" {
@@ -82,7 +82,7 @@ func TestFailoverDuringWork(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !w.poll(func(ctx context.Context) bool { return exists(filepath.Join(archive, segment)) }) {
-		w.late("%s is not in the archive", segment)
+		w.failTimeout("%s is not in the archive", segment)
 	}
 }
 
@@ -112,7 +112,7 @@ func TestSwitchoverDuringWork(t *testing.T) {
 	w.adopt("h2")
 	w.exec("h2", "CREATE TABLE after_it (n int)")
 	h1.waitStreaming("h2")
-	h1.until("SELECT to_regclass('after_it') IS NOT NULL")
+	h1.waitTrue("SELECT to_regclass('after_it') IS NOT NULL")
 }
 
 // TestDelayedStandbyTakesOver: how far the log of a standby goes is known before it has replayed it, which recovery_min_apply_delay
@@ -160,7 +160,7 @@ func TestFailoverSlots(t *testing.T) {
 			v, err := w.hosts[standby].server.QueryValue(ctx, "postgres", "SELECT count(*) = 1 FROM pg_replication_slots WHERE slot_name = 'cdc' AND synced AND NOT temporary")
 			return err == nil && v == "t"
 		}) {
-			w.late("%s has no slot of %s\n%s", standby, primary, w.hosts[standby].logTail())
+			w.failTimeout("%s has no slot of %s\n%s", standby, primary, w.hosts[standby].logTail())
 		}
 	}
 	awaitSynced("h2", "h1")

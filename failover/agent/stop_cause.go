@@ -20,7 +20,7 @@ func bootID() string {
 }
 
 // stopped returns why the server does not run, if it does not, as far as an agent of this boot knew.
-func (f files) stopped() StopCause {
+func (f files) stopCause() StopCause {
 	content, _ := os.ReadFile(f.path("stopped"))
 	cause, boot, _ := strings.Cut(strings.TrimSpace(string(content)), " ")
 	n, err := strconv.Atoi(cause)
@@ -30,7 +30,7 @@ func (f files) stopped() StopCause {
 	return StopCause(n)
 }
 
-func (f files) setStopped(cause StopCause) error {
+func (f files) setStopCause(cause StopCause) error {
 	if cause != StoppedByOperator && cause != StoppedFilled {
 		return remove(f.path("stopped"))
 	}
@@ -38,16 +38,16 @@ func (f files) setStopped(cause StopCause) error {
 }
 
 // noteStopped writes down why the server does not run.
-func (a *Agent) noteStopped() {
-	a.noting.Lock()
-	defer a.noting.Unlock()
-	if err := a.files.setStopped(StopCause(a.stopped.Load())); err != nil {
+func (a *Agent) saveStopCause() {
+	a.stopCauseMu.Lock()
+	defer a.stopCauseMu.Unlock()
+	if err := a.files.setStopCause(StopCause(a.stopCause.Load())); err != nil {
 		a.log.Warn("why the server does not run is forgotten when pgproxy is restarted", "err", err)
 	}
 }
 
 // program returns what stands for the file of the server's program; "" it cannot be seen.
-func (a *Agent) program() string {
+func (a *Agent) binaryStamp() string {
 	path, err := exec.LookPath(filepath.Join(a.cfg.BinDirectory, "postgres"))
 	if err != nil {
 		return ""
@@ -63,7 +63,7 @@ func (a *Agent) program() string {
 var packageManagers = []string{"apt", "apt-get", "aptitude", "dpkg", "unattended-upgr", "dnf", "yum", "rpm", "zypper"}
 
 // installs reports whether one of them is at work.
-func installs() bool {
+func packageManagerRunning() bool {
 	processes, _ := filepath.Glob("/proc/[0-9]*")
 	return slices.ContainsFunc(processes, isPackageManager)
 }
