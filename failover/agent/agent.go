@@ -16,23 +16,24 @@ import (
 
 const (
 	inspectInterval = time.Second
-	// While an operation is under way the leader waits for what is seen, most of all
-	// for the target of a switchover to receive the last of the log.
+	// Inspections are more frequent during a failover or switchover, because the leader waits for their
+	// results. They are most frequent on the target of a switchover while it receives the last WAL of the old
+	// primary.
 	inspectIntervalInOperation = 200 * time.Millisecond
 	inspectIntervalAsTarget    = 50 * time.Millisecond
-	// quietWait is for how long a standby with an empty primary_conninfo must have been
-	// without a walreceiver before it counts as detached. Its startup process may have
-	// asked for one just before it read the new setting.
+	// receiverGracePeriod is how long a standby with an empty primary_conninfo must run without a WAL
+	// receiver before it counts as detached. Its startup process may have requested a WAL receiver just
+	// before it read the new setting.
 	receiverGracePeriod = 50 * time.Millisecond
-	// upkeepEvery is how often slots and what is remembered are brought up to date.
+	// housekeepingInterval is how often the agent updates the replication slots and the saved layout of the
+	// server.
 	housekeepingInterval = 5 * time.Second
-	// idleLook is for how long a standby must not have streamed before its source is
-	// asked whether it still has the log.
+	// walCheckDelay is how long a standby must go without streaming before the agent checks whether the
+	// primary still has the WAL that the standby needs.
 	walCheckDelay = 5 * time.Second
 )
 
-// Agent controls the server of this host. Methods may be called by anybody at any
-// time.
+// Agent manages the PostgreSQL server on this host. Its exported methods are safe for concurrent use.
 type Agent struct {
 	cfg       Config
 	deps      Deps
@@ -40,65 +41,77 @@ type Agent struct {
 	metrics   *metrics
 	files     files
 	disk      diskProbe
-	localConn persistentConn // of inspections
+	localConn persistentConn // connection for inspections and other short queries
 	archive   archiveKeeper
 
-	password atomic.Pointer[string] // of agent.replication.user; "" where none is asked for, never nil
-	// ownName and keptName are application_names: the one that the server has as a standby without pgproxy, and the one
-	// that it streams with because a primary's list of synchronous standbys has it. "": none; ownName is never nil.
+	// password is the password of agent.replication.user, or "" if the role needs none. The pointer is never
+	// nil.
+	password atomic.Pointer[string]
+	// originalName is the application_name that the server has as a standby without pgproxy; this pointer is
+	// never nil. syncListName is the application_name that the server streams with because the primary's
+	// synchronous_standby_names lists it. Either name is "" if there is none.
 	originalName, syncListName atomic.Pointer[string]
 
-	savedLayout           atomic.Pointer[layout] // what the running server has told; never nil
-	local                 atomic.Pointer[localReport]
-	problems              atomic.Pointer[[]cluster.LocalProblem] // nil: none was looked for
-	syncReport            atomic.Pointer[syncReport]             // nil: nobody has looked
-	impostors             atomic.Pointer[[]foundImpostor]        // nil before the first look at the WAL senders
-	localWALEnd           atomic.Pointer[localWALEnd]            // nil: none was looked for
-	inspectRequests       chan chan struct{}                     // an inspection wanted, closed when Local has it
-	background            sync.WaitGroup                         // goroutines that outlive a step: checkpoints
-	runCtx                context.Context                        // of Run, for them
-	stopCause             atomic.Uint32                          // StopCause, as noteStopped writes it down
-	restoreCommandMu      sync.Mutex                             // held while restore_command of the running server is changed
-	suspendMu             sync.Mutex                             // held while archiving is suspended for a stop
-	stopCauseMu           sync.Mutex
-	readOnly, remoteApply atomic.Bool // as in cluster.Local; upkeep sets them
-	readingFiles          atomic.Bool // an inspection reads the data directory, which may hang
-	// inspected is the data directory that the last inspection read.
+	savedLayout atomic.Pointer[layout] // paths and settings last read from the running server; never nil
+	local       atomic.Pointer[localReport]
+	problems    atomic.Pointer[[]cluster.LocalProblem] // result of findProblems; nil until its first run
+	syncReport  atomic.Pointer[syncReport]             // state of synchronous replication; nil until the first check
+	impostors   atomic.Pointer[[]foundImpostor]        // nil until the WAL senders have been checked
+	localWALEnd atomic.Pointer[localWALEnd]            // result of findWALEnd; nil until it has one
+	// inspectRequests carries the requests of Inspect. The loop closes each request's channel when Local has
+	// the result.
+	inspectRequests  chan chan struct{}
+	background       sync.WaitGroup  // background goroutines that Run waits for, such as checkpoints
+	runCtx           context.Context // context of Run, for the background goroutines
+	stopCause        atomic.Uint32   // StopCause that saveStopCause writes to disk
+	restoreCommandMu sync.Mutex      // held while restore_command of the running server is being changed
+	suspendMu        sync.Mutex      // held while archiving is suspended to stop the server
+	stopCauseMu      sync.Mutex
+	// readOnly and remoteApply are the values for ReadOnly and RemoteApply in cluster.Local. Housekeeping
+	// sets them.
+	readOnly, remoteApply atomic.Bool
+	readingFiles          atomic.Bool // true while an inspection reads the data directory, which may hang
+	// inspectedDir is the data directory that the last inspection read.
 	inspectedDir atomic.Pointer[string]
-	// postmaster is the process that the last look found; 0: none.
+	// postmasterPID is the process ID of the postmaster that the last inspection found, or 0 if it found
+	// none.
 	postmasterPID atomic.Int64
 
-	// Of upkeep.
-	savedConfigSignature   string   // signature of the configuration that was kept last
-	missingPrerequisites   []string // what was missing at lookedAt
+	// Only the housekeeping goroutine uses the fields below.
+	savedConfigSignature   string   // configSignature of the last saved configuration files
+	missingPrerequisites   []string // result of the last check of prerequisites
 	prerequisitesCheckedAt time.Time
 	commitLevel            commitLevel
 	overrides              overrides
-	lastSettingProblems    []cluster.Problem  // the last result of settingProblems
-	upPostmaster           int                // the postmaster at the last upkeep, if its backend was up
-	unusedSlots            map[string]slotUse // by slot of a primary that nobody uses
-	// received are the slots of others that were in use when the last primary was seen, without those that have been since on this server.
+	lastSettingProblems    []cluster.Problem  // last successful result of settingProblems
+	upPostmaster           int                // postmaster PID at the last housekeeping run; 0 if the backend was not up
+	unusedSlots            map[string]slotUse // inactive slots of a primary, by slot name
+	// externalSlotsInUse lists the external slots that were active on the previous primary when it was last
+	// observed. A slot is removed from the list when it becomes active on this server.
 	externalSlotsInUse []string
-	// unslotted are the same of receivers that have no slot. standbyAt is when this server was last seen as a standby.
+	// slotlessReceivers is the corresponding list for WAL receivers that use no slot. lastStandbyAt is when
+	// this server was last seen running as a standby.
 	slotlessReceivers []string
 	lastStandbyAt     time.Time
-	replayProgress    replayProgress // of a standby
-	// archiveLate is what was last said of a primary's log that waits for its archive; 0 nothing.
+	replayProgress    replayProgress // how far a standby has replayed
+	// reportedArchiveDelay is the archiving delay that was last reported for a primary, or 0 if none is
+	// reported.
 	reportedArchiveDelay time.Duration
-	// missed is the log that a rewound server needs next and its source has removed; which postmaster does, and since when.
+	// missingWAL is the WAL position that a rewound server needs next and that its source has removed. The
+	// two fields after it record which postmaster has been waiting for that WAL, and since when.
 	missingWAL           cluster.LSN
 	missingWALPostmaster int64
 	missingWALSince      time.Time
 }
 
-// reported is a Local and when it was true.
+// localReport is a cluster.Local with the time of the inspection that it is based on.
 type localReport struct {
 	cluster.Local
 	at       time.Time
-	progress *taskProgress // of the step under way; nil none
+	progress *taskProgress // progress of the running step; nil if no step is running
 }
 
-// notes are what a step under way says about itself.
+// taskProgress is the progress that a running step reports. It is safe for concurrent use.
 type taskProgress struct {
 	mu struct {
 		sync.Mutex
@@ -119,7 +132,7 @@ func (p *taskProgress) get() (float64, string) {
 	return p.mu.fraction, p.mu.detail
 }
 
-// New returns an Agent. It opens nothing.
+// New returns an Agent. It opens no files or connections.
 func New(cfg Config, deps Deps) (*Agent, error) {
 	if os.Geteuid() == 0 {
 		return nil, errors.New("an agent must run as the operating system's user of the PostgreSQL server, mostly postgres, and not as root: the server refuses root, and so do its programs")
@@ -144,11 +157,11 @@ func New(cfg Config, deps Deps) (*Agent, error) {
 	return a, nil
 }
 
-// dataDir returns the data directory without links in its path: that is what its
-// processes have as their own, and what can be renamed.
+// dataDir returns the data directory with symbolic links resolved. The server's processes have this path as
+// their working directory, and a rebuild renames this path.
 func (a *Agent) dataDir() string { return resolve(a.cfg.DataDirectory) }
 
-// Local returns what the leader is to be told.
+// Local returns the agent's current report for the leader.
 func (a *Agent) Local() *cluster.Local {
 	r := a.local.Load()
 	l := r.Local
@@ -157,16 +170,19 @@ func (a *Agent) Local() *cluster.Local {
 	if l.Server == cluster.ServerPrimary {
 		l.WALStalled, l.ReadOnly = a.disk.walStalled(), a.readOnly.Load()
 	}
-	dir, pid := *a.inspectedDir.Load(), int(a.postmasterPID.Load()) // the file system may hang
+	// Use the cached path, because resolving it may hang on the file system.
+	dir, pid := *a.inspectedDir.Load(), int(a.postmasterPID.Load())
 	if l.Processes = a.localConn.processEvidence(dir, pid); l.Postmaster == cluster.PostmasterRunning && killed(dir, pid) {
-		l.Postmaster = cluster.PostmasterKilled // the next look will say more
+		// The next inspection provides the details.
+		l.Postmaster = cluster.PostmasterKilled
 	}
 	if r.progress != nil {
 		l.Progress, l.Detail = r.progress.get()
 	}
 	if found := a.problems.Load(); found != nil {
 		switch l.Server {
-		case cluster.ServerPrimary, cluster.ServerStandby, cluster.ServerUnknown, cluster.ServerHung: // what nobody can look at is not over
+		case cluster.ServerPrimary, cluster.ServerStandby, cluster.ServerUnknown, cluster.ServerHung:
+			// A problem is still reported while the server cannot be queried.
 			l.Problems = *found
 		case cluster.ServerMissing, cluster.ServerStopped, cluster.ServerStarting, cluster.ServerBusy:
 		}
@@ -178,12 +194,12 @@ func (a *Agent) Local() *cluster.Local {
 	return &l
 }
 
-// SuspectsWrites reports whether the agent has seen something that may keep its server from writing.
+// SuspectsWrites reports whether the agent has observed a condition that may prevent its server from writing.
 func (a *Agent) SuspectsWrites() bool {
 	return a.disk.writeError() != "" || a.local.Load().DiskSlow || a.readOnly.Load()
 }
 
-// Inspect inspects the server now and returns the result.
+// Inspect inspects the server immediately and returns the updated report.
 func (a *Agent) Inspect(ctx context.Context) *cluster.Local {
 	done := make(chan struct{})
 	select {
@@ -197,8 +213,9 @@ func (a *Agent) Inspect(ctx context.Context) *cluster.Local {
 	return a.Local()
 }
 
-// UsePassword replaces the password of agent.replication.user, for connections that are made later. The servers and
-// their programs read it from the agent's files. There must have been one.
+// UsePassword replaces the password of agent.replication.user for future connections. It also rewrites the
+// password file that the server and PostgreSQL's tools read. The agent must have been created with a
+// password.
 func (a *Agent) UsePassword(password string) error {
 	if err := a.files.prepare(a.cfg.Replication.User, password); err != nil {
 		return err
@@ -207,7 +224,7 @@ func (a *Agent) UsePassword(password string) error {
 	return nil
 }
 
-// Run controls the server until ctx ends. It does not stop the server.
+// Run manages the server until ctx ends. It leaves the server running.
 func (a *Agent) Run(ctx context.Context) error {
 	if err := a.initialize(); err != nil {
 		return err
@@ -221,12 +238,15 @@ func (a *Agent) Run(ctx context.Context) error {
 	return l.run(ctx)
 }
 
-// begin makes the agent's files and ends what a killed one has left.
+// initialize creates or loads the agent's files, and cleans up after a rebuild that was interrupted when
+// pgproxy was killed.
 func (a *Agent) initialize() error {
 	if err := a.files.prepare(a.cfg.Replication.User, *a.password.Load()); err != nil {
 		return err
 	}
-	a.prerequisitesCheckedAt = time.Now().Add(-prerequisitesInterval / 2) // a standby that is taken over gets its slot first
+	// Delay the first check of prerequisites, so that a newly adopted standby gets its replication slot
+	// first.
+	a.prerequisitesCheckedAt = time.Now().Add(-prerequisitesInterval / 2)
 	known, err := a.files.layout()
 	if err != nil {
 		return err
@@ -236,13 +256,14 @@ func (a *Agent) initialize() error {
 		return err
 	}
 	a.archive.load()
-	if err := a.resumeRebuild(); err != nil { // its disk may be away, or read-only: no reason to end pgproxy
+	// The server's disk may be unmounted or read-only, which must not stop pgproxy.
+	if err := a.resumeRebuild(); err != nil {
 		a.log.Warn("an interrupted rebuild is neither finished nor taken back yet", "err", err)
 	}
 	return nil
 }
 
-// askCheckpoint makes a checkpoint in the background.
+// startCheckpoint runs a checkpoint in the background.
 func (a *Agent) startCheckpoint() {
 	a.background.Add(1)
 	go func() {
@@ -253,11 +274,14 @@ func (a *Agent) startCheckpoint() {
 	}()
 }
 
-// confirmSoon is confirm for what must not be lost because there is no leader: it waits for one.
+// awaitConfirmation calls confirm until the leader confirms the task, the cluster state no longer calls for
+// it, or ctx ends. It is for work that must not be discarded just because there is no leader. It also waits
+// while a failover or switchover is in progress.
 func (a *Agent) awaitConfirmation(ctx context.Context, t *task) error {
 	for {
 		err := a.confirm(ctx, t)
-		if err == nil && a.deps.State().Operation != nil { // what the old server has may be needed
+		// The operation may need the data of the old server.
+		if err == nil && a.deps.State().Operation != nil {
 			err = errors.New("the primary is being changed")
 		}
 		if err == nil || errors.Is(err, errStateChanged) {
@@ -272,9 +296,13 @@ func (a *Agent) awaitConfirmation(ctx context.Context, t *task) error {
 	}
 }
 
-// upkeep brings the slots and what is remembered of the running server up to date,
-// and asks the source of a standby that does not stream whether it still can. One that has yet to replay log of its own asks for
-// none, for hours with recovery_min_apply_delay, or while a query or an operator holds it. slotsOnly: a step has the rest.
+// housekeeping updates the replication slots and the saved layout of the running server, and detects
+// problems. If slotsOnly is set, because a step is running, it updates only the slots.
+//
+// For a standby that has not streamed since notStreaming, housekeeping also checks whether the primary has
+// removed the WAL that the standby needs. It skips that check while the standby still has local WAL to
+// replay. Such a standby requests no WAL, possibly for hours: because of recovery_min_apply_delay, a
+// conflicting query, or a pause by an operator.
 func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming time.Time, slotsOnly bool) (walRemoved bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*housekeepingInterval)
 	defer cancel()
@@ -284,7 +312,8 @@ func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming tim
 		return a.waitsForRemovedWAL(ctx, source, state.Timeline)
 	}
 	if s.State != cluster.ServerPrimary && s.State != cluster.ServerStandby {
-		a.unusedSlots = nil // no standby could use a slot
+		// Time during which no standby can connect does not count as time in which a slot was unused.
+		a.unusedSlots = nil
 		return false, nil
 	}
 	if a.deps.Managed {
@@ -312,7 +341,8 @@ func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming tim
 	}
 	if a.deps.Managed && source != nil && s.Follows == source.Name && s.waitsForWAL && !notStreaming.IsZero() && time.Since(notStreaming) >= walCheckDelay {
 		gone, checkErr := a.walRemovedOn(ctx, source, s.End, s.Timeline, s.layout.Segment)
-		if gone && exists(a.files.restoreCommandFile()) { // its archive may have it
+		// restore_command is disabled, and the archive may have the WAL.
+		if gone && exists(a.files.restoreCommandFile()) {
 			return false, errors.Join(err, a.reenableRestore(ctx))
 		}
 		return gone, errors.Join(err, checkErr)
@@ -320,7 +350,8 @@ func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming tim
 	return false, err
 }
 
-// saveLayout saves what is needed when the server does not run.
+// saveLayout saves the paths, settings and configuration files that the agent needs when the server is not
+// running.
 func (a *Agent) saveLayout(s inspection) error {
 	dir := a.dataDir()
 	l := s.layout
@@ -346,7 +377,8 @@ func (a *Agent) saveLayout(s inspection) error {
 		}
 	}
 	if a.files.marked(dir) {
-		return nil // its configuration may be its source's
+		// During a rewind or rebuild, the configuration files may be those of the source server.
+		return nil
 	}
 	if sig := configSignature(dir); sig != a.savedConfigSignature {
 		if err := a.files.saveConfiguration(dir, &l); err != nil {
@@ -355,13 +387,15 @@ func (a *Agent) saveLayout(s inspection) error {
 		a.savedConfigSignature = sig
 	}
 	if !l.hasConfigFiles(dir) {
-		return nil // it is being deleted, and its links may be gone, too
+		// The data directory is being deleted, so its symbolic links may already be missing.
+		return nil
 	}
 	a.savedLayout.Store(&l)
 	return a.files.setLayout(l)
 }
 
-// locals returns what the agents have last told the leader, by backend. It is empty while there is no leader.
+// agentReports returns the last report that each agent sent to the leader, by backend name. The map is empty
+// while there is no leader.
 func (a *Agent) agentReports(ctx context.Context) map[string]*cluster.Local {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
 	defer cancel()

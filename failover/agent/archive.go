@@ -16,48 +16,58 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// With archive_mode = on only the primary archives, and a standby marks all WAL that it receives as archived. What a primary has
-// not archived when it is replaced would therefore be missing from the archive. Two agents prevent that, independently:
+// With archive_mode = on, only the primary archives, and a standby marks all WAL that it receives as
+// archived. WAL that a primary has not archived when it is replaced would therefore be missing from the
+// archive. Two agents prevent that, independently of each other:
 //
-//  1. A standby's agent follows how far the primary has archived, and keeps the WAL from there on. After a promotion it gives that
-//     WAL to the server's archiver, or reports a hole (archive_inherited.go).
-//  2. The old primary's agent, if it returns, archives what its server had left (archive_kept.go).
+//  1. The agent of a standby tracks how far the primary has archived, and retains the WAL from there on.
+//     After a promotion it hands that WAL to its server's archiver, or reports a hole in the archive
+//     (archive_inherited.go).
+//  2. If the old primary comes back, its agent archives the files that the server left unarchived
+//     (archive_kept.go).
 //
-// A file is given up only on evidence: another server has archived it, and says so in its report (cluster.Archived). That the archive
-// refuses a file proves nothing, because it may be full or have a truncated copy.
+// An agent discards a file that the archive needs only if another server reports that it has archived the
+// file (cluster.Archived). A failure of archive_command does not prove that the archive has the file: the
+// archive may be full, or may hold a truncated copy.
 
-// archivePosition is how far the cluster's WAL is archived, as this server knows or the primary has told it. Timeline is 0 on a
-// standby that has not been told yet.
+// archivePosition records how far the cluster's WAL has been archived, according to this server or to the
+// primary's report. Timeline is 0 on a standby that has not received a report yet.
 type archivePosition struct {
 	SystemID uint64 `json:"system_id"`
 	cluster.Archived
-	Own bool `json:"own,omitempty"` // this server is or was the primary of Timeline
+	Own bool `json:"own,omitempty"` // true if this server is or was the primary on Timeline
 }
 
-// archiveReport is the part of the agent's report that is about the archive.
+// archiveReport is the part of the agent's report that concerns the WAL archive.
 type archiveReport struct {
 	archived *cluster.Archived
 	problems []cluster.LocalProblem
 }
 
-// archiveKeeper keeps the WAL archive whole across changes of the primary. Only its goroutine uses the fields that are not atomic.
+// archiveKeeper prevents holes in the WAL archive when the primary changes. Only its own goroutine uses the
+// fields that are not atomic.
 type archiveKeeper struct {
 	a *Agent
 
-	position       atomic.Pointer[archivePosition] // nil while archive_mode is off or not known
-	formerPosition atomic.Pointer[archivePosition] // of the last term as the primary, once all WAL that it left is in the kept directory
+	position atomic.Pointer[archivePosition] // nil while archive_mode is off or unknown
+	// formerPosition describes this server's last period as the primary. It is set once all WAL that the
+	// server left unarchived has been copied to keptWALDir.
+	formerPosition atomic.Pointer[archivePosition]
 	reported       atomic.Pointer[archiveReport]
 
-	promoted     time.Time            // when the server was first seen as the primary of a timeline for which it has yet to inherit
-	handingOver  bool                 // the server has been replaced, and is about to know what it has left
-	wasPrimary   time.Time            // when it was last seen as the primary
-	switchDue    time.Time            // when a new primary is to finish its first segment; zero if it has
-	failedAt     map[string]time.Time // when the archive last refused each kept file
-	backlogSince time.Time            // since when kept files wait
-	lastError    string               // why they do
+	// promoted is when the server was first seen as a new primary. It is zero unless the server still has to
+	// take over the unarchived WAL of earlier timelines.
+	promoted     time.Time
+	handingOver  bool                 // true if the server was just replaced and its unarchived WAL is not yet known
+	wasPrimary   time.Time            // when the server was last seen as the primary
+	switchDue    time.Time            // when a new primary has to switch its first WAL segment; zero afterwards
+	failedAt     map[string]time.Time // when archiving last failed, by name of the kept file
+	backlogSince time.Time            // since when kept files have been waiting to be archived
+	lastError    string               // why the kept files are still waiting
 }
 
-// load reads the records of pgproxy's previous run. A record that cannot be read counts as missing.
+// load reads the archive positions that pgproxy saved in its previous run. An unreadable file counts as
+// missing.
 func (k *archiveKeeper) load() {
 	position, _ := readJSON[archivePosition](k.a.files.archivePosition())
 	left, _ := readJSON[archivePosition](k.a.files.archiveLeft())
@@ -66,7 +76,7 @@ func (k *archiveKeeper) load() {
 	k.failedAt = make(map[string]time.Time)
 }
 
-// run looks after the archive until ctx ends.
+// run maintains the archive until ctx ends.
 func (k *archiveKeeper) run(ctx context.Context) {
 	for lastLogged := ""; ; {
 		changed := k.a.deps.Changed()
@@ -89,14 +99,16 @@ func (k *archiveKeeper) run(ctx context.Context) {
 	}
 }
 
-// look does what is due, and updates the report.
+// check performs the archive work that is due and updates the report.
 func (k *archiveKeeper) check(ctx context.Context) error {
 	l, state, known := k.a.local.Load().Local, k.a.deps.State(), k.a.savedLayout.Load()
-	if state.Primary == "" || known.Segment == 0 || l.Server == cluster.ServerHung || l.DiskSlow || state.Passive(l.Backend) { // a read may not return
+	// Skip the check if the server or its disk hangs, because reading a file might block.
+	if state.Primary == "" || known.Segment == 0 || l.Server == cluster.ServerHung || l.DiskSlow || state.Passive(l.Backend) {
 		return nil
 	}
 	primary := l.Server == cluster.ServerPrimary && state.Primary == l.Backend && l.Timeline == state.Timeline
-	if !primary && state.Primary == l.Backend { // a fenced primary does not know yet whether there is a fork
+	// A fenced primary cannot know yet whether its timeline has forked.
+	if !primary && state.Primary == l.Backend {
 		return nil
 	}
 	v := archiveView{state: state, segmentSize: known.Segment, history: state.History}
@@ -125,20 +137,21 @@ func (k *archiveKeeper) check(ctx context.Context) error {
 	return errors.Join(err, k.publish(ctx, v, primary))
 }
 
-// archiveView is what one look at the archive goes by.
+// archiveView is the input of one check of the archive.
 type archiveView struct {
 	state       *cluster.State
-	history     []cluster.Fork // of the recorded timeline
-	segmentSize uint64         // the size of one
-	kept        []string       // the files that wait in the kept directory, oldest first
+	history     []cluster.Fork // history of the recorded timeline
+	segmentSize uint64         // size of a WAL segment in bytes
+	kept        []string       // files in keptWALDir that wait to be archived, oldest first
 }
 
-// floor returns the start of the segment that has a position.
+// segmentStart returns the start of the WAL segment that contains the position at.
 func (v archiveView) segmentStart(at cluster.LSN) cluster.LSN {
 	return at - at%cluster.LSN(v.segmentSize)
 }
 
-// firstUnarchived returns the start of the oldest segment among the files that wait for the archive, or else of the one with end.
+// firstUnarchived returns the start of the oldest segment in waiting, or the start of the segment that
+// contains end if that is earlier.
 func (v archiveView) firstUnarchived(end cluster.LSN, waiting []string) cluster.LSN {
 	first := v.segmentStart(end)
 	for _, name := range waiting {
@@ -149,8 +162,9 @@ func (v archiveView) firstUnarchived(end cluster.LSN, waiting []string) cluster.
 	return first
 }
 
-// covers reports whether a server's record shows that the archive has a file. A history file is archived before the first segment
-// of its timeline. No restore needs a partial segment or a backup history file, so they count once a later primary has got past them.
+// covers reports whether the record a proves that the named file is in the archive. A history file is
+// archived before the first segment of its timeline. No restore needs a partial segment or a backup history
+// file, so those count as archived once a later primary has archived past them.
 func (v archiveView) covers(a *cluster.Archived, name string) bool {
 	f := parseWALFile(name, v.segmentSize)
 	if a == nil || a.Timeline < f.timeline {
@@ -168,7 +182,8 @@ func (v archiveView) covers(a *cluster.Archived, name string) bool {
 	return a.To > f.start && (a.Timeline == f.timeline || a.From <= f.start)
 }
 
-// dropArchived removes the kept files that the archive has refused and that another server has archived. It returns the others.
+// dropArchived removes the kept files that this server failed to archive and that another server has
+// archived. It returns the remaining files.
 func (k *archiveKeeper) dropArchived(ctx context.Context, v archiveView) (kept []string, err error) {
 	if len(k.failedAt) == 0 {
 		return v.kept, nil
@@ -187,7 +202,7 @@ func (k *archiveKeeper) dropArchived(ctx context.Context, v archiveView) (kept [
 	return kept, err
 }
 
-// followPrimary takes over how far the primary has archived, if that may have changed.
+// followPrimary copies the archive position from the primary's report, if that position may have changed.
 func (k *archiveKeeper) followPrimary(ctx context.Context, v archiveView, l *cluster.Local) error {
 	known := k.position.Load()
 	next := archivePosition{SystemID: v.state.SystemID}
@@ -212,7 +227,8 @@ func (k *archiveKeeper) setPosition(p *archivePosition) error {
 	return writeJSON(k.a.files.archivePosition(), p)
 }
 
-// keepFrom returns the position from which a standby has to keep WAL for the archive, or 0 if it need not or its disk is filling.
+// keepFrom returns the position from which a standby has to retain WAL for the archive. It returns 0 if the
+// standby need not retain any, or if its disk is nearly full.
 func (k *archiveKeeper) keepFrom() cluster.LSN {
 	p := k.position.Load()
 	if p == nil {
@@ -224,10 +240,10 @@ func (k *archiveKeeper) keepFrom() cluster.LSN {
 	return p.To
 }
 
-// backlogWait is how long kept WAL may wait before that is a problem.
+// backlogWait is how long kept WAL may remain unarchived before the agent reports a problem.
 const backlogWait = 45 * time.Second
 
-// publish updates the agent's report.
+// publish updates the archive part of the agent's report.
 func (k *archiveKeeper) publish(ctx context.Context, v archiveView, primary bool) error {
 	var r archiveReport
 	if primary {
@@ -241,7 +257,7 @@ func (k *archiveKeeper) publish(ctx context.Context, v archiveView, primary bool
 	if own && (primary && p.Timeline == v.state.Timeline || !primary && left == nil) {
 		r.archived = &p.Archived
 	} else if !primary && left != nil && left.SystemID == v.state.SystemID && left.Timeline < v.state.Timeline {
-		// The directory is read again, because the record may be newer than the view.
+		// Read the directory again, because formerPosition may be newer than v.kept.
 		kept, _ := k.pruneKept(v, false)
 		end, _ := cluster.LeftAt(v.history, left.Timeline)
 		r.archived = &cluster.Archived{Timeline: left.Timeline, From: left.From, To: v.firstUnarchived(end, kept), Final: true}
@@ -266,7 +282,7 @@ func (k *archiveKeeper) publish(ctx context.Context, v archiveView, primary bool
 	return err
 }
 
-// report adds what the leader and the other agents are to know.
+// report adds the archive position and the archive problems to l.
 func (k *archiveKeeper) report(l *cluster.Local) {
 	if r := k.reported.Load(); r != nil {
 		l.Archived, l.Problems = r.archived, append(slices.Clip(l.Problems), r.problems...)
@@ -280,7 +296,7 @@ func (a *Agent) statusFile(name, suffix string) string {
 	return filepath.Join(a.walDir(), "archive_status", name+suffix)
 }
 
-// readyFiles returns the files that wait for the archiver of a server, oldest first.
+// readyFiles returns the names of the files that are marked .ready for the archiver, oldest first.
 func readyFiles(dataDir string) []string {
 	paths, _ := filepath.Glob(filepath.Join(dataDir, "pg_wal", "archive_status", "*.ready"))
 	for i, path := range paths {
@@ -289,11 +305,11 @@ func readyFiles(dataDir string) []string {
 	return paths
 }
 
-// walFile is what the name of a file in pg_wal says.
+// walFile is the parsed name of a file in pg_wal.
 type walFile struct {
-	timeline uint32      // 0 if the name is not one of PostgreSQL's
-	segment  bool        // it is a complete segment, and not a history, backup history or partial file
-	start    cluster.LSN // of a segment
+	timeline uint32      // 0 if the name is not that of a WAL file
+	segment  bool        // true for a complete segment, false for a history, backup history or partial file
+	start    cluster.LSN // WAL position at which the segment begins
 }
 
 func parseWALFile(name string, segment uint64) walFile {

@@ -19,15 +19,18 @@ import (
 )
 
 const (
-	// switchWait is how long after its promotion a primary finishes its first segment. Its standbys connect first.
+	// switchWait is the time from a promotion until the new primary switches to its second WAL segment. The
+	// delay lets the standbys connect first.
 	switchWait = 2 * time.Second
-	// finalWait is how long a new primary waits to hear what exactly the old one has left. The old primary's slot keeps the WAL.
+	// finalWait is how long a new primary waits for the old primary's final report of what it has archived.
+	// The old primary's replication slot retains the WAL meanwhile.
 	finalWait = 3 * time.Second
 )
 
-// asPrimary gives the WAL of earlier timelines to the server's own archiver, so it works with every archive_command and
-// archive_library. inherits is false with archive_mode = always, where the server has archived as a standby too, and on a shared disk,
-// which brings the status of the WAL with it.
+// asPrimary hands the unarchived WAL of earlier timelines to the server's own archiver, which works with any
+// archive_command or archive_library. inherits is false if the server has no such WAL to take over. That is
+// the case with archive_mode = always, where it also archived as a standby, and on a DRBD disk, which carries
+// the archive status along.
 func (k *archiveKeeper) asPrimary(ctx context.Context, v archiveView, l *cluster.Local, inherits bool) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*housekeepingInterval)
 	defer cancel()
@@ -50,10 +53,12 @@ func (k *archiveKeeper) asPrimary(ctx context.Context, v archiveView, l *cluster
 		err = remove(k.a.files.archiveLeft())
 	}
 	ready := readyFiles(k.a.dataDir())
-	next.To = max(next.To, v.firstUnarchived(l.End, slices.Concat(ready, v.kept))) // PostgreSQL may mark archived WAL again
+	// Never move the position back, because PostgreSQL may mark an archived file as ready again.
+	next.To = max(next.To, v.firstUnarchived(l.End, slices.Concat(ready, v.kept)))
 	err = errors.Join(err, k.setPosition(&next))
-	// Until the archive has a segment of the new timeline, a restore takes the old timeline's segment of the same number, which
-	// the old primary may have archived with commits that were discarded.
+	// Switch segments early. Until the archive has a segment of the new timeline, a restore uses the old
+	// timeline's segment with the same number. The old primary may have archived that segment with commits
+	// that were discarded.
 	if !k.switchDue.IsZero() && time.Now().After(k.switchDue) {
 		k.switchDue, err = time.Time{}, errors.Join(err, k.switchSegment(ctx))
 	}
@@ -65,7 +70,8 @@ func (k *archiveKeeper) asPrimary(ctx context.Context, v archiveView, l *cluster
 	return errors.Join(err, k.superviseArchiver(ctx, v, inherited))
 }
 
-// leftByLastPrimary returns the best record of what earlier primaries have archived, and whether it is useless to wait for a better one.
+// archivedByLastPrimary returns the most advanced record of the WAL that earlier primaries have archived.
+// final is true if waiting would not yield a better record.
 func (k *archiveKeeper) archivedByLastPrimary(ctx context.Context, v archiveView, known cluster.Archived) (best cluster.Archived, final bool) {
 	best, final = known, true
 	last := v.history[len(v.history)-1].Timeline
@@ -79,7 +85,8 @@ func (k *archiveKeeper) archivedByLastPrimary(ctx context.Context, v archiveView
 	return best, final
 }
 
-// unarchivedBefore returns the files that a restore needs to get from a position to the start of a timeline.
+// unarchivedBefore returns the names of the WAL and history files that a restore needs to get from the
+// position from to the start of timeline.
 func unarchivedBefore(from cluster.LSN, history []cluster.Fork, timeline uint32, segment uint64) (names []string) {
 	for i, f := range history {
 		if i+1 < len(history) && f.End >= from {
@@ -95,13 +102,15 @@ func unarchivedBefore(from cluster.LSN, history []cluster.Fork, timeline uint32,
 	}
 }
 
-// inherit marks the WAL as ready that earlier primaries may not have archived, and records a hole if some of it is gone. It returns
-// from where on this server archives all WAL itself, and up to where it has nothing to archive.
+// inherit marks the WAL that earlier primaries may not have archived as ready, and records a hole if some of
+// it is missing. It returns two positions: this server archives all WAL after from itself, and has nothing to
+// archive before to.
 func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to cluster.LSN, err error) {
 	last := v.history[len(v.history)-1]
 	left, earlier := cluster.LeftAt(v.history, known.Timeline)
 	if !earlier {
-		if v.state.Format >= cluster.FourthRelease { // the agents of earlier releases never tell
+		// Agents of earlier releases never report an archive position, so its absence means nothing there.
+		if v.state.Format >= cluster.FourthRelease {
 			err = k.recordHole("it is not known how far the last primary had archived", walFileName(last.Timeline, uint64(last.End)/v.segmentSize-1, v.segmentSize))
 		}
 		return v.segmentStart(last.End), v.segmentStart(last.End), err
@@ -130,9 +139,11 @@ func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to
 	return from, to, err
 }
 
-// markOldSegmentsDone gives a status to the segments that pg_rewind or pg_basebackup have left without one, if they are of earlier
-// timelines or known to be archived. As the primary, the server would archive them at its next checkpoint, including the one with WAL
-// past the fork. inherit marks those as ready that the archive needs. A failure is only logged: it is no reason to go without a server.
+// markOldSegmentsDone marks segments as archived if pg_rewind or pg_basebackup left them without an archive
+// status, and if they belong to an earlier timeline or are known to be archived. Otherwise the server would
+// archive them at its next checkpoint as a primary, including the segment with WAL past the fork. inherit
+// marks the segments that the archive does need as ready. A failure is only logged, because it must not keep
+// the server down.
 func (a *Agent) markOldSegmentsDone() {
 	entries, err := os.ReadDir(a.walDir())
 	timeline, segment, archived := a.deps.State().Timeline, a.savedLayout.Load().Segment, a.archive.position.Load()
@@ -149,7 +160,8 @@ func (a *Agent) markOldSegmentsDone() {
 	}
 }
 
-// markReady has the archiver take a file in pg_wal, which PostgreSQL keeps until then.
+// markReady marks a file in pg_wal as ready for the archiver. PostgreSQL retains the file until it is
+// archived.
 func (k *archiveKeeper) markReady(name string) error {
 	err := os.WriteFile(k.a.statusFile(name, ".ready"), nil, 0o600)
 	if err == nil {
@@ -161,12 +173,13 @@ func (k *archiveKeeper) markReady(name string) error {
 	return nil
 }
 
-// wakeArchiver spares the archiver its pause of up to a minute.
+// wakeArchiver signals the archiver, which could otherwise sleep for up to a minute.
 func (k *archiveKeeper) wakeArchiver() error {
 	return k.a.eachProcess("archiver", func(pid int, _ string) error { return signal(pid, syscall.SIGUSR1) })
 }
 
-// switchSegment finishes the current segment, so that it is archived. It may take long, so it has a session of its own.
+// switchSegment switches to a new WAL segment, so that the current one is archived. That may be slow, so it
+// uses a separate connection.
 func (k *archiveKeeper) switchSegment(ctx context.Context) error {
 	conn, err := k.a.connect(ctx)
 	if err != nil {
@@ -177,8 +190,9 @@ func (k *archiveKeeper) switchSegment(ctx context.Context) error {
 	return err
 }
 
-// tendArchiver sets an inherited file aside when the archive refuses it, and gives the archiver the kept files, one at a time. The
-// last primary may have archived such a file, and many commands then fail for ever, which would block all later WAL.
+// superviseArchiver hands the kept files to the archiver, one at a time. If the archiver fails on an
+// inherited file, superviseArchiver moves that file to keptWALDir. The previous primary may have archived the
+// file already; many archive commands then fail forever, which would block all later WAL.
 func (k *archiveKeeper) superviseArchiver(ctx context.Context, v archiveView, inherited []string) error {
 	row, err := query(ctx, &k.a.localConn, `SELECT last_failed_wal, (extract(epoch FROM last_failed_time) * 1e6)::bigint FROM pg_stat_archiver`)
 	if err != nil {
@@ -202,19 +216,21 @@ func (k *archiveKeeper) superviseArchiver(ctx context.Context, v archiveView, in
 	return errors.Join(err, r.err)
 }
 
-// nextDue returns the index of the first kept file that the archive has not refused lately, or -1.
+// nextDue returns the index of the first kept file whose archiving has not failed recently, or -1.
 func (k *archiveKeeper) nextDue(kept []string) int {
 	return slices.IndexFunc(kept, func(name string) bool { return time.Since(k.failedAt[name]) >= archiveRetryInterval })
 }
 
-// offer moves a kept file into pg_wal for the archiver. It is marked first, so that no checkpoint removes it.
+// handToArchiver moves a kept file into pg_wal for the archiver. It marks the file as ready first, so that no
+// checkpoint removes it.
 func (k *archiveKeeper) handToArchiver(name string) error {
 	kept, placed := filepath.Join(k.a.keptWALDir(), name), filepath.Join(k.a.walDir(), name)
 	err := k.markReady(name)
 	if err == nil && !exists(placed) {
 		err = copyToDisk(kept, placed)
 	}
-	if err == nil { // the archiver removes a mark that has no file
+	// Mark the file again, because the archiver removes a .ready file whose WAL file does not exist.
+	if err == nil {
 		err = errors.Join(k.markReady(name), syncDir(filepath.Dir(k.a.statusFile("", ".ready"))))
 	}
 	if err != nil {
@@ -223,10 +239,10 @@ func (k *archiveKeeper) handToArchiver(name string) error {
 	return errors.Join(remove(kept), k.wakeArchiver())
 }
 
-// archiveHole is WAL that may be missing from the archive.
+// archiveHole describes WAL that may be missing from the archive.
 type archiveHole struct {
 	Text  string    `json:"text"`
-	Files []string  `json:"files"` // the first and last of each gap
+	Files []string  `json:"files"` // first and last file name of each gap
 	At    time.Time `json:"at"`
 }
 
@@ -238,8 +254,8 @@ func (k *archiveKeeper) recordHole(text string, files ...string) error {
 	return writeJSON(k.a.files.archiveHole(), hole)
 }
 
-// openHole returns the recorded hole, or nil. The record is removed when an earlier primary has returned and archived the WAL, or
-// when this server has had a base backup since.
+// openHole returns the recorded hole in the archive, or nil. It removes the record once another server has
+// archived the missing WAL, or a base backup has been taken of this server.
 func (k *archiveKeeper) openHole(ctx context.Context, v archiveView) (*archiveHole, error) {
 	hole, err := readJSON[archiveHole](k.a.files.archiveHole())
 	if hole == nil {
@@ -255,7 +271,8 @@ func (k *archiveKeeper) openHole(ctx context.Context, v archiveView) (*archiveHo
 	return hole, nil
 }
 
-// backedUpSince looks for the history file of a base backup, other than the copy that an agent makes for its standby.
+// backedUpSince reports whether pg_wal has a backup history file that is newer than at. It ignores the base
+// backups that agents take to rebuild a standby.
 func (k *archiveKeeper) backedUpSince(at time.Time) bool {
 	paths, _ := filepath.Glob(filepath.Join(k.a.walDir(), "*.backup"))
 	return slices.ContainsFunc(paths, func(path string) bool {

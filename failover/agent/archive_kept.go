@@ -17,32 +17,35 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// A primary that becomes a standby removes the WAL that it has yet to archive. So the agent copies those files first, and archives
-// them while the server runs as a standby. A hard link would not do, because PostgreSQL recycles its WAL files.
+// A primary that becomes a standby removes the WAL that it has not archived yet. The agent therefore copies
+// those files to a separate directory first, and archives these "kept" files while the server runs as a
+// standby. Hard links would not work, because PostgreSQL recycles WAL files.
 
-// unarchivedSuffix is appended to the data directory's path to name the directory for the copied files.
+// unarchivedSuffix is appended to the path of the data directory to form the directory for kept WAL files.
 const unarchivedSuffix = ".pgproxy-archive"
 
 const (
-	// archiveTimeout bounds one run of archive_command.
+	// archiveTimeout limits one run of archive_command.
 	archiveTimeout = 5 * time.Minute
-	// archiveEvery is the pause before a file that the archive has refused is tried again.
+	// archiveRetryInterval is the delay before a file whose archiving failed is tried again.
 	archiveRetryInterval = 15 * time.Second
 )
 
-// keepUnarchived copies the WAL that a stopped former primary has yet to archive. A failure is only logged, so that a full disk
-// does not keep a standby down.
+// keepUnarchived copies the unarchived WAL of a stopped former primary to keptWALDir. A failure is only
+// logged, so that a full disk does not keep a standby down.
 func (a *Agent) keepUnarchived(ctx context.Context) {
 	dir := a.dataDir()
 	ready := readyFiles(dir)
-	if a.files.marked(dir) || isUnstartedBackup(dir) || len(ready) == 0 && a.archive.position.Load() == nil { // the files may be its source's
+	// After a rewind or a base backup, the files in pg_wal may be those of the source server.
+	if a.files.marked(dir) || isUnstartedBackup(dir) || len(ready) == 0 && a.archive.position.Load() == nil {
 		return
 	}
 	c, err := a.readControl(ctx)
 	if err != nil || !c.wasPrimary() {
 		return
 	}
-	if a.deps.State().WasSplitBrain(c.timeline, a.deps.Backend) { // the cluster's timeline of that number has other WAL
+	// The cluster has different WAL under the same timeline number, so these files must not be archived.
+	if a.deps.State().WasSplitBrain(c.timeline, a.deps.Backend) {
 		return
 	}
 	if err := a.keepForArchive(ready, c.segmentSize); err != nil {
@@ -62,7 +65,8 @@ func (a *Agent) keepUnarchived(ctx context.Context) {
 	}
 }
 
-// keep copies files that wait for the archiver into the kept directory, and marks them as done. None is larger than size.
+// keepForArchive copies the named files from pg_wal to keptWALDir and marks the originals as archived. size
+// is the maximum size of one file.
 func (a *Agent) keepForArchive(names []string, size uint64) error {
 	if len(names) == 0 {
 		return nil
@@ -86,7 +90,7 @@ func (a *Agent) keepForArchive(names []string, size uint64) error {
 	return nil
 }
 
-// unarchived returns the directory in which kept WAL waits for the archive.
+// keptWALDir returns the directory in which kept WAL files wait to be archived.
 func (a *Agent) keptWALDir() string {
 	if dir := a.dataDir(); a.checkSiblingDir(dir) == nil {
 		return dir + unarchivedSuffix
@@ -97,7 +101,8 @@ func (a *Agent) keptWALDir() string {
 func copyToDisk(from, to string) error {
 	source, err := os.Open(from)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil // archived since
+		// The file has been archived and removed in the meantime.
+		return nil
 	}
 	if err != nil {
 		return fmt.Errorf("copy file: %w", err)
@@ -114,15 +119,15 @@ func copyToDisk(from, to string) error {
 	return rename(to+".tmp", to)
 }
 
-// onHistory reports whether all of a file belongs to a timeline's past. The segment with the fork does not: its end was
-// discarded, and the next timeline's segment has its beginning.
+// onHistory reports whether the whole file belongs to the given timeline history. The segment that contains
+// the fork does not: its end was discarded, and its beginning is in the first segment of the next timeline.
 func (f walFile) onHistory(history []cluster.Fork, segment uint64) bool {
 	left, ancestor := cluster.LeftAt(history, f.timeline)
 	return ancestor && (!f.segment || f.start+cluster.LSN(segment) <= left)
 }
 
-// sortKept returns the kept files that are to be archived, oldest first, and removes those that the cluster has discarded. The
-// State must have a primary.
+// pruneKept removes the kept files that lie past a fork, and returns the files that still have to be
+// archived, oldest first. The cluster state must have a primary.
 func (k *archiveKeeper) pruneKept(v archiveView, primary bool) (kept []string, err error) {
 	dir := k.a.keptWALDir()
 	entries, err := os.ReadDir(dir)
@@ -145,7 +150,8 @@ func (k *archiveKeeper) pruneKept(v archiveView, primary bool) (kept []string, e
 			err = errors.Join(err, remove(filepath.Join(dir, e.Name())))
 		}
 	}
-	if len(entries) == 0 && k.a.local.Load().Task == "" { // a step may be about to fill it
+	// Remove the empty directory only if no step is running, because a step may be about to fill it.
+	if len(entries) == 0 && k.a.local.Load().Task == "" {
 		_ = os.Remove(dir)
 	}
 	return kept, err
@@ -167,7 +173,7 @@ func (k *archiveKeeper) archiveKept(ctx context.Context, v archiveView) error {
 	if err != nil {
 		return fmt.Errorf("archive kept WAL: %w", err)
 	}
-	// The report has to follow, because the new primary goes by it.
+	// Return after a short time, so that the report is updated. The new primary depends on that report.
 	for began := time.Now(); i >= 0 && time.Since(began) < inspectInterval; i = k.nextDue(kept) {
 		name := kept[i]
 		if err := k.runCommand(ctx, row[0], name); err != nil {
@@ -212,7 +218,8 @@ func (k *archiveKeeper) runCommand(ctx context.Context, command, name string) (e
 	if err := runShell(ctx, command, k.a.dataDir(), k.a.archiveEnvironment()); err != nil {
 		return err
 	}
-	if !bytes.Equal(before, pageHeaderOf(file)) { // a standby recycles old segments whatever their status
+	// A standby recycles old segments regardless of their archive status.
+	if !bytes.Equal(before, pageHeaderOf(file)) {
 		return k.recordHole(name+" was overwritten while it was being archived", name)
 	}
 	return nil
@@ -220,6 +227,7 @@ func (k *archiveKeeper) runCommand(ctx context.Context, command, name string) (e
 
 func pageHeaderOf(file *os.File) []byte {
 	header := make([]byte, pageHeader)
-	n, _ := file.ReadAt(header, 0) // a history file may be shorter
+	// A history file may be shorter than a page header.
+	n, _ := file.ReadAt(header, 0)
 	return header[:n]
 }

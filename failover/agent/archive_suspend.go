@@ -9,14 +9,16 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// suspendWait bounds how long a server may take to suspend archiving.
+// suspendTimeout limits how long the server may take to suspend archiving.
 const suspendTimeout = 500 * time.Millisecond
 
-// suspension is what postgresql.auto.conf had for the settings that the agent has emptied.
+// suspension holds the previous postgresql.auto.conf values of the archive settings that the agent has
+// emptied.
 type suspension map[string]savedSetting
 
-// stopReplaced stops a primary that has been replaced, or may be. PostgreSQL archives its last segment when it shuts down, and
-// that may have WAL past the fork. So archiving is suspended first, if the server can be told; keepUnarchived takes care of the rest.
+// stopReplaced stops a primary that has been or may have been replaced. PostgreSQL archives its last segment
+// during shutdown, and that segment may contain WAL past the fork. So stopReplaced first suspends archiving,
+// if the server still responds. keepUnarchived later saves the files that remain unarchived.
 func (a *Agent) stopReplaced(ctx context.Context) error {
 	if a.archive.position.Load() == nil || a.deps.Disk != nil || a.local.Load().Server != cluster.ServerPrimary {
 		return a.stopHard(ctx)
@@ -62,7 +64,8 @@ func (a *Agent) suspendArchiving(ctx context.Context) error {
 	})
 }
 
-// resumeArchiving ends a suspension that has outlasted its stop, on the running server.
+// resumeArchiving restores the archive settings of a running server if stopReplaced suspended archiving and
+// did not undo that.
 func (a *Agent) resumeArchiving(ctx context.Context) error {
 	if !a.suspendMu.TryLock() {
 		return nil
@@ -73,7 +76,7 @@ func (a *Agent) resumeArchiving(ctx context.Context) error {
 	return a.endSuspension(func(set []setting, reset ...string) error { return a.alterSystem(ctx, set, reset...) })
 }
 
-// endSuspension has change restore the settings, if they were emptied.
+// endSuspension calls change to restore the archive settings, if they were emptied.
 func (a *Agent) endSuspension(change func(set []setting, reset ...string) error) error {
 	was, err := readJSON[suspension](a.files.suspension())
 	if was == nil {

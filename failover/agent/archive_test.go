@@ -15,8 +15,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// archiveWorld is a world whose servers archive into one directory, with a command that is as strict as PostgreSQL allows: it
-// needs the file in pg_wal, marked as ready, and refuses one that the archive has.
+// archiveWorld is a world whose servers archive into one directory. Its archive_command is as strict as
+// PostgreSQL allows: the file must be in pg_wal and marked as ready, and must not be in the archive yet.
 type archiveWorld struct {
 	*world
 	dir string
@@ -35,13 +35,13 @@ func newArchiveWorld(t *testing.T) archiveWorld {
 	return w
 }
 
-// switchWAL finishes a segment that has a row, and returns its name.
+// switchWAL writes a row, switches to a new WAL segment, and returns the name of the finished segment.
 func (w archiveWorld) switchWAL(server string) string {
 	w.exec(server, "INSERT INTO t VALUES (1)")
 	return w.value(server, "SELECT pg_walfile_name(pg_switch_wal())")
 }
 
-// setFile creates or removes a file by which the archive fails.
+// setFile creates or removes a file whose presence makes archiving fail.
 func (w archiveWorld) setFile(path string, there bool) {
 	err := remove(path)
 	if there {
@@ -61,7 +61,8 @@ func (w archiveWorld) awaitArchived(h *host, names ...string) {
 	})
 }
 
-// loseH1 ends the primary and its agent, once the standby has all WAL and has removed what PostgreSQL itself does not need.
+// loseH1 stops the primary h1 and its agent. It first waits until the standby has all WAL and has removed the
+// segments that PostgreSQL itself does not need.
 func (w archiveWorld) loseH1() {
 	w.exec("h1", "CHECKPOINT")
 	if err := w.cluster.WaitForCatchup(w.t.Context()); err != nil {
@@ -70,7 +71,8 @@ func (w archiveWorld) loseH1() {
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
 	for range 2 {
 		w.exec("h2", "CHECKPOINT")
-		h2.stop() // upkeep is the loop's, and moves the slots
+		// Restart the agent to trigger housekeeping, which advances the slots.
+		h2.stop()
 		h2.run()
 		h2.wait("its slots are kept up", func(*cluster.Local) bool { return h2.agent.problems.Load() != nil })
 	}
@@ -78,8 +80,10 @@ func (w archiveWorld) loseH1() {
 	h1.killServer(w.t)
 }
 
-// TestNewPrimaryArchivesTheRest loses a primary that has left segments unarchived, and has archived one at the last moment. The
-// archive refuses that one, which blocks no other file. It is kept until the old primary returns and says that it is archived.
+// TestNewPrimaryArchivesTheRest checks that a new primary archives the segments that the failed primary left
+// unarchived. The old primary archived one more segment at the last moment, and the archive rejects that
+// duplicate. The duplicate must not block other files, and is kept until the old primary returns and reports
+// it as archived.
 func TestNewPrimaryArchivesTheRest(t *testing.T) {
 	w := newArchiveWorld(t)
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -105,8 +109,8 @@ func TestNewPrimaryArchivesTheRest(t *testing.T) {
 	}
 }
 
-// TestOldPrimaryFillsTheHole promotes a standby that lacks unarchived WAL. The hole is reported until the old primary has archived
-// that WAL, and nothing past the fork is archived.
+// TestOldPrimaryFillsTheHole promotes a standby that no longer has some unarchived WAL. It checks that the
+// hole is reported until the old primary has archived that WAL, and that no WAL past the fork is archived.
 func TestOldPrimaryFillsTheHole(t *testing.T) {
 	pgtest.Long(t)
 	w := newArchiveWorld(t)
@@ -125,7 +129,8 @@ func TestOldPrimaryFillsTheHole(t *testing.T) {
 	h2.waitTrue("SELECT NOT EXISTS (SELECT FROM pg_stat_wal_receiver)")
 	w.setFile(filepath.Join(h2.cfg.DataDirectory, "pg_wal", lacked), false)
 	discarded := []string{w.switchWAL("h1"), w.switchWAL("h1")}
-	w.do(cluster.Command{Kind: cluster.KindDetach, Backend: "h2"}) // so that it does not stream again
+	// Detach h2, so that it does not resume streaming.
+	w.do(cluster.Command{Kind: cluster.KindDetach, Backend: "h2"})
 	h1.stop()
 	h1.killServer(t)
 	w.do(cluster.Command{Kind: cluster.KindAttach, Backend: "h2"})
@@ -138,7 +143,7 @@ func TestOldPrimaryFillsTheHole(t *testing.T) {
 	h2.wait("the hole is filled", func(l *cluster.Local) bool { return problem(l, cluster.ProblemArchiveHole) == "" })
 	h1.wait("no WAL is kept", func(*cluster.Local) bool { return !exists(h1.agent.keptWALDir()) })
 
-	// pg_rewind has left the segment with the fork in pg_wal, where a checkpoint of a primary would find it.
+	// pg_rewind has left the segment with the fork in pg_wal. A checkpoint on a primary would archive it.
 	h1.waitStreaming("h2")
 	w.do(cluster.Command{Kind: cluster.KindSetStatus, Backend: "h1", Status: cluster.StatusUp})
 	w.do(cluster.Command{Kind: cluster.KindSetRole, Backend: "h1", Role: cluster.RoleStandby})
@@ -158,8 +163,8 @@ func TestOldPrimaryFillsTheHole(t *testing.T) {
 	}
 }
 
-// TestFencedPrimaryArchivesLater checks that a fence does not archive the last segment, which may be past a fork, and that the
-// server archives it when it is the primary again.
+// TestFencedPrimaryArchivesLater checks that a fence does not archive the last segment, which may contain WAL
+// past a fork. The server archives that segment when it is the primary again.
 func TestFencedPrimaryArchivesLater(t *testing.T) {
 	pgtest.Long(t)
 	w := newArchiveWorld(t)
@@ -178,10 +183,12 @@ func TestFencedPrimaryArchivesLater(t *testing.T) {
 	w.awaitArchived(h1, last, w.switchWAL("h1"))
 }
 
-// TestUnarchivedBefore draws histories, and checks that the inherited files are exactly those that a restore reads between a
-// position and the last fork, and that the old primary would archive the same segments.
+// TestUnarchivedBefore generates random timeline histories. It checks that the inherited files are exactly
+// those that a restore reads between a position and the last fork, and that the old primary would archive the
+// same segments.
 func TestUnarchivedBefore(t *testing.T) {
-	const segment = 1 << 30 // four to a name's last part
+	// With 1 GB segments, the last part of a WAL file name wraps after four segments.
+	const segment = 1 << 30
 	rapid.Check(t, func(t *rapid.T) {
 		var history []cluster.Fork
 		var end cluster.LSN
@@ -209,13 +216,13 @@ func TestUnarchivedBefore(t *testing.T) {
 	})
 }
 
-// TestCovers checks which files a server's record proves to be archived.
+// TestCovers checks which files a server's archive record proves to be in the archive.
 func TestCovers(t *testing.T) {
 	const segment = 1 << 24
 	v := archiveView{segmentSize: segment, history: []cluster.Fork{{Timeline: 1, End: 5*segment + 9}, {Timeline: 2, End: 9*segment + 9}}}
 	second := &cluster.Archived{Timeline: 2, From: 4 * segment, To: 7 * segment}
 	for name, want := range map[string]bool{
-		walFileName(1, 3, segment):              false, // before what it has inherited
+		walFileName(1, 3, segment):              false, // older than the WAL that the server inherited
 		walFileName(1, 4, segment):              true,
 		walFileName(2, 6, segment):              true,
 		walFileName(2, 7, segment):              false,
@@ -231,7 +238,8 @@ func TestCovers(t *testing.T) {
 	}
 }
 
-// TestSwitchoverArchivesNothingTwice switches over while the primary has just archived several segments.
+// TestSwitchoverArchivesNothingTwice checks that no segment is archived twice if a switchover happens just
+// after the primary has archived several.
 func TestSwitchoverArchivesNothingTwice(t *testing.T) {
 	pgtest.Long(t)
 	w := newArchiveWorld(t)
@@ -249,7 +257,7 @@ func TestSwitchoverArchivesNothingTwice(t *testing.T) {
 	}
 }
 
-// TestSwitchoverNeedsNoArchive switches over while restore_command hangs.
+// TestSwitchoverNeedsNoArchive checks that a switchover succeeds while restore_command hangs.
 func TestSwitchoverNeedsNoArchive(t *testing.T) {
 	pgtest.Long(t)
 	if binaries(t).Major < 14 {
@@ -276,7 +284,8 @@ func TestSwitchoverNeedsNoArchive(t *testing.T) {
 	}
 }
 
-// TestNeedlessOverridesAreRemoved gives both servers the empty recovery targets that earlier releases wrote.
+// TestNeedlessOverridesAreRemoved checks that the agents remove the empty recovery targets that earlier
+// releases wrote to postgresql.auto.conf.
 func TestNeedlessOverridesAreRemoved(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "none")
 	for _, h := range w.hosts {

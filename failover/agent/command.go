@@ -15,25 +15,27 @@ import (
 	"time"
 )
 
-// command prepares a program of the server's installation. Messages are
-// untranslated, no password is ever asked for.
+// command returns a Cmd for one of PostgreSQL's binaries. The binary runs with untranslated messages and
+// never prompts for a password.
 func (a *Agent) command(ctx context.Context, program string, args ...string) *exec.Cmd {
 	path := program
 	if a.cfg.BinDirectory != "" {
 		path = filepath.Join(a.cfg.BinDirectory, program)
 	}
 	cmd := exec.CommandContext(ctx, path, args...)
-	cmd.Args[0] = cmd.Path // by which it finds the others of its installation, without a PATH
+	// PostgreSQL's binaries locate each other through argv[0], which then works without PATH.
+	cmd.Args[0] = cmd.Path
 	cmd.Env = a.programEnvironment()
 	cmd.Dir = a.files.dir
-	// A group of its own: an interrupt from the terminal is for pgproxy.
+	// Use a separate process group, so that an interrupt from the terminal reaches only pgproxy.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	// For its output to be read when it has ended. A program that has succeeded counts as failed after that, and a busy host takes seconds.
+	// WaitDelay limits the time to read the remaining output after the process exits. Exceeding it turns a
+	// success into an error, and a busy host can need several seconds.
 	cmd.WaitDelay = 10 * time.Second
 	return cmd
 }
 
-// commandError adds what the program wrote last to the error of its end.
+// commandError appends the last lines of a failed command's standard error to err.
 func commandError(err error) error {
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && len(exit.Stderr) > 0 {
 		return fmt.Errorf("%w: %s", err, lastLines(string(exit.Stderr), 3))
@@ -41,21 +43,20 @@ func commandError(err error) error {
 	return err
 }
 
-// lastLines returns the last lines of a text as one line.
+// lastLines returns the last n lines of text, joined into one line.
 func lastLines(text string, n int) string {
 	lines := strings.FieldsFunc(text, func(r rune) bool { return r == '\n' || r == '\r' })
 	return strings.Join(lines[max(0, len(lines)-n):], "; ")
 }
 
-// notStartedError is of a program that could not be started: it has changed nothing.
+// notStartedError means that a command could not be started, and so has changed nothing.
 type notStartedError struct{ err error }
 
 func (e *notStartedError) Error() string { return e.err.Error() }
 func (e *notStartedError) Unwrap() error { return e.err }
 
-// runTied runs a program that dies with this process, however that ends
-// (Pdeathsig), and hands each line of its output to line. The error has its last
-// lines.
+// runChild runs cmd and calls line for each line of its output. The child process is killed when pgproxy
+// exits for any reason (Pdeathsig). If the command fails, the error includes its last lines of output.
 func runChild(ctx context.Context, cmd *exec.Cmd, line func(string)) error {
 	var mu struct {
 		sync.Mutex
@@ -64,7 +65,7 @@ func runChild(ctx context.Context, cmd *exec.Cmd, line func(string)) error {
 	r, w := io.Pipe()
 	cmd.Stdout, cmd.Stderr = w, w
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
-	// Of the whole group: pg_basebackup has a child.
+	// Kill the whole process group, because pg_basebackup forks a child.
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	read := make(chan struct{})
 	go func() {
@@ -83,13 +84,13 @@ func runChild(ctx context.Context, cmd *exec.Cmd, line func(string)) error {
 			line(s.Text())
 			keep(s.Text())
 		}
-		if err := s.Err(); err != nil { // a line too long
+		if err := s.Err(); err != nil { // a line was too long for the scanner
 			keep(fmt.Sprintf("the rest was not read: %v", err))
 			_, _ = io.Copy(io.Discard, r)
 		}
 	}()
-	// The death signal is tied to the thread that started the program: it is one of its
-	// own, which lives until the program ends.
+	// Pdeathsig fires when the thread that started the child exits. withoutPrivileges uses a dedicated thread
+	// that lives until the child exits.
 	err := withoutPrivileges(cmd.Run)
 	w.Close()
 	<-read
@@ -107,7 +108,7 @@ func runChild(ctx context.Context, cmd *exec.Cmd, line func(string)) error {
 	return fmt.Errorf("run %s: %w: %s", filepath.Base(cmd.Path), err, strings.Join(mu.tail, "; "))
 }
 
-// scanLines splits at \n and \r: progress overwrites its line.
+// scanLines is a bufio.SplitFunc that splits at \n and at \r, because progress reports end with \r.
 func scanLines(data []byte, atEOF bool) (advance int, token []byte, err error) {
 	if i := bytes.IndexAny(data, "\r\n"); i >= 0 {
 		return i + 1, data[:i], nil

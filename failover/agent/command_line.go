@@ -12,20 +12,25 @@ import (
 	"strings"
 )
 
-// An option on the command line of postgres overrides every file. There are three kinds:
-//   - The host's, such as those of a service unit. The agent remembers them, and gives them too.
-//   - Those of a start by hand, for some maintenance. The agent does not give them again.
-//   - The agent's own: raised limits (limits.go) and the port. The agent computes them at each start.
+// An option on the postgres command line overrides all configuration files. The agent distinguishes three
+// kinds of options:
+//   - The host's options, such as those of a service unit. The agent remembers them and passes them when it
+//     starts the server.
+//   - The options of a manual start, for example for maintenance. The agent does not pass them again.
+//   - The agent's own options: raised limits (standby_limits.go) and the port. The agent computes them at
+//     each start.
 
-// portOption begins the option with which the agent sets the port. PostgreSQL ignores the case, by which the agent knows its own.
+// portOption is the prefix of the option with which the agent sets the port. PostgreSQL ignores case, so the
+// agent uses upper case to recognize its own option.
 const portOption = "--PORT="
 
 func isOwnOption(option string) bool {
 	return isLimitOption(option) || strings.HasPrefix(option, portOption)
 }
 
-// portOptions returns the option that makes the server listen on the port of agent.connect, unless it would anyway. The port may be
-// only in PGPORT of a user's profile, or the files may be a copy from a host with another port.
+// portOptions returns the option that makes the server listen on the port of agent.connect, or nil if it
+// would do so anyway. The configuration files can lack that port if it was set only through PGPORT, or if
+// they were copied from a host with another port.
 func (a *Agent) portOptions(ctx context.Context, options []string) []string {
 	cfg, err := a.localConfig()
 	if err != nil {
@@ -33,14 +38,15 @@ func (a *Agent) portOptions(ctx context.Context, options []string) []string {
 	}
 	want := fmt.Sprint(cfg.Port)
 	if port, err := a.configuredValue(ctx, options, "port"); err != nil || port == want {
-		return nil // the server itself says what is wrong with its files
+		// If the configuration files have an error, the server reports it when it starts.
+		return nil
 	}
 	return []string{portOption + want}
 }
 
 // splitOptions groups the words of a command line into options with their values.
 func splitOptions(words []string) (options [][]string) {
-	const withValue = "BCcDdfhkNprStW" // PostmasterMain in postmaster.c
+	const withValue = "BCcDdfhkNprStW" // options that take a value; see PostmasterMain in postmaster.c
 	for len(words) > 0 {
 		n := 1
 		if w := words[0]; len(w) == 2 && w[0] == '-' && strings.Contains(withValue, w[1:]) && len(words) > 1 {
@@ -51,11 +57,12 @@ func splitOptions(words []string) (options [][]string) {
 	return options
 }
 
-// connectionOption matches an option without which the server may not be reachable.
+// connectionOption matches an option that affects how clients can connect to the server.
 var connectionOption = regexp.MustCompile(`^(-[hikpl]|(-c ?|--)(port|listen.addresses|unix.socket.\w+|hba.file|ident.file|data.directory|ssl[\w-]*)=)`)
 
-// hostOptions returns which options of a server that is in service count as its host's. All do if it is the first start that the
-// agent sees, or a service manager made it. Of a later start by hand, only those count that were known or decide how it is reached.
+// hostOptions returns the options in seen that count as the host's options. All of them count if this is the
+// first start that the agent sees, or if a service manager started the server. After a later manual start,
+// only the options that were already known or that affect how clients connect count.
 func hostOptions(known *startup, seen []string, byService bool) []string {
 	if known == nil || byService {
 		return seen
@@ -73,7 +80,8 @@ func hostOptions(known *startup, seen []string, byService bool) []string {
 // quotedOption matches an argument in postmaster.opts.
 var quotedOption = regexp.MustCompile(` "[^"]*"`)
 
-// forgetOwnOptions removes the agent's options from postmaster.opts, from which pg_ctl restart would give them again.
+// forgetOwnOptions removes the agent's own options from postmaster.opts, so that pg_ctl restart does not
+// reuse them.
 func forgetOwnOptions(dataDir string) error {
 	path := filepath.Join(dataDir, "postmaster.opts")
 	content, err := os.ReadFile(path)
@@ -95,20 +103,21 @@ func forgetOwnOptions(dataDir string) error {
 	return writeFile(path, []byte(without))
 }
 
-// overrides is what the command line of the running server overrides.
+// overrides caches the result of overriddenSettings.
 type overrides struct {
-	queryResult string // the result of commandLineQuery for which text was worked out
+	queryResult string // result of commandLineQuery from which text was computed
 	text        string
 }
 
-// commandLineQuery returns the settings that come from the command line, with what the files have for them. Those that say where
-// the files are do not count, nor does a port of which the files say nothing.
+// commandLineQuery returns the settings that come from the command line, with their values in the
+// configuration files. It omits the file locations, and it omits the port unless the files set one.
 const commandLineQuery = `SELECT name, setting, unit, files FROM (SELECT name, setting, unit,
 	(SELECT f.setting FROM pg_file_settings f WHERE lower(f.name) = lower(s.name) ORDER BY seqno DESC LIMIT 1) AS files
 	FROM pg_settings s WHERE source = 'command line') s
 	WHERE name NOT IN ('config_file', 'data_directory', 'hba_file', 'ident_file') AND (name <> 'port' OR files IS NOT NULL) ORDER BY 1`
 
-// overriddenSettings names the settings that the running server has from its command line, and that its files would give another value.
+// overriddenSettings describes the settings for which the command line of the running server overrides a
+// different value in its configuration files.
 func (a *Agent) overriddenSettings(ctx context.Context, last *overrides) (string, error) {
 	rows, err := queryRows(ctx, &a.localConn, commandLineQuery)
 	if err != nil {
@@ -120,11 +129,13 @@ func (a *Agent) overriddenSettings(ctx context.Context, last *overrides) (string
 	var differ []string
 	for _, row := range rows {
 		name, running, unit := row[0], row[1], row[2]
-		files, err := a.configuredValue(ctx, a.configOption(), name) // in the same unit and spelling
+		// postgres -C prints the value in the same unit and spelling as pg_settings.
+		files, err := a.configuredValue(ctx, a.configOption(), name)
 		if ctx.Err() != nil {
 			return "", ctx.Err()
 		}
-		if err != nil { // a setting of an extension, or files with an error
+		// postgres -C fails for the setting of an extension, and if the files have an error.
+		if err != nil {
 			files = row[3]
 		}
 		if files != running {

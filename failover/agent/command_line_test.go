@@ -30,8 +30,9 @@ func TestHostOptions(t *testing.T) {
 	}
 }
 
-// TestOptionsDoNotOutliveTheirReason starts a server by hand for some maintenance, and gives it a wrong port in its files. The
-// report names what differs from the files, and the agent's next start has the port and nothing else.
+// TestOptionsDoNotOutliveTheirReason starts a server by hand with maintenance options and a wrong port in its
+// files. It checks that the report lists the overridden settings, and that the agent's next start passes only
+// the port.
 func TestOptionsDoNotOutliveTheirReason(t *testing.T) {
 	w := newWorld(t, pgtest.Options{})
 	h1 := w.hosts["h1"]

@@ -16,31 +16,36 @@ import (
 	"github.com/pgproxy/pgproxy/internal/libpq"
 )
 
-// Config is the section `agent` of the configuration: the PostgreSQL server on this
-// host.
+// Config is the `agent` section of the configuration. It describes the PostgreSQL server on this host.
 type Config struct {
 	DataDirectory string            `yaml:"data_directory"`
-	ConfigFile    string            `yaml:"config_file"`   // empty: as the running server says, remembered
-	BinDirectory  string            `yaml:"bin_directory"` // empty: found by PATH
-	Connect       string            `yaml:"connect"`       // libpq's keyword=value form, without a password
+	ConfigFile    string            `yaml:"config_file"`   // if empty, the path that the running server last reported
+	BinDirectory  string            `yaml:"bin_directory"` // if empty, the binaries are found in PATH
+	Connect       string            `yaml:"connect"`       // libpq keyword=value connection string, without a password
 	Replication   ReplicationConfig `yaml:"replication"`
-	StartCommand  string            `yaml:"start_command"` // for the shell; empty: pg_ctl
-	StopCommand   string            `yaml:"stop_command"`  // a fast shutdown, for the shell; empty: a signal
-	LogFile       string            `yaml:"log_file"`      // of a server that pg_ctl starts; empty: Debian's, else agent/postgresql.log in data_dir
-	Tablespaces   map[string]string `yaml:"tablespaces"`   // where those of other servers lie here; default: at the same path
-	Timeout       time.Duration     `yaml:"timeout"`       // of one look at the server, the write to its disk included
-	StopTimeout   time.Duration     `yaml:"stop_timeout"`  // of a fast shutdown; then it has failed, or is escalated where it may be
-	Storage       *drbd.Config      `yaml:"storage"`       // of a disk that another host has, too; nil: the server has its disk to itself
+	StartCommand  string            `yaml:"start_command"` // shell command; if empty, the agent uses pg_ctl
+	StopCommand   string            `yaml:"stop_command"`  // shell command for a fast shutdown; if empty, the agent sends a signal
+	// LogFile is the server log when the agent starts the server with pg_ctl. If it is empty, the agent uses
+	// the log file of the Debian cluster, or else agent/postgresql.log in data_dir.
+	LogFile string `yaml:"log_file"`
+	// Tablespaces maps the tablespace paths of other servers to paths on this host. By default the path is
+	// the same.
+	Tablespaces map[string]string `yaml:"tablespaces"`
+	Timeout     time.Duration     `yaml:"timeout"` // timeout of one inspection, including its test write to the disk
+	// StopTimeout limits a fast shutdown. After it the step fails, or escalates to an immediate shutdown if
+	// the step allows that.
+	StopTimeout time.Duration `yaml:"stop_timeout"`
+	Storage     *drbd.Config  `yaml:"storage"` // DRBD disk that holds the data directory; nil for a local disk
 }
 
-// ReplicationConfig is agent.replication: the role that standbys connect with.
+// ReplicationConfig is the `agent.replication` section. It describes the role that standbys connect as.
 type ReplicationConfig struct {
 	User         string `yaml:"user"`
-	PasswordFile string `yaml:"password_file"` // read by the caller: Deps.Password
-	Options      string `yaml:"options"`       // further ones of libpq, such as sslmode=require
+	PasswordFile string `yaml:"password_file"` // the caller reads this file and sets Deps.Password
+	Options      string `yaml:"options"`       // additional libpq options, such as sslmode=require
 }
 
-// Default returns the values that hold where the file is silent.
+// Default returns the default values of the `agent` section.
 func Default() Config {
 	return Config{
 		Connect:     "host=/var/run/postgresql port=5432 user=postgres",
@@ -50,15 +55,16 @@ func Default() Config {
 	}
 }
 
-// Validate calls fault for everything that is wrong, with the key below the section. Whether it holds a secret and
-// how long its times may be is for the reader of the file.
+// Validate calls fault for each error in c, with the key relative to the section. The code that loads the
+// configuration file checks for embedded secrets and for the limits of durations.
 func (c Config) Validate(fault func(key, format string, args ...any)) {
 	switch {
 	case c.DataDirectory == "":
 		fault("data_directory", "missing")
 	case !filepath.IsAbs(c.DataDirectory):
 		fault("data_directory", "want an absolute path")
-	case filepath.Clean(c.DataDirectory) == "/": // recover --in-place empties it
+	case filepath.Clean(c.DataDirectory) == "/":
+		// recover --in-place deletes everything in the data directory.
 		fault("data_directory", "want a directory of the server's own, not /")
 	}
 	const pairs = "want keyword=value pairs such as host=/run/postgresql port=5432 user=postgres"
@@ -86,7 +92,7 @@ func (c Config) Validate(fault func(key, format string, args ...any)) {
 	}
 }
 
-// validate returns every fault, joined.
+// validate returns all errors that Validate finds, joined into one.
 func (c Config) validate() error {
 	var all []error
 	c.Validate(func(key, format string, args ...any) {
@@ -95,48 +101,54 @@ func (c Config) validate() error {
 	return errors.Join(all...)
 }
 
-// Bounds are the keys of the section failover that an agent keeps to.
+// Bounds holds the settings of the `failover` section that apply to the agent.
 type Bounds struct {
 	FenceAfter  time.Duration // failover.fence_after
 	StartWait   time.Duration // failover.start_wait
 	RestartWait time.Duration // failover.restart_wait
-	SlotKeep    uint64        // failover.slot_keep in bytes; 0: no bound
+	SlotKeep    uint64        // failover.slot_keep in bytes; 0 means no limit
 	Synchronous bool          // failover.synchronous is not off
 }
 
-// Deps is what an agent needs of the other parts.
+// Deps holds the agent's dependencies on the rest of pgproxy.
 type Deps struct {
-	Backend string // the name of the server on this host
-	DataDir string // pgproxy's own; the agent keeps its files in agent below it
-	// Password is that of agent.replication.user, until UsePassword brings another; "" where none is asked for.
+	Backend string // backend name of the local server
+	DataDir string // pgproxy's data_dir; the agent keeps its files in the subdirectory agent
+	// Password is the initial password of agent.replication.user, or "" if the role needs none. UsePassword
+	// replaces it.
 	Password string
 
-	State   func() *cluster.State  // as this member has applied it; never nil
-	Changed func() <-chan struct{} // closed at the next change of State
-	// QuorumUntil returns until when this member has, or had, the word of a majority that the State is in
-	// force. Without that for FenceAfter it fences its primary. Zero: it never had it.
+	// State returns the cluster state that this member has applied. It never returns nil.
+	State func() *cluster.State
+	// Changed returns a channel that is closed at the next change of State.
+	Changed func() <-chan struct{}
+	// QuorumUntil returns the time until which a majority vouches, or last vouched, that this member's
+	// cluster state is current. It returns the zero time if that has never happened. The agent fences its
+	// primary when this time is FenceAfter in the past.
 	QuorumUntil func() time.Time
-	// Confirm returns nil when the leader, asked after the call, has the State that
-	// this member has applied. what is for logs.
+	// Confirm contacts the leader and returns nil if the leader has the same cluster state that this member
+	// has applied. The parameter what describes the step for log messages.
 	Confirm func(ctx context.Context, what string) error
-	// Nudge tells that Local has changed in a way that the leader waits for.
+	// Nudge signals that Local has changed in a way that the leader is waiting for.
 	Nudge func()
-	// Loss is told what this server has that the present primary did not get, before it is discarded, or why that is not known.
-	// nil: nobody wants to know.
+	// Loss is called before a rewind or rebuild discards WAL that the current primary never received. It gets
+	// either a summary of that WAL, or the reason why no summary is available. Loss may be nil.
 	Loss func(lost *cluster.Loss, unknown string)
-	// Ended is told which sessions were ended because the replay waited for them when the server became the primary. nil: as for Loss.
+	// Ended is called with the sessions that a promotion terminated because they blocked WAL replay. It may
+	// be nil.
 	Ended func(sessions string)
-	// Observations are those of this member's own probes.
+	// Observations returns the results of this member's own probes, by backend name.
 	Observations func() map[string]cluster.Observation
 
-	// Reports returns the members' last reports, as the leader has them.
+	// Reports returns the last report that the leader received from each member.
 	Reports func(ctx context.Context) (map[string]cluster.Reported, error)
 
-	// Disk tells whether the server may use its disk, which another host has, too. nil: it has it to itself.
+	// Disk reports whether the server may use its DRBD disk. It is nil if the server has a local disk.
 	Disk func() (usable bool)
 
-	Managed bool          // failover.mode is managed
-	Bounds  func() Bounds // those in force
+	Managed bool // failover.mode is managed
+	// Bounds returns the failover settings that are currently in effect.
+	Bounds func() Bounds
 
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer

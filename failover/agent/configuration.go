@@ -16,13 +16,15 @@ import (
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
-// setting is a line of a file of settings.
+// setting is one name and value in a PostgreSQL configuration file.
 type setting struct{ name, value string }
 
-// maxKept bounds a file of the configuration, in bytes. What is longer is a log.
+// maxConfigFileSize is the size in bytes above which a file is assumed to be a log file rather than
+// configuration.
 const maxConfigFileSize = 4 << 20
 
-// serverNames are what PostgreSQL itself has at the top of a data directory (manual, "Database File Layout").
+// postgresNames are the files and directories that PostgreSQL itself keeps at the top level of a data
+// directory (PostgreSQL manual, "Database File Layout").
 var postgresNames = []string{
 	"PG_VERSION", "base", "global", "current_logfiles", "postmaster.pid", "postmaster.opts", "standby.signal",
 	"recovery.signal", "backup_label", "backup_label.old", "backup_manifest", "tablespace_map", "tablespace_map.old",
@@ -34,17 +36,19 @@ func isPostgresFile(name string) bool {
 	return slices.Contains(postgresNames, name) || strings.HasPrefix(name, "pgsql_tmp") || strings.HasSuffix(name, ".tmp")
 }
 
-// isLogs reports whether a name at the top of a data directory is that of the server's own log, by default.
+// isLogDirectory reports whether name is one of the default names of the server log directory.
 func isLogDirectory(name string) bool { return name == "log" || name == "pg_log" }
 
-// ofServer reports whether a name at the top of a data directory is none of this server's configuration, keys and certificates,
-// which a copy from another server must not replace.
+// isNotConfiguration reports whether a top-level name in a data directory is known not to be configuration.
+// Every other name may be a configuration file, key or certificate of this server, which files from another
+// server must not replace.
 func isNotConfiguration(name string) bool {
 	return isPostgresFile(name) || isLogDirectory(name) || name == "lost+found" || name == "core" || strings.HasPrefix(name, "core.") || name == markerInData
 }
 
-// saveConfiguration copies the configuration in a data directory to where it outlives it. What was kept before
-// stays where the directory lacks what its server cannot do without: somebody is deleting it.
+// saveConfiguration copies the configuration files from dataDir to the agent's directory, where they survive
+// the loss of dataDir. If essential files are missing, dataDir is probably being deleted, and the previous
+// copy is kept.
 func (f files) saveConfiguration(dataDir string, l *layout) error {
 	fresh := f.configurationCopy() + ".new"
 	if err := os.RemoveAll(fresh); err != nil {
@@ -62,11 +66,12 @@ func (f files) saveConfiguration(dataDir string, l *layout) error {
 	return rename(fresh, f.configurationCopy())
 }
 
-// configured reports whether a directory has the files that the server reads in its data directory. Initdb makes
-// postgresql.auto.conf, which is always there.
+// hasConfigFiles reports whether dir contains the configuration files that the server reads from its data
+// directory. That always includes postgresql.auto.conf, which initdb creates.
 func (l *layout) hasConfigFiles(dir string) bool {
 	if l.DataDirectory == "" {
-		return true // it was never seen running
+		// The server has never been seen running, so its files are unknown.
+		return true
 	}
 	for _, file := range []string{l.ConfigFile, l.HBAFile, filepath.Join(l.DataDirectory, "postgresql.auto.conf")} {
 		rel, err := filepath.Rel(l.DataDirectory, file)
@@ -77,7 +82,7 @@ func (l *layout) hasConfigFiles(dir string) bool {
 	return true
 }
 
-// signature changes when the configuration in a data directory does.
+// configSignature returns a string that changes whenever a configuration file in dataDir changes.
 func configSignature(dataDir string) string {
 	var b strings.Builder
 	_ = walkConfiguration(dataDir, func(rel string, info fs.FileInfo) error {
@@ -87,8 +92,8 @@ func configSignature(dataDir string) string {
 	return b.String()
 }
 
-// restore replaces the configuration that came with a copy by the one that was
-// kept. Without a kept one, as on a new host, the copy's stays.
+// restoreConfiguration replaces the configuration files of a base backup with this server's saved ones. If
+// none were saved, as on a new host, the files from the backup remain.
 func (f files) restoreConfiguration(dataDir string) error {
 	if err := f.removeSourceFiles(dataDir); err != nil {
 		return err
@@ -96,7 +101,8 @@ func (f files) restoreConfiguration(dataDir string) error {
 	return f.copyBackConfiguration(dataDir)
 }
 
-// clear removes what came from another server and is not PostgreSQL's, but for a configuration that nothing stands for here.
+// removeSourceFiles removes the files that were copied from the source server and do not belong to PostgreSQL
+// itself. It removes the source's configuration files only if this server has saved ones to replace them.
 func (f files) removeSourceFiles(dataDir string) error {
 	names, err := userFiles(dataDir)
 	if exists(f.configurationCopy()) {
@@ -117,7 +123,7 @@ func (f files) removeSourceFiles(dataDir string) error {
 	return nil
 }
 
-// giveBack puts the kept configuration into a data directory, where there may be some of it.
+// copyBackConfiguration copies the saved configuration files into dataDir, overwriting existing ones.
 func (f files) copyBackConfiguration(dataDir string) error {
 	if !exists(f.configurationCopy()) {
 		return nil
@@ -159,8 +165,9 @@ func copyConfiguration(from, to string) error {
 	return err
 }
 
-// keptMode returns the permissions of a file that was copied: it is this user's now. PostgreSQL lets the group read a key of root's,
-// and refuses that of a key of its own.
+// copiedMode returns the permissions for the copy of a file. If another user owns the original, group and
+// other permissions are removed. PostgreSQL accepts a group-readable key file that root owns, but not one
+// that its own user owns.
 func copiedMode(info fs.FileInfo) fs.FileMode {
 	if st, ok := info.Sys().(*syscall.Stat_t); ok && int(st.Uid) != os.Geteuid() {
 		return info.Mode().Perm() & 0o700
@@ -168,11 +175,12 @@ func copiedMode(info fs.FileInfo) fs.FileMode {
 	return info.Mode().Perm()
 }
 
-// logName matches the names of log files, also of those that logrotate(8) has put aside.
+// logName matches the names of log files, including files rotated by logrotate(8).
 var logName = regexp.MustCompile(`\.log([.-]\d[\d.-]*)?(\.gz)?$`)
 
-// walkConfiguration calls visit for all that is not PostgreSQL's own, also for a file or directory of another user. What this user
-// may not read, the server cannot need.
+// walkConfiguration calls visit for each file, link and directory in dir that may be configuration,
+// regardless of its owner. It skips PostgreSQL's own files and log files. It also skips unreadable
+// directories, because the server cannot read those either.
 func walkConfiguration(dir string, visit func(rel string, info fs.FileInfo) error) error {
 	logs := logDirectory(dir)
 	return filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
@@ -197,7 +205,7 @@ func walkConfiguration(dir string, visit func(rel string, info fs.FileInfo) erro
 		}
 		info, err := e.Info()
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil // gone since
+			return nil // the file was removed meanwhile
 		}
 		if err != nil {
 			return err
@@ -211,23 +219,25 @@ func walkConfiguration(dir string, visit func(rel string, info fs.FileInfo) erro
 	})
 }
 
-// logDirectory returns the directory of the files that the server logs to, by the name that log_directory had when it was started.
+// logDirectory returns the directory of the current server log, according to the current_logfiles file.
 func logDirectory(dataDir string) string {
-	content, _ := os.ReadFile(filepath.Join(dataDir, "current_logfiles")) // it is there with a logging collector only
+	// The file exists only if logging_collector is on.
+	content, _ := os.ReadFile(filepath.Join(dataDir, "current_logfiles"))
 	line, _, _ := strings.Cut(string(content), "\n")
-	_, file, _ := strings.Cut(line, " ") // "stderr log/postgresql.log"
+	_, file, _ := strings.Cut(line, " ") // for example "stderr log/postgresql.log"
 	if !filepath.IsAbs(file) {
 		file = filepath.Join(dataDir, file)
 	}
 	return resolve(filepath.Dir(file))
 }
 
-// setReplication writes where a stopped standby gets its WAL from.
+// setReplication writes primary_conninfo and primary_slot_name for a stopped standby.
 func (a *Agent) setReplication(dataDir, conninfo, slot string) error {
 	return writeStandbySettings(dataDir, a.configFile(), setting{"primary_conninfo", conninfo}, setting{"primary_slot_name", slot})
 }
 
-// writeSettings writes settings of a stopped server as ALTER SYSTEM would, and takes some out. Others stay.
+// writeSettings edits postgresql.auto.conf directly, as ALTER SYSTEM would. It writes settings, removes the
+// names in reset, and keeps all other lines.
 func writeSettings(dataDir string, settings []setting, reset ...string) error {
 	path := filepath.Join(dataDir, "postgresql.auto.conf")
 	content, err := os.ReadFile(path)
@@ -251,7 +261,8 @@ func writeSettings(dataDir string, settings []setting, reset ...string) error {
 	return writeFile(path, b.Bytes())
 }
 
-// alterSystem changes settings of the running server, removes others from postgresql.auto.conf, and has the server reload its files.
+// alterSystem writes settings to postgresql.auto.conf of the running server, removes the names in reset, and
+// reloads the configuration.
 func (a *Agent) alterSystem(ctx context.Context, settings []setting, reset ...string) error {
 	if err := a.editAutoConf(ctx, settings, reset...); err != nil {
 		return err
@@ -260,8 +271,9 @@ func (a *Agent) alterSystem(ctx context.Context, settings []setting, reset ...st
 	return err
 }
 
-// editAutoConf is alterSystem without the reload. ALTER SYSTEM locks the file against others. A server that refuses the command
-// (allow_alter_system, since version 17) refuses it to all users, so its file can be written directly.
+// editAutoConf is like alterSystem, but does not reload. It uses ALTER SYSTEM, which locks the file against
+// concurrent changes. If the server rejects that command (allow_alter_system, from PostgreSQL 17 on), it
+// rejects it for all users, so the file can safely be written directly.
 func (a *Agent) editAutoConf(ctx context.Context, settings []setting, reset ...string) error {
 	var changes []string
 	for _, s := range settings {
@@ -270,9 +282,11 @@ func (a *Agent) editAutoConf(ctx context.Context, settings []setting, reset ...s
 	for _, name := range reset {
 		changes = append(changes, "RESET "+name)
 	}
-	for _, change := range changes { // each alone: it runs outside of a transaction only
+	// Send each statement separately, because ALTER SYSTEM cannot run inside a transaction block.
+	for _, change := range changes {
 		_, err := queryRows(ctx, &a.localConn, "ALTER SYSTEM "+change)
-		if pg, refused := asPgError(err); refused && pg.SeverityUnlocalized == "ERROR" { // else the session has ended
+		// A more severe error means that the session has ended, not that the command is disallowed.
+		if pg, refused := asPgError(err); refused && pg.SeverityUnlocalized == "ERROR" {
 			err = writeSettings(a.dataDir(), settings, reset...)
 		}
 		if err != nil {
@@ -282,12 +296,13 @@ func (a *Agent) editAutoConf(ctx context.Context, settings []setting, reset ...s
 	return nil
 }
 
-// quoteSetting quotes a value for a file of settings (guc-file.l), as ALTER SYSTEM does.
+// quoteSetting quotes a value for a configuration file in the same way as ALTER SYSTEM (see guc-file.l).
 func quoteSetting(value string) string {
 	return "'" + strings.NewReplacer(`\`, `\\`, `'`, `''`).Replace(value) + "'"
 }
 
-// setSignal says what a stopped server starts as.
+// setSignal creates or removes standby.signal, which determines the role in which the server starts. It
+// always removes recovery.signal.
 func setSignal(dataDir string, standby bool) error {
 	if err := remove(filepath.Join(dataDir, "recovery.signal")); err != nil {
 		return err
@@ -299,11 +314,12 @@ func setSignal(dataDir string, standby bool) error {
 	return writeFile(path, nil)
 }
 
-// othersWrite is the permission with which PostgreSQL refuses a data directory (checkDataDir in miscinit.c). It lets nobody in:
-// others cannot enter the directory.
+// othersWrite is a permission bit that makes PostgreSQL refuse to start on a data directory (checkDataDir in
+// miscinit.c). The bit grants no actual access, because other users still cannot enter the directory.
 const othersWrite = 0o002
 
-// setStartable says whether a server starts on a data directory, whoever tries.
+// setStartable allows or prevents any start of a server on dataDir, by changing the permissions of the
+// directory.
 func setStartable(dataDir string, startable bool) error {
 	info, err := os.Stat(dataDir)
 	if err != nil {
@@ -319,7 +335,7 @@ func setStartable(dataDir string, startable bool) error {
 	return syncDir(dataDir)
 }
 
-// startable is what setStartable has said.
+// startable reports whether dataDir exists and setStartable has not blocked it.
 func startable(dataDir string) bool {
 	info, err := os.Stat(dataDir)
 	return err == nil && info.Mode().Perm()&othersWrite == 0

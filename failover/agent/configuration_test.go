@@ -14,7 +14,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// tree makes files with their own names as content.
+// tree creates a temporary directory with the named files. Each file contains its own name.
 func tree(t *testing.T, names ...string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -29,8 +29,9 @@ func tree(t *testing.T, names ...string) string {
 	return dir
 }
 
-// TestHalfRewoundConfiguration: pg_rewind was interrupted when it had removed the marker in the data directory and brought the
-// configuration of its source. What was kept stays.
+// TestHalfRewoundConfiguration checks that the saved configuration is not overwritten after an interrupted
+// pg_rewind, which has removed the marker from the data directory and copied the source's configuration
+// files.
 func TestHalfRewoundConfiguration(t *testing.T) {
 	data := tree(t, "PG_VERSION", "postgresql.conf")
 	a := &Agent{cfg: Config{DataDirectory: data}, files: files{dir: t.TempDir()}}
@@ -56,8 +57,8 @@ func TestHalfRewoundConfiguration(t *testing.T) {
 	}
 }
 
-// TestKeepAndRestore: a copy gets the configuration of the server that it replaces,
-// and nothing else of it.
+// TestKeepAndRestore checks that a base backup gets the configuration files of the server that it replaces,
+// and none of that server's other files.
 func TestKeepAndRestore(t *testing.T) {
 	f := files{dir: t.TempDir()}
 	old := tree(t, "PG_VERSION", "base/1/2", "pg_wal/3", "postgresql.conf", "pg_hba.conf", "conf.d/a.conf", "server.key", "log/today", "standby.signal")
@@ -96,7 +97,8 @@ func TestKeepAndRestore(t *testing.T) {
 	}
 }
 
-// TestLogsAreNoConfiguration: a log grows all the time, and the configuration is saved when it has changed.
+// TestLogsAreNoConfiguration checks that log files are not saved as configuration. They grow constantly,
+// which would cause the configuration to be saved again and again.
 func TestLogsAreNoConfiguration(t *testing.T) {
 	data := tree(t, "postgresql.conf", "server.log", "var/logs/today", "var/logs/today.csv", "var/hosts.csv")
 	if err := os.WriteFile(filepath.Join(data, "current_logfiles"), []byte("stderr var/logs/today\ncsvlog var/logs/today.csv\n"), 0o600); err != nil {
@@ -108,7 +110,8 @@ func TestLogsAreNoConfiguration(t *testing.T) {
 	}
 	for name, kept := range map[string]bool{
 		"postgresql.conf": true, "var/hosts.csv": true, "server.log": false, "var/logs/today": false, "var/logs/today.csv": false,
-		"var/logs": true, // the server makes no more than one directory
+		// The directory is saved, because the server cannot create nested log directories.
+		"var/logs": true,
 	} {
 		if exists(filepath.Join(f.configurationCopy(), name)) != kept {
 			t.Errorf("%s: it should be kept: %t", name, kept)
@@ -116,7 +119,8 @@ func TestLogsAreNoConfiguration(t *testing.T) {
 	}
 }
 
-// TestKeepOfADirectoryThatIsBeingDeleted: what was kept while it was whole is not lost.
+// TestKeepOfADirectoryThatIsBeingDeleted checks that the saved configuration is not replaced with the
+// contents of a partly deleted data directory.
 func TestKeepOfADirectoryThatIsBeingDeleted(t *testing.T) {
 	for _, gone := range []string{"postgresql.conf", "pg_hba.conf", "postgresql.auto.conf"} {
 		f := files{dir: t.TempDir()}
@@ -139,7 +143,7 @@ func TestKeepOfADirectoryThatIsBeingDeleted(t *testing.T) {
 			t.Errorf("%s: %q, %v", gone, content, err)
 		}
 	}
-	// Debian's lies elsewhere.
+	// On Debian, postgresql.conf is outside the data directory.
 	f, old := files{dir: t.TempDir()}, tree(t, "PG_VERSION", "postgresql.auto.conf")
 	if err := f.saveConfiguration(old, &layout{DataDirectory: old, ConfigFile: "/etc/postgresql.conf", HBAFile: "/etc/pg_hba.conf"}); err != nil {
 		t.Fatal(err)
@@ -156,7 +160,7 @@ func TestSetReplication(t *testing.T) {
 	if err := os.WriteFile(auto, []byte(content), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	// Only the targets that another file really sets are overridden.
+	// Only the recovery targets that another file actually sets are overridden.
 	conf := "recovery_target_name = 'restored'\nrecovery_target_xid = ''\nrecovery_target_timeline = 'latest'\n"
 	if err := os.WriteFile(filepath.Join(dir, "postgresql.conf"), []byte(conf), 0o600); err != nil {
 		t.Fatal(err)
@@ -207,7 +211,8 @@ func TestConninfo(t *testing.T) {
 	}
 }
 
-// TestReadFrom: a copy ends when the host is gone that it is made from, and options may say otherwise.
+// TestReadFrom checks that a base backup has TCP timeouts to detect the loss of its source host, and that
+// agent.replication.options can override them.
 func TestReadFrom(t *testing.T) {
 	a := &Agent{deps: Deps{Backend: "h2"}}
 	a.password.Store(new(""))
@@ -218,7 +223,7 @@ func TestReadFrom(t *testing.T) {
 	}
 }
 
-// TestMove is interrupted before each of its steps and ends the same.
+// TestMove checks that moveIntoPlace has the same result no matter where an earlier run was interrupted.
 func TestMove(t *testing.T) {
 	for stop := range 8 {
 		dir := t.TempDir()
@@ -239,7 +244,7 @@ func TestMove(t *testing.T) {
 				}
 			}
 		}
-		// What move does, as far as it got.
+		// Repeat the renames that the interrupted run had completed.
 		for i, step := range [][2]string{
 			{data, data + oldSuffix},
 			{space, space + oldSuffix},
@@ -272,7 +277,8 @@ func TestMove(t *testing.T) {
 	}
 }
 
-// TestMoveWithoutOldTablespace: a rebuild before had a tablespace that the source has dropped since, and its directory is gone.
+// TestMoveWithoutOldTablespace checks that the move succeeds if an earlier rebuild had a tablespace that the
+// source has since dropped, and whose directory no longer exists.
 func TestMoveWithoutOldTablespace(t *testing.T) {
 	for _, left := range []bool{false, true} {
 		dir := t.TempDir()
@@ -296,7 +302,8 @@ func TestMoveWithoutOldTablespace(t *testing.T) {
 	}
 }
 
-// TestMoveWaitsForDisk: the old server is not stopped for a copy that cannot take its place yet.
+// TestMoveWaitsForDisk checks that the old server is not stopped while the base backup cannot be moved into
+// place.
 func TestMoveWaitsForDisk(t *testing.T) {
 	dir := t.TempDir()
 	a := &Agent{files: files{dir: dir}, deps: Deps{Confirm: func(context.Context, string) error {
@@ -315,7 +322,7 @@ func TestMoveWaitsForDisk(t *testing.T) {
 	}
 }
 
-// TestBeginBelowRoot: a data directory may lie directly below the root directory.
+// TestBeginBelowRoot checks that the data directory may be directly below the root directory.
 func TestBeginBelowRoot(t *testing.T) {
 	a := &Agent{cfg: Config{DataDirectory: "/no-such-pgdata"}, files: files{dir: t.TempDir()}}
 	if err := a.resumeRebuild(); err != nil {
@@ -323,8 +330,8 @@ func TestBeginBelowRoot(t *testing.T) {
 	}
 }
 
-// TestLeftoversOnReadOnlyDisk: pgproxy starts although it cannot remove what is left of a rebuild, and does so later. What it has begun to
-// remove is no copy.
+// TestLeftoversOnReadOnlyDisk checks that pgproxy starts even if it cannot remove the remains of a rebuild,
+// and removes them later. A partly removed base backup must not be treated as complete.
 func TestLeftoversOnReadOnlyDisk(t *testing.T) {
 	a := idleAgent(t)
 	data := a.dataDir()
@@ -352,7 +359,8 @@ func TestLeftoversOnReadOnlyDisk(t *testing.T) {
 	}
 }
 
-// TestDirectoriesBehindLinks: the disk that a link points to gets the copy, also when the directory there was deleted.
+// TestDirectoriesBehindLinks checks that a base backup goes to the target of a symbolic link, even if the
+// target directory was deleted.
 func TestDirectoriesBehindLinks(t *testing.T) {
 	dir, err := filepath.EvalSymlinks(t.TempDir())
 	if err != nil {
@@ -379,7 +387,8 @@ func TestDirectoriesBehindLinks(t *testing.T) {
 	}
 }
 
-// TestPermissionsAfterRewind: when a server is whole again its directory has the permissions that it had.
+// TestPermissionsAfterRewind checks that the data directory gets its original permissions back once it is
+// usable again.
 func TestPermissionsAfterRewind(t *testing.T) {
 	data := tree(t, "PG_VERSION")
 	const usual = fs.ModeDir | fs.ModeSetgid | 0o750
@@ -393,7 +402,7 @@ func TestPermissionsAfterRewind(t *testing.T) {
 	if startable(data) {
 		t.Error("anybody can start it")
 	}
-	if err := a.clearMarkers(); err != nil { // it streams all the same
+	if err := a.clearMarkers(); err != nil { // the step that runs when the server streams
 		t.Fatal(err)
 	}
 	if info, err := os.Stat(data); err != nil || info.Mode() != usual {

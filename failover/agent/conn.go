@@ -14,35 +14,36 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgaddr"
 )
 
-// connectTimeout bounds a connection to another server.
+// connectTimeout limits a connection attempt to another server.
 const connectTimeout = 5 * time.Second
 
-// localConfig returns how to connect to the local server as superuser.
+// localConfig returns the configuration for a superuser connection to the local server.
 func (a *Agent) localConfig() (*pgconn.Config, error) {
 	cfg, err := libpq.ParseConfig(a.cfg.Connect)
 	if err != nil {
 		return nil, fmt.Errorf("read agent.connect: %w", err)
 	}
 	if cfg.Database == "" {
-		cfg.Database = "postgres" // not the user's name, that libpq would take
+		// libpq would default to a database that is named after the user.
+		cfg.Database = "postgres"
 	}
 	setSessionParams(cfg)
 	return cfg, nil
 }
 
-// asker answers statements: a connection, or the session that the agent keeps.
+// execer runs SQL statements. It is implemented by connection and persistentConn.
 type execer interface {
 	exec(ctx context.Context, sql string) ([]*pgconn.Result, error)
 }
 
-// connection is one that the agent opens for one purpose.
+// connection is a short-lived connection that the agent opens for one purpose.
 type connection struct{ *pgconn.PgConn }
 
 func (c connection) exec(ctx context.Context, sql string) ([]*pgconn.Result, error) {
 	return c.Exec(ctx, sql).ReadAll()
 }
 
-// connect opens a session on the local server as superuser.
+// connect opens a new superuser connection to the local server.
 func (a *Agent) connect(ctx context.Context) (connection, error) {
 	cfg, err := a.localConfig()
 	if err != nil {
@@ -55,14 +56,14 @@ func (a *Agent) connect(ctx context.Context) (connection, error) {
 	return connection{conn}, nil
 }
 
-// quiet is for what a session cannot ask for when it is opened: transaction_timeout is of version 17 on, and who is no superuser
-// may not keep statements out of the log.
+// sessionSetupSQL applies the settings that cannot be sent as startup parameters. transaction_timeout exists
+// only from PostgreSQL 17 on, and only a superuser may turn off statement logging.
 const sessionSetupSQL = `SELECT set_config(name, value, false) FROM (VALUES ('transaction_timeout', '0'), ('log_statement', 'none'),
 	('log_duration', 'off'), ('log_min_duration_statement', '-1'), ('log_min_duration_sample', '-1')) s(name, value)
 	WHERE current_setting(name, true) IS NOT NULL AND (name = 'transaction_timeout' OR current_setting('is_superuser') = 'on')`
 
-// setSession makes what is asked in a session mean the same everywhere, whatever an operator has set for all, and never
-// wait for a standby.
+// setSessionParams configures a connection so that the agent's queries behave the same regardless of the
+// server's defaults, and never wait for a synchronous standby.
 func setSessionParams(cfg *pgconn.Config) {
 	cfg.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
 		_, err := conn.Exec(ctx, sessionSetupSQL).ReadAll()
@@ -72,13 +73,14 @@ func setSessionParams(cfg *pgconn.Config) {
 		"application_name": "pgproxy agent", "client_encoding": "UTF8", "standard_conforming_strings": "on",
 		"synchronous_commit": "local", "search_path": "pg_catalog", "default_transaction_read_only": "off",
 		"statement_timeout": "0", "lock_timeout": "0", "DateStyle": "ISO",
-		"default_transaction_isolation": "read committed", // a standby refuses serializable
+		"default_transaction_isolation": "read committed", // a standby rejects serializable transactions
 	} {
 		cfg.RuntimeParams[k] = v
 	}
 }
 
-// connectTo opens a session on another server as the replication role.
+// connectTo opens a connection to another server as the replication role. If replication is set, it is a
+// physical replication connection.
 func (a *Agent) connectTo(ctx context.Context, b *cluster.Backend, replication bool) (connection, error) {
 	cfg, err := libpq.ParseConfig(a.conninfo(b))
 	if err != nil {
@@ -86,7 +88,8 @@ func (a *Agent) connectTo(ctx context.Context, b *cluster.Backend, replication b
 	}
 	cfg.ConnectTimeout = connectTimeout
 	if password := *a.password.Load(); password != "" {
-		cfg.Password = password // the file that conninfo names is written when the agent runs
+		// The password file that conninfo names does not exist before the agent has run.
+		cfg.Password = password
 	}
 	if replication {
 		cfg.RuntimeParams["replication"] = "true"
@@ -100,9 +103,8 @@ func (a *Agent) connectTo(ctx context.Context, b *cluster.Backend, replication b
 	return connection{conn}, nil
 }
 
-// conninfo is how a server of this host connects to b as a standby: the value of
-// primary_conninfo. The database is for version 17 and later, which synchronizes logical
-// replication slots through it; a walreceiver itself needs none.
+// conninfo returns the primary_conninfo with which the local server replicates from b. A WAL receiver needs
+// no dbname, but PostgreSQL 17 and later need it to synchronize logical replication slots.
 func (a *Agent) conninfo(b *cluster.Backend) string {
 	address, err := pgaddr.Parse(b.Address)
 	if err != nil {
@@ -122,8 +124,9 @@ func (a *Agent) conninfo(b *cluster.Backend) string {
 	return strings.Join(words, " ")
 }
 
-// readFrom is conninfo for PostgreSQL's own programs that read from b. The kernel would wait for hours for a host that is
-// gone; it gets half a minute, unless agent.replication.options say otherwise.
+// toolConninfo returns the connection string with which pg_basebackup and pg_rewind connect to b. It adds TCP
+// timeouts that detect a lost host after half a minute instead of hours. agent.replication.options can
+// override them.
 func (a *Agent) toolConninfo(b *cluster.Backend) string {
 	return "keepalives_idle=10 keepalives_interval=5 keepalives_count=4 tcp_user_timeout=30000 " + a.conninfo(b)
 }
@@ -137,8 +140,9 @@ func quoteConninfo(value string) string {
 	return "'" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(value) + "'"
 }
 
-// slotName is the replication slot that other servers keep for a backend. Names
-// that differ only in what a slot's name cannot have get different slots.
+// slotName returns the name of the replication slot that other servers keep for backend. If the backend name
+// is too long or has characters that a slot name cannot have, a hash is appended to keep the slot names
+// distinct.
 func slotName(backend string) string {
 	const prefix, most = slotPrefix, 63 // NAMEDATALEN - 1
 	clean := strings.Map(func(r rune) rune {
@@ -150,16 +154,17 @@ func slotName(backend string) string {
 	if clean == backend && len(prefix)+len(clean) <= most {
 		return prefix + clean
 	}
-	h := fnv.New32a() // not hash/maphash: the name must be the same on every member and for ever
+	// The name must be the same on every member and in every release, which rules out hash/maphash.
+	h := fnv.New32a()
 	h.Write([]byte(backend))
 	tail := fmt.Sprintf("_%08x", h.Sum32())
 	return prefix + clean[:min(len(clean), most-len(prefix)-len(tail))] + tail
 }
 
-// slotPrefix begins the names of the slots that are pgproxy's to make and to drop.
+// slotPrefix is the name prefix of the replication slots that pgproxy creates and drops.
 const slotPrefix = "pgproxy_"
 
-// query runs a query of one row and returns its columns as text, "" for NULL.
+// query runs a query that returns exactly one row, and returns its columns as text. NULL becomes "".
 func query(ctx context.Context, conn execer, sql string) ([]string, error) {
 	rows, err := queryRows(ctx, conn, sql)
 	if err != nil {
@@ -171,7 +176,7 @@ func query(ctx context.Context, conn execer, sql string) ([]string, error) {
 	return rows[0], nil
 }
 
-// queryRows runs statements and returns the rows of the last as text.
+// queryRows runs one or more statements and returns the rows of the last one as text.
 func queryRows(ctx context.Context, conn execer, sql string) ([][]string, error) {
 	results, err := conn.exec(ctx, sql)
 	if err != nil {
@@ -194,9 +199,10 @@ func textRows(r *pgconn.Result) [][]string {
 	return rows
 }
 
-// closeConn ends a session, without waiting for a server that does not answer.
+// closeConn closes a connection, waiting at most one second for the server.
 func closeConn(conn connection) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	_ = conn.Close(ctx) // what was asked has been answered
+	// The caller already has its results, so an error does not matter.
+	_ = conn.Close(ctx)
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
-// TestServerOfAContainer: a process whose directory has the same name, in a mount
-// namespace of its own, is not of this server, whatever its postmaster.pid says.
+// TestServerOfAContainer checks that a process in another mount namespace is not mistaken for this server,
+// even if its directory has the same path and postmaster.pid names it.
 func TestServerOfAContainer(t *testing.T) {
 	dir, err := filepath.EvalSymlinks(t.TempDir())
 	if err != nil {
@@ -45,14 +45,15 @@ func TestServerOfAContainer(t *testing.T) {
 	if err := syscall.Kill(container, 0); err != nil {
 		t.Errorf("the other process was killed: %v", err)
 	}
-	shell := startIn(t, fmt.Sprintf("cd %s; echo here; exec cat", ours), nil) // somebody looks at the files
+	// an unrelated process in the data directory
+	shell := startIn(t, fmt.Sprintf("cd %s; echo here; exec cat", ours), nil)
 	here := startIn(t, fmt.Sprintf(stay, ours), nil)
 	if pids, err := pgproc.In(ours); len(pids) != 1 || pids[0] != here {
 		t.Errorf("processes %v, %v, want %d and not %d", pids, err, here, shell)
 	}
 }
 
-// ownMounts lets a process mount what others do not see.
+// ownMounts returns the attributes that give a process its own mount namespace.
 func ownMounts() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{
 		Cloneflags:  syscall.CLONE_NEWUSER | syscall.CLONE_NEWNS,
@@ -61,7 +62,8 @@ func ownMounts() *syscall.SysProcAttr {
 	}
 }
 
-// TestMountPoint: a directory that cannot be renamed, or not be emptied, is known before a copy is made.
+// TestMountPoint checks that a mount point that prevents renaming or emptying a directory is detected before
+// a base backup begins.
 func TestMountPoint(t *testing.T) {
 	dir, err := filepath.EvalSymlinks(t.TempDir())
 	if err != nil {
@@ -86,7 +88,8 @@ func TestMountPoint(t *testing.T) {
 	}
 }
 
-// postgresIn returns a shell by the name of postgres, by which a process is one of a server.
+// postgresIn returns the path of a shell that is named postgres, so that its process counts as a server
+// process.
 func postgresIn(t *testing.T) string {
 	t.Helper()
 	program := filepath.Join(t.TempDir(), "postgres")
@@ -96,8 +99,8 @@ func postgresIn(t *testing.T) string {
 	return program
 }
 
-// startIn runs a script that says something when it is ready, and ends it with the
-// test.
+// startIn starts a shell script, waits for its first output, and returns its process ID. The script is killed
+// when the test ends.
 func startIn(t *testing.T, script string, attr *syscall.SysProcAttr) int {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -119,7 +122,7 @@ func startIn(t *testing.T, script string, attr *syscall.SysProcAttr) int {
 	t.Cleanup(func() {
 		cancel()
 		stdin.Close()
-		_ = cmd.Wait() // it was killed
+		_ = cmd.Wait() // fails because the process was killed
 	})
 	if _, err := bufio.NewReader(stdout).ReadString('\n'); err != nil {
 		t.Fatalf("%v: %s", err, stderr.String())

@@ -15,22 +15,22 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// control is what pg_controldata prints about a server that does not run.
+// controlData is the parsed output of pg_controldata.
 type controlData struct {
 	state       string
 	systemID    uint64
-	checkpoint  cluster.LSN // of the latest checkpoint record
-	redo        cluster.LSN // where that checkpoint began
-	timeline    uint32      // of it
-	minRecovery cluster.LSN // a standby has replayed at least this far
+	checkpoint  cluster.LSN // position of the latest checkpoint record
+	redo        cluster.LSN // redo position of the latest checkpoint
+	timeline    uint32      // timeline of the latest checkpoint
+	minRecovery cluster.LSN // position up to which a standby has replayed, at least
 	minTimeline uint32
-	segmentSize uint64 // bytes of a log file
+	segmentSize uint64 // size of a WAL segment in bytes
 	checksums   bool
 	rewindable  bool
-	limits      limits // of the primary that wrote the log
+	limits      limits // settings of the primary that wrote the WAL
 }
 
-// readControl runs pg_controldata.
+// readControl runs pg_controldata and parses its output.
 func (a *Agent) readControl(ctx context.Context) (controlData, error) {
 	out, err := a.command(ctx, "pg_controldata", "-D", a.cfg.DataDirectory).Output()
 	if err != nil {
@@ -39,7 +39,7 @@ func (a *Agent) readControl(ctx context.Context) (controlData, error) {
 	return parseControl(string(out))
 }
 
-// parseControl reads the untranslated output of PostgreSQL 13 to 18.
+// parseControl parses the untranslated output of pg_controldata from PostgreSQL 13 to 18.
 func parseControl(text string) (controlData, error) {
 	var c controlData
 	fields := make(map[string]string)
@@ -86,18 +86,18 @@ func parseControl(text string) (controlData, error) {
 	return c, firstErr
 }
 
-// clean: the server was shut down, as a primary or in recovery.
+// clean reports whether the server was shut down cleanly, as a primary or as a standby.
 func (c controlData) clean() bool {
 	return c.state == "shut down" || c.state == "shut down in recovery"
 }
 
-// wasPrimary: it was a primary when it ended.
+// wasPrimary reports whether the server last ran as a primary.
 func (c controlData) wasPrimary() bool {
 	return c.state != "shut down in recovery" && c.state != "in archive recovery"
 }
 
-// end returns where the log ends as far as the control file tells, and the
-// timeline of that. Nothing follows the shutdown checkpoint of a primary.
+// end returns the end of the WAL and its timeline, as far as the control file shows. The result is exact for
+// a cleanly shut down primary, because no WAL follows its shutdown checkpoint.
 func (c controlData) end(dataDir string) (cluster.LSN, uint32, error) {
 	if c.state == "shut down" {
 		length, err := recordLength(dataDir, c)
@@ -112,9 +112,8 @@ func (c controlData) end(dataDir string) (cluster.LSN, uint32, error) {
 	return c.checkpoint, c.timeline, nil
 }
 
-// recordLength reads the length of the latest checkpoint's record from the log: the
-// first field of its header, which is never split between two pages (XLogRecord in
-// access/xlogrecord.h).
+// recordLength reads the length of the latest checkpoint record from the WAL. The length is the first field
+// of the record header and never spans two pages (XLogRecord in access/xlogrecord.h).
 func recordLength(dataDir string, c controlData) (uint32, error) {
 	name := filepath.Join(dataDir, "pg_wal", walFileName(c.timeline, uint64(c.checkpoint)/c.segmentSize, c.segmentSize))
 	f, err := os.Open(name)
@@ -133,16 +132,16 @@ func recordLength(dataDir string, c controlData) (uint32, error) {
 	return n, nil
 }
 
-// The pages of the log (access/xlog_internal.h), for wal_block_size 8192, which no
-// package changes.
+// These are the sizes of a WAL page and its headers in bytes (access/xlog_internal.h). They assume a
+// wal_block_size of 8192, which no PostgreSQL package changes.
 const (
 	walPage        = 8192
 	pageHeader     = 24
-	longPageHeader = 40 // of the first page of a file
+	longPageHeader = 40 // header of the first page of a segment
 )
 
-// recordEnd returns the position right after a record, as PostgreSQL counts it: aligned
-// to 8 bytes, and with the headers of the pages on which the record continues.
+// recordEnd returns the WAL position just after a record. Like PostgreSQL, it aligns the length to 8 bytes
+// and adds the headers of the pages that the record continues on.
 func recordEnd(start cluster.LSN, length uint32, segment uint64) cluster.LSN {
 	left, at := (uint64(length)+7)&^7, uint64(start)
 	for {
@@ -160,15 +159,15 @@ func recordEnd(start cluster.LSN, length uint32, segment uint64) cluster.LSN {
 	}
 }
 
-// walFileName names a file of the log (access/xlog_internal.h, XLogFileName).
+// walFileName returns the file name of a WAL segment (XLogFileName in access/xlog_internal.h).
 func walFileName(timeline uint32, number, segment uint64) string {
 	perID := (uint64(1) << 32) / segment
 	return fmt.Sprintf("%08X%08X%08X", timeline, number/perID, number%perID)
 }
 
-// timelineAt returns the timeline on which the log of dataDir reaches end: of the
-// files that hold that position the one of the newest timeline. 0 when there is
-// none. (The control file's timeline is that of the last restart point.)
+// timelineAt returns the newest timeline for which pg_wal has the segment that ends the WAL at end. It
+// returns 0 if there is no such segment. The control file cannot provide this, because it has the timeline of
+// the last restartpoint.
 func timelineAt(dataDir string, end cluster.LSN, segment uint64) (uint32, error) {
 	if end == 0 || segment == 0 {
 		return 0, nil
@@ -189,8 +188,8 @@ func timelineAt(dataDir string, end cluster.LSN, segment uint64) (uint32, error)
 	return newest, nil
 }
 
-// historyOf reads the history file of a timeline; nil where there is none, as
-// for timeline 1 (PostgreSQL manual, "Timelines").
+// historyOf reads the history file of a timeline (PostgreSQL manual, "Timelines"). It returns nil if the file
+// does not exist, as for timeline 1.
 func historyOf(dataDir string, timeline uint32) ([]cluster.Fork, error) {
 	content, err := os.ReadFile(filepath.Join(dataDir, "pg_wal", fmt.Sprintf("%08X.history", timeline)))
 	if errors.Is(err, fs.ErrNotExist) {

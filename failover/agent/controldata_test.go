@@ -19,10 +19,10 @@ func TestRecordEnd(t *testing.T) {
 		want   cluster.LSN
 	}{
 		{0x3000028, 114, 0x30000A0},              // aligned to 8 bytes
-		{0x3001F88, 120, 0x3002000},              // to the end of its page
-		{0x3001F90, 114, 0x3002000 + 24 + 8},     // over it
-		{0x3FFFF90, 114, 0x4000000 + 40 + 8},     // over the end of its file
-		{0x3001FF8, 8200, 0x3004000 + 24 + 0x18}, // over a whole page
+		{0x3001F88, 120, 0x3002000},              // ends exactly at the end of a page
+		{0x3001F90, 114, 0x3002000 + 24 + 8},     // continues on the next page
+		{0x3FFFF90, 114, 0x4000000 + 40 + 8},     // continues in the next segment
+		{0x3001FF8, 8200, 0x3004000 + 24 + 0x18}, // spans a whole page
 	}
 	for _, tt := range tests {
 		if got := recordEnd(tt.start, tt.length, segment); got != tt.want {
@@ -31,14 +31,14 @@ func TestRecordEnd(t *testing.T) {
 	}
 }
 
-// TestLogNotRead: a primary that was shut down in order needs neither a rewind nor a copy because no file descriptor was left to
-// read the end of its log.
+// TestLogNotRead checks that a cleanly shut down primary is neither rewound nor rebuilt just because pgproxy
+// had no file descriptor left to read the end of its WAL.
 func TestLogNotRead(t *testing.T) {
 	bin, data := t.TempDir(), t.TempDir()
 	if err := os.Mkdir(filepath.Join(data, "pg_wal"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	log := append(make([]byte, 0x28), 114, 0, 0, 0) // the length of the record
+	log := append(make([]byte, 0x28), 114, 0, 0, 0) // length of the checkpoint record
 	if err := os.WriteFile(filepath.Join(data, "pg_wal", "000000010000000000000003"), log, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -60,7 +60,7 @@ func TestLogNotRead(t *testing.T) {
 	}
 }
 
-// TestHistoryNotRead: a file that cannot be read is none that is not there.
+// TestHistoryNotRead checks that an unreadable file causes an error and is not treated as missing.
 func TestHistoryNotRead(t *testing.T) {
 	data := t.TempDir()
 	if err := os.Mkdir(filepath.Join(data, "pg_wal"), 0o700); err != nil {
@@ -141,16 +141,17 @@ func TestProgressOf(t *testing.T) {
 	}
 }
 
-// TestCopyOrExclusiveBackup: a server that has crashed during an exclusive backup is no copy.
+// TestCopyOrExclusiveBackup checks that a server that crashed during an exclusive backup is not mistaken for
+// a base backup.
 func TestCopyOrExclusiveBackup(t *testing.T) {
 	for _, c := range []struct {
 		method, file string
 		copied       bool
 	}{
 		{"streamed", "PG_VERSION", true},
-		{"streamed", "postmaster.pid", true}, // killed when it had just been started
+		{"streamed", "postmaster.pid", true}, // a base backup that was killed right after its first start
 		{"pg_start_backup", "PG_VERSION", true},
-		{"pg_start_backup", "postmaster.opts", false}, // its host has tried to start it since, and postmaster.pid is gone
+		{"pg_start_backup", "postmaster.opts", false}, // a failed start has removed postmaster.pid
 	} {
 		dir := tree(t, c.file)
 		label := "START WAL LOCATION: 0/2000028 (file 000000010000000000000002)\nBACKUP METHOD: " + c.method + "\nBACKUP FROM: primary\n"

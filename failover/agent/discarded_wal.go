@@ -10,11 +10,12 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// lossTimeout bounds the reading of the log that is discarded: the server waits for it.
+// lossTimeout limits the time spent reading the WAL that is about to be discarded, because the rewind or
+// rebuild waits for that.
 const lossTimeout = 10 * time.Second
 
-// tellLoss says what this server has in its log that the present primary did not get, before a rewind
-// or a copy removes it. It is for people: where it cannot be read the server comes back all the same.
+// reportLoss reports the WAL on this server that the current primary never received, before a rewind or
+// rebuild discards it. The report is only informational, so a failure to read the WAL does not stop the step.
 func (a *Agent) reportLoss(ctx context.Context, t *task) {
 	if a.deps.Loss == nil {
 		return
@@ -34,11 +35,12 @@ func (a *Agent) reportLoss(ctx context.Context, t *task) {
 	a.deps.Loss(&loss, "")
 }
 
-// readLoss reads the log that this server has after the point where the timeline was left.
+// readLoss summarizes this server's WAL on timeline after the fork position left.
 func (a *Agent) readLoss(ctx context.Context, timeline uint32, left cluster.LSN) (cluster.Loss, error) {
 	ctx, cancel := context.WithTimeout(ctx, lossTimeout)
 	defer cancel()
-	// It ends with an error, since the log just stops, and with another one where nothing follows.
+	// pg_waldump reports an error when it reaches the end of the WAL, and a different error if no record
+	// follows the start position.
 	out, err := a.command(ctx, "pg_waldump", "--path="+a.cfg.DataDirectory+"/pg_wal", "--timeline="+strconv.FormatUint(uint64(timeline), 10),
 		"--start="+left.String(), "--stats=record").Output()
 	if ctx.Err() != nil {
@@ -53,8 +55,8 @@ func (a *Agent) readLoss(ctx context.Context, timeline uint32, left cluster.LSN)
 	return cluster.Loss{}, fmt.Errorf("run pg_waldump: %w", err)
 }
 
-// parseLoss reads the statistics of pg_waldump 13 to 18: a line for each kind of record, with its
-// count after its name, and one of the total, whose last size is that of all.
+// parseLoss parses the output of pg_waldump --stats=record from PostgreSQL 13 to 18. Each record type has a
+// line with its name and count. The last number on the "Total" line is the combined size.
 func parseLoss(text string) (loss cluster.Loss, ok bool) {
 	for line := range strings.Lines(text) {
 		words := strings.Fields(line)

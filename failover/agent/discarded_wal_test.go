@@ -26,7 +26,8 @@ Total                                          8                           372 [
 	}
 }
 
-// TestLossAfterFence: the old primary was without a quorum, and so a standby of nobody, when another one took its place.
+// TestLossAfterFence checks the report of discarded WAL for an old primary that was fenced, and so ran as a
+// standby without a source, when it was replaced.
 func TestLossAfterFence(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]

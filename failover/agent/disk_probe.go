@@ -15,30 +15,29 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// disk tries again and again whether a small write to the data directory reaches
-// the disk. A write that never ends cannot be given up: its goroutine ends with it,
-// if need be after the agent.
+// diskProbe repeatedly tests whether a small write to the data directory reaches the disk. A hanging write
+// cannot be canceled, so its goroutine may outlive the agent.
 type diskProbe struct {
-	path func() string // of the data directory
+	path func() string // returns the data directory
 
 	mu struct {
 		sync.Mutex
-		began     time.Time // of the write under way; zero: none
+		began     time.Time // start of the write in progress; zero if there is none
 		took      time.Duration
-		errorText string // see Storage in cluster.Local
+		errorText string // value for cluster.Local.Storage
 
-		flushedTo  cluster.LSN // up to which the server has flushed its own; 0: it is no primary
-		progressAt time.Time   // when it was last seen to get on with that, or to have nothing to flush
-		observedAt time.Time   // when it was last asked
+		flushedTo  cluster.LSN // WAL position that a primary has flushed; 0 on a standby
+		progressAt time.Time   // when flushedTo last advanced or no WAL was waiting to be flushed
+		observedAt time.Time   // when flushedTo was last queried
 	}
 }
 
-// probeFile has a name that base backups and pg_rewind leave out (PostgreSQL
-// source, PG_TEMP_FILE_PREFIX).
+// probeFile is the file that the probe writes. Base backups and pg_rewind skip it because of its prefix
+// (PG_TEMP_FILE_PREFIX in the PostgreSQL source).
 const probeFile = "pgsql_tmp_pgproxy_probe"
 
-// slow begins a write when none is under way, and tells whether the last or present
-// one took longer than bound.
+// slow reports whether the current write, or else the last one, took longer than limit. It starts a new write
+// if none is in progress.
 func (d *diskProbe) slow(limit time.Duration) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -50,7 +49,7 @@ func (d *diskProbe) slow(limit time.Duration) bool {
 	return d.mu.took > limit
 }
 
-// flushed notes up to where a primary has flushed its log, and how far that goes; 0 and 0 for a
+// recordFlush records a primary's flushed WAL position (to) and insert position (end). Both are 0 for a
 // standby.
 func (d *diskProbe) recordFlush(to, end cluster.LSN) {
 	d.mu.Lock()
@@ -60,9 +59,9 @@ func (d *diskProbe) recordFlush(to, end cluster.LSN) {
 	}
 }
 
-// hangs returns for how long the write under way has not ended, and the server's log has not got
-// any further either although there is more of it; 0: none is. Beside a large checkpoint a small
-// write may take long, and commits go on.
+// hangs returns how long the probe's write has been pending while the server has not flushed any of its
+// waiting WAL either. It returns 0 if no write is pending. The WAL matters because a small write can be slow
+// during a large checkpoint, while commits still succeed.
 func (d *diskProbe) hangs() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -76,14 +75,14 @@ func (d *diskProbe) hangs() time.Duration {
 	return time.Since(since)
 }
 
-// writeHangs returns how long the write under way has taken, or 0 if there is none.
+// writeHangs returns how long the probe's write has been pending, or 0 if no write is pending.
 func (d *diskProbe) writeHangs() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return since(time.Now(), d.mu.began)
 }
 
-// walStalled returns how long a primary has had WAL to flush without flushing any.
+// walStalled returns how long a primary has had unflushed WAL without flushing any of it.
 func (d *diskProbe) walStalled() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -93,7 +92,7 @@ func (d *diskProbe) walStalled() time.Duration {
 	return d.mu.observedAt.Sub(d.mu.progressAt)
 }
 
-// fault returns why the server's writes are expected to fail, or "".
+// writeError returns the reason why the server's writes are expected to fail, or "".
 func (d *diskProbe) writeError() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -124,8 +123,8 @@ func writeProbeFile(path string) error {
 	return f.Sync()
 }
 
-// createUnnamed creates a file without a name in a directory, which leaves nothing behind. ext4 does not show in statfs that
-// it has become read-only after an error.
+// createUnnamed tests whether dir is writable by creating an unnamed file, which leaves nothing behind.
+// statfs is not sufficient, because it does not show that ext4 has become read-only after an error.
 func createUnnamed(dir string) error {
 	fd, err := unix.Open(dir, unix.O_WRONLY|unix.O_TMPFILE|unix.O_CLOEXEC, 0o600)
 	if err != nil {
@@ -134,7 +133,8 @@ func createUnnamed(dir string) error {
 	return unix.Close(fd)
 }
 
-// writeFault describes the error of a write to a directory if it is one that the server's writes would get, too.
+// describeWriteError describes the error of a write to dir if the server's own writes would get the same
+// error. Otherwise it returns "".
 func describeWriteError(dir string, err error) string {
 	errno, _ := errors.AsType[syscall.Errno](err)
 	if slices.Contains([]syscall.Errno{syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS, syscall.EIO, syscall.EACCES}, errno) {

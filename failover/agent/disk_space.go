@@ -12,24 +12,26 @@ import (
 	"github.com/pgproxy/pgproxy/internal/exhaustion"
 )
 
-// What is needed beside the files that are copied, in bytes.
+// These are the amounts of free disk space, in bytes, that are required in addition to the copied files.
 const (
-	backupSpareBytes = 256 << 20 // the log that is written while a copy is made
-	rewindSpareBytes = 64 << 20  // what a rewind adds: most files are there already, and are written over
+	backupSpareBytes = 256 << 20 // for the WAL that is written during a base backup
+	rewindSpareBytes = 64 << 20  // for the files that a rewind adds; it overwrites most files in place
 )
 
-// errFull is not final: somebody will make room.
+// errDiskFull means that a step ran out of disk space. It is not a final error, because an operator can free
+// space.
 var errDiskFull = errors.New("no space is left on its disk; it is tried again")
 
-// roomError says that there is too little room to begin.
+// diskSpaceError means that there is too little free disk space to begin a step.
 type diskSpaceError struct{ text string }
 
 func (e *diskSpaceError) Error() string { return e.text }
 
-// roomWait is how often a rewind looks whether there is room by now: that costs nothing.
+// diskSpaceRetryInterval is the longest delay before a rewind checks the free disk space again. The check is
+// cheap, so it needs no longer backoff.
 const diskSpaceRetryInterval = 5 * time.Second
 
-// free returns the bytes that a directory's file system has for us.
+// freeBytes returns the space that is available to unprivileged users on the file system of dir.
 func freeBytes(dir string) (uint64, error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
@@ -38,15 +40,16 @@ func freeBytes(dir string) (uint64, error) {
 	return st.Bavail * uint64(st.Bsize), nil
 }
 
-// checkRoom returns an error that is not final when a file system has less room than is needed: somebody
-// will make some.
+// checkDiskSpace returns a diskSpaceError if the file system of dir has less than the given number of bytes
+// free. The error is not final, because an operator can free space.
 func checkDiskSpace(dir, what string, bytes uint64) error {
 	has, err := freeBytes(dir)
 	if err != nil {
 		return err
 	}
 	if has < bytes {
-		// What is free changes all the time, and each other text is another event.
+		// Leave the free space out of the message. It changes constantly, and each new text would create a
+		// new event.
 		needed := fmt.Sprintf("%d MB", bytes>>20)
 		if bytes >= 1<<30 {
 			needed = fmt.Sprintf("%d GB", (bytes+1<<30-1)>>30)
@@ -56,10 +59,11 @@ func checkDiskSpace(dir, what string, bytes uint64) error {
 	return nil
 }
 
-// finalUnlessFull makes the error of a program final, or returns errFull when it has found no space. One that could not be
-// started because this host has run out of something is not final either.
+// finalUnlessFull marks the error of a command as final, with two exceptions. If the command ran out of disk
+// space, it returns errDiskFull. If the host lacked a resource to start the command, it returns err
+// unchanged.
 func finalUnlessFull(err error) error {
-	if exhaustion.Caused(err) || errors.Is(err, syscall.EAGAIN) { // no further process
+	if exhaustion.Caused(err) || errors.Is(err, syscall.EAGAIN) { // EAGAIN means that the process limit was reached
 		return err
 	}
 	if strings.Contains(err.Error(), "No space left on device") {

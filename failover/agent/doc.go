@@ -1,41 +1,52 @@
-// Package agent controls the one PostgreSQL server of its host: it starts, stops,
-// promotes, detaches, points at another primary, rewinds, rebuilds and fences it.
+// Package agent manages the PostgreSQL server on the local host. It starts, stops, promotes, rewinds,
+// rebuilds and fences the server, and changes the primary that a standby replicates from.
 //
-// It decides nothing about the cluster. It carries out what the cluster state says and
-// reports the result (cluster.Local); it calls no other agent. Next is pure: it derives the
-// next step from the state and the server as it is now. So nothing depends on having seen
-// an event, or on the agent not having been killed.
-// Scripts in testdata/next show it, one situation each. Before a step that cannot
-// be taken back the leader is asked whether the state that it follows from is
-// still in force (S3).
+// The agent makes no decisions for the cluster. It brings its server in line with the cluster state and
+// reports the result as a cluster.Local. It never calls another agent. Next is a pure function that derives
+// the next step from the cluster state and the current condition of the server, so correctness does not
+// depend on having seen an event, and the agent may be killed at any time. Each script in testdata/next shows
+// one situation. Before an irreversible step, the agent asks the leader to confirm that the cluster state is
+// still current (S3).
 //
-// It runs as the OS user of the server and asks nothing else of the operator but a
-// role with REPLICATION and its password. The server outlives it: it is adopted
-// when it runs, and left running when pgproxy stops.
+// The agent runs as the operating system user of the server. The operator has to provide only a role with the
+// REPLICATION attribute and its password. The server outlives the agent: the agent adopts a running server,
+// and leaves it running when pgproxy stops.
 //
-// What is guaranteed: a server is only started as a primary when the state names it
-// as one and the leader has confirmed that; a data directory that is not whole is
-// never started (S9); nothing is removed before its replacement streams, but by a
-// recovery in place. What is not: a server that others start, such as systemd after a
-// crash, runs as what its files say until the agent has seen it; standby.signal is put
-// there with every stop, so that this is a standby.
+// Terms:
+//   - An inspection is one observation of the local server: its files, its processes, and one query.
+//   - A step is one action on the server, as chosen by Next. A task is a step that is running.
+//   - Housekeeping is the periodic work that is not a step, such as maintaining replication slots and
+//     detecting problems.
+//   - The source is the server that a standby replicates from, or that a rewind or rebuild reads from.
+//   - The recorded primary and the recorded timeline are the primary and the timeline in the cluster state.
+//   - S1 to S9 are the safety rules in docs/failover.md.
+//
+// The agent guarantees the following:
+//   - It starts a server as a primary only if the cluster state names it as the primary and the leader has
+//     confirmed that.
+//   - It never starts a server on an incomplete data directory (S9).
+//   - It removes old data only after the rebuilt server is streaming, except in an in-place rebuild.
+//
+// The agent cannot control how other programs start the server. If systemd restarts the server after a crash,
+// the server takes the role that its files specify until the agent has inspected it. To make that role
+// standby, the agent creates standby.signal when it stops a replaced primary.
 //
 // Goroutines:
 //
-//	name            owner of                      fed by                        ends when
-//	Run             loop: view, attempts, report  ticks, State, the ones below  ctx ends
-//	inspection      nothing                       Run, one at a time            agent.timeout, twice that at most
-//	session         nothing                       inspection, one at a time     the server lets it in; 10 s
-//	step            the step under way            Run, one at a time            it is done, or Run gives it up
-//	upkeep          slots, remembered layout      Run, one at a time            10 s at most
-//	keepGuarantee   synchronous_standby_names     ticks, State                  ctx ends
-//	archiveKeeper   kept WAL, archive position    ticks, State                  ctx ends
-//	checkpoint      nothing                       a promotion                   done, or ctx ends
-//	pg_ctl          nothing                       a start                       the server is up or has ended, be it after Run
-//	disk probe      its file                      inspection, one at a time         the disk has it, be it after Run
-//	inspectFiles    nothing                       inspection                    the disk answers, be it after Run
+//	name            owns                       driven by                   ends when
+//	Run             the loop and its View      ticks, State, other rows    ctx ends
+//	inspection      nothing                    Run, one at a time          agent.timeout passes; at most twice that
+//	login           nothing                    a query, one at a time      the server responds; at most 10 s
+//	step            the running task           Run, one at a time          the step is done, or Run cancels it
+//	housekeeping    slots, the saved layout    Run, one at a time          it is done; at most 10 s
+//	keepGuarantee   synchronous_standby_names  ticks, State                ctx ends
+//	archiveKeeper   kept WAL, archive position ticks, State                ctx ends
+//	checkpoint      nothing                    a promotion                 it is done, or ctx ends
+//	pg_ctl          nothing                    a start                     pg_ctl exits, possibly after Run
+//	disk probe      the probe file             inspection, one at a time   the write returns, possibly after Run
+//	inspectFiles    nothing                    inspection                  its reads return, possibly after Run
 //
-// Programs and functions used: pg_ctl, pg_controldata, pg_rewind, pg_basebackup and
-// postgres --single of agent.bin_directory; the SQL functions of the PostgreSQL
-// manual, "System Administration Functions".
+// The agent runs pg_ctl, pg_controldata, pg_rewind, pg_basebackup, pg_waldump and postgres from
+// agent.bin_directory. The SQL functions that it calls are described in the PostgreSQL manual, "System
+// Administration Functions".
 package agent

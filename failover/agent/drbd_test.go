@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// A server whose disk another host has, too, never becomes a standby: that host would start it as one.
+// TestNoStandbyOnASharedDisk checks that a server on a DRBD disk is never started as a standby. The other
+// host would then also start it as a standby.
 func TestNoStandbyOnASharedDisk(t *testing.T) {
 	a := idleAgent(t)
 	a.deps.Disk = func() bool { return true }

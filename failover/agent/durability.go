@@ -11,13 +11,15 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// maxWeaknesses bounds how many roles, databases and subscriptions a report names.
+// maxWeaknesses is the maximum number of unsafe settings that one problem lists.
 const maxWeaknesses = 20
 
-// durabilityQuery returns three results:
-//  1. whether the server has synchronous standbys, whether it is the primary, and when it last read its configuration
-//  2. settings of the server with which flushed WAL or data may not survive a crash, and their safe values
-//  3. roles, databases and subscriptions that set synchronous_commit: what they are, the value, and the statement that corrects it
+// durabilityQuery returns three result sets:
+//  1. Whether synchronous_standby_names is set, whether the server is a primary, and when it last loaded its
+//     configuration.
+//  2. The server settings that can lose flushed WAL or data in a crash, with their safe values.
+//  3. The roles, databases and subscriptions that set synchronous_commit, each with its value and the
+//     statement that corrects it.
 const durabilityQuery = `SELECT current_setting('synchronous_standby_names') <> '', NOT pg_is_in_recovery(), pg_conf_load_time();
 SELECT name, setting, source, boot_val FROM pg_settings WHERE name IN ('fsync', 'full_page_writes', 'data_sync_retry') AND setting <> boot_val ORDER BY 1;
 SELECT concat_ws(' in ', 'role ' || quote_ident(rolname), 'database ' || quote_ident(datname)), split_part(s, '=', 2),
@@ -32,19 +34,21 @@ FROM pg_subscription JOIN pg_database d ON d.oid = subdbid ORDER BY 1`
 // commitLevel is the server-wide value of synchronous_commit.
 type commitLevel struct {
 	value, source string
-	loaded        string // pg_conf_load_time() when it was read; the value cannot change before that does
+	loaded        string // pg_conf_load_time() when the value was read; only a reload can change the value
 }
 
-// waitsForFlush reports whether a value of synchronous_commit makes a commit wait until a standby has it on disk.
+// waitsForFlush reports whether this value of synchronous_commit makes a commit wait until a standby has
+// flushed it.
 func waitsForFlush(value string) bool {
 	return slices.Contains([]string{"on", "true", "yes", "1", "remote_apply"}, strings.ToLower(value))
 }
 
-// flushesLocally reports whether a value of synchronous_commit makes a commit wait until the server has it on disk.
+// flushesLocally reports whether this value of synchronous_commit makes a commit wait for the local WAL
+// flush.
 func flushesLocally(value string) bool { return !isOff(value) }
 
-// Weaknesses returns the settings that weaken synchronous replication on the local server, as lines for pgproxy check. It
-// returns nil if the server cannot be asked.
+// Weaknesses returns the settings that weaken synchronous replication on the local server, as lines for
+// pgproxy check. It returns nil if the server cannot be queried.
 func (a *Agent) Weaknesses(ctx context.Context) []string {
 	conn, err := a.connect(ctx)
 	if err != nil {
@@ -59,8 +63,9 @@ func (a *Agent) Weaknesses(ctx context.Context) []string {
 	return lines
 }
 
-// durability finds the settings with which a failover can lose an acknowledged commit although replication is synchronous. Roles,
-// databases and subscriptions are the same on all servers, so a standby reports them only if catalogs is set.
+// durabilityProblems finds the settings that let a failover lose acknowledged commits despite synchronous
+// replication. Roles, databases and subscriptions are the same on all servers, so a standby reports them only
+// if catalogs is set.
 func (a *Agent) durabilityProblems(ctx context.Context, conn execer, level *commitLevel, catalogs bool) ([]cluster.Problem, error) {
 	results, err := conn.exec(ctx, durabilityQuery)
 	if err != nil {
@@ -72,7 +77,8 @@ func (a *Agent) durabilityProblems(ctx context.Context, conn execer, level *comm
 		if a.cfg.Storage == nil {
 			return nil, nil
 		}
-		safe = flushesLocally // DRBD replicates what the server flushes
+		// DRBD replicates every write that the server flushes, so a local flush is sufficient.
+		safe = flushesLocally
 	}
 	if level.loaded != server[2] {
 		if *level, err = a.readCommitLevel(ctx); err != nil {
@@ -97,7 +103,9 @@ func (a *Agent) durabilityProblems(ctx context.Context, conn execer, level *comm
 		}
 	}
 	var found []cluster.Problem
-	if !promised { // with a list of the operator's, single transactions may be meant to ask for a standby
+	// If the operator manages synchronous_standby_names, the intent may be that only selected transactions
+	// wait. A server-wide setting is then reported as the less severe problem.
+	if !promised {
 		others = append(serverWide, others...)
 	} else if len(serverWide) > 0 {
 		found = append(found, cluster.Problem{Kind: cluster.ProblemGuaranteeVoid, Detail: strings.Join(serverWide, "; ")})
@@ -111,7 +119,7 @@ func (a *Agent) durabilityProblems(ctx context.Context, conn execer, level *comm
 	return found, nil
 }
 
-// serverWeakness describes a setting of the server, and how to give it a safe value.
+// serverWeakness describes an unsafe server setting and how to correct it.
 func serverWeakness(name, value, source, safe string) string {
 	remedy := fmt.Sprintf("ALTER SYSTEM SET %s = %s; SELECT pg_reload_conf()", name, safe)
 	switch {
@@ -123,8 +131,9 @@ func serverWeakness(name, value, source, safe string) string {
 	return fmt.Sprintf("the server has %s = %s (%s)", name, value, remedy)
 }
 
-// readCommitLevel needs a session of its own, because all others of the agent override synchronous_commit. If a setting of the
-// agent's role or database hides the server's value, the configuration files are read instead.
+// readCommitLevel returns the server-wide value of synchronous_commit. It opens a separate connection,
+// because the agent's other connections override that setting. If a setting of the agent's role or database
+// hides the server's value, it uses the value in the configuration files.
 func (a *Agent) readCommitLevel(ctx context.Context) (commitLevel, error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()

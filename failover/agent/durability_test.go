@@ -9,7 +9,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// problem returns the detail of a kind of problem in a report, or "".
+// problem returns the detail of the problem of the given kind in a report, or "".
 func problem(l *cluster.Local, kind cluster.ProblemKind) string {
 	for _, p := range l.Known() {
 		if p.Kind == kind {
@@ -51,7 +51,7 @@ func TestWeakDurability(t *testing.T) {
 		}
 	}
 
-	alter("ALTER ROLE ALL SET synchronous_commit = local") // this hides the server's value from every session
+	alter("ALTER ROLE ALL SET synchronous_commit = local") // hides the server-wide value from every session
 	lines := h1.agent.Weaknesses(t.Context())
 	if !slices.ContainsFunc(lines, func(s string) bool { return strings.Contains(s, "remote_write") && strings.Contains(s, "all roles") }) {
 		t.Errorf("check reports %q", lines)

@@ -8,14 +8,17 @@ import (
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
-// With sync_replication_slots, which is of version 17 on, a standby has the primary's failover slots, too. But not while a former
-// primary still has its own of that name: nobody could go on with it, and it would keep all others from being synchronized.
+// From PostgreSQL 17 on, sync_replication_slots copies the primary's logical failover slots to a standby.
+// That fails on a former primary that still has its own slot of the same name. No consumer can use the old
+// slot, and it prevents all other slots from being synchronized.
 
-// staleSlots are those of a standby that were made when it was the primary. Before version 17 there is no such column.
+// staleSlots selects the failover slots that a standby created while it was the primary. It reads the columns
+// through to_jsonb, because they do not exist before PostgreSQL 17.
 const staleSlots = `SELECT slot_name FROM pg_replication_slots r WHERE slot_type = 'logical' AND NOT active
 	AND (to_jsonb(r) ->> 'failover')::boolean AND NOT (to_jsonb(r) ->> 'synced')::boolean`
 
-// dropStaleSlots drops a failover slot of this former primary once the primary has one of that name which is as far on.
+// dropStaleSlots drops each failover slot of this former primary once the current primary has a slot of the
+// same name at the same or a later position.
 func (a *Agent) dropStaleSlots(ctx context.Context, source *cluster.Backend) error {
 	rows, err := queryRows(ctx, &a.localConn, staleSlots)
 	if len(rows) == 0 || err != nil {
@@ -37,7 +40,8 @@ func (a *Agent) dropStaleSlots(ctx context.Context, source *cluster.Backend) err
 			return fmt.Errorf("look for slot %s on %s: %w", row[0], source.Name, err)
 		}
 		if len(further) == 0 {
-			continue // its consumer may have to look at what this one has
+			// The consumer may still need the changes that only the local slot retains.
+			continue
 		}
 		if _, err := query(ctx, &a.localConn, "SELECT pg_drop_replication_slot("+name+")"); err != nil {
 			return fmt.Errorf("drop slot %s: %w", row[0], err)

@@ -7,8 +7,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// A process that was stopped for longer than FenceAfter has not asked for a lease meanwhile. It fences its
-// primary only when it has been awake for that long without one.
+// TestPauseIsNoReasonToFence checks that a process that was paused for longer than FenceAfter does not fence
+// its primary at once. It could not request a lease while paused, so it fences only after running that long
+// without one.
 func TestPauseIsNoReasonToFence(t *testing.T) {
 	const usual, fenceAfter = 4 * time.Second, 10 * time.Second
 	start := time.Now()

@@ -11,41 +11,45 @@ import (
 	"strings"
 )
 
-// files is what the agent writes down in its own directory, data_dir/agent.
+// files gives access to the agent's state files in data_dir/agent.
 type files struct {
 	dir string
 }
 
-// layout is what the running server has told about itself, remembered for when it
-// does not run or its data directory is gone.
+// layout holds the paths and settings that were read from the running server. The agent saves them for the
+// time when the server is stopped or its data directory is lost.
 type layout struct {
 	DataDirectory string            `json:"data_directory"`
 	ConfigFile    string            `json:"config_file"`
 	HBAFile       string            `json:"hba_file"`
 	IdentFile     string            `json:"ident_file"`
 	Version       int               `json:"version"` // server_version_num
-	Segment       uint64            `json:"segment"` // bytes of a log file
+	Segment       uint64            `json:"segment"` // size of a WAL segment in bytes
 	ArchiveMode   string            `json:"archive_mode,omitempty"`
-	WALDirectory  string            `json:"wal_directory"`          // that pg_wal is a link to; "" it is none
-	Tablespaces   map[string]string `json:"tablespaces,omitempty"`  // OID to directory
-	Startup       *startup          `json:"startup,omitempty"`      // nil: it was not seen
-	StandbyName   string            `json:"standby_name,omitempty"` // its application_name as a standby, where pgproxy gives it none; "" not known
-	PrimaryOf     uint32            `json:"primary_of,omitempty"`   // as View has it
+	WALDirectory  string            `json:"wal_directory"`         // target of pg_wal if it is a symbolic link, or ""
+	Tablespaces   map[string]string `json:"tablespaces,omitempty"` // tablespace directory by OID
+	Startup       *startup          `json:"startup,omitempty"`     // how the host starts the server; nil if unknown
+	// StandbyName is the application_name that the server has as a standby without pgproxy, or "" if it is
+	// unknown.
+	StandbyName string `json:"standby_name,omitempty"`
+	PrimaryOf   uint32 `json:"primary_of,omitempty"` // see View.PrimaryOf
 }
 
-// marker says that the data directory is not a server's: a rewind or a copy in
-// place was begun and not finished. It stands here and, where that is there, in the
-// data directory, which pg_rewind cleans of files that its source does not have.
+// marker records that a rewind or an in-place rebuild has begun, so the data directory may be unusable. The
+// marker is stored both in the agent's directory and in the data directory, if that exists. The second copy
+// alone is not enough, because pg_rewind removes files that its source does not have.
 type marker struct {
 	InPlace bool `json:"in_place"`
 }
 
 const markerInData = "pgproxy.rewind"
 
-func (f files) path(name string) string   { return filepath.Join(f.dir, name) }
-func (f files) passfile() string          { return f.path("pgpass") }
-func (f files) syncListNameFile() string  { return f.path("application_name") }
-func (f files) syncNames() string         { return f.path("synchronous_standby_names") } // it is there while the setting is pgproxy's
+func (f files) path(name string) string  { return filepath.Join(f.dir, name) }
+func (f files) passfile() string         { return f.path("pgpass") }
+func (f files) syncListNameFile() string { return f.path("application_name") }
+
+// syncNames returns the path of a file that exists while pgproxy manages synchronous_standby_names.
+func (f files) syncNames() string         { return f.path("synchronous_standby_names") }
 func (f files) ownsSyncNames() bool       { return exists(f.syncNames()) }
 func (f files) archivePosition() string   { return f.path("archive_position.json") }
 func (f files) archiveLeft() string       { return f.path("archive_left.json") }
@@ -53,8 +57,7 @@ func (f files) suspension() string        { return f.path("archive_command.json"
 func (f files) archiveHole() string       { return f.path("archive_hole.json") }
 func (f files) configurationCopy() string { return f.path("configuration") }
 
-// prepare makes the directory and the password file that servers and programs of
-// PostgreSQL read.
+// prepare creates the agent's directory and the password file that the server and PostgreSQL's tools read.
 func (f files) prepare(user, password string) error {
 	if err := os.MkdirAll(f.dir, 0o700); err != nil {
 		return fmt.Errorf("make the agent's directory: %w", err)
@@ -66,7 +69,7 @@ func (f files) prepare(user, password string) error {
 	return writeFile(f.passfile(), fmt.Appendf(nil, "*:*:*:%s:%s\n", escape.Replace(user), escape.Replace(password)))
 }
 
-// read returns what Next needs of what is written down.
+// read returns the recorded state that Next needs.
 func (f files) read(dataDir string) (Files, error) {
 	var out Files
 	m, err := readJSON[marker](f.path("marker.json"))
@@ -77,7 +80,9 @@ func (f files) read(dataDir string) (Files, error) {
 		out.InPlace = m.InPlace
 	}
 	out.Marker = f.marked(dataDir)
-	out.Rewound = startable(dataDir) // and standby.signal comes last
+	// A rewind has finished only if the directory is startable and has all of the following files.
+	// standby.signal is written last.
+	out.Rewound = startable(dataDir)
 	for _, name := range []string{markerInData, "backup_label", "standby.signal"} {
 		out.Rewound = out.Rewound && exists(filepath.Join(dataDir, name))
 	}
@@ -100,7 +105,8 @@ func (f files) read(dataDir string) (Files, error) {
 	return out, nil
 }
 
-// marked reports whether one of the markers is there: pg_rewind removes the one in the data directory, and data_dir may be lost.
+// marked reports whether either marker file exists. One can be missing, because pg_rewind removes the marker
+// in the data directory and pgproxy's data_dir may be lost.
 func (f files) marked(dataDir string) bool {
 	return exists(f.path("marker.json")) || exists(filepath.Join(dataDir, markerInData))
 }
@@ -112,7 +118,7 @@ func (f files) mark(dataDir string, m marker) error {
 	return f.markData(dataDir)
 }
 
-// markData puts the marker into the data directory, where there is one.
+// markData writes the marker into the data directory, if that directory is initialized.
 func (f files) markData(dataDir string) error {
 	if !exists(filepath.Join(dataDir, "PG_VERSION")) {
 		return nil
@@ -120,8 +126,8 @@ func (f files) markData(dataDir string) error {
 	return writeFile(filepath.Join(dataDir, markerInData), nil)
 }
 
-// unmark takes the marker back, the one in the data directory last: it is what is
-// left when this is interrupted and data_dir is lost. Whoever wants may start the server from now on.
+// unmark makes the data directory startable and removes both marker files. The marker in the data directory
+// is removed last, so that it remains if unmark is interrupted and pgproxy's data_dir is then lost.
 func (f files) unmark(dataDir string) error {
 	if err := setStartable(dataDir, true); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -143,7 +149,8 @@ func (f files) setRebuilt(id uint64) error {
 	return writeFile(f.path("rebuilt"), []byte(strconv.FormatUint(id, 10)+"\n"))
 }
 
-// copiedSlots are those slots of this server that are not pgproxy's, and are or were a primary's.
+// mirroredSlots reads the record of the external slots on this server that mirror, or once were, a slot of a
+// primary.
 func (f files) mirroredSlots() (mirroredSlots, error) {
 	all, err := readJSON[mirroredSlots](f.path("copied_slots.json"))
 	if all == nil || err != nil {
@@ -166,7 +173,7 @@ func (f files) layout() (layout, error) {
 
 func (f files) setLayout(l layout) error { return writeJSON(f.path("server.json"), l) }
 
-// readJSON returns nil when there is no such file.
+// readJSON decodes the JSON file at path. It returns nil and no error if the file does not exist.
 func readJSON[T any](path string) (*T, error) {
 	content, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -190,9 +197,10 @@ func writeJSON(path string, v any) error {
 	return writeFile(path, append(content, '\n'))
 }
 
-// writeFile replaces a file, on disk when it returns.
+// writeFile replaces a file atomically and syncs it to disk.
 func writeFile(path string, content []byte) error {
-	temp := path + ".pgproxy.tmp" // the server's own ALTER SYSTEM uses .tmp
+	// Plain .tmp would collide with the temporary file of ALTER SYSTEM.
+	temp := path + ".pgproxy.tmp"
 	f, err := os.OpenFile(temp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return fmt.Errorf("write file: %w", err)
@@ -208,7 +216,7 @@ func writeFile(path string, content []byte) error {
 	return syncDir(filepath.Dir(path))
 }
 
-// remove removes a file that may be there, on disk when it returns.
+// remove removes a file if it exists, and syncs its directory.
 func remove(path string) error {
 	err := os.Remove(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -220,7 +228,7 @@ func remove(path string) error {
 	return syncDir(filepath.Dir(path))
 }
 
-// rename moves a file or directory, on disk when it returns.
+// rename renames a file or directory, and syncs both parent directories.
 func rename(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return fmt.Errorf("rename: %w", err)
@@ -231,9 +239,10 @@ func rename(from, to string) error {
 	return syncDir(filepath.Dir(to))
 }
 
-// resolve returns a path without links. What it names may be gone, also where a link points to it.
+// resolve returns path with symbolic links resolved. Unlike filepath.EvalSymlinks, it also works if the file
+// or the target of a link does not exist.
 func resolve(path string) string {
-	for range 40 { // no more does the kernel follow
+	for range 40 { // the kernel's limit for following symbolic links
 		if real, err := filepath.EvalSymlinks(path); err == nil {
 			return real
 		}

@@ -13,38 +13,41 @@ import (
 )
 
 const (
-	// guaranteeEvery is how often the Guarantee of a running primary is looked after.
+	// guaranteeInterval is how often the agent checks the synchronous replication of a running primary.
 	guaranteeInterval = 250 * time.Millisecond
-	// testWait bounds a test write.
+	// testWriteTimeout limits a test write.
 	testWriteTimeout = 3 * time.Second
-	// changedShown is for how long it is reported that somebody else has changed synchronous_standby_names.
+	// changeReportTime is how long the agent keeps reporting that synchronous_standby_names was changed
+	// outside pgproxy.
 	changeReportTime = 10 * time.Second
 )
 
-// guaranteed is what the leader is told of a primary's synchronous replication.
+// syncReport is the part of the agent's report that concerns a primary's synchronous replication.
 type syncReport struct {
-	id                 uint64 // as cluster.Local has it
+	id                 uint64 // see cluster.Local.Guaranteed
 	followers, stalled []string
 	renamed            bool
-	changed            string    // the value that somebody else has set
-	changedAt          time.Time // when that was last seen
+	changed            string    // value of synchronous_standby_names that was set outside pgproxy
+	changedAt          time.Time // when that value was last seen
 }
 
-// replicationWatch is what keepGuarantee remembers between two looks.
+// replicationWatch is the state that keepGuarantee carries from one check to the next.
 type replicationWatch struct {
 	tested    TestWrite
-	wanted    string // the synchronous_standby_names of the Guarantee at the last look
-	setting   string // that of a primary at the last look
+	wanted    string // synchronous_standby_names that the Guarantee required at the last check
+	setting   string // synchronous_standby_names that the primary had at the last check
 	senders   senderWatch
 	impostors impostorWatch
 }
 
-// keepGuarantee keeps synchronous_standby_names as the State has it, and watches the WAL senders of a primary, until ctx ends.
+// keepGuarantee keeps synchronous_standby_names in line with the cluster state and monitors the WAL senders
+// of a primary. It runs until ctx ends.
 func (a *Agent) keepGuarantee(ctx context.Context) {
 	var watch replicationWatch
 	var before, lastLogged string
 	for {
-		changed := a.deps.Changed() // taken before State is read
+		// Get the channel before reading State, so that no change is missed.
+		changed := a.deps.Changed()
 		managing := a.deps.State().Guarantee != nil || a.deps.Bounds().Synchronous || a.files.ownsSyncNames()
 		bounded, cancel := context.WithTimeout(ctx, 3*testWriteTimeout)
 		err := a.reconcileGuarantee(bounded, &watch, managing)
@@ -56,7 +59,9 @@ func (a *Agent) keepGuarantee(ctx context.Context) {
 		if text != "" && !errors.Is(err, errCommandLine) {
 			a.reportGuarantee(syncReport{})
 		}
-		if text != "" && text == before && text != lastLogged { // else the server may have been stopped just then
+		// Log an error only when it repeats, because a single one may mean that the server was just being
+		// stopped.
+		if text != "" && text == before && text != lastLogged {
 			a.log.Warn("keep synchronous_standby_names", "err", err)
 			lastLogged = text
 		}
@@ -74,11 +79,12 @@ func (a *Agent) keepGuarantee(ctx context.Context) {
 	}
 }
 
-// lookAfterGuarantee looks at the server once, and does the next step. Unless pgproxy manages synchronous_standby_names, it only
-// looks for impostors.
+// reconcileGuarantee checks the server once and performs the step that NextGuarantee returns. If pgproxy does
+// not manage synchronous_standby_names, it only checks for impostors.
 func (a *Agent) reconcileGuarantee(ctx context.Context, watch *replicationWatch, managing bool) error {
 	v := GuaranteeView{Backend: a.deps.Backend, State: a.deps.State(), Own: a.files.ownsSyncNames()}
-	if g := v.State.Guarantee; g != nil && g.Setting() != watch.wanted { // the names may change without a new ID
+	// The names in the setting can change while the ID of the Guarantee stays the same.
+	if g := v.State.Guarantee; g != nil && g.Setting() != watch.wanted {
 		watch.wanted, watch.tested = g.Setting(), TestWrite{}
 	}
 	tested := &watch.tested
@@ -140,7 +146,8 @@ func (a *Agent) reconcileGuarantee(ctx context.Context, watch *replicationWatch,
 	return nil
 }
 
-// reportGuarantee has the leader told. A change by somebody else is seen once, so it stays in the report whatever fails next.
+// reportGuarantee stores the report and nudges the leader if it has changed. An outside change of the setting
+// is observed only once, so it is carried over into later reports even if those checks fail.
 func (a *Agent) reportGuarantee(now syncReport) {
 	before := cmp.Or(a.syncReport.Load(), &syncReport{})
 	if now.changedAt.IsZero() {
@@ -152,7 +159,7 @@ func (a *Agent) reportGuarantee(now syncReport) {
 	}
 }
 
-// addGuarantee adds what the leader is to know to a report.
+// addGuarantee adds the state of synchronous replication to the report l.
 func (a *Agent) addGuarantee(l *cluster.Local) {
 	g := a.syncReport.Load()
 	if g == nil || l.Server != cluster.ServerPrimary {
@@ -165,8 +172,9 @@ func (a *Agent) addGuarantee(l *cluster.Local) {
 	}
 }
 
-// confirmGuarantee asks the leader whether the State that this member has applied is in force: one from before a restart could end
-// the wait of commits that others rely on.
+// confirmGuarantee asks the leader whether this member's cluster state is current, and checks that it still
+// has the Guarantee of seen. A stale state, such as one from before a restart, could disable a synchronous
+// standby that other members rely on.
 func (a *Agent) confirmGuarantee(ctx context.Context, seen *cluster.State) error {
 	ctx, cancel := context.WithTimeout(ctx, leaseLength)
 	defer cancel()
@@ -181,7 +189,8 @@ func (a *Agent) confirmGuarantee(ctx context.Context, seen *cluster.State) error
 	return nil
 }
 
-// readSenders reads the setting and the WAL senders. It returns the end of a primary's flushed WAL.
+// readSenders reads synchronous_standby_names and the WAL senders into v. It returns the flushed WAL position
+// of a primary.
 func (a *Agent) readSenders(ctx context.Context, v *GuaranteeView) (flushed cluster.LSN, err error) {
 	results, err := a.localConn.exec(ctx, `SELECT current_setting('synchronous_standby_names'), CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END;
 		SELECT application_name, slot_name, state = 'streaming', sync_priority, flush_lsn, replay_lsn, pid,
@@ -204,10 +213,10 @@ func (a *Agent) readSenders(ctx context.Context, v *GuaranteeView) (flushed clus
 	return flushed, nil
 }
 
-// errCommandLine: nobody can change synchronous_standby_names while the server runs.
+// errCommandLine means that synchronous_standby_names cannot be changed without restarting the server.
 var errCommandLine = errors.New("synchronous_standby_names stays as it is: it is set on the server's command line")
 
-// setSyncNames sets synchronous_standby_names and waits until new sessions have it.
+// setSyncNames sets synchronous_standby_names and waits until the server has reloaded it.
 func (a *Agent) setSyncNames(ctx context.Context, value string) error {
 	row, err := query(ctx, &a.localConn, "SELECT source = 'command line', setting FROM pg_settings WHERE name = 'synchronous_standby_names'")
 	switch {
@@ -238,7 +247,8 @@ func (a *Agent) setSyncNames(ctx context.Context, value string) error {
 	return err
 }
 
-// handBackSyncNames has the operator's value of synchronous_standby_names in force again.
+// resetSyncNames removes pgproxy's value of synchronous_standby_names, so that the operator's value applies
+// again.
 func (a *Agent) resetSyncNames(ctx context.Context, seen *cluster.State) error {
 	if err := a.confirmGuarantee(ctx, seen); err != nil {
 		return err
@@ -250,8 +260,9 @@ func (a *Agent) resetSyncNames(ctx context.Context, seen *cluster.State) error {
 	return remove(a.files.syncNames())
 }
 
-// writeTest commits something that changes nothing, sees that the commit waits for a standby, and returns where the log ended
-// after it. The wait may last for less than a millisecond, so the server itself looks for it in a loop.
+// writeTest commits a transaction that changes no data, verifies that the commit waits for a standby, and
+// returns the flushed WAL position after it. The wait can last less than a millisecond, so a query polls for
+// it in a loop inside the server.
 func (a *Agent) writeTest(ctx context.Context) (cluster.LSN, error) {
 	ctx, cancel := context.WithTimeout(ctx, testWriteTimeout)
 	defer cancel()
@@ -269,7 +280,8 @@ func (a *Agent) writeTest(ctx context.Context) (cluster.LSN, error) {
 		return 0, err
 	}
 	ended := false
-	defer func() { // it would wait on if its standby has been lost
+	// Terminate the writer, because its commit would wait forever if the standby has failed.
+	defer func() {
 		if ended {
 			return
 		}

@@ -12,8 +12,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestPromotionWithFixedSyncNames: a server whose command line has synchronous_standby_names is promoted all the same, and says what
-// it lacks.
+// TestPromotionWithFixedSyncNames checks that a server with synchronous_standby_names on its command line is
+// still promoted, and that the setting is reported as a missing prerequisite.
 func TestPromotionWithFixedSyncNames(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "none")
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -38,20 +38,23 @@ func TestPromotionWithFixedSyncNames(t *testing.T) {
 	h2.wait("promoted", func(l *cluster.Local) bool { return l.Promoted })
 }
 
-// TestHandBackRefused: a server that lets nobody ALTER SYSTEM gets its operator's synchronous_standby_names back all the same.
+// TestHandBackRefused checks that the operator's synchronous_standby_names is restored even if the server
+// rejects ALTER SYSTEM.
 func TestHandBackRefused(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "h1")
 	h1 := w.hosts["h1"]
 	w.do(cluster.Command{Kind: cluster.KindGuarantee, Chosen: &cluster.Chosen{Rule: cluster.SyncRule{Method: cluster.SyncFirst, Standbys: 1}, Num: 1, Names: []string{"h2"}}})
 	h1.waitTrue("SELECT current_setting('synchronous_standby_names') <> ''")
-	if err := os.Mkdir(filepath.Join(h1.cfg.DataDirectory, "postgresql.auto.conf.tmp"), 0o700); err != nil { // allow_alter_system came later
+	// This makes ALTER SYSTEM fail even in versions without allow_alter_system.
+	if err := os.Mkdir(filepath.Join(h1.cfg.DataDirectory, "postgresql.auto.conf.tmp"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	w.do(cluster.Command{Kind: cluster.KindGuarantee})
 	h1.waitTrue("SELECT current_setting('synchronous_standby_names') = ''")
 }
 
-// TestChangeIsReportedAfterAFailedLook: the leader hears of somebody else's setting also when it cannot be put back at the first try.
+// TestChangeIsReportedAfterAFailedLook checks that an outside change of synchronous_standby_names is reported
+// even if the first attempt to undo it fails.
 func TestChangeIsReportedAfterAFailedLook(t *testing.T) {
 	a := &Agent{deps: Deps{Nudge: func() {}}}
 	a.reportGuarantee(syncReport{changed: "mine", changedAt: time.Now()})

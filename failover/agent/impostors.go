@@ -15,37 +15,41 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// A replication connection claims to be a backend by its slot or its application_name. Neither proves anything: a copy of a
-// standby's data directory has both. So the primary's agent asks the backend itself whether it has the WAL that the connection
-// has confirmed.
+// A replication connection claims to be a backend through its slot or its application_name. Neither proves
+// its identity, because a copy of a standby's data directory has both. A connection with a false claim is an
+// impostor. To detect one, the primary's agent queries the backend directly and checks that it has the WAL
+// that the connection has confirmed.
 
 const (
-	// askAgain is the pause between two attempts to ask a backend that does not answer.
+	// verifyRetryInterval is the delay between two queries to a backend that does not respond.
 	verifyRetryInterval = time.Second
-	// unverifiedWait is how long a connection may confirm commits while its backend does not answer.
+	// verifyTimeout is how long a connection may confirm commits while its backend does not respond.
 	verifyTimeout = 5 * time.Second
-	// impostorShown is how long an impostor is still reported after it was last seen, so that the leader hears of it.
+	// impostorReportTime is how long an impostor stays in the report after it was last seen, so that the
+	// leader does not miss it.
 	impostorReportTime = 10 * time.Second
 )
 
-// Identity says whether a WAL sender serves the backend whose slot or name it has.
+// Identity is the result of verifying that a WAL sender serves the backend whose slot or name it uses.
 type Identity uint8
 
-// The identities.
+// These are the values of Identity.
 const (
-	IdentityVerified Identity = iota // the backend has what the connection has confirmed, or the connection claims no backend
-	IdentityPending                  // the backend has not answered yet
-	IdentityDoubted                  // the connection confirms commits, and the backend has not answered for too long
-	IdentityRefuted                  // the connection is not the backend's
+	IdentityVerified Identity = iota // the backend has the confirmed WAL, or the connection claims no backend
+	IdentityPending                  // verification has no result yet
+	IdentityDoubted                  // the connection confirms commits, and the backend has been unreachable for too long
+	IdentityRefuted                  // the connection does not come from the backend
 )
 
 func (s *Sender) impostor() bool {
 	return s.Identity == IdentityDoubted || s.Identity == IdentityRefuted
 }
 
-// claimed returns the backend that a sender appears to serve, or "". A name matters only if commits may wait for it.
+// claimedBackend returns the backend that s appears to serve, or "". The application_name counts as a claim
+// only if commits can wait for s.
 func (w *impostorWatch) claimedBackend(v *GuaranteeView, s *Sender) string {
-	if s.Name == backupApplicationName { // a copy for a backend uses the slot of that backend
+	// The base backup that rebuilds a backend legitimately uses that backend's slot.
+	if s.Name == backupApplicationName {
 		return ""
 	}
 	byName, byKeptName, ambiguous := "", "", false
@@ -62,7 +66,9 @@ func (w *impostorWatch) claimedBackend(v *GuaranteeView, s *Sender) string {
 			byName = b.Name
 		case seen && strings.EqualFold(s.Name, kept) && (byKeptName == "" || !connected):
 			byKeptName = b.Name
-		case !seen && b.Status != cluster.StatusDown: // standbys may share a name, and this one may not have its slot yet
+		case !seen && b.Status != cluster.StatusDown:
+			// Standbys can share an application_name, so s may belong to this backend, which has not used its
+			// slot yet.
 			ambiguous = true
 		}
 	}
@@ -72,33 +78,37 @@ func (w *impostorWatch) claimedBackend(v *GuaranteeView, s *Sender) string {
 	return cmp.Or(byName, byKeptName)
 }
 
-// standbyAnswer is what is known about a backend after its sender was seen.
+// standbyStatus is the WAL status of a backend, obtained after its supposed WAL sender was observed.
 type standbyStatus struct {
-	err      error       // why the backend could not be asked; then only has and streamed are set, from older observations
-	receiver bool        // it has a WAL receiver
-	walEnd   cluster.LSN // the end of its WAL
-	streamed cluster.LSN // the end of the WAL that it has received by streaming
+	// err is set if the backend could not be queried. In that case walEnd and streamed come from older
+	// observations, and receiver is unset.
+	err      error
+	receiver bool        // true if the backend has a WAL receiver
+	walEnd   cluster.LSN // end of the backend's WAL
+	streamed cluster.LSN // end of the WAL that the backend has received by streaming
 }
 
-// claim is the state of the verification of one WAL sender.
+// claim is the verification state of one WAL sender.
 type claim struct {
 	backend  string
 	identity Identity
-	walEnd   cluster.LSN // of the primary when the sender was first seen
-	// stale is the sender's flush position if it was connected before the agent began to look. The host of such a sender may be
-	// lost, so it is doubted only when it confirms more.
+	walEnd   cluster.LSN // flushed WAL position of the primary when the sender was first seen
+	// initialFlush is the flush position of a sender that was already connected at the agent's first check.
+	// Such a connection may be left over from a failed host, so it is doubted only if it confirms more WAL.
 	initialFlush cluster.LSN
-	// proven is set when the backend has received WAL beyond walEnd. Only one connection can use a slot, so this one is the
-	// backend's for as long as it lasts.
-	proven           bool
-	verified         cluster.LSN // the flush position up to which the backend had the WAL
-	missingWAL       bool        // the last answer did not show the WAL that the sender has confirmed
-	contradictions   int         // answers in a row that speak against the sender; a single one may be from a standby that just disconnects
-	unreachableSince time.Time   // since when the backend has not answered
+	// proven is set when the backend has streamed WAL beyond walEnd and the sender uses the backend's slot.
+	// Only one connection can use a slot, so the connection belongs to the backend for as long as it lasts.
+	proven     bool
+	verified   cluster.LSN // highest flush position that the backend was shown to have
+	missingWAL bool        // true if the backend's last status lacked WAL that the sender has confirmed
+	// contradictions counts consecutive results that contradict the claim. A single one may come from a
+	// standby that is just disconnecting.
+	contradictions   int
+	unreachableSince time.Time // since when queries to the backend have failed; zero if they succeed
 	queriedAt        time.Time
 }
 
-// due reports whether the backend has to be asked about the sender.
+// due reports whether the backend has to be queried to verify s.
 func (c claim) due(s *Sender, now time.Time) bool {
 	switch {
 	case c.proven, c.identity == IdentityVerified && s.Flush <= c.verified:
@@ -109,7 +119,7 @@ func (c claim) due(s *Sender, now time.Time) bool {
 	return now.Sub(c.queriedAt) >= verifyRetryInterval
 }
 
-// next returns the claim after an answer.
+// next returns the claim updated with a new status of the backend.
 func (c claim) next(s *Sender, answer standbyStatus, now time.Time) claim {
 	c.queriedAt = now
 	exclusive := s.Slot == slotName(c.backend)
@@ -143,25 +153,26 @@ func (c claim) next(s *Sender, answer standbyStatus, now time.Time) claim {
 	return c
 }
 
-// impostorWatch is what the agent remembers about the identity of the WAL senders.
+// impostorWatch is the state that the agent keeps to verify the identity of WAL senders.
 type impostorWatch struct {
-	claims        map[int]claim // by process ID; nil before the first look
+	claims        map[int]claim // by process ID of the WAL sender; nil before the first check
 	found         map[string]foundImpostor
-	names         map[string]string      // the application_name with which each backend has last used its slot
-	verifiedFlush map[string]cluster.LSN // the last verified flush position of each backend
+	names         map[string]string      // application_name with which each backend last used its slot
+	verifiedFlush map[string]cluster.LSN // last verified flush position of each backend
 }
 
-// foundImpostor is the last impostor of one backend.
+// foundImpostor is the most recent impostor that claimed to be a given backend.
 type foundImpostor struct {
 	cluster.Impostor
-	pid        int // of its WAL sender
+	pid        int // process ID of the impostor's WAL sender
 	address    string
-	seen       time.Time   // as more than Pending
-	confirming bool        // commits waited for it at the last look
-	upTo       cluster.LSN // it has confirmed no more than this
+	seen       time.Time   // when it was last seen as doubted or refuted
+	confirming bool        // true if it could confirm commits at the last check
+	upTo       cluster.LSN // upper limit of the WAL positions that it may have confirmed
 }
 
-// verify sets the Identity of each sender in v. flushed is the end of the primary's flushed WAL.
+// verify sets the Identity of each sender in v. flushed is the primary's flushed WAL position, and ask
+// queries a backend.
 func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.Time, ask func(backend string) standbyStatus) {
 	claims := make([]claim, len(v.Senders))
 	var asking sync.WaitGroup
@@ -170,9 +181,12 @@ func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.T
 		c := w.claimOf(v, s, flushed)
 		claims[i] = c
 		switch slot := slotName(c.backend); {
-		case c.backend == "" || s.Flush == 0: // it has confirmed nothing yet
+		case c.backend == "" || s.Flush == 0:
+			// A sender needs no verification if it claims no backend or has confirmed no WAL yet.
 		case s.Slot != slot && slices.ContainsFunc(v.Senders, func(o Sender) bool { return o.Slot == slot }):
-			claims[i] = c.next(s, standbyStatus{}, now) // a standby has only one connection
+			// A standby has only one replication connection, and another sender already uses the backend's
+			// slot.
+			claims[i] = c.next(s, standbyStatus{}, now)
 		case c.due(s, now):
 			asking.Go(func() {
 				answer := ask(c.backend)
@@ -200,7 +214,7 @@ func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.T
 	w.updateFound(v, flushed, now)
 }
 
-// claimOf returns what is known about a sender, or begins its verification.
+// claimOf returns the existing claim of s, or a new pending claim.
 func (w *impostorWatch) claimOf(v *GuaranteeView, s *Sender, flushed cluster.LSN) claim {
 	backend := w.claimedBackend(v, s)
 	if c, known := w.claims[s.PID]; known && c.backend == backend {
@@ -211,13 +225,15 @@ func (w *impostorWatch) claimOf(v *GuaranteeView, s *Sender, flushed cluster.LSN
 		c.initialFlush = s.Flush
 	}
 	if f := w.found[backend]; f.Certain && f.Name == s.Name && f.address == s.Address {
-		c.contradictions = 1 // an impostor that reconnects at once would never leave the slot to the standby
+		// A known impostor has reconnected. Refute it sooner, or the real standby would never get the slot.
+		c.contradictions = 1
 	}
 	return c
 }
 
-// remember keeps each impostor until enough real standbys have the commits that it has confirmed. A connection that has confirmed
-// commits and ends before it is verified counts as one.
+// updateFound updates the list of impostors. An impostor stays listed until enough real standbys have the
+// commits that it confirmed. A connection that confirms commits and closes before it is verified also counts
+// as an impostor.
 func (w *impostorWatch) updateFound(v *GuaranteeView, flushed cluster.LSN, now time.Time) {
 	found := make(map[string]foundImpostor)
 	for backend, f := range w.found {
@@ -261,12 +277,14 @@ func (w *impostorWatch) updateFound(v *GuaranteeView, flushed cluster.LSN, now t
 	w.found = found
 }
 
-// replicated reports whether the standbys that commits wait for have the WAL up to a position, or nothing is promised any more.
+// replicated reports whether enough verified synchronous standbys have flushed the WAL up to the given
+// position. It also returns true if synchronous replication is off.
 func (v GuaranteeView) replicated(to cluster.LSN) bool {
 	if v.Setting == "" && v.State.Guarantee == nil {
 		return true
 	}
-	names, _ := cluster.ParseSyncNames(v.Setting) // PostgreSQL has accepted it
+	// PostgreSQL has already accepted this value, so a parse error is not expected.
+	names, _ := cluster.ParseSyncNames(v.Setting)
 	return v.confirmedBy(to) >= max(1, names.Num)
 }
 
@@ -282,7 +300,8 @@ func (f foundImpostor) text() string {
 	return text
 }
 
-// watchImpostors verifies the senders of a primary, reports the impostors, and ends those that hold the slot of a standby.
+// watchImpostors verifies the WAL senders of a primary and reports impostors. It terminates a proven impostor
+// that occupies the slot of a standby.
 func (a *Agent) watchImpostors(ctx context.Context, w *impostorWatch, v *GuaranteeView, flushed cluster.LSN) error {
 	w.verify(v, flushed, time.Now(), func(backend string) standbyStatus { return a.standbyStatus(ctx, v.State, backend) })
 	a.reportImpostors(w)
@@ -300,7 +319,7 @@ func (a *Agent) watchImpostors(ctx context.Context, w *impostorWatch, v *Guarant
 	return nil
 }
 
-// reportImpostors makes the impostors part of the agent's report.
+// reportImpostors stores the impostors for the agent's report, and nudges the leader if they have changed.
 func (a *Agent) reportImpostors(w *impostorWatch) {
 	var now []foundImpostor
 	for _, backend := range slices.Sorted(maps.Keys(w.found)) {
@@ -312,7 +331,7 @@ func (a *Agent) reportImpostors(w *impostorWatch) {
 	}
 }
 
-// addImpostors adds the impostors to a report.
+// addImpostors adds the impostors, and a problem that describes them, to the report l.
 func (a *Agent) addImpostors(l *cluster.Local) {
 	found := a.impostors.Load()
 	if found == nil || len(*found) == 0 {
@@ -329,8 +348,8 @@ func (a *Agent) addImpostors(l *cluster.Local) {
 	}
 }
 
-// askStandby asks a backend how much WAL it has. If the backend does not answer, this member's last probe of it and the last
-// report of its own agent give a lower bound.
+// standbyStatus queries a backend for the end of its WAL. If the query fails, it derives a lower limit from
+// this member's last probe of the backend and from the last report of the backend's agent.
 func (a *Agent) standbyStatus(ctx context.Context, state *cluster.State, backend string) standbyStatus {
 	answer := a.queryStandby(ctx, state.Backend(backend))
 	if answer.err == nil {
@@ -365,7 +384,8 @@ func (a *Agent) queryStandby(ctx context.Context, b *cluster.Backend) standbySta
 	return answer
 }
 
-// suspects reports whether the next look should come soon, because it may refute a sender.
+// hasSuspects reports whether an impostor is listed or the next check may refute a sender. The next check
+// should then come soon.
 func (w *impostorWatch) hasSuspects() bool {
 	return len(w.found) > 0 || slices.ContainsFunc(slices.Collect(maps.Values(w.claims)), func(c claim) bool { return c.contradictions == 1 })
 }

@@ -14,7 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestVerifySenders gives the watch a series of looks, a quarter of a second apart, and checks what it concludes.
+// TestVerifySenders feeds impostorWatch a series of observations, a quarter of a second apart, and checks its
+// conclusions.
 func TestVerifySenders(t *testing.T) {
 	state := &cluster.State{Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, {Name: "h2", Agent: "h2"}}}
 	onSlot := Sender{Name: "h2", Slot: "pgproxy_h2", Streams: true, Priority: 1, Counts: true, PID: 1}
@@ -22,7 +23,7 @@ func TestVerifySenders(t *testing.T) {
 	async.Priority, async.Counts, copying.Name, byName.Name, byName.Slot, byName.PID = 0, false, backupApplicationName, "H2", "", 2
 	potential, byKeptName, kept := onSlot, byName, onSlot
 	potential.Counts, byKeptName.Name, kept.Name = false, "site_b", "site_b"
-	// Each function returns the answer of h2 when the senders have confirmed that much.
+	// Each function returns the status of h2 at the time when the senders have confirmed the given position.
 	streaming := func(at cluster.LSN) standbyStatus { return standbyStatus{receiver: true, walEnd: at, streamed: at} }
 	lockedOut := func(at cluster.LSN) standbyStatus { return standbyStatus{walEnd: at} }
 	deadLink := func(cluster.LSN) standbyStatus { return standbyStatus{receiver: true, walEnd: 100, streamed: 100} }
@@ -40,7 +41,7 @@ func TestVerifySenders(t *testing.T) {
 		answer  func(cluster.LSN) standbyStatus
 		looks   int
 		want    string
-		asks    int // at most
+		asks    int // maximum number of queries to the backend
 	}{
 		{"the real standby is asked until it has received something", []Sender{onSlot}, streaming, 40, "[]", 2},
 		{"a standby that has just disconnected", []Sender{onSlot}, lockedOut, 1, "[]", 1},
@@ -80,8 +81,8 @@ func TestVerifySenders(t *testing.T) {
 	}
 }
 
-// TestImpostorIsRememberedUntilReplicated checks that commits that an impostor has confirmed are reported until the real
-// standby has them, however long the impostor has been gone.
+// TestImpostorIsRememberedUntilReplicated checks that an impostor is reported until the real standby has the
+// commits that the impostor confirmed, no matter how long ago it disconnected.
 func TestImpostorIsRememberedUntilReplicated(t *testing.T) {
 	state := &cluster.State{Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, {Name: "h2", Agent: "h2"}}}
 	var w impostorWatch
@@ -101,8 +102,8 @@ func TestImpostorIsRememberedUntilReplicated(t *testing.T) {
 	}
 }
 
-// TestUnverifiedSenderIsNotForgotten lets a connection confirm commits while its backend does not answer. The report depends on
-// whether the backend answers after all, or the connection ends first.
+// TestUnverifiedSenderIsNotForgotten lets a connection confirm commits while its backend does not respond. It
+// checks the report for both outcomes: the backend eventually responds, or the connection closes first.
 func TestUnverifiedSenderIsNotForgotten(t *testing.T) {
 	state := &cluster.State{Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, {Name: "h2", Agent: "h2"}}}
 	sender := Sender{Name: "h2", Slot: "pgproxy_h2", Streams: true, Priority: 1, Counts: true, PID: 1, Flush: 100}
@@ -122,8 +123,8 @@ func TestUnverifiedSenderIsNotForgotten(t *testing.T) {
 	}
 }
 
-// TestCopyOfStandbyIsFoundOut changes a synchronous standby to its unique name, and then lets a copy of its data directory take
-// its place.
+// TestCopyOfStandbyIsFoundOut switches a synchronous standby to its unique name, and then replaces it with a
+// copy of its data directory. It checks that the copy is detected as an impostor.
 func TestCopyOfStandbyIsFoundOut(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -132,7 +133,8 @@ func TestCopyOfStandbyIsFoundOut(t *testing.T) {
 	h2.stop()
 	w.do(cluster.Command{Kind: cluster.KindRenameStandbys, Token: "first"})
 	h1.waitTrue("SELECT current_setting('synchronous_standby_names') LIKE '%h2\\_%'")
-	h1.waitTrue("SELECT bool_or(sync_state = 'sync') FROM pg_stat_replication WHERE application_name = 'h2'") // so commits go on
+	// The standby is still synchronous under its plain name, so commits do not block.
+	h1.waitTrue("SELECT bool_or(sync_state = 'sync') FROM pg_stat_replication WHERE application_name = 'h2'")
 	h2.run()
 	h1.wait("the standby has its unique name", func(l *cluster.Local) bool { return l.Renamed })
 	g := w.do(cluster.Command{Kind: cluster.KindRenameStandbys}).Guarantee

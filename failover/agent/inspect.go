@@ -21,35 +21,37 @@ import (
 	"github.com/pgproxy/pgproxy/internal/exhaustion"
 )
 
-// inspection is what one look at the local server found.
+// inspection is the result of one observation of the local server.
 type inspection struct {
 	began time.Time
 	ended time.Time
-	pid   int // of the postmaster; 0 none
+	pid   int // process ID of the postmaster; 0 if there is none
 	Server
 	files      Files
 	filesErr   error
-	layout     layout // of a server that has told; else zero
-	noReceiver bool   // a standby with an empty primary_conninfo and without a walreceiver
-	err        error  // why not all could be seen; nil else
-	// asksForLog: a standby has replayed all that it has. One that does not may get the rest from its archive, and be held by a query.
+	layout     layout // zero unless the server responded to the query
+	noReceiver bool   // true for a standby with an empty primary_conninfo and no WAL receiver
+	err        error  // why the inspection is incomplete; nil if it is complete
+	// waitsForWAL is true if a standby has replayed all WAL that it has. If it is false, the standby may be
+	// restoring WAL from the archive, or a query may be blocking replay.
 	waitsForWAL bool
-	connected   bool // a standby's WAL receiver has connected, however recently
+	connected   bool // true if the standby's WAL receiver has connected, even just now
 
 	postmaster     cluster.Postmaster
-	dataDirCreated time.Time // that the data directory has a server's first file
-	binaryStamp    string    // stands for the file of the server's program; another one after an update
+	dataDirCreated time.Time // change time of PG_VERSION, the first file of a data directory
+	binaryStamp    string    // identifies the postgres binary; changes when PostgreSQL is updated
 }
 
-// inspect looks at the local server. It returns within agent.timeout or a little more
-// even when the server, or its disk, does not answer.
+// inspect observes the local server. It returns within twice agent.timeout, even if the server or its disk
+// does not respond.
 func (a *Agent) inspect(ctx context.Context) inspection {
 	s := inspection{began: time.Now()}
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
 	defer cancel()
 	s.DiskSlow = a.disk.slow(a.cfg.Timeout)
 	done := make(chan inspection, 1)
-	if a.readingFiles.CompareAndSwap(false, true) { // else the one before has not come back: one is enough
+	// If the previous inspection is still blocked on the disk, do not start another goroutine.
+	if a.readingFiles.CompareAndSwap(false, true) {
 		go func() {
 			out := a.inspectFiles(ctx, s)
 			a.readingFiles.Store(false)
@@ -59,7 +61,7 @@ func (a *Agent) inspect(ctx context.Context) inspection {
 	select {
 	case s = <-done:
 	case <-time.After(2 * a.cfg.Timeout):
-		// A read of the data directory does not return; that goroutine ends when it does.
+		// A read of the data directory is blocked. The goroutine ends when that read returns.
 		s.State, s.DiskSlow, s.err = cluster.ServerHung, true, errors.New("its data directory cannot be read")
 	}
 	s.ended = time.Now()
@@ -89,9 +91,11 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 	case pid != 0:
 		if s.postmaster = cluster.PostmasterRunning; stopping(dir) {
 			s.postmaster, s.Stopping = cluster.PostmasterStopping, true
-			a.localConn.close() // a smart shutdown waits for it
+			// A smart shutdown would wait for the agent's connection.
+			a.localConn.close()
 			if c, err := a.readControl(ctx); err == nil && c.clean() {
-				s.State = cluster.ServerStopped // it only waits for its archive now
+				// The WAL is complete, and the postmaster is only waiting for the archiver.
+				s.State = cluster.ServerStopped
 				s.err = a.inspectControl(ctx, dir, &s)
 				break
 			}
@@ -101,7 +105,7 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 			a.inspectSettings(dir, &s)
 		}
 	case orphans:
-		// The children of a postmaster that was killed: what they do still counts.
+		// The postmaster was killed, but its children are still running and can still change data.
 		s.State, s.err = cluster.ServerHung, errors.New("its postmaster is gone, other processes are not")
 	case !exists(filepath.Join(dir, "PG_VERSION")):
 		s.State = cluster.ServerMissing
@@ -113,7 +117,8 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 	return s
 }
 
-// inspectSettings finds out from its files and processes whether a standby that refuses logins always will, and what it receives.
+// inspectSettings inspects a standby that refuses logins, using its configuration files and process titles.
+// It determines the standby's source, the streamed WAL position, and whether hot_standby is off.
 func (a *Agent) inspectSettings(dir string, s *inspection) {
 	settings, err1 := readSettings(cmp.Or(a.configFile(), filepath.Join(dir, "postgresql.conf")))
 	altered, err2 := readSettings(filepath.Join(dir, "postgresql.auto.conf"))
@@ -122,7 +127,8 @@ func (a *Agent) inspectSettings(dir string, s *inspection) {
 	}
 	maps.Copy(settings, altered)
 	s.Follows = a.upstreamBackend(settings["primary_conninfo"], settings["primary_slot_name"])
-	_ = a.eachProcess("walreceiver", func(_ int, title string) error { // without the list of processes, it is not known to stream
+	// If the processes cannot be listed, the standby counts as not streaming.
+	_ = a.eachProcess("walreceiver", func(_ int, title string) error {
 		_, position, _ := strings.Cut(title, " streaming ")
 		s.Streamed, _ = cluster.ParseLSN(position)
 		return nil
@@ -132,8 +138,10 @@ func (a *Agent) inspectSettings(dir string, s *inspection) {
 	}
 }
 
-// isCopy reports whether a data directory is a copy that was never started. Before version 15 a server has the same file during an
-// exclusive backup. When it crashes then, postmaster.opts tells it from a copy: postmaster.pid is gone after a start that fails.
+// isUnstartedBackup reports whether dir holds a base backup that has never been started. Before PostgreSQL
+// 15, a server also has a backup_label during an exclusive backup. If it crashes then, postmaster.opts
+// distinguishes it from a base backup. postmaster.pid cannot be used for that, because a failed start removes
+// it.
 func isUnstartedBackup(dir string) bool {
 	path := filepath.Join(dir, "backup_label")
 	label, err := os.ReadFile(path)
@@ -141,9 +149,9 @@ func isUnstartedBackup(dir string) bool {
 	return exists(path) && !ownBackup
 }
 
-// trouble says why not all could be seen. To a rebuild that is about to begin it does not matter
-// what the old server answers, only whether the agent knows its own files: the leader would take
-// the rest for the rebuild's failure.
+// errorText returns why the inspection is incomplete, or "". If a rebuild is pending, it returns only errors
+// from reading the agent's own files. The condition of the old server is irrelevant then, and the leader
+// would treat any error as a failure of the rebuild.
 func (s *inspection) errorText(rebuilding bool) string {
 	err := s.err
 	if rebuilding {
@@ -155,8 +163,9 @@ func (s *inspection) errorText(rebuilding bool) string {
 	return err.Error()
 }
 
-// inspectControl reads the files of a server that does not run. Where that fails for want of a file descriptor or memory nothing
-// is said: it may have shut down in order, and need neither a rewind nor a copy.
+// inspectControl fills in s from the control file and WAL of a stopped server. If pgproxy runs out of file
+// descriptors or memory, it leaves s unchanged: the server may have shut down cleanly and need neither a
+// rewind nor a rebuild.
 func (a *Agent) inspectControl(ctx context.Context, dir string, s *inspection) error {
 	c, err := a.readControl(ctx)
 	if err != nil {
@@ -168,7 +177,8 @@ func (a *Agent) inspectControl(ctx context.Context, dir string, s *inspection) e
 	}
 	clean := c.clean()
 	if err != nil {
-		clean = false // as after a crash: a rewind finds out
+		// Treat the server as crashed. A rewind determines where its WAL ends.
+		clean = false
 		end, timeline = c.checkpoint, c.timeline
 	}
 	if err := a.inspectHistory(dir, timeline, s); err != nil {
@@ -179,7 +189,7 @@ func (a *Agent) inspectControl(ctx context.Context, dir string, s *inspection) e
 	return err
 }
 
-// inspectHistory reads how the server's timeline and the recorded one came about.
+// inspectHistory reads the history files of the server's timeline and of the recorded timeline.
 func (a *Agent) inspectHistory(dir string, timeline uint32, s *inspection) (err error) {
 	if s.History, err = historyOf(dir, timeline); err != nil {
 		return err
@@ -189,9 +199,10 @@ func (a *Agent) inspectHistory(dir string, timeline uint32, s *inspection) (err 
 	return err
 }
 
-// inspectQuery reads whether there is a walreceiver before it reads the positions: if
-// there is none, these do not grow any more. A walreceiver whose source lacks the log
-// streams for some milliseconds, too.
+// inspectQuery is the query of an inspection. It checks for a WAL receiver before it reads the WAL positions,
+// so that the positions are final if there is no receiver. It ignores the status of a receiver that is less
+// than 200 ms old, because a receiver briefly shows "streaming" even if its source has removed the requested
+// WAL.
 const inspectQuery = `SELECT
 	current_setting('data_directory'), current_setting('config_file'), current_setting('hba_file'), current_setting('ident_file'),
 	current_setting('server_version_num'), pg_size_bytes(current_setting('wal_segment_size')), current_setting('archive_mode'),
@@ -211,7 +222,7 @@ SELECT
 	pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn(),
 	(SELECT timeline_id FROM pg_control_checkpoint()), (SELECT min_recovery_end_timeline FROM pg_control_recovery())`
 
-// queryServer reads the state of the running server by SQL.
+// queryServer fills in s by running inspectQuery on the server.
 func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 	results, err := a.runInspectQuery(ctx)
 	if err != nil {
@@ -225,7 +236,8 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 	conninfo, slot := r.text(), r.text()
 	a.recordOriginalName(r.text(), conninfo, r.text())
 	s.Rewindable = r.text() == "t"
-	id, err := strconv.ParseInt(r.text(), 10, 64) // a bigint in the catalog, unsigned in pg_control
+	// The system identifier is unsigned in pg_control, but SQL returns it as a bigint.
+	id, err := strconv.ParseInt(r.text(), 10, 64)
 	if err != nil {
 		s.State, s.err = cluster.ServerUnknown, fmt.Errorf("read system identifier: %w", err)
 		return
@@ -263,8 +275,8 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 		}
 		s.Restores = restores
 		s.noReceiver, s.connected = conninfo == "" && !s.Receiver, received != 0
-		// The startup process asks for a walreceiver when it has read all log that is there.
-		// If there was none yet, its wait event tells whether it has.
+		// The startup process requests a WAL receiver once it has replayed all local WAL. If no receiver has
+		// run yet, the wait event of the startup process shows whether it has reached that point.
 		s.Replays = receivedTo == 0 && !walWaitEvents[waits]
 		if known := a.localWALEnd.Load(); s.Replays && s.noReceiver && known != nil && known.pid == s.pid {
 			s.Replays, s.End = false, max(s.End, known.end)
@@ -289,17 +301,18 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 	}
 }
 
-// waitsForLog are the wait events of a startup process that has read all there is
+// walWaitEvents are the wait events of a startup process that has read all available WAL or is paused
 // (PostgreSQL manual, "Wait Events").
 var walWaitEvents = map[string]bool{
-	"RecoveryRetrieveRetryInterval": true, // asks its sources in turn
-	"RecoveryWalStream":             true, // a walreceiver is to bring more
-	"RecoveryWalAll":                true, // the name of that before version 13
+	"RecoveryRetrieveRetryInterval": true, // waiting to retry its sources of WAL
+	"RecoveryWalStream":             true, // waiting for the WAL receiver to deliver more WAL
+	"RecoveryWalAll":                true, // name of RecoveryWalStream before PostgreSQL 13
 	pauseWaitEvent:                  true,
 }
 
-// waitsForResume is the wait event of a startup process after pg_wal_replay_pause(), or because the standby has
-// insufficient settings (from version 14 on; before, the server shuts down).
+// pauseWaitEvent is the wait event of a startup process whose replay is paused. The cause is either
+// pg_wal_replay_pause() or, from PostgreSQL 14 on, a setting such as max_connections that is lower than on
+// the primary. Older versions shut down in that case.
 const pauseWaitEvent = "RecoveryPause"
 
 func (a *Agent) runInspectQuery(ctx context.Context) ([]*pgconn.Result, error) {
@@ -315,27 +328,32 @@ func (a *Agent) runInspectQuery(ctx context.Context) ([]*pgconn.Result, error) {
 
 func asPgError(err error) (*pgconn.PgError, bool) { return errors.AsType[*pgconn.PgError](err) }
 
-// stateOf says what the failure of a session with a live postmaster means.
+// stateOf maps the error of a connection or query to the state of a server whose postmaster is running.
 func stateOf(err error) cluster.ServerState {
 	if pg, ok := asPgError(err); ok {
-		if pg.Code == pgerrcode.CannotConnectNow { // starting up, shutting down, or not yet consistent
+		if pg.Code == pgerrcode.CannotConnectNow { // the server is starting up, shutting down, or not yet consistent
 			return cluster.ServerStarting
 		}
-		return cluster.ServerUnknown // alive; it does not let us in
+		// The server is alive but rejects the agent.
+		return cluster.ServerUnknown
 	}
 	if exhaustion.Caused(err) {
-		return cluster.ServerUnknown // it was not asked
+		// pgproxy ran out of a resource, so the server was never contacted.
+		return cluster.ServerUnknown
 	}
 	if errors.Is(err, context.DeadlineExceeded) || os.IsTimeout(err) {
 		return cluster.ServerHung
 	}
 	if errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.ECONNREFUSED) {
-		return cluster.ServerStarting // its socket is not there yet
+		// The server is not listening yet.
+		return cluster.ServerStarting
 	}
-	return cluster.ServerStarting // it ends sessions: on its way up or down
+	// A server that closes connections is starting up or shutting down.
+	return cluster.ServerStarting
 }
 
-// follows names the backend that a primary_conninfo is of.
+// upstreamBackend returns the backend for which the agent would write exactly this primary_conninfo and slot
+// name. It returns "" if conninfo is empty, and Elsewhere if no backend matches.
 func (a *Agent) upstreamBackend(conninfo, slot string) string {
 	if conninfo == "" {
 		return ""
@@ -349,8 +367,8 @@ func (a *Agent) upstreamBackend(conninfo, slot string) string {
 	return Elsewhere
 }
 
-// slotOn is the slot that this server uses on b: only an agent there makes it, and
-// only where pgproxy manages the servers.
+// slotOn returns the name of the replication slot that this server uses on b. It returns "" if b has no agent
+// to maintain the slot, or if pgproxy does not manage the servers.
 func (a *Agent) slotOn(b *cluster.Backend) string {
 	if b.Agent == "" || !a.deps.Managed {
 		return ""
@@ -358,7 +376,7 @@ func (a *Agent) slotOn(b *cluster.Backend) string {
 	return slotName(a.deps.Backend)
 }
 
-// reader takes the columns of a row in turn and keeps the first error.
+// rowReader reads the columns of a row in order and remembers the first error.
 type rowReader struct {
 	row []string
 	err error
@@ -380,7 +398,7 @@ func (r *rowReader) text() string {
 	return v
 }
 
-// number is 0 for NULL.
+// number reads the next column as an unsigned integer. It returns 0 for NULL.
 func (r *rowReader) number() uint64 {
 	v := r.text()
 	if v == "" {
@@ -393,7 +411,7 @@ func (r *rowReader) number() uint64 {
 	return n
 }
 
-// lsn is 0 for NULL.
+// lsn reads the next column as a WAL position. It returns 0 for NULL.
 func (r *rowReader) lsn() cluster.LSN {
 	v := r.text()
 	if v == "" {

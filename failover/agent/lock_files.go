@@ -16,25 +16,27 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
-// releaseLocks removes the lock files of a postmaster that is gone while its number is
-// somebody's: its own, as long as process 1 has not reaped it (in a container that may be for
-// ever), or that of another process of this user. PostgreSQL takes him for the postmaster and
-// does not start (CreateLockFile in miscinit.c). To be called when no process of the server is
-// left; where the number is nobody's the files stay, and PostgreSQL looks itself.
+// removeStaleLocks removes the lock files of a dead postmaster whose process ID is still in use. The ID may
+// belong to the unreaped postmaster itself, which in a container can last forever, or to another process of
+// the same user. PostgreSQL would mistake that process for a running postmaster and refuse to start
+// (CreateLockFile in miscinit.c).
+//
+// Call removeStaleLocks only when no server process is left. If the ID is unused, it leaves the files to
+// PostgreSQL.
 func (a *Agent) removeStaleLocks(ctx context.Context, dir string) error {
 	path := filepath.Join(dir, "postmaster.pid")
 	lock, err := lockLines(path)
 	if err != nil || len(lock) < 2 {
 		return err
 	}
-	pid, err := strconv.Atoi(strings.TrimPrefix(lock[0], "-")) // negative: postgres --single
+	pid, err := strconv.Atoi(strings.TrimPrefix(lock[0], "-")) // postgres --single writes a negative ID
 	if err != nil || pid <= 0 || syscall.Kill(pid, 0) != nil {
 		return nil
 	}
 	if err := a.checkNoListener(ctx); err != nil {
 		return err
 	}
-	// Lines of the file: number, data directory, start time, port, first directory of sockets.
+	// The lines of postmaster.pid are: process ID, data directory, start time, port, first socket directory.
 	if len(lock) > 4 && lock[4] != "" {
 		socket := filepath.Join(lock[4], ".s.PGSQL."+lock[3]+".lock")
 		other, err := lockLines(socket)
@@ -48,7 +50,8 @@ func (a *Agent) removeStaleLocks(ctx context.Context, dir string) error {
 		}
 	}
 	if now, err := lockLines(path); err != nil || len(now) < 2 || now[0] != lock[0] {
-		return err // somebody starts it
+		// The file has changed, so another program is starting the server.
+		return err
 	}
 	if there, err := pgproc.In(dir); err != nil || len(there) > 0 {
 		return err
@@ -57,8 +60,9 @@ func (a *Agent) removeStaleLocks(ctx context.Context, dir string) error {
 	return remove(path)
 }
 
-// unanswered returns an error unless nobody listens on agent.connect. A server may be there whose processes cannot be seen:
-// pgproxy may be in another container. The lock is that server's, which stops when it is gone.
+// checkNoListener returns an error unless it is certain that no server listens at agent.connect. A server can
+// run without its processes being visible, for example if pgproxy is in another container. Removing its lock
+// file would make that server shut down.
 func (a *Agent) checkNoListener(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
 	defer cancel()
@@ -67,13 +71,14 @@ func (a *Agent) checkNoListener(ctx context.Context) error {
 		closeConn(conn)
 	} else if errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOENT) {
 		return nil
-	} else if _, said := errors.AsType[*pgconn.PgError](err); !said { // it hangs, or the agent has no file descriptor left
+	} else if _, said := errors.AsType[*pgconn.PgError](err); !said {
+		// The server may be hanging, or the agent may be out of file descriptors.
 		return fmt.Errorf("nobody knows whether the server runs whose lock file is there: %w", err)
 	}
 	return errors.New("a server answers on agent.connect, and none of its processes is seen: pgproxy must see the processes of its host's server")
 }
 
-// lockLines returns the lines of a lock file; none when there is no file.
+// lockLines returns the lines of a lock file, or nil if the file does not exist.
 func lockLines(path string) ([]string, error) {
 	content, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {

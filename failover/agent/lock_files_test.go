@@ -16,8 +16,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestZombiePostmaster: the number of a killed postmaster is still taken, by itself until
-// process 1 has reaped it. The server starts at the first attempt.
+// TestZombiePostmaster checks that the server starts at the first attempt while the killed postmaster is
+// still a zombie, so that its process ID is in use.
 func TestZombiePostmaster(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h2 := w.hosts["h2"]
@@ -49,8 +49,8 @@ func TestZombiePostmaster(t *testing.T) {
 	}
 }
 
-// TestSilentServer: a lock is only released where nobody listens. A server in another container may hang, and the agent may
-// have no file descriptor left to ask it.
+// TestSilentServer checks that a lock file is removed only if certainly no server is listening. A server in
+// another container may hang, or the agent may have no file descriptor left to connect.
 func TestSilentServer(t *testing.T) {
 	dir := t.TempDir()
 	a := &Agent{cfg: Config{Connect: "port=5432 user=postgres host=" + dir, Timeout: 100 * time.Millisecond}}

@@ -10,29 +10,34 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// loop is what Run owns. Only its goroutine touches it.
+// loop holds the state of the agent's main loop. Only the goroutine of Run accesses it.
 type loop struct {
 	a    *Agent
 	view View
 
 	last          inspection
-	fresh         bool // last was begun after the last step ended
+	fresh         bool // true if the last inspection began after the last step ended
 	inspecting    bool
-	queuedWaiters []chan struct{} // wait for an inspection that begins later
-	activeWaiters []chan struct{} // wait for the inspection under way
-	// answered wait until what was seen is reported.
+	queuedWaiters []chan struct{} // Inspect calls that need an inspection that has not begun yet
+	activeWaiters []chan struct{} // Inspect calls that wait for the running inspection
+	// readyWaiters are the Inspect calls whose inspection is done. They are released once its result is
+	// published.
 	readyWaiters []chan struct{}
 
-	task               *task
-	lastAction         Action    // of the task, or of the last one until the server has been looked at again
-	taskEndedAt        time.Time // of the last task
-	mayHaveStopped     bool      // a step may have stopped the server since it was last seen running
-	dataDirMissingAt   time.Time // when there was no data directory, and no step has made one since; zero: there was
-	binaryStamp        string    // stands for the server's program when it was last seen running
-	noReceiverSince    time.Time // since when the standby has been without a walreceiver
-	walRemovedOn       string    // purpose: the primary and timeline that no longer have the log
-	restoreDisabledFor uint64    // the switchover for which the standby has been told to do without its archive
-	crashedAt          time.Time // when the server last crashed
+	task           *task
+	lastAction     Action    // action of the running task, or else of the last task
+	taskEndedAt    time.Time // when the last task ended
+	mayHaveStopped bool      // true if a step may have stopped the server since it was last seen running
+	// dataDirMissingAt is when the data directory was last seen to be missing. It is reset to zero when a
+	// step ends or the server runs.
+	dataDirMissingAt time.Time
+	binaryStamp      string    // stamp of the postgres binary when the server was last seen running
+	noReceiverSince  time.Time // since when the standby has had neither primary_conninfo nor a WAL receiver
+	// walRemovedOn identifies, in the form of primaryOf, the primary that has removed WAL that the standby
+	// needs. It is "" if no WAL is known to be missing.
+	walRemovedOn       string
+	restoreDisabledFor uint64 // ID of the last switchover for which restore_command was disabled
+	crashedAt          time.Time
 	housekeepingAt     time.Time
 	housekeepingRuns   bool
 	housekeepingErr    string
@@ -44,7 +49,7 @@ type loop struct {
 
 type housekeepingResult struct {
 	began        time.Time
-	notStreaming time.Time // View.NotStreamingSince then
+	notStreaming time.Time // View.NotStreamingSince when the run began
 	walRemoved   bool
 	primary      string
 	err          error
@@ -62,7 +67,8 @@ func newLoop(a *Agent) *loop {
 	}
 }
 
-// run inspects, reports and steps on a tick and whenever something has changed.
+// run is the main loop. On each tick and each change, it inspects the server, publishes a report and starts
+// the next step.
 func (l *loop) run(ctx context.Context) error {
 	childCtx, cancel := context.WithCancel(ctx)
 	defer l.drain()
@@ -70,7 +76,8 @@ func (l *loop) run(ctx context.Context) error {
 	tick := time.NewTimer(0)
 	defer tick.Stop()
 	for {
-		changed := l.a.deps.Changed() // taken before State is read
+		// Get the channel before reading State, so that no change is missed.
+		changed := l.a.deps.Changed()
 		l.advance(childCtx)
 		tick.Reset(l.untilNext())
 		select {
@@ -94,7 +101,8 @@ func (l *loop) run(ctx context.Context) error {
 	}
 }
 
-// drain awaits the goroutines of the loop. An inspection ends by its own timeout.
+// drain waits for the loop's goroutines and releases all Inspect calls. A running inspection ends through its
+// own timeout.
 func (l *loop) drain() {
 	for l.inspecting || l.task != nil || l.housekeepingRuns {
 		select {
@@ -111,12 +119,13 @@ func (l *loop) drain() {
 	}
 }
 
-// untilNext returns when the loop has to inspect the server, or to try something again, by itself.
+// untilNext returns the time until the next inspection or the next retry of a failed step.
 func (l *loop) untilNext() time.Duration {
 	wait := l.interval() - time.Since(l.last.ended)
 	switch {
 	case l.inspecting:
-		wait = time.Hour // its end wakes the loop
+		// The end of the inspection wakes the loop.
+		wait = time.Hour
 	case len(l.queuedWaiters) > 0 || !l.fresh && l.task == nil:
 		wait = 0
 	case !l.noReceiverSince.IsZero() && time.Since(l.noReceiverSince) < 2*receiverGracePeriod:
@@ -130,7 +139,7 @@ func (l *loop) untilNext() time.Duration {
 	return max(wait, time.Millisecond)
 }
 
-// interval is how often the server is looked at.
+// interval returns the current time between two inspections.
 func (l *loop) interval() time.Duration {
 	o := l.a.deps.State().Operation
 	switch {
@@ -142,7 +151,7 @@ func (l *loop) interval() time.Duration {
 	return inspectIntervalInOperation
 }
 
-// startInspection begins an inspection unless one is under way.
+// startInspection starts an inspection unless one is already running.
 func (l *loop) startInspection(ctx context.Context) {
 	if l.inspecting {
 		return
@@ -154,7 +163,8 @@ func (l *loop) startInspection(ctx context.Context) {
 
 // applyInspection updates the view with the result of an inspection.
 func (l *loop) applyInspection(s inspection) {
-	if s.began.Before(l.taskEndedAt) { // from before the last step
+	// The inspection began before the last step ended, so its result is stale.
+	if s.began.Before(l.taskEndedAt) {
 		l.queuedWaiters, l.activeWaiters = append(l.queuedWaiters, l.activeWaiters...), nil
 		return
 	}
@@ -170,7 +180,7 @@ func (l *loop) applyInspection(s inspection) {
 		l.noReceiverSince = time.Time{}
 	}
 	if s.State == cluster.ServerStandby && s.layout.Segment != 0 && s.pid == l.last.pid && l.last.State == cluster.ServerStandby {
-		// A running server's timeline never goes back.
+		// The timeline of a running server never decreases.
 		if l.last.Timeline > s.Timeline {
 			s.Timeline, s.History = l.last.Timeline, l.last.History
 		}
@@ -180,18 +190,19 @@ func (l *loop) applyInspection(s inspection) {
 	l.view.Server, l.view.Files = s.Server, s.files
 }
 
-// unseen reports whether a look could not tell whether the server runs, or how it has ended.
+// inconclusive reports whether the inspection could not determine whether the server is running, or how it
+// stopped.
 func (s *inspection) inconclusive() bool {
 	notLooked := s.postmaster == cluster.PostmasterUnknown && (s.State == cluster.ServerUnknown || s.State == cluster.ServerHung)
 	return notLooked || s.controlUnreadable()
 }
 
-// ending reports that the processes that a look has found are on their way out: they are no sign that the server runs again. A
-// logger outlives its postmaster.
+// shuttingDown reports whether the processes that the inspection found are exiting, and so do not mean that
+// the server is running again. For example, the logger process outlives the postmaster.
 func (s *inspection) shuttingDown() bool { return s.Stopping || s.postmaster == cluster.PostmasterGone }
 
-// trackChanges derives what only successive inspections tell: since when the server is
-// down or does not stream.
+// trackChanges updates the facts that take successive inspections to establish: since when and why the server
+// is down, and since when a standby is not streaming.
 func (l *loop) trackChanges(s inspection) {
 	v := &l.view
 	switch {
@@ -199,7 +210,9 @@ func (l *loop) trackChanges(s inspection) {
 		l.dataDirMissingAt = s.began
 	case s.State != cluster.ServerStopped:
 		l.dataDirMissingAt = time.Time{}
-	case !l.dataDirMissingAt.IsZero() && s.dataDirCreated.After(l.dataDirMissingAt) && l.task == nil && !s.files.Left: // else its disk was not mounted
+	case !l.dataDirMissingAt.IsZero() && s.dataDirCreated.After(l.dataDirMissingAt) && l.task == nil && !s.files.Left:
+		// The files were created after the directory was seen to be missing. Older files would mean that its
+		// disk was mounted late.
 		l.setStopped(StoppedFilled)
 	}
 	if s.inconclusive() {
@@ -212,12 +225,14 @@ func (l *loop) trackChanges(s inspection) {
 	}
 	switch s.State {
 	case cluster.ServerPrimary, cluster.ServerStandby, cluster.ServerStarting, cluster.ServerHung, cluster.ServerUnknown:
-		// One that was ending when the agent began may have been told so by the agent before it.
+		// If the server was already shutting down when the agent started, the previous agent process may have
+		// stopped it. Keep StoppedBeforeAgent in that case.
 		if v.DownSince = (time.Time{}); !s.shuttingDown() || v.Stopped != StoppedBeforeAgent {
 			l.setStopped(StoppedUnknown)
 		}
 		l.binaryStamp, v.CrashedAgain = s.binaryStamp, false
-		if l.task == nil && !s.shuttingDown() { // else a step may have told it to
+		// If a step is running or the server is shutting down, the agent itself may be stopping the server.
+		if l.task == nil && !s.shuttingDown() {
 			l.mayHaveStopped = false
 		}
 	case cluster.ServerStopped, cluster.ServerMissing, cluster.ServerBusy:
@@ -236,22 +251,26 @@ func (l *loop) trackChanges(s inspection) {
 	switch {
 	case s.State != cluster.ServerStandby || s.Streaming:
 		v.NotStreamingSince = time.Time{}
-	case v.NotStreamingSince.IsZero() || s.End != l.last.End: // from an archive it gets on, too
+	case v.NotStreamingSince.IsZero() || s.End != l.last.End:
+		// Progress through WAL from the archive also restarts the clock.
 		v.NotStreamingSince = s.began
 	}
 }
 
-// setStopped notes why the server does not run, also for the next agent of this boot.
+// setStopped records why the server is not running. It also saves the cause on disk, so that it survives a
+// restart of pgproxy but not a reboot.
 func (l *loop) setStopped(cause StopCause) {
 	if l.view.Stopped == cause {
 		return
 	}
 	l.view.Stopped = cause
 	l.a.stopCause.Store(uint32(cause))
-	l.a.background.Go(l.a.saveStopCause) // its disk may hang
+	// Write in the background, because the disk may hang.
+	l.a.background.Go(l.a.saveStopCause)
 }
 
-// takeState takes over the cluster's state and forgets what an earlier one had made so.
+// applyState puts the current cluster state into the view, and resets the parts of the view that depended on
+// the previous state.
 func (l *loop) applyState(now *cluster.State) {
 	v := &l.view
 	was := v.State
@@ -264,17 +283,20 @@ func (l *loop) applyState(now *cluster.State) {
 		return b != nil && b.Status == cluster.StatusDetached
 	}
 	if isDetached(was) && !isDetached(now) && v.Stopped == StoppedByOperator {
-		l.setStopped(StoppedUnknown) // attached: it is ours again
+		// The backend was attached again, so the agent may start the server.
+		l.setStopped(StoppedUnknown)
 	}
 	if primaryOf(was) != primaryOf(now) {
-		v.NotStreamingSince = time.Time{} // it could not, or from another server
+		// The time without streaming counts only under the current primary.
+		v.NotStreamingSince = time.Time{}
 	}
 }
 
-// advance looks at all there is and begins the next step.
+// advance refreshes the view, publishes the report, and starts or preempts a step.
 func (l *loop) advance(ctx context.Context) {
 	v := &l.view
-	v.setNow(time.Now(), inspectInterval+3*l.a.cfg.Timeout) // an inspection takes two timeouts at most
+	// An inspection takes at most twice the timeout.
+	v.setNow(time.Now(), inspectInterval+3*l.a.cfg.Timeout)
 	l.applyState(l.a.deps.State())
 	bounds := l.a.deps.Bounds()
 	v.FenceAfter, v.StartWait, v.RestartWait = bounds.FenceAfter, bounds.StartWait, bounds.RestartWait
@@ -300,7 +322,9 @@ func (l *loop) advance(ctx context.Context) {
 	}
 	s := Next(*v)
 	if l.task != nil {
-		if l.task.step.Action == ActionRebuild { // for hours, and the old server's slots keep log on the disk that it needs
+		// A rebuild can take hours. If the old server's slots were not advanced meanwhile, they would retain
+		// WAL on the disk that the rebuild needs.
+		if l.task.step.Action == ActionRebuild {
 			l.maybeStartHousekeeping(ctx)
 		}
 		l.preempt(s)
@@ -315,23 +339,24 @@ func (l *loop) advance(ctx context.Context) {
 	}
 }
 
-// primaryOf names the primary and its timeline.
+// primaryOf returns a string that identifies the recorded primary and its timeline.
 func primaryOf(s *cluster.State) string {
 	return Step{Source: s.Primary, Operation: uint64(s.Timeline)}.String()
 }
 
-// preempt gives up a step that can wait, or has lost its purpose, for one that
-// cannot wait.
+// preempt cancels the running task if it can wait or has become pointless, and the next step s is urgent.
 func (l *loop) preempt(s Step) {
 	switch l.task.step.Action {
 	case ActionRebuild, ActionRewind, ActionStartStandby, ActionRestartStandby, ActionFollow, ActionDetach, ActionCheckpoint, ActionCleanUp:
 	case ActionStopClean:
-		if s.Action == ActionRestartPrimary { // the leader waits no longer for it
+		// The leader has stopped waiting for the clean shutdown.
+		if s.Action == ActionRestartPrimary {
 			l.task.cancel()
 		}
 		return
 	case ActionNone, ActionStartPrimary, ActionRestartPrimary, ActionStopHard, ActionKill, ActionEndSenders, ActionPromote, ActionFence:
-		return // short, or not to be left half done
+		// These steps are short, or must not be left half done.
+		return
 	}
 	switch s.Action {
 	case ActionKill, ActionPromote, ActionStopClean, ActionStopHard, ActionDetach:
@@ -356,15 +381,16 @@ func (l *loop) beginTask(ctx context.Context, s Step) {
 	l.report()
 }
 
-// taskEnded notes how a step ended.
+// taskEnded records the result of the task that has just ended.
 func (l *loop) taskEnded(err error) {
 	s := l.task.step
 	cancelled := l.task.ctx.Err() != nil
 	l.task.cancel()
 	l.task = nil
 	if _, ok := errors.AsType[*unconfirmedError](err); ok && !confirmsAfterStop(s.Action) {
-		// Nothing was done: what was seen, and is being seen, is still so. (A server that
-		// hangs takes longer to look at than the leader to be asked again.)
+		// The step changed nothing, so the last inspection and any running one are still valid. Requiring a
+		// new inspection would delay the retry, because inspecting a hung server takes longer than contacting
+		// the leader again.
 		l.fresh = true
 		l.a.metrics.count(s.Action, err)
 		l.recordFailure(s, err)
@@ -375,15 +401,18 @@ func (l *loop) taskEnded(err error) {
 		l.mayHaveStopped = true
 	}
 	l.noReceiverSince, l.housekeepingAt, l.walRemovedOn = time.Time{}, time.Time{}, ""
-	l.view.NotStreamingSince = time.Time{} // it may follow another server now
+	// The step may have pointed the standby at another server.
+	l.view.NotStreamingSince = time.Time{}
 	if s.Action == ActionDetach && err == nil {
-		l.noReceiverSince = l.taskEndedAt // it has seen the walreceiver gone
+		// The detach step has already seen the WAL receiver exit.
+		l.noReceiverSince = l.taskEndedAt
 	}
 	l.a.metrics.count(s.Action, err)
 	if err == nil {
 		delete(l.view.Tried, s.Action)
 		if s.Action == ActionCheckpoint {
-			l.view.Tried[s.Action] = Attempt{For: s.For, Final: true} // it leaves no other trace
+			// An inspection cannot detect the checkpoint, so record it here.
+			l.view.Tried[s.Action] = Attempt{For: s.For, Final: true}
 		}
 		return
 	}
@@ -393,7 +422,7 @@ func (l *loop) taskEnded(err error) {
 	l.recordFailure(s, err)
 }
 
-// failed notes a failed attempt and when there may be another.
+// recordFailure records a failed attempt at step s and sets the time of the next attempt.
 func (l *loop) recordFailure(s Step, err error) {
 	t := l.view.Tried[s.Action]
 	if t.For != s.For {
@@ -402,7 +431,8 @@ func (l *loop) recordFailure(s Step, err error) {
 	previousErr := t.Err
 	t.Err = err.Error()
 	wait := leaseLength / 4
-	if _, ok := errors.AsType[*unconfirmedError](err); !ok { // else nothing was tried
+	// A step that the leader did not confirm does not count as an attempt.
+	if _, ok := errors.AsType[*unconfirmedError](err); !ok {
 		t.Count++
 		wait = min(time.Second<<min(t.Count-1, 6), time.Minute)
 	}
@@ -417,12 +447,13 @@ func (l *loop) recordFailure(s Step, err error) {
 	}
 }
 
-// confirmedAgain reports whether a step asks the leader once more when it may have stopped the server.
+// confirmsAfterStop reports whether a step asks the leader for another confirmation after it may have stopped
+// the server.
 func confirmsAfterStop(a Action) bool {
 	return a == ActionRestartPrimary || a == ActionRewind || a == ActionRebuild
 }
 
-// stops reports whether a step may leave the server stopped, or restarted.
+// mayStopServer reports whether a step may leave the server stopped or restarted.
 func mayStopServer(a Action) bool {
 	switch a {
 	case ActionStartPrimary, ActionStartStandby, ActionRestartPrimary, ActionRestartStandby, ActionStopClean, ActionStopHard, ActionKill,
@@ -433,7 +464,7 @@ func mayStopServer(a Action) bool {
 	return false
 }
 
-// maybeUpkeep begins an upkeep when it is time for one.
+// maybeStartHousekeeping starts a housekeeping run if one is due and none is running.
 func (l *loop) maybeStartHousekeeping(ctx context.Context) {
 	if l.housekeepingRuns || time.Since(l.housekeepingAt) < housekeepingInterval {
 		return
@@ -453,7 +484,8 @@ func (l *loop) beginHousekeeping() housekeepingResult {
 func (l *loop) housekeepingEnded(u housekeepingResult) {
 	l.housekeepingRuns = false
 	l.walRemovedOn = ""
-	// Since then a step may have copied the server, or it has got the log from an archive.
+	// Ignore a stale result. Since the run began, a step may have rebuilt the server, or the standby may have
+	// restored the WAL from the archive.
 	if u.walRemoved && u.began.After(l.taskEndedAt) && u.notStreaming.Equal(l.view.NotStreamingSince) {
 		l.walRemovedOn = u.primary
 	}
@@ -467,7 +499,7 @@ func (l *loop) housekeepingEnded(u housekeepingResult) {
 	l.housekeepingErr = text
 }
 
-// report publishes what the leader is told, and tells that there is news.
+// report publishes the report for the leader, and calls Nudge if the change matters to the leader.
 func (l *loop) report() {
 	r := &localReport{Local: Report(l.view), at: l.last.ended}
 	if r.at.IsZero() {
@@ -486,7 +518,8 @@ func (l *loop) report() {
 	if l.task != nil || !l.fresh && l.lastAction != ActionNone {
 		r.Task, r.Trouble = l.lastAction.String(), ""
 		if mayStopServer(l.lastAction) {
-			r.Restarted = false // what was seen may be from before
+			// The inspection may predate the step.
+			r.Restarted = false
 			if !r.Stopped && (r.Server == cluster.ServerStopped || r.Server == cluster.ServerMissing) {
 				r.Server = cluster.ServerBusy
 			}
@@ -498,9 +531,9 @@ func (l *loop) report() {
 	}
 }
 
-// upstreamStable reports whether what was seen of the standby's source is still so: since then no
-// step has given it another, nor is one about to. (Its log would grow beyond the End
-// that is reported, S5.)
+// upstreamStable reports whether the last inspection's view of the standby's source is still valid: no step
+// has changed the source since, and no running step will. Otherwise the standby could receive WAL beyond the
+// End that is reported (S5).
 func (l *loop) upstreamStable() bool {
 	if l.task == nil {
 		return l.fresh
@@ -514,13 +547,14 @@ func (l *loop) upstreamStable() bool {
 	return false
 }
 
-// changesDecision reports whether the leader could decide differently after the change.
+// changesDecision reports whether the difference between two reports could change a decision of the leader.
 func changesDecision(before, after *cluster.Local) bool {
 	x, y := *before, *after
 	for _, l := range []*cluster.Local{&x, &y} {
 		l.Age, l.Progress, l.Detail, l.Streamed = 0, 0, "", 0
 		if l.Operation == 0 && (l.Server == cluster.ServerPrimary || l.Server == cluster.ServerStandby) {
-			l.End = 0 // grows all the time
+			// The WAL position of a running server advances constantly.
+			l.End = 0
 		}
 	}
 	return !reflect.DeepEqual(x, y)

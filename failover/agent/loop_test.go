@@ -13,7 +13,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// idleAgent returns an agent whose Run is not called.
+// idleAgent returns an agent that is not running.
 func idleAgent(t *testing.T) *Agent {
 	t.Helper()
 	cfg := Default()
@@ -29,8 +29,8 @@ func idleAgent(t *testing.T) *Agent {
 	return a
 }
 
-// TestReportBeforeRebuild: a recovery is ordered when the server has just died. That it could not be
-// asked is no failure of the rebuild that is about to begin; that the agent cannot read its own files is.
+// TestReportBeforeRebuild requests a rebuild just after the server has died. It checks that the failed query
+// is not reported as a failure of the rebuild, while an error in reading the agent's own files is.
 func TestReportBeforeRebuild(t *testing.T) {
 	l := newLoop(idleAgent(t))
 	unseen, unread := errors.New("connection refused"), errors.New("no such device")
@@ -61,8 +61,8 @@ func TestReportBeforeRebuild(t *testing.T) {
 	}
 }
 
-// TestReportAfterStep: what was seen while a rebuild replaced the old server is no failure of
-// it. Until the new one has been looked at the step is not over.
+// TestReportAfterStep checks that an inspection from the time when a rebuild replaced the old server is not
+// reported as a failure. The step counts as running until the new server has been inspected.
 func TestReportAfterStep(t *testing.T) {
 	a := idleAgent(t)
 	l := newLoop(a)
@@ -86,8 +86,8 @@ func TestReportAfterStep(t *testing.T) {
 	}
 }
 
-// TestReportWhileStopping: a switchover is given up just when the old primary is told to stop. That it still ran at the last look
-// does not end the switchover.
+// TestReportWhileStopping aborts a switchover just as the old primary is being stopped. It checks that an
+// earlier inspection, which found the server running, does not count as a completed restart.
 func TestReportWhileStopping(t *testing.T) {
 	l := newLoop(idleAgent(t))
 	l.view.State = &cluster.State{Former: "h2", Timeline: 1, Operation: &cluster.Operation{
@@ -119,15 +119,15 @@ func TestReportWhileStopping(t *testing.T) {
 	}
 }
 
-// TestFailedStepsWait: whoever makes room on a full disk sees the server rewound soon. What costs the primary
-// something is tried ever less often.
+// TestFailedStepsWait checks that a rewind that lacks disk space is retried soon, while steps that load the
+// primary back off to a minute.
 func TestFailedStepsWait(t *testing.T) {
 	l := newLoop(idleAgent(t))
 	full := checkDiskSpace(t.TempDir(), "it", 1<<60)
 	for _, c := range []struct {
 		action Action
 		err    error
-		want   time.Duration // at the tenth time
+		want   time.Duration // delay after the tenth failure
 	}{
 		{ActionRewind, full, diskSpaceRetryInterval},
 		{ActionRewind, errors.New("the connection broke"), time.Minute},
@@ -142,8 +142,8 @@ func TestFailedStepsWait(t *testing.T) {
 	}
 }
 
-// TestWhoStopped: what was stopped by an operator stays down. But pgproxy may have been restarted while it stopped the server
-// for a switchover.
+// TestWhoStopped checks that a server stays down if an operator stopped it, but not if pgproxy was restarted
+// while stopping it for a switchover.
 func TestWhoStopped(t *testing.T) {
 	running, stopping := Server{State: cluster.ServerPrimary}, Server{State: cluster.ServerPrimary, Stopping: true}
 	stopped := Server{State: cluster.ServerStopped, Clean: true}
@@ -170,8 +170,8 @@ func TestWhoStopped(t *testing.T) {
 	}
 }
 
-// TestFilledByHand: a data directory that was made since it was seen to be missing is somebody's work. One that was not is on a disk that
-// was mounted late.
+// TestFilledByHand checks that a data directory that was created after it was seen missing counts as an
+// operator's work. An older one counts as a disk that was mounted late.
 func TestFilledByHand(t *testing.T) {
 	for made, want := range map[time.Duration]StopCause{time.Minute: StoppedFilled, -time.Hour: StoppedBeforeAgent} {
 		l := newLoop(idleAgent(t))
@@ -185,16 +185,17 @@ func TestFilledByHand(t *testing.T) {
 	}
 }
 
-// TestWhoStoppedAfterStep: a step has told the server to shut down, and that is seen late. It was no operator.
+// TestWhoStoppedAfterStep checks that a shutdown that a step requested is not attributed to an operator, even
+// if the agent observes it late.
 func TestWhoStoppedAfterStep(t *testing.T) {
 	fenced, stopping := Server{State: cluster.ServerStandby}, Server{State: cluster.ServerStarting, Stopping: true}
-	unread := Server{State: cluster.ServerUnknown} // neither its files nor its processes could be looked at
+	unread := Server{State: cluster.ServerUnknown} // neither files nor processes could be inspected
 	stopped := Server{State: cluster.ServerStopped, Clean: true}
 	for _, c := range []struct {
 		name   string
 		action Action
 		err    error
-		seen   []Server // after it
+		seen   []Server // inspection results after the step
 	}{
 		{"stopped, and the leader lost before the start", ActionRestartPrimary, &unconfirmedError{errors.New("no leader")}, []Server{stopped}},
 		{"given up while the server shuts down", ActionStopClean, errors.New("it has not stopped within 1m0s"), []Server{stopping, stopping, stopped}},
@@ -218,8 +219,8 @@ func TestWhoStoppedAfterStep(t *testing.T) {
 	}
 }
 
-// TestRewoundAndIdle: a rewound server is copied anew when it does not stream for long. From which server it did not stream
-// matters, and whether there was a primary.
+// TestRewoundAndIdle checks that a rewound server is rebuilt if it does not stream for a long time. That time
+// restarts when the server follows another source, or if there was no primary.
 func TestRewoundAndIdle(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -245,7 +246,7 @@ func TestRewoundAndIdle(t *testing.T) {
 		}
 		l.view.Managed = true
 		look := func() {
-			// Without an end of the look no step begins.
+			// The inspection has no end time, so the loop starts no step.
 			l.applyInspection(inspection{
 				began: time.Now(), files: Files{Marker: true}, Server: Server{State: cluster.ServerStandby, Timeline: 2, Follows: "h1"},
 			})
@@ -261,7 +262,8 @@ func TestRewoundAndIdle(t *testing.T) {
 	}
 }
 
-// TestLogGoneBefore: while the primary is asked whether it still has the log, the standby gets it from an archive, or is copied anew.
+// TestLogGoneBefore checks that a finding of removed WAL is ignored if the standby has restored the WAL from
+// the archive, or was rebuilt, while the check was running.
 func TestLogGoneBefore(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -299,8 +301,8 @@ func TestLogGoneBefore(t *testing.T) {
 	}
 }
 
-// TestAttachedAgain: the agent began while the operator had the backend detached, and had stopped the server. Attached it is
-// the agent's again.
+// TestAttachedAgain checks that the agent takes over again when a backend is attached whose server an
+// operator stopped while it was detached.
 func TestAttachedAgain(t *testing.T) {
 	l := newLoop(idleAgent(t))
 	status := cluster.StatusDetached
@@ -321,8 +323,8 @@ func TestAttachedAgain(t *testing.T) {
 	}
 }
 
-// TestPromotionUnconfirmed: the leader is lost while h2 is being promoted. That nobody has confirmed it is no failure of h2, which the
-// next leader would give up, and have copied anew.
+// TestPromotionUnconfirmed checks that a promotion that lacks confirmation, because the leader has failed, is
+// not reported as failed. Otherwise the next leader would abandon the candidate and have it rebuilt.
 func TestPromotionUnconfirmed(t *testing.T) {
 	l := newLoop(idleAgent(t))
 	l.view.State = &cluster.State{
@@ -355,7 +357,7 @@ func TestPromotionUnconfirmed(t *testing.T) {
 	}
 }
 
-// TestSecondCrash checks which ends of a server count as a second crash within a minute.
+// TestSecondCrash checks which server exits count as a second crash within a minute.
 func TestSecondCrash(t *testing.T) {
 	running, crashed := Server{State: cluster.ServerPrimary}, Server{State: cluster.ServerStopped, SystemID: 7}
 	clean := Server{State: cluster.ServerStopped, Clean: true}

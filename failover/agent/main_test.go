@@ -19,10 +19,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestMain runs the tests as the user postgres when root runs them: an agent refuses
-// to be root, and so do the server's programs. The test binary runs itself again.
+// TestMain runs the test binary again as the user postgres if it was started by root, because the agent and
+// PostgreSQL refuse to run as root.
 func TestMain(m *testing.M) {
-	if os.Geteuid() != 0 || slices.Contains(os.Args, "-rewrite") { // of the scripts, that need no server
+	// -rewrite only updates the scripts in testdata, which need no server.
+	if os.Geteuid() != 0 || slices.Contains(os.Args, "-rewrite") {
 		os.Exit(m.Run())
 	}
 	code, err := asPostgres()
@@ -46,7 +47,7 @@ func asPostgres() (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	// go test builds the binary in a directory of root's alone.
+	// go test builds the binary in a directory that only root can access.
 	dir, err := os.MkdirTemp("", "pgproxy-agent-test-")
 	if err != nil {
 		return 0, err
@@ -62,7 +63,8 @@ func asPostgres() (int, error) {
 	var args []string
 	for _, a := range os.Args[1:] {
 		if !strings.HasPrefix(a, "-test.testlogfile") && !strings.HasPrefix(a, "-test.coverprofile") && !strings.HasPrefix(a, "-test.gocoverdir") {
-			args = append(args, a) // the others are files that only root may write
+			// The omitted flags name files that only root may write.
+			args = append(args, a)
 		}
 	}
 	cmd := exec.Command(binary, args...)
@@ -71,9 +73,9 @@ func asPostgres() (int, error) {
 		Credential: &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, Pdeathsig: syscall.SIGKILL,
 	}
 	cmd.Env = append(os.Environ(), "HOME="+u.HomeDir)
-	// As the unit has it. The thread's, which is what the program inherits.
+	// Raise the priority, as the systemd unit does. The child inherits the priority of this thread.
 	runtime.LockOSThread()
-	_ = unix.Setpriority(unix.PRIO_PROCESS, 0, -1) // not everywhere may root do that
+	_ = unix.Setpriority(unix.PRIO_PROCESS, 0, -1) // some environments do not allow this even for root
 	err = cmd.Run()
 	if cmd.ProcessState != nil {
 		return cmd.ProcessState.ExitCode(), nil
@@ -97,7 +99,7 @@ func copyFile(from, to string) error {
 	return out.Close()
 }
 
-// counted reads a counter.
+// counted returns the value of a counter.
 func counted(t *testing.T, c prometheus.Counter) int {
 	t.Helper()
 	var m dto.Metric

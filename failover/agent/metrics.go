@@ -6,7 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// metrics are the instruments of this package.
+// metrics holds the agent's Prometheus metrics.
 type metrics struct {
 	steps *prometheus.CounterVec
 }

@@ -11,8 +11,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestOldPrimaryAway: the host of a lost primary is away for longer than the new one may keep log for it. It comes back by itself,
-// also with an archive that does not have the log either.
+// TestOldPrimaryAway checks that a failed primary rejoins automatically even if it was down so long that the
+// new primary has removed the WAL that it needs. That must also work if there is an archive that lacks the
+// WAL.
 func TestOldPrimaryAway(t *testing.T) {
 	pgtest.Long(t)
 	t.Run("no archive", func(t *testing.T) { oldPrimaryAway(t, "") })
@@ -43,8 +44,9 @@ func oldPrimaryAway(t *testing.T, restoreCommand string) {
 	}
 }
 
-// TestCheckpointTookLong: the last checkpoint of a lost primary began some files of log before its end, as they do under load. The
-// new one still has that log, and no copy is made. Before version 15 it crashes during an exclusive backup.
+// TestCheckpointTookLong checks that a failed primary needs no rebuild if its last checkpoint spanned several
+// WAL segments, as is usual under load. The new primary must still have those segments. Before PostgreSQL 15,
+// the test also covers a crash during an exclusive backup.
 func TestCheckpointTookLong(t *testing.T) {
 	pgtest.Long(t)
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"checkpoint_timeout": "30", "checkpoint_completion_target": "0.1"}})
@@ -84,8 +86,9 @@ func TestCheckpointTookLong(t *testing.T) {
 	}
 }
 
-// TestDelayedStandbyRestarted: a standby that replays late on purpose asks for no log while it has what it replays next. The
-// primary no longer has that.
+// TestDelayedStandbyRestarted checks that a restarted standby with recovery_min_apply_delay is not considered
+// to be missing WAL. The primary has removed the WAL that the standby replays next, but the standby has it
+// locally.
 func TestDelayedStandbyRestarted(t *testing.T) {
 	pgtest.Long(t)
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"min_wal_size": "32", "max_wal_size": "32"}})
@@ -110,7 +113,8 @@ func TestDelayedStandbyRestarted(t *testing.T) {
 	}
 }
 
-// TestReplayHeldByQuery: a standby catches up from an archive, and a query holds its replay. Its primary no longer has the log.
+// TestReplayHeldByQuery checks that a standby is not considered to be missing WAL while it catches up from
+// the archive and a query blocks its replay. The primary has removed that WAL.
 func TestReplayHeldByQuery(t *testing.T) {
 	pgtest.Long(t)
 	archive := t.TempDir()
@@ -139,7 +143,7 @@ func TestReplayHeldByQuery(t *testing.T) {
 	h1.waitTrue("SELECT NOT EXISTS (SELECT FROM pg_stat_replication)")
 	w.exec("h1", "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots")
 	w.exec("h1", "DROP TABLE t")
-	var ended string // the last file of the log that has
+	var ended string // last WAL segment that was completed
 	for range 6 {
 		ended = w.value("h1", "SELECT pg_walfile_name(pg_switch_wal())")
 		w.exec("h1", "CREATE TABLE IF NOT EXISTS u (n int); INSERT INTO u VALUES (1)")
@@ -155,8 +159,8 @@ func TestReplayHeldByQuery(t *testing.T) {
 	}
 }
 
-// keepUp has the agent do now what it does every few seconds, as if the server had not streamed for long. It returns whether the log
-// is gone that the server needs.
+// runHousekeeping runs the agent's housekeeping now, as if the server had not streamed for a long time. It
+// reports whether the primary has removed WAL that the server needs.
 func (h *host) runHousekeeping() (logGone bool) {
 	h.w.t.Helper()
 	h.stop()
@@ -171,8 +175,8 @@ func (h *host) runHousekeeping() (logGone bool) {
 	return logGone
 }
 
-// TestSourceLostAfterRewind: a rewound server needs the last of its source's log before it lets anybody in, and the source is lost
-// just then. It gets the log from the next primary.
+// TestSourceLostAfterRewind checks that a rewound server gets its WAL from the next primary if its source
+// fails before the server has reached consistency.
 func TestSourceLostAfterRewind(t *testing.T) {
 	pgtest.Long(t)
 	w := newWorld(t, pgtest.Options{Standbys: 2})
@@ -180,7 +184,7 @@ func TestSourceLostAfterRewind(t *testing.T) {
 	h2.waitStreaming("h1")
 	h3.waitStreaming("h1")
 	h3.stop()
-	// Without the file of the log up to which it has written pages it is as after a rewind.
+	// Simulate the state after a rewind: the server lacks the WAL segment that it needs to reach consistency.
 	w.exec("h1", "CREATE TABLE t (n int)")
 	w.exec("h1", "CHECKPOINT")
 	if err := w.cluster.WaitForCatchup(t.Context()); err != nil {
@@ -221,9 +225,10 @@ func TestSourceLostAfterRewind(t *testing.T) {
 	}
 }
 
-// TestPromotedBehindItsTimeline: h1 and then h2 are lost. h3 has got the history of timeline 2 from h2, and not all that it lacked of
-// timeline 1. Its own history says that timeline 1 ended where h2 left it, and pg_rewind takes what h1 changed before that for
-// common.
+// TestPromotedBehindItsTimeline checks that a former primary rejoins with correct data in a case where
+// pg_rewind would miss changes. First h1 fails and then h2. h3 is promoted after it has received the history
+// of timeline 2, but not all WAL of timeline 1. Its history then claims that timeline 1 ended where h2
+// forked, so pg_rewind would treat h1's changes before that position as common.
 func TestPromotedBehindItsTimeline(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 2})
 	h1, h2, h3 := w.hosts["h1"], w.hosts["h2"], w.hosts["h3"]
@@ -241,7 +246,7 @@ func TestPromotedBehindItsTimeline(t *testing.T) {
 	w.exec("h1", "CREATE TABLE much AS SELECT generate_series(1, 1500000) AS n") // takes h3 a while to receive
 	w.exec("h1", "UPDATE accounts SET balance = 1")
 	w.exec("h1", "SELECT sum(balance) FROM accounts")
-	w.exec("h1", "CHECKPOINT") // before which pg_rewind does not look
+	w.exec("h1", "CHECKPOINT") // pg_rewind does not read WAL before this checkpoint
 	w.exec("h1", "CREATE TABLE lost AS SELECT generate_series(1, 1000) AS n")
 	if err := w.cluster.WaitForCatchup(t.Context(), "h2"); err != nil {
 		t.Fatal(err)

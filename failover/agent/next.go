@@ -10,92 +10,107 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Server is what one look saw of the local server. LSNs are of Timeline.
+// Server is the condition of the local server as found by one inspection. Its WAL positions are on Timeline.
 type Server struct {
 	State    cluster.ServerState
 	SystemID uint64
 	Timeline uint32
-	End      cluster.LSN // as cluster.Local has it
+	End      cluster.LSN // end of the server's WAL; see cluster.Local.End
 	History  []cluster.Fork
-	// Recorded is the history of RecordedTimeline, which the State recorded at the look, where this server
-	// has it: for a State without one. By now the State may record a newer timeline.
+	// Recorded is the history of RecordedTimeline, if this server has its history file. It is used when the
+	// cluster state has no history. RecordedTimeline is the timeline that the cluster state had during the
+	// inspection; the state may have a newer one by now.
 	Recorded         []cluster.Fork
 	RecordedTimeline uint32
 
-	// Of a server that does not run, from its control file. Clean: it was shut down.
-	// Backup: it is a copy that was never started, and was no primary although its
-	// control file, which is the source's, may say so.
+	// Clean, WasPrimary and Backup describe a stopped server. Clean is true if the control file shows a clean
+	// shutdown, and WasPrimary if it shows that the server ran as a primary. Backup is true for a base backup
+	// that has never been started. Such a backup has the control file of its source, so WasPrimary may be
+	// true although the backup never was a primary.
 	Clean, WasPrimary, Backup bool
 
-	Stopping      bool // it is being shut down
-	StandbySignal bool // the file is there
-	Rewindable    bool // data checksums or wal_log_hints: pg_rewind can work with it
+	Stopping      bool // true while the server is shutting down
+	StandbySignal bool // true if standby.signal exists
+	Rewindable    bool // true if data checksums or wal_log_hints are on, as pg_rewind requires
 
-	// Of a standby. Follows is the backend that its primary_conninfo names just as
-	// this agent would write it, "" when that is empty, Elsewhere when it is another.
-	Follows          string
-	Receiver         bool // it has a walreceiver
-	ReceiverMayStart bool // Follows became "" so lately that a walreceiver may yet start by the earlier setting
+	// Follows is the backend that a standby replicates from. It is "" if primary_conninfo is empty, and
+	// Elsewhere if primary_conninfo or the slot name differ from the values that this agent would write.
+	Follows  string
+	Receiver bool // true if the standby has a WAL receiver
+	// ReceiverMayStart is true if primary_conninfo was emptied so recently that a WAL receiver may still
+	// start with the old value.
+	ReceiverMayStart bool
 	Streaming        bool
-	Replays          bool // it has not read all log that it had when it started: End will grow
-	LogGone          bool // the server that it follows has removed the log that it needs next
-	// Insufficient says which of its settings keep it from replaying more log: its primary has more; "" none.
+	// Replays is true while the standby has not read all WAL that it had when it started, so End will still
+	// advance.
+	Replays bool
+	LogGone bool // true if the source has removed the WAL that the standby needs next
+	// Insufficient describes the settings that are lower than on the primary and have therefore paused WAL
+	// replay. It is "" if there are none.
 	Insufficient string
 
-	// NoHotStandby is set for a standby that runs with hot_standby = off. It refuses all logins, so its State is ServerStarting, and
-	// Follows is read from its files.
+	// NoHotStandby is true for a standby that runs with hot_standby = off. Such a standby refuses all logins,
+	// so its State is ServerStarting and Follows is read from its configuration files.
 	NoHotStandby bool
-	Restores     bool // as in cluster.Local
-	// Streamed is how far the WAL receiver has got, or 0 if the server does not stream.
+	Restores     bool // see cluster.Local.Restores
+	// Streamed is the WAL position that the WAL receiver has reached, or 0 if the server is not streaming.
 	Streamed cluster.LSN
 
 	DiskSlow bool
-	Delayed  bool // recovery_min_apply_delay is set
+	Delayed  bool // true if recovery_min_apply_delay is set
 }
 
-// Elsewhere is the Follows of a standby whose primary_conninfo is not from here.
+// Elsewhere is the value of Server.Follows for a standby whose replication settings were not written by this
+// agent.
 const Elsewhere = "?"
 
-// Files is what the agent itself has written down, on disk: it survives both.
+// Files is the state that the agent has recorded on disk. It survives restarts of pgproxy and of the server.
 type Files struct {
-	Marker  bool   // a rewind, or a copy in place, was begun: only a rebuild makes it a server again, unless it is Rewound
-	InPlace bool   // Marker is that of a copy in place
-	Rewound bool   // the rewind has come to its end, and the server was not started since
-	Fenced  bool   // the primary was restarted as a standby because the quorum was lost
-	Left    bool   // there is something to remove when the server streams
-	Moving  bool   // a copy is whole, and not all of it is in its place
-	Rebuilt uint64 // the Recovery that the present data directory was made for
+	// Marker is true if a rewind or an in-place rebuild has begun. Unless Rewound is also true, only a
+	// rebuild makes the data directory usable again.
+	Marker  bool
+	InPlace bool   // true if the marker belongs to an in-place rebuild
+	Rewound bool   // true if the rewind has finished and the server has not been started since
+	Fenced  bool   // true if the primary was restarted as a standby after losing the majority
+	Left    bool   // true if a rebuild has left directories to remove once the server streams
+	Moving  bool   // true if a complete base backup has not been fully moved into place
+	Rebuilt uint64 // ID of the cluster.Recovery that produced the current data directory
 }
 
-// Attempt is a step that was tried and has failed.
+// Attempt records the failed attempts at a step.
 type Attempt struct {
-	For   string // what the step was for: another State makes it another step
+	// For identifies the step and the cluster state that it was meant for. See View.purpose.
+	For   string
 	Err   string
 	Count int
-	Final bool // no use in trying again for that
+	Final bool // true if retrying the same step is pointless
 	Again time.Time
 }
 
-// View is all that Next looks at.
+// View is the complete input of Next.
 type View struct {
 	Now     time.Time
-	Backend string         // the name of the local server
-	State   *cluster.State // as this member has applied it; nil: none yet
+	Backend string         // backend name of the local server
+	State   *cluster.State // cluster state that this member has applied; nil if there is none yet
 	Server  Server
 	Files   Files
-	Tried   map[Action]Attempt // the last failed attempt of each
+	Tried   map[Action]Attempt // last failed attempt of each action
 
-	StoppingSince time.Time // that it has been shutting down; zero: it is not
+	StoppingSince time.Time // when the shutdown was first seen; zero if the server is not shutting down
 	Stopped       StopCause
-	Updated       bool      // its programs are others than when it was stopped, and no package manager is at work
-	DownSince     time.Time // zero: it runs, or nobody could read how it has ended
+	// Updated is true if the postgres binary has changed since the server last ran and no package manager is
+	// running.
+	Updated bool
+	// DownSince is when the server was first seen down. It is zero if the server is running, or if the agent
+	// could not determine how it stopped.
+	DownSince time.Time
 
-	CrashedAgain bool // the server is down after its second crash within cluster.CrashWindow
+	CrashedAgain bool // true if the server is down after its second crash within cluster.CrashWindow
 
-	PrimaryOf uint32 // the timeline of which this server was last known to be the primary; 0: it was none
+	PrimaryOf uint32 // timeline on which this server was last known to be the primary; 0 if it was not the primary
 
-	NotStreamingSince time.Time // of a standby; zero: it streams
-	QuorumUntil       time.Time // as Deps.QuorumUntil says, but not before the agent began
+	NotStreamingSince time.Time // since when a standby has not streamed; zero while it streams
+	QuorumUntil       time.Time // value of Deps.QuorumUntil, but no earlier than the start of the agent
 
 	Disk        DiskView
 	Managed     bool // failover.mode is managed
@@ -104,19 +119,20 @@ type View struct {
 	RestartWait time.Duration
 }
 
-// StopCause is why the server does not run, as far as the agent has seen it.
+// StopCause is the reason why the server is not running, as far as the agent has observed it.
 type StopCause uint8
 
-// The causes.
+// These are the values of StopCause.
 const (
-	StoppedUnknown     StopCause = iota // it runs, has crashed, or the agent has stopped it
-	StoppedBeforeAgent                  // it has not been seen running since the agent began
-	StoppedByOperator                   // it was seen running, and then somebody else shut it down cleanly
-	StoppedFilled                       // somebody else has put its files there since, and has not started it
+	StoppedUnknown     StopCause = iota // the server is running, has crashed, or was stopped by the agent
+	StoppedBeforeAgent                  // the server has not been seen running since the agent started
+	StoppedByOperator                   // the server was running and was shut down cleanly, but not by the agent
+	StoppedFilled                       // the missing data directory was filled, but not by the agent, and has not been started
 )
 
-// last reports whether no other server runs, and none is about to: whoever has stopped this one, the cluster needs it. An update of
-// PostgreSQL may stop one after the other, and start none.
+// neededAsLastServer reports whether the cluster needs this stopped server, no matter who stopped it. That is
+// the case if no other backend is up, no pause or operation is in progress, and the server has been down for
+// RestartWait. A PostgreSQL update may stop one server after another and start none of them again.
 func (v View) neededAsLastServer() bool {
 	for i := range v.State.Backends {
 		if b := &v.State.Backends[i]; b.Name != v.Backend && b.Status == cluster.StatusUp {
@@ -126,17 +142,17 @@ func (v View) neededAsLastServer() bool {
 	return v.State.Paused == nil && v.State.Operation == nil && !v.DownSince.IsZero() && v.Now.Sub(v.DownSince) >= v.RestartWait
 }
 
-// respected reports whether the server stays down because its operator has shut it down.
+// staysStopped reports whether the agent leaves the server down because an operator shut it down.
 func (v View) staysStopped() bool {
 	return v.Stopped == StoppedByOperator && !v.Updated && !v.neededAsLastServer()
 }
 
-// idleWait is for how long a standby that was rewound may run without streaming
-// while there is a primary, before it is rebuilt.
+// streamAfterRewindTimeout is how long a rewound standby may run without streaming, while there is a primary,
+// before the agent rebuilds it.
 const streamAfterRewindTimeout = 2 * time.Minute
 
-// Next returns what the agent does next. It is level-triggered: while what was
-// done shows in View, the same step does not come again.
+// Next returns the step that the agent should take next. It is level-triggered: once v shows the effect of a
+// step, Next stops returning that step.
 func Next(v View) Step {
 	s := next(v)
 	s.For = v.purpose(s)
@@ -150,8 +166,8 @@ func Next(v View) Step {
 	return s
 }
 
-// purpose says what a step is for. A failed one is not repeated at once for the
-// same purpose.
+// purpose returns a string that identifies step s in the current cluster state. A failed step is retried
+// immediately only if its purpose has changed.
 func (v View) purpose(s Step) string {
 	p := fmt.Sprintf("%s from=%q operation=%d recovery=%d in-place=%t", s.Action, s.Source, s.Operation, s.Recovery, s.InPlace)
 	if v.State != nil {
@@ -194,17 +210,19 @@ func next(v View) Step {
 	return nextWithoutPrimary(v, b)
 }
 
-// foreign: another cluster's data. A directory that is being made anew has no
-// identity yet.
+// isOtherCluster reports whether the data directory has a different system identifier than the cluster. It
+// returns false during a rewind or an in-place rebuild, when the identifier is not meaningful.
 func (v View) isOtherCluster() bool {
 	if b := v.State.Backend(v.Backend); v.Server.SystemID == v.State.Replaced && b != nil && b.Rebuild {
-		return false // of before a major upgrade
+		// The data is this cluster's own, from before a major upgrade.
+		return false
 	}
 	return v.State.SystemID != 0 && v.Server.SystemID != 0 && v.Server.SystemID != v.State.SystemID && !v.Files.Marker
 }
 
-// wakeAt sets Now. If it was set longer ago than usual, the process was paused and could not ask for a lease. Then it
-// gets FenceAfter to do so, or each pause would cost a failover (S7).
+// setNow sets v.Now. If more than the usual time has passed since the last call, the process was paused and
+// could not request a lease. setNow then restarts the FenceAfter period; otherwise every pause would cause a
+// failover (S7).
 func (v *View) setNow(now time.Time, usual time.Duration) {
 	if !v.Now.IsZero() && now.Sub(v.Now) > usual && now.After(v.QuorumUntil) {
 		v.QuorumUntil = now
@@ -212,23 +230,26 @@ func (v *View) setNow(now time.Time, usual time.Duration) {
 	v.Now = now
 }
 
-// unread reports that nobody knows how a server has ended that does not run, nor what it was: its control file was not read.
+// controlUnreadable reports whether the server is stopped and its control file could not be read. Its last
+// role, and whether it shut down cleanly, are unknown then.
 func (s *Server) controlUnreadable() bool {
 	return s.State == cluster.ServerStopped && !s.Clean && s.SystemID == 0
 }
 
-// unread is Server.unread where it matters: a copy that was not finished is made again.
+// controlUnreadable is like Server.controlUnreadable, but returns false after an unfinished rewind or
+// in-place rebuild, because that data is replaced anyway.
 func (v View) controlUnreadable() bool { return v.Server.controlUnreadable() && !v.Files.Marker }
 
-// fenceDue: this member has been without the quorum for so long that others may
-// have another primary (S7). Only the cluster's own is fenced: what another holds is
-// not to be taken for a standby's data.
+// fenceDue reports whether this member has been without a majority for so long that the other members may
+// have promoted another server (S7). Only the cluster's own primary is fenced, so that the data of an
+// unrelated primary is never mistaken for a standby's.
 func (v View) fenceDue() bool {
-	// Where another host has the disk, too, DRBD stops what a majority does not know of.
+	// On a DRBD disk no fence is needed, because DRBD blocks writes that a majority has not approved.
 	return !v.Disk.Shared && v.Server.State == cluster.ServerPrimary && v.isPrimary() && v.Now.Sub(v.QuorumUntil) >= v.fenceAfter()
 }
 
-// fenceAfter is longer while no leader was met since pgproxy began: the other hosts may be starting, too.
+// fenceAfter returns how long a primary may run without a majority. The time is longer if pgproxy has not
+// reached a leader since it started, because the other hosts may also be starting.
 func (v View) fenceAfter() time.Duration {
 	if v.State.SystemID == 0 {
 		return max(v.FenceAfter, v.StartWait)
@@ -236,8 +257,8 @@ func (v View) fenceAfter() time.Duration {
 	return v.FenceAfter
 }
 
-// isPrimary reports whether this server was the cluster's primary when that was last known: the recorded one, or one that was
-// promoted and is not recorded yet.
+// isPrimary reports whether this server is the cluster's primary according to the latest available
+// information. That includes a candidate that has been promoted but is not yet recorded as the primary.
 func (v View) isPrimary() bool {
 	if v.State.SystemID == 0 {
 		return v.Server.Timeline == v.PrimaryOf
@@ -247,7 +268,9 @@ func (v View) isPrimary() bool {
 	return promoted || v.Server.Timeline == v.State.Timeline && v.State.Primary+v.State.Former == v.Backend
 }
 
-// detached: an operator has it. One that was replaced must not be a second primary all the same; one that he has promoted is his.
+// nextDetached returns the step for a backend that an operator has detached. The agent leaves the server
+// alone, even if the operator has promoted it. The one exception is a replaced primary that runs again, which
+// is stopped so that there are not two primaries.
 func nextDetached(v View, b *cluster.Backend) Step {
 	term := cluster.PrimaryTerm{Timeline: v.Server.Timeline, Backend: v.Backend}
 	if v.Managed && v.Server.State == cluster.ServerPrimary && v.Server.Timeline < v.State.Timeline && slices.Contains(v.State.PrimaryTerms, term) {
@@ -256,8 +279,8 @@ func nextDetached(v View, b *cluster.Backend) Step {
 	return wait("detached by an operator")
 }
 
-// recovery makes a copy of the primary. An old server that runs as a standby goes
-// on until the copy takes its place.
+// nextRecovery returns the step for a backend whose rebuild has been requested. If the old server runs as a
+// standby, it keeps running until the base backup replaces it.
 func nextRecovery(v View, b *cluster.Backend) Step {
 	switch {
 	case v.Server.State == cluster.ServerPrimary:
@@ -276,8 +299,8 @@ func nextRecovery(v View, b *cluster.Backend) Step {
 	}
 }
 
-// asPrimary: this server is the recorded primary, or the last one, and nobody is
-// about to take its place.
+// nextAsPrimary returns the step for the recorded primary, or for the last primary while there is none. No
+// failover or switchover is in progress.
 func nextAsPrimary(v View, b *cluster.Backend) Step {
 	switch v.Server.State {
 	case cluster.ServerPrimary:
@@ -310,8 +333,8 @@ func nextAsPrimary(v View, b *cluster.Backend) Step {
 	return wait("it is starting")
 }
 
-// stoppedPrimary: after a crash the leader decides, as long as another server may take
-// its place.
+// nextStoppedPrimary returns the step for a primary that is not running. After a crash, if another server
+// could be promoted, the agent gives the leader RestartWait to begin a failover.
 func nextStoppedPrimary(v View, b *cluster.Backend) Step {
 	start := Step{Action: ActionStartPrimary}
 	switch {
@@ -341,7 +364,7 @@ func nextStoppedPrimary(v View, b *cluster.Backend) Step {
 	return start
 }
 
-// replaceable reports whether the State has another server that could be promoted.
+// replaceable reports whether the cluster state has another server that could be promoted.
 func (v View) replaceable() bool {
 	for i := range v.State.Backends {
 		b := &v.State.Backends[i]
@@ -352,7 +375,7 @@ func (v View) replaceable() bool {
 	return false
 }
 
-// asStandby: another server is the recorded primary and this one follows it.
+// nextAsStandby returns the step for a server that should be a standby of the recorded primary.
 func nextAsStandby(v View, b *cluster.Backend) Step {
 	switch v.Server.State {
 	case cluster.ServerPrimary:
@@ -362,7 +385,8 @@ func nextAsStandby(v View, b *cluster.Backend) Step {
 	case cluster.ServerStopped:
 		s := nextStoppedStandby(v, b)
 		if s.Action == ActionNone && v.startsAsPrimary(b) {
-			// Without Source, it has another purpose than to stop one that runs: that does not wait if this has failed.
+			// This step has no Source, so its purpose differs from that of stopping a running primary. A
+			// failure of this step therefore does not delay such a stop.
 			return Step{Action: ActionStopHard, Why: "it was a primary, and is to come up as a standby"}
 		}
 		return s
@@ -380,7 +404,8 @@ func nextAsStandby(v View, b *cluster.Backend) Step {
 		if v.Files.Marker && v.Server.LogGone {
 			return rebuildStep(v, "it was rewound, and neither "+v.State.Primary+" nor an archive has the log that it needs")
 		}
-		// Only the control file of the stopped server tells whether it can follow, or has to be rewound.
+		// Stop the server, because only the control file of a stopped server shows whether it can follow the
+		// primary or needs a rewind.
 		if v.Server.NoHotStandby && v.Server.Follows != v.State.Primary {
 			return Step{Action: ActionStopHard, Source: v.State.Primary, Why: "it has hot_standby = off, and is to follow " + v.State.Primary}
 		}
@@ -389,7 +414,7 @@ func nextAsStandby(v View, b *cluster.Backend) Step {
 	return wait("it is starting")
 }
 
-// falsePrimary: it runs as a primary and is not the recorded one (S6).
+// nextFalsePrimary returns the step for a server that runs as a primary but is not the recorded primary (S6).
 func nextFalsePrimary(v View, b *cluster.Backend) Step {
 	if v.Server.Timeline > v.State.Timeline && !b.Rebuild {
 		return refuse("it is a primary on timeline %d, newer than the recorded %d: an operator decides", v.Server.Timeline, v.State.Timeline)
@@ -397,8 +422,9 @@ func nextFalsePrimary(v View, b *cluster.Backend) Step {
 	return Step{Action: ActionStopHard, Source: v.State.Primary, Why: "it runs as a primary and " + nameOrNone(v.State.Primary) + " is the recorded one"}
 }
 
-// startsAsPrimary reports whether this server, which was replaced and is down, would be a second primary if its host started it. One
-// on a newer timeline is an operator's to judge.
+// startsAsPrimary reports whether this stopped, replaced server would become a second primary if its host
+// started it. It returns false for a server on a newer timeline, which is left to the operator unless it is
+// marked for a rebuild.
 func (v View) startsAsPrimary(b *cluster.Backend) bool {
 	s := v.Server
 	return s.WasPrimary && !s.StandbySignal && !s.Backup && !v.Files.Marker && (s.Timeline <= v.State.Timeline || b.Rebuild)
@@ -411,10 +437,11 @@ func nameOrNone(name string) string {
 	return name
 }
 
-// stopped: brought back as a standby, after a rewind where its log has gone
-// another way.
+// nextStoppedStandby returns the step for a stopped server that should be a standby. If its WAL has diverged
+// from the primary's, the server is rewound or rebuilt first.
 func nextStoppedStandby(v View, b *cluster.Backend) Step {
-	// One that somebody promoted since had come to the end of its rewind or copy.
+	// If the server has since been promoted by hand, its rewind or rebuild must have finished, even though
+	// the marker still exists.
 	promoted := v.Server.WasPrimary && !v.Server.Backup && v.Server.Timeline > v.State.Timeline && !b.Rebuild
 	switch {
 	case v.Files.Marker && !v.Files.Rewound && !promoted:
@@ -441,7 +468,7 @@ func nextStoppedStandby(v View, b *cluster.Backend) Step {
 	return Step{Action: ActionStartStandby, Source: v.State.Primary, Why: "it is a standby of " + v.State.Primary}
 }
 
-// follower: it runs as a standby.
+// nextRunningStandby returns the step for a server that runs as a standby.
 func nextRunningStandby(v View, b *cluster.Backend) Step {
 	s := v.Server
 	switch {
@@ -469,9 +496,9 @@ func nextRunningStandby(v View, b *cluster.Backend) Step {
 	return wait("it does not stream from %s yet", v.State.Primary)
 }
 
-// divergedTimeline reports whether this server's timeline only has the number of the recorded
-// one (S6): it was the primary of it, and the recorded primary is another; or it was
-// forked elsewhere.
+// divergedTimeline reports whether this server's timeline has the same number as a timeline of the cluster
+// but different WAL (S6). That happens if two servers were primaries on that timeline, or if the two
+// timelines forked at different positions.
 func (v View) divergedTimeline() bool {
 	s := v.Server
 	if s.WasPrimary && v.State.WasSplitBrain(s.Timeline, v.Backend) {
@@ -480,10 +507,11 @@ func (v View) divergedTimeline() bool {
 	return s.Timeline == v.State.Timeline && (s.State == cluster.ServerStopped && s.WasPrimary || v.State.Differs(s.History))
 }
 
-// ancestor reports whether the recorded timeline continues this server's log. Where
-// nobody knows the history of that timeline, a server that was a primary is taken
-// for one that has diverged, since a rewind that is not needed changes nothing, and a
-// standby for one that has not: when it connects it gets the history.
+// canFollow reports whether the recorded timeline continues this server's WAL, so that no rewind is needed.
+//
+// If the history of the recorded timeline is unknown, a former primary is assumed to have diverged, because
+// an unnecessary rewind changes nothing. A standby is assumed not to have diverged; it receives the history
+// when it connects.
 func (v View) canFollow() bool {
 	state := *v.State
 	state.History = v.history()
@@ -493,7 +521,7 @@ func (v View) canFollow() bool {
 	return state.Continues(v.Server.Timeline, v.Server.End, v.Server.History)
 }
 
-// history returns that of the recorded timeline; nothing while nobody knows it.
+// history returns the history of the recorded timeline, or nil if it is unknown.
 func (v View) history() []cluster.Fork {
 	if len(v.State.History) == 0 && v.Server.RecordedTimeline == v.State.Timeline {
 		return v.Server.Recorded
@@ -501,7 +529,7 @@ func (v View) history() []cluster.Fork {
 	return v.State.History
 }
 
-// diverged says how far a server is beyond the point where its timeline was left.
+// describeDivergence describes for the operator how this server's WAL differs from the recorded timeline.
 func (v View) describeDivergence() string {
 	if left, ok := cluster.LeftAt(v.history(), v.Server.Timeline); ok && v.Server.End > left {
 		return fmt.Sprintf("timeline %d was left at %v and its log ends at %v: %d bytes are discarded",
@@ -510,8 +538,9 @@ func (v View) describeDivergence() string {
 	return fmt.Sprintf("its timeline %d is not in the history of timeline %d", v.Server.Timeline, v.State.Timeline)
 }
 
-// leftEarlier reports that pg_rewind would miss changes: it ends what this server and the primary have in common where the
-// last common timeline ends by its history, and not by those behind it (cluster.LeftAt).
+// rewindMissesFork reports whether pg_rewind would miss changes on this server. pg_rewind assumes that two
+// servers diverge where the history file ends their last common timeline. But a later history entry can end
+// at an earlier position, and the servers then diverge there (see cluster.LeftAt).
 func (v View) rewindMissesFork() bool {
 	source, own := v.history(), append(slices.Clone(v.Server.History), cluster.Fork{Timeline: v.Server.Timeline, End: math.MaxUint64})
 	common := 0
@@ -526,7 +555,7 @@ func (v View) rewindMissesFork() bool {
 	return slices.ContainsFunc(source[common:], func(f cluster.Fork) bool { return f.End < end })
 }
 
-// rewind, or rebuild where that cannot work or has failed.
+// rewindStep returns a rewind step, or a rebuild step if a rewind cannot work or has already failed.
 func rewindStep(v View, why string) Step {
 	s := Step{Action: ActionRewind, Source: v.State.Primary, Why: why}
 	if v.Files.Marker {
@@ -544,7 +573,8 @@ func rewindStep(v View, why string) Step {
 	return s
 }
 
-// rebuild is for a server that can come back in no other way, whether or not an operator has asked for it.
+// rebuildStep returns a rebuild step for a server that cannot rejoin in any other way, whether or not an
+// operator has requested the rebuild.
 func rebuildStep(v View, why string) Step {
 	s := Step{Action: ActionRebuild, Source: v.State.Primary, InPlace: v.Files.InPlace, Why: why}
 	if b := v.State.Backend(v.Backend); b.Recovery != nil {
@@ -553,8 +583,8 @@ func rebuildStep(v View, why string) Step {
 	return s
 }
 
-// withoutPrimary: there is no primary and nobody is being promoted. A server that runs is
-// left as it is. A standby that does not is started, so that its state can be seen.
+// nextWithoutPrimary returns the step for the time when there is no primary and no promotion is in progress.
+// A running server is left alone. A stopped standby is started, so that its WAL position can be queried.
 func nextWithoutPrimary(v View, b *cluster.Backend) Step {
 	switch {
 	case v.Server.State != cluster.ServerStopped:
@@ -581,7 +611,7 @@ func refuse(format string, args ...any) Step {
 	return s
 }
 
-// String returns a step as one line, for logs and scripts.
+// String formats the step as one line, for the pgproxy log and for test scripts.
 func (s Step) String() string {
 	var b strings.Builder
 	b.WriteString(s.Action.String())

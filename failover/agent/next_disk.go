@@ -2,13 +2,13 @@ package agent
 
 import "github.com/pgproxy/pgproxy/internal/cluster"
 
-// DiskView is what an agent knows of a disk that another host has, too.
+// DiskView is the agent's view of a DRBD disk.
 type DiskView struct {
-	Shared bool // there is one
-	Usable bool // this host holds it, and has it mounted
+	Shared bool // true if the data directory is on a DRBD disk
+	Usable bool // true if this host owns the disk and has mounted it
 }
 
-// withoutDisk: the server's disk is not to be used here.
+// nextWithoutDisk returns the step for a server whose DRBD disk is not usable on this host.
 func nextWithoutDisk(v View) Step {
 	switch v.Server.State {
 	case cluster.ServerPrimary, cluster.ServerStandby, cluster.ServerStarting, cluster.ServerHung:
@@ -20,7 +20,8 @@ func nextWithoutDisk(v View) Step {
 	return wait("its disk is not mounted")
 }
 
-// awaitsMove reports whether a server that keeps crashing is left stopped, so that the leader moves it to the other host.
+// awaitsMove reports whether a server that crashes repeatedly is left stopped, so that the leader can move it
+// to the other DRBD host.
 func (v View) awaitsMove() bool {
 	return v.CrashedAgain && v.State.Primary == v.Backend && v.State.MovesAfterCrashes(v.Now) && v.Now.Sub(v.DownSince) < v.RestartWait
 }

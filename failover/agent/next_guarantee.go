@@ -7,63 +7,71 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// GuaranteeView is what NextGuarantee looks at.
+// GuaranteeView is the input of NextGuarantee.
 type GuaranteeView struct {
 	Backend string
 	State   *cluster.State
 	Standby bool
-	Primary bool      // it runs as the recorded primary on the recorded timeline
-	Setting string    // its synchronous_standby_names
-	Own     bool      // that was set by pgproxy
-	Senders []Sender  // of a primary
-	Tested  TestWrite // the last one
+	Primary bool      // true if the server runs as the recorded primary on the recorded timeline
+	Setting string    // current value of synchronous_standby_names
+	Own     bool      // true if pgproxy has set synchronous_standby_names
+	Senders []Sender  // WAL senders of a primary
+	Tested  TestWrite // last successful test write
 }
 
 // Sender is a row of pg_stat_replication.
 type Sender struct {
 	Name          string // application_name
 	Slot          string
-	Streams       bool // it has sent all that it had when the standby connected
-	Priority      int  // in the list that the process sending to it goes by; 0: commits do not wait for it
+	Streams       bool // true if the standby has caught up, so that the state is "streaming"
+	Priority      int  // sync_priority, as computed by the WAL sender; 0 if commits do not wait for it
 	Flush, Replay cluster.LSN
-	PID           int    // of the WAL sender
-	Stalled       bool   // its receiver has stopped confirming WAL
-	Counts        bool   // its sync_state is sync or quorum
-	Address       string // of its client
+	PID           int    // process ID of the WAL sender
+	Stalled       bool   // true if the receiver has stopped confirming WAL
+	Counts        bool   // true if sync_state is sync or quorum
+	Address       string // address of the receiver
 	Identity      Identity
 }
 
-// TestWrite is a commit of the agent's own that was seen to wait for a standby.
+// TestWrite records a commit by the agent that was observed waiting for a synchronous standby.
 type TestWrite struct {
-	ID  uint64      // of the Guarantee that was set then; 0: there was none
-	End cluster.LSN // of the log after it
+	ID  uint64      // ID of the Guarantee at the time of the commit; 0 if there was no test write
+	End cluster.LSN // flushed WAL position after the commit
 }
 
-// GuaranteeStep is what is to be done for the Guarantee.
+// GuaranteeStep is the next action that puts the cluster's Guarantee, its choice of synchronous standbys,
+// into effect.
 type GuaranteeStep struct {
-	Set      *string // synchronous_standby_names is to be that
-	HandBack bool    // synchronous_standby_names is its operator's again
-	Test     bool    // a TestWrite is needed
-	InForce  uint64  // ID of the Guarantee that is in force; 0 none
-	Changed  bool    // of Set: somebody else has changed what was in force
+	Set      *string // new value for synchronous_standby_names, or nil
+	HandBack bool    // true if synchronous_standby_names is to be reset to the operator's value
+	Test     bool    // true if a TestWrite is needed
+	InForce  uint64  // ID of the Guarantee that is in effect, or 0
+	Changed  bool    // true if Set undoes a change that was made outside pgproxy
 }
 
-// NextGuarantee returns the next step. A Guarantee is in force by these rules:
-//  1. the server has the setting, and the processes that send its log go by it: exactly the chosen standbys have a priority
-//  2. since then a commit has been seen to wait. Backends do not look at the setting, but at a flag that the checkpointer sets when it
-//     gets to the reload, which may be after a long fsync
-//  3. enough of the standbys have the log up to where it ended then, and so all that was acknowledged before without them
+// NextGuarantee returns the next step for synchronous_standby_names. A Guarantee is in effect when all of the
+// following hold:
+//  1. The server has the setting, and its WAL senders have applied it: enough of the chosen standbys have a
+//     priority, and no other receiver has one.
+//  2. A commit has since been observed waiting. PostgreSQL's backend processes do not read the setting
+//     itself. They read a flag that the checkpointer sets when it processes the reload, which a long fsync
+//     can delay.
+//  3. Enough standbys have flushed the WAL up to that commit, and so have every commit that was acknowledged
+//     earlier without them.
 //
-// A standby has some value all the time: after its promotion the checkpointer's flag need not change. One that came with a copy of the
-// primary is replaced, so that it is handed back with the others.
+// On a standby the setting is never left empty, so that the checkpointer's flag does not have to change after
+// a promotion. A value that came from the primary with a base backup is overwritten, so that it too is reset
+// when pgproxy stops managing the setting.
 func NextGuarantee(v GuaranteeView) GuaranteeStep {
 	g := v.State.Guarantee
 	switch {
-	case v.State.Backend(v.Backend) == nil: // this member has not met its leader yet
+	case v.State.Backend(v.Backend) == nil:
+		// This member has not received the cluster state from a leader yet.
 		return GuaranteeStep{}
 	case g == nil:
 		return GuaranteeStep{HandBack: v.Own}
-	case v.State.Operation.BarrierBegun(): // the promotion sets it
+	case v.State.Operation.BarrierBegun():
+		// During a change of the primary, the promote step sets the value.
 		return GuaranteeStep{}
 	case v.Standby && (v.Setting == "" || !v.Own) && v.State.Primary != "" && v.State.Primary != v.Backend:
 		names := cluster.SyncNames{Method: cluster.SyncFirst, Num: 1, Names: []string{v.State.Primary}}.String()
@@ -86,7 +94,7 @@ func NextGuarantee(v GuaranteeView) GuaranteeStep {
 	return GuaranteeStep{InForce: g.ID}
 }
 
-// confirmedBy counts the verified synchronous standbys that have the WAL up to a position.
+// confirmedBy counts the verified synchronous standbys that have flushed the WAL up to the given position.
 func (v GuaranteeView) confirmedBy(to cluster.LSN) (n int) {
 	for _, s := range v.Senders {
 		if s.Priority > 0 && s.Flush >= to && s.Identity == IdentityVerified {
@@ -96,7 +104,8 @@ func (v GuaranteeView) confirmedBy(to cluster.LSN) (n int) {
 	return n
 }
 
-// sendersAgree reports whether enough of the chosen standbys are connected, and nothing else can confirm a commit.
+// sendersAgree reports whether enough of the chosen standbys are connected and no other receiver can confirm
+// a commit.
 func (v GuaranteeView) sendersAgree(g *cluster.Guarantee) bool {
 	there := 0
 	for _, s := range v.Senders {
@@ -111,17 +120,19 @@ func (v GuaranteeView) sendersAgree(g *cluster.Guarantee) bool {
 	return there >= g.Num
 }
 
-// chosen reports whether a sender serves one of the standbys of the Guarantee.
+// chosen reports whether s serves one of the synchronous standbys that the Guarantee lists.
 func (v GuaranteeView) chosen(s *Sender) bool {
 	return slices.ContainsFunc(v.State.Guarantee.Standbys, func(by cluster.GuaranteedBy) bool { return v.serves(s, by.Backend) })
 }
 
-// serves reports whether a sender has the slot of a backend and a name under which that can confirm commits, and is no impostor.
+// serves reports whether s is the connection of backend: it uses the backend's slot, has a name under which
+// the backend may confirm commits, and is not an impostor.
 func (v GuaranteeView) serves(s *Sender, backend string) bool {
 	return s.Slot == slotName(backend) && v.hasAcceptedName(s, backend) && !s.impostor()
 }
 
-// named reports whether a sender has a name under which a backend can confirm commits. PostgreSQL ignores case.
+// hasAcceptedName reports whether s has an application_name under which backend may confirm commits. Like
+// PostgreSQL, it ignores case.
 func (v GuaranteeView) hasAcceptedName(s *Sender, backend string) bool {
 	names := []string{backend}
 	if g := v.State.Guarantee; g != nil {
@@ -130,13 +141,13 @@ func (v GuaranteeView) hasAcceptedName(s *Sender, backend string) bool {
 	return slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(s.Name, name) })
 }
 
-// Renamed reports whether the chosen standbys that are connected have changed to their unique names.
+// Renamed reports whether all connected synchronous standbys have switched to their unique application names.
 func (v GuaranteeView) Renamed() bool {
 	g := v.State.Guarantee
 	return g != nil && g.Token != "" && !slices.ContainsFunc(v.Senders, func(s Sender) bool { return v.chosen(&s) && g.By(s.Name) != nil })
 }
 
-// Followers returns the backends that stream, and that commits could wait for.
+// Followers returns the backends that are streaming and could serve as synchronous standbys.
 func (v GuaranteeView) Followers() []string {
 	var all []string
 	for i := range v.State.Backends {
@@ -148,7 +159,7 @@ func (v GuaranteeView) Followers() []string {
 	return all
 }
 
-// stalled returns the backends that are connected and confirm no WAL.
+// stalled returns the backends that are connected but have stopped confirming WAL.
 func (v GuaranteeView) stalled() []string {
 	var all []string
 	for i := range v.State.Backends {
@@ -160,8 +171,9 @@ func (v GuaranteeView) stalled() []string {
 	return all
 }
 
-// stuckSenders returns the WAL senders of stalled standbys that have not taken the present setting over. PostgreSQL goes by the
-// priority that each sender has given itself, so commits would still wait for one that is stopped.
+// stuckSenders returns the process IDs of the WAL senders of stalled standbys that have not applied the
+// current synchronous_standby_names. Each WAL sender computes its own priority, so commits keep waiting for a
+// sender that is stopped and cannot reload the setting.
 func (v GuaranteeView) stuckSenders() (pids []int) {
 	g := v.State.Guarantee
 	if g == nil || !v.Primary || v.Setting != g.Setting() {

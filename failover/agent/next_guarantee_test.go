@@ -23,7 +23,8 @@ func showGuarantee(s GuaranteeStep) string {
 	return "nothing"
 }
 
-// TestNextGuarantee: a setting is not in force because the server shows it.
+// TestNextGuarantee checks the conditions under which a Guarantee is in effect. It is not enough that the
+// server shows the setting.
 func TestNextGuarantee(t *testing.T) {
 	first, second := `FIRST 1 ("h2")`, `FIRST 1 ("h3")`
 	h2, h3 := Sender{Name: "h2", Slot: "pgproxy_h2", Streams: true, Flush: 100}, Sender{Name: "h3", Slot: "pgproxy_h3", Streams: true, Flush: 100}

@@ -6,7 +6,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// operation does this server's part of the change of the primary that is under way.
+// nextInOperation returns this server's step in the failover or switchover that is in progress.
 func nextInOperation(v View, b *cluster.Backend) Step {
 	o := v.State.Operation
 	var s Step
@@ -32,27 +32,28 @@ func nextInOperation(v View, b *cluster.Backend) Step {
 	return s
 }
 
-// draining: the primary still is one, and all goes on as before. Its checkpoint is written before
-// any client has to wait.
+// nextBeforeBarrier returns the step for the phases of an operation in which the old primary is still in
+// service. Standbys behave as usual. The primary runs a checkpoint before any client has to wait.
 func nextBeforeBarrier(v View, b *cluster.Backend, o *cluster.Operation) Step {
 	if o.Old != v.Backend {
 		return nextAsStandby(v, b)
 	}
-	// On a full disk a checkpoint would crash the server, and during an outage no client gains by it.
+	// Skip the checkpoint during an outage. No client would benefit, and on a full disk it would crash the
+	// server.
 	if v.Server.State == cluster.ServerPrimary && !v.stepDone(ActionCheckpoint, o.ID) && v.State.Outage == nil {
 		return Step{Action: ActionCheckpoint, Why: "it is about to be stopped"}
 	}
 	return wait("its sessions come to their end")
 }
 
-// done reports whether a step that leaves no trace was made for that operation: the
-// shell notes it like a failed one, without an error.
+// stepDone reports whether a step whose effect no inspection can detect has succeeded in the given operation.
+// The loop records such a step as a final Attempt without an error.
 func (v View) stepDone(a Action, operation uint64) bool {
 	t, ok := v.Tried[a]
 	return ok && t.Final && t.For == v.purpose(Step{Action: a, Operation: operation})
 }
 
-// candidate: this server is to become the primary.
+// nextAsCandidate returns the step for the server that is to become the primary.
 func nextAsCandidate(v View) Step {
 	switch v.Server.State {
 	case cluster.ServerStandby:
@@ -64,7 +65,7 @@ func nextAsCandidate(v View) Step {
 		if v.Files.Marker {
 			return refuse("a rewind was begun and not finished")
 		}
-		// It ended in the middle of its promotion: on from where it was.
+		// The server stopped after its promotion had begun a new timeline, so start it as a primary.
 		if v.Server.WasPrimary && v.Server.Timeline > v.State.Timeline {
 			return Step{Action: ActionStartPrimary, Why: "it is the candidate and was promoted when it ended"}
 		}
@@ -79,7 +80,7 @@ func nextAsCandidate(v View) Step {
 	return wait("it is the candidate and is %s", v.Server.State)
 }
 
-// switchedOver: this server is the old primary of a switchover.
+// nextSwitchoverOldPrimary returns the step for the old primary of a switchover.
 func nextSwitchoverOldPrimary(v View, o *cluster.Operation) Step {
 	state := v.Server.State
 	switch o.Phase {
@@ -97,7 +98,8 @@ func nextSwitchoverOldPrimary(v View, o *cluster.Operation) Step {
 			return Step{Action: ActionStartPrimary, Why: "the switchover has failed"}
 		case state == cluster.ServerStandby:
 			return Step{Action: ActionRestartPrimary, Why: "the switchover has failed"}
-		case v.Server.Stopping: // its shutdown waits for the archive, or for a standby that is far behind
+		case v.Server.Stopping:
+			// The shutdown is waiting for the archiver, or for a standby that lags far behind.
 			return Step{Action: ActionRestartPrimary, Why: "the switchover has failed, and it does not stop"}
 		}
 	case cluster.PhaseUnknown, cluster.PhaseCheckpoint, cluster.PhaseDrain, cluster.PhaseBarrier, cluster.PhaseDetach:
@@ -105,9 +107,8 @@ func nextSwitchoverOldPrimary(v View, o *cluster.Operation) Step {
 	return wait("%s: %s", o.Kind, o.Phase)
 }
 
-// failedOver: this server is the lost primary of a failover and its agent is there.
-// What is left of it must not answer those who connect to it directly, and a frozen
-// one stops no other way.
+// nextFailoverOldPrimary returns the step for the failed primary of a failover. Its remaining processes are
+// killed, so that they cannot serve clients that connect directly. Only SIGKILL stops a frozen server.
 func nextFailoverOldPrimary(v View, b *cluster.Backend) Step {
 	switch v.Server.State {
 	case cluster.ServerStarting:
@@ -127,8 +128,8 @@ func nextFailoverOldPrimary(v View, b *cluster.Backend) Step {
 	return wait("another server takes its place")
 }
 
-// uninvolved is for a standby that is neither the candidate nor lost. In a failover it is
-// cut off from the old primary, so that what it says about its log stays true (S5).
+// nextOtherStandby returns the step for a standby that is neither the candidate nor the failed primary. In a
+// failover it is detached from the old primary, so that the WAL position that it reports stays valid (S5).
 func nextOtherStandby(v View, o *cluster.Operation) Step {
 	detaching := o.Kind == cluster.Failover && (o.Phase == cluster.PhaseDetach || o.Phase == cluster.PhasePromote)
 	switch v.Server.State {
@@ -149,8 +150,8 @@ func nextOtherStandby(v View, o *cluster.Operation) Step {
 	return wait("%s: %s", o.Kind, o.Phase)
 }
 
-// awaitingRebuild: this server is to be rebuilt and has no part in the operation. But if it runs as a
-// primary it is stopped.
+// nextAwaitingRebuild returns the step during an operation for a server that is waiting for a rebuild. The
+// server is stopped if it runs as a primary. If it runs as a standby, it is treated like any other standby.
 func nextAwaitingRebuild(v View, b *cluster.Backend, o *cluster.Operation) Step {
 	switch {
 	case v.Server.State == cluster.ServerPrimary:
@@ -163,10 +164,11 @@ func nextAwaitingRebuild(v View, b *cluster.Backend, o *cluster.Operation) Step 
 	return wait("it is to be rebuilt when there is a primary")
 }
 
-// Report is what the leader is told. The shell adds Age, Task, Progress and Detail.
+// Report derives the report for the leader from v. The caller adds Age, Task, Progress and Detail.
 func Report(v View) cluster.Local {
 	s := v.Server
-	if v.Stopped == StoppedFilled { // it may be half of a server
+	// The data directory may be incomplete, so report it as missing.
+	if v.Stopped == StoppedFilled {
 		s = Server{State: cluster.ServerMissing, DiskSlow: s.DiskSlow}
 	}
 	l := cluster.Local{
@@ -192,8 +194,8 @@ func Report(v View) cluster.Local {
 	return l
 }
 
-// reportOperation tells how far this server's part of the operation is, by what is
-// seen of the server and not by what was done.
+// reportOperation adds this server's progress in the operation to l. Progress is derived from the observed
+// condition of the server rather than from the steps that were run.
 func reportOperation(v View, o *cluster.Operation, l *cluster.Local) {
 	s := v.Server
 	switch o.Phase {
@@ -239,15 +241,17 @@ func reportOperation(v View, o *cluster.Operation, l *cluster.Local) {
 	}
 }
 
-// detached: a standby whose log does not grow any more.
+// detached reports whether s is a standby whose WAL position can no longer advance.
 func (s Server) detached() bool {
 	return s.State == cluster.ServerStandby && s.Follows == "" && !s.Receiver && !s.ReceiverMayStart && !s.Replays
 }
 
-// promoteTries is how often a promotion may fail until it counts as failed for good. It is tried on all the same.
+// promoteTries is the number of failed attempts after which a promotion is reported as failed. The agent
+// keeps trying nevertheless.
 const promoteTries = 3
 
-// failed returns why one of these steps has failed for good in the operation.
+// finalFailure returns the error of the first of the given actions that has failed permanently in the
+// operation, or "".
 func (v View) finalFailure(operation uint64, actions ...Action) string {
 	for _, a := range actions {
 		t, ok := v.Tried[a]

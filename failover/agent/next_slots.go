@@ -13,70 +13,79 @@ import (
 // slot is a physical replication slot on the local server.
 type slot struct {
 	name          string
-	restart       cluster.LSN   // the oldest log that it keeps; 0 none
-	retainedBytes uint64        // bytes between that and the server's position
-	active        bool          // a standby streams by it
-	unused        time.Duration // on a primary: since a standby last did, or was replaying the log that it has
-	lost          bool          // the log that it should keep is gone (max_slot_wal_keep_size)
-	hasXmin       bool          // it keeps dead rows from vacuum, for a standby with hot_standby_feedback
+	restart       cluster.LSN // restart_lsn, the oldest WAL that the slot retains; 0 if it retains none
+	retainedBytes uint64      // distance from restart to the server's current WAL position
+	active        bool        // true if a receiver is connected to the slot
+	// unused is how long a slot on a primary has been inactive. It is zero while the slot's standby is
+	// starting up and replaying its local WAL.
+	unused  time.Duration
+	lost    bool // true if the slot was invalidated by max_slot_wal_keep_size
+	hasXmin bool // true if the slot holds back vacuum because of hot_standby_feedback
 }
 
-// ofOthers reports that a slot is not pgproxy's: it is for a receiver outside of the cluster.
+// isExternalSlot reports whether a slot belongs to a receiver outside the cluster rather than to pgproxy.
 func isExternalSlot(slot string) bool { return !strings.HasPrefix(slot, slotPrefix) }
 
-// slotChange makes, drops or advances a slot.
+// slotChange is a request to create, drop or advance a replication slot.
 type slotChange struct {
-	create, drop, advance string // the name; one of them
+	create, drop, advance string // slot name; exactly one of the three is set
 	to                    cluster.LSN
 }
 
-// slotView is what the slots of the local server depend on.
+// slotView is the input of nextSlots.
 type slotView struct {
 	backend  string
 	state    *cluster.State
 	standby  bool
 	timeline uint32
-	// needed is from where on a standby keeps log for all: its last checkpoint began there. Who is rewound to this server when it
-	// has been promoted replays from a checkpoint that both have.
+	// keepFrom is the redo position of a standby's last checkpoint. The standby retains WAL from there on for
+	// all backends: if it is promoted, a server that is rewound to it replays from a checkpoint that both
+	// servers have.
 	keepFrom cluster.LSN
-	// unarchived is from where on a standby keeps WAL because the primary has not archived it, or 0.
+	// unarchived is the position from which a standby retains WAL because the primary has not archived it, or
+	// 0.
 	unarchived cluster.LSN
-	// checkpoint is where a primary's last checkpoint record is, and redo where that checkpoint began.
+	// checkpoint is the position of a primary's last checkpoint record, and redo is the redo position of that
+	// checkpoint.
 	checkpoint, redo cluster.LSN
 	slots            []slot
-	// replays are the positions that the standbys on timeline have replayed, as this
-	// member sees them.
+	// replayed holds the replay position of each standby on the same timeline, according to this member's
+	// probes.
 	replayed    map[string]cluster.LSN
 	maxSlots    int    // max_replication_slots
-	maxRetained uint64 // failover.slot_keep; 0: no bound
+	maxRetained uint64 // failover.slot_keep in bytes; 0 means no limit
 
-	// Of slots that are not pgproxy's: on a standby those of the primary, with the oldest log that they keep; nil: not known. Those by
-	// which somebody receives from it. And the local ones that are, or were, a primary's.
+	// The last three fields are about external slots. On a standby, primarySlots maps each external slot of
+	// the primary to its restart_lsn, and is nil if they are unknown. activeOnPrimary lists the ones that are
+	// in use. mirrored lists the local slots that mirror, or once were, a slot of a primary.
 	primarySlots    map[string]cluster.LSN
 	activeOnPrimary []string
 	mirrored        mirroredSlots
 }
 
-// copies has the timeline of the last primary that was seen to have a slot; 0: its receiver gets the log from this standby.
+// mirroredSlots maps the name of an external slot to the timeline of the last primary that was seen to have
+// it. The value is 0 if the slot's receiver streams from this standby.
 type mirroredSlots map[string]uint32
 
-// nextSlots keeps one slot for each other backend, on standbys too, so that it is
-// there when they are promoted:
-//  1. on the primary a slot follows its standby by itself; on a standby it is
-//     advanced to what its backend has replayed, but not beyond the last checkpoint of this server, or what the primary has archived
-//  2. one that holds more than it may is made anew, on a standby advanced to that checkpoint. Its backend
-//     finds out by itself whether the log that it needs is still there, and is copied anew if not
-//  3. a slot of a backend that is none any more is dropped; while the State does not
-//     have this server either, it is not known yet and says nothing
-//  4. a primary keeps a slot of its own, so that it can be rewound (advanceOwn)
+// nextSlots returns the changes that keep one replication slot for every other backend. Standbys keep these
+// slots too, so that the slots exist when a standby is promoted. The rules are:
+//  1. On the primary, PostgreSQL advances each slot. On a standby, the agent advances a slot to the replay
+//     position of its backend, but not beyond this server's last checkpoint or beyond the WAL that the
+//     primary has archived.
+//  2. If a slot retains more than failover.slot_keep, it is recreated on a primary, and advanced to the last
+//     checkpoint on a standby. The agent of the slot's backend detects whether WAL that it needs is missing,
+//     and then rebuilds its server.
+//  3. The slot of a removed backend is dropped. If the cluster state does not list this server either, the
+//     state is not yet known and nothing is changed.
+//  4. A primary keeps a slot under its own name, so that it can be rewound later (see advanceOwn).
 //
-// Then it does what nextOfOthers returns.
+// The changes of nextExternalSlots come last.
 func nextSlots(v slotView) []slotChange {
 	if v.state.Backend(v.backend) == nil {
 		return nil
 	}
 	var all []slotChange
-	wanted := make(map[string]string) // slot to backend
+	wanted := make(map[string]string) // backend name by slot name
 	for i := range v.state.Backends {
 		if b := v.state.Backends[i].Name; b != v.backend && !v.state.Passive(b) && !v.state.Shares(v.backend, b) {
 			wanted[slotName(b)] = b
@@ -111,8 +120,8 @@ func nextSlots(v slotView) []slotChange {
 	return append(all, nextExternalSlots(v)...)
 }
 
-// keepsOwn reports whether the server keeps a slot under its own name. A primary with standbys does, unless that would take the
-// place of one of their slots.
+// keepsOwn reports whether the server keeps a slot under its own name. A primary with standbys does so,
+// unless max_replication_slots leaves no room for that slot.
 func (v slotView) keepsOwn(standbys int) bool {
 	foreign := 0
 	for _, s := range v.slots {
@@ -123,9 +132,10 @@ func (v slotView) keepsOwn(standbys int) bool {
 	return !v.standby && standbys > 0 && v.state.Disk == nil && v.maxSlots > standbys+foreign+spareSlots
 }
 
-// advanceOwn moves a primary's own slot to the last checkpoint that a standby has received. pg_rewind reads the old primary's
-// WAL from the last checkpoint before the fork, and any checkpoint after the fork would remove that: a timed one, that of a
-// fence, or that at the end of crash recovery.
+// advanceOwn advances a primary's own slot to the last checkpoint that a standby has received. pg_rewind
+// reads the old primary's WAL from the last checkpoint before the fork. Without the slot, any checkpoint
+// after the fork would remove that WAL: a timed checkpoint, the shutdown checkpoint of a fence, or the
+// checkpoint at the end of crash recovery.
 func (v slotView) advanceOwn(own slot) []slotChange {
 	received := slices.ContainsFunc(v.slots, func(s slot) bool { return s.active && !isExternalSlot(s.name) && s.restart > v.checkpoint })
 	if v.redo > own.restart && (received || v.maxRetained > 0 && own.retainedBytes > v.maxRetained) {
@@ -134,14 +144,20 @@ func (v slotView) advanceOwn(own slot) []slotChange {
 	return nil
 }
 
-// spareSlots is how many slots are left free for a base backup or a subscription before a primary takes one for itself.
+// spareSlots is the number of slots that must remain free for a base backup or a subscription after a primary
+// has created its own slot.
 const spareSlots = 1
 
-// nextOfOthers has a standby keep copies of the primary's slots for receivers outside of the cluster, which go on when it is promoted:
-//  1. a copy is advanced to where the primary's slot is, with the bounds of other slots, and never further
-//  2. it is dropped when the primary's is, but not where the primary never had it, or its receiver gets the log from this standby
-//  3. on a standby that was promoted it is bounded until somebody uses it: its receiver may have stayed with another server
-//  4. a slot that was made or used on the primary, or made on a standby, is left alone: what it keeps is its owner's matter
+// nextExternalSlots returns the changes that mirror the primary's external slots on a standby, so that
+// receivers outside the cluster can continue after the standby is promoted. The rules are:
+//  1. A mirror is advanced to the position of the primary's slot, within the same limits as other slots. It
+//     passes that position only if it retains more than failover.slot_keep.
+//  2. A mirror is dropped when the primary's slot is dropped. It stays if the current primary never had the
+//     slot, or if the receiver streams from this standby.
+//  3. After a promotion, failover.slot_keep applies to a mirror until a receiver uses it, because the
+//     receiver may have stayed with another server.
+//  4. A slot that was created or used on this server as the primary, or was created by hand on a standby, is
+//     left alone. Its owner is responsible for the WAL that it retains.
 func nextExternalSlots(v slotView) []slotChange {
 	var all []slotChange
 	missing := maps.Clone(v.primarySlots)
@@ -159,7 +175,9 @@ func nextExternalSlots(v slotView) []slotChange {
 			switch {
 			case v.maxRetained > 0 && s.retainedBytes > v.maxRetained:
 				restart = v.keepFrom
-			case seen == 0: // the primary's says nothing of this receiver
+			case seen == 0:
+				// The receiver streams from this standby, so the position of the primary's slot does not
+				// apply to it.
 				restart = 0
 			}
 			all = append(all, v.advance(s, restart)...)
@@ -171,7 +189,8 @@ func nextExternalSlots(v slotView) []slotChange {
 	return all
 }
 
-// nextCopies returns what the next copies are. A primary's own slots are copies as soon as it follows another server.
+// nextMirrored returns the updated record of mirrored slots. The external slots of a primary are recorded
+// too, so that they count as mirrors as soon as the server becomes a standby.
 func (v slotView) nextMirrored() mirroredSlots {
 	next := make(mirroredSlots)
 	for name := range v.primarySlots {
@@ -195,16 +214,20 @@ func (v slotView) nextMirrored() mirroredSlots {
 	return next
 }
 
-// slotWait is for how long a standby may be between two connections, and a copy between its end and its start.
+// slotGracePeriod is how long a slot may be inactive before it counts as unused. It covers a standby that
+// reconnects, and the gap between the end of a base backup and the start of the server.
 const slotGracePeriod = time.Minute
 
-// tooLarge: the slot of a primary holds too much for a backend that does not stream by it.
+// tooLarge reports whether an unused slot on a primary retains more WAL than failover.slot_keep allows.
 func (v slotView) tooLarge(s slot) bool {
 	return !v.standby && v.maxRetained > 0 && s.retainedBytes > v.maxRetained && s.unused >= slotGracePeriod
 }
 
-// advance moves the slot of a standby forward. One that keeps dead rows is made again as soon as that loses no log: it was used when this
-// server was the primary, nobody else moves that on, and by hot_standby_feedback the present primary would keep them, too.
+// advance returns the changes that move a slot on a standby forward to the given position.
+//
+// A slot with an xmin is recreated instead, as soon as that loses no WAL. The xmin dates from the time when
+// this server was the primary, and nothing advances it. Through hot_standby_feedback it would hold back
+// vacuum on the current primary.
 func (v slotView) advance(s slot, to cluster.LSN) []slotChange {
 	switch {
 	case s.hasXmin && to >= v.keepFrom:
@@ -215,13 +238,16 @@ func (v slotView) advance(s slot, to cluster.LSN) []slotChange {
 	return nil
 }
 
-// advanced returns how far a standby's slot may go; 0 is not at all.
+// advanceTarget returns the position to which a standby may advance the slot of backend, or 0 if the slot
+// must not move.
 func (v slotView) advanceTarget(s slot, backend string) cluster.LSN {
-	if v.maxRetained > 0 && s.retainedBytes > v.maxRetained { // the disk must not fill
+	// Give up the excess WAL, so that the disk does not fill.
+	if v.maxRetained > 0 && s.retainedBytes > v.maxRetained {
 		return v.keepFrom
 	}
 	to := min(v.keepFrom, cmp.Or(v.unarchived, v.keepFrom))
-	if backend == v.state.Primary { // it has all that is here
+	// The primary has all WAL that this standby has.
+	if backend == v.state.Primary {
 		return to
 	}
 	return min(v.replayed[backend], to)

@@ -103,7 +103,8 @@ func describeChanges(all []slotChange) string {
 	return strings.ReplaceAll(strings.Join(got, ", "), slotPrefix, "")
 }
 
-// TestNextSlotsOfOthers: a receiver outside of the cluster finds its slot on the next primary, never ahead of the last one's.
+// TestNextSlotsOfOthers checks that an external receiver finds its slot on the next primary, and that the
+// slot is not ahead of the one on the last primary.
 func TestNextSlotsOfOthers(t *testing.T) {
 	state := &cluster.State{Primary: "h1", Timeline: 3, Backends: []cluster.Backend{{Name: "h1"}, {Name: "h2"}}}
 	archive, copied := slot{name: "archive", restart: 50}, mirroredSlots{"archive": 3}
@@ -114,7 +115,7 @@ func TestNextSlotsOfOthers(t *testing.T) {
 	for _, tt := range []struct {
 		name string
 		slot slot
-		view slotView // of a standby
+		view slotView // view of a standby
 		want string
 	}{
 		{"it is new", slot{}, slotView{primarySlots: slots{"archive": 60}}, "create archive"},
@@ -147,11 +148,13 @@ func TestNextSlotsOfOthers(t *testing.T) {
 	h2 := slot{name: "pgproxy_h2", active: true}
 	for _, tt := range []struct {
 		slot  slot
-		since uint32 // the timeline on which a primary had it last
+		since uint32 // timeline of the last primary that had the slot
 		want  string
 	}{
-		{archive, 3, ""}, {large, 3, ""}, {lost, 3, ""}, {forgotten, 3, ""}, // it is its owner's
-		{archive, 2, ""}, {large, 2, ""}, {forgotten, 2, "drop archive, create archive"}, // nobody has used the copy
+		// the slot was used on this primary, so it is left alone
+		{archive, 3, ""}, {large, 3, ""}, {lost, 3, ""}, {forgotten, 3, ""},
+		// no receiver has used the mirror yet
+		{archive, 2, ""}, {large, 2, ""}, {forgotten, 2, "drop archive, create archive"},
 	} {
 		v := slotView{backend: "h1", state: state, timeline: 3, maxRetained: 1000, slots: []slot{h2, tt.slot}, mirrored: mirroredSlots{"archive": tt.since}}
 		if text := describeChanges(nextSlots(v)); text != tt.want {
@@ -160,7 +163,8 @@ func TestNextSlotsOfOthers(t *testing.T) {
 	}
 }
 
-// TestNextCopies: what is known of a slot changes with where its receiver is.
+// TestNextCopies checks how the record of a mirrored slot changes with the server that its receiver streams
+// from.
 func TestNextCopies(t *testing.T) {
 	state := &cluster.State{Primary: "h1", Timeline: 3, Backends: []cluster.Backend{{Name: "h1"}, {Name: "h2"}}}
 	idle, active := []slot{{name: "archive"}, {name: "pgproxy_h1"}}, []slot{{name: "archive", active: true}}

@@ -1,31 +1,31 @@
 package agent
 
-// Action is what a Step does.
+// Action is the kind of a Step.
 type Action uint8
 
-// The actions. Those that cannot be taken back are confirmed with the leader first
-// (S3): see Irreversible.
+// These are the values of Action. The leader must confirm an irreversible action before it runs (S3); see
+// Irreversible.
 const (
 	ActionNone           Action = iota
-	ActionStartPrimary          // start it without standby.signal
-	ActionStartStandby          // put standby.signal there and start it; follow Source, "" as its files say
-	ActionRestartPrimary        // stop it, remove standby.signal, start it: on the same timeline
-	ActionRestartStandby        // stop it, start it as ActionStartStandby does, with as much as its primary has
-	ActionStopClean             // a fast shutdown that is never escalated
-	ActionStopHard              // fast, then immediate, then SIGKILL; standby.signal is put there
-	ActionKill                  // SIGKILL of all its processes, at most 300 ms; standby.signal is put there
-	ActionEndSenders            // its shutdown waits for those who receive its log
-	ActionCheckpoint            // so that the shutdown that comes has little to write
-	ActionDetach                // primary_conninfo empty, and the walreceiver seen gone
-	ActionPromote               // and wait until it is a primary on a new timeline
-	ActionFollow                // primary_conninfo and slot for Source
-	ActionRewind                // stop it, pg_rewind from Source, start it as a standby
-	ActionRebuild               // pg_basebackup from Source into new directories, that take the place of the old
-	ActionFence                 // restart it as a standby of nobody
-	ActionCleanUp               // it streams: remove marker and old directories
+	ActionStartPrimary          // start the server without standby.signal
+	ActionStartStandby          // create standby.signal and start; follow Source, or keep the configured source if Source is ""
+	ActionRestartPrimary        // stop the server, remove standby.signal, and start it on the same timeline
+	ActionRestartStandby        // restart a standby with settings such as max_connections raised to the primary's
+	ActionStopClean             // do a fast shutdown that is never escalated
+	ActionStopHard              // escalate from fast to immediate shutdown to SIGKILL; create standby.signal
+	ActionKill                  // SIGKILL all server processes, waiting at most 300 ms; create standby.signal
+	ActionEndSenders            // terminate the WAL senders that delay a shutdown
+	ActionCheckpoint            // run a checkpoint, so that the coming shutdown has little to write
+	ActionDetach                // empty primary_conninfo and wait for the WAL receiver to exit
+	ActionPromote               // promote the standby and wait until it is a primary on a new timeline
+	ActionFollow                // set primary_conninfo and primary_slot_name to replicate from Source
+	ActionRewind                // stop the server, run pg_rewind against Source, and start it as a standby
+	ActionRebuild               // run pg_basebackup from Source and replace the old directories
+	ActionFence                 // restart the primary as a standby without a source
+	ActionCleanUp               // remove the marker files and old directories once the server works again
 )
 
-// String returns the word of scripts, logs and cluster.Local.Task.
+// String returns the name of the action as used in test scripts, the pgproxy log and cluster.Local.Task.
 func (a Action) String() string {
 	switch a {
 	case ActionNone:
@@ -66,9 +66,9 @@ func (a Action) String() string {
 	return "unknown"
 }
 
-// Irreversible reports whether the leader must confirm the action, less than the
-// length of a lease before it (S3). A fence is for when there is nobody to ask; to
-// start, detach or point a standby at another server decides nothing.
+// Irreversible reports whether the leader must confirm the action less than one lease duration before it runs
+// (S3). A fence needs no confirmation, because it happens when no leader is reachable. Starting, detaching or
+// redirecting a standby needs none, because those steps can be undone.
 func (a Action) Irreversible() bool {
 	switch a {
 	case ActionStartPrimary, ActionRestartPrimary, ActionStopClean, ActionStopHard, ActionKill, ActionPromote,
@@ -79,15 +79,15 @@ func (a Action) Irreversible() bool {
 	return false
 }
 
-// Step is what the agent does next. Why is for the operator: the reason of an
-// action, or of doing nothing; Trouble is set when that needs somebody's attention.
+// Step is the next thing that the agent does. Why explains to the operator why the agent acts, or why it does
+// nothing. Trouble is set if the situation needs an operator's attention.
 type Step struct {
 	Action    Action
-	Source    string // backend to follow, to rewind from or to copy
-	Operation uint64 // that it belongs to; 0 none
-	Recovery  uint64 // that it belongs to; 0 none
-	InPlace   bool   // of ActionRebuild: the old data is removed first
-	For       string // the purpose, as Attempt.For
+	Source    string // backend to replicate, rewind or rebuild from
+	Operation uint64 // ID of the failover or switchover that the step belongs to, or 0
+	Recovery  uint64 // ID of the cluster.Recovery that the step belongs to, or 0
+	InPlace   bool   // true if ActionRebuild removes the old data first
+	For       string // purpose of the step, for comparison with Attempt.For
 	Why       string
 	Trouble   string
 }

@@ -15,17 +15,23 @@ import (
 
 var scriptStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// TestNext runs the scripts of testdata, one situation each. The local server is h2
-// of the system 7 unless a script says otherwise, LSNs are hexadecimal:
+// TestNext runs the scripts in testdata/next, each of which covers one situation. The local server is h2 with
+// system identifier 7, unless a script specifies otherwise. WAL positions are hexadecimal. The commands are:
 //
-//	state [primary=NAME|former=NAME] [timeline=N] [fork=N:LSN] [term=N:NAME] [failover=off]  lines: NAME STATUS [ROLE] [rebuild] [recovery=ID[,in-place] [kept]]
-//	operation KIND PHASE old=NAME [target=NAME] [candidate=NAME]   that is under way, with the ID 5
-//	server STATE WORD...      what is seen of the server, and of the agent's files, until the next one
-//	failed ERROR [again]      the step of now has failed: for good, or to be tried again in 10 s
-//	checked                   the checkpoint of now was made
-//	clock SECONDS             lets time pass
+//	state [primary=NAME|former=NAME] [timeline=N] [fork=N:LSN] [term=N:NAME] [failover=off]
+//	    sets the cluster state; each input line is NAME STATUS [ROLE] [rebuild] [recovery=ID[,in-place] [kept]]
+//	operation KIND PHASE old=NAME [target=NAME] [candidate=NAME]
+//	    sets the operation in progress, which has the ID 5
+//	server STATE WORD...
+//	    sets the result of an inspection, including the agent's files
+//	failed ERROR [again]
+//	    fails the current step, either permanently or with a retry after 10 s
+//	checked
+//	    completes the current checkpoint step
+//	clock SECONDS
+//	    advances the clock
 //
-// Each command but the first two prints the next step and what is reported.
+// Each command except the first two prints the next step and the report.
 func TestNext(t *testing.T) {
 	datadriven.Walk(t, "testdata/next", func(t *testing.T, path string) {
 		v := View{Managed: true, FenceAfter: 10 * time.Second, StartWait: time.Minute, RestartWait: 5 * time.Second}
@@ -86,7 +92,7 @@ func scriptState(t *testing.T, d *datadriven.TestData) *cluster.State {
 			s.FailoverOff = a.Vals[0] == "off"
 		case "new":
 			s.SystemID = 0
-		case "disk": // that h1 and h2 have; who holds it
+		case "disk": // h1 and h2 share a DRBD disk; the value names its owner
 			s.Disk = &diskowner.Disk{Hosts: []string{"h1", "h2"}, Holder: a.Vals[0], Term: 1, Current: []string{"h1", "h2"}}
 		case "me":
 		default:
@@ -112,7 +118,7 @@ func scriptState(t *testing.T, d *datadriven.TestData) *cluster.State {
 				id, place, _ := strings.Cut(value, ",")
 				b.Rebuild = true
 				b.Recovery = &cluster.Recovery{ID: number(t, d, id, 10), InPlace: place != ""}
-			case "kept": // its old data may still be needed
+			case "kept": // the backend's old data may still be needed
 				b.Rebuild = false
 			default:
 				d.Fatalf(t, "unknown word %s", word)
@@ -140,7 +146,7 @@ func scriptOperation(t *testing.T, d *datadriven.TestData, s *cluster.State) {
 	}
 }
 
-// scriptServer replaces what is seen.
+// scriptServer replaces the inspection result in v with the one that a "server" command describes.
 func scriptServer(t *testing.T, d *datadriven.TestData, v *View) {
 	s := Server{SystemID: 7, Timeline: v.State.Timeline, Rewindable: true}
 	v.Files, v.Stopped, v.DownSince, v.NotStreamingSince, v.QuorumUntil = Files{}, StoppedUnknown, v.Now, time.Time{}, v.Now.Add(time.Hour)
@@ -161,7 +167,8 @@ func scriptServer(t *testing.T, d *datadriven.TestData, v *View) {
 			s.Timeline = uint32(number(t, d, value, 10))
 		case "end":
 			s.End = cluster.LSN(number(t, d, value, 16))
-		case "recorded": // 3:2@80: the history of timeline 3 is that 2 was left at 80
+		case "recorded":
+			// For example, 3:2@80 means that timeline 3 forked from timeline 2 at position 80.
 			of, fork, _ := strings.Cut(value, ":")
 			left, end, _ := strings.Cut(fork, "@")
 			s.RecordedTimeline = uint32(number(t, d, of, 10))
@@ -237,7 +244,7 @@ func number(t *testing.T, d *datadriven.TestData, text string, base int) uint64 
 	return n
 }
 
-// showReport prints what the leader decides by.
+// showReport formats the fields of a report that the leader's decisions depend on.
 func showReport(l cluster.Local) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "report: %s", l.Server)
@@ -267,7 +274,8 @@ func showReport(l cluster.Local) string {
 	return b.String()
 }
 
-// TestCopyWasNoPrimary: the control file of a copy that was never started is the source's.
+// TestCopyWasNoPrimary checks that an unstarted base backup is not reported as a former primary, although it
+// has the control file of its source.
 func TestCopyWasNoPrimary(t *testing.T) {
 	v := View{Server: Server{State: cluster.ServerStopped, WasPrimary: true}}
 	if !Report(v).WasPrimary {
@@ -279,8 +287,8 @@ func TestCopyWasNoPrimary(t *testing.T) {
 	}
 }
 
-// TestStartedWithoutSignal: on a full disk a replaced primary that is down did not get standby.signal. Its host starts it, and the
-// leader asks for a copy. It is stopped at once all the same.
+// TestStartedWithoutSignal checks that a replaced primary is stopped immediately if its host starts it, even
+// while an earlier attempt to write standby.signal on a full disk is waiting for its retry.
 func TestStartedWithoutSignal(t *testing.T) {
 	state := &cluster.State{Primary: "h1", Timeline: 2, SystemID: 7, Backends: []cluster.Backend{
 		{Name: "h1", Status: cluster.StatusUp, Role: cluster.RolePrimary},
@@ -302,8 +310,8 @@ func TestStartedWithoutSignal(t *testing.T) {
 	}
 }
 
-// TestNextUnmanaged: where another tool has the roles only what an operator asks for
-// is done.
+// TestNextUnmanaged checks that the agent only executes an operator's commands if another tool manages the
+// roles of the servers.
 func TestNextUnmanaged(t *testing.T) {
 	state := &cluster.State{Primary: "h1", Timeline: 4, SystemID: 7, Backends: []cluster.Backend{
 		{Name: "h1", Role: cluster.RolePrimary, Status: cluster.StatusUp}, {Name: "h2", Status: cluster.StatusUp},

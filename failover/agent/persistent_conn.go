@@ -13,29 +13,32 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgprobe"
 )
 
-// sessionWait is for how long the server may take to let the agent in. One that needs longer
-// than a look is slow.
+// loginTimeout limits the agent's login to the local server. A login can outlast the inspection that started
+// it; the server then counts as slow.
 const loginTimeout = 10 * time.Second
 
-// session is the one in which looks ask the local server. It is kept, so that a look costs the
-// server no new process, and a question that is not answered tells which process has it.
+// persistentConn is the agent's long-lived connection to the local server. Keeping it open saves the server a
+// new process for each inspection. It also identifies the process to examine when a query gets no response.
 type persistentConn struct {
 	open   func(context.Context) (*pgprobe.Conn, error)
-	runCtx context.Context // of Run: attempts to open it end with that
+	runCtx context.Context // context of Run, which cancels connection attempts
 	tasks  sync.WaitGroup
 
 	mu struct {
 		sync.Mutex
-		conn            *pgprobe.Conn   // nil: none was opened
-		opening         *connectAttempt // nil: none is being opened
-		connectingSince time.Time       // when the first attempt since the last success began; zero: none has failed
-		lastResponse    time.Time       // of sessions before conn
+		conn    *pgprobe.Conn   // nil if no connection has been opened
+		opening *connectAttempt // connection attempt in progress, or nil
+		// connectingSince is when the first connection attempt since the server's last response began. It is
+		// zero if no attempt is waiting or has gone unanswered.
+		connectingSince time.Time
+		lastResponse    time.Time // when the server last responded to a login with an error
 
-		postmaster, process activity // process: that serves conn
+		postmaster, process activity // activity of the postmaster and of the process that serves conn
 	}
 }
 
-// openSession logs in for looks. The server's end has the agent look at once.
+// openLocalConn opens the persistent connection. If the server closes that connection, the agent inspects the
+// server immediately.
 func (a *Agent) openLocalConn(ctx context.Context) (*pgprobe.Conn, error) {
 	cfg, err := a.localConfig()
 	if err != nil {
@@ -48,14 +51,14 @@ func (a *Agent) openLocalConn(ctx context.Context) (*pgprobe.Conn, error) {
 	return pgprobe.Keep(pg, raw, func() { a.background.Go(func() { a.Inspect(a.runCtx) }) }), nil
 }
 
-// opening is an attempt to open a session.
+// connectAttempt is one attempt to open the persistent connection.
 type connectAttempt struct {
-	done chan struct{} // closed when err is set
+	done chan struct{} // closed when the attempt has ended and err is set
 	err  error
 }
 
-// exec runs statements in the session, which it opens where there is none. What is not answered
-// when ctx ends goes on being asked.
+// exec runs sql, and first opens the connection if necessary. If ctx ends before the response arrives, the
+// query stays pending on the connection.
 func (c *persistentConn) exec(ctx context.Context, sql string) ([]*pgconn.Result, error) {
 	for {
 		c.mu.Lock()
@@ -71,14 +74,15 @@ func (c *persistentConn) exec(ctx context.Context, sql string) ([]*pgconn.Result
 		if err == nil || ctx.Err() != nil {
 			return results, err
 		}
-		if pgErr, ok := asPgError(err); ok && pgErr.Code != pgerrcode.AdminShutdown { // that one has ended this session only
+		// AdminShutdown may have terminated only this session, so it is retried on a new connection.
+		if pgErr, ok := asPgError(err); ok && pgErr.Code != pgerrcode.AdminShutdown {
 			return nil, err
 		}
 		conn.Close()
 	}
 }
 
-// reopen waits for a new session, which is one attempt for all who wait.
+// reopen waits for a new connection. Concurrent callers share one attempt.
 func (c *persistentConn) reopen(ctx context.Context) error {
 	c.mu.Lock()
 	o := c.mu.opening
@@ -116,13 +120,14 @@ func (c *persistentConn) runAttempt(ctx context.Context, o *connectAttempt) {
 	}
 }
 
-// end is close when base has ended.
+// shutdown waits for a running connection attempt and closes the connection. Call it after runCtx is
+// canceled.
 func (c *persistentConn) shutdown() {
 	c.tasks.Wait()
 	c.close()
 }
 
-// close ends the session. The next look opens another one.
+// close closes the connection. The next query opens a new one.
 func (c *persistentConn) close() {
 	c.mu.Lock()
 	conn := c.mu.conn
@@ -133,8 +138,9 @@ func (c *persistentConn) close() {
 	}
 }
 
-// evidence returns what the server's processes do now; dir is its data directory and
-// postmaster its first process, 0 when that does not run. nil: they cannot be seen.
+// processEvidence returns the current activity of the server's processes. dir is the data directory, and
+// postmaster is the postmaster's process ID, or 0 if it is not running. It returns nil if the postmaster is
+// not visible in /proc.
 func (c *persistentConn) processEvidence(dir string, postmaster int) *cluster.ProcessEvidence {
 	now := time.Now()
 	c.mu.Lock()
@@ -153,15 +159,15 @@ func (c *persistentConn) processEvidence(dir string, postmaster int) *cluster.Pr
 	}
 	state, q := stateOfProcess(dir, conn.PID()), conn.Question()
 	e.Answered, e.Unanswered = since(now, q.Answered), since(now, q.Asked)
-	// What a statement waits for, such as a lock, may well take long. That it is there a process
-	// says as soon as it runs.
+	// A running statement may legitimately sleep for a long time, for example on a lock. So a sleeping
+	// process counts as idle only if it has not begun to respond, which it does as soon as it is scheduled.
 	idle := !q.Asked.IsZero() && (state.stopped() || state.sleeps() && !q.Begun)
 	c.mu.process = c.mu.process.observe(now, state, idle)
 	e.Idle = since(now, c.mu.process.idle)
 	return e
 }
 
-// since returns how long ago t was, at least a nanosecond; 0 for no time.
+// since returns the time from t to now, but at least one nanosecond. It returns 0 if t is the zero time.
 func since(now, t time.Time) time.Duration {
 	if t.IsZero() {
 		return 0

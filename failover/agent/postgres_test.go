@@ -22,21 +22,22 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// patience bounds every wait for the real thing.
+// waitTimeout limits every wait for a real server.
 const waitTimeout = 90 * time.Second
 
-// world is a cluster of real servers with an agent each, and a leader that is the
-// test: it proposes commands to the log that they all read.
+// world is a cluster of real servers, each with an agent. The test acts as the leader: it applies commands to
+// the cluster state that all agents read.
 type world struct {
 	t            *testing.T
 	cluster      *pgtest.Cluster
 	log          *clustertest.Log
 	hosts        map[string]*host
-	alone        atomic.Bool // no member has a lease, and nobody confirms
-	refuse       atomic.Bool // the leader confirms nothing
-	noLeaderSeen atomic.Bool // no member has met a leader since it began
-	synchronous  atomic.Bool // failover.synchronous is on
-	// syncNames is the primary's synchronous_standby_names as probes see it; nil: none has asked.
+	alone        atomic.Bool // if set, no member has a lease and no step is confirmed
+	refuse       atomic.Bool // if set, the leader confirms no step
+	noLeaderSeen atomic.Bool // if set, no member has reached a leader since it started
+	synchronous  atomic.Bool // if set, failover.synchronous is on
+	// syncNames is the primary's synchronous_standby_names as probes report it, or nil if it has not been
+	// probed.
 	syncNames atomic.Pointer[string]
 	began     time.Time
 }
@@ -47,19 +48,19 @@ type host struct {
 	name         string
 	server       *pgtest.Server
 	agent        *Agent
-	seen         atomic.Pointer[Agent] // agent, for the other hosts' agents
+	seen         atomic.Pointer[Agent] // current agent, for access from the other hosts' agents
 	cfg          Config
-	dir          string // data_dir of its pgproxy
+	dir          string // data_dir of the host's pgproxy
 	stop         func()
-	reportedLoss atomic.Pointer[cluster.Loss] // that the agent has told last
-	ended        atomic.Pointer[string]       // sessions, likewise
+	reportedLoss atomic.Pointer[cluster.Loss] // last loss that the agent reported
+	ended        atomic.Pointer[string]       // last terminated sessions that the agent reported
 }
 
-// newWorld starts servers h1 (the primary), h2, ... and the agents of those named,
-// or all.
+// newWorld starts the primary h1 and the standbys h2, h3 and so on. It starts the agents of the named hosts,
+// or of all hosts if none is named.
 func newWorld(t *testing.T, o pgtest.Options, agents ...string) *world {
 	t.Helper()
-	t.Parallel() // servers start and stop most of the time
+	t.Parallel() // the tests mostly wait for servers to start and stop
 	w := &world{t: t, hosts: make(map[string]*host), began: time.Now()}
 	w.cluster = pgtest.StartCluster(t, o)
 	setup := SetupSQL("repl")
@@ -97,10 +98,10 @@ func (w *world) newHost(s *pgtest.Server) *host {
 	h.cfg.Connect = s.DSN("postgres", pgtest.Superuser)
 	h.cfg.LogFile = s.LogFile
 	h.cfg.Replication.User = pgtest.ReplUser
-	h.cfg.Replication.Options = "keepalives_idle=30 gssencmode=disable" // of libpq, not of the server
+	h.cfg.Replication.Options = "keepalives_idle=30 gssencmode=disable" // libpq options that are not server settings
 	w.t.Cleanup(func() {
 		h.stop()
-		// What the agent has started is nobody's child.
+		// A server that the agent has started is not a child of the test, so it has to be killed explicitly.
 		ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 		defer cancel()
 		for _, dir := range []string{s.DataDir, s.DataDir + oldSuffix} {
@@ -122,7 +123,7 @@ func binaries(t *testing.T) pgserver.Binaries {
 	return b
 }
 
-// run runs the agent until stop.
+// run runs the host's agent in the background until h.stop is called.
 func (h *host) run() {
 	h.w.t.Helper()
 	a, err := New(h.cfg, Deps{
@@ -175,7 +176,7 @@ func (h *host) run() {
 	}
 }
 
-// testWriter gives log lines to the test.
+// testWriter sends log output to the test log.
 type testWriter struct{ t *testing.T }
 
 func (w testWriter) Write(p []byte) (int, error) {
@@ -183,7 +184,7 @@ func (w testWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// observations are what the probers of a member would see.
+// observations returns the probe results that a member would have.
 func (w *world) observations() map[string]cluster.Observation {
 	all := make(map[string]cluster.Observation)
 	for name, h := range w.hosts {
@@ -202,7 +203,7 @@ func (w *world) observations() map[string]cluster.Observation {
 	return all
 }
 
-// reports returns what the leader would have heard from the agents.
+// reports returns the reports that the leader would have received from the agents.
 func (w *world) reports(context.Context) (map[string]cluster.Reported, error) {
 	all := make(map[string]cluster.Reported)
 	for name, h := range w.hosts {
@@ -213,7 +214,7 @@ func (w *world) reports(context.Context) (map[string]cluster.Reported, error) {
 	return all, nil
 }
 
-// do applies a command.
+// do applies a command to the cluster state.
 func (w *world) do(c cluster.Command) cluster.State {
 	w.t.Helper()
 	c.At, c.Expect = time.Now(), w.log.State().Epoch
@@ -224,7 +225,7 @@ func (w *world) do(c cluster.Command) cluster.State {
 	return s
 }
 
-// wait waits until what the agent of a server reports is as wanted.
+// wait waits until the agent's report satisfies ok, and returns that report.
 func (h *host) wait(what string, ok func(*cluster.Local) bool) *cluster.Local {
 	h.w.t.Helper()
 	var l *cluster.Local
@@ -241,8 +242,8 @@ func (h *host) wait(what string, ok func(*cluster.Local) bool) *cluster.Local {
 	return l
 }
 
-// poll asks again and again until the answer is yes, for no longer than patience. The processor is for the servers, too: to
-// look costs a login.
+// poll calls yes until it returns true, for at most waitTimeout. It pauses between calls, because each one
+// may cost the servers a login.
 func (w *world) poll(yes func(context.Context) bool) bool {
 	ctx, cancel := context.WithTimeout(w.t.Context(), waitTimeout)
 	defer cancel()
@@ -258,7 +259,7 @@ func (w *world) poll(yes func(context.Context) bool) bool {
 	return true
 }
 
-// late ends the test for what poll has waited for in vain.
+// failTimeout fails the test after poll has timed out.
 func (w *world) failTimeout(what string, args ...any) {
 	w.t.Helper()
 	late.Fatal(w.t, &late.Error{Bound: waitTimeout, Err: fmt.Errorf(what, args...)})
@@ -266,7 +267,7 @@ func (w *world) failTimeout(what string, args ...any) {
 
 func (h *host) logTail() string { return h.server.LogTail(15) }
 
-// waitStreaming waits until the server streams from source as this agent has it.
+// waitStreaming waits until the server streams from source with the settings that its agent wrote.
 func (h *host) waitStreaming(source string) *cluster.Local {
 	h.w.t.Helper()
 	l := h.wait("a standby at rest", func(l *cluster.Local) bool {
@@ -275,8 +276,8 @@ func (h *host) waitStreaming(source string) *cluster.Local {
 	return l
 }
 
-// streams asks the source for a walsender of this server that uses its slot: not the
-// one of before it was told to.
+// streams reports whether source has a WAL sender for this server that uses the server's slot. That excludes
+// the connection from before the agent took over.
 func (h *host) streams(source string) bool {
 	v, err := h.w.hosts[source].server.QueryValue(h.w.t.Context(), "postgres", fmt.Sprintf(
 		`SELECT count(*) FROM pg_stat_replication r JOIN pg_replication_slots s ON s.active_pid = r.pid
@@ -284,7 +285,7 @@ func (h *host) streams(source string) bool {
 	return err == nil && v == "1"
 }
 
-// postmasterOf returns the running postmaster of dir, 0: there is none.
+// postmasterOf returns the process ID of the postmaster in dir, or 0 if there is none.
 func postmasterOf(t *testing.T, dir string) int {
 	t.Helper()
 	pid, err := postmaster(dir)
@@ -327,7 +328,7 @@ func (w *world) exec(name, sql string) {
 	}
 }
 
-// failover does what the leader would: barrier, detach, promote, adopt.
+// failover runs the phases of a failover as the leader would: barrier, detach, promote and adopt.
 func (w *world) failover(to string, standbys ...string) {
 	w.t.Helper()
 	old := w.log.State().Primary
@@ -340,13 +341,14 @@ func (w *world) failover(to string, standbys ...string) {
 	w.adopt(to)
 }
 
-// stopFor is the first half of a switchover to another server: the primary is stopped.
+// stopFor runs the first half of a switchover, until the primary has stopped.
 func (w *world) stopFor(to string) *cluster.Local {
 	w.t.Helper()
 	return w.orderStop(to).wait("stopped", func(l *cluster.Local) bool { return l.Stopped })
 }
 
-// orderStop takes a switchover to where the primary is to stop, and returns its host.
+// orderStop advances a switchover to the phase in which the primary has to stop, and returns the primary's
+// host.
 func (w *world) orderStop(to string) *host {
 	w.t.Helper()
 	old := w.log.State().Primary
@@ -375,7 +377,7 @@ func (w *world) adopt(to string) {
 }
 
 func TestRefusesRoot(t *testing.T) {
-	// The tests run as postgres; what root gets is seen by running as root only.
+	// The tests run as postgres, so this test cannot reach the check for root.
 	if _, err := New(Config{}, Deps{Registerer: prometheus.NewRegistry(), Logger: slog.Default()}); err == nil {
 		t.Error("an empty configuration is taken")
 	}
@@ -384,8 +386,8 @@ func TestRefusesRoot(t *testing.T) {
 	}
 }
 
-// TestFailover kills the primary. Its standby is detached, promoted and followed,
-// and the old primary comes back by a rewind with what it alone had discarded.
+// TestFailover kills the primary. It checks that one standby is detached and promoted, that the other standby
+// follows it, and that the old primary rejoins with its own configuration.
 func TestFailover(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 2})
 	for _, name := range []string{"h2", "h3"} {
@@ -395,7 +397,7 @@ func TestFailover(t *testing.T) {
 	if err := w.cluster.WaitForCatchup(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	// Written where nobody sees it any more.
+	// The promotion has to resume this paused replay.
 	w.exec("h2", "SELECT pg_wal_replay_pause()")
 	if err := w.hosts["h1"].server.Kill(t.Context()); err != nil {
 		t.Fatal(err)

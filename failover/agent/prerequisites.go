@@ -22,21 +22,23 @@ import (
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
-// lacksEvery is how often Lacks is asked for.
+// prerequisitesInterval is how often housekeeping checks the prerequisites of a failover.
 const prerequisitesInterval = time.Minute
 
-// Lack is something that an agent will need and does not find.
+// Lack is a missing prerequisite of the agent.
 type Lack struct {
-	Key  string // of the configuration
+	Key  string // configuration key that the prerequisite belongs to
 	Text string
 }
 
-// Lacks looks at the files that the configuration names.
+// Lacks returns the missing prerequisites that can be found without a server: missing binaries and files, and
+// invalid libpq options.
 func (c Config) Lacks() []Lack {
 	var all []Lack
 	var missing []string
 	programs := []string{"postgres", "pg_ctl", "pg_controldata"}
-	if c.Storage == nil { // a server on two hosts is never rewound or copied
+	// A server on a DRBD disk is never rewound or rebuilt.
+	if c.Storage == nil {
 		programs = append(programs, "pg_rewind", "pg_basebackup")
 	}
 	for _, program := range programs {
@@ -61,15 +63,16 @@ func (c Config) Lacks() []Lack {
 	for _, word := range unknown {
 		all = append(all, Lack{"agent.replication.options", fmt.Sprintf("libpq has no keyword %q: a standby could not connect", word)})
 	}
-	unknown, _ = libpq.UnknownKeywords(c.Connect) // Validate has seen whether it can be read
+	// Validate has already reported any syntax error.
+	unknown, _ = libpq.UnknownKeywords(c.Connect)
 	for _, word := range unknown {
 		all = append(all, Lack{"agent.connect", fmt.Sprintf("libpq has no keyword %q: it is ignored", word)})
 	}
 	return all
 }
 
-// Lacks asks the servers for what would keep this one from being a primary or from coming
-// back as a standby. It is nil where the local server cannot be asked.
+// Lacks queries the servers and returns the missing prerequisites that would prevent this server from
+// becoming the primary or from rejoining as a standby. It returns nil if the local server cannot be queried.
 func (a *Agent) Lacks(ctx context.Context) []string {
 	state := a.deps.State()
 	if !a.deps.Managed || state.Backend(a.deps.Backend) == nil {
@@ -82,8 +85,9 @@ func (a *Agent) Lacks(ctx context.Context) []string {
 	return all
 }
 
-// Missing is what Lacks and Weaknesses say, for a server that has no agent yet, and which servers cannot be reached, because nobody
-// probes them. The error is that the local server was not asked: the result is what the others said.
+// Missing returns the results of Lacks and Weaknesses for a server whose agent is not running. Since no
+// probes are running either, it also reports unreachable servers. If the local server cannot be queried,
+// Missing returns an error together with the results from the other servers.
 func Missing(ctx context.Context, cfg Config, backend, password string, backends []cluster.Backend, bounds Bounds) ([]string, error) {
 	a := &Agent{cfg: cfg, deps: Deps{Backend: backend, Bounds: func() Bounds { return bounds }}}
 	a.password.Store(&password)
@@ -92,9 +96,11 @@ func Missing(ctx context.Context, cfg Config, backend, password string, backends
 	return append(all, a.Weaknesses(ctx)...), err
 }
 
-// missing asks all servers at the same time, so that it takes no longer than the slowest one.
+// checkPrerequisites checks all servers concurrently, so that it takes no longer than the slowest one.
 func (a *Agent) checkPrerequisites(ctx context.Context, backends []cluster.Backend) ([]string, error) {
-	if a.cfg.Storage != nil { // the other host has this same server: nothing is replicated between them
+	// Skip the other DRBD host. It stands for the same server, so there is no streaming replication between
+	// the two.
+	if a.cfg.Storage != nil {
 		backends = slices.DeleteFunc(slices.Clone(backends), func(b cluster.Backend) bool { return b.Storage != "" && b.Name != a.deps.Backend })
 	}
 	var asked sync.WaitGroup
@@ -115,11 +121,13 @@ func (a *Agent) checkPrerequisites(ctx context.Context, backends []cluster.Backe
 	if err == nil {
 		all = append(all, a.lowLimits(own, backends, theirs)...)
 	}
-	refusals = slices.Compact(refusals) // one that cannot be reached says the same twice
+	// An unreachable server yields the same message for both logins.
+	refusals = slices.Compact(refusals)
 	return append(all, slices.DeleteFunc(refusals, func(r string) bool { return r == "" })...), err
 }
 
-// lowLimits compares what the local server has with the others, each of which may be its primary one day.
+// lowLimits returns a message for each of the standbyLimits that is lower on the local server than on another
+// server. Any of the other servers may become its primary.
 func (a *Agent) lowLimits(own limits, backends []cluster.Backend, theirs []limits) []string {
 	var all []string
 	for i, l := range standbyLimits {
@@ -136,8 +144,8 @@ func (a *Agent) lowLimits(own limits, backends []cluster.Backend, theirs []limit
 	return all
 }
 
-// localLacks looks at the settings of the local server (PostgreSQL manual, "Replication" and
-// pg_rewind) and at the replication role, which is the same on all servers.
+// checkLocalPrerequisites checks the settings of the local server (PostgreSQL manual, "Replication" and
+// "pg_rewind"). It also checks the replication role, which is the same on all servers.
 func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.Backend) ([]string, limits, error) {
 	others := len(backends) - 1
 	conn, err := a.connect(ctx)
@@ -177,7 +185,7 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 	add := func(format string, args ...any) {
 		all = append(all, a.deps.Backend+": "+fmt.Sprintf(format, args...))
 	}
-	// A server on two hosts is never rewound or copied, and may have no standby.
+	// A server on a DRBD disk is never rewound or rebuilt, and it may have no standbys.
 	shared, addForStandbys := a.cfg.Storage != nil, add
 	if shared && others == 0 {
 		addForStandbys = func(string, ...any) {}
@@ -218,7 +226,7 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 	if want := uint64(others) + foreign; slots < want {
 		addForStandbys("max_replication_slots is %d: it needs %d, one for each other server beside the %d of others", slots, want, foreign)
 	}
-	if receivers := r.text(); receivers != "" { // pg_receivewal and subscribers
+	if receivers := r.text(); receivers != "" { // receivers such as pg_receivewal and logical subscribers
 		add("synchronous_standby_names lets %s acknowledge, which is no standby: rows that only it has are lost in a failover", receivers)
 	}
 	if unknownStandbys := r.text(); unknownStandbys != "" {
@@ -237,7 +245,8 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 	if update := releaseWithSyncFix(r.number()); update != "" && a.deps.Bounds().Synchronous {
 		add("for a moment after each start commits wait for no standby (failover.synchronous): update it to PostgreSQL %s", update)
 	}
-	if namesErr == nil && !a.files.ownsSyncNames() { // else a promotion sets it
+	// If pgproxy manages the setting, the promotion sets it correctly.
+	if namesErr == nil && !a.files.ownsSyncNames() {
 		if otherNames := slices.DeleteFunc(names.Names, a.isOwnName); len(otherNames) < names.Num && !slices.Contains(otherNames, "*") {
 			add("synchronous_standby_names has %d names beside its own, and commits wait for %d: as the primary it would keep them waiting for ever", len(otherNames), names.Num)
 		}
@@ -271,9 +280,10 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 	return all, own, r.err
 }
 
-// waitsFromStart returns the first release in which commits wait for a synchronous standby from the start of the server, if it is newer
-// than the one with that number. (Release notes of May 2025: "Fix race condition in handling of synchronous_standby_names immediately
-// after startup".)
+// releaseWithSyncFix returns the minor release that the given server_version_num has to be updated to, so
+// that commits wait for a synchronous standby right from the start of the server. It returns "" if the
+// version already has that fix. See the release notes of May 2025: "Fix race condition in handling of
+// synchronous_standby_names immediately after startup".
 func releaseWithSyncFix(version uint64) (newer string) {
 	major, minor := version/10000, version%10000
 	if first := map[uint64]uint64{13: 21, 14: 18, 15: 13, 16: 9, 17: 5}[major]; minor < first {
@@ -282,9 +292,12 @@ func releaseWithSyncFix(version uint64) (newer string) {
 	return ""
 }
 
-// refusal logs in to another server, for replication or to read its limits, and returns why that fails; "": it does
-// not. One that cannot be reached is the matter of the probes, where there are any, and options that cannot be read are
-// that of Config.Lacks. Of two hosts that have one disk, one has no server.
+// loginError logs in to b as the replication role and describes why that fails. If theirs is nil, it opens a
+// replication connection. Otherwise it opens an SQL connection and reads b's limits into theirs.
+//
+// It returns "" on success, for transient errors, and for invalid connection options, which Config.Lacks
+// reports. It also returns "" for an unreachable server if probes are running, which report that, or if b is
+// a DRBD host, because only one of the two hosts runs a server.
 func (a *Agent) loginError(ctx context.Context, b *cluster.Backend, purpose string, theirs *limits) string {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
 	defer cancel()
@@ -292,7 +305,8 @@ func (a *Agent) loginError(ctx context.Context, b *cluster.Backend, purpose stri
 	if err == nil {
 		defer closeConn(conn)
 		if theirs != nil {
-			*theirs, _ = queryLimits(ctx, conn) // zero where it has ended meanwhile
+			// The limits stay zero if the query fails.
+			*theirs, _ = queryLimits(ctx, conn)
 		}
 	}
 	pg, refused := errors.AsType[*pgconn.PgError](err)
@@ -307,14 +321,15 @@ func (a *Agent) loginError(ctx context.Context, b *cluster.Backend, purpose stri
 	return fmt.Sprintf("%s cannot connect to %s (%s): %s", a.deps.Backend, b.Name, b.Address, why)
 }
 
-// unanswered reports that a server was not reached, or has hung up. What is wrong with TLS is neither.
+// isUnreachable reports whether err means that the server was not reached or closed the connection. It
+// returns false for TLS errors.
 func isUnreachable(err error) bool {
 	op, ok := errors.AsType[*net.OpError](err)
 	return ok && op.Op != "remote error" || pgconn.Timeout(err) || errors.Is(err, context.Canceled) ||
 		errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 }
 
-// logLacks tells of each lack once for as long as it lasts.
+// logMissingPrerequisites checks the prerequisites and logs each missing one when it first appears.
 func (a *Agent) logMissingPrerequisites(ctx context.Context) {
 	now := a.Lacks(ctx)
 	for _, text := range now {

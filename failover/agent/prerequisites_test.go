@@ -17,8 +17,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
 
-// TestFollowRefused: a standby that streams is not pointed at where it would be refused, and
-// what is missing is named.
+// TestFollowRefused checks that a streaming standby is not redirected to a server that would reject its
+// login, and that the missing prerequisite is reported.
 func TestFollowRefused(t *testing.T) {
 	const others = "local all all trust\nhost all all 127.0.0.1/32 scram-sha-256\nhost replication all 127.0.0.1/32 scram-sha-256\n"
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "none")
@@ -47,12 +47,12 @@ func TestFollowRefused(t *testing.T) {
 	}
 }
 
-// TestUnreachableServers: the probes tell of a server that does not answer, where there are any, but not of what the
-// options ask for.
+// TestUnreachableServers checks that an unreachable server is reported only if no probes are running, while a
+// TLS error is always reported.
 func TestUnreachableServers(t *testing.T) {
 	plain := fake.NewServer(t, func(conn net.Conn) {
 		fake.ReadStartup(conn)
-		_, _ = conn.Write([]byte{'N'}) // no TLS
+		_, _ = conn.Write([]byte{'N'}) // refuse TLS
 	})
 	closed := pgtest.FreePort(t)
 	backends := []cluster.Backend{{Name: "h1", Address: "127.0.0.1:1"}, {Name: "h2", Address: plain.Address}, {Name: "h3", Address: closed.Address()}}
@@ -70,7 +70,8 @@ func TestUnreachableServers(t *testing.T) {
 	}
 }
 
-// TestLacksOfOneServerOnTwoHosts: nothing is replicated to the other host of the disk, and one of the two has no server.
+// TestLacksOfOneServerOnTwoHosts checks that the prerequisites of streaming replication do not apply between
+// the two hosts of a DRBD disk, only one of which runs a server.
 func TestLacksOfOneServerOnTwoHosts(t *testing.T) {
 	w := newWorld(t, pgtest.Options{}, "none")
 	h1 := w.hosts["h1"]
@@ -97,7 +98,7 @@ func TestLacksOfOneServerOnTwoHosts(t *testing.T) {
 	}
 }
 
-// admit replaces pg_hba.conf, which counts for new connections.
+// setHBA replaces the server's pg_hba.conf. The rules apply to new connections.
 func (h *host) setHBA(t *testing.T, rules string) {
 	t.Helper()
 	if err := os.WriteFile(filepath.Join(h.cfg.DataDirectory, "pg_hba.conf"), []byte(rules), 0o600); err != nil {
@@ -107,7 +108,7 @@ func (h *host) setHBA(t *testing.T, rules string) {
 	h.waitTrue("SELECT count(*) = " + fmt.Sprint(strings.Count(rules, "\n")) + " FROM pg_hba_file_rules")
 }
 
-// TestLacks names what a server needs before the failover that would show it.
+// TestLacks checks that missing prerequisites are reported before a failover needs them.
 func TestLacks(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Settings: map[string]string{
 		"wal_level": "minimal", "max_wal_senders": "0", "max_replication_slots": "0", "hot_standby": "off", "full_page_writes": "off",
@@ -127,7 +128,8 @@ func TestLacks(t *testing.T) {
 	}
 }
 
-// TestReceiverAcknowledges: what only pg_receivewal has cannot be promoted.
+// TestReceiverAcknowledges checks that pg_receivewal is reported if it may confirm commits, because it cannot
+// be promoted.
 func TestReceiverAcknowledges(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"synchronous_standby_names": "ANY 1 (*)"}}, "h1")
 	h1 := w.hosts["h1"]
@@ -140,14 +142,15 @@ func TestReceiverAcknowledges(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = cmd.Wait() }) // the test's context has ended it
+	t.Cleanup(func() { _ = cmd.Wait() }) // the test's context has killed the process
 	h1.waitTrue("SELECT count(*) = 1 FROM pg_stat_replication WHERE application_name = 'pg_receivewal' AND sync_state = 'quorum'")
 	if got := strings.Join(h1.agent.Lacks(t.Context()), "\n"); !strings.Contains(got, missing) {
 		t.Errorf("missing: %q", got)
 	}
 }
 
-// TestLacksSuperuser: an agent that may look, and not act, says so before it has to.
+// TestLacksSuperuser checks that an agent whose role is not a superuser reports that before a failover needs
+// the privilege.
 func TestLacksSuperuser(t *testing.T) {
 	w := newWorld(t, pgtest.Options{}, "none")
 	w.exec("h1", "CREATE ROLE looks LOGIN PASSWORD '"+pgtest.Password("looks")+"' IN ROLE pg_monitor")
@@ -159,7 +162,8 @@ func TestLacksSuperuser(t *testing.T) {
 	}
 }
 
-// TestWaitsFromStart: the first good release of each version needs no update, and neither do later versions.
+// TestWaitsFromStart checks that the first fixed minor release of each major version needs no update, and
+// neither do later major versions.
 func TestWaitsFromStart(t *testing.T) {
 	for version, want := range map[uint64]string{150012: "15.13", 150013: "", 150018: "", 130020: "13.21", 170004: "17.5", 170005: "", 180000: ""} {
 		if got := releaseWithSyncFix(version); got != want {

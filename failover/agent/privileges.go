@@ -7,21 +7,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// withoutPrivileges calls run, which starts a program, so that the program does
-// not inherit pgproxy's ambient capabilities (capabilities(7)): they are for the
-// virtual addresses, and the server has no business with the network's settings. Nor does it
-// inherit a high priority, which is there so that pgproxy gets its turn beside a busy server.
+// withoutPrivileges calls run on a dedicated thread, so that the process that run starts inherits neither
+// pgproxy's ambient capabilities (capabilities(7)) nor its raised priority. pgproxy has the capabilities to
+// manage virtual IPs, and the server must not change network settings. It has the priority to stay responsive
+// next to a busy server.
 func withoutPrivileges(run func() error) error {
 	ended := make(chan error, 1)
 	go func() {
-		// The set is the thread's and run forks from it. Never unlocked: the thread ends
-		// with the goroutine, and nobody else gets it.
+		// Ambient capabilities belong to the thread, and run forks from this thread. The thread is never
+		// unlocked, so it exits with the goroutine and is not reused.
 		runtime.LockOSThread()
 		if err := unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0); err != nil {
 			ended <- fmt.Errorf("clear ambient capabilities: %w", err)
 			return
 		}
-		// The system call returns 20 less the nice value.
+		// The system call returns 20 minus the nice value.
 		if raised, err := unix.Getpriority(unix.PRIO_PROCESS, 0); err == nil && raised > 20 {
 			if err := unix.Setpriority(unix.PRIO_PROCESS, 0, 0); err != nil {
 				ended <- fmt.Errorf("lower priority: %w", err)

@@ -12,11 +12,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// childVariable tells the test's own binary that it is the child.
+// childVariable is the environment variable that tells the test binary that it runs as the child process.
 const childVariable = "PGPROXY_TEST_AMBIENT"
 
-// TestServerInheritsNoCapability starts this test as systemd starts pgproxy, as
-// another user with two ambient capabilities; what it starts has none.
+// TestServerInheritsNoCapability runs itself the way systemd runs pgproxy, as another user with two ambient
+// capabilities. It checks that the processes that the agent starts have none.
 func TestServerInheritsNoCapability(t *testing.T) {
 	if os.Getenv(childVariable) != "" {
 		inherited := ambient(t, func(cmd *exec.Cmd) error { return cmd.Run() })
@@ -29,7 +29,7 @@ func TestServerInheritsNoCapability(t *testing.T) {
 		}
 		return
 	}
-	// A user namespace of its own gives the child the capabilities that it may have.
+	// In its own user namespace, the child is allowed to have these capabilities.
 	cmd := exec.Command("/proc/self/exe", "-test.run=^TestServerInheritsNoCapability$")
 	cmd.Env = append(os.Environ(), childVariable+"=1")
 	uid, gid := os.Getuid(), os.Getgid()
@@ -44,7 +44,7 @@ func TestServerInheritsNoCapability(t *testing.T) {
 	}
 }
 
-// ambient returns the ambient set of a program that run starts.
+// ambient returns the ambient capabilities of a process that run starts.
 func ambient(t *testing.T, run func(*exec.Cmd) error) uint64 {
 	t.Helper()
 	cmd := exec.Command("cat", "/proc/self/status")
@@ -74,7 +74,8 @@ func ambient(t *testing.T, run func(*exec.Cmd) error) uint64 {
 	return set
 }
 
-// TestServerHasTheUsualPriority: these tests run with a higher one where they may.
+// TestServerHasTheUsualPriority checks that the processes that the agent starts do not inherit a raised
+// priority. TestMain raises the priority if it is allowed to.
 func TestServerHasTheUsualPriority(t *testing.T) {
 	nice := func(run func(cmd *exec.Cmd) error) int {
 		t.Helper()

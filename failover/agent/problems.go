@@ -13,7 +13,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// problemQuery reads what keeps clients of a primary from writing, or will: the last two are about its archive.
+// problemQuery reads the conditions that prevent clients from writing on a primary, or soon will. The last
+// two columns concern WAL archiving.
 const problemQuery = `SELECT
 	(SELECT setting::boolean FROM pg_file_settings WHERE name = 'default_transaction_read_only' AND applied),
 	current_setting('synchronous_standby_names'),
@@ -22,24 +23,29 @@ const problemQuery = `SELECT
 	(SELECT last_failed_wal FROM pg_stat_archiver WHERE last_failed_time > coalesce(last_archived_time, '-infinity') AND current_setting('archive_mode') <> 'off'),
 	current_setting('archive_mode') <> 'off' AND pg_postmaster_start_time() < clock_timestamp() - interval '30 s'`
 
-// settingsQuery finds changed settings that need a restart, which does not change those on the command line. It also finds
-// whether commits wait for replay by default: the agent's own session overrides synchronous_commit.
+// settingsQuery returns the changed settings that need a restart, except those that the command line
+// overrides. It also returns whether synchronous_commit is remote_apply for the server, a database or a role.
+// It cannot use current_setting for that, because the agent's connection overrides the value.
 const settingsQuery = `SELECT (SELECT string_agg(name, ', ' ORDER BY name) FROM pg_settings WHERE pending_restart AND source <> 'command line' AND name NOT LIKE 'recovery\_target%'),
 	EXISTS (SELECT FROM pg_file_settings WHERE name = 'synchronous_commit' AND applied AND lower(setting) = 'remote_apply')
 	OR EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) s WHERE lower(s) = 'synchronous_commit=remote_apply')`
 
 const (
-	// fullBytes is so little room that PostgreSQL finds none for the next file of its log.
+	// diskFullBytes is the free space below which a disk counts as full, because PostgreSQL cannot create
+	// another WAL segment.
 	diskFullBytes = 16 << 20
-	// fillingShare is the share of a file system, in per cent, below which its disk is nearly full.
+	// diskFillingPercent is the percentage of free space below which a disk counts as nearly full.
 	diskFillingPercent = 5
-	// lateWait is for how long log may wait for an archive that works.
+	// archiveDelayThreshold is how long WAL may wait for a working archiver before the agent reports a
+	// problem.
 	archiveDelayThreshold = 5 * time.Minute
-	// replayWait is for how long a standby may keep log that it does not replay.
+	// replayStallThreshold is how long a standby may have WAL without replaying any before the agent reports
+	// a problem.
 	replayStallThreshold = 2 * time.Minute
 )
 
-// findProblems looks for what is wrong with the running server and is no reason for a step.
+// findProblems detects the problems of the running server that no step of the agent resolves, and stores them
+// for the report.
 func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 	primary := s.State == cluster.ServerPrimary
 	var all []cluster.LocalProblem
@@ -47,7 +53,8 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 		all = append(all, cluster.LocalProblem{Kind: kind.String(), Detail: detail})
 	}
 	full, _ := fullDisks(tablespaces(a.dataDir()))
-	if full != "" && primary { // a write probe cannot use a tablespace
+	// Write probes do not touch tablespaces, so they would miss a full one.
+	if full != "" && primary {
 		add(cluster.ProblemWritesFail, full)
 	}
 	if _, filling := fullDisks(serverDirs(a.dataDir())); filling != "" {
@@ -72,11 +79,15 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 		}
 		status := filepath.Join(a.dataDir(), "pg_wal", "archive_status")
 		file, waited := r.text(), time.Duration(0)
-		if r.text() == "t" { // else the archive has not had the time for what waited when the server was down
+		// Ignore the delay during the first 30 seconds after a start, while the archiver catches up on older
+		// files.
+		if r.text() == "t" {
 			waited = oldestReadyAge(status)
 		}
 		a.reportedArchiveDelay = delayToReport(a.reportedArchiveDelay, waited)
-		inherited := a.deps.Managed && parseWALFile(file, 0).timeline < s.Timeline // the archiveKeeper sets it aside, and reports it if it stays
+		// archiveKeeper handles a failing file of an earlier timeline, and reports it if the failure
+		// persists.
+		inherited := a.deps.Managed && parseWALFile(file, 0).timeline < s.Timeline
 		if !inherited && exists(filepath.Join(status, file+".ready")) {
 			add(cluster.ProblemArchiveFails, file)
 		} else if a.reportedArchiveDelay > 0 {
@@ -96,7 +107,8 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 		add(cluster.ProblemServerRestart, row[0])
 	}
 	found, err := a.settingProblems(ctx)
-	if err == nil { // otherwise the last result stands
+	// After an error, the previous result remains in the report.
+	if err == nil {
 		a.lastSettingProblems = found
 	}
 	for _, p := range a.lastSettingProblems {
@@ -122,13 +134,13 @@ func (a *Agent) settingProblems(ctx context.Context) ([]cluster.Problem, error) 
 	return found, err
 }
 
-// tooFew reports whether commits wait for more synchronous standbys than there are.
+// tooFewStandbys reports whether syncNames requires more synchronous standbys than are available.
 func tooFewStandbys(syncNames string, available int) bool {
 	names, _ := cluster.ParseSyncNames(syncNames)
 	return available < max(1, names.Num)
 }
 
-// longestReady returns for how long the oldest log has waited for the archive.
+// oldestReadyAge returns the age of the oldest .ready file in the archive_status directory status.
 func oldestReadyAge(status string) (longest time.Duration) {
 	files, _ := os.ReadDir(status)
 	for _, f := range files {
@@ -139,8 +151,9 @@ func oldestReadyAge(status string) (longest time.Duration) {
 	return longest
 }
 
-// lateFor returns what is said of log that has waited for so long, where said was said before: lateWait, or twice that, and so on; 0
-// nothing. Each change is an event, so it only grows, until the archive has clearly caught up.
+// delayToReport rounds the archiving delay waited down to archiveDelayThreshold times a power of two. It
+// returns 0 if no delay should be reported. Each change of the result creates an event, so the result never
+// drops below previous until the archiver has clearly caught up.
 func delayToReport(previous, waited time.Duration) time.Duration {
 	if waited < archiveDelayThreshold/2 || previous == 0 && waited < archiveDelayThreshold {
 		return 0
@@ -151,13 +164,14 @@ func delayToReport(previous, waited time.Duration) time.Duration {
 	return previous
 }
 
-// replay is how far a standby had replayed its log, and since when.
+// replayProgress records a standby's replay position and when the replay last made progress.
 type replayProgress struct {
-	position string // and since when the server runs: after a restart it begins again
+	position string // replay LSN and postmaster start time, so that a restart counts as progress
 	since    time.Time
 }
 
-// whyNoReplay says why a standby keeps log that it does not replay; "" it does, or is to wait (recovery_min_apply_delay).
+// whyNoReplay returns the reason why a standby has not replayed its WAL for replayStallThreshold. It returns
+// "" if replay is progressing, has nothing to do, or waits because of recovery_min_apply_delay.
 func (a *Agent) whyNoReplay(ctx context.Context, s *inspection) (string, error) {
 	row, err := query(ctx, &a.localConn, `SELECT concat(pg_last_wal_replay_lsn(), ' ', pg_postmaster_start_time()), pg_is_wal_replay_paused(),
 		(SELECT wait_event = 'RecoveryApplyDelay' FROM pg_stat_activity WHERE backend_type = 'startup')`)
@@ -180,7 +194,7 @@ func (a *Agent) whyNoReplay(ctx context.Context, s *inspection) (string, error) 
 	return "its log may say why", nil
 }
 
-// tablespaces returns the links to the tablespaces of a data directory.
+// tablespaces returns the paths of the tablespace links in the data directory dir.
 func tablespaces(dir string) []string {
 	links, _ := filepath.Glob(filepath.Join(dir, "pg_tblspc", "*"))
 	return links
@@ -191,7 +205,8 @@ func serverDirs(dir string) []string {
 	return append([]string{dir, filepath.Join(dir, "pg_wal")}, tablespaces(dir)...)
 }
 
-// fullDisks describes a directory that takes no writes, and names one whose disk is nearly full. Either may be "".
+// fullDisks checks the file systems of dirs. full describes one that is full or read-only, and filling is the
+// path of a directory whose disk is nearly full. Either may be "".
 func fullDisks(dirs []string) (full, filling string) {
 	for _, d := range dirs {
 		var st unix.Statfs_t

@@ -11,7 +11,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestLockedOut: what was wrong with a server is not over because it lets its agent in no longer.
+// TestLockedOut checks that a server's problems are still reported after the server stops accepting the
+// agent's logins.
 func TestLockedOut(t *testing.T) {
 	w := newWorld(t, pgtest.Options{})
 	h1 := w.hosts["h1"]
@@ -31,7 +32,8 @@ func TestLockedOut(t *testing.T) {
 	}
 }
 
-// TestArchiveLate: an archive that is slow and works is one problem, not one event for each file that it takes.
+// TestArchiveLate checks that slow but working archiving is one lasting problem, and does not create an event
+// for each file.
 func TestArchiveLate(t *testing.T) {
 	said := time.Duration(0)
 	for _, step := range []struct{ waited, want time.Duration }{
@@ -52,7 +54,8 @@ func TestArchiveLate(t *testing.T) {
 	}
 }
 
-// TestTooFew: commits wait for as many standbys as the setting says, and one may be there.
+// TestTooFew checks that the number of available standbys is compared with the number that
+// synchronous_standby_names requires.
 func TestTooFew(t *testing.T) {
 	for _, c := range []struct {
 		names string

@@ -16,12 +16,12 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
-// pollEvery is how often what only polling shows is looked at.
+// pollInterval is the delay between two checks of pollUntil.
 const pollInterval = 5 * time.Millisecond
 
-// postmaster returns the process id of the running postmaster of dir, 0 when there
-// is none. The file may be left from one that was killed, and its number be
-// another process by now. One that cannot be read says nothing.
+// postmaster returns the process ID of the postmaster that runs in the data directory dir, or 0 if there is
+// none. It verifies the ID in postmaster.pid, because a killed postmaster leaves the file behind and the ID
+// may have been reused. If the file exists but cannot be read, it returns an error.
 func postmaster(dir string) (int, error) {
 	content, err := os.ReadFile(filepath.Join(dir, "postmaster.pid"))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -32,7 +32,7 @@ func postmaster(dir string) (int, error) {
 	}
 	line, _, _ := strings.Cut(string(content), "\n")
 	pid, err := strconv.Atoi(strings.TrimSpace(line))
-	if err != nil || pid <= 0 { // negative: postgres --single
+	if err != nil || pid <= 0 { // postgres --single writes a negative ID
 		return 0, nil
 	}
 	link := fmt.Sprintf("/proc/%d/cwd", pid)
@@ -42,16 +42,17 @@ func postmaster(dir string) (int, error) {
 	return pid, nil
 }
 
-// stopping reports whether the postmaster that was found in dir has been told to shut down: the eighth line of its
-// file is its status (PostgreSQL source, LOCK_FILE_LINE_PM_STATUS), and it removes the file last.
+// stopping reports whether the postmaster that was found in dir is shutting down. The eighth line of
+// postmaster.pid holds its status (LOCK_FILE_LINE_PM_STATUS in the PostgreSQL source). A missing file also
+// counts, because the postmaster removes it just before exiting.
 func stopping(dir string) bool {
 	content, err := os.ReadFile(filepath.Join(dir, "postmaster.pid"))
 	lines := strings.Split(string(content), "\n")
 	return errors.Is(err, fs.ErrNotExist) || len(lines) > 7 && strings.TrimSpace(lines[7]) == "stopping"
 }
 
-// killed reports whether the postmaster that a look has found is there no more and has left its file,
-// which it removes when it shuts down.
+// killed reports whether the postmaster pid has died and left postmaster.pid behind. A regular shutdown
+// removes that file.
 func killed(dir string, pid int) bool {
 	if pid == 0 || !stateOfProcess(dir, pid).unknown() || !exists(filepath.Join(dir, "postmaster.pid")) {
 		return false
@@ -60,12 +61,13 @@ func killed(dir string, pid int) bool {
 	return now == 0 && err == nil
 }
 
-// beginTime is what a postmaster has to write its file, from when it is in the directory. Nothing
-// else is one for that long but somebody's postgres --single.
+// postmasterStartTime is how long a new postmaster may take from entering the data directory to writing
+// postmaster.pid. Only postgres --single looks like such a postmaster for longer.
 const postmasterStartTime = time.Second
 
-// serverIn returns the running postmaster of dir, 0 when there is none, and whether others of
-// its processes are there without it. One that has just begun is waited for.
+// findServer returns the process ID of the postmaster in dir, or 0 if there is none. orphans is true if
+// server processes are running without a postmaster. If a postmaster is just starting, findServer waits for
+// its postmaster.pid.
 func findServer(ctx context.Context, dir string) (pid int, orphans bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, postmasterStartTime)
 	defer cancel()
@@ -79,20 +81,22 @@ func findServer(ctx context.Context, dir string) (pid int, orphans bool, err err
 		return !slices.ContainsFunc(left, pgproc.MayBePostmaster), err
 	})
 	if errors.Is(err, ctx.Err()) {
-		err = nil // out of time: what was seen last counts
+		// After a timeout, return the last observation.
+		err = nil
 	}
 	return pid, orphans, err
 }
 
-// killAll kills the postmaster and all its children, and waits until they are gone.
-// A process that is stopped (SIGSTOP) ends by this and by nothing else.
+// killAll sends SIGKILL to the postmaster and all its children, and waits until they have exited. No other
+// signal ends a process that was stopped with SIGSTOP.
 func killAll(ctx context.Context, dir string) error {
 	pid, err := postmaster(dir)
 	if err != nil {
 		return err
 	}
 	if pid != 0 {
-		if err := signal(pid, syscall.SIGKILL); err != nil { // first, so that it makes no more
+		// Kill the postmaster first, so that it forks no more children.
+		if err := signal(pid, syscall.SIGKILL); err != nil {
 			return err
 		}
 	}
@@ -102,22 +106,25 @@ func killAll(ctx context.Context, dir string) error {
 			return false, err
 		}
 		for _, pid := range pids {
-			if pid > 1 { // it leads a group, with the commands that it has started; -1 is everybody
-				_ = syscall.Kill(-pid, syscall.SIGKILL) // or it does not
+			// Kill the process group too, which contains the commands that the process has started. Exclude
+			// PID 1, because kill(-1) signals every process.
+			if pid > 1 {
+				_ = syscall.Kill(-pid, syscall.SIGKILL) // fails if the process is not a group leader
 			}
 			if err := signal(pid, syscall.SIGKILL); err != nil {
 				return false, err
 			}
 		}
-		// A process that ends loses its program, by which In knows it, before its sockets, and its directory after them.
+		// An exiting process loses its executable, by which pgproc.In recognizes it, before it closes its
+		// sockets. It loses its working directory only afterwards, so wait for that too.
 		dying, err := postmaster(dir)
 		return len(pids) == 0 && dying == 0, err
 	})
 }
 
-// killCopies kills the copying into dir of a pgproxy that was killed itself: a
-// pg_basebackup dies with it, its child that receives the log not at once, and would
-// go on writing into what the next one makes.
+// killBaseBackups kills the pg_basebackup processes that a killed pgproxy left writing into dir.
+// pg_basebackup dies with pgproxy, but its child that receives WAL does not exit immediately, and would write
+// into the next backup.
 func killBaseBackups(dir string) error {
 	all, err := pgproc.All()
 	if err != nil {
@@ -126,11 +133,12 @@ func killBaseBackups(dir string) error {
 	for _, pid := range all {
 		content, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 		if err != nil {
-			continue // gone since
+			continue // the process has exited
 		}
 		args := strings.Split(string(content), "\x00")
 		if filepath.Base(args[0]) != "pg_basebackup" ||
-			!slices.Contains(args, dir) || !slices.Contains(args, backupLabel) { // an operator's own
+			// Leave other processes alone, including an operator's own pg_basebackup.
+			!slices.Contains(args, dir) || !slices.Contains(args, backupLabel) {
 			continue
 		}
 		if err := signal(pid, syscall.SIGKILL); err != nil {
@@ -147,7 +155,7 @@ func signal(pid int, sig syscall.Signal) error {
 	return nil
 }
 
-// awaitGone waits until no process of the server is left.
+// awaitGone waits until all processes of the server in dir have exited.
 func awaitGone(ctx context.Context, dir string) error {
 	return pollUntil(ctx, func() (bool, error) {
 		left, err := pgproc.In(dir)
@@ -155,7 +163,7 @@ func awaitGone(ctx context.Context, dir string) error {
 	})
 }
 
-// pollUntil calls done again and again until it says so, fails, or ctx ends.
+// pollUntil calls done repeatedly until it returns true or an error, or until ctx ends.
 func pollUntil(ctx context.Context, done func() (bool, error)) error {
 	t := time.NewTicker(pollInterval)
 	defer t.Stop()

@@ -7,14 +7,15 @@ import (
 	"time"
 )
 
-// processState is what the kernel says of a process (proc(5), /proc/PID/stat).
+// processState is the state of a process according to /proc/PID/stat (see proc(5)).
 type processState struct {
-	letter  byte   // R, S, D, T, t, ...; 0: not known
-	cpuTime string // processor time in ticks, of the user and of the system
+	letter  byte   // state letter such as R, S, D or T; 0 if unknown
+	cpuTime string // user and system CPU time, in clock ticks
 }
 
-// stateOfProcess reads the state of a process of the server in dir; unknown if pid is not one. A pid from
-// another container does not exist here, or is another process.
+// stateOfProcess returns the state of process pid. The state is unknown unless the working directory of the
+// process is the data directory dir. That excludes a process ID from another container, which either does not
+// exist here or names an unrelated process.
 func stateOfProcess(dir string, pid int) processState {
 	if pid == 0 {
 		return processState{}
@@ -29,7 +30,7 @@ func stateOfProcess(dir string, pid int) processState {
 	return parseProcessState(string(content))
 }
 
-// parseProcessState reads "PID (NAME) STATE ...". The name may hold anything.
+// parseProcessState parses a line of the form "PID (NAME) STATE ...". NAME may contain any character.
 func parseProcessState(stat string) processState {
 	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
 	if len(fields) < 13 {
@@ -40,19 +41,21 @@ func parseProcessState(stat string) processState {
 
 func (s processState) unknown() bool { return s.letter == 0 }
 
-// stopped: by a signal, or by a debugger.
+// stopped reports whether the process was stopped by a signal or a debugger.
 func (s processState) stopped() bool { return s.letter == 'T' || s.letter == 't' }
 
-// sleeps: it waits for something that is no disk.
+// sleeps reports whether the process is waiting for something other than disk I/O.
 func (s processState) sleeps() bool { return s.letter == 'S' || s.letter == 'I' }
 
-// activity is what a process has done since it was first looked at.
+// activity tracks a process across successive observations.
 type activity struct {
 	last processState
-	idle time.Time // since when every look has found it idle, with no processor time used; zero: it is not
+	// idle is the time since which every observation has found the process idle with unchanged CPU time. It
+	// is zero if the process is not idle.
+	idle time.Time
 }
 
-// observe returns a after another look.
+// observe returns the activity updated with a new observation.
 func (a activity) observe(now time.Time, s processState, idle bool) activity {
 	next := activity{last: s, idle: a.idle}
 	switch {

@@ -18,20 +18,20 @@ func TestParseProcessState(t *testing.T) {
 	}
 }
 
-// TestActivity: a process is idle from the first look on that finds it so until one finds that it was
-// not.
+// TestActivity checks that a process counts as idle from the first observation that finds it idle until one
+// finds that it has run.
 func TestActivity(t *testing.T) {
 	begin := time.Now()
 	a := activity{}
 	for i, step := range []struct {
 		state processState
 		idle  bool
-		since int // the look from which on it is idle; -1: it is not
+		since int // index of the observation since which the process is idle; -1 if it is not idle
 	}{
 		{processState{'S', "1+1"}, false, -1},
 		{processState{'S', "1+1"}, true, 1},
 		{processState{'S', "1+1"}, true, 1},
-		{processState{'S', "2+1"}, true, 3}, // it has worked in between
+		{processState{'S', "2+1"}, true, 3}, // the process has used CPU time in between
 		{processState{'T', "2+1"}, true, 3},
 		{processState{'R', "2+1"}, false, -1},
 		{processState{'T', "2+1"}, true, 6},

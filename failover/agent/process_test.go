@@ -11,8 +11,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
 )
 
-// TestServerThatBegins: a postmaster is in its directory before its file is, and is none of the
-// processes that a killed one has left.
+// TestServerThatBegins checks that a postmaster that has not written postmaster.pid yet is not mistaken for
+// an orphan of a killed server.
 func TestServerThatBegins(t *testing.T) {
 	dir, err := filepath.EvalSymlinks(t.TempDir())
 	if err != nil {
@@ -22,7 +22,8 @@ func TestServerThatBegins(t *testing.T) {
 		t.Errorf("nobody is there: postmaster %d, others %v, %v", pid, orphans, err)
 	}
 	server := postgresIn(t)
-	for attempt := 1; ; attempt++ { // one that has no processor for a second takes too long
+	// Retry, because on a busy machine the fake postmaster may miss the one-second limit.
+	for attempt := 1; ; attempt++ {
 		begins := startIn(t, fmt.Sprintf("cd %s; exec %s -c 'echo here; sleep 0.4; echo $$ > postmaster.pid; read x'", dir, server), nil)
 		pid, orphans, err := findServer(t.Context(), dir)
 		if err != nil {
@@ -48,7 +49,8 @@ func TestServerThatBegins(t *testing.T) {
 	}
 }
 
-// TestServerThatEnds: a postmaster that was found, and whose file is gone a moment later, has shut down.
+// TestServerThatEnds checks that a postmaster counts as shutting down if its postmaster.pid disappears just
+// after the postmaster was found.
 func TestServerThatEnds(t *testing.T) {
 	dir := t.TempDir()
 	if !stopping(dir) {
@@ -64,8 +66,8 @@ func TestServerThatEnds(t *testing.T) {
 	}
 }
 
-// TestNoDescriptorLeft: a pgproxy whose clients have taken all file descriptors does not take its server for gone, nor for killed
-// when it is to kill it.
+// TestNoDescriptorLeft checks that a pgproxy without free file descriptors does not conclude that its server
+// has exited, or that it has killed the server.
 func TestNoDescriptorLeft(t *testing.T) {
 	dir, err := filepath.EvalSymlinks(t.TempDir())
 	if err != nil {

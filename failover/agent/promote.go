@@ -15,21 +15,23 @@ import (
 )
 
 const (
-	// wakeWait is how long a promotion may take until the startup process is woken by a reload. Where its walreceiver has just ended,
-	// it may have read the order and wait for wal_retrieve_retry_interval all the same, 5 s (xlogrecovery.c, WaitForWALToBecomeAvailable).
+	// wakeDelay is how long a promotion may take before the agent wakes the startup process with a reload. If
+	// the WAL receiver has just exited, the startup process can see the promotion request and still sleep for
+	// wal_retrieve_retry_interval, 5 s by default (WaitForWALToBecomeAvailable in xlogrecovery.c).
 	wakeDelay = 50 * time.Millisecond
-	// blockedWait is how long a promotion may take until it is looked for what holds it up.
+	// blockerCheckDelay is how long a promotion may take before the agent checks what is blocking it.
 	blockerCheckDelay = 200 * time.Millisecond
-	// restoreWait is how long one restore_command may take meanwhile. The startup process may begin several, for a segment and for
-	// histories, before it knows that it has none any more.
+	// restoreCommandTimeout is how long one run of restore_command may take during a promotion. The startup
+	// process may run the command several times, for a segment and for history files, before it notices that
+	// the setting was emptied.
 	restoreCommandTimeout = 3 * time.Second
 )
 
-// promote makes the standby a primary and waits until it is one. It waits for no
-// checkpoint; one is asked for when the promotion is done. It asks in the session that is kept: the server may let nobody in
-// any more.
+// promote promotes the standby and waits until it is a primary. It then starts a checkpoint in the
+// background. It uses the persistent connection, because the server may no longer accept new logins.
 func (a *Agent) promote(ctx context.Context, t *task) error {
-	if _, err := query(ctx, &a.localConn, "SELECT 1"); err != nil { // it may have to be opened
+	// Open the persistent connection if necessary.
+	if _, err := query(ctx, &a.localConn, "SELECT 1"); err != nil {
 		return fmt.Errorf("promote: %w", err)
 	}
 	if err := a.reserveRecordedTimeline(); err != nil {
@@ -37,28 +39,32 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 	}
 	a.markOldSegmentsDone()
 	if chosen := t.state.Operation.Chosen; chosen != nil {
-		if err := a.setSyncNames(ctx, chosen.Setting(t.state.Guarantee)); errors.Is(err, errCommandLine) { // better a primary than none
+		// A primary without the chosen synchronous standbys is better than no primary.
+		if err := a.setSyncNames(ctx, chosen.Setting(t.state.Guarantee)); errors.Is(err, errCommandLine) {
 			a.log.Warn("commits do not wait for the standbys that pgproxy has chosen", "err", err)
 		} else if err != nil {
 			return fmt.Errorf("promote: %w", err)
 		}
-	} else if err := a.replaceOwnSyncName(ctx, t.state.Operation.Old); err != nil { // no reason not to have a primary
+	} else if err := a.replaceOwnSyncName(ctx, t.state.Operation.Old); err != nil {
+		// A failure here must not prevent the promotion.
 		a.log.Warn("synchronous_standby_names has this server, and commits may wait for it", "err", err)
 	}
 	if err := a.disableRestore(ctx); err != nil {
 		a.log.Warn("the standby may wait for its archive", "err", err)
 	}
-	if err := a.confirm(ctx, t); err != nil { // all that takes time is done
+	// Confirm only now, after all slow preparations.
+	if err := a.confirm(ctx, t); err != nil {
 		return err
 	}
 	for _, sql := range []string{
-		// A paused replay would go on within a second only.
+		// Resume a paused replay explicitly. The promotion would resume it too, but up to a second later.
 		"SELECT CASE WHEN pg_is_in_recovery() AND pg_is_wal_replay_paused() THEN pg_wal_replay_resume()::text END",
 		"SELECT CASE WHEN pg_is_in_recovery() THEN pg_promote(false) END",
 	} {
 		row, err := query(ctx, &a.localConn, sql)
 		if pg, ok := asPgError(err); ok && pg.Code == pgerrcode.ObjectNotInPrerequisiteState {
-			continue // it is being promoted already, by the agent of before
+			// A previous agent process has already started the promotion.
+			continue
 		}
 		if err != nil {
 			return fmt.Errorf("promote: %w", err)
@@ -67,7 +73,8 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 			return errors.New("promote: the server could not be told")
 		}
 	}
-	// It replays its log first, which may take long. The leader knows whether another one has as much.
+	// The server first replays its remaining WAL, which can take a long time. There is no overall timeout
+	// here: the leader knows whether another standby has as much WAL, and decides whether to give up.
 	replayed, began, checkedAt, woken := "", time.Now(), time.Now(), false
 	restores := make(map[int]time.Time)
 	var sessions []string
@@ -96,7 +103,8 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 			var names []string
 			replayed, names, err = a.blockers(bounded, replayed, true)
 			for _, name := range names {
-				if !slices.Contains(sessions, name) { // else it has not ended yet
+				// A session that is already listed is still terminating.
+				if !slices.Contains(sessions, name) {
 					a.log.Warn("ended because the replay waits for it, and the server is to become the primary", "session", name)
 					sessions = append(sessions, name)
 				}
@@ -114,8 +122,9 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 	return nil
 }
 
-// awaitOther has commits wait for the old primary where synchronous_standby_names has this server: one list for all, or one that came
-// with a copy, would have it wait for itself for ever. The rest of the list stays as it is.
+// replaceOwnSyncName replaces this server's name in synchronous_standby_names with the name of the old
+// primary. The list can contain this server if all servers share one list, or if it came with a base backup.
+// Commits would then wait forever for the primary itself. The rest of the list is unchanged.
 func (a *Agent) replaceOwnSyncName(ctx context.Context, old string) error {
 	row, err := query(ctx, &a.localConn, "SHOW synchronous_standby_names")
 	if err != nil {
@@ -126,7 +135,7 @@ func (a *Agent) replaceOwnSyncName(ctx context.Context, old string) error {
 	if err != nil || own < 0 || slices.ContainsFunc(names.Names, func(n string) bool { return strings.EqualFold(n, old) }) {
 		return nil
 	}
-	// In a list of other names than those of the configuration the old primary may be, too.
+	// If the list does not use backend names, it may already contain the old primary under another name.
 	if !strings.EqualFold(names.Names[own], a.deps.Backend) && len(names.Names) > names.Num {
 		return nil
 	}
@@ -135,9 +144,9 @@ func (a *Agent) replaceOwnSyncName(ctx context.Context, old string) error {
 	return a.alterSystem(ctx, []setting{{"synchronous_standby_names", names.String()}})
 }
 
-// skipRecorded makes the number of the recorded timeline one that the server has
-// seen. A candidate that never followed the last primary would take it a second time;
-// PostgreSQL takes the first number without a history file (xlog.c, findNewestTimeLine).
+// reserveRecordedTimeline writes the history file of the recorded timeline into pg_wal if it is missing. A
+// promotion picks the first timeline number that has no history file (findNewestTimeLine in xlog.c), so a
+// candidate that never followed the last primary would otherwise reuse that primary's number.
 func (a *Agent) reserveRecordedTimeline() error {
 	state := a.deps.State()
 	if state.Timeline < 2 || len(state.History) == 0 {

@@ -16,39 +16,40 @@ import (
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
-// copyLabel tells our copies from those of others.
+// backupLabel is the pg_basebackup option that distinguishes the agent's base backups from other backups.
 const backupLabel = "--label=pgproxy"
 
-// copyName is the application_name of a copy.
+// backupApplicationName is the application_name of the agent's base backups.
 const backupApplicationName = "pg_basebackup"
 
-// tablespace is a directory of the source that lies outside of its data directory.
+// tablespace is a tablespace of the source server that lies outside its data directory.
 type tablespace struct {
 	oid    string
 	source string
-	link   string // what its link says here
-	local  string // where it comes to lie here
-	bytes  uint64 // 0 unknown
+	link   string // target of the link in pg_tblspc on this host
+	local  string // directory on this host, with symbolic links resolved
+	bytes  uint64 // size of the tablespace; 0 if unknown
 }
 
-// plan is where all parts of a copy go.
+// rebuildPlan lists the local directories that receive the parts of a base backup.
 type rebuildPlan struct {
-	data        string // the data directory
-	wal         string // that pg_wal is a link to; "" it is none
+	data        string // data directory
+	wal         string // target of pg_wal if it is a symbolic link, or ""
 	tablespaces []tablespace
-	bytes       uint64 // of all but the tablespaces; 0 unknown
+	bytes       uint64 // size without the external tablespaces; 0 if unknown
 }
 
-// rebuild makes a copy of source with pg_basebackup and has the server start on it
-// (S9). Until the copy is whole the old server, where it runs, is left alone; until
-// the new one streams, the old directories are kept.
+// rebuild takes a base backup of source with pg_basebackup and starts the server on it (S9). Unless the
+// rebuild is in place, the old server keeps running until the backup is complete, and the old directories are
+// kept until the new server streams.
 func (a *Agent) rebuild(ctx context.Context, t *task, source *cluster.Backend) error {
 	old, err := a.files.swap()
 	if err != nil {
 		return err
 	}
 	if old != nil && old.Phase == swapMoving && (old.Recovery == t.step.Recovery || exists(a.dataDir()+newSuffix) && old.checkDirs() == nil) {
-		old.Recovery = t.step.Recovery // a later order is served by the copy that is there
+		// The existing backup also satisfies a later recover command.
+		old.Recovery = t.step.Recovery
 		return a.finishMove(ctx, t, source, old)
 	}
 	a.preventPrimaryStart()
@@ -70,7 +71,8 @@ func (a *Agent) rebuild(ctx context.Context, t *task, source *cluster.Backend) e
 		return err
 	}
 	if err := a.runBaseBackup(ctx, t, source, p, s.InPlace); err != nil {
-		if !s.InPlace && ctx.Err() == nil { // else something is more urgent, and it goes later
+		// If ctx was canceled, a more urgent step is waiting, and the partial backup is removed later.
+		if !s.InPlace && ctx.Err() == nil {
 			err = errors.Join(err, a.removeNewDirs(s))
 		}
 		return err
@@ -85,10 +87,12 @@ func (a *Agent) rebuild(ctx context.Context, t *task, source *cluster.Backend) e
 	return a.startWithArchive(ctx)
 }
 
-// finishMove goes on with a rebuild whose copy is whole: a disk was not mounted when pgproxy began, or a directory could not be moved.
+// finishMove resumes a rebuild whose base backup is complete but not yet in place. That happens if a disk was
+// not mounted when pgproxy started, or if a directory could not be renamed.
 func (a *Agent) finishMove(ctx context.Context, t *task, source *cluster.Backend, s *swap) error {
 	if err := s.checkDirs(); err != nil {
-		return err // the old server may go on
+		// Return before stopping the old server, so that it can keep running.
+		return err
 	}
 	if err := a.confirm(ctx, t); err != nil {
 		return err
@@ -103,8 +107,8 @@ func (a *Agent) finishMove(ctx context.Context, t *task, source *cluster.Backend
 	return a.startStandby(ctx, source)
 }
 
-// withLeftovers returns dirs, and before them those of a former rebuild that have left something to remove: the source may have
-// dropped their tablespaces since.
+// withLeftovers returns dirs, preceded by the directories of a former rebuild whose old versions still have
+// to be removed. dirs may not list those, because the source may have dropped a tablespace since.
 func withLeftovers(dirs, former []string) []string {
 	var all []string
 	for _, d := range former {
@@ -115,7 +119,7 @@ func withLeftovers(dirs, former []string) []string {
 	return append(all, dirs...)
 }
 
-// plan asks the source what there is to copy, and decides where it goes.
+// planRebuild queries source for its tablespaces and their sizes, and chooses the local directories.
 func (a *Agent) planRebuild(ctx context.Context, source *cluster.Backend) (rebuildPlan, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkpointTimeout)
 	defer cancel()
@@ -137,7 +141,8 @@ func (a *Agent) planRebuild(ctx context.Context, source *cluster.Backend) (rebui
 		return rebuildPlan{}, fmt.Errorf("list tablespaces of %s: %w", source.Name, err)
 	}
 	for _, row := range rows {
-		if filepath.IsAbs(row[1]) { // else it lies in the data directory
+		// A relative location lies inside the data directory.
+		if filepath.IsAbs(row[1]) {
 			link, local := a.localTablespace(p.data, known, row[0], row[1])
 			p.tablespaces = append(p.tablespaces, tablespace{oid: row[0], source: row[1], link: link, local: local})
 		}
@@ -145,11 +150,13 @@ func (a *Agent) planRebuild(ctx context.Context, source *cluster.Backend) (rebui
 	if err := p.querySizes(ctx, conn); err != nil {
 		return rebuildPlan{}, err
 	}
-	return p, a.createSlot(ctx, source) // who is refused there would not stream either
+	// This also tests the replication login, without which the rebuilt server could not stream.
+	return p, a.createSlot(ctx, source)
 }
 
-// firstWALDirectory returns where the first copy on this host gets its WAL: where the source has its own, if that is outside of the
-// data directory and an empty directory here. Otherwise it returns "".
+// firstWALDirectory returns the WAL directory for the first base backup on this host. If the source keeps its
+// WAL outside the data directory, and the same path is an empty directory here, it returns that path.
+// Otherwise it returns "".
 func (a *Agent) firstWALDirectory(ctx context.Context, source *cluster.Backend) string {
 	l := a.agentReports(ctx)[source.Name]
 	if l == nil || !filepath.IsAbs(l.WALDirectory) {
@@ -166,8 +173,9 @@ func (a *Agent) firstWALDirectory(ctx context.Context, source *cluster.Backend) 
 	return resolve(l.WALDirectory)
 }
 
-// takeSlot makes the slot of this server on source anew, for the copy. An old server that streams by it goes on without one: it would
-// let go of the log between the end of the copy and its own. "": there is none, or it stays in use.
+// recreateSlot drops and recreates this server's replication slot on source for a base backup, and returns
+// its name. A running old server continues without a slot; otherwise it would advance the slot past WAL that
+// the backup needs. recreateSlot returns "" if this server has no slot on source or the slot stays active.
 func (a *Agent) recreateSlot(ctx context.Context, source *cluster.Backend) (string, error) {
 	slot := a.slotOn(source)
 	if slot == "" {
@@ -195,7 +203,8 @@ func (a *Agent) recreateSlot(ctx context.Context, source *cluster.Backend) (stri
 	return slot, a.createSlot(ctx, source)
 }
 
-// useSlot has the server that runs stream by that slot; "" by none. One that does not answer goes on as it does.
+// useSlot sets primary_slot_name on the running server; "" selects no slot. If the server does not respond,
+// its setting stays unchanged.
 func (a *Agent) useSlot(ctx context.Context, slot string) {
 	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 	defer cancel()
@@ -204,7 +213,8 @@ func (a *Agent) useSlot(ctx context.Context, slot string) {
 	}
 }
 
-// localTablespace returns where a tablespace lies, or will lie, on this host, and what its link says.
+// localTablespace returns the target of a tablespace's link on this host, and the directory that the target
+// resolves to. Neither has to exist yet.
 func (a *Agent) localTablespace(data string, known layout, oid, source string) (link, local string) {
 	at := filepath.Join(data, "pg_tblspc", oid)
 	if link, err := os.Readlink(at); err == nil {
@@ -219,7 +229,8 @@ func (a *Agent) localTablespace(data string, known layout, oid, source string) (
 	return link, resolve(link)
 }
 
-// sizes asks how large everything is. The role may lack the right to know.
+// querySizes fills in the sizes of the data directory and the tablespaces. They stay 0 if the role is not
+// allowed to read them.
 func (p *rebuildPlan) querySizes(ctx context.Context, conn execer) error {
 	rows, err := queryRows(ctx, conn, "SELECT oid, pg_tablespace_size(oid) FROM pg_tablespace")
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Code == pgerrcode.InsufficientPrivilege {
@@ -244,7 +255,7 @@ func (p *rebuildPlan) querySizes(ctx context.Context, conn execer) error {
 	return nil
 }
 
-// dirs are the directories that are replaced, the data directory last.
+// dirs returns the directories that the rebuild replaces, with the data directory last.
 func (p rebuildPlan) dirs() []string {
 	var all []string
 	for _, t := range p.tablespaces {
@@ -256,9 +267,10 @@ func (p rebuildPlan) dirs() []string {
 	return append(all, p.data)
 }
 
-// beginBeside checks that there is place for the copy, and clears it.
+// beginSideBySide prepares a base backup next to the old directories. It removes the remains of earlier
+// attempts, checks the free disk space, and records the rebuild.
 func (a *Agent) beginSideBySide(p rebuildPlan, s *swap) error {
-	need := make(map[uint64]uint64) // bytes by file system
+	need := make(map[uint64]uint64) // required bytes by device
 	at := make(map[uint64]string)
 	add := func(dir string, bytes uint64) error {
 		if err := a.checkSiblingDir(dir); err != nil {
@@ -285,7 +297,8 @@ func (a *Agent) beginSideBySide(p rebuildPlan, s *swap) error {
 	if err := add(p.data, p.bytes); err != nil {
 		return err
 	}
-	for _, d := range s.Dirs { // of an attempt before; they are not counted
+	// Remove the directories of an earlier attempt first, so that their space counts as free.
+	for _, d := range s.Dirs {
 		if err := removeAll(d + newSuffix); err != nil {
 			return err
 		}
@@ -305,7 +318,8 @@ func (a *Agent) inPlaceHint() string {
 	return "pgproxy recover --in-place " + a.deps.Backend + " removes the old data first"
 }
 
-// beginInPlace removes the old data. From here on the marker has it made anew.
+// beginInPlace stops the server and removes its data. It sets the marker first, so that an interrupted
+// rebuild is repeated.
 func (a *Agent) beginInPlace(ctx context.Context, t *task, p rebuildPlan, s *swap) error {
 	for _, d := range p.dirs() {
 		if err := checkRefillable(d); err != nil {
@@ -323,7 +337,8 @@ func (a *Agent) beginInPlace(ctx context.Context, t *task, p rebuildPlan, s *swa
 	if err := a.stopHard(ctx); err != nil {
 		return err
 	}
-	// To stop may have taken long, and without the primary this may be the last copy.
+	// Confirm again. Stopping may have taken a long time, and if the primary has failed meanwhile, this may
+	// be the last copy of the data.
 	if err := a.confirm(ctx, t); err != nil {
 		return err
 	}
@@ -336,7 +351,8 @@ func (a *Agent) beginInPlace(ctx context.Context, t *task, p rebuildPlan, s *swa
 			return errors.Join(err, restoreUserFiles(p.data))
 		}
 	}
-	if exists(p.data + oldSuffix) { // of a copy that never streamed
+	// The old directory is left from an earlier rebuild whose server never streamed.
+	if exists(p.data + oldSuffix) {
 		if err := rescueUserFiles(p.data+oldSuffix, p.data+asideSuffix); err != nil {
 			return err
 		}
@@ -363,7 +379,7 @@ func (a *Agent) beginInPlace(ctx context.Context, t *task, p rebuildPlan, s *swa
 	return setStartable(p.data, false)
 }
 
-// copyFrom runs pg_basebackup into the new directories, or in place.
+// runBaseBackup runs pg_basebackup into the new directories, or into the original ones if inPlace is set.
 func (a *Agent) runBaseBackup(ctx context.Context, t *task, source *cluster.Backend, p rebuildPlan, inPlace bool) error {
 	slot, err := a.recreateSlot(ctx, source)
 	if err != nil {
@@ -374,8 +390,9 @@ func (a *Agent) runBaseBackup(ctx context.Context, t *task, source *cluster.Back
 		suffix = ""
 	}
 	args := []string{
-		// The database is what a line of a .pgpass for replication names. By the name of the server commits would wait
-		// for the copy, which flushes log a file at a time: with a slot PostgreSQL takes it for a synchronous standby.
+		// dbname=replication matches the .pgpass entries for replication. The application_name must differ
+		// from the server's. Otherwise PostgreSQL could treat the backup as a synchronous standby, and
+		// commits would wait for it, although it flushes WAL only once per segment.
 		"-D", p.data + suffix, "-d", a.toolConninfo(source) + " dbname=replication application_name=" + backupApplicationName, "-X", "stream", "--checkpoint=fast", "--progress", "--no-password",
 		backupLabel,
 	}
@@ -392,7 +409,8 @@ func (a *Agent) runBaseBackup(ctx context.Context, t *task, source *cluster.Back
 	defer stop(nil)
 	err = runChild(copying, a.command(copying, "pg_basebackup", args...), func(line string) {
 		a.log.Debug("pg_basebackup", "line", line)
-		if !inPlace && !stillWanted(t, a.deps.State(), a.deps.Backend) { // an operator has taken the order back
+		// The rebuild is no longer wanted, for example because an operator has canceled it.
+		if !inPlace && !stillWanted(t, a.deps.State(), a.deps.Backend) {
 			stop(errStateChanged)
 		}
 		if p, ok := progressOf(line); ok {
@@ -400,7 +418,8 @@ func (a *Agent) runBaseBackup(ctx context.Context, t *task, source *cluster.Back
 		}
 	})
 	if err != nil {
-		if !inPlace && ctx.Err() == nil { // the old server goes on
+		// The old server keeps running, so give it its slot back.
+		if !inPlace && ctx.Err() == nil {
 			a.useSlot(ctx, slot)
 		}
 		return errors.Join(context.Cause(copying), err)
@@ -408,19 +427,22 @@ func (a *Agent) runBaseBackup(ctx context.Context, t *task, source *cluster.Back
 	return a.prepareBackup(p, p.data+suffix, source)
 }
 
-// escapeMapping escapes a path for --tablespace-mapping: to pg_basebackup a backslash is one
-// unless an equals sign follows (tablespace_list_append).
+// escapeMapping escapes a path for --tablespace-mapping. pg_basebackup treats a backslash as an escape only
+// before an equals sign (tablespace_list_append).
 func escapeMapping(path string) string { return strings.ReplaceAll(path, "=", `\=`) }
 
-// finish makes a copy this server's: its configuration, its links, a standby.
+// prepareBackup turns the base backup in dir into this server's data directory. It restores the server's
+// configuration, corrects the symbolic links, and configures it as a standby of source.
 func (a *Agent) prepareBackup(p rebuildPlan, dir string, source *cluster.Backend) error {
-	if err := a.saveCurrentConfiguration(); err != nil { // as it is now, not as it was at the last look
+	// Save the configuration again, because it may have changed since the last housekeeping run.
+	if err := a.saveCurrentConfiguration(); err != nil {
 		return err
 	}
 	if err := a.files.restoreConfiguration(dir); err != nil {
 		return err
 	}
-	if err := remove(filepath.Join(dir, markerInData)); err != nil { // of the source
+	// The backup may contain the marker of the source server.
+	if err := remove(filepath.Join(dir, markerInData)); err != nil {
 		return err
 	}
 	for _, t := range p.tablespaces {
@@ -439,8 +461,8 @@ func (a *Agent) prepareBackup(p rebuildPlan, dir string, source *cluster.Backend
 	return setSignal(dir, true)
 }
 
-// keepConfiguration saves the configuration that the server has now. In a directory that is half rewound, or copied in place, it may
-// be the source's.
+// saveCurrentConfiguration saves the server's current configuration files. It does nothing after an
+// unfinished rewind or in-place rebuild, because the files may then be those of the source server.
 func (a *Agent) saveCurrentConfiguration() error {
 	dir := a.dataDir()
 	if a.files.marked(dir) || !exists(filepath.Join(dir, "PG_VERSION")) {
@@ -449,7 +471,7 @@ func (a *Agent) saveCurrentConfiguration() error {
 	return a.files.saveConfiguration(dir, a.savedLayout.Load())
 }
 
-// relink makes a link of the copy point to where its directory comes to lie.
+// relink replaces the symbolic link at link with one that points to the path to.
 func relink(link, to string) error {
 	if err := remove(link); err != nil {
 		return err
@@ -460,10 +482,10 @@ func relink(link, to string) error {
 	return syncDir(filepath.Dir(link))
 }
 
-// replaceDataDir stops what runs on the old directories and puts the new ones in their
-// place.
+// replaceDataDir stops the old server and moves the new directories into place. After an in-place rebuild, it
+// only removes the markers and restores the user files.
 func (a *Agent) replaceDataDir(ctx context.Context, t *task, source *cluster.Backend, p rebuildPlan, s *swap) error {
-	// The primary may be another by now.
+	// The primary may have changed during the base backup.
 	if now := a.deps.State(); now.Primary != "" && now.Primary != source.Name {
 		if b := now.Backend(now.Primary); b != nil && now.Primary != a.deps.Backend {
 			dir := p.data
@@ -481,7 +503,9 @@ func (a *Agent) replaceDataDir(ctx context.Context, t *task, source *cluster.Bac
 		}
 	}
 	if b := a.deps.State().Backend(a.deps.Backend); b != nil && b.Recovery != nil {
-		s.Recovery = b.Recovery.ID // the leader, or an operator, has asked for the copy since it began
+		// The leader or an operator may have requested a rebuild after this one began. This backup satisfies
+		// that request.
+		s.Recovery = b.Recovery.ID
 	}
 	if s.InPlace {
 		if s.Recovery != 0 {

@@ -14,30 +14,30 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
-// Names beside a directory that a rebuild replaces. Whatever ends in newSuffix was
-// never a server's; what ends in oldSuffix was one until its replacement was put in
-// its place, and is removed when that streams.
+// These suffixes name the siblings of a directory that a rebuild replaces. A directory with newSuffix holds a
+// base backup that no server has run on. A directory with oldSuffix holds the replaced data, and is removed
+// once the rebuilt server streams.
 const (
 	newSuffix = ".pgproxy-new"
 	oldSuffix = ".pgproxy-old"
 )
 
-// swap is a rebuild under way, written down before each of its phases.
+// swap is the persistent record of a rebuild in progress. It is written before each phase.
 type swap struct {
-	Recovery uint64    `json:"recovery,omitempty"` // that it is for; 0 none
+	Recovery uint64    `json:"recovery,omitempty"` // ID of the cluster.Recovery that requested the rebuild, or 0
 	Phase    swapPhase `json:"phase"`
 	InPlace  bool      `json:"in_place,omitempty"`
-	// Dirs are the directories that are replaced: tablespaces and pg_wal where they
-	// lie elsewhere, then the data directory. Only the last names it.
+	// Dirs are the directories that the rebuild replaces: external tablespaces, an external pg_wal, and
+	// always last the data directory.
 	Dirs []string `json:"dirs"`
 }
 
 type swapPhase string
 
 const (
-	swapCopying swapPhase = "copying" // the new directories are not whole
-	swapMoving  swapPhase = "moving"  // they are, and take the old ones' places
-	swapDone    swapPhase = "done"    // they have; the old ones wait for the server to stream
+	swapCopying swapPhase = "copying" // the new directories are incomplete
+	swapMoving  swapPhase = "moving"  // the new directories are complete and are being moved into place
+	swapDone    swapPhase = "done"    // the new directories are in place; the old ones remain until the server streams
 )
 
 func (f files) swap() (*swap, error) { return readJSON[swap](f.path("rebuild.json")) }
@@ -49,8 +49,9 @@ func (f files) setSwap(s *swap) error {
 	return writeJSON(f.path("rebuild.json"), s)
 }
 
-// resume ends or takes back what a killed pgproxy has left of a rebuild, before
-// anything else is looked at. Where it fails, the next rebuild does that, or the server when it streams.
+// resumeRebuild completes or rolls back a rebuild that was interrupted when pgproxy was killed. It runs
+// before the first inspection. If it fails, the next rebuild does the work, or the cleanup step once the
+// server streams.
 func (a *Agent) resumeRebuild() error {
 	s, err := a.files.swap()
 	if err != nil {
@@ -68,24 +69,27 @@ func (a *Agent) resumeRebuild() error {
 	}
 	switch {
 	case s == nil:
-		// Nothing is known; the name tells enough.
+		// There is no record, but a directory with newSuffix is always safe to remove.
 		return removeAll(dir + newSuffix)
 	case s.Phase == swapMoving && exists(dir+newSuffix) && len(running) > 0:
-		// Somebody has started the old server meanwhile. Its directory is the first to go,
-		// so nothing was moved yet.
+		// The old server has been started again. Its data directory is the first to be renamed, so nothing
+		// has been moved yet.
 		a.log.Warn("rebuild: the old server runs again, what was copied is removed", "after", "an interruption")
 		return a.removeNewDirs(s)
 	case s.Phase == swapMoving:
 		a.log.Info("rebuild: new directories take the places of the old", "after", "an interruption")
-		return a.moveIntoPlace(s) // and finishMove tries again
+		// If this fails, finishMove retries it.
+		return a.moveIntoPlace(s)
 	case s.Phase == swapCopying && !s.InPlace:
 		a.log.Info("rebuild: what was copied is removed", "after", "an interruption")
 		return a.removeNewDirs(s)
 	}
-	return nil // done, or a copy in place, whose marker has it made again
+	// Either the rebuild is done, or it was in place and the marker causes it to be repeated.
+	return nil
 }
 
-// dropCopy removes new directories. Those that were whole are not when it is interrupted.
+// removeNewDirs removes the new directories of a rebuild. It first records them as incomplete, in case the
+// removal is interrupted.
 func (a *Agent) removeNewDirs(s *swap) error {
 	if s.Phase == swapMoving {
 		s.Phase = swapCopying
@@ -101,8 +105,8 @@ func (a *Agent) removeNewDirs(s *swap) error {
 	return a.files.setSwap(a.leftoversOf(s))
 }
 
-// leftoversOf returns what is to be remembered of a rebuild whose copy is gone: the old
-// directories of one before it that never streamed.
+// leftoversOf returns the record to keep after the new directories of s have been removed. The record lists
+// the old directories of an earlier rebuild whose server never streamed. It is nil if there are none.
 func (a *Agent) leftoversOf(s *swap) *swap {
 	for _, d := range s.Dirs {
 		if exists(d + oldSuffix) {
@@ -112,13 +116,13 @@ func (a *Agent) leftoversOf(s *swap) *swap {
 	return nil
 }
 
-// awayError is of a directory that is neither in its place nor about to be.
+// missingDirError means that neither a directory nor its replacement exists.
 type missingDirError struct{ dir string }
 
 func (e *missingDirError) Error() string { return e.dir + " is not there: its disk may not be mounted" }
 
-// checkDirs returns an awayError when not all directories can be moved. A tablespace that the source has dropped may only have
-// left its old directory.
+// checkDirs returns a missingDirError if one of the directories cannot be found. For a tablespace that the
+// source has dropped, the directory with oldSuffix is sufficient.
 func (s *swap) checkDirs() error {
 	data := s.Dirs[len(s.Dirs)-1]
 	for _, d := range s.Dirs {
@@ -129,10 +133,10 @@ func (s *swap) checkDirs() error {
 	return nil
 }
 
-// move puts the new directories into their places. It may be interrupted anywhere
-// and be begun again: the data directory goes out of the way first and comes last,
-// so that nothing can be started meanwhile. What is in the place of an old directory
-// that is still there never streamed, and is removed.
+// moveIntoPlace replaces the old directories with the new ones. It can be interrupted at any point and run
+// again. The old data directory is moved away first and the new one is moved in last, so that no server can
+// start in between. If a directory with oldSuffix already exists, the current directory comes from a rebuild
+// that never streamed, and is removed.
 func (a *Agent) moveIntoPlace(s *swap) error {
 	if err := s.checkDirs(); err != nil {
 		return err
@@ -143,13 +147,14 @@ func (a *Agent) moveIntoPlace(s *swap) error {
 			return err
 		}
 	}
-	// The host may have started the old server again just before: it would keep the port and the socket.
+	// The host may have just restarted the old server, which would keep the port and the socket in use.
 	ctx, cancel := context.WithTimeout(context.Background(), immediateShutdownTimeout)
 	defer cancel()
 	if err := killAll(ctx, data+oldSuffix); err != nil {
 		return fmt.Errorf("kill old server: %w", err)
 	}
-	pgproc.FreeMemory(data + oldSuffix) // the new one may need as much
+	// Free the old server's shared memory, because the new server may need as much.
+	pgproc.FreeMemory(data + oldSuffix)
 	for _, d := range s.Dirs {
 		if !exists(d + newSuffix) {
 			continue
@@ -166,7 +171,7 @@ func (a *Agent) moveIntoPlace(s *swap) error {
 			return err
 		}
 	}
-	// The marks of the old directory; the new one has none.
+	// The markers applied to the old data directory, not to the new one.
 	if err := errors.Join(a.files.unmark(data), a.files.setFenced(false)); err != nil {
 		return err
 	}
@@ -184,14 +189,15 @@ func putAside(dir string) error {
 	return rename(dir, dir+oldSuffix)
 }
 
-// removeLeftovers removes the old directories of a rebuild that has come to its end.
+// removeLeftovers removes the directories that a finished or abandoned rebuild has left.
 func (a *Agent) removeLeftovers() error {
 	s, err := a.files.swap()
 	switch {
 	case err != nil || s == nil:
 		return err
 	case s.Phase == swapMoving, s.Phase == swapCopying && !s.InPlace:
-		if err := a.removeNewDirs(s); err != nil { // of an attempt that nobody wants any more
+		// The new directories belong to a rebuild that is no longer wanted.
+		if err := a.removeNewDirs(s); err != nil {
 			return err
 		}
 	}
@@ -213,7 +219,7 @@ func (a *Agent) removeLeftovers() error {
 	return a.files.setSwap(nil)
 }
 
-// removeAll removes a directory and all below it.
+// removeAll removes a directory and its contents.
 func removeAll(dir string) error {
 	if err := os.RemoveAll(dir); err != nil {
 		return fmt.Errorf("remove directory: %w", err)
@@ -221,7 +227,7 @@ func removeAll(dir string) error {
 	return nil
 }
 
-// empty removes all that is in a directory, but not itself: it may be a mount point.
+// emptyDir removes the contents of dir. It keeps dir itself, which may be a mount point.
 func emptyDir(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, os.ErrNotExist) {
@@ -238,7 +244,8 @@ func emptyDir(dir string) error {
 	return nil
 }
 
-// checkRefillable tells why a directory could not be emptied and get a copy, or be made for one; nil when it can.
+// checkRefillable returns an error if dir cannot be emptied, or cannot be created, for an in-place rebuild.
+// As a side effect, it removes empty subdirectories that this user cannot access.
 func checkRefillable(dir string) error {
 	if _, err := isMountPoint(mountTable, dir); err != nil {
 		return err
@@ -256,7 +263,8 @@ func checkRefillable(dir string) error {
 		return fmt.Errorf("look at directory: %w", err)
 	}
 	for _, e := range entries {
-		// The lost+found of a disk is root's, and pg_basebackup wants an empty directory. Who repairs the disk makes it again.
+		// lost+found belongs to root, and pg_basebackup requires an empty directory. Removing it is safe,
+		// because fsck recreates it.
 		path := filepath.Join(dir, e.Name())
 		if e.IsDir() && unix.Access(path, all) != nil && os.Remove(path) != nil {
 			return fmt.Errorf("nothing is removed, because %s cannot be: it is another user's, and not empty; move it elsewhere", path)
@@ -265,7 +273,8 @@ func checkRefillable(dir string) error {
 	return nil
 }
 
-// checkReplaceable tells why a copy could not take the place of this server's directories; nil when it can.
+// checkReplaceable returns an error if a rebuild could not create a sibling of each of this server's
+// directories and swap it in.
 func (a *Agent) checkReplaceable() error {
 	data := a.dataDir()
 	dirs := []string{data}
@@ -286,7 +295,7 @@ func (a *Agent) checkReplaceable() error {
 	return nil
 }
 
-// checkRoomBeside tells why no copy can be made beside a directory and take its place; nil when one can.
+// checkSiblingDir returns an error if no directory can be created next to dir and renamed to replace it.
 func (a *Agent) checkSiblingDir(dir string) error {
 	itself, err := isMountPoint(mountTable, dir)
 	if err != nil {
@@ -301,12 +310,13 @@ func (a *Agent) checkSiblingDir(dir string) error {
 	return nil
 }
 
-// mountTable has a line for each mount point that this process sees (proc_pid_mountinfo(5)).
+// mountTable is the file that lists the mount points that this process sees (proc_pid_mountinfo(5)).
 const mountTable = "/proc/self/mountinfo"
 
 var mountEscapes = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
 
-// mounted reports whether a directory is a mount point. The error names one below it, which can neither be moved nor removed.
+// isMountPoint reports whether dir is a mount point. It returns an error if there is a mount point below dir,
+// because that can be neither moved nor removed.
 func isMountPoint(table, dir string) (itself bool, err error) {
 	content, err := os.ReadFile(table)
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// recover has a server rebuilt, as an operator would, and waits for its end.
+// recover requests a rebuild of a server, as an operator would, and waits for it to finish.
 func (w *world) recover(name string, inPlace bool) {
 	w.t.Helper()
 	s := w.do(cluster.Command{Kind: cluster.KindRecover, Backend: name, InPlace: inPlace})
@@ -33,8 +33,9 @@ func (w *world) awaitRebuilt(name string, id uint64) {
 	})
 }
 
-// TestRebuildDeleted: the data directory is gone, configuration and all. What the
-// server was is remembered. The primary does not take the copy for the server, or commits would wait for it.
+// TestRebuildDeleted checks that a server is rebuilt with its saved configuration after its data directory
+// was deleted. The primary must not treat the base backup as that standby, or commits would wait for the
+// backup.
 func TestRebuildDeleted(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"log_replication_commands": "on", "log_line_prefix": "%a: "}})
 	h2 := w.hosts["h2"]
@@ -43,7 +44,7 @@ func TestRebuildDeleted(t *testing.T) {
 	if err := h2.server.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	// The agent would start it again.
+	// Stop the agent, which would otherwise restart the server.
 	h2.stop()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
@@ -67,13 +68,14 @@ func TestRebuildDeleted(t *testing.T) {
 	}
 }
 
-// TestRebuildTablespace copies a tablespace and a pg_wal that lies elsewhere into
-// directories of their own.
+// TestRebuildTablespace checks that a rebuild puts a tablespace and an external pg_wal into their own
+// directories.
 func TestRebuildTablespace(t *testing.T) {
 	pgtest.Long(t)
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "h1")
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
-	if err := h2.server.Stop(t.Context(), pgtest.StopImmediate); err != nil { // one host has one directory of that name
+	// Both servers share one file system here, so h2 must not replay the creation of h1's tablespace.
+	if err := h2.server.Stop(t.Context(), pgtest.StopImmediate); err != nil {
 		t.Fatal(err)
 	}
 	there, here := filepath.Join(filepath.Dir(h1.dir), `sp\ace=1`), filepath.Join(filepath.Dir(h2.dir), `sp\ace=2`)
@@ -102,7 +104,7 @@ func TestRebuildTablespace(t *testing.T) {
 	if got, err := os.Readlink(filepath.Join(h2.cfg.DataDirectory, "pg_wal")); err != nil || got != wal {
 		t.Errorf("pg_wal: %s, %v", got, err)
 	}
-	// Again, with a tablespace that is there already; and in place.
+	// Rebuild again now that the tablespace exists, and then rebuild in place.
 	w.recover("h2", false)
 	w.recover("h2", true)
 	if got := w.value("h2", "SELECT count(*) FROM in_space"); got != "1000" {
@@ -114,12 +116,13 @@ func TestRebuildTablespace(t *testing.T) {
 	}
 }
 
-// TestInPlaceOnDiskOfItsOwn: a tablespace is a whole disk, with a lost+found of root. What that cannot lose is not lost, nor is the data
-// then.
+// TestInPlaceOnDiskOfItsOwn checks an in-place rebuild with a tablespace that is a whole disk with an
+// inaccessible lost+found. If lost+found is not empty, the rebuild must fail before it removes any data.
 func TestInPlaceOnDiskOfItsOwn(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "h1")
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
-	if err := h2.server.Stop(t.Context(), pgtest.StopImmediate); err != nil { // one host has one directory of that name
+	// Both servers share one file system here, so h2 must not replay the creation of h1's tablespace.
+	if err := h2.server.Stop(t.Context(), pgtest.StopImmediate); err != nil {
 		t.Fatal(err)
 	}
 	there, here := filepath.Join(filepath.Dir(h1.dir), "space"), filepath.Join(filepath.Dir(h2.dir), "space")
@@ -154,8 +157,8 @@ func TestInPlaceOnDiskOfItsOwn(t *testing.T) {
 	w.recover("h2", true)
 }
 
-// TestRebuildInterrupted stops the agent in each phase, as a kill would leave it:
-// another one ends the work, and the old server runs until the copy is whole.
+// TestRebuildInterrupted interrupts the agent in each phase of a rebuild, as a kill would. It checks that the
+// next agent finishes the work, and that the old server runs until the base backup is complete.
 func TestRebuildInterrupted(t *testing.T) {
 	pgtest.Long(t)
 	w := newWorld(t, pgtest.Options{Standbys: 1})
@@ -165,7 +168,7 @@ func TestRebuildInterrupted(t *testing.T) {
 	data := h2.cfg.DataDirectory
 	h2.stop()
 
-	// Half a copy, made by one that was killed.
+	// A killed agent has left a partial base backup.
 	half := data + newSuffix
 	if err := os.MkdirAll(filepath.Join(half, "base"), 0o700); err != nil {
 		t.Fatal(err)
@@ -174,12 +177,12 @@ func TestRebuildInterrupted(t *testing.T) {
 		t.Fatal(err)
 	}
 	h2.run()
-	h2.waitStreaming("h1") // the old one, untouched
+	h2.waitStreaming("h1") // the old server is untouched
 	if exists(half) {
 		t.Error("half a copy is left")
 	}
 
-	// Killed before the renames, and then somebody has started the old server.
+	// The agent is killed before the renames, and the old server is then started again.
 	w.recoverUntilCopied(h2)
 	moving, err := h2.agent.files.swap()
 	if err != nil || moving == nil {
@@ -199,7 +202,7 @@ func TestRebuildInterrupted(t *testing.T) {
 	h2.run()
 	h2.waitStreaming("h1")
 
-	// Its host starts the old server when it was just stopped for the renames.
+	// The host restarts the old server just after it was stopped for the renames.
 	w.recoverUntilCopied(h2)
 	if err := h2.agent.moveIntoPlace(&swap{Recovery: w.log.State().Backend("h2").Recovery.ID, Phase: swapMoving, Dirs: []string{data}}); err != nil {
 		t.Fatal(err)
@@ -215,7 +218,7 @@ func TestRebuildInterrupted(t *testing.T) {
 	h2.run()
 	w.awaitRebuilt("h2", w.log.State().Backend("h2").Recovery.ID)
 
-	// The disk is mounted when pgproxy runs already.
+	// The disk is mounted only after pgproxy has started.
 	w.interruptMove(h2)
 	disk := filepath.Join(filepath.Dir(data), "disk")
 	if err := os.WriteFile(filepath.Join(half, "this copy"), nil, 0o600); err != nil {
@@ -226,7 +229,7 @@ func TestRebuildInterrupted(t *testing.T) {
 	}
 	h2.run()
 	l := h2.wait("away", func(l *cluster.Local) bool { return strings.Contains(l.Trouble, "its disk may not be mounted") })
-	w.refuse.Store(true) // until the operator has repeated his order
+	w.refuse.Store(true) // until the operator has repeated the recover command
 	if err := rename(disk, half); err != nil {
 		t.Fatal(err)
 	}
@@ -241,7 +244,8 @@ func TestRebuildInterrupted(t *testing.T) {
 	}
 }
 
-// interruptMove leaves a host as if pgproxy had been killed between the renames: nothing is in the place of the data directory.
+// interruptMove leaves a host as if pgproxy had been killed between the renames, so that the data directory
+// does not exist.
 func (w *world) interruptMove(h *host) {
 	w.t.Helper()
 	w.recoverUntilCopied(h)
@@ -265,8 +269,8 @@ func (w *world) interruptMove(h *host) {
 	w.refuse.Store(false)
 }
 
-// recoverUntilCopied lets a rebuild go until the copy is whole and the leader does
-// not confirm that it may take its place, and stops the agent there.
+// recoverUntilCopied runs a rebuild until the base backup is complete, withholds the leader's confirmation,
+// and stops the agent at that point.
 func (w *world) recoverUntilCopied(h *host) {
 	w.t.Helper()
 	w.refuse.Store(true)
@@ -278,7 +282,7 @@ func (w *world) recoverUntilCopied(h *host) {
 	h.kill()
 }
 
-// waitCopied waits until a copy is whole that the leader does not let into its place.
+// waitCopied waits until a base backup is complete and is waiting for the leader's confirmation.
 func (h *host) waitCopied() {
 	h.w.t.Helper()
 	h.wait("copied", func(*cluster.Local) bool {
@@ -286,7 +290,8 @@ func (h *host) waitCopied() {
 	})
 }
 
-// servesOrder orders a recovery while such a copy waits, and then lets that into its place: no other one is made.
+// recoverWithPendingBackup requests a rebuild while a complete base backup is waiting for confirmation, and
+// then confirms it. It checks that no second backup is taken.
 func (h *host) recoverWithPendingBackup() {
 	h.w.t.Helper()
 	h.waitCopied()
@@ -298,7 +303,7 @@ func (h *host) recoverWithPendingBackup() {
 	}
 }
 
-// kill ends the agent without letting it tidy up after itself.
+// kill stops the agent and undoes its cleanup of the rebuild record, as if it had been killed.
 func (h *host) kill() {
 	h.w.t.Helper()
 	saved, err := os.ReadFile(h.agent.files.path("rebuild.json"))
@@ -311,7 +316,8 @@ func (h *host) kill() {
 	}
 }
 
-// TestRecoverWhileCopying: the agent makes a copy by itself, and then the leader, or an operator, asks for one. One is enough.
+// TestRecoverWhileCopying checks that one base backup is enough if a rebuild is requested while the agent is
+// already running one on its own.
 func TestRecoverWhileCopying(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h2 := w.hosts["h2"]
@@ -322,12 +328,14 @@ func TestRecoverWhileCopying(t *testing.T) {
 	if err := writeFile(filepath.Join(h2.cfg.DataDirectory, markerInData), nil); err != nil {
 		t.Fatal(err)
 	}
-	w.refuse.Store(true) // else the copy might have come to its end before the order
+	// Withhold confirmation, or the rebuild might finish before the recover command.
+	w.refuse.Store(true)
 	h2.run()
 	h2.recoverWithPendingBackup()
 }
 
-// TestPromotedWhileCopying: the primary is lost while the only standby is copied anew by order. It takes its place with its old data.
+// TestPromotedWhileCopying checks that the only standby is promoted with its old data if the primary fails
+// while an operator is rebuilding that standby.
 func TestPromotedWhileCopying(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "h1")
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -352,8 +360,8 @@ func TestPromotedWhileCopying(t *testing.T) {
 	}
 }
 
-// TestRecoverAgainWhileCopying: the first attempt of an order has failed, the agent makes the next one, and the operator repeats his
-// order. The copy under way serves that, too.
+// TestRecoverAgainWhileCopying repeats a recover command while the agent is retrying the first one. It checks
+// that the running base backup satisfies both commands.
 func TestRecoverAgainWhileCopying(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h2 := w.hosts["h2"]
@@ -365,7 +373,8 @@ func TestRecoverAgainWhileCopying(t *testing.T) {
 	h2.recoverWithPendingBackup()
 }
 
-// TestCopyWaitsForALeader: a copy that took hours is not thrown away because nobody leads for long.
+// TestCopyWaitsForALeader checks that a complete base backup is not discarded because there is no leader for
+// a long time.
 func TestCopyWaitsForALeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began, state := time.Now(), &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1"}, {Name: "h2"}}}
@@ -384,8 +393,8 @@ func TestCopyWaitsForALeader(t *testing.T) {
 	})
 }
 
-// TestLogAfterCopy: the primary writes on between the end of a copy and the stop of the old server, which gets that log, and removes it.
-// The copy needs it, too.
+// TestLogAfterCopy checks that the primary retains the WAL that it writes between the end of a base backup
+// and the stop of the old server. The old server receives that WAL, but the rebuilt server needs it too.
 func TestLogAfterCopy(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"min_wal_size": "32", "max_wal_size": "32", "hot_standby_feedback": "on"}})
 	h2 := w.hosts["h2"]
@@ -411,8 +420,8 @@ func TestLogAfterCopy(t *testing.T) {
 	}
 }
 
-// TestRebuildRefused: where no copy can be made beside the old data nothing is
-// touched, and the operator is told what he may do.
+// TestRebuildRefused checks that nothing is changed if no base backup can be made next to the old data, and
+// that the report tells the operator what to do.
 func TestRebuildRefused(t *testing.T) {
 	pgtest.Long(t)
 	w := newWorld(t, pgtest.Options{Standbys: 1})
@@ -439,7 +448,7 @@ func TestRebuildRefused(t *testing.T) {
 		t.Error("the old standby was touched")
 	}
 	w.do(cluster.Command{Kind: cluster.KindRecoverFailed, Backend: "h2", Reason: l.Trouble})
-	if err := os.Chmod(parent, 0o711); err != nil { // the server has its socket there
+	if err := os.Chmod(parent, 0o711); err != nil { // the server's socket is in this directory
 		t.Fatal(err)
 	}
 	w.recover("h2", true)

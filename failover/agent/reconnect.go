@@ -13,22 +13,27 @@ import (
 )
 
 const (
-	// turnLength bounds how long a standby may take to stream again before the next one connects anew.
+	// reconnectTimeout is how long a standby may take to resume streaming before the next standby is allowed
+	// to reconnect.
 	reconnectTimeout = 10 * time.Second
-	// turnLock is the key of the advisory lock that stands for a turn, in the database postgres of the source.
-	reconnectLockKey = 0x706770726f7879 // "pgproxy"
+	// reconnectLockKey is the key of the advisory lock that lets only one standby reconnect at a time. The
+	// lock is taken in the postgres database of the source.
+	reconnectLockKey = 0x706770726f7879 // "pgproxy" in ASCII
 )
 
-// receiver is a walreceiver that streams.
+// receiver describes a WAL receiver that is streaming.
 type receiver struct {
 	pid  string
-	slot string // "": none
-	name string // its application_name
+	slot string // slot name; "" if the receiver uses no slot
+	name string // application_name
 }
 
-// inTurn calls change, which has this standby connect to source anew, while no other standby does so, and returns when
-// it streams again: what the primary acknowledges meanwhile is on the others. before is how it streams until then.
-// Where source lets the role in for replication only nobody can wait.
+// reconnectExclusively calls change, which makes this standby reconnect to source, and waits until the
+// standby streams again. An advisory lock on source keeps the other standbys from reconnecting at the same
+// time, so that they receive the commits that are acknowledged meanwhile. before describes the current WAL
+// receiver.
+//
+// If source admits the role only for replication, the lock cannot be taken, and change is called without it.
 func (a *Agent) reconnectExclusively(ctx context.Context, source *cluster.Backend, before receiver, change func() error) error {
 	lockConn, err := a.connectTo(ctx, source, false)
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && !isTransient(pg.Code) {
@@ -42,7 +47,7 @@ func (a *Agent) reconnectExclusively(ctx context.Context, source *cluster.Backen
 		return err
 	}
 	defer closeConn(lockConn)
-	// The server ends the turn of a host that is lost.
+	// The idle timeout makes the server release the lock if this host fails.
 	_, err = queryRows(ctx, lockConn, fmt.Sprintf(`BEGIN; SET LOCAL lock_timeout = %d; SET LOCAL idle_in_transaction_session_timeout = %d;
 		SELECT pg_advisory_xact_lock(%d)`, reconnectTimeout.Milliseconds(), 2*reconnectTimeout.Milliseconds(), reconnectLockKey))
 	if err != nil {
@@ -66,8 +71,8 @@ func (a *Agent) reconnectExclusively(ctx context.Context, source *cluster.Backen
 	return nil
 }
 
-// awaitStreaming waits until another receiver than the one of before streams, and the source, which turn is a session
-// of, has sent it all that there is.
+// awaitStreaming waits until a WAL receiver with a process ID other than before is streaming and has caught
+// up with the source.
 func (a *Agent) awaitStreaming(ctx context.Context, sourceConn execer, slot, before string) error {
 	is := func(conn execer, sql string) func() (bool, error) {
 		return func() (bool, error) {
@@ -79,7 +84,8 @@ func (a *Agent) awaitStreaming(ctx context.Context, sourceConn execer, slot, bef
 	if err != nil || slot == "" {
 		return err
 	}
-	// The view of the same rows is of the transaction's begin.
+	// Call the function directly, because pg_stat_replication would show the sessions as of the start of the
+	// transaction.
 	return pollUntil(ctx, is(sourceConn, `SELECT EXISTS (SELECT FROM pg_stat_get_wal_senders() w JOIN pg_replication_slots s ON s.active_pid = w.pid
 		WHERE s.slot_name = `+sqlquote.Literal(slot)+` AND coalesce(w.state, 'streaming') = 'streaming')`))
 }

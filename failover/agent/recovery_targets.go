@@ -9,11 +9,14 @@ import (
 	"slices"
 )
 
-// A restore may leave a recovery target in a server's files. A primary ignores it, but it would end the replay of the standby
-// that the server becomes. The agent does not edit postgresql.conf, so it overrides such a target in postgresql.auto.conf. Every
-// backup has that file, where an override would defeat the target of a restore. So it exists only while it is needed.
+// A point-in-time restore can leave a recovery target in a server's configuration files. A primary ignores
+// the target, but it would end replay once the server becomes a standby. The agent never edits
+// postgresql.conf, so it overrides such a target in postgresql.auto.conf. Every backup includes that file,
+// and an override in it would defeat the target of a later restore. The agent therefore keeps an override
+// only as long as it is needed.
 
-// neutralTargets are the recovery targets, with the values at which a standby follows its primary without end.
+// neutralTargets lists the recovery target settings, each with the value that lets a standby follow its
+// primary indefinitely.
 var neutralTargets = []setting{
 	{"recovery_target", ""},
 	{"recovery_target_name", ""},
@@ -23,8 +26,8 @@ var neutralTargets = []setting{
 	{"recovery_target_timeline", "latest"},
 }
 
-// targetOverrides returns the overrides that a standby needs because of its other files, and the names of the remaining targets.
-// configFile is "" if postgresql.conf is in the data directory.
+// targetOverrides returns the overrides that a standby needs because postgresql.conf sets a recovery target,
+// and the names of the targets that need none. configFile is "" if postgresql.conf is in the data directory.
 func targetOverrides(dataDir, configFile string) (needed []setting, others []string) {
 	files, err := readSettings(cmp.Or(configFile, filepath.Join(dataDir, "postgresql.conf")))
 	for _, t := range neutralTargets {
@@ -37,13 +40,15 @@ func targetOverrides(dataDir, configFile string) (needed []setting, others []str
 	return needed, others
 }
 
-// writeStandbySettings writes settings of a stopped standby, and makes sure that no recovery target applies to it.
+// writeStandbySettings writes settings for a stopped standby and ensures that no recovery target applies to
+// it.
 func writeStandbySettings(dataDir, configFile string, settings ...setting) error {
 	needed, others := targetOverrides(dataDir, configFile)
 	return writeSettings(dataDir, slices.Concat(settings, needed), others...)
 }
 
-// removeOverrides removes the overrides that the running server does not need. A primary needs none.
+// removeOverrides removes the recovery target overrides that the running server does not need. A primary
+// needs none.
 func (a *Agent) removeOverrides(ctx context.Context, primary bool) error {
 	altered, err := readSettings(filepath.Join(a.dataDir(), "postgresql.auto.conf"))
 	var reset []string
@@ -58,7 +63,8 @@ func (a *Agent) removeOverrides(ctx context.Context, primary bool) error {
 	}
 	if len(reset) > 0 {
 		a.log.Info("remove empty recovery targets from postgresql.auto.conf", "settings", reset)
-		err = errors.Join(err, a.editAutoConf(ctx, nil, reset...)) // they take effect at the next start, so there is no reload
+		// Recovery targets take effect only at the next start, so no reload is needed.
+		err = errors.Join(err, a.editAutoConf(ctx, nil, reset...))
 	}
 	if err != nil {
 		return fmt.Errorf("remove empty recovery targets: %w", err)

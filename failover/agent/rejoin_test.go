@@ -14,14 +14,14 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestDivergedStandby: a standby has more log than the one that was promoted. It
-// takes that back by itself and follows.
+// TestDivergedStandby checks that a standby with more WAL than the promoted server is rewound automatically
+// and then follows it.
 func TestDivergedStandby(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 2})
 	w.hosts["h2"].waitStreaming("h1")
 	h3 := w.hosts["h3"]
 	h3.waitStreaming("h1")
-	// h2 stops receiving; h3 goes on.
+	// h2 stops receiving WAL, while h3 continues.
 	h2 := w.hosts["h2"]
 	h2.stop()
 	w.exec("h2", "ALTER SYSTEM SET primary_conninfo = ''")
@@ -35,7 +35,8 @@ func TestDivergedStandby(t *testing.T) {
 	if err := w.hosts["h1"].server.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	w.failover("h2") // the leader cannot wait for h3: say its host was cut off
+	// The leader does not wait for h3, as if that host were unreachable.
+	w.failover("h2")
 	h3.waitStreaming("h2")
 	if got := w.value("h3", "SELECT count(*) FROM pg_class WHERE relname = 'lost'"); got != "0" {
 		t.Error("the diverged standby has kept what the new primary does not have")
@@ -48,7 +49,7 @@ func TestDivergedStandby(t *testing.T) {
 	}
 }
 
-// until waits until a query of one boolean is true on the server.
+// waitTrue waits until a boolean query returns true on the server.
 func (h *host) waitTrue(sql string) {
 	h.w.t.Helper()
 	if !h.w.poll(func(ctx context.Context) bool {
@@ -59,14 +60,14 @@ func (h *host) waitTrue(sql string) {
 	}
 }
 
-// remembered waits until the agent has written down what it needs when its server
-// is gone.
+// waitLayoutSaved waits until the agent has saved the layout that it needs when its server is down.
 func (h *host) waitLayoutSaved() {
 	h.w.t.Helper()
 	h.wait("remembered", func(*cluster.Local) bool { return exists(filepath.Join(h.dir, "agent", "server.json")) })
 }
 
-// TestRewindInterrupted: a directory with the marker is only ever rebuilt.
+// TestRewindInterrupted checks that a data directory with the marker of an unfinished rewind is always
+// rebuilt.
 func TestRewindInterrupted(t *testing.T) {
 	pgtest.Long(t)
 	w := newWorld(t, pgtest.Options{Standbys: 1})
@@ -82,7 +83,7 @@ func TestRewindInterrupted(t *testing.T) {
 	if err := h2.agent.files.mark(h2.cfg.DataDirectory, marker{}); err != nil {
 		t.Fatal(err)
 	}
-	// A data_dir that is lost too does not hide it.
+	// The marker in the data directory is enough, even if pgproxy's data_dir is lost.
 	if err := os.Remove(h2.agent.files.path("marker.json")); err != nil {
 		t.Fatal(err)
 	}
@@ -98,7 +99,8 @@ func TestRewindInterrupted(t *testing.T) {
 	}
 }
 
-// newReplaced returns h1, whose place h2 has taken. It was killed, and its agent does not run yet.
+// newReplaced returns the host h1 after its server was killed and h2 was promoted. The agent of h1 is not
+// running.
 func newReplaced(t *testing.T) *host {
 	t.Helper()
 	w := newWorld(t, pgtest.Options{Standbys: 1})
@@ -111,8 +113,8 @@ func newReplaced(t *testing.T) *host {
 	return h1
 }
 
-// TestStoppedWhileRewinding: pgproxy is stopped before a rewind has changed anything. The host may start the server meanwhile, and
-// it must not come up as a second primary.
+// TestStoppedWhileRewinding stops pgproxy before a rewind has changed anything. It checks that the server
+// does not become a second primary if its host then starts it.
 func TestStoppedWhileRewinding(t *testing.T) {
 	pgtest.Long(t)
 	h1 := newReplaced(t)
@@ -128,7 +130,7 @@ func TestStoppedWhileRewinding(t *testing.T) {
 	}
 }
 
-// replaceProgram has the agent of a host run a text for the shell in the place of one of PostgreSQL's programs.
+// replaceProgram makes the host's agent run a shell script instead of one of PostgreSQL's binaries.
 func (h *host) replaceProgram(t *testing.T, name, text string) {
 	t.Helper()
 	bin := t.TempDir()
@@ -148,8 +150,9 @@ func (h *host) replaceProgram(t *testing.T, name, text string) {
 	h.cfg.BinDirectory = bin
 }
 
-// TestKilledBeforeSync: pgproxy is killed while pg_rewind or pg_basebackup has the disk write what it has copied. The host may start
-// the server before pgproxy is back, and must not make it a second primary. It comes back with its own configuration.
+// TestKilledBeforeSync kills pgproxy while pg_rewind or pg_basebackup is syncing its files. It checks that
+// the host cannot start the server as a second primary, and that the server later rejoins with its own
+// configuration.
 func TestKilledBeforeSync(t *testing.T) {
 	pgtest.Long(t)
 	t.Run("rewind", func(t *testing.T) { killedBeforeSync(t, "pg_rewind") })
@@ -168,7 +171,7 @@ func killedBeforeSync(t *testing.T, program string) {
 	if !h1.w.poll(func(context.Context) bool { return exists(copied) }) {
 		h1.w.failTimeout("the files are copied")
 	}
-	h1.stop() // it leaves all as it is
+	h1.stop() // the agent does not clean up
 	port := fmt.Sprintf("-p %d", h1.server.Port)
 	out, err := h1.server.Command(t.Context(), "pg_ctl", "start", "-D", h1.cfg.DataDirectory, "-o", port, "-l", h1.server.LogFile).CombinedOutput()
 	if err == nil {
@@ -183,7 +186,8 @@ func killedBeforeSync(t *testing.T, program string) {
 	}
 }
 
-// TestKilledWhileReplaying: as TestStoppedWhileRewinding, and pgproxy is killed while a crashed primary replays its log for the rewind.
+// TestKilledWhileReplaying is like TestStoppedWhileRewinding, but kills pgproxy during the crash recovery
+// that precedes the rewind.
 func TestKilledWhileReplaying(t *testing.T) {
 	pgtest.Long(t)
 	h1 := newReplaced(t)
@@ -199,12 +203,13 @@ func TestKilledWhileReplaying(t *testing.T) {
 	}
 }
 
-// TestStoppedAfterRewind: pgproxy is stopped when all is rewound and the server does not run yet. That needs no copy.
+// TestStoppedAfterRewind checks that no rebuild is needed if pgproxy stops between the end of a rewind and
+// the start of the server.
 func TestStoppedAfterRewind(t *testing.T) {
 	pgtest.Long(t)
 	h1 := newReplaced(t)
 	programs, begun := h1.cfg.BinDirectory, filepath.Join(t.TempDir(), "begun")
-	h1.replaceProgram(t, "pg_ctl", ": >"+begun+"\nexec sleep 4\n") // for less than aliveWait
+	h1.replaceProgram(t, "pg_ctl", ": >"+begun+"\nexec sleep 4\n") // sleeps for less than pidFileTimeout
 	h1.run()
 	if !h1.w.poll(func(context.Context) bool { return exists(begun) }) {
 		h1.w.failTimeout("it is started")
@@ -218,8 +223,8 @@ func TestStoppedAfterRewind(t *testing.T) {
 	}
 }
 
-// TestFileOfRoot: what root has left in the data directory keeps the server neither from a rewind nor from a copy. It is named, since
-// it would keep others from being copied.
+// TestFileOfRoot checks that an unreadable file in the data directory prevents neither a rewind nor a rebuild
+// of that server. The file is reported, because it would prevent base backups from this server.
 func TestFileOfRoot(t *testing.T) {
 	h1 := newReplaced(t)
 	leave := func() {
@@ -240,8 +245,8 @@ func TestFileOfRoot(t *testing.T) {
 	}
 }
 
-// TestRewindFromArchive: the old primary has removed log from before the fork that pg_rewind
-// reads. It fetches that from the archive, and no copy is made, wherever postgresql.conf lies.
+// TestRewindFromArchive checks that pg_rewind fetches WAL from the archive if the old primary has removed it,
+// so that no rebuild is needed. That must work with postgresql.conf inside or outside the data directory.
 func TestRewindFromArchive(t *testing.T) {
 	pgtest.Long(t)
 	t.Run("initdb", func(t *testing.T) { rewindFromArchive(t, func(*host) {}) })
@@ -252,7 +257,7 @@ func rewindFromArchive(t *testing.T, prepare func(*host)) {
 	archive := t.TempDir()
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{
 		"archive_mode": "on", "archive_command": "cp %p " + archive + "/%f", "restore_command": "cp " + archive + "/%f %p",
-		"jit_provider": "plpgsql", // which is none: what would be compiled fails
+		"jit_provider": "plpgsql", // not a JIT provider, so any JIT compilation fails
 	}}, "none")
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
 	for _, h := range []*host{h1, h2} {
@@ -262,7 +267,7 @@ func rewindFromArchive(t *testing.T, prepare func(*host)) {
 	h2.waitStreaming("h1")
 	h1.waitLayoutSaved()
 	h1.stop()
-	w.exec("h1", "CHECKPOINT") // the last that both have
+	w.exec("h1", "CHECKPOINT") // last checkpoint that both servers have
 	shared := w.value("h1", "SELECT redo_wal_file FROM pg_control_checkpoint()")
 	if err := w.cluster.WaitForCatchup(t.Context()); err != nil {
 		t.Fatal(err)
@@ -295,8 +300,8 @@ func rewindFromArchive(t *testing.T, prepare func(*host)) {
 	}
 }
 
-// TestPrimaryHadMore: a server with less max_connections than the new primary comes back as its standby, after a rewind,
-// and one that runs follows it.
+// TestPrimaryHadMore checks that servers with a lower max_connections than the new primary become its
+// standbys: the old primary after a rewind, and a running standby by following it.
 func TestPrimaryHadMore(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 2}, "h1 h3")
 	h1, h2, h3 := w.hosts["h1"], w.hosts["h2"], w.hosts["h3"]
@@ -309,7 +314,8 @@ func TestPrimaryHadMore(t *testing.T) {
 	h2.waitStreaming("h1")
 	h3.waitStreaming("h1")
 	const said = "h1: max_connections is 100, and 300 on h2"
-	h1.wait("warned", func(*cluster.Local) bool { // a server that answers late is not compared
+	// Poll, because the limits of a server that responds late are not compared.
+	h1.wait("warned", func(*cluster.Local) bool {
 		return strings.Contains(strings.Join(h1.agent.Lacks(t.Context()), "\n"), said)
 	})
 	if lacks := h2.agent.Lacks(t.Context()); len(lacks) != 0 {
@@ -337,8 +343,8 @@ func TestPrimaryHadMore(t *testing.T) {
 	}
 }
 
-// TestNoCopyForItsConfiguration: what keeps a server from starting is not in its data. It is said in the server's words,
-// and tried again.
+// TestNoCopyForItsConfiguration checks that a server is not rebuilt if its configuration prevents it from
+// starting. The agent reports the server's error message and retries the start.
 func TestNoCopyForItsConfiguration(t *testing.T) {
 	h1 := newReplaced(t)
 	conf := filepath.Join(h1.cfg.DataDirectory, "postgresql.conf")

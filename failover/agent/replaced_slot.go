@@ -9,16 +9,17 @@ import (
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
-// A standby that is taken over gets a slot of pgproxy. The one that it had would keep log until the primary's disk is
-// full. It is dropped where it is proven to have been this standby's:
-//  1. the standby streams by a slot of that name
-//  2. on the primary the slot is used from this host, under the standby's application_name
-//  3. once the standby streams by its new slot, nobody uses it any more
+// When pgproxy adopts a standby, the standby switches to a replication slot of pgproxy. Its previous slot
+// would retain WAL until the primary's disk is full. The agent drops that slot if all of the following prove
+// that it belonged to this standby:
+//  1. The standby streams through a slot of that name.
+//  2. On the primary, the slot is in use from this host with the standby's application_name.
+//  3. The slot becomes inactive once the standby streams through its new slot.
 
 var errNotProven = errors.New("it is not known to be this standby's alone")
 
-// findReplaced returns the slot by which the standby streams from the server that conn is a session of, "" where that is
-// not certain.
+// findReplacedSlot returns the slot through which this standby streams from the server at the other end of
+// conn. It returns "" if the slot is pgproxy's own, or cannot be attributed to this standby with certainty.
 func (a *Agent) findReplacedSlot(ctx context.Context, conn execer, before receiver) (string, error) {
 	if before.slot == "" || strings.HasPrefix(before.slot, slotPrefix) {
 		return "", nil
@@ -35,7 +36,7 @@ func (a *Agent) findReplacedSlot(ctx context.Context, conn execer, before receiv
 	return before.slot, nil
 }
 
-// dropReplaced drops the slot that findReplaced has found, once it is not in use.
+// dropReplacedSlot waits until the slot that findReplacedSlot returned is inactive, and then drops it.
 func dropReplacedSlot(ctx context.Context, conn execer, slot string) error {
 	if slot == "" {
 		return errNotProven
@@ -52,10 +53,11 @@ func dropReplacedSlot(ctx context.Context, conn execer, slot string) error {
 	return err
 }
 
-// tellReplaced says what became of the slot by which the standby streamed before. err is why it was not dropped.
+// logReplacedSlot logs whether the standby's previous slot was dropped. err is the reason why it was not.
 func (a *Agent) logReplacedSlot(slot string, err error) {
 	switch {
-	case slot == "", strings.HasPrefix(slot, slotPrefix): // the agent of its server keeps it
+	case slot == "", strings.HasPrefix(slot, slotPrefix):
+		// A slot of pgproxy is maintained by the agent of the server that has it.
 	case err == nil:
 		a.log.Info("the replication slot by which the standby streamed before is dropped", "slot", slot)
 	default:
@@ -64,12 +66,13 @@ func (a *Agent) logReplacedSlot(slot string, err error) {
 	}
 }
 
-// idleSlotKeeps is how much log, in bytes, a slot that is not pgproxy's may keep for nobody before Lacks names it.
+// idleSlotThreshold is the amount of WAL, in bytes, from which Lacks reports an inactive external slot.
 const idleSlotThreshold = 1 << 30
 
-// idleSlots names the slots that nobody uses and that keep log: physical ones of others, such as those of standbys that did not run
-// when they were taken over, and logical ones that a former primary still has. Those that version 17 synchronizes are in use, and so
-// are the copies of a standby.
+// idleSlots returns a message for each inactive external slot that retains WAL. It reports physical slots
+// that retain at least threshold bytes, such as the slot of a standby that was down when pgproxy adopted it.
+// It also reports logical slots that are left on a former primary. It skips the slots that PostgreSQL 17
+// synchronizes, and the mirrored slots of a standby.
 func idleSlots(ctx context.Context, conn execer, threshold uint64, copied mirroredSlots) ([]string, error) {
 	rows, err := queryRows(ctx, conn, fmt.Sprintf(`SELECT slot_name, slot_type, pg_is_in_recovery() FROM (
 			SELECT slot_name, slot_type, coalesce((to_jsonb(r) ->> 'synced')::bool, false) AS synced,

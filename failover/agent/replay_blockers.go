@@ -6,8 +6,9 @@ import (
 	"strings"
 )
 
-// blockersQuery finds the sessions that the replay waits for: those that hold the lock that it wants, or the oldest snapshot. Before
-// version 14 nothing tells that it waits for a snapshot; then it counts that it does not get on.
+// blockersQuery finds the sessions that block WAL replay: those that hold a lock that the startup process
+// wants, or that hold the oldest snapshot. Before PostgreSQL 14, no wait event shows a snapshot conflict, so
+// the query assumes one if the replay position has not advanced.
 const blockersQuery = `WITH startup AS (
 		SELECT pid, wait_event_type = 'Lock' AS lock, wait_event LIKE 'RecoveryConflict%%' OR wait_event = 'BufferPin'
 			OR wait_event IS NULL AND current_setting('server_version_num')::int < 140000 AND pg_last_wal_replay_lsn()::text = '%s' AS snapshot
@@ -23,8 +24,9 @@ const blockersQuery = `WITH startup AS (
 				AND (w.locktype, w.database, w.relation, w.classid, w.objid) IS NOT DISTINCT FROM (h.locktype, h.database, h.relation, h.classid, h.objid)))
 	SELECT pg_last_wal_replay_lsn(), string_agg(name, E'\n') FILTER (WHERE NOT %t OR pg_terminate_backend(pid)) FROM found`
 
-// blockers names the sessions of this standby that hold up its replay, and ends them if it is to. before is how far the replay was at
-// the call before, "" for the first one, and replayed how far it is.
+// blockers returns the sessions that block WAL replay on this standby, and terminates them if end is set. It
+// also returns the current replay position. before is the position that the previous call returned, or "" for
+// the first call.
 func (a *Agent) blockers(ctx context.Context, before string, end bool) (replayed string, names []string, err error) {
 	row, err := query(ctx, &a.localConn, fmt.Sprintf(blockersQuery, before, end))
 	if err != nil {
@@ -36,7 +38,8 @@ func (a *Agent) blockers(ctx context.Context, before string, end bool) (replayed
 	return row[0], names, nil
 }
 
-// Blockers names the sessions that hold up the replay of this server, which a promotion ends; "" none, or it cannot be asked.
+// Blockers lists the sessions that block WAL replay on this server, which a promotion would terminate. It
+// returns "" if there are none or the server cannot be queried.
 func (a *Agent) Blockers(ctx context.Context) string {
 	_, names, _ := a.blockers(ctx, "", false)
 	return strings.Join(names, ", ")

@@ -17,17 +17,18 @@ import (
 )
 
 const (
-	// settingWait bounds how long a reload may take to be seen.
+	// reloadTimeout limits the wait for a configuration reload to take effect.
 	reloadTimeout = 5 * time.Second
-	// detachWait bounds how long a walreceiver may take to end.
+	// detachTimeout limits the wait for a WAL receiver to exit.
 	detachTimeout = 5 * time.Second
-	// promoteWait bounds the answer of a server that is being promoted.
+	// promoteQueryTimeout limits one round of queries to a server that is being promoted.
 	promoteQueryTimeout = time.Minute
-	// checkpointWait bounds a checkpoint.
+	// checkpointTimeout limits a checkpoint.
 	checkpointTimeout = 10 * time.Minute
 )
 
-// detach cuts the standby off: no primary_conninfo, its walreceiver seen gone, and the end of its log known.
+// detach disconnects the standby from its primary. It empties primary_conninfo, waits for the WAL receiver to
+// exit, and determines the end of the standby's WAL.
 func (a *Agent) detach(ctx context.Context) error {
 	if err := a.setUpstream(ctx, "", ""); err != nil {
 		return fmt.Errorf("detach standby: %w", err)
@@ -47,7 +48,7 @@ func (a *Agent) detach(ctx context.Context) error {
 	return nil
 }
 
-// follow points a running standby at source.
+// follow makes a running standby replicate from source.
 func (a *Agent) follow(ctx context.Context, source *cluster.Backend) error {
 	err := a.reconnect(ctx, source, func() error {
 		return a.setUpstream(ctx, a.conninfo(source), a.slotOn(source))
@@ -58,8 +59,9 @@ func (a *Agent) follow(ctx context.Context, source *cluster.Backend) error {
 	return nil
 }
 
-// reconnect calls change, which has a running standby connect to source anew. One that streams goes on as it does until
-// source was seen to let it in and to have its slot, and lets go of the log that it gets while no other standby does.
+// reconnect calls change, which makes a running standby open a new connection to source. If the standby is
+// streaming, reconnect first verifies that source accepts its login and has its slot. It also ensures that
+// only one standby at a time interrupts its stream.
 func (a *Agent) reconnect(ctx context.Context, source *cluster.Backend, change func() error) error {
 	receivers, err := queryRows(ctx, &a.localConn, "SELECT pid, slot_name, conninfo FROM pg_stat_wal_receiver WHERE status = 'streaming'")
 	if err != nil {
@@ -79,22 +81,23 @@ func (a *Agent) reconnect(ctx context.Context, source *cluster.Backend, change f
 	return a.reconnectExclusively(ctx, source, receiver{pid: r[0], slot: r[1], name: libpq.ReceiverName(r[2])}, change)
 }
 
-// awaited reports that commits of the new primary source may wait for this standby, which has its slot there. To log in to ask for
-// that would take longer than to stream.
+// commitsMayWait reports whether commits on source may be waiting for this standby, and a recent probe shows
+// that its slot exists there. The caller then skips the login that checks the slot, which would take longer
+// than starting to stream.
 func (a *Agent) commitsMayWait(source *cluster.Backend) bool {
 	o := a.deps.Observations()[source.Name]
 	return a.deps.State().Guarantee != nil && time.Since(o.At) < maxObservationAge &&
 		slices.ContainsFunc(o.KeepsLog, func(s cluster.Slot) bool { return s.Name == a.slotOn(source) })
 }
 
-// transient reports whether a server that refuses with this code may not do so a little later.
+// isTransient reports whether a login that failed with this SQLSTATE may succeed a little later.
 func isTransient(code string) bool {
 	return code == pgerrcode.CannotConnectNow || code == pgerrcode.TooManyConnections || code == pgerrcode.AdminShutdown
 }
 
-// setUpstream changes where a running standby gets its log from, and waits until the
-// server has taken it over: a session takes a new setting over after the postmaster
-// has, which has told the startup process by then. It asks in the session that is kept: the server may let nobody in any more.
+// setUpstream sets primary_conninfo and primary_slot_name on a running standby and waits until they are in
+// effect. A session sees a new setting only after the postmaster has reloaded it and signaled the startup
+// process. setUpstream uses the persistent connection, because the server may no longer accept new logins.
 func (a *Agent) setUpstream(ctx context.Context, conninfo, slot string) error {
 	if err := a.alterSystem(ctx, []setting{{"primary_slot_name", slot}, {"primary_conninfo", conninfo}}); err != nil {
 		return err
@@ -111,7 +114,7 @@ func (a *Agent) setUpstream(ctx context.Context, conninfo, slot string) error {
 	return err
 }
 
-// checkpoint makes one and waits for it.
+// checkpoint runs a checkpoint on the local server and waits for it.
 func (a *Agent) checkpoint(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, checkpointTimeout)
 	defer cancel()
@@ -126,10 +129,10 @@ func (a *Agent) checkpoint(ctx context.Context) error {
 	return nil
 }
 
-// checkpointOn makes one on source, which pg_rewind goes by: without it source's
-// control file still has the timeline of before its promotion, and pg_rewind says
-// that no rewind is required (measured on 15). Where the replication role may not
-// make one (before PostgreSQL 15), source's own agent does after its promotion.
+// checkpointOn ensures that source has completed a checkpoint on timeline. Until then, the control file of
+// source has the timeline from before its promotion, and pg_rewind reports that no rewind is required
+// (observed on PostgreSQL 15). If the replication role may not run CHECKPOINT, as before PostgreSQL 15,
+// checkpointOn waits for the checkpoint that source's own agent starts after the promotion.
 func (a *Agent) checkpointOn(ctx context.Context, source *cluster.Backend, timeline uint32) error {
 	ctx, cancel := context.WithTimeout(ctx, checkpointTimeout)
 	defer cancel()
@@ -156,8 +159,8 @@ func (a *Agent) checkpointOn(ctx context.Context, source *cluster.Backend, timel
 	return nil
 }
 
-// logGone asks source for the log that a standby needs next, as its walreceiver
-// would, and tells whether it was removed. segment is the size of a log file.
+// walRemovedOn reports whether source has removed the WAL at end. It requests that WAL over a replication
+// connection, as a WAL receiver would. segment is the size of a WAL segment in bytes.
 func (a *Agent) walRemovedOn(ctx context.Context, source *cluster.Backend, end cluster.LSN, timeline uint32, segment uint64) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*connectTimeout)
 	defer cancel()
@@ -184,7 +187,8 @@ func (a *Agent) walRemovedOn(ctx context.Context, source *cluster.Backend, end c
 			return isWALRemovedError(m.Code, m.Message), nil
 		case *pgproto3.CopyData:
 			if len(m.Data) > 0 && m.Data[0] == 'w' {
-				return false, nil // it has it
+				// The source has sent WAL data, so it still has the segment.
+				return false, nil
 			}
 		case *pgproto3.CopyDone, *pgproto3.ReadyForQuery:
 			return false, nil
@@ -192,8 +196,8 @@ func (a *Agent) walRemovedOn(ctx context.Context, source *cluster.Backend, end c
 	}
 }
 
-// removed reports whether a walsender's error is that of a file that is gone: the code
-// is that of ENOENT.
+// isWALRemovedError reports whether the error of a WAL sender means that the requested segment no longer
+// exists. UndefinedFile is the SQLSTATE for ENOENT.
 func isWALRemovedError(code, message string) bool {
 	return code == pgerrcode.UndefinedFile || strings.Contains(message, "has already been removed")
 }

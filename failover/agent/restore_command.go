@@ -12,23 +12,30 @@ import (
 	"time"
 )
 
-// A standby asks its archive whenever its stream breaks and when it is started. PostgreSQL ends one whose restore_command ends with a
-// code above 125, as ssh does for a host that is lost, and waits for one that hangs. And by an archive that others use, too, a
-// standby would follow a timeline that is not the cluster's. So it does without where that is in the way, and gets its archive back
-// when it streams, is the primary, or needs log that the primary no longer has.
+// A standby runs restore_command when it starts and whenever its stream breaks. That can get in the way:
+//   - PostgreSQL shuts down if the command exits with a status above 125, as ssh does for an unreachable
+//     host.
+//   - PostgreSQL waits for a command that hangs.
+//   - If other clusters share the archive, the standby may follow a timeline that does not belong to this
+//     cluster.
+//
+// In these situations the agent empties restore_command. It restores the setting when the server streams, is
+// the primary, or needs WAL that the primary no longer has.
 
-// reloadsRestoreCommand is the first version of PostgreSQL in which a reload changes restore_command.
+// reloadsRestoreCommand is the first PostgreSQL version in which restore_command can be changed without a
+// restart.
 const reloadsRestoreCommand = 140000
 
-// archiveSetting is the value that postgresql.auto.conf had for a setting, before the agent emptied it.
+// savedSetting is the value that a setting had in postgresql.auto.conf before the agent emptied it.
 type savedSetting struct {
-	Set   bool   `json:"set"` // else the setting stands elsewhere
+	Set   bool   `json:"set"` // false if postgresql.auto.conf did not contain the setting
 	Value string `json:"value,omitempty"`
 }
 
 func (f files) restoreCommandFile() string { return f.path("restore_command.json") }
 
-// startWithArchive starts the server as a standby, and where that fails once more without its archive.
+// startWithArchive starts the server as a standby. If that fails, it tries once more without restore_command
+// and without the history files of newer timelines.
 func (a *Agent) startWithArchive(ctx context.Context) error {
 	err := a.start(ctx)
 	if err == nil || ctx.Err() != nil {
@@ -43,8 +50,9 @@ func (a *Agent) startWithArchive(ctx context.Context) error {
 	return a.start(ctx)
 }
 
-// dropHistories removes the histories of timelines that are newer than the cluster's: they came from an archive that others use, too,
-// and PostgreSQL follows the newest timeline that it knows.
+// removeNewerHistories removes the history files of timelines that are newer than the recorded timeline. Such
+// files come from an archive that is shared with another cluster, and PostgreSQL follows the newest timeline
+// that it finds.
 func (a *Agent) removeNewerHistories() (dropped bool, err error) {
 	state := a.deps.State()
 	if state.Primary == "" || state.Operation != nil {
@@ -61,7 +69,8 @@ func (a *Agent) removeNewerHistories() (dropped bool, err error) {
 	return dropped, err
 }
 
-// withoutArchive has the stopped server start without its archive. false: it has none, or does without already.
+// disableRestoreOffline empties restore_command of the stopped server. It returns false if the setting is
+// already empty.
 func (a *Agent) disableRestoreOffline(ctx context.Context) (bool, error) {
 	command, err := a.configuredValue(ctx, a.configOption(), "restore_command")
 	if err != nil || command == "" {
@@ -73,9 +82,10 @@ func (a *Agent) disableRestoreOffline(ctx context.Context) (bool, error) {
 	return true, writeSettings(a.dataDir(), []setting{{"restore_command", ""}})
 }
 
-// noteArchive writes down what the setting was, before it is changed.
+// saveRestoreCommand records the value of restore_command before the agent empties it.
 func (a *Agent) saveRestoreCommand() error {
-	if exists(a.files.restoreCommandFile()) { // it may have been changed since
+	// Keep the existing record, because the agent may already have emptied the setting.
+	if exists(a.files.restoreCommandFile()) {
 		return nil
 	}
 	altered, err := readSettings(filepath.Join(a.dataDir(), "postgresql.auto.conf"))
@@ -86,7 +96,8 @@ func (a *Agent) saveRestoreCommand() error {
 	return writeJSON(a.files.restoreCommandFile(), savedSetting{set, value})
 }
 
-// leaveArchive has the running standby do without its archive, from its next question on. Before version 14 that needs a restart.
+// disableRestore empties restore_command of the running standby. A command that is already running is not
+// affected. Before PostgreSQL 14, the change takes effect only after a restart.
 func (a *Agent) disableRestore(ctx context.Context) error {
 	a.restoreCommandMu.Lock()
 	defer a.restoreCommandMu.Unlock()
@@ -100,9 +111,9 @@ func (a *Agent) disableRestore(ctx context.Context) error {
 	return a.alterSystem(ctx, []setting{{"restore_command", ""}})
 }
 
-// leaveArchiveForSwitchover has a streaming standby do without its archive before the primary stops. It would otherwise ask
-// the archive when its stream ends, and neither be promoted nor follow the new primary until the command returns. Before version 14
-// the setting needs a restart.
+// disableRestoreForSwitchover empties restore_command of a streaming standby before the primary stops. The
+// standby would otherwise run the command when its stream ends, and could neither be promoted nor follow the
+// new primary until the command returns. Before PostgreSQL 14, the change takes effect only after a restart.
 func (a *Agent) disableRestoreForSwitchover(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 	defer cancel()
@@ -111,7 +122,8 @@ func (a *Agent) disableRestoreForSwitchover(ctx context.Context) {
 	}
 }
 
-// returnArchive takes that back on the running server, if it was done and no operation is under way.
+// reenableRestore restores restore_command on the running server if the agent has emptied it. It does nothing
+// during a failover or switchover.
 func (a *Agent) reenableRestore(ctx context.Context) error {
 	a.restoreCommandMu.Lock()
 	defer a.restoreCommandMu.Unlock()
@@ -130,21 +142,25 @@ func (a *Agent) reenableRestore(ctx context.Context) error {
 	return remove(a.files.restoreCommandFile())
 }
 
-// endRestore ends a restore_command that the startup process has waited for during restoreWait. That ends the server, too, which
-// comes back without it. seen is since when each has been there, and is kept from call to call.
+// killHungRestore kills a restore_command that has been running for restoreCommandTimeout. That also shuts
+// down the server, which is then restarted without restore_command. seen records when each child of the
+// startup process was first seen; the caller keeps it between calls.
 func (a *Agent) killHungRestore(ctx context.Context, seen map[int]time.Time) error {
 	row, err := query(ctx, &a.localConn, "SELECT (SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'), current_setting('recovery_end_command')")
-	if err != nil || row[0] == "" { // it is promoted
+	// There is no startup process, so the promotion has finished.
+	if err != nil || row[0] == "" {
 		return err
 	}
-	last, _, _ := strings.Cut(row[1], "%") // of the promotion itself
+	// recovery_end_command is part of the promotion and must not be killed.
+	last, _, _ := strings.Cut(row[1], "%")
 	stats, err := filepath.Glob("/proc/[0-9]*/stat")
 	for _, path := range stats {
 		content, readErr := os.ReadFile(path)
 		if readErr != nil {
-			continue // gone since
+			continue // the process has exited
 		}
-		_, rest, _ := strings.Cut(string(content), ") ") // behind the name: state, parent (proc_pid_stat(5))
+		// The state and the parent's process ID follow the process name (proc_pid_stat(5)).
+		_, rest, _ := strings.Cut(string(content), ") ")
 		command, _ := os.ReadFile(filepath.Join(filepath.Dir(path), "cmdline"))
 		if words := strings.Fields(rest); len(words) > 1 && words[1] == row[0] && (last == "" || !strings.Contains(string(command), last)) {
 			pid, parseErr := strconv.Atoi(filepath.Base(filepath.Dir(path)))

@@ -14,12 +14,11 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// rewind takes back what the server wrote beyond the fork, and starts it as a
-// standby of source (PostgreSQL manual, pg_rewind). The marker stands from before
-// the first change that cannot be undone until the server streams.
+// rewind discards the server's changes after the fork and starts it as a standby of source (PostgreSQL
+// manual, "pg_rewind"). The marker exists from before the first irreversible change until the server streams.
 func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) error {
 	a.preventPrimaryStart()
-	// One that breaks off leaves nothing to go on with.
+	// Check the disk space first, because a rewind that fails halfway leaves an unusable data directory.
 	for _, dir := range []string{a.dataDir(), filepath.Join(a.dataDir(), "pg_wal")} {
 		if err := checkDiskSpace(dir, "a rewind", rewindSpareBytes); err != nil {
 			return err
@@ -27,7 +26,8 @@ func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) er
 	}
 	if err := a.checkUserFiles(a.dataDir()); err != nil {
 		if a.checkSiblingDir(a.dataDir()) == nil {
-			return &finalError{err} // a copy leaves the old directory as it is until it streams
+			// Fall back to a rebuild, which leaves the old directory untouched until the new server streams.
+			return &finalError{err}
 		}
 		return err
 	}
@@ -53,20 +53,23 @@ func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) er
 	}
 	if err := a.checkWALAvailable(ctx, t, source); err != nil {
 		if _, ok := errors.AsType[*finalError](err); ok {
-			return errors.Join(err, setStartable(dir, false)) // only a copy makes it a server again
+			// Only a rebuild can make this data directory usable again.
+			return errors.Join(err, setStartable(dir, false))
 		}
 		return err
 	}
 	err := a.startStandby(ctx, source)
 	if _, ok := errors.AsType[*configurationError](err); ok {
-		// What was rewound is whole, and its start is tried again.
+		// The rewind succeeded and only the configuration is at fault. Remove the marker, so that the start
+		// is retried without a rebuild.
 		return errors.Join(err, a.files.unmark(dir))
 	}
 	return err
 }
 
-// checkChecksums refuses a rewind between servers of which only one has data checksums. pg_rewind would copy the source's control
-// file, so this server would verify pages that have no checksums, or stop keeping its own.
+// checkChecksums refuses a rewind if only one of the two servers has data checksums. pg_rewind copies the
+// source's control file, so this server would either verify pages that have no checksums or stop maintaining
+// its checksums.
 func (a *Agent) checkChecksums(ctx context.Context, source *cluster.Backend) error {
 	c, err := a.readControl(ctx)
 	if err != nil {
@@ -94,11 +97,11 @@ func (a *Agent) rewindFiles(ctx context.Context, t *task, source *cluster.Backen
 		return err
 	}
 	a.keepUnarchived(ctx)
-	// What is missing on source, or not allowed there, shows before anything changes.
+	// A dry run reveals missing files and missing privileges before anything is changed.
 	var archive []string
 	err := a.runRewind(ctx, t, source, "--dry-run")
 	if err != nil && reachedSource(err) {
-		// Log that this server has recycled since the fork may be in the archive.
+		// WAL that this server has recycled since the fork may still be in the archive.
 		archive = []string{"--restore-target-wal"}
 		undo, archiveErr := a.exposeRestoreCommand(ctx)
 		defer undo()
@@ -124,7 +127,8 @@ func (a *Agent) rewindFiles(ctx context.Context, t *task, source *cluster.Backen
 	}
 	dir := a.dataDir()
 	if err := errors.Join(a.files.mark(dir, marker{}), setStartable(dir, false)); err != nil {
-		return errors.Join(err, a.files.unmark(dir)) // half of it may be there
+		// One of the two marker files may have been written.
+		return errors.Join(err, a.files.unmark(dir))
 	}
 	if err := a.putAsideUserFiles(dir); err != nil {
 		return errors.Join(err, a.files.unmark(dir), restoreUserFiles(dir))
@@ -139,12 +143,13 @@ func (a *Agent) rewindFiles(ctx context.Context, t *task, source *cluster.Backen
 	return a.restoreRewound(ctx, t, dir)
 }
 
-// restoreRewound makes the rewound server a standby with its own configuration. While that fails, as on a full disk, it is tried
-// again: the server would be copied anew otherwise.
+// restoreRewound restores the configuration and user files of the rewound server and marks it as a standby.
+// It retries after an error, such as a full disk, until ctx ends, because giving up would force a rebuild.
 func (a *Agent) restoreRewound(ctx context.Context, t *task, dir string) error {
 	for lastLogged, cleared := "", false; ; {
 		err := a.files.markData(dir)
-		if err == nil && !cleared { // once, before this server's own is back
+		// Remove the source's files only once, before this server's own files are back.
+		if err == nil && !cleared {
 			err = a.files.removeSourceFiles(dir)
 			cleared = err == nil
 		}
@@ -152,7 +157,8 @@ func (a *Agent) restoreRewound(ctx context.Context, t *task, dir string) error {
 			err = errors.Join(restoreUserFiles(dir), a.files.copyBackConfiguration(dir))
 		}
 		if err == nil {
-			err = a.markStandby() // pg_rewind has removed the file: its source has none
+			// pg_rewind has removed standby.signal, because the source does not have it.
+			err = a.markStandby()
 		}
 		if err == nil {
 			err = setStartable(dir, true)
@@ -173,8 +179,8 @@ func (a *Agent) restoreRewound(ctx context.Context, t *task, dir string) error {
 	}
 }
 
-// endRecovery has a crashed server replay its log to its end, as pg_rewind needs it,
-// and would do itself where the configuration file is in the data directory.
+// runCrashRecovery completes the crash recovery of the server in single-user mode, because pg_rewind requires
+// a clean shutdown. pg_rewind can do that itself only if postgresql.conf is in the data directory.
 func (a *Agent) runCrashRecovery(ctx context.Context) error {
 	c, err := a.readControl(ctx)
 	if err != nil {
@@ -187,15 +193,17 @@ func (a *Agent) runCrashRecovery(ctx context.Context) error {
 		return err
 	}
 	args := slices.Concat([]string{"--single", "-F", "-D", a.cfg.DataDirectory, "-c", "lc_messages=C", "-c", "log_min_messages=warning"}, a.configOption(), []string{"template1"})
-	// It knows no standby mode. It has looked for the file when it begins to replay: from then on it is there again for who starts
-	// the server after pgproxy was killed.
+	// Single-user mode does not support standby.signal, so remove the file. Recreate it as soon as replay has
+	// begun, so that the server cannot be started as a primary if pgproxy is killed meanwhile.
 	if err := setSignal(a.dataDir(), false); err != nil {
 		return err
 	}
-	cmd := a.command(ctx, "postgres", args...) // without input it ends at once
+	// With empty input, postgres exits right after recovery.
+	cmd := a.command(ctx, "postgres", args...)
 	err = runChild(ctx, cmd, func(line string) {
 		if strings.Contains(line, "automatic recovery in progress") {
-			_ = a.markStandby() // tried again below
+			// If this fails, the call below retries it.
+			_ = a.markStandby()
 		}
 	})
 	if signalErr := a.markStandby(); signalErr != nil {
@@ -210,8 +218,9 @@ func (a *Agent) runCrashRecovery(ctx context.Context) error {
 	return nil
 }
 
-// lendRestoreCommand puts a postgresql.conf with the server's restore_command into the data directory until takeBack,
-// where the server's own lies elsewhere: pg_rewind looks there, and before version 15 nowhere else.
+// exposeRestoreCommand writes a temporary postgresql.conf with the server's restore_command into the data
+// directory, if the real file is elsewhere. Before PostgreSQL 15, pg_rewind reads the setting only from
+// there. undo removes the temporary file.
 func (a *Agent) exposeRestoreCommand(ctx context.Context) (undo func(), err error) {
 	path := filepath.Join(a.dataDir(), "postgresql.conf")
 	if a.configFile() == "" || exists(path) {
@@ -228,8 +237,8 @@ func (a *Agent) exposeRestoreCommand(ctx context.Context) (undo func(), err erro
 	}, err
 }
 
-// runRewind runs pg_rewind. The planner takes its query for the source's files for a huge one, and
-// to compile that takes ten times as long as to run it.
+// runRewind runs pg_rewind. It turns off JIT on the source, because the planner greatly overestimates the
+// query that lists the files, and compiling that query takes ten times as long as running it.
 func (a *Agent) runRewind(ctx context.Context, t *task, source *cluster.Backend, more ...string) error {
 	args := append([]string{
 		"--target-pgdata=" + a.cfg.DataDirectory, "--source-server=options='-c jit=off' " + a.toolConninfo(source),
@@ -243,11 +252,11 @@ func (a *Agent) runRewind(ctx context.Context, t *task, source *cluster.Backend,
 	})
 }
 
-// percent is in the progress lines of pg_rewind and pg_basebackup:
-// "12345/67890 kB (18%) copied".
+// progressLine matches a progress report of pg_rewind or pg_basebackup, such as "12345/67890 kB (18%)
+// copied".
 var progressLine = regexp.MustCompile(`^\s*(\d+)/(\d+) kB \((\d+)%\)`)
 
-// progressOf reads the share that is done.
+// progressOf returns the completed fraction, from 0 to 1, if line is a progress report.
 func progressOf(line string) (float64, bool) {
 	m := progressLine.FindStringSubmatch(line)
 	if m == nil {
@@ -257,8 +266,9 @@ func progressOf(line string) (float64, bool) {
 	return min(float64(n)/100, 1), err == nil
 }
 
-// reachable reports whether pg_rewind failed for another reason than its connection: libpq says what became of that. What stands
-// before the last message of pg_rewind may be from a restore_command.
+// reachedSource reports whether pg_rewind reached the source server, that is, whether err is not a libpq
+// connection error. It examines only the last message of pg_rewind, because earlier output may come from
+// restore_command.
 func reachedSource(err error) bool {
 	text := err.Error()
 	text = text[max(0, strings.LastIndex(text, "pg_rewind: ")):]

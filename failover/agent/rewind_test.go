@@ -14,7 +14,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
 )
 
-// writeProgram makes a program of the shell.
+// writeProgram writes an executable shell script.
 func writeProgram(t *testing.T, path, text string) {
 	t.Helper()
 	if err := os.WriteFile(path, []byte("#!/bin/sh\n"+text), 0o700); err != nil {
@@ -22,7 +22,7 @@ func writeProgram(t *testing.T, path, text string) {
 	}
 }
 
-// cleanControl has pg_controldata tell of a primary that was shut down.
+// cleanControl is a script that prints the pg_controldata output of a cleanly shut down primary.
 const cleanControl = `cat <<END
 Database cluster state:               shut down
 Database system identifier:           7
@@ -42,7 +42,8 @@ max_locks_per_xact setting:           64
 END
 `
 
-// rewinds returns the agent of a server that was shut down and is to be rewound by that program. confirm is called after its dry run.
+// newRewindAgent returns the agent of a stopped server, its data directory, and a function that runs the
+// rewind. program writes the fake pg_rewind. confirm is called after the dry run.
 func newRewindAgent(t *testing.T, program func(path string), confirm func(data, program string) error) (a *Agent, data string, run func() error) {
 	t.Helper()
 	bin, data := t.TempDir(), t.TempDir()
@@ -68,7 +69,8 @@ func newRewindAgent(t *testing.T, program func(path string), confirm func(data, 
 	}
 }
 
-// TestRewindNotStarted: a rewind that could not begin has changed nothing, and the server need not be copied for it.
+// TestRewindNotStarted checks that the server is not rebuilt if pg_rewind could not be started, because
+// nothing has changed.
 func TestRewindNotStarted(t *testing.T) {
 	succeeds := func(path string) { writeProgram(t, path, "exit 0\n") }
 	for name, confirm := range map[string]func(data, program string) error{
@@ -95,7 +97,8 @@ func TestRewindNotStarted(t *testing.T) {
 	}
 }
 
-// TestConfigurationOfRewound: what a rewind has done is not lost because the server's configuration cannot be written at once.
+// TestConfigurationOfRewound checks that a completed rewind is not wasted if the server's configuration
+// cannot be restored immediately.
 func TestConfigurationOfRewound(t *testing.T) {
 	a, data, run := newRewindAgent(t, func(path string) {
 		writeProgram(t, path, `case "$*" in *--dry-run*) ;; *) chmod 500 "$(cat `+path+`.data)" ;; esac`)
@@ -108,7 +111,7 @@ func TestConfigurationOfRewound(t *testing.T) {
 	}
 	ended := make(chan struct{})
 	defer close(ended)
-	go func() { // somebody makes the directory writable again
+	go func() { // make the directory writable again later
 		for tick := time.NewTicker(inspectInterval / 2); ; {
 			select {
 			case <-tick.C:
@@ -126,13 +129,15 @@ func TestConfigurationOfRewound(t *testing.T) {
 	}
 }
 
-// TestRewindWithoutSource: while the source cannot be reached a rewind is tried again. It is no reason for a copy.
+// TestRewindWithoutSource checks that a rewind is retried, and not replaced with a rebuild, while its source
+// is unreachable.
 func TestRewindWithoutSource(t *testing.T) {
 	const lost = `pg_rewind: error: connection to server at "10.77.0.12", port 5432 failed: timeout expired`
 	for _, first := range []string{
 		"could not fetch file list: could not receive data from server: Connection timed out",
 		"could not fetch file list: SSL SYSCALL error: Connection timed out",
-		`could not open file "/d/pg_wal/000000010000000000000003": No such file or directory`, // which the archive may have
+		// the archive may have this file
+		`could not open file "/d/pg_wal/000000010000000000000003": No such file or directory`,
 	} {
 		_, _, run := newRewindAgent(t, func(path string) {
 			writeProgram(t, path, "case \"$*\" in *--restore-target-wal*) echo '"+lost+"' ;; *) echo '"+first+"' ;; esac\nexit 1\n")
@@ -144,7 +149,8 @@ func TestRewindWithoutSource(t *testing.T) {
 	}
 }
 
-// TestArchiveOutOfReach: what a restore_command says of its connection is not about the source. A copy needs no archive.
+// TestArchiveOutOfReach checks that a connection error of restore_command is not attributed to the source
+// server. The agent falls back to a rebuild, which needs no archive.
 func TestArchiveOutOfReach(t *testing.T) {
 	_, _, run := newRewindAgent(t, func(path string) {
 		writeProgram(t, path, "case \"$*\" in *--restore-target-wal*) echo 'fetch: could not connect to archive' ;; esac\n"+
@@ -156,8 +162,9 @@ func TestArchiveOutOfReach(t *testing.T) {
 	}
 }
 
-// TestRewoundToItsEnd: a directory that was rewound and has its source's configuration yet is none to be started, whatever its
-// permissions: a container's start may have set them, or pgproxy was an older one.
+// TestRewoundToItsEnd checks that a rewind counts as finished only once standby.signal exists. The
+// directory's permissions alone do not prove it, because a container may reset them and older releases did
+// not change them.
 func TestRewoundToItsEnd(t *testing.T) {
 	data, f := tree(t, "PG_VERSION", "backup_label"), files{dir: t.TempDir()}
 	if err := f.mark(data, marker{}); err != nil {

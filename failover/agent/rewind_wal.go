@@ -14,15 +14,17 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// archiveWait is for how long a rewound server may wait for log that only its archive can have.
+// archiveRestoreTimeout is how long a rewound server may wait for WAL that only the archive can still
+// provide.
 const archiveRestoreTimeout = 30 * time.Second
 
-// checkLog reports an error if source has removed log that the rewound server has yet to replay. pg_rewind does not look, and
-// the server would ask for it for ever, without ever letting anybody in. With a restore_command it may be in the archive, which
-// waitsInVain sees.
+// checkWALAvailable returns a final error if source has removed WAL that the rewound server has to replay.
+// pg_rewind does not check that, and the server would request the WAL forever without accepting connections.
+// If the server has a restore_command, the WAL may be in the archive; waitsForRemovedWAL covers that case.
 func (a *Agent) checkWALAvailable(ctx context.Context, t *task, source *cluster.Backend) error {
 	if command, err := a.configuredValue(ctx, a.configOption(), "restore_command"); err != nil || command != "" {
-		return nil // the start of the server says what is wrong
+		// If the configuration cannot be read, the server reports the error when it starts.
+		return nil
 	}
 	from, err := replaysFrom(a.dataDir())
 	if err != nil || from == 0 {
@@ -42,8 +44,9 @@ func (a *Agent) checkWALAvailable(ctx context.Context, t *task, source *cluster.
 	return nil
 }
 
-// waitsInVain reports whether a rewound server that is starting has got no log for archiveWait, and source has removed what it
-// needs next. What comes from the archive is kept in pg_wal.
+// waitsForRemovedWAL reports whether a rewound, starting server has been stuck for archiveRestoreTimeout on
+// WAL that source has removed. WAL that is restored from the archive appears in pg_wal, and so counts as
+// progress.
 func (a *Agent) waitsForRemovedWAL(ctx context.Context, source *cluster.Backend, timeline uint32) (bool, error) {
 	if err := a.followStarting(ctx, source); err != nil {
 		return false, err
@@ -63,7 +66,8 @@ func (a *Agent) waitsForRemovedWAL(ctx context.Context, source *cluster.Backend,
 	return a.missingWALFor(missing, gone) >= archiveRestoreTimeout && gone, err
 }
 
-// followStarting has a server that lets nobody in yet get its log from source: the one that it was rewound to may be lost.
+// followStarting points a standby that does not accept connections yet at source. The server that it was
+// rewound from may have failed since.
 func (a *Agent) followStarting(ctx context.Context, source *cluster.Backend) error {
 	conninfo := a.conninfo(source)
 	if now, err := a.configuredValue(ctx, a.configOption(), "primary_conninfo"); err != nil || now == conninfo {
@@ -80,7 +84,8 @@ func (a *Agent) followStarting(ctx context.Context, source *cluster.Backend) err
 	return signal(pid, syscall.SIGHUP)
 }
 
-// missedFor returns for how long the server that runs has been without the log that its source has removed.
+// missingWALFor returns how long the current postmaster has been waiting at the same position for WAL that
+// its source has removed.
 func (a *Agent) missingWALFor(missing cluster.LSN, gone bool) time.Duration {
 	if by := a.postmasterPID.Load(); !gone || missing != a.missingWAL || by != a.missingWALPostmaster {
 		a.missingWAL, a.missingWALPostmaster, a.missingWALSince = missing, by, time.Now()
@@ -88,13 +93,15 @@ func (a *Agent) missingWALFor(missing cluster.LSN, gone bool) time.Duration {
 	return time.Since(a.missingWALSince)
 }
 
-// missingLog returns the first position after from of which this server has no log, and whether source has removed that.
+// findMissingWAL returns the first position at or after from for which this server has no WAL, and whether
+// source has removed that WAL.
 func (a *Agent) findMissingWAL(ctx context.Context, source *cluster.Backend, from cluster.LSN, timeline uint32, segment uint64) (missing cluster.LSN, gone bool, err error) {
 	history, err := historyOf(a.dataDir(), timeline)
 	if err != nil {
 		return 0, false, err
 	}
-	if state := a.deps.State(); history == nil && state.Timeline == timeline { // newer than what it was rewound to
+	// The server has no history file for a timeline that began after its rewind.
+	if state := a.deps.State(); history == nil && state.Timeline == timeline {
 		history = state.History
 	}
 	missing, timeline = firstMissing(a.dataDir(), history, from, timeline, segment)
@@ -102,8 +109,9 @@ func (a *Agent) findMissingWAL(ctx context.Context, source *cluster.Backend, fro
 	return missing, gone, err
 }
 
-// replaysFrom returns where a server that was rewound begins to replay; 0: it was not, or has begun. The control file has the
-// source's last checkpoint until then.
+// replaysFrom returns the position in backup_label at which a rewound server begins to replay. It returns 0
+// if the server was not rewound or has already begun. Until replay begins, the control file has the source's
+// last checkpoint instead.
 func replaysFrom(dataDir string) (cluster.LSN, error) {
 	label, err := os.ReadFile(filepath.Join(dataDir, "backup_label"))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -119,8 +127,9 @@ func replaysFrom(dataDir string) (cluster.LSN, error) {
 	return cluster.ParseLSN(from)
 }
 
-// firstMissing returns the first position after from of which there is no file of the log, and its timeline. history is that of
-// timeline. Where a timeline was left the file of the next one is needed: that of the former goes on with what was discarded.
+// firstMissing returns the first position at or after from whose segment is missing from pg_wal, and the
+// timeline of that position. history is the history of timeline. For a segment that contains a fork, the file
+// of the newer timeline is required, because the older file continues with discarded WAL.
 func firstMissing(dataDir string, history []cluster.Fork, from cluster.LSN, timeline uint32, segment uint64) (cluster.LSN, uint32) {
 	for {
 		next := from - from%cluster.LSN(segment) + cluster.LSN(segment)
@@ -131,7 +140,7 @@ func firstMissing(dataDir string, history []cluster.Fork, from cluster.LSN, time
 	}
 }
 
-// timelineOf returns the timeline that has a position, for a server on a timeline with that history.
+// timelineOf returns the timeline that contains the position at, given the current timeline and its history.
 func timelineOf(history []cluster.Fork, timeline uint32, at cluster.LSN) uint32 {
 	for _, f := range slices.Backward(history) {
 		if at >= f.End {

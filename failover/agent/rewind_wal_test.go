@@ -9,7 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestFirstMissing: timeline 1 was left in its file 3, and 2 at the end of its file 4.
+// TestFirstMissing checks firstMissing with a history in which timeline 1 ends inside segment 3, and timeline
+// 2 at the end of segment 4.
 func TestFirstMissing(t *testing.T) {
 	const segment = 1 << 24
 	for _, c := range []struct {
@@ -43,7 +44,8 @@ func TestFirstMissing(t *testing.T) {
 	}
 }
 
-// TestMissedFor: a server that is started again has all the time for its archive, however long it has waited before.
+// TestMissedFor checks that the time for restoring WAL from the archive starts over when the server is
+// restarted.
 func TestMissedFor(t *testing.T) {
 	a := idleAgent(t)
 	for _, c := range []struct {

@@ -21,26 +21,26 @@ import (
 )
 
 const (
-	// startWait is for how long a start is watched. What takes longer, such as a long
-	// recovery, goes on by itself and is seen by looks.
+	// startWatchTime is how long the agent watches a starting server. A slower start, such as a long crash
+	// recovery, continues in the background and is tracked by inspections.
 	startWatchTime = 5 * time.Second
-	// aliveWait is for how long a postmaster may take to write its postmaster.pid.
+	// pidFileTimeout is how long a new postmaster may take to write postmaster.pid.
 	pidFileTimeout = 5 * time.Second
-	// immediateWait is for how long an immediate shutdown may take before SIGKILL.
+	// immediateShutdownTimeout is how long an immediate shutdown may take before the agent sends SIGKILL.
 	immediateShutdownTimeout = 5 * time.Second
-	// killWait bounds the kill of the lost primary in a failover (S6).
+	// killTimeout limits how long a failover waits for the processes of the failed primary to die (S6).
 	killTimeout = 300 * time.Millisecond
 )
 
-// configurationError is of a server that has ended before it replayed any log, or because it may not with its
-// settings: a copy would not start either.
+// configurationError means that the server failed to start because of its configuration: it exited before
+// replaying any WAL, or its settings are too low for a standby. A rebuild would not help.
 type configurationError struct{ err error }
 
 func (e *configurationError) Error() string { return e.err.Error() }
 func (e *configurationError) Unwrap() error { return e.err }
 
-// start starts the server as its signal files say. It returns when it accepts
-// connections, or lives for startWait.
+// start starts the server in the role that its signal files specify. It returns when the server accepts
+// connections or has stayed alive for startWatchTime.
 func (a *Agent) start(ctx context.Context) error {
 	dir := a.dataDir()
 	orphans, cancel := context.WithTimeout(ctx, immediateShutdownTimeout)
@@ -54,7 +54,9 @@ func (a *Agent) start(ctx context.Context) error {
 		return fmt.Errorf("start server: %w", err)
 	}
 	logAt, replayAt := fileSize(a.logFile()), a.controlFileModTime()
-	refusals := []string{"the database system is "} // what the server logs of those who connect too early
+	// The server logs these messages for clients that connect during startup. They do not explain a failed
+	// start.
+	refusals := []string{"the database system is "}
 	failed := func(err error) error {
 		err = fmt.Errorf("start server: %w; %s", err, a.fatalMessagesSince(logAt, refusals))
 		short := a.configuredShortages(ctx, a.configOption())
@@ -70,15 +72,18 @@ func (a *Agent) start(ctx context.Context) error {
 	if err != nil {
 		return failed(err)
 	}
-	defer func() { _ = forgetOwnOptions(dir) }() // upkeep tries again
-	began, seen := time.Now(), false             // it, or its end
+	// If this fails, housekeeping retries it.
+	defer func() { _ = forgetOwnOptions(dir) }()
+	// seen is true once the postmaster has been seen or pg_ctl has exited.
+	began, seen := time.Now(), false
 	return pollUntil(ctx, func() (bool, error) {
 		select {
 		case <-ended:
 			seen = true
 		default:
 		}
-		pid, err := postmaster(dir) // looked at after the end of pg_ctl
+		// Check for the postmaster after checking pg_ctl, so that a missing postmaster means a failed start.
+		pid, err := postmaster(dir)
 		switch alive := pid != 0; {
 		case err != nil:
 			return false, err
@@ -99,13 +104,14 @@ func (a *Agent) start(ctx context.Context) error {
 			return true, nil
 		}
 		if pg, ok := asPgError(err); ok {
-			refusals = append(refusals, pg.Message) // in the server's language
+			// The server may log this message in a language other than English.
+			refusals = append(refusals, pg.Message)
 		}
 		return stateOf(err) == cluster.ServerUnknown, nil
 	})
 }
 
-// processesIn names the processes of the server for an operator, by what they run.
+// processesIn lists the server's processes with their command lines, for an error message.
 func processesIn(dir string) string {
 	pids, err := pgproc.In(dir)
 	if err != nil {
@@ -115,15 +121,15 @@ func processesIn(dir string) string {
 	for _, pid := range pids {
 		name, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 		if err != nil {
-			continue // gone since
+			continue // the process has exited
 		}
 		all = append(all, fmt.Sprintf("%d (%s)", pid, strings.TrimSpace(strings.ReplaceAll(string(name), "\x00", " "))))
 	}
 	return strings.Join(all, ", ")
 }
 
-// launch runs the configured command, or pg_ctl as the host would. The channel is closed when
-// pg_ctl has seen the server come up or end; nil: nobody tells.
+// launch starts the server with agent.start_command, or else with pg_ctl and the host's usual options. The
+// returned channel is closed when pg_ctl exits. It is nil if agent.start_command was used.
 func (a *Agent) launch(ctx context.Context) (ended <-chan struct{}, err error) {
 	if a.cfg.StartCommand != "" {
 		return nil, a.shell(ctx, a.cfg.StartCommand)
@@ -139,24 +145,28 @@ func (a *Agent) launch(ctx context.Context) (ended <-chan struct{}, err error) {
 		a.log.Warn("start as standby with more than its configuration has, because its primary does", "options", strings.Join(raised, " "))
 		options = slices.Concat(options, raised)
 	}
-	for _, o := range slices.Concat(options, a.portOptions(ctx, options)) { // pg_ctl puts them together, and gives them to a shell
+	// pg_ctl joins the -o options and passes them to a shell, so they need quoting.
+	for _, o := range slices.Concat(options, a.portOptions(ctx, options)) {
 		args = append(args, "-o", shellquote.Word(o))
 	}
-	// Not tied to ctx or this process: the server outlives both.
+	// The server must outlive ctx and this process, so neither of them ends pg_ctl.
 	cmd := a.command(context.WithoutCancel(ctx), "pg_ctl", args...)
-	cmd.Env = append([]string{}, host.Environment...) // nil would be this process's
+	// With a nil Env, the server would inherit the environment of pgproxy.
+	cmd.Env = append([]string{}, host.Environment...)
 	if err := withoutPrivileges(cmd.Start); err != nil {
 		return nil, fmt.Errorf("run pg_ctl: %w", err)
 	}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		_ = cmd.Wait() // it fails, too, when the server takes longer
+		// The exit status is ignored, because pg_ctl also fails if the start merely takes longer than its
+		// timeout.
+		_ = cmd.Wait()
 	}()
 	return done, nil
 }
 
-// shell runs a configured command to its end.
+// shell runs agent.start_command or agent.stop_command and waits for it, for at most agent.stop_timeout.
 func (a *Agent) shell(ctx context.Context, command string) error {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.StopTimeout)
 	defer cancel()
@@ -168,7 +178,8 @@ func runShell(ctx context.Context, command, dir string, environment []string) er
 	cmd.Env, cmd.Dir = environment, dir
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = time.Second // what it started may keep its output open
+	// A process that the command started may keep the output pipes open.
+	cmd.WaitDelay = time.Second
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
 	if err := withoutPrivileges(cmd.Run); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
@@ -177,8 +188,8 @@ func runShell(ctx context.Context, command, dir string, environment []string) er
 	return nil
 }
 
-// configFile is the place of postgresql.conf where it is not the data directory;
-// else "".
+// configFile returns the path of postgresql.conf if it is configured or lies outside the data directory.
+// Otherwise it returns "".
 func (a *Agent) configFile() string {
 	if a.cfg.ConfigFile != "" {
 		return a.cfg.ConfigFile
@@ -190,7 +201,7 @@ func (a *Agent) configFile() string {
 	return l.ConfigFile
 }
 
-// configOption has postgres read postgresql.conf where that lies elsewhere.
+// configOption returns the postgres option that names the file returned by configFile, or nil if that is "".
 func (a *Agent) configOption() []string {
 	if file := a.configFile(); file != "" {
 		return []string{"-c", "config_file=" + file}
@@ -198,20 +209,23 @@ func (a *Agent) configOption() []string {
 	return nil
 }
 
-// logFile is the configured one, or that of the host: it is rotated, and not on the disk of data_dir.
+// logFile returns the path of the server log. It prefers agent.log_file, and then the log file of the Debian
+// cluster, which is rotated and does not fill the disk of data_dir. The fallback is a file in the agent's
+// directory.
 func (a *Agent) logFile() string {
 	log := a.cfg.LogFile
 	if file := a.configFile(); log == "" && isDebianCluster(file) {
 		log = debianLogFile(file)
 	}
-	if log != "" && writable(log) { // logrotate may have made it for somebody else
+	// logrotate may have created the file for another user.
+	if log != "" && writable(log) {
 		return log
 	}
 	return a.files.path("postgresql.log")
 }
 
-// replayBegun returns when the control file has changed last: a server that starts notes there that it is about to
-// replay log (StartupXLOG). Before that it has found its configuration to be good.
+// controlFileModTime returns the modification time of pg_control. A starting server updates that file just
+// before it replays WAL (StartupXLOG), so a change shows that the server has accepted its configuration.
 func (a *Agent) controlFileModTime() time.Time {
 	info, err := os.Stat(filepath.Join(a.dataDir(), "global", "pg_control"))
 	if err != nil {
@@ -220,8 +234,9 @@ func (a *Agent) controlFileModTime() time.Time {
 	return info.ModTime()
 }
 
-// logSince returns what speaks of a fault in the server's log since it had that size, without the lines that have one
-// of the texts but.
+// fatalMessagesSince returns the last three fatal messages that were written to the server log after the
+// offset size. It skips lines that contain a string in ignore. If it finds no message, it returns a reference
+// to the server log.
 func (a *Agent) fatalMessagesSince(size int64, ignore []string) string {
 	content, err := os.ReadFile(a.logFile())
 	if err != nil || int64(len(content)) < size {
@@ -233,8 +248,8 @@ func (a *Agent) fatalMessagesSince(size int64, ignore []string) string {
 	return "see the server's log " + a.logFile()
 }
 
-// faultsIn returns the fatal messages of a log with their details, and without what stands before them, such as the
-// time.
+// fatalMessages returns the FATAL and PANIC messages in a server log, with their DETAIL and without the line
+// prefix. It skips lines that contain a string in ignore.
 func fatalMessages(log string, ignore []string) []string {
 	var messages []string
 	fatal := false
@@ -263,8 +278,8 @@ func fileSize(path string) int64 {
 	return info.Size()
 }
 
-// stopFast asks for a fast shutdown and waits for its end, for that long at most. It
-// never does more than ask.
+// stopFast requests a fast shutdown and waits up to the given time for all server processes to exit. It never
+// escalates.
 func (a *Agent) stopFast(ctx context.Context, within time.Duration) error {
 	dir := a.dataDir()
 	return a.shutDown(ctx, within, func() (bool, error) {
@@ -273,7 +288,7 @@ func (a *Agent) stopFast(ctx context.Context, within time.Duration) error {
 	})
 }
 
-// shutDown asks for a fast shutdown and waits until done says so.
+// shutDown requests a fast shutdown and waits up to the given time until done returns true.
 func (a *Agent) shutDown(ctx context.Context, within time.Duration, done func() (bool, error)) error {
 	dir := a.dataDir()
 	pid, err := postmaster(dir)
@@ -295,7 +310,8 @@ func (a *Agent) shutDown(ctx context.Context, within time.Duration, done func() 
 		return done()
 	})
 	if cancel(); !requestReturned {
-		<-requestDone // its command ends with ctx
+		// Canceling ctx has ended the stop command.
+		<-requestDone
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("it has not stopped within %v: %s", within, processesIn(dir))
@@ -306,17 +322,22 @@ func (a *Agent) shutDown(ctx context.Context, within time.Duration, done func() 
 	return nil
 }
 
-// stopCommandWait is how long agent.stop_command may run before a server on a shared disk is also told to stop by a signal.
+// stopCommandWait is how long agent.stop_command may run before the agent also sends a shutdown signal to a
+// server on a DRBD disk.
 const stopCommandWait = 3 * time.Second
 
-// askToStop asks a postmaster for a fast shutdown. What the stop command does not know, such as a server that was started by hand
-// and not by its unit, is told by a signal.
+// requestStop requests a fast shutdown from the postmaster, with agent.stop_command or with SIGINT. It also
+// sends the signal if the stop command has no effect, for example because the server was started by hand and
+// not by its systemd unit.
 func (a *Agent) requestStop(ctx context.Context, pid int) error {
-	if pid == 0 { // what it has left may still be there
+	// There is no postmaster to signal, although its children may still be running.
+	if pid == 0 {
 		return nil
 	}
 	if a.cfg.StopCommand != "" {
-		if a.deps.Disk != nil { // when the host shuts down, systemctl waits until pgproxy has ended, and pgproxy waits for the move
+		// During a host shutdown, systemctl waits for pgproxy to exit, while pgproxy waits for the server to
+		// move to the other host. The signal breaks that deadlock.
+		if a.deps.Disk != nil {
 			defer time.AfterFunc(stopCommandWait, func() { _ = signal(pid, syscall.SIGINT) }).Stop()
 		}
 		if err := a.shell(ctx, a.cfg.StopCommand); err != nil {
@@ -330,17 +351,19 @@ func (a *Agent) requestStop(ctx context.Context, pid int) error {
 	return signal(pid, syscall.SIGINT)
 }
 
-// senderWait is how long the shutdown of a switchover may wait for those who receive its log, but for the target.
+// walSenderTimeout is how long the shutdown in a switchover waits for WAL receivers other than the target.
 const walSenderTimeout = time.Second
 
-// stopClean shuts the server down until its log is complete. The postmaster may go on, for as long as its archive takes. Who does not
-// take the rest of the log, such as a slow consumer or a frozen standby, is cut off, but not the server that target names.
+// stopClean shuts the server down and returns once its WAL is complete. The postmaster may keep running until
+// the archiver has finished. After walSenderTimeout, stopClean disconnects the receivers that have not
+// received the remaining WAL, such as a slow consumer or a frozen standby. It never disconnects the backend
+// named target.
 func (a *Agent) stopClean(ctx context.Context, target string) error {
 	row, err := query(ctx, &a.localConn, "SELECT max(active_pid) FROM pg_replication_slots WHERE slot_name = "+sqlquote.Literal(slotName(target)))
 	if err != nil {
 		return fmt.Errorf("stop server: %w", err)
 	}
-	spared, _ := strconv.Atoi(row[0]) // 0: it has none
+	spared, _ := strconv.Atoi(row[0]) // 0 if the target has no WAL sender
 	dir, began, checkedAt := a.dataDir(), time.Now(), time.Time{}
 	return a.shutDown(ctx, a.cfg.StopTimeout, func() (bool, error) {
 		if time.Since(checkedAt) < 20*pollInterval {
@@ -366,7 +389,8 @@ func (a *Agent) stopClean(ctx context.Context, target string) error {
 	})
 }
 
-// endSenders ends the WAL senders, which a shutdown would wait for without end, except for one process.
+// endSenders terminates all WAL senders other than the process except. A shutdown would otherwise wait for
+// them indefinitely.
 func (a *Agent) endSenders(except int) error {
 	return a.eachProcess("walsender", func(pid int, title string) error {
 		if pid == except {
@@ -377,7 +401,7 @@ func (a *Agent) endSenders(except int) error {
 	})
 }
 
-// eachProcess calls visit for each process of the server whose title has a word.
+// eachProcess calls visit for each server process whose title contains word.
 func (a *Agent) eachProcess(word string, visit func(pid int, title string) error) error {
 	pids, err := pgproc.In(a.dataDir())
 	for _, pid := range pids {
@@ -390,7 +414,8 @@ func (a *Agent) eachProcess(word string, visit func(pid int, title string) error
 	return err
 }
 
-// endLingering waits for what is left of a server whose log is complete: its archiver may be at work. Then it ends it.
+// endLingering waits for a server that has shut down but whose postmaster is still running, usually because
+// of the archiver. If the processes have not exited after wait, it stops them by force.
 func (a *Agent) endLingering(ctx context.Context, wait time.Duration) error {
 	pid, err := postmaster(a.dataDir())
 	if pid == 0 || err != nil {
@@ -404,11 +429,11 @@ func (a *Agent) endLingering(ctx context.Context, wait time.Duration) error {
 	return a.stopHard(ctx)
 }
 
-// hardWait is what a fast shutdown gets where it may be made harder: it waits for
-// standbys to receive the rest of a log that nobody may follow.
+// fastShutdownTimeout is how long stopHard waits for a fast shutdown before it escalates. A fast shutdown
+// waits until the standbys have received the remaining WAL, which no standby needs from a replaced primary.
 const fastShutdownTimeout = 2 * time.Second
 
-// stopHard stops the server in any case: a fast shutdown, an immediate one, SIGKILL.
+// stopHard stops the server by any means. It tries a fast shutdown, then an immediate shutdown, then SIGKILL.
 func (a *Agent) stopHard(ctx context.Context) error {
 	dir := a.dataDir()
 	if left, err := pgproc.In(dir); len(left) == 0 {
@@ -416,7 +441,8 @@ func (a *Agent) stopHard(ctx context.Context) error {
 	}
 	within := fastShutdownTimeout
 	if a.cfg.StopCommand != "" {
-		within = a.cfg.StopTimeout // what the command does takes its time
+		// A stop command may need more time than a signal.
+		within = a.cfg.StopTimeout
 	}
 	err := a.stopFast(ctx, within)
 	if err == nil || ctx.Err() != nil {
@@ -442,7 +468,7 @@ func (a *Agent) stopHard(ctx context.Context) error {
 	return nil
 }
 
-// kill kills the server, for at most killWait.
+// kill sends SIGKILL to all server processes and waits at most killTimeout for them to exit.
 func (a *Agent) kill(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
@@ -452,19 +478,21 @@ func (a *Agent) kill(ctx context.Context) error {
 	return nil
 }
 
-// markStandby has the stopped server come up as a standby, whoever starts it.
+// markStandby prepares a stopped server to start as a standby, no matter which program starts it.
 func (a *Agent) markStandby() error {
-	if a.deps.Disk != nil || !exists(filepath.Join(a.dataDir(), "PG_VERSION")) { // the next host starts it as a primary
+	// On a DRBD disk, the next owner must be able to start the server as a primary.
+	if a.deps.Disk != nil || !exists(filepath.Join(a.dataDir(), "PG_VERSION")) {
 		return nil
 	}
 	return errors.Join(writeStandbySettings(a.dataDir(), a.configFile()), setSignal(a.dataDir(), true))
 }
 
-// keepFromPrimary is markStandby before a step that takes long: the host may start the old server meanwhile. A full disk is no
-// reason against the step.
+// preventPrimaryStart calls markStandby on a stopped server before a long step, because the host may start
+// the old server meanwhile. A failure, such as a full disk, is only logged and does not prevent the step.
 func (a *Agent) preventPrimaryStart() {
 	if pid, err := postmaster(a.dataDir()); pid != 0 || err != nil {
-		return // it is what it is
+		// The role of a running server cannot be changed this way.
+		return
 	}
 	if err := a.markStandby(); err != nil {
 		a.log.Warn("its host could start it as a primary", "err", err)

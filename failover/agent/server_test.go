@@ -10,7 +10,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestFaultsIn: the reason for which a server has not started, and not what it answered meanwhile.
+// TestFaultsIn checks that fatalMessages returns the reason for a failed start, and not the errors that
+// clients got during startup.
 func TestFaultsIn(t *testing.T) {
 	const log = `2026-12-21 02:00:00.100 UTC [7] LOG:  starting PostgreSQL 15.18
 2026-12-21 02:00:00.200 UTC [9] FATAL:  the database system is starting up
@@ -27,8 +28,8 @@ func TestFaultsIn(t *testing.T) {
 	}
 }
 
-// TestStopOrphans: a postmaster was killed, and one of its processes does not end by itself. It is killed, too, or a rebuild would
-// wait for it for ever.
+// TestStopOrphans checks that a process that outlives its killed postmaster is killed too. Otherwise a
+// rebuild would wait for it forever.
 func TestStopOrphans(t *testing.T) {
 	a := idleAgent(t)
 	if err := os.Mkdir(a.cfg.DataDirectory, 0o700); err != nil {
@@ -42,8 +43,8 @@ func TestStopOrphans(t *testing.T) {
 	}
 }
 
-// TestStopCommandThatWaits stops a server on a shared disk although its stop command does not return, as systemctl does not during
-// a shutdown.
+// TestStopCommandThatWaits checks that a server on a DRBD disk is stopped even if the stop command blocks, as
+// systemctl does during a host shutdown.
 func TestStopCommandThatWaits(t *testing.T) {
 	w := newWorld(t, pgtest.Options{}, "none")
 	a := idleAgent(t)

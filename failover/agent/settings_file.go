@@ -12,17 +12,17 @@ import (
 	"strings"
 )
 
-// settingLine is a line of a file in the syntax of postgresql.conf: a name and a value that is
-// quoted or has no blanks (PostgreSQL manual, "Setting Parameters").
+// settingLine matches a line in the syntax of postgresql.conf: a name, and a value that is quoted or contains
+// no spaces (PostgreSQL manual, "Setting Parameters").
 var settingLine = regexp.MustCompile(`^\s*([A-Za-z0-9_.-]+)\s*(?:=|\s)\s*(?:'((?:[^'\\]|''|\\.)*)'|([^\s'#]+))\s*(?:#.*)?$`)
 
 var unquote = regexp.MustCompile(`''|\\(.)`)
 
-// readSettings reads such a file with those that it includes; none is an empty one. Names
-// of settings are in lower case, those of other files as they stand.
+// readSettings reads a file in the syntax of postgresql.conf, with all files that it includes. A missing file
+// counts as empty. Names are converted to lower case if the file name ends in .conf.
 func readSettings(path string) (map[string]string, error) { return readIncluded(path, 0) }
 
-// maxDepth bounds how deep files include each other, as in the server.
+// maxDepth is the maximum nesting depth of included files, the same as in PostgreSQL.
 const maxDepth = 10
 
 func readIncluded(path string, depth int) (map[string]string, error) {
@@ -37,7 +37,8 @@ func readIncluded(path string, depth int) (map[string]string, error) {
 	for line := range strings.Lines(string(content)) {
 		m := settingLine.FindStringSubmatch(strings.TrimRight(line, "\r\n"))
 		if m == nil {
-			continue // empty, a comment, or a fault that the server itself tells of
+			// The line is empty, is a comment, or has a syntax error that the server reports itself.
+			continue
 		}
 		name, value := m[1], m[3]+unquote.ReplaceAllStringFunc(m[2], func(s string) string { return s[1:] })
 		if strings.HasSuffix(path, ".conf") {
@@ -68,7 +69,7 @@ func readIncluded(path string, depth int) (map[string]string, error) {
 	return all, nil
 }
 
-// from resolves a path that stands in a file.
+// resolveRelative resolves path relative to the directory of file, unless path is absolute.
 func resolveRelative(file, path string) string {
 	if filepath.IsAbs(path) {
 		return path

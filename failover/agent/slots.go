@@ -15,11 +15,11 @@ import (
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
-// observedLately bounds the age of what this member has seen of other servers, for
-// advancing their slots.
+// maxObservationAge is the age up to which a probe of another server is used for decisions about replication
+// slots.
 const maxObservationAge = 10 * time.Second
 
-// slotQuery reads the physical slots.
+// slotQuery reads the permanent physical replication slots.
 const slotQuery = `SELECT slot_name, restart_lsn,
 	greatest(0, pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, restart_lsn))::bigint,
 	active, wal_status = 'lost', coalesce(xmin, catalog_xmin) IS NOT NULL
@@ -36,8 +36,8 @@ func readSlots(rows [][]string) []slot {
 	return all
 }
 
-// updateSlots makes the slots of the local server what nextSlots wants. It asks in the session of the looks: only to
-// make or drop a slot, which waits for the disk, it logs in.
+// updateSlots applies the changes that nextSlots returns to the local server. It uses the persistent
+// connection, and opens a separate one only to create or drop a slot, because that waits for the disk.
 func (a *Agent) updateSlots(ctx context.Context, last inspection) error {
 	results, err := a.localConn.exec(ctx, slotQuery+`; SELECT checkpoint_lsn, redo_lsn, current_setting('max_replication_slots'),
 		least(pg_last_wal_replay_lsn(), redo_lsn) FROM pg_control_checkpoint()`)
@@ -67,7 +67,8 @@ func (a *Agent) updateSlots(ctx context.Context, last inspection) error {
 			}
 		}
 	}
-	if next := v.nextMirrored(); !maps.Equal(next, v.mirrored) { // first: a slot that is not known to be a copy stays for ever
+	// Save the record before creating slots. A slot that is not recorded as a mirror would never be dropped.
+	if next := v.nextMirrored(); !maps.Equal(next, v.mirrored) {
 		if err := a.files.setMirroredSlots(next); err != nil {
 			return err
 		}
@@ -82,7 +83,8 @@ func (a *Agent) updateSlots(ctx context.Context, last inspection) error {
 	return failed
 }
 
-// slotsOfOthers returns those slots of the primary that are not pgproxy's, and notes which are in use.
+// externalSlots returns the restart_lsn of each external slot of the primary, and records the active ones in
+// a.externalSlotsInUse.
 func (a *Agent) externalSlots(all []cluster.Slot) map[string]cluster.LSN {
 	found := make(map[string]cluster.LSN)
 	a.externalSlotsInUse = nil
@@ -97,10 +99,12 @@ func (a *Agent) externalSlots(all []cluster.Slot) map[string]cluster.LSN {
 	return found
 }
 
-// unslottedWait is for how long after a promotion a receiver without a slot is missed: nothing tells that it is gone for good.
+// slotlessReportTime is how long after a promotion a missing receiver without a slot is reported. It needs a
+// limit, because nothing shows that such a receiver has been removed for good.
 const slotlessReportTime = 15 * time.Minute
 
-// lostReceivers names who received from the last primary, and does not from this one, nor from a standby.
+// lostReceivers returns the external receivers that streamed from the previous primary and now stream from no
+// server of the cluster.
 func (a *Agent) lostReceivers() []string {
 	elsewhere := make(map[string]bool)
 	for _, o := range a.deps.Observations() {
@@ -110,7 +114,8 @@ func (a *Agent) lostReceivers() []string {
 		for _, s := range o.KeepsLog {
 			elsewhere[s.Name] = elsewhere[s.Name] || s.Active
 		}
-		if o.Backend == a.deps.Backend { // it has come, and is not missed if it leaves later
+		// A receiver that has connected to this server is not reported if it disconnects later.
+		if o.Backend == a.deps.Backend {
 			a.slotlessReceivers = slices.DeleteFunc(a.slotlessReceivers, func(name string) bool { return slices.Contains(o.Unslotted, name) })
 		}
 		for _, name := range o.Unslotted {
@@ -131,14 +136,17 @@ func (a *Agent) lostReceivers() []string {
 	return lost
 }
 
-// slotUse is since when no standby has used a slot, and when its server was last seen to replay the log that it has.
+// slotUse records since when a slot has been inactive, and when its standby was last seen starting up and
+// replaying local WAL.
 type slotUse struct{ since, starting time.Time }
 
-// startGap is for how long nobody may listen at a server that was starting, before that counts as its end.
+// startingGracePeriod is how long a standby that was starting up may refuse TCP connections before it counts
+// as stopped.
 const startingGracePeriod = 10 * time.Second
 
-// trackUnused notes for how long no standby has used the slots of a primary. One that is starting, for hours after a copy, replays
-// the log that it has, and then needs what its slot keeps. One that ends each time before it is done does not.
+// trackUnused sets how long each slot of a primary has been unused. A slot does not count as unused while its
+// standby is starting up: after a rebuild, the standby may replay local WAL for hours, and then needs the WAL
+// that the slot retains. That exemption ends if the standby stops before it finishes starting.
 func (a *Agent) trackUnused(slots []slot, primary bool) {
 	seen := make(map[string]cluster.Observation)
 	for _, o := range a.deps.Observations() {
@@ -193,7 +201,7 @@ func (a *Agent) changeSlot(ctx context.Context, c slotChange) error {
 func (c slotChange) sql() string {
 	switch {
 	case c.create != "":
-		// true: it keeps log from now on, not only from its first use.
+		// The argument true reserves WAL immediately rather than at the first use of the slot.
 		return "SELECT slot_name FROM pg_create_physical_replication_slot(" + sqlquote.Literal(c.create) + ", true)"
 	case c.drop != "":
 		return "SELECT pg_drop_replication_slot(" + sqlquote.Literal(c.drop) + ")"
@@ -201,17 +209,19 @@ func (c slotChange) sql() string {
 	return fmt.Sprintf("SELECT end_lsn FROM pg_replication_slot_advance(%s, '%s')", sqlquote.Literal(c.advance), c.to)
 }
 
-// reserveSlot has source keep the log for this server from now on. The agent of source makes
-// the slot, too, within seconds. But a standby that asks for one that is not there yet asks
-// again after wal_retrieve_retry_interval (5 s) only, and is no use in a failover until then.
+// reserveSlot creates this server's replication slot on source, so that source retains WAL for it from now
+// on. The agent of source would also create the slot within seconds. But a standby that finds no slot retries
+// only after wal_retrieve_retry_interval (5 s), and is useless for a failover until then.
 func (a *Agent) reserveSlot(ctx context.Context, source *cluster.Backend) error {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
 	defer cancel()
 	return a.createSlot(ctx, source)
 }
 
-// createSlot logs in to source as a walreceiver does: who is refused would not stream either. There it makes the slot
-// of this server, unless it has one or needs none, and learns by which name source waits for it.
+// createSlot creates this server's replication slot on source, unless the slot exists or none is needed. It
+// connects in the same way as a WAL receiver, so a failed login means that the standby could not stream
+// either. It also adopts the application_name under which source lists this server in
+// synchronous_standby_names.
 func (a *Agent) createSlot(ctx context.Context, source *cluster.Backend) error {
 	conn, err := a.connectTo(ctx, source, true)
 	if err != nil {
@@ -242,8 +252,9 @@ func (a *Agent) createSlot(ctx context.Context, source *cluster.Backend) error {
 	return nil
 }
 
-// hasSlot asks for a slot in a connection for replication, where SQL does not run. Before version 15 there is no such
-// question: to make it finds out, and leaves an error in the server's log.
+// hasSlot reports whether a slot exists, using a replication connection, which cannot run SQL. It always
+// returns false before PostgreSQL 15, which lacks READ_REPLICATION_SLOT. The caller then tries to create the
+// slot, which leaves an error in the server log if the slot exists.
 func hasSlot(ctx context.Context, conn connection, slot string) (bool, error) {
 	var major int
 	if _, err := fmt.Sscanf(conn.ParameterStatus("server_version"), "%d", &major); err != nil || major < 15 {

@@ -15,7 +15,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestSlotThatIsThere: to make sure of a slot leaves no error in the log of its server, from version 15 on.
+// TestSlotThatIsThere checks that reserving an existing slot leaves no error in the server log, from
+// PostgreSQL 15 on.
 func TestSlotThatIsThere(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "h2")
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -32,7 +33,8 @@ func TestSlotThatIsThere(t *testing.T) {
 	}
 }
 
-// TestSlotsOfAServerThatWasDown: the time in which no standby could use a slot says nothing against it.
+// TestSlotsOfAServerThatWasDown checks that the time during which the server was down does not count as time
+// in which its slots were unused.
 func TestSlotsOfAServerThatWasDown(t *testing.T) {
 	a := &Agent{deps: Deps{
 		State:        func() *cluster.State { return &cluster.State{} },
@@ -49,8 +51,9 @@ func TestSlotsOfAServerThatWasDown(t *testing.T) {
 	}
 }
 
-// TestSlotOfAServerThatReplays: a copy of a large database replays for hours, and its slot holds more than it may. Without what that
-// keeps another copy would be needed, and so on.
+// TestSlotOfAServerThatReplays checks that a slot may exceed failover.slot_keep while its standby is
+// starting. A large base backup replays for hours, and dropping the slot would force one rebuild after
+// another.
 func TestSlotOfAServerThatReplays(t *testing.T) {
 	seen := cluster.Observation{Backend: "h2", Alive: true, Err: &pgconn.PgError{Code: pgerrcode.CannotConnectNow}}
 	a := &Agent{deps: Deps{Observations: func() map[string]cluster.Observation { return map[string]cluster.Observation{"h2": seen} }}}
@@ -82,7 +85,8 @@ func TestSlotOfAServerThatReplays(t *testing.T) {
 	}
 }
 
-// TestSlotsWhileCopying: a copy is made beside a standby that runs. Its slots follow, or they would keep all log on the same disk.
+// TestSlotsWhileCopying checks that the slots of a running standby keep advancing during its rebuild.
+// Otherwise they would retain all WAL on the disk that receives the base backup.
 func TestSlotsWhileCopying(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h2 := w.hosts["h2"]
@@ -101,7 +105,8 @@ func TestSlotsWhileCopying(t *testing.T) {
 	h2.waitTrue("SELECT restart_lsn = (SELECT redo_lsn FROM pg_control_checkpoint()) FROM pg_replication_slots")
 }
 
-// TestLostReceivers: a receiver that has stayed with the old primary, now a standby, is not lost.
+// TestLostReceivers checks that a receiver is not reported as lost if it still streams from the old primary,
+// which is now a standby.
 func TestLostReceivers(t *testing.T) {
 	old := cluster.Observation{Backend: "h1", At: time.Now(), KeepsLog: []cluster.Slot{{Name: "archive", Active: true}, {Name: "report"}}}
 	a := &Agent{
@@ -118,8 +123,8 @@ func TestLostReceivers(t *testing.T) {
 	}
 }
 
-// TestSlotsOfANewPrimary: a look from before its promotion does not make a server the standby of itself, whose own slots say who
-// received from the last primary.
+// TestSlotsOfANewPrimary checks that an inspection from before a promotion does not make the server treat
+// itself as its primary. That would overwrite the list of the previous primary's receivers.
 func TestSlotsOfANewPrimary(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h1 := w.hosts["h1"]
@@ -141,7 +146,7 @@ func TestSlotsOfANewPrimary(t *testing.T) {
 	}
 }
 
-// TestVacuumAfterSwitchover: the old primary's slots, which its standbys had used, do not keep dead rows on the new one.
+// TestVacuumAfterSwitchover checks that the old primary's slots do not hold back vacuum on the new primary.
 func TestVacuumAfterSwitchover(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"hot_standby_feedback": "on", "wal_receiver_status_interval": "1"}})
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]

@@ -12,21 +12,22 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
-// stallWait is how long a standby may confirm nothing while WAL is waiting for it.
+// stallTimeout is how long a standby may confirm no WAL, while WAL is waiting for it, before it counts as
+// stalled.
 const stallTimeout = 3 * time.Second
 
-// senderWatch is what the agent remembers between two looks at the WAL senders.
+// senderWatch is the state that the agent keeps between two checks of the WAL senders.
 type senderWatch struct {
 	stalls      stalls
 	commit      string    // transaction ID of the oldest commit that waits for a standby, or ""
-	commitSince time.Time // since when that has been the oldest
-	stuck       []int     // the result of stuckSenders at the previous look
+	commitSince time.Time // since when that commit has been the oldest waiting one
+	stuck       []int     // result of stuckSenders at the previous check
 }
 
 // oldestCommitQuery finds the transaction that has waited longest for a synchronous standby.
 const oldestCommitQuery = `SELECT (SELECT backend_xid FROM pg_stat_activity WHERE wait_event = 'SyncRep' ORDER BY age(backend_xid) DESC LIMIT 1)`
 
-// watchSenders marks the senders in v whose standbys have stalled, and ends those that are stuck.
+// watchSenders marks the senders in v whose standbys have stalled, and terminates the senders that are stuck.
 func (a *Agent) watchSenders(ctx context.Context, w *senderWatch, v *GuaranteeView, flushed cluster.LSN) error {
 	now, commit := time.Now(), ""
 	if w.stalls.replayLags(v.Senders, now) {
@@ -47,38 +48,42 @@ func (a *Agent) watchSenders(ctx context.Context, w *senderWatch, v *GuaranteeVi
 	before := w.stuck
 	w.stuck = v.stuckSenders()
 	for _, pid := range w.stuck {
-		if slices.Contains(before, pid) { // a sender that runs has had time to reload its configuration
+		// The sender was already stuck at the previous check. A working sender would have reloaded its
+		// configuration by now.
+		if slices.Contains(before, pid) {
 			err = errors.Join(err, a.endStuckSender(pid))
 		}
 	}
 	return err
 }
 
-// endStuckSender ends a WAL sender, even one that a signal has stopped. Its standby connects again.
+// endStuckSender terminates a WAL sender, even if it was stopped by a signal. Its standby then reconnects.
 func (a *Agent) endStuckSender(pid int) error {
 	own, err := pgproc.In(a.dataDir())
-	if err != nil || !slices.Contains(own, pid) { // a server in a container numbers its processes differently
+	// Verify the process ID, because a server in a container has its own PID namespace.
+	if err != nil || !slices.Contains(own, pid) {
 		return err
 	}
 	a.log.Warn("end the WAL sender of a stalled standby, because commits still wait for it", "pid", pid)
 	return errors.Join(signal(pid, syscall.SIGTERM), signal(pid, syscall.SIGCONT))
 }
 
-// stalls tracks whether the standbys of a primary make progress, by the process ID of the WAL sender. A connection that is listed
-// as streaming says nothing about that: it stays listed until wal_sender_timeout.
+// stalls tracks the progress of a primary's standbys, by process ID of the WAL sender. The state "streaming"
+// does not prove progress, because a dead connection keeps that state until wal_sender_timeout.
 type stalls map[int]progress
 
-// progress is what is known about the receiver of one WAL sender.
+// progress is the observed progress of the receiver of one WAL sender.
 type progress struct {
 	flush, replay           cluster.LSN
-	flushSince, replaySince time.Time // when each position last advanced, or had nothing to catch up with
-	// replayTo is set once a commit has waited in vain for the standby's replay. The standby stays stalled until it has
-	// replayed that far, because commits stop waiting for it as soon as it is replaced.
+	flushSince, replaySince time.Time // when each position last advanced or was fully caught up
+	// replayTo is set when a commit has waited too long for the standby's replay. The standby counts as
+	// stalled until it has replayed up to this position. Waiting commits cannot be used to decide that,
+	// because they stop waiting as soon as the standby is no longer synchronous.
 	replayTo cluster.LSN
 }
 
-// next returns the progress after a look at the senders. flushed is the end of the primary's flushed WAL, and commitWaits says
-// that one commit has waited for a standby for stallWait.
+// next returns the progress updated with a new observation of the senders. flushed is the primary's flushed
+// WAL position. commitWaits is true if a commit has waited for a standby for stallTimeout.
 func (all stalls) next(senders []Sender, flushed cluster.LSN, commitWaits bool, now time.Time) stalls {
 	next := make(stalls, len(senders))
 	for _, s := range senders {
@@ -100,14 +105,14 @@ func (all stalls) next(senders []Sender, flushed cluster.LSN, commitWaits bool, 
 	return next
 }
 
-// stalled reports whether the receiver of a sender has stopped confirming.
+// stalled reports whether the receiver of s has stopped confirming WAL.
 func (all stalls) stalled(s *Sender, now time.Time) bool {
 	p, known := all[s.PID]
 	return known && (now.Sub(p.flushSince) >= stallTimeout || p.replayTo != 0)
 }
 
-// replayLags reports whether a standby that commits wait for has WAL that it does not replay. Only then is it worth
-// searching the server's sessions for a commit that waits.
+// replayLags reports whether a synchronous standby has WAL that it is not replaying. Only then is it worth
+// searching the server's sessions for a waiting commit.
 func (all stalls) replayLags(senders []Sender, now time.Time) bool {
 	return slices.ContainsFunc(senders, func(s Sender) bool {
 		p, known := all[s.PID]

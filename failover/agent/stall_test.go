@@ -22,7 +22,7 @@ func TestStalledStandby(t *testing.T) {
 		"commit waits for replay": {
 			{0, 10, 10, 10, false, false},
 			{4, 20, 20, 10, true, true},
-			{9, 30, 30, 15, false, true}, // the commit no longer waits, because the standby has been replaced
+			{9, 30, 30, 15, false, true}, // the commit no longer waits, because the standby is no longer synchronous
 			{10, 30, 30, 20, false, false},
 		},
 	} {

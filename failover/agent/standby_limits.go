@@ -13,11 +13,11 @@ import (
 	"sync"
 )
 
-// standbyLimits are the settings of which a standby must not have less than its primary: it does not start, or stops
-// replaying (PostgreSQL manual, "Hot Standby", "Administrator's Overview").
+// standbyLimits are the settings that must be at least as high on a standby as on its primary. Otherwise the
+// standby does not start, or pauses replay (PostgreSQL manual, "Hot Standby", "Administrator's Overview").
 var standbyLimits = [...]struct {
 	name    string
-	control string // its line in pg_controldata's output
+	control string // label of the setting in the output of pg_controldata
 }{
 	{"max_connections", "max_connections setting"},
 	{"max_worker_processes", "max_worker_processes setting"},
@@ -26,10 +26,10 @@ var standbyLimits = [...]struct {
 	{"max_locks_per_transaction", "max_locks_per_xact setting"},
 }
 
-// limits are the values of standbyLimits on a server.
+// limits holds the values of standbyLimits on one server.
 type limits [len(standbyLimits)]uint64
 
-// shortage is a setting of which a standby has less than its primary.
+// shortage is a setting that is lower on a standby than on its primary.
 type shortage struct {
 	name         string
 	own, primary uint64
@@ -47,7 +47,7 @@ func (own limits) below(primary limits) shortages {
 	return all
 }
 
-// String returns "" when there is none.
+// String describes the shortages. It returns "" if there are none.
 func (all shortages) String() string {
 	texts := make([]string, len(all))
 	for i, s := range all {
@@ -56,7 +56,7 @@ func (all shortages) String() string {
 	return strings.Join(texts, ", ")
 }
 
-// options give a standby as much as its primary has.
+// options returns the postgres options that raise the settings to the primary's values.
 func (all shortages) options() []string {
 	options := make([]string, len(all))
 	for i, s := range all {
@@ -90,8 +90,9 @@ func parseLimits(row []string) (limits, error) {
 	return own, r.err
 }
 
-// insufficient says of which settings the running standby has less than its primary; "": of none. The server has what
-// it replays of the primary's settings in its control file before it compares them with its own (xlog_redo in xlog.c).
+// insufficientSettings describes the settings that are lower on the running standby than on its primary, or
+// returns "". It reads the primary's values from the control file, where replay stores them before comparing
+// them (xlog_redo in xlog.c).
 func (a *Agent) insufficientSettings(ctx context.Context) (string, error) {
 	results, err := a.localConn.exec(ctx, limitsQuery())
 	if err != nil {
@@ -108,7 +109,8 @@ func (a *Agent) insufficientSettings(ctx context.Context) (string, error) {
 	return own.below(c.limits).String(), nil
 }
 
-// checkRestart returns why the running standby would not come up again with as much as its primary has.
+// checkRestart returns an error if the running standby could not be restarted with limits as high as the
+// primary's.
 func (a *Agent) checkRestart(ctx context.Context) error {
 	host, err := a.startup()
 	if err != nil {
@@ -124,15 +126,16 @@ func (a *Agent) checkRestart(ctx context.Context) error {
 	return nil
 }
 
-// configuredShortages returns of which settings the configuration gives less to a standby, which is about to start, than
-// its primary had. A primary needs none.
+// configuredShortages returns the settings that the configuration of a stopped standby sets lower than its
+// primary had them. It returns nil for a server without standby.signal.
 func (a *Agent) configuredShortages(ctx context.Context, options []string) shortages {
 	if !exists(filepath.Join(a.dataDir(), "standby.signal")) {
 		return nil
 	}
 	c, err := a.readControl(ctx)
 	if err != nil {
-		return nil // the server itself says what is wrong
+		// The server reports the error itself when it starts.
+		return nil
 	}
 	own := c.limits
 	var asked sync.WaitGroup
@@ -149,7 +152,8 @@ func (a *Agent) configuredShortages(ctx context.Context, options []string) short
 	return own.below(c.limits)
 }
 
-// configured returns what a server that does not run has for a setting. An error is mostly one of its configuration.
+// configuredValue returns the value that the configuration files and options give to a setting. The server
+// need not be running. An error usually means that the configuration is invalid.
 func (a *Agent) configuredValue(ctx context.Context, options []string, name string) (string, error) {
 	args := slices.Concat([]string{"-D", a.cfg.DataDirectory}, options, []string{"-C", name})
 	out, err := a.command(ctx, "postgres", args...).Output()
@@ -162,12 +166,13 @@ func (a *Agent) configuredValue(ctx context.Context, options []string, name stri
 	return strings.TrimSpace(string(out)), nil
 }
 
-// logPrefix is what stands before a message of the server, such as the time: with it each attempt would have another
-// error.
+// logPrefix matches the prefix of a server log line, such as the timestamp. It is removed so that repeated
+// attempts produce the same error text.
 var logPrefix = regexp.MustCompile(`(?m)^.*?((?:LOG|FATAL|DETAIL|HINT): )`)
 
-// limitOption begins one of the options of shortages. The server takes hyphens for underscores; nobody else writes them,
-// and what the agent has added is not to be taken for the host's.
+// limitOption returns the prefix of the option with which the agent raises a limit. PostgreSQL accepts
+// hyphens in place of underscores. The agent uses that unusual spelling to distinguish its own options from
+// the host's.
 func limitOption(name string) string { return "--" + strings.ReplaceAll(name, "_", "-") + "=" }
 
 func isLimitOption(option string) bool {

@@ -10,11 +10,13 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// raise restarts the primary h1 with more than its standbys have, and makes the table later.
+// raisePrimaryLimits restarts the primary h1 with higher limits than its standbys have, and then creates the
+// table "later".
 func (w *world) raisePrimaryLimits() {
 	w.t.Helper()
 	h1 := w.hosts["h1"]
-	h1.stop() // it would start the server, too
+	// Stop the agent, which would otherwise restart the server itself.
+	h1.stop()
 	w.exec("h1", "ALTER SYSTEM SET max_connections = 150")
 	w.exec("h1", "ALTER SYSTEM SET max_locks_per_transaction = 70")
 	if err := h1.server.Restart(w.t.Context(), pgtest.StopFast); err != nil {
@@ -25,8 +27,8 @@ func (w *world) raisePrimaryLimits() {
 
 const hasLater = "SELECT to_regclass('later') IS NOT NULL"
 
-// restarts is how often the agent restarts a standby whose primary got more: before version 14 the server shuts down by
-// itself.
+// restarts returns how often the agent restarts a standby after the primary's limits were raised. Before
+// PostgreSQL 14, the standby shuts down by itself instead.
 func restarts(t *testing.T) int {
 	if binaries(t).Major < 14 {
 		return 0
@@ -34,8 +36,8 @@ func restarts(t *testing.T) int {
 	return 1
 }
 
-// TestPrimaryGetsMore: standbys that run with less than their primary has now get as much, and go on replaying. One
-// whose replay an operator has paused is left alone until it has come to that point.
+// TestPrimaryGetsMore checks that standbys are restarted with the primary's raised limits and resume replay.
+// A standby that an operator has paused is left alone until its replay reaches the change.
 func TestPrimaryGetsMore(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 2})
 	h2, h3 := w.hosts["h2"], w.hosts["h3"]
@@ -58,7 +60,7 @@ func TestPrimaryGetsMore(t *testing.T) {
 		t.Error("it was restarted although an operator has paused its replay")
 	}
 
-	// It does not come up again before its configuration is right.
+	// The server cannot start again until its configuration is corrected.
 	conf := filepath.Join(h3.cfg.DataDirectory, "postgresql.conf")
 	good, err := os.ReadFile(conf)
 	if err != nil {
@@ -82,8 +84,9 @@ func TestPrimaryGetsMore(t *testing.T) {
 	}
 }
 
-// TestPromotedWithLess: a standby that has stopped replaying because its primary has more is promoted with all that it
-// has received. From version 14 on it is there until then, and is not stopped where it could not be started again.
+// TestPromotedWithLess checks that a standby whose replay is paused by too low a limit is promoted with all
+// WAL that it has received. From PostgreSQL 14 on, the standby keeps running until then, and the agent must
+// not stop it if it could not restart it.
 func TestPromotedWithLess(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -91,7 +94,7 @@ func TestPromotedWithLess(t *testing.T) {
 	h2.stop()
 	before := postmasterOf(t, h2.cfg.DataDirectory)
 	w.raisePrimaryLimits()
-	if restarts(t) == 0 { // it has shut down, and its agent brings it back
+	if restarts(t) == 0 { // the standby has shut down, and its agent restarts it
 		h2.run()
 		h2.waitTrue(hasLater)
 		h2.stop()

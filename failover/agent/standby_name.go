@@ -11,10 +11,11 @@ import (
 	"github.com/pgproxy/pgproxy/internal/libpq"
 )
 
-// standbyName returns the application_name with which this server streams. Under a Guarantee that is a unique name. Otherwise it
-// is the backend's name, or the name that the server had without pgproxy if the operator's synchronous_standby_names lists that.
+// standbyName returns the application_name with which this server streams. If pgproxy manages synchronous
+// replication, the Guarantee determines the name. Otherwise it is the backend name, or the server's original
+// name if the operator's synchronous_standby_names lists that one.
 func (a *Agent) standbyName() string {
-	if a.deps.State == nil { // pgproxy check has no cluster state
+	if a.deps.State == nil { // pgproxy check runs without a cluster state
 		return a.deps.Backend
 	}
 	if g := a.deps.State().Guarantee; g != nil {
@@ -26,25 +27,30 @@ func (a *Agent) standbyName() string {
 	return a.deps.Backend
 }
 
-// isOwnName reports whether a name in synchronous_standby_names is that of this server.
+// isOwnName reports whether a name in synchronous_standby_names refers to this server.
 func (a *Agent) isOwnName(name string) bool {
 	return strings.EqualFold(name, a.standbyName()) || strings.EqualFold(name, a.deps.Backend)
 }
 
-// noteOwnName notes the name that this server has as a standby when pgproxy gives it none: by its walreceiver, its
-// primary_conninfo or its cluster_name.
+// recordOriginalName records the application_name that this server has as a standby without pgproxy. It takes
+// the name from the WAL receiver's connection string, from primary_conninfo or from cluster_name, in that
+// order.
 func (a *Agent) recordOriginalName(receiver, conninfo, clusterName string) {
 	if name := cmp.Or(libpq.ReceiverName(receiver), libpq.ApplicationName(conninfo), clusterName); name != "" && name != a.deps.Backend && !cluster.IsUniqueName(name, a.deps.Backend) {
 		a.originalName.Store(&name)
 	}
 }
 
-// keepNameOf has this server stream by the name that a list of synchronous standbys has. A name that is in it, and any
-// name where it has none of this server, stays as it is.
+// matchSyncList chooses the application_name of this standby so that it matches list, the primary's
+// synchronous_standby_names. It keeps the current name if the list contains that name, or contains none of
+// this server's names.
 func (a *Agent) matchSyncList(list string) error {
 	names, err := cluster.ParseSyncNames(list)
-	if err != nil || a.deps.State().Guarantee != nil { // which names backends
-		return nil // PostgreSQL took it; it is a form that is not known here
+	// A Guarantee determines the names itself.
+	if err != nil || a.deps.State().Guarantee != nil {
+		// A parse error is ignored: PostgreSQL has accepted the list, so it uses a syntax that pgproxy does
+		// not know.
+		return nil
 	}
 	now := a.standbyName()
 	for _, name := range []string{now, a.deps.Backend, *a.originalName.Load()} {
@@ -64,7 +70,7 @@ func (a *Agent) matchSyncList(list string) error {
 	return nil
 }
 
-// readNames reads what the agent of before has noted.
+// readNames loads the application names that a previous agent process has saved.
 func (a *Agent) readNames(known *layout) error {
 	a.originalName.Store(&known.StandbyName)
 	kept, err := os.ReadFile(a.files.syncListNameFile())

@@ -18,11 +18,11 @@ func TestStandbyName(t *testing.T) {
 		{"node2", "", "ANY 1 (node2, h2)", "h2"},
 		{"node2", "", "ANY 1 (node1, node2)", "node2"},
 		{"15/main", "", `"15/main"`, "15/main"},
-		{"node2", "", "node1", "h2"},             // asynchronous
-		{"", "", "node2", "h2"},                  // it was never seen
-		{"node2", "node2", "", "node2"},          // off for a while
-		{"node2", "node2", "node1", "node2"},     // asynchronous
-		{"node2", "node2", "h2, node2", "node2"}, // no need to connect anew
+		{"node2", "", "node1", "h2"},             // the standby is asynchronous
+		{"", "", "node2", "h2"},                  // the original name is unknown
+		{"node2", "node2", "", "node2"},          // synchronous replication is temporarily off
+		{"node2", "node2", "node1", "node2"},     // the standby is asynchronous
+		{"node2", "node2", "h2, node2", "node2"}, // keeping the name avoids a reconnect
 		{"node2", "node2", "h1, h2", "h2"},
 	} {
 		a := idleAgent(t)
@@ -40,8 +40,9 @@ func TestStandbyName(t *testing.T) {
 	}
 }
 
-// TestSynchronousByAnotherName: commits go on in a cluster whose list of synchronous standbys has other names than the
-// configuration: when it is taken over, after a failover, and when the list is changed to the names of the configuration.
+// TestSynchronousByAnotherName checks that commits do not block if synchronous_standby_names uses other names
+// than the backend names. It covers the adoption of the cluster, a failover, and a change of the list to the
+// backend names.
 func TestSynchronousByAnotherName(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "none")
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -49,7 +50,7 @@ func TestSynchronousByAnotherName(t *testing.T) {
 		w.exec(name, "ALTER SYSTEM SET "+setting+" = '"+value+"'")
 		w.exec(name, "SELECT pg_reload_conf()")
 	}
-	// awaitCommit: the standby is synchronous by that name, and streams by its slot.
+	// awaitCommit waits until the standby is synchronous under the given name and streams through its slot.
 	awaitCommit := func(primary *host, standby, name string) {
 		t.Helper()
 		primary.waitTrue(fmt.Sprintf(`SELECT count(*) = 1 FROM pg_stat_replication r JOIN pg_replication_slots s ON s.active_pid = r.pid
@@ -60,7 +61,7 @@ func TestSynchronousByAnotherName(t *testing.T) {
 			t.Fatalf("commit that waits for %s: %v", name, err)
 		}
 	}
-	set("h1", "primary_conninfo", "application_name=node1") // as it was before it became the primary
+	set("h1", "primary_conninfo", "application_name=node1") // left from the time before h1 became the primary
 	set("h2", "primary_conninfo", strings.Replace(w.value("h2", "SHOW primary_conninfo"), "application_name=h2", "application_name=node2", 1))
 	h1.waitTrue("SELECT count(*) = 1 FROM pg_stat_replication WHERE application_name = 'node2' AND state = 'streaming'")
 	for _, name := range []string{"h1", "h2"} {

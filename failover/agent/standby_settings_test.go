@@ -10,7 +10,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestChecksumsDiffer changes data checksums on the standby only, and promotes it. The old primary must be copied, not rewound.
+// TestChecksumsDiffer changes data checksums on the standby only, and promotes it. It checks that the old
+// primary is rebuilt rather than rewound.
 func TestChecksumsDiffer(t *testing.T) {
 	pgtest.Long(t)
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "h1")
@@ -50,7 +51,8 @@ func TestWithoutHotStandby(t *testing.T) {
 	h3.wait("it follows, and its agent can vouch for that", func(l *cluster.Local) bool { return h3.streams("h2") && l.NoHotStandby && l.Streamed > 0 })
 }
 
-// TestFirstCopyKeepsLinkedWAL makes the first copy on a host, from a source whose pg_wal is a link.
+// TestFirstCopyKeepsLinkedWAL checks that the first base backup on a host gets a symbolic link for pg_wal if
+// its source has one.
 func TestFirstCopyKeepsLinkedWAL(t *testing.T) {
 	pgtest.Long(t)
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "h1")
@@ -65,13 +67,14 @@ func TestFirstCopyKeepsLinkedWAL(t *testing.T) {
 	if err := os.Mkdir(target, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	// The two hosts share one file system here, so the source can only pretend to have the same path.
+	// Both hosts share one file system in this test, so the source only pretends to use the same path.
 	h1.waitLayoutSaved()
 	h1.stop()
 	pretended := *h1.agent.savedLayout.Load()
 	pretended.WALDirectory = target
 	h1.agent.savedLayout.Store(&pretended)
-	h2.cfg.Connect = strings.ReplaceAll(h2.cfg.Connect, "/h2", "/h1") // the copy has the source's socket directory
+	// the base backup has the source's socket directory
+	h2.cfg.Connect = strings.ReplaceAll(h2.cfg.Connect, "/h2", "/h1")
 	h2.run()
 	w.recover("h2", false)
 	h2.waitStreaming("h1")

@@ -15,16 +15,18 @@ import (
 	"github.com/pgproxy/pgproxy/internal/libpq"
 )
 
-// startup is what a host gives to its server when it starts it. The agent gives the same, so
-// that archive_command, subscriptions and the like go on after a failover.
+// startup is the environment and the options with which the host starts its server. The agent uses the same
+// ones, so that archive_command, subscriptions and similar features keep working after a failover.
 type startup struct {
 	Environment []string `json:"environment,omitempty"`
-	Options     []string `json:"options,omitempty"` // of postgres, but the data directory and the configuration file
-	Control     []string `json:"-"`                 // further ones of pg_ctl
+	// postgres options, without the data directory and the configuration file
+	Options []string `json:"options,omitempty"`
+	Control []string `json:"-"` // additional pg_ctl options
 }
 
-// startup returns what the server is started with: what Debian's files say today, else what
-// it was last seen to run with, else what this process has.
+// startup returns the environment and options with which to start the server. For a Debian cluster they come
+// from its current files. Otherwise they are those that the server last ran with or, if those are unknown,
+// pgproxy's own environment.
 func (a *Agent) startup() (startup, error) {
 	if file := a.configFile(); isDebianCluster(file) {
 		return debianStartup(file, a.dataDir())
@@ -35,11 +37,13 @@ func (a *Agent) startup() (startup, error) {
 	return startup{Environment: ownEnvironment()}, nil
 }
 
-// programEnvironment is for programs that connect by what they are told, and may run the
-// server's restore_command. Their messages are untranslated.
+// programEnvironment returns the environment for PostgreSQL's tools. It is the server's environment, because
+// a tool may run restore_command. libpq variables are removed, so that only the connection string applies,
+// and messages are untranslated.
 func (a *Agent) programEnvironment() []string {
 	s, err := a.startup()
-	if err != nil { // said when the server is started
+	// The error is reported when the server is started.
+	if err != nil {
 		s.Environment = ownEnvironment()
 	}
 	env := slices.DeleteFunc(slices.Clone(s.Environment), func(e string) bool {
@@ -58,26 +62,28 @@ func (a *Agent) archiveEnvironment() []string {
 	return append(slices.Clone(s.Environment), "PGDATA="+a.cfg.DataDirectory)
 }
 
-// ownEnvironment is that of this process without what is meant for it alone.
+// ownEnvironment returns pgproxy's environment without the variables that the server must not inherit.
 func ownEnvironment() []string { return slices.DeleteFunc(os.Environ(), isPrivateVariable) }
 
-// ofItsProcess reports whether a variable says something about one process only, or would
-// come between a server and its primary: PGPASSWORD beats the password file that
-// primary_conninfo names.
+// isPrivateVariable reports whether the environment entry e must not be passed on to the server. Most such
+// variables apply to a single process. PGPASSWORD would override the password file that primary_conninfo
+// names.
 func isPrivateVariable(e string) bool {
 	name, _, _ := strings.Cut(e, "=")
 	switch name {
-	case "NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", "LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES", // systemd's (sd_notify(3), sd_listen_fds(3))
+	// set by systemd (sd_notify(3), sd_listen_fds(3))
+	case "NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", "LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES",
 		"INVOCATION_ID", "JOURNAL_STREAM", "SYSTEMD_EXEC_PID", "MEMORY_PRESSURE_WATCH", "MEMORY_PRESSURE_WRITE",
-		"PG_GRANDPARENT_PID", // pg_ctl's
+		"PG_GRANDPARENT_PID", // set by pg_ctl
 		"PGPASSWORD":
 		return true
 	}
 	return false
 }
 
-// hostStartup returns what the agent is to remember of a postmaster's start, given what it knew. A server that is not up, or
-// has not been since the last upkeep, may have been started for some maintenance and changes nothing.
+// hostStartup returns the environment and options to save for the postmaster pid. known is the previously
+// saved value. If there is one, it is kept unless the backend has been up with this postmaster since the last
+// housekeeping run, because the server may have been started only for maintenance.
 func (a *Agent) hostStartup(pid int, known *startup) *startup {
 	environ, err1 := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))
 	command, err2 := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
@@ -92,7 +98,7 @@ func (a *Agent) hostStartup(pid int, known *startup) *startup {
 	byService := slices.ContainsFunc(environment, func(e string) bool { return strings.HasPrefix(e, "INVOCATION_ID=") })
 	return &startup{
 		Environment: slices.DeleteFunc(environment, func(e string) bool {
-			// Earlier releases gave the file to the servers that they started.
+			// Earlier releases of pgproxy set PGPASSFILE for the servers that they started.
 			return isPrivateVariable(e) || e == "PGPASSFILE="+a.files.passfile()
 		}),
 		Options: hostOptions(known, serverOptions(splitNull(command)), byService),
@@ -106,8 +112,7 @@ func splitNull(text []byte) []string {
 	return strings.Split(string(text), "\x00")
 }
 
-// serverOptions returns the options of a command line of postgres that the agent does not
-// give by itself.
+// serverOptions returns the options of a postgres command line, without those that the agent adds itself.
 func serverOptions(args []string) []string {
 	var all []string
 	for i := 1; i < len(args); i++ {
@@ -122,15 +127,15 @@ func serverOptions(args []string) []string {
 	return all
 }
 
-// isDebianCluster reports whether postgresql.conf lies where pg_createcluster(1) puts it,
-// beside the files that only pg_ctlcluster(1) reads.
+// isDebianCluster reports whether configFile belongs to a cluster that pg_createcluster(1) created. Such a
+// cluster has files next to postgresql.conf that only pg_ctlcluster(1) reads.
 func isDebianCluster(configFile string) bool {
 	dir := filepath.Dir(configFile)
 	return configFile != "" && (exists(filepath.Join(dir, "environment")) || exists(filepath.Join(dir, "pg_ctl.conf")))
 }
 
-// debianLogFile returns where pg_ctlcluster has the server write its log: to the target of the link `log` beside
-// postgresql.conf, else to a file by the names of the directories, which are the version and the cluster.
+// debianLogFile returns the server log that pg_ctlcluster would use. That is the target of the link `log`
+// next to postgresql.conf, or else a file that is named after the version and the cluster.
 func debianLogFile(configFile string) string {
 	dir := filepath.Dir(configFile)
 	if target, err := os.Readlink(filepath.Join(dir, "log")); err == nil {
@@ -139,7 +144,7 @@ func debianLogFile(configFile string) string {
 	return fmt.Sprintf("/var/log/postgresql/postgresql-%s-%s.log", filepath.Base(filepath.Dir(dir)), filepath.Base(dir))
 }
 
-// writable reports whether a file can be written, or made where it is not there yet.
+// writable reports whether file can be written, or can be created if it does not exist.
 func writable(file string) bool {
 	if exists(file) {
 		return unix.Access(file, unix.W_OK) == nil
@@ -147,8 +152,8 @@ func writable(file string) bool {
 	return unix.Access(filepath.Dir(file), unix.W_OK|unix.X_OK) == nil
 }
 
-// debianStartup does what pg_ctlcluster does. It is not called itself: it waits for a second
-// or more to see whether the server stays.
+// debianStartup returns the environment and options that pg_ctlcluster would use. The agent does not call
+// pg_ctlcluster, because that waits a second or more to see whether the server stays up.
 func debianStartup(configFile, dataDir string) (startup, error) {
 	dir := filepath.Dir(configFile)
 	environment, err := readSettings(filepath.Join(dir, "environment"))

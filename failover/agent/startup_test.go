@@ -11,8 +11,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestStartedAsByItsHost: the agent starts a server with the environment and the options that
-// it had before.
+// TestStartedAsByItsHost checks that the agent restarts a server with the environment and options that it had
+// before.
 func TestStartedAsByItsHost(t *testing.T) {
 	pgtest.Long(t)
 	w := newWorld(t, pgtest.Options{}, "none")
@@ -27,7 +27,8 @@ func TestStartedAsByItsHost(t *testing.T) {
 	}
 	h1.run()
 	h1.waitLayoutSaved()
-	for range 2 { // what the agent has started is started the same again
+	// The second round restarts a server that the agent itself has started.
+	for range 2 {
 		before := postmasterOf(t, h1.cfg.DataDirectory)
 		h1.killServer(t)
 		h1.wait("started again", func(l *cluster.Local) bool {
@@ -44,7 +45,7 @@ func TestStartedAsByItsHost(t *testing.T) {
 	}
 }
 
-// environment is what the server runs with.
+// environment returns the environment of the running server.
 func (h *host) environment(t *testing.T) []string {
 	t.Helper()
 	content, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", postmasterOf(t, h.cfg.DataDirectory)))
@@ -54,7 +55,8 @@ func (h *host) environment(t *testing.T) []string {
 	return splitNull(content)
 }
 
-// TestDebianStartup: what pg_ctlcluster would give to a server that nobody has seen running.
+// TestDebianStartup checks that a Debian cluster that was never seen running gets the environment and options
+// that pg_ctlcluster would use.
 func TestDebianStartup(t *testing.T) {
 	dir := t.TempDir()
 	for name, content := range map[string]string{
@@ -91,7 +93,8 @@ func TestDebianStartup(t *testing.T) {
 	}
 }
 
-// TestDebianLogFile: a server that the agent starts writes its log where its host has it, if it may.
+// TestDebianLogFile checks that a server that the agent starts uses the Debian cluster's log file, if that is
+// writable.
 func TestDebianLogFile(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "15", "main")
 	if err := os.MkdirAll(dir, 0o700); err != nil {

@@ -11,11 +11,11 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// leaseLength is how old a confirmation may be when the step that it is for is taken
-// (S3): less than L.
+// leaseLength is the duration of a lease. The leader's confirmation must be younger than this when the step
+// runs (S3).
 const leaseLength = time.Second
 
-// finalError is of an attempt that would end the same way if it were repeated.
+// finalError marks a failure that would recur if the step were retried.
 type finalError struct{ err error }
 
 func (e *finalError) Error() string { return e.err.Error() }
@@ -23,8 +23,7 @@ func (e *finalError) Unwrap() error { return e.err }
 
 func final(format string, args ...any) error { return &finalError{fmt.Errorf(format, args...)} }
 
-// unconfirmedError is of a step that the leader has not confirmed: it is asked again
-// soon.
+// unconfirmedError means that the leader did not confirm a step. The step is retried soon.
 type unconfirmedError struct{ err error }
 
 func (e *unconfirmedError) Error() string {
@@ -34,20 +33,21 @@ func (e *unconfirmedError) Unwrap() error { return e.err }
 
 var errStateChanged = errors.New("the cluster state has changed")
 
-// task is a step that is being carried out.
+// task is a step that is running.
 type task struct {
 	step             Step
-	state            *cluster.State // that it follows from
-	timeline         uint32         // of the server's log, as it was seen before
-	stoppedAsPrimary bool           // the server was shut down as a primary
+	state            *cluster.State // cluster state from which the step was derived
+	timeline         uint32         // timeline of the server before the step
+	stoppedAsPrimary bool           // true if the server was shut down cleanly as a primary
 	ctx              context.Context
 	cancel           context.CancelFunc
 	progress         taskProgress
 }
 
-// runStep carries out a step.
+// runStep executes the step of t.
 func (a *Agent) runStep(ctx context.Context, t *task) error {
-	// A rebuild begins with what can be taken back, and a promotion with a session.
+	// A rebuild and a promotion ask for confirmation later: a rebuild after its reversible work, and a
+	// promotion after it has connected and prepared the server.
 	if t.step.Action.Irreversible() && t.step.Action != ActionRebuild && t.step.Action != ActionPromote {
 		if err := a.confirm(ctx, t); err != nil {
 			return err
@@ -58,7 +58,8 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 	case ActionStartPrimary:
 		return a.startPrimary(ctx)
 	case ActionStartStandby:
-		// Commits of the new primary may wait for the one that it has replaced, which needs nothing from the archive.
+		// Commits on the new primary may be waiting for this former primary. It needs nothing from the
+		// archive, so do not let restore_command delay it.
 		if t.stoppedAsPrimary && a.savedLayout.Load().Version >= reloadsRestoreCommand {
 			if _, err := a.disableRestoreOffline(ctx); err != nil {
 				a.log.Warn("the standby may wait for its archive", "err", err)
@@ -69,7 +70,8 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 		if err := a.stopHard(ctx); err != nil {
 			return err
 		}
-		if err := a.confirm(ctx, t); err != nil { // to stop may have taken long
+		// Confirm again, because stopping the server may have taken a long time.
+		if err := a.confirm(ctx, t); err != nil {
 			return err
 		}
 		return a.startPrimary(ctx)
@@ -110,7 +112,8 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 	return fmt.Errorf("BUG: take action %d", t.step.Action)
 }
 
-// confirm asks the leader whether the state that the task follows from is in force.
+// confirm asks the leader whether this member's cluster state is current, and checks that the state still
+// calls for the task.
 func (a *Agent) confirm(ctx context.Context, t *task) error {
 	asked := time.Now()
 	bounded, cancel := context.WithTimeout(ctx, leaseLength)
@@ -121,20 +124,21 @@ func (a *Agent) confirm(ctx context.Context, t *task) error {
 	if time.Since(asked) >= leaseLength {
 		return &unconfirmedError{errors.New("the answer came too late")}
 	}
-	// The leader has confirmed what is applied now.
+	// The leader confirmed the state that is applied now, which may be newer than the task's.
 	if !stillWanted(t, a.deps.State(), a.deps.Backend) {
 		return &unconfirmedError{errStateChanged}
 	}
 	return nil
 }
 
-// stillOrdered reports whether a state still asks for the task.
+// stillWanted reports whether the cluster state now still calls for the task.
 func stillWanted(t *task, now *cluster.State, self string) bool {
 	was := t.state
 	if t.step.Action == ActionRebuild {
-		// A copy takes long. It is good for as long as this server is no primary and not
-		// about to be one; a rewind makes up for a primary that has changed. It serves an
-		// order that was repeated, too. Only to remove the old data first needs its own.
+		// A base backup takes a long time, so it stays valid as long as this server is neither the primary
+		// nor the candidate. If the primary has changed meanwhile, a rewind corrects that. The backup also
+		// satisfies a repeated recover command. Only an in-place rebuild, which removes the old data first,
+		// requires the exact command that started it.
 		b := now.Backend(self)
 		return b != nil && now.Primary != self && (now.Operation == nil || now.Operation.Candidate != self) &&
 			(t.step.Recovery == 0 || b.Recovery != nil && (!t.step.InPlace || b.Recovery.ID == t.step.Recovery))
@@ -153,7 +157,9 @@ func (a *Agent) startPrimary(ctx context.Context) error {
 	if err := a.endLingering(ctx, fastShutdownTimeout); err != nil {
 		return err
 	}
-	if a.deps.Disk != nil { // it names a process of the other host, whose number somebody may have here
+	// postmaster.pid names a process on the other DRBD host, and an unrelated process may have that ID on
+	// this host.
+	if a.deps.Disk != nil {
 		if err := os.Remove(filepath.Join(a.dataDir(), "postmaster.pid")); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("remove the lock of the other host: %w", err)
 		}
@@ -167,9 +173,11 @@ func (a *Agent) startPrimary(ctx context.Context) error {
 	return a.files.setFenced(false)
 }
 
-// startStandby starts it as a standby of source; nil is as its files say.
+// startStandby starts the server as a standby of source. If source is nil, the server keeps the source in its
+// configuration files.
 func (a *Agent) startStandby(ctx context.Context, source *cluster.Backend) error {
-	if a.deps.Disk != nil { // nothing would keep it from coming up as a primary: markStandby leaves the disk as it is
+	// markStandby does not create standby.signal on a DRBD disk, so the server would start as a primary.
+	if a.deps.Disk != nil {
 		return errors.New("another host has its disk, too: it is started as the primary or not at all")
 	}
 	if err := a.endLingering(ctx, a.cfg.StopTimeout); err != nil {
@@ -191,18 +199,22 @@ func (a *Agent) startStandby(ctx context.Context, source *cluster.Backend) error
 	return a.startWithArchive(ctx)
 }
 
-// restartStandby restarts a running standby of source, for settings that it needs.
+// restartStandby restarts a running standby of source, to raise settings such as max_connections to the
+// primary's values.
 func (a *Agent) restartStandby(ctx context.Context, source *cluster.Backend) error {
 	if err := a.checkRestart(ctx); err != nil {
 		return err
 	}
-	// When the primary is lost, too, the leader asks for what this one has received.
+	// Restart only while the primary is reachable. If the primary has failed, the leader needs this standby's
+	// WAL position.
 	if err := a.reserveSlot(ctx, source); err != nil {
 		return err
 	}
 	return a.reconnect(ctx, source, func() error {
-		whole := context.WithoutCancel(ctx) // given up halfway the server might stay down
-		// In order, or it would replay from its last restartpoint and be away for long.
+		// Canceling halfway could leave the server stopped.
+		whole := context.WithoutCancel(ctx)
+		// Prefer a clean shutdown. Otherwise the standby replays from its last restartpoint and is
+		// unavailable for a long time.
 		if err := a.stopFast(whole, a.cfg.StopTimeout); err != nil {
 			if err := a.stopHard(whole); err != nil {
 				return err
@@ -212,10 +224,12 @@ func (a *Agent) restartStandby(ctx context.Context, source *cluster.Backend) err
 	})
 }
 
-// fence restarts the primary as a standby of nobody (S7). That it was this agent is
-// written down first, so that it can be taken back.
+// fence restarts the primary as a standby without a source (S7). It first records the fence on disk, so that
+// the agent can undo it later.
 func (a *Agent) fence(ctx context.Context) error {
-	markErr := a.files.setFenced(true) // on a full disk it stays down until the quorum is back
+	// If this fails, for example on a full disk, the server is stopped and stays down until the majority is
+	// back.
+	markErr := a.files.setFenced(true)
 	if err := a.stopReplaced(ctx); err != nil || markErr != nil {
 		return errors.Join(markErr, err)
 	}
@@ -225,8 +239,8 @@ func (a *Agent) fence(ctx context.Context) error {
 	return a.startStandby(ctx, nil)
 }
 
-// clearMarkers removes the files that stand until the server streams or is the primary
-// again.
+// clearMarkers removes the marker files and old directories that are kept until the server streams or is the
+// primary again.
 func (a *Agent) clearMarkers() error {
 	if err := a.files.setFenced(false); err != nil {
 		return err

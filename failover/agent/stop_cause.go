@@ -10,16 +10,18 @@ import (
 	"strings"
 )
 
-// bootID is another one after each start of the machine, or of the container, which ends all that an operator has ordered by hand.
+// bootID returns a string that changes with each start of the machine or container. An operator's manual
+// shutdown of the server is honored only until the next such start.
 func bootID() string {
 	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	first, _ := os.ReadFile("/proc/1/stat")
 	_, rest, _ := strings.Cut(string(first), ") ")
 	words := append(strings.Fields(rest), make([]string, 20)...)
-	return strings.TrimSpace(string(id)) + "/" + words[19] // starttime (proc_pid_stat(5))
+	return strings.TrimSpace(string(id)) + "/" + words[19] // starttime field of process 1 (proc_pid_stat(5))
 }
 
-// stopped returns why the server does not run, if it does not, as far as an agent of this boot knew.
+// stopCause returns the saved reason why the server is stopped. It returns StoppedBeforeAgent if no reason
+// has been saved since the last boot.
 func (f files) stopCause() StopCause {
 	content, _ := os.ReadFile(f.path("stopped"))
 	cause, boot, _ := strings.Cut(strings.TrimSpace(string(content)), " ")
@@ -37,7 +39,7 @@ func (f files) setStopCause(cause StopCause) error {
 	return writeFile(f.path("stopped"), fmt.Appendf(nil, "%d %s\n", cause, bootID()))
 }
 
-// noteStopped writes down why the server does not run.
+// saveStopCause writes the current StopCause to disk.
 func (a *Agent) saveStopCause() {
 	a.stopCauseMu.Lock()
 	defer a.stopCauseMu.Unlock()
@@ -46,7 +48,8 @@ func (a *Agent) saveStopCause() {
 	}
 }
 
-// program returns what stands for the file of the server's program; "" it cannot be seen.
+// binaryStamp returns the size and modification time of the postgres binary as a string, or "" if the binary
+// is not found.
 func (a *Agent) binaryStamp() string {
 	path, err := exec.LookPath(filepath.Join(a.cfg.BinDirectory, "postgres"))
 	if err != nil {
@@ -59,22 +62,26 @@ func (a *Agent) binaryStamp() string {
 	return fmt.Sprint(info.Size(), info.ModTime().UnixNano())
 }
 
-// packageManagers are the names of processes that replace programs. They stop a server before, and may not start it again.
+// packageManagers are the process names of package managers. A package manager stops the server for an
+// update, and may not start it again.
 var packageManagers = []string{"apt", "apt-get", "aptitude", "dpkg", "unattended-upgr", "dnf", "yum", "rpm", "zypper"}
 
-// installs reports whether one of them is at work.
+// packageManagerRunning reports whether one of the packageManagers is running.
 func packageManagerRunning() bool {
 	processes, _ := filepath.Glob("/proc/[0-9]*")
 	return slices.ContainsFunc(processes, isPackageManager)
 }
 
-// isPackageManager looks at a process's directory in /proc. The kernel truncates the name of unattended-upgrade-shutdown, which
-// runs all the time and installs nothing, to that of unattended-upgrade.
+// isPackageManager reports whether a directory in /proc belongs to a package manager. It excludes
+// unattended-upgrade-shutdown, which always runs and installs nothing. The kernel truncates that name to the
+// same string as unattended-upgrade.
 func isPackageManager(process string) bool {
-	name, _ := os.ReadFile(filepath.Join(process, "comm")) // it may have ended
+	// The process may have exited, and the name is then empty.
+	name, _ := os.ReadFile(filepath.Join(process, "comm"))
 	if !slices.Contains(packageManagers, strings.TrimSpace(string(name))) {
 		return false
 	}
 	command, _ := os.ReadFile(filepath.Join(process, "cmdline"))
-	return len(command) > 0 && !strings.Contains(string(command), "unattended-upgrade-shutdown") // a zombie has none
+	// A zombie has an empty command line.
+	return len(command) > 0 && !strings.Contains(string(command), "unattended-upgrade-shutdown")
 }

@@ -16,8 +16,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestSwitchover stops the primary cleanly; the target has all of its log, and the
-// old one follows without a rewind. The way back fails, and it is started again.
+// TestSwitchover checks that the primary stops cleanly, the target gets all of its WAL, and the old primary
+// follows without a rewind. It then fails a switchover back, and checks that the stopped primary is started
+// again.
 func TestSwitchover(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -50,8 +51,8 @@ func TestSwitchover(t *testing.T) {
 	}
 }
 
-// TestSwitchoverSeenEnding: the old primary is looked at while its last process ends, which is the logger where there is one. It was
-// the agent that stopped it, and so it comes back.
+// TestSwitchoverSeenEnding inspects the old primary while its last process, usually the logger, is exiting.
+// It checks that the shutdown is still attributed to the agent, so that the server rejoins.
 func TestSwitchoverSeenEnding(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"logging_collector": "on"}})
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -81,7 +82,8 @@ func TestSwitchoverSeenEnding(t *testing.T) {
 	h1.waitStreaming("h2")
 }
 
-// TestShutdownThatHangs: the old primary of a switchover waits for its archive when it is stopped. It is not waited for.
+// TestShutdownThatHangs checks that a switchover does not wait for an old primary whose shutdown is blocked
+// by the archiver.
 func TestShutdownThatHangs(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"archive_mode": "on", "archive_command": "touch archiving; sleep 1000"}})
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -97,7 +99,7 @@ func TestShutdownThatHangs(t *testing.T) {
 	}
 }
 
-// stepsOf returns how often a step was taken.
+// stepsOf returns how often the agent has taken a step with action a.
 func (h *host) stepsOf(t *testing.T, a Action) int {
 	t.Helper()
 	total := 0
@@ -107,8 +109,8 @@ func (h *host) stepsOf(t *testing.T, a Action) int {
 	return total
 }
 
-// TestFrozenPrimary: a postmaster that is stopped by SIGSTOP, and its children, are
-// killed in the barrier of a failover, and do not keep the agent.
+// TestFrozenPrimary checks that a postmaster that was stopped with SIGSTOP is killed with its children in the
+// barrier phase of a failover, and does not block the agent.
 func TestFrozenPrimary(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -138,8 +140,8 @@ func TestFrozenPrimary(t *testing.T) {
 	h1.waitStreaming("h2")
 }
 
-// TestFence: without the quorum the primary becomes a standby of nobody. It is the
-// primary again when the quorum comes back and nobody has taken its place.
+// TestFence checks that a primary without a majority becomes a standby without a source. It becomes the
+// primary again when the majority is back, if no other server was promoted.
 func TestFence(t *testing.T) {
 	w := newWorld(t, pgtest.Options{}, "h1")
 	h1 := w.hosts["h1"]
@@ -159,7 +161,7 @@ func TestFence(t *testing.T) {
 	}
 	w.exec("h1", "CREATE TABLE t ()")
 
-	// pgproxy is started anew and meets no leader.
+	// pgproxy is restarted and reaches no leader.
 	h1.wait("settled", func(*cluster.Local) bool {
 		return h1.agent.savedLayout.Load().PrimaryOf == 1 && !exists(h1.agent.files.path("fenced"))
 	})
@@ -173,7 +175,8 @@ func TestFence(t *testing.T) {
 	h1.wait("primary", func(l *cluster.Local) bool { return l.Server == cluster.ServerPrimary && l.Task == "" })
 }
 
-// TestFenceOnAFullDisk: a primary without quorum is stopped although its agent can write nothing down.
+// TestFenceOnAFullDisk checks that a primary without a majority is stopped even if its agent cannot write any
+// file.
 func TestFenceOnAFullDisk(t *testing.T) {
 	w := newWorld(t, pgtest.Options{}, "h1")
 	h1 := w.hosts["h1"]
@@ -193,8 +196,8 @@ func TestFenceOnAFullDisk(t *testing.T) {
 	h1.wait("primary", func(l *cluster.Local) bool { return l.Server == cluster.ServerPrimary && l.Task == "" })
 }
 
-// TestColdStart: the recorded primary and its standby are started as what they were.
-// An operator's shutdown is respected, a crash of a standby is not.
+// TestColdStart checks that the recorded primary and its standby are started in their previous roles. A
+// standby stays down after an operator's shutdown, but is restarted after a crash.
 func TestColdStart(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "none")
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -203,7 +206,7 @@ func TestColdStart(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// A standby that somebody has made a primary by removing the file would be one.
+	// Without standby.signal, h2 would start as a primary unless the agent recreates the file.
 	if err := os.Remove(filepath.Join(h2.cfg.DataDirectory, "standby.signal")); err != nil {
 		t.Fatal(err)
 	}
@@ -221,7 +224,7 @@ func TestColdStart(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	if err := h2.agent.stopFast(ctx, h2.agent.cfg.StopTimeout); err != nil { // as an operator would
+	if err := h2.agent.stopFast(ctx, h2.agent.cfg.StopTimeout); err != nil { // shut down as an operator would
 		t.Fatal(err)
 	}
 	h2.wait("stopped", func(l *cluster.Local) bool { return l.Server == cluster.ServerStopped && l.Clean })
@@ -230,7 +233,7 @@ func TestColdStart(t *testing.T) {
 			t.Fatalf("what its operator has stopped is %+v", *l)
 		}
 	}
-	if err := h2.agent.start(ctx); err != nil { // and again
+	if err := h2.agent.start(ctx); err != nil { // start as an operator would
 		t.Fatal(err)
 	}
 	h2.waitStreaming("h1")
@@ -241,8 +244,8 @@ func TestColdStart(t *testing.T) {
 	h2.waitStreaming("h1")
 }
 
-// TestSlots: every server has a slot for each other one, and a standby's moves with
-// its checkpoints.
+// TestSlots checks that every server has a slot for each other server, and that the slots of a standby
+// advance with its checkpoints.
 func TestSlots(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 2})
 	for _, name := range []string{"h2", "h3"} {
@@ -264,7 +267,7 @@ func TestSlots(t *testing.T) {
 	w.hosts["h2"].waitTrue("SELECT min(restart_lsn) > '" + before + "' AND max(restart_lsn) <= pg_last_wal_replay_lsn() FROM pg_replication_slots")
 }
 
-// TestSlotsNeedNoLogin: to look after the slots costs a server no new process.
+// TestSlotsNeedNoLogin checks that routine maintenance of the slots needs no new connection.
 func TestSlotsNeedNoLogin(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	for _, name := range []string{"h1", "h2"} {
@@ -273,14 +276,15 @@ func TestSlotsNeedNoLogin(t *testing.T) {
 		h.stop()
 		a := h.agent
 		a.localConn.runCtx = t.Context()
-		if name == "h1" { // somebody ends all sessions while the server is asked
+		// Simulate an operator who terminates all sessions during a query of the agent.
+		if name == "h1" {
 			w.exec("h1", "CREATE SEQUENCE times")
 			if _, err := a.localConn.exec(t.Context(), "SELECT CASE WHEN nextval('public.times') = 1 THEN pg_terminate_backend(pg_backend_pid()) END"); err != nil {
 				t.Errorf("a session that was ended is not opened again: %v", err)
 			}
 		}
 		last := a.inspect(t.Context())
-		a.cfg.Connect = "host=" + t.TempDir() // where nobody listens
+		a.cfg.Connect = "host=" + t.TempDir() // no server listens here
 		if err := a.updateSlots(t.Context(), last); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -288,8 +292,7 @@ func TestSlotsNeedNoLogin(t *testing.T) {
 	}
 }
 
-// TestLogGone: the primary has removed what a standby needs next. There is no way
-// back but a copy.
+// TestLogGone checks that a standby is rebuilt if the primary has removed the WAL that it needs next.
 func TestLogGone(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"min_wal_size": "32", "max_wal_size": "32"}})
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -316,8 +319,8 @@ func TestLogGone(t *testing.T) {
 	}
 }
 
-// TestDebianLayout: postgresql.conf and its like lie outside of the data directory.
-// The running server is adopted and says where.
+// TestDebianLayout checks that the agent adopts a running server whose configuration files are outside the
+// data directory, and learns their paths from the server.
 func TestDebianLayout(t *testing.T) {
 	pgtest.Long(t)
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "none")
@@ -347,7 +350,7 @@ func TestDebianLayout(t *testing.T) {
 	if got := w.value("h1", "SHOW port"); got != fmt.Sprint(h1.server.Port) {
 		t.Errorf("the port is %s", got)
 	}
-	// pgproxy stops, the server does not.
+	// Stopping pgproxy leaves the server running.
 	pid := postmasterOf(t, h1.cfg.DataDirectory)
 	h1.stop()
 	if pid == 0 || postmasterOf(t, h1.cfg.DataDirectory) != pid {
@@ -355,7 +358,8 @@ func TestDebianLayout(t *testing.T) {
 	}
 }
 
-// moveConfiguration makes the layout of Debian and starts the server with it.
+// moveConfiguration moves the configuration files out of the data directory, as on Debian, and restarts the
+// server.
 func (h *host) moveConfiguration(t *testing.T) {
 	t.Helper()
 	if err := h.server.Stop(t.Context(), pgtest.StopFast); err != nil {
@@ -392,7 +396,7 @@ func (h *host) moveConfiguration(t *testing.T) {
 	}
 }
 
-// killServer kills a server that is not the child of this process.
+// killServer kills a server that is not a child of this process.
 func (h *host) killServer(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
@@ -402,20 +406,21 @@ func (h *host) killServer(t *testing.T) {
 	}
 }
 
-// TestLookIsBounded: a server that does not answer, and a disk that does not, keep
-// nobody longer than a look may take.
+// TestLookIsBounded checks that an inspection of a frozen server returns and reports the server as hung.
 func TestLookIsBounded(t *testing.T) {
 	w := newWorld(t, pgtest.Options{}, "h1")
 	h1 := w.hosts["h1"]
 	if err := h1.server.Pause(); err != nil {
 		t.Fatal(err)
 	}
-	if l := h1.agent.Inspect(t.Context()); l.Server != cluster.ServerHung { // it would wait for ever
+	// blocks forever if the inspection has no timeout
+	if l := h1.agent.Inspect(t.Context()); l.Server != cluster.ServerHung {
 		t.Errorf("a frozen server is %s", l.Server)
 	}
 }
 
-// TestReplacedPrimaryStarted: a primary that its operator has shut down is replaced. He starts it again, and it is never a second one.
+// TestReplacedPrimaryStarted replaces a primary that an operator has shut down. It checks that the server
+// comes up as a standby when the operator starts it again.
 func TestReplacedPrimaryStarted(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]

@@ -12,10 +12,10 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestAlterSystemRefused: a server that lets nobody ALTER SYSTEM is pointed at its primary, and
-// keeps its other settings.
+// TestAlterSystemRefused checks that a server that rejects ALTER SYSTEM is still redirected to its primary,
+// and keeps its other settings.
 func TestAlterSystemRefused(t *testing.T) {
-	off := binaries(t).Major >= 17 // the setting's first version
+	off := binaries(t).Major >= 17 // first version with allow_alter_system
 	o := pgtest.Options{Standbys: 1}
 	if off {
 		o.Settings = map[string]string{"allow_alter_system": "off"}
@@ -30,7 +30,8 @@ func TestAlterSystemRefused(t *testing.T) {
 	if err := os.WriteFile(auto, append(content, "work_mem = '7MB'\n"...), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if !off { // where ALTER SYSTEM cannot write it fails, too
+	// In older versions, make ALTER SYSTEM fail by blocking its temporary file.
+	if !off {
 		if err := os.Mkdir(auto+".tmp", 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -45,8 +46,8 @@ func TestAlterSystemRefused(t *testing.T) {
 	}
 }
 
-// TestSlotBeforeFollowing: a standby has its slot from the first second, although the agent of
-// its primary has not made it, and the primary lets the role in for replication only.
+// TestSlotBeforeFollowing checks that a standby creates its own slot before it follows a primary. The
+// primary's agent has not created the slot, and the primary admits the role only for replication.
 func TestSlotBeforeFollowing(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "none")
 	w.hosts["h1"].setHBA(t, "local all all trust\nhost all repl 127.0.0.1/32 reject\nhost all all 127.0.0.1/32 scram-sha-256\nhost replication repl 127.0.0.1/32 scram-sha-256\n")
@@ -58,8 +59,8 @@ func TestSlotBeforeFollowing(t *testing.T) {
 	}
 }
 
-// TestFollowBusyPrimary: a standby that streams goes on as it does while its primary answers no login, and so cannot
-// have its slot.
+// TestFollowBusyPrimary checks that a streaming standby keeps its connection while its primary responds to no
+// login, so that its slot cannot be created.
 func TestFollowBusyPrimary(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "none")
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -70,7 +71,7 @@ func TestFollowBusyPrimary(t *testing.T) {
 	if pid == 0 {
 		t.Fatal("the primary's postmaster is not found")
 	}
-	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil { // sessions that are there go on
+	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil { // existing sessions keep working
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = syscall.Kill(pid, syscall.SIGCONT) })
@@ -90,7 +91,8 @@ func TestFollowBusyPrimary(t *testing.T) {
 	}
 }
 
-// TestReplacedPassword: what the agent itself asks of other servers goes on with the password that a reload has brought.
+// TestReplacedPassword checks that the agent's own connections to other servers use the new password after a
+// reload.
 func TestReplacedPassword(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "h1")
 	h2 := w.hosts["h2"]
@@ -115,7 +117,7 @@ func TestReplacedPassword(t *testing.T) {
 	}
 }
 
-// TestFollowInTurn: of the standbys that connect anew one always streams.
+// TestFollowInTurn checks that one standby is always streaming while several standbys reconnect.
 func TestFollowInTurn(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 2}, "h1")
 	h1 := w.hosts["h1"]
@@ -148,7 +150,8 @@ func TestFollowInTurn(t *testing.T) {
 	}
 }
 
-// TestReplacedSlot: the slot by which a standby streamed before it was taken over is dropped, and no other.
+// TestReplacedSlot checks that the slot that a standby used before pgproxy adopted it is dropped, and that no
+// other slot is.
 func TestReplacedSlot(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 2}, "h1")
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -163,6 +166,6 @@ func TestReplacedSlot(t *testing.T) {
 	defer closeConn(conn)
 	idle, err := idleSlots(t.Context(), conn, 0, nil)
 	if err != nil || len(idle) != 1 || !strings.Contains(idle[0], "pg_drop_replication_slot('backup')") {
-		t.Errorf("slots that nobody uses: %q, %v", idle, err) // h3 streams by its own
+		t.Errorf("slots that nobody uses: %q, %v", idle, err) // h3 uses its own slot
 	}
 }

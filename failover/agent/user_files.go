@@ -13,20 +13,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What lies in a data directory and is not PostgreSQL's: a log archive, dumps, the server's own log. pg_rewind removes what its
-// source does not have, and a copy takes the place of the whole directory. (The configuration is kept by itself: the source's
-// comes with either.)
+// A data directory may contain user files that do not belong to PostgreSQL, such as a WAL archive, dumps or
+// the server log. pg_rewind removes files that its source does not have, and a rebuild replaces the whole
+// directory, so the agent moves user files aside and back. Configuration files are saved separately
+// (configuration.go), because both procedures overwrite them with the source's.
 
-// asideSuffix is that of the directory beside a data directory in which they are during a rewind or a copy in place.
+// asideSuffix is appended to the path of the data directory to form the directory that holds the user files
+// during a rewind or an in-place rebuild.
 const asideSuffix = ".pgproxy-aside"
 
-// foreign returns the names at the top of a data directory that are not PostgreSQL's and hold more than configuration.
+// userFiles returns the top-level names in dataDir that do not belong to PostgreSQL and contain more than
+// configuration files.
 func userFiles(dataDir string) ([]string, error) {
 	entries, err := os.ReadDir(dataDir)
 	if err != nil {
 		return nil, fmt.Errorf("look at data directory: %w", err)
 	}
-	kept := make(map[string]int) // files of the configuration
+	kept := make(map[string]int) // number of configuration files under each top-level name
 	err = walkConfiguration(dataDir, func(rel string, info fs.FileInfo) error {
 		if !info.IsDir() {
 			top, _, _ := strings.Cut(rel, "/")
@@ -56,8 +59,9 @@ func userFiles(dataDir string) ([]string, error) {
 	return all, nil
 }
 
-// checkForeign returns which of it could not be put aside: directories of other users, and beside a mount point, where there is no
-// room on the same disk, all but logs.
+// checkUserFiles returns an error that lists the user files that cannot be moved aside. Directories that this
+// user may not write cannot be moved. If no sibling directory can be created, as for a mount point, nothing
+// can be moved, and only log files are accepted as expendable.
 func (a *Agent) checkUserFiles(dataDir string) error {
 	names, err := userFiles(dataDir)
 	if err != nil {
@@ -76,7 +80,7 @@ func (a *Agent) checkUserFiles(dataDir string) error {
 	return fmt.Errorf("%s in %s is not PostgreSQL's, and cannot be put aside for a rewind: move it elsewhere", strings.Join(names, ", "), dataDir)
 }
 
-// putAsideForeign moves it out of a data directory that is about to be rewound or emptied.
+// putAsideUserFiles moves the user files out of a data directory that is about to be rewound or emptied.
 func (a *Agent) putAsideUserFiles(dataDir string) error {
 	names, err := userFiles(dataDir)
 	if err != nil || len(names) == 0 {
@@ -91,7 +95,7 @@ func (a *Agent) putAsideUserFiles(dataDir string) error {
 	return moveUserFiles(dataDir, dataDir+asideSuffix, names)
 }
 
-// returnForeign puts back what putAsideForeign has moved.
+// restoreUserFiles moves back the files that putAsideUserFiles has moved.
 func restoreUserFiles(dataDir string) error {
 	entries, err := os.ReadDir(dataDir + asideSuffix)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -110,7 +114,7 @@ func restoreUserFiles(dataDir string) error {
 	return removeAll(dataDir + asideSuffix)
 }
 
-// rescueForeign moves it out of a directory that is about to be removed.
+// rescueUserFiles moves the user files out of the directory from, which is about to be removed.
 func rescueUserFiles(from, to string) error {
 	names, err := userFiles(from)
 	if err != nil || len(names) == 0 {
@@ -131,7 +135,8 @@ func moveUserFiles(from, to string, names []string) error {
 	return errors.Join(syncDir(from), syncDir(to))
 }
 
-// sameFile reports whether two files have the same content: the kept configuration is there already.
+// sameFile reports whether two small files have the same content. That is the case for a configuration file
+// that has already been restored.
 func sameFile(a, b string) bool {
 	one, err := os.Stat(a)
 	if err != nil || !one.Mode().IsRegular() || one.Size() > maxConfigFileSize {
@@ -142,8 +147,9 @@ func sameFile(a, b string) bool {
 	return err1 == nil && err2 == nil && bytes.Equal(x, y)
 }
 
-// mergeInto moves a file or directory to where there may be one of that name already. A file that is there stays, since a server may
-// write to it; the moved one gets another name.
+// mergeInto moves a file or directory to the path to, merging directories that exist on both sides. An
+// existing file is kept, because the server may be writing to it; the moved file then gets the suffix
+// ".before".
 func mergeInto(from, to string) error {
 	source, err := os.Lstat(from)
 	if err != nil {

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestForeignSurvives: what is not PostgreSQL's outlives a rewind, which brings the source's and removes the rest, and the removal of an
-// old directory.
+// TestForeignSurvives checks that user files survive a rewind, which copies the source's files and removes
+// all others. They must also survive the removal of the old directory after a rebuild.
 func TestForeignSurvives(t *testing.T) {
 	a := idleAgent(t)
 	dir := filepath.Join(t.TempDir(), "data")
@@ -41,7 +41,7 @@ func TestForeignSurvives(t *testing.T) {
 	if err := a.files.removeSourceFiles(dir); err != nil {
 		t.Fatal(err)
 	}
-	for range 2 { // it may have to be done again
+	for range 2 { // the call must be repeatable
 		if err := restoreUserFiles(dir); err != nil {
 			t.Fatal(err)
 		}
@@ -62,7 +62,7 @@ func TestForeignSurvives(t *testing.T) {
 		"dumps/sunday": maxConfigFileSize + 1, "dumps/notes": 5, "log/today": 7, "postgresql.conf": 9, "dumps/source": -1, "log/source": -1, "dumps/notes.before": -1,
 	})
 
-	// A copy has taken its place, and logs into a file of the same name.
+	// A base backup has replaced the directory, and its server logs to a file of the same name.
 	if err := os.Rename(dir, dir+oldSuffix); err != nil {
 		t.Fatal(err)
 	}

@@ -14,14 +14,16 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// localLog is where the log in pg_wal ends of a standby that has not read all of it since it was started: with
-// recovery_min_apply_delay that takes hours, and a query can hold it up as long.
+// localWALEnd is the end of the WAL in pg_wal on a standby that has not replayed all of it since it started.
+// SQL cannot report that position yet, and recovery_min_apply_delay or a conflicting query can delay the
+// replay for hours.
 type localWALEnd struct {
-	pid int // of the postmaster
+	pid int // process ID of the postmaster that the position applies to
 	end cluster.LSN
 }
 
-// findLogEnd notes where the log of the running standby ends, which gets no more of it. One that has read all knows itself.
+// findWALEnd records the end of the WAL of a running, detached standby. It does nothing if the standby has
+// already read all of its local WAL, because SQL then reports the position.
 func (a *Agent) findWALEnd(ctx context.Context) error {
 	row, err := query(ctx, &a.localConn, `SELECT pg_last_wal_receive_lsn() IS NULL, pg_last_wal_replay_lsn(), pg_size_bytes(current_setting('wal_segment_size'))`)
 	if err != nil {
@@ -40,7 +42,7 @@ func (a *Agent) findWALEnd(ctx context.Context) error {
 	return nil
 }
 
-// logEnd returns where the log in pg_wal ends behind a position that is in it.
+// walEndAfter returns the end of the contiguous WAL in pg_wal that continues from the position from.
 func (a *Agent) walEndAfter(ctx context.Context, from cluster.LSN, segment uint64) (cluster.LSN, error) {
 	dir := filepath.Join(a.dataDir(), "pg_wal")
 	number, files := uint64(from)/segment, []string(nil)
@@ -54,7 +56,8 @@ func (a *Agent) walEndAfter(ctx context.Context, from cluster.LSN, segment uint6
 		}
 		files, timeline = append(files, file), at
 	}
-	for len(files) > 0 { // the last one may have no more than the rest of a record
+	// Search backward, because the last segment may contain only the continuation of a record.
+	for len(files) > 0 {
 		last := files[len(files)-1]
 		files = files[:len(files)-1]
 		if end, err := a.lastRecordEnd(ctx, filepath.Join(dir, last), segment); end > from || err != nil {
@@ -64,18 +67,19 @@ func (a *Agent) walEndAfter(ctx context.Context, from cluster.LSN, segment uint6
 	return from, nil
 }
 
-// newestSegment returns the file with that part of the log, of the newest timeline that is not before another one; "" there is none.
-// PostgreSQL makes files for later use: their first page is of another position.
+// newestSegment returns the file that holds the segment with the given number on the newest timeline,
+// ignoring timelines before the given one. It returns "" if there is no such file. It skips preallocated and
+// recycled files, whose first page has a different WAL address.
 func newestSegment(dir string, timeline uint32, number, segment uint64) (file string, found uint32, err error) {
 	suffix := walFileName(0, number, segment)[8:]
 	matches, err := filepath.Glob(filepath.Join(dir, "????????"+suffix))
 	if err != nil {
 		return "", 0, err
 	}
-	for _, path := range matches { // in the order of their names
+	for _, path := range matches { // sorted by name, and so by timeline
 		f, err := os.Open(path)
 		if errors.Is(err, os.ErrNotExist) {
-			continue // gone since
+			continue // the file was removed meanwhile
 		}
 		if err != nil {
 			return "", 0, err
@@ -91,10 +95,11 @@ func newestSegment(dir string, timeline uint32, number, segment uint64) (file st
 	return file, found, nil
 }
 
-// record is in a line of pg_waldump.
+// waldumpRecord matches the total length and the position of a record in a line of pg_waldump's output.
 var waldumpRecord = regexp.MustCompile(`len \(rec/tot\): *\d+/ *(\d+),.* lsn: ([0-9A-F]+/[0-9A-F]+),`)
 
-// lastRecord returns where the last whole record ends that begins in a file of the log; 0: none does.
+// lastRecordEnd returns the end of the last complete record that begins in a WAL segment, or 0 if no record
+// begins there.
 func (a *Agent) lastRecordEnd(ctx context.Context, file string, segment uint64) (end cluster.LSN, err error) {
 	last := ""
 	err = runChild(ctx, a.command(ctx, "pg_waldump", file), func(line string) {
@@ -108,7 +113,8 @@ func (a *Agent) lastRecordEnd(ctx context.Context, file string, segment uint64) 
 	if _, ok := errors.AsType[*notStartedError](err); ok {
 		return 0, err
 	}
-	m := waldumpRecord.FindStringSubmatch(last) // it ends with an error, where the log does
+	// The exit status is ignored, because pg_waldump reports an error at the end of the WAL.
+	m := waldumpRecord.FindStringSubmatch(last)
 	if m == nil {
 		return 0, nil
 	}

@@ -13,9 +13,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestFailoverDuringWork: the primary is lost while a report on the standby holds up its replay, the server lets the agent in no more,
-// the archive is behind, and one list of synchronous standbys is on all servers. The old primary comes back with all that lay in its
-// data directory.
+// TestFailoverDuringWork checks a failover under adverse conditions: a long query blocks replay on the
+// standby, the standby accepts no new logins of the agent, archiving lags, and all servers share one
+// synchronous_standby_names. The old primary must rejoin with all user files in its data directory.
 func TestFailoverDuringWork(t *testing.T) {
 	archive := t.TempDir()
 	if err := os.Chmod(archive, 0o777); err != nil {
@@ -86,8 +86,8 @@ func TestFailoverDuringWork(t *testing.T) {
 	}
 }
 
-// TestSwitchoverDuringWork: the primary is replaced while its archive hangs, and it has the recovery target of a restore, which means
-// nothing to a primary.
+// TestSwitchoverDuringWork checks a switchover while archive_command hangs and the old primary has a recovery
+// target that is left from a restore.
 func TestSwitchoverDuringWork(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"archive_mode": "on", "archive_command": "sleep 1000"}}, "h2")
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -115,8 +115,8 @@ func TestSwitchoverDuringWork(t *testing.T) {
 	h1.waitTrue("SELECT to_regclass('after_it') IS NOT NULL")
 }
 
-// TestDelayedStandbyTakesOver: how far the log of a standby goes is known before it has replayed it, which recovery_min_apply_delay
-// puts off.
+// TestDelayedStandbyTakesOver checks that the end of a standby's WAL is known before recovery_min_apply_delay
+// lets the standby replay it.
 func TestDelayedStandbyTakesOver(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -140,10 +140,11 @@ func TestDelayedStandbyTakesOver(t *testing.T) {
 	}
 }
 
-// TestFailoverSlots: a slot that version 17 keeps on the standbys, too, follows its primary there and back.
+// TestFailoverSlots checks that a logical failover slot, which PostgreSQL 17 synchronizes to standbys,
+// survives a switchover and the switchover back.
 func TestFailoverSlots(t *testing.T) {
 	if binaries(t).Major < 17 {
-		pgtest.Long(t) // make test-ci has it on the newest version
+		pgtest.Long(t) // make test-ci runs this test on the newest version
 		t.Logf("version %d has no failover slots", binaries(t).Major)
 		return
 	}
@@ -151,7 +152,7 @@ func TestFailoverSlots(t *testing.T) {
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
 	h2.waitStreaming("h1")
 	w.exec("h1", "SELECT pg_create_logical_replication_slot('cdc', 'pgoutput', false, false, true)")
-	// A slot is synchronized once its consumer has gone on.
+	// A slot is synchronized only after its consumer has advanced it.
 	awaitSynced := func(standby, primary string) {
 		t.Helper()
 		if !w.poll(func(ctx context.Context) bool {
@@ -164,7 +165,8 @@ func TestFailoverSlots(t *testing.T) {
 		}
 	}
 	awaitSynced("h2", "h1")
-	old := w.stopFor("h2") // after a failover, pg_rewind would remove it
+	// Use a switchover, because pg_rewind would remove the slot after a failover.
+	old := w.stopFor("h2")
 	h2.wait("all received", func(l *cluster.Local) bool { return l.End >= old.End })
 	w.do(cluster.Command{Kind: cluster.KindAdvance, Phase: cluster.PhasePromote, Backend: "h2"})
 	w.adopt("h2")

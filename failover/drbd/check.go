@@ -12,13 +12,14 @@ import (
 	"strings"
 )
 
-// config is what `drbdadm dump-xml all` prints. The dump of one resource leaves out what that inherits from `common`.
+// xmlConfig is the output of `drbdadm dump-xml all`. The dump of a single resource is not used, because it
+// omits the options that the resource inherits from `common`.
 type xmlConfig struct {
 	Common    sections      `xml:"common>section"`
 	Resources []xmlResource `xml:"resource"`
 }
 
-// dump is one resource.
+// xmlResource is one resource in the output of `drbdadm dump-xml`.
 type xmlResource struct {
 	Name  string `xml:"name,attr"`
 	Hosts []struct {
@@ -28,9 +29,9 @@ type xmlResource struct {
 			Sections sections `xml:"section"`
 		} `xml:"volume"`
 	} `xml:"host"`
-	Connections sections  `xml:"connection>section"` // DRBD 9
+	Connections sections  `xml:"connection>section"` // DRBD 9 only
 	Sections    sections  `xml:"section"`
-	Template    *struct{} `xml:"template"` // DRBD 9: the resource has a template-file
+	Template    *struct{} `xml:"template"` // non-nil if the resource has a template-file; DRBD 9 only
 }
 
 type sections []struct {
@@ -52,8 +53,8 @@ func (all sections) values(section, name string) (values []string) {
 	return values
 }
 
-// values returns those of an option: first that of the resource, "" for DRBD's default, then those of single hosts, volumes and
-// connections.
+// values returns all values of an option. The first is the resource's own value, or "" if it uses DRBD's
+// default. The values for individual hosts, volumes and connections follow.
 func (d xmlResource) values(section, name string) []string {
 	all := append(d.Sections.values(section, name), "")[:1]
 	for _, h := range d.Hosts {
@@ -65,11 +66,12 @@ func (d xmlResource) values(section, name string) []string {
 	return append(all, d.Connections.values(section, name)...)
 }
 
-// Lacks returns LacksInFiles, and the options that are wrong in the kernel if it has the resource. No acknowledged commit is safe
-// before all of them are corrected.
+// Lacks returns the result of LacksInFiles, plus the unsafe options that the kernel is running the resource
+// with. Acknowledged commits are at risk until all of these are corrected.
 func (c Config) Lacks(ctx context.Context, run Run) []string {
 	all := c.LacksInFiles(ctx, run)
-	if _, err := run(ctx, "cat", "/proc/drbd"); err != nil { // the module is not loaded yet
+	// The kernel module is not loaded yet.
+	if _, err := run(ctx, "cat", "/proc/drbd"); err != nil {
 		return all
 	}
 	device, wrong := NewDevice(c, run), ""
@@ -86,8 +88,8 @@ func (c Config) Lacks(ctx context.Context, run Run) []string {
 	return all
 }
 
-// LacksInFiles returns what is wrong with DRBD's configuration files for the resource, and what else on this host would start or
-// mount by itself.
+// LacksInFiles returns the errors in DRBD's configuration files for the resource. It also reports anything on
+// this host that would mount the disk or start the server at boot.
 func (c Config) LacksInFiles(ctx context.Context, run Run) []string {
 	d, err := readResource(ctx, run, c.Resource)
 	if err != nil {
@@ -98,15 +100,17 @@ func (c Config) LacksInFiles(ctx context.Context, run Run) []string {
 	return append(all, c.autostartConflicts("/")...)
 }
 
-// readResource returns a resource of DRBD's configuration files, with the options that it inherits.
+// readResource returns the named resource from DRBD's configuration files, including its inherited options.
 func readResource(ctx context.Context, run Run, name string) (xmlResource, error) {
 	d, common, err := dumpResource(ctx, run, name)
 	switch {
 	case err != nil:
 	case d.Template == nil:
-		d.Sections = append(d.Sections, common...) // its own come first
+		// The resource's own options come first and so take precedence.
+		d.Sections = append(d.Sections, common...)
 	default:
-		// A template replaces `common`, and the dump lacks its options. With --dry-run, drbdadm merges them into the resource.
+		// A template replaces `common`, and the dump omits the template's options. With --dry-run, drbdadm
+		// merges them into the resource.
 		d, _, err = dumpResource(ctx, run, name, "--dry-run")
 	}
 	return d, err
@@ -134,11 +138,11 @@ func dumpResource(ctx context.Context, run Run, name string, flags ...string) (r
 // requirement is an option of DRBD that pgproxy depends on.
 type requirement struct {
 	section, name, value string
-	isDefault            bool // the files need not name it
+	isDefault            bool // true if value is DRBD's default, so the files may omit the option
 	why                  string
 }
 
-// requirements returns the options that both the files and the kernel must have.
+// requirements returns the option values that both the configuration files and the kernel must have.
 func requirements(isV9 bool) []requirement {
 	const fenced = "a host that has lost the other one must write nothing until pgproxy says so"
 	all := []requirement{
@@ -158,7 +162,8 @@ func requirements(isV9 bool) []requirement {
 	return all
 }
 
-// wrongHandler returns the line that the files need for a handler, or "" if they have it.
+// wrongHandler returns the line that DRBD's configuration needs for a handler, or "" if the handler is
+// already correct.
 func (d xmlResource) wrongHandler(handler string) string {
 	is := d.values("handlers", handler)[0]
 	if strings.HasSuffix(is, "pgproxy "+handler) {
@@ -167,7 +172,8 @@ func (d xmlResource) wrongHandler(handler string) string {
 	return fmt.Sprintf(`handlers { %[1]s "/usr/bin/pgproxy %[1]s"; }   # instead of %[2]q`, handler, is)
 }
 
-// lacks returns the lines that are missing in DRBD's configuration, or wrong.
+// configErrors returns the lines that have to be added or corrected in DRBD's configuration, and any errors
+// in the number of hosts and volumes.
 func (d xmlResource) configErrors(isV9 bool) (all []string) {
 	for _, r := range requirements(isV9) {
 		if slices.ContainsFunc(d.values(r.section, r.name), func(is string) bool { return is != r.value && (is != "" || !r.isDefault) }) {
@@ -190,9 +196,11 @@ func (d xmlResource) configErrors(isV9 bool) (all []string) {
 	return all
 }
 
-// startsByItself returns what would use the disk before pgproxy says who holds it. root is that of the host's files.
+// autostartConflicts returns a message for each fstab entry, systemd unit or Debian cluster that would use
+// the disk at boot, before pgproxy has chosen its owner. root is the root directory of the host's files.
 func (c Config) autostartConflicts(root string) (all []string) {
-	table, _ := os.ReadFile(filepath.Join(root, "etc/fstab")) // without one nothing is mounted by it
+	// A missing fstab mounts nothing, so the error can be ignored.
+	table, _ := os.ReadFile(filepath.Join(root, "etc/fstab"))
 	for line := range strings.Lines(string(table)) {
 		fields := strings.Fields(line)
 		if len(fields) < 2 || strings.HasPrefix(fields[0], "#") || filepath.Clean(unescape(fields[1])) != filepath.Clean(c.Mount) {
@@ -219,14 +227,15 @@ func (c Config) autostartConflicts(root string) (all []string) {
 	return all
 }
 
-// usedBy reports whether a unit of systemd would promote or mount the disk, or start the server.
+// conflictsWithUnit reports whether a systemd unit would promote or mount the disk, or start the server.
 func (c Config) conflictsWithUnit(unit string) bool {
-	// The name of a mount unit is its path (systemd.unit(5), "String Escaping").
+	// The name of a mount unit is its escaped path (systemd.unit(5), "String Escaping").
 	mount := strings.NewReplacer("-", `\x2d`, " ", `\x20`, "/", "-").Replace(strings.Trim(filepath.Clean(c.Mount), "/"))
 	switch unit {
 	case "pacemaker.service", "heartbeat.service", "drbd.service", "drbd-promote@" + c.Resource + ".service", mount + ".mount", mount + ".automount":
 		return true
-	case "postgresql.service": // on Debian it starts nothing whose start.conf says manual
+	case "postgresql.service":
+		// On Debian, this unit skips clusters whose start.conf contains "manual".
 		return false
 	}
 	return strings.HasPrefix(unit, "postgresql") && strings.HasSuffix(unit, ".service")

@@ -24,7 +24,7 @@ func configErrorsOf(t *testing.T, xml, version string) []string {
 	run := func(_ context.Context, _ string, args ...string) (string, error) {
 		switch args[0] {
 		case "dump-xml":
-			if args[1] != "all" { // as drbdadm does, it leaves common out
+			if args[1] != "all" { // like drbdadm, omit the common section
 				return xml[strings.Index(xml, "<resource"):], nil
 			}
 			return "<config>" + xml + "</config>", nil
@@ -36,7 +36,8 @@ func configErrorsOf(t *testing.T, xml, version string) []string {
 	c := testConfig
 	c.Mount = "/nowhere"
 	all := c.LacksInFiles(t.Context(), run)
-	return slices.DeleteFunc(all, func(s string) bool { return strings.Contains(s, "with the host") }) // of this machine
+	// ignore the services of the test machine
+	return slices.DeleteFunc(all, func(s string) bool { return strings.Contains(s, "with the host") })
 }
 
 func TestResourceIsSafe(t *testing.T) {
@@ -65,7 +66,8 @@ func TestResourceIsSafe(t *testing.T) {
 	}
 }
 
-// Debian's global_common.conf is where most options stand.
+// TestCommonIsInherited checks that a resource inherits the options of the common section, where Debian sets
+// most of them (global_common.conf).
 func TestCommonIsInherited(t *testing.T) {
 	const fencing = `<section name="disk"><option name="fencing" value="resource-and-stonith"/></section>`
 	const common = `<common>` + fencing + `
@@ -85,7 +87,8 @@ func TestResourceOfNine(t *testing.T) {
 	}
 }
 
-// The two dumps are shortened from those of drbd-utils 9.22.
+// TestTemplateFile checks the options of a resource that has a template-file. The two dumps are shortened
+// output of drbd-utils 9.22.
 func TestTemplateFile(t *testing.T) {
 	const (
 		template = `<template file="/etc/drbd.d/t.tpl">`

@@ -9,13 +9,14 @@ import (
 	"time"
 )
 
-// ErrLater is of a step that the state of the two hosts does not allow now. It may later.
+// ErrLater means that DRBD refused a step because of the current state of the two hosts. The step may succeed
+// later.
 var ErrLater = errors.New("not now")
 
-// Client asks the Service of this host.
+// Client sends requests to the Service on this host.
 type Client struct{ Socket string }
 
-// Look tells how the disk stands.
+// Look returns the current state of the disk.
 func (c Client) Look(ctx context.Context) (Look, error) {
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout+time.Second)
 	defer cancel()
@@ -29,7 +30,8 @@ func (c Client) Look(ctx context.Context) (Look, error) {
 	return *a.Look, nil
 }
 
-// Do has a step carried out. alone: a majority has recorded that the other disk gets nothing.
+// Do asks the Service to execute a step. alone means that a majority has recorded that the peer's disk no
+// longer receives writes.
 func (c Client) Do(ctx context.Context, action Action, alone bool) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout+busyTimeout)
 	defer cancel()
@@ -37,7 +39,7 @@ func (c Client) Do(ctx context.Context, action Action, alone bool) error {
 	return err
 }
 
-// MayGoAlone asks for DRBD's handler whether this host may go on without the other one.
+// MayGoAlone reports whether this host may continue without its peer. DRBD's fence-peer handler calls it.
 func (c Client) MayGoAlone(ctx context.Context, resource string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
@@ -45,7 +47,7 @@ func (c Client) MayGoAlone(ctx context.Context, resource string) (bool, error) {
 	return a.Alone, err
 }
 
-// Unfence reports for DRBD's handler that both disks are up to date again.
+// Unfence notifies the Service that both disks are up to date again. DRBD's unfence-peer handler calls it.
 func (c Client) Unfence(ctx context.Context, resource string) error {
 	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
@@ -53,7 +55,7 @@ func (c Client) Unfence(ctx context.Context, resource string) error {
 	return err
 }
 
-// AwaitUnfence returns at the next Unfence, or after a minute without one.
+// AwaitUnfence blocks until the next call of Unfence, or for at most one minute.
 func (c Client) AwaitUnfence(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, awaitTimeout+busyTimeout)
 	defer cancel()

@@ -11,21 +11,23 @@ import (
 	"time"
 )
 
-// Config is the section `agent.storage`: the disk below the server's data directory.
+// Config is the `agent.storage` section of the configuration. It describes the DRBD disk that holds the
+// server's data directory.
 type Config struct {
-	Kind       string `yaml:"kind"`       // drbd
-	Resource   string `yaml:"resource"`   // its name in DRBD's configuration
-	Mount      string `yaml:"mount"`      // the directory where it is mounted
-	Filesystem string `yaml:"filesystem"` // its type, as mount -t has it
+	Kind       string `yaml:"kind"`       // must be "drbd"
+	Resource   string `yaml:"resource"`   // name of the resource in DRBD's configuration
+	Mount      string `yaml:"mount"`      // mount point of the disk
+	Filesystem string `yaml:"filesystem"` // file system type, as passed to mount -t
 }
 
-// systemFolders hold other things than a disk of PostgreSQL's.
+// systemDirectories are the directories that must not be used as the mount point of the disk.
 var systemDirectories = []string{
 	"/", "/bin", "/boot", "/dev", "/etc", "/home", "/lib", "/lib64", "/proc", "/root", "/run", "/sbin", "/sys", "/tmp", "/usr", "/usr/bin", "/usr/lib",
 	"/usr/local", "/usr/sbin", "/usr/share", "/var", "/var/lib", "/var/log", "/var/tmp",
 }
 
-// Validate calls fault for everything that is wrong, with the key below the section. dataDirectory is that of the server.
+// Validate calls fault for each error in c, with the key relative to the section. dataDirectory is the
+// server's data directory.
 func (c Config) Validate(dataDirectory string, fault func(key, format string, args ...any)) {
 	if c.Kind != "drbd" {
 		fault("kind", "want drbd, got %q", c.Kind)
@@ -44,11 +46,11 @@ func (c Config) Validate(dataDirectory string, fault func(key, format string, ar
 	}
 }
 
-// Run runs a program to its end and returns what it has printed. The error of one that has ended with a code is a *ExitError.
-// When ctx ends it returns, although the program may go on.
+// Run runs a command and returns its output. If the command exits with a nonzero status, the error is an
+// *ExitError. Run returns when ctx ends, even if the process is still running.
 type Run func(ctx context.Context, program string, args ...string) (output string, err error)
 
-// ExitError is of a program that has failed.
+// ExitError describes a command that exited with a nonzero status.
 type ExitError struct {
 	Command string
 	Code    int
@@ -60,10 +62,10 @@ func (e *ExitError) Error() string {
 	return fmt.Sprintf("%s: exit status %d: %s", e.Command, e.Code, strings.Join(strings.FieldsFunc(e.Output, func(r rune) bool { return r == '\n' }), "; "))
 }
 
-// Exit codes of drbdadm and drbdsetup, 8.4 and 9.
+// These are exit codes of drbdadm and drbdsetup in DRBD 8.4 and 9.
 const (
-	codeError   = 10 // also: no such resource, no such connection
-	codeRefused = 11 // by the state of the hosts; later it may be possible
+	codeError   = 10 // general error, including an unknown resource or connection
+	codeRefused = 11 // refused in the current state of the hosts; may succeed later
 )
 
 func exitedWith(err error, code int) bool {
@@ -71,13 +73,14 @@ func exitedWith(err error, code int) bool {
 	return ok && exit.Code == code
 }
 
-// Device is the disk on this host. Its methods change nothing that they need not change.
+// Device controls the DRBD disk on this host. Its methods change only what is not already in the requested
+// state.
 type Device struct {
 	cfg Config
 	run Run
 }
 
-// NewDevice returns the disk of a configuration.
+// NewDevice returns a Device for cfg that executes its commands with run.
 func NewDevice(cfg Config, run Run) *Device { return &Device{cfg: cfg, run: run} }
 
 // status returns the kernel's state of the resource, or a zero Status if the kernel does not have the resource.
@@ -92,7 +95,7 @@ func (d *Device) status(ctx context.Context) (Status, error) {
 	return parseStatus(text)
 }
 
-// Look tells how the disk stands. It touches no file system, which may be frozen.
+// Look returns the current state of the disk. It does not access the disk's file system, which may be frozen.
 func (d *Device) Look(ctx context.Context) (Look, error) {
 	status, err := d.status(ctx)
 	if err != nil || status.Resource == "" {
@@ -102,7 +105,8 @@ func (d *Device) Look(ctx context.Context) (Look, error) {
 	if l.Mounted, err = d.mounted(ctx); err != nil {
 		return Look{}, err
 	}
-	// Not while it takes over: there each program takes its time, and only an operator needs these.
+	// Skip these commands during a takeover. Each one would delay it, and only an operator needs their
+	// results.
 	if l.Mounted && !l.Frozen && l.Connection != Connected || l.Role == Secondary && l.Connection == StandAlone {
 		text, _ := d.run(ctx, "drbdadm", "get-gi", d.cfg.Resource)
 		l.Generations = parseGenerations(text)
@@ -126,22 +130,23 @@ func (d *Device) mounted(ctx context.Context) (bool, error) {
 	return false, nil
 }
 
-// unescape reads a name of fstab(5) or /proc/mounts.
+// unescape decodes the octal escapes in a field of fstab(5) or /proc/mounts.
 func unescape(name string) string {
 	return strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace(name)
 }
 
-// busyWait bounds what comes a moment later than it is told: the lock file of a server that stops is gone before the server is, and a
-// disk that is detached goes away when what it is doing has ended.
+// busyTimeout limits the wait for a disk that is still busy for a moment. A stopping server removes its lock
+// file before its processes exit, and a detach completes only after pending I/O has ended.
 const busyTimeout = 5 * time.Second
 
-// Do carries out one step, and leaves what is done already as it is.
+// Do executes one step. It is safe to repeat a step that has already taken effect.
 func (d *Device) Do(ctx context.Context, action Action) error {
 	switch action {
 	case Adjust:
 		return d.drbdadm(ctx, "adjust")
 	case Promote:
-		return d.drbdadm(ctx, "primary") // never --force: that makes any disk count as up to date, and asks nobody
+		// Never use --force, which declares any disk up to date and skips the fence-peer handler.
+		return d.drbdadm(ctx, "primary")
 	case Demote:
 		return d.drbdadm(ctx, "secondary")
 	case Cut:
@@ -166,7 +171,8 @@ func (d *Device) drbdadm(ctx context.Context, command string, options ...string)
 	return err
 }
 
-// resume lets frozen writes go on, unless an operator has suspended writes, too: resume-io would end both.
+// resume unfreezes the writes that DRBD has frozen. It does nothing if an operator has also suspended I/O,
+// because resume-io would end that suspension too.
 func (d *Device) resume(ctx context.Context) error {
 	if now, err := d.status(ctx); err != nil || now.Suspended {
 		return err
@@ -174,8 +180,8 @@ func (d *Device) resume(ctx context.Context) error {
 	return d.drbdadm(ctx, "resume-io")
 }
 
-// renew attaches the disk again. A connected host keeps the resource up, because a primary of DRBD 9 refuses to disconnect from a
-// host that has no disk.
+// renew attaches the disk again. It takes the resource down first only if the host is disconnected, because a
+// DRBD 9 primary refuses to disconnect from a diskless peer.
 func (d *Device) renew(ctx context.Context) error {
 	now, err := d.status(ctx)
 	if err == nil && now.Connection != Connected {
@@ -187,17 +193,19 @@ func (d *Device) renew(ctx context.Context) error {
 	return d.drbdadm(ctx, "adjust")
 }
 
-// abandon makes the writes fail that are frozen. The disk has to be away before they go on: otherwise they would be written, and
-// acknowledged.
+// abandon makes the frozen writes fail. It detaches the disk before it resumes I/O; otherwise the writes
+// would complete and be acknowledged.
 func (d *Device) abandon(ctx context.Context) error {
-	// Without --force a primary that is still connected would mark the disk of the next holder Outdated.
-	if err := d.drbdadm(ctx, "disconnect", "--force"); err != nil && !exitedWith(err, codeError) { // it may be disconnected
+	// Without --force, a primary that is still connected would mark the next owner's disk Outdated.
+	// codeError is expected if the host is already disconnected.
+	if err := d.drbdadm(ctx, "disconnect", "--force"); err != nil && !exitedWith(err, codeError) {
 		return err
 	}
 	if err := d.drbdadm(ctx, "detach", "--force"); err != nil {
 		return err
 	}
-	for began := time.Now(); ; { // it is Failed for a moment
+	// The disk passes through the state Failed before it becomes Diskless.
+	for began := time.Now(); ; {
 		switch now, err := d.Look(ctx); {
 		case err != nil:
 			return err
@@ -212,7 +220,7 @@ func (d *Device) abandon(ctx context.Context) error {
 	}
 }
 
-// pause waits before something is tried again.
+// pause waits briefly before a retry. It returns an error if ctx ends first.
 func pause(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
@@ -252,7 +260,8 @@ func (d *Device) unmount(ctx context.Context) error {
 	}
 }
 
-// users names the processes that keep a mounted directory in use, by their links in /proc, which reach no file system.
+// processesUsing returns a suffix for an error message that lists the processes that keep mount busy, or "".
+// It reads only links in /proc, and so never accesses the mounted file system.
 func processesUsing(mount string) string {
 	links, _ := filepath.Glob("/proc/[0-9]*/cwd")
 	files, _ := filepath.Glob("/proc/[0-9]*/fd/*")

@@ -1,50 +1,58 @@
-// Package drbd keeps the disk of a PostgreSQL server that two hosts have by DRBD: it is promoted and mounted on the
-// host that holds it, and given up on the other one.
+// Package drbd manages a DRBD disk that holds the data directory of one PostgreSQL server on two hosts. It
+// promotes and mounts the disk on the host that owns it, and releases it on the other host.
 //
-// Four programs share the work:
+// Four commands share the work:
 //
-//	pgproxy run          decides by Next what is missing, and asks for one step at a time (Keeper, Client)
-//	pgproxy disk         carries the steps out, as root (Service). It decides nothing
-//	pgproxy fence-peer   is what DRBD calls when a host is about to go on without the other (Client.MayGoAlone)
-//	pgproxy unfence-peer is what DRBD calls when both disks are up to date again: the Keeper looks at once (Client.Unfence)
+//	pgproxy run           chooses the next step with Next and requests one step at a time (Keeper, Client)
+//	pgproxy disk          executes the steps as root and makes no decisions (Service)
+//	pgproxy fence-peer    is called by DRBD before a host continues without its peer (Client.MayGoAlone)
+//	pgproxy unfence-peer  is called by DRBD when both disks are up to date again (Client.Unfence)
 //
-// What counts is the cluster's record (internal/diskowner) and not what a disk says of itself. With the policy
-// `fencing resource-and-stonith` a host that has lost the other one writes nothing until it is told to go on, and pgproxy
-// tells it so when a majority has recorded that the other disk is out of date. So the handler never waits for anybody.
+// The ownership record in the cluster state (internal/diskowner) is authoritative, not the state that DRBD
+// reports for a disk. With the policy `fencing resource-and-stonith`, a host that has lost its peer freezes
+// all writes. pgproxy resumes them once a majority has recorded that the peer's disk is out of date. The
+// fence-peer handler therefore never has to wait.
 //
-// What was seen of DRBD 8.4.11 on two hosts, and that the steps rest on:
+// The steps rely on the following behavior, observed with DRBD 8.4.11 on two hosts:
 //
-//  1. `disconnect`, `detach --force` and `resume-io` work on a frozen primary, also while its fence-peer handler runs, and
-//     can be repeated. After detach the frozen writes fail; without it resume-io would complete them, as if they counted.
-//  2. A handler that ends with a code that DRBD does not know leaves the writes frozen. `resume-io` then lets them go on as a
-//     good answer would have: DRBD begins a new generation, and later sends the other host only what it lacks.
-//  3. `disconnect` on the host that is not primary marks its disk Outdated, and the primary goes on without asking
-//     anybody. `disconnect --force` leaves it UpToDate, and the primary freezes at once. So that is how a host takes over while the
-//     disks are connected and nobody answers on the other one.
-//  4. A disk that was detached and comes back without a connection says Consistent, and is promoted when the handler
-//     allows it, whatever was written meanwhile.
-//  5. `primary` goes on in the kernel when drbdadm is killed, and calls the handler again.
-//  6. `adjust` configures, attaches and connects whatever is missing, and changes nothing where nothing is.
-//  7. An Outdated disk is promoted by `primary --force` only; `new-current-uuid` does not help. It begins a new generation, so that
-//     the other host is not overwritten when it comes back: both are StandAlone until one of them is told `connect --discard-my-data`.
+//  1. `disconnect`, `detach --force` and `resume-io` work on a frozen primary, even while its fence-peer
+//     handler runs, and can be repeated. After detach, the frozen writes fail. Without detach, resume-io
+//     would complete them successfully.
+//  2. If the handler exits with a code that DRBD does not know, writes stay frozen. `resume-io` then has the
+//     same effect as a successful handler: DRBD begins a new data generation, and later sends the peer only
+//     the blocks that it is missing.
+//  3. `disconnect` on the secondary marks its disk Outdated, and the primary continues without calling the
+//     handler. `disconnect --force` leaves the disk UpToDate, and the primary freezes immediately. A host
+//     uses the latter to take over when the disks are connected but pgproxy on the peer does not respond.
+//  4. A disk that was detached and is attached again without a connection has the state Consistent. It can be
+//     promoted if the handler allows it, regardless of what the peer has written meanwhile.
+//  5. `primary` continues in the kernel if drbdadm is killed, and calls the handler again.
+//  6. `adjust` configures, attaches and connects the resource as far as necessary, and otherwise changes
+//     nothing.
+//  7. Only `primary --force` promotes an Outdated disk; `new-current-uuid` does not help. The forced
+//     promotion begins a new data generation, so the peer is not overwritten when it returns. Both hosts stay
+//     StandAlone until `connect --discard-my-data` is run on one of them.
 //
-// DRBD 9.3.2 differs in three ways that matter here:
+// DRBD 9.3.2 differs in three relevant ways:
 //
-//  8. A primary refuses an orderly disconnect, and so `down`, from a host whose disk it cannot mark Outdated. `adjust` alone attaches
-//     the disk of such a host again.
-//  9. Newer drbd-utils disconnect in order when the host shuts down. A primary that does so marks the other disk Outdated, as in 8.4.
-//     So the holder has to move the server before that (cmd/pgproxy/stop_disk.go).
-//  10. A frozen primary that meets a newer primary marks its own disk Outdated, and its writes fail.
+//  8. A primary refuses an orderly disconnect, and therefore `down`, from a peer whose disk it cannot mark
+//     Outdated. `adjust` alone attaches the disk of such a peer again.
+//  9. Newer drbd-utils disconnect in an orderly way when the host shuts down. A primary that does so marks
+//     the peer's disk Outdated, as in 8.4. The owner therefore has to move the server before it shuts down
+//     (cmd/pgproxy/stop_disk.go).
 //
-// The record is only as good as the settings that DRBD runs with, so the Service checks them at each look. While those of the holder
-// are unsafe, the record says that only its disk counts.
+// 10. A frozen primary that connects to a newer primary marks its own disk Outdated, and its writes fail.
+//
+// The record is reliable only if DRBD runs with safe settings, so the Service checks them whenever it
+// inspects the disk. While the owner's settings are unsafe, the record lists only the owner's disk as
+// current.
 //
 // Goroutines:
 //
-//	name      owner of                fed by                  ends when
-//	Keeper    what was seen last      ticks, changes, steps   ctx ends
-//	listen    nothing                 DRBD's unfence-peer     ctx ends
-//	step      nothing                 Keeper, one at a time   it is done; one that hangs on a frozen disk is joined by Abandon
-//	Service   steps under way         its clients             ctx ends
-//	program   nothing                 a step                  it ends: what touches a frozen disk when the disk does, be it after Service
+//	name     owns               driven by               ends when
+//	Keeper   the last Report    ticks, changes, steps   ctx ends
+//	listen   nothing            DRBD's unfence-peer     ctx ends
+//	step     nothing            Keeper, one at a time   it is done; Abandon may run alongside a step that hangs
+//	Service  the running steps  its clients             ctx ends
+//	command  nothing            a step                  the process exits; on a frozen disk possibly after Service
 package drbd

@@ -1,12 +1,12 @@
 package drbd
 
-// Exit codes of the fence-peer handler (drbd.conf(5), handlers).
+// These are exit codes of the fence-peer handler (drbd.conf(5), "handlers").
 const (
 	codePeerOutdated = 4
-	codeNoAnswer     = 1 // none of DRBD's: a primary stays frozen, a secondary is not promoted
+	codeNoAnswer     = 1 // unknown to DRBD, so a primary stays frozen and a secondary is not promoted
 )
 
-// FenceCode is the exit code of DRBD's handler for the answer of MayGoAlone.
+// FenceCode returns the exit code of the fence-peer handler for a result of MayGoAlone.
 func FenceCode(alone bool) int {
 	if alone {
 		return codePeerOutdated

@@ -15,85 +15,94 @@ import (
 
 const (
 	inspectInterval = time.Second
-	// GiveUpWait is for how long a former holder that is still connected may take to stop its server and give the disk up. Then
-	// nobody answers there, and the link is cut.
+	// GiveUpWait is how long a former owner that is still connected may take to stop its server and release
+	// the disk. After that, the new owner assumes that pgproxy on the peer is not responding, and disconnects
+	// by force.
 	GiveUpWait = 10 * time.Second
-	// repeatWait is the least time between two steps of the same kind that have done their work and are needed again, such as to
-	// connect with a host that refuses.
+	// repeatDelay is the minimum time before a successful Adjust or Renew step is repeated. That is needed,
+	// for example, while the peer keeps refusing the connection.
 	repeatDelay   = 5 * time.Second
 	maxRetryDelay = time.Minute
 )
 
-// Deps is what a Keeper needs of the other parts.
+// Deps holds the Keeper's dependencies on the rest of pgproxy.
 type Deps struct {
-	Self string // this host, as the record names it
-	// Record returns the record as this member has applied it, and the epoch of the state that it is from.
-	Record  func() (diskowner.Disk, uint64)
-	Changed func() <-chan struct{} // closed at the next change of the record
-	Split   func() bool            // both disks have what the other one lacks, as the leader has found
+	Self string // name of this host in the ownership record
+	// Record returns the ownership record that this member has applied, and the epoch of the cluster state
+	// that contains it.
+	Record func() (diskowner.Disk, uint64)
+	// Changed returns a channel that is closed at the next change of the record.
+	Changed func() <-chan struct{}
+	// Split reports whether the leader has detected a split brain, in which each disk has writes that the
+	// other lacks.
+	Split func() bool
 
 	Look func(ctx context.Context) (Look, error)
-	// AwaitUnfence returns when DRBD has called its unfence-peer handler. That is only a reason to look, and it may return without one.
+	// AwaitUnfence blocks until DRBD calls its unfence-peer handler. It may also return earlier, so the
+	// Keeper treats it only as a reason to inspect the disk.
 	AwaitUnfence func(ctx context.Context) error
-	// Do has the Service carry out a step. alone: a majority has recorded that the other disk gets nothing.
+	// Do asks the Service to execute a step. alone means that a majority has recorded that the peer's disk no
+	// longer receives writes.
 	Do func(ctx context.Context, action Action, alone bool) error
-	// Rely returns when a majority has recorded that writes go to one disk only. It must be a new entry each time.
+	// Rely records in the cluster state that writes reach only the disk of the host on, and returns when a
+	// majority has stored that. Each call must create a new Raft log entry.
 	Rely func(ctx context.Context, term uint64, on string) error
-	// Rejoin has it recorded that both disks have everything again. It was seen when this member had applied that epoch.
+	// Rejoin records in the cluster state that both disks are up to date again. seen is the epoch that this
+	// member had applied when it observed that.
 	Rejoin func(ctx context.Context, term, seen uint64) error
 
 	Logger *slog.Logger
 }
 
-// Report is what a Keeper knows of the disk on its host.
+// Report is the state of the local disk as last observed by a Keeper.
 type Report struct {
 	Look
-	Term    uint64 `json:"term"`              // that it goes by
-	Trouble string `json:"trouble,omitempty"` // what needs somebody's attention; "" nothing
+	Term    uint64 `json:"term"`              // term of the ownership record that the Keeper acted on
+	Trouble string `json:"trouble,omitempty"` // problem that needs an operator's attention, or ""
 }
 
-// Usable reports whether the host that has seen this holds the disk, and has it mounted.
+// Usable reports whether host, which produced r, owns the disk and has mounted it.
 func (r Report) Usable(record diskowner.Disk, host string) bool {
-	// With a failed disk it works on that of the other host, until the server is moved there.
+	// If the local disk has failed, DRBD uses the peer's disk until the server is moved there.
 	hasData := r.Disk != Diskless && r.Disk != Outdated || r.PeerDisk == UpToDate
 	return record.Holder == host && record.Term == r.Term && r.Role == Primary && r.Mounted && hasData
 }
 
-// Keeper brings the disk of its host in line with the record.
+// Keeper keeps the DRBD disk on this host in the state that the ownership record requires.
 type Keeper struct {
 	deps   Deps
 	report atomic.Pointer[Report]
 }
 
-// NewKeeper returns a Keeper. It does nothing before Run.
+// NewKeeper returns a Keeper. The Keeper does nothing until Run is called.
 func NewKeeper(deps Deps) *Keeper {
 	k := &Keeper{deps: deps}
 	k.report.Store(&Report{Trouble: "nobody has looked at its disk yet"})
 	return k
 }
 
-// Report returns what was last seen.
+// Report returns the last observed state of the disk.
 func (k *Keeper) Report() Report { return *k.report.Load() }
 
-// Usable reports whether a server may run on the disk of this host: it holds the disk, and has it mounted.
+// Usable reports whether this host owns the disk and has mounted it, so that the server may run on it.
 func (k *Keeper) Usable() bool {
 	record, _ := k.deps.Record()
 	return k.Report().Usable(record, k.deps.Self)
 }
 
-// attempt is what became of the last step of a kind.
+// attempt is the result of the last step with a given action.
 type attempt struct {
 	term    uint64
 	err     string
-	count   int // of failures
+	count   int // number of consecutive failures
 	retryAt time.Time
 }
 
-// keeping is what Run owns.
+// keeperLoop holds the state that only the goroutine of Keeper.Run accesses.
 type keeperLoop struct {
 	*Keeper
-	since   time.Time // that this host is to hold the disk
-	term    uint64    // since then
+	since   time.Time // when the current term was first seen
+	term    uint64    // current term of the ownership record
 	tried   map[Action]attempt
 	running []Action
 	done    chan outcome
@@ -105,7 +114,7 @@ type outcome struct {
 	err    error
 }
 
-// Run keeps the disk until ctx ends, and leaves it as it is then.
+// Run manages the disk until ctx ends. It leaves the disk in its current state when it returns.
 func (k *Keeper) Run(ctx context.Context) error {
 	r := &keeperLoop{Keeper: k, tried: make(map[Action]attempt), done: make(chan outcome)}
 	defer func() {
@@ -118,7 +127,8 @@ func (k *Keeper) Run(ctx context.Context) error {
 	defer listener.Wait()
 	listener.Go(func() { k.listen(ctx, unfenced) })
 	for {
-		changed := k.deps.Changed() // taken before Record is read
+		// Get the channel before reading Record, so that no change is missed.
+		changed := k.deps.Changed()
 		r.advance(ctx)
 		tick := time.NewTimer(inspectInterval)
 		select {
@@ -135,10 +145,12 @@ func (k *Keeper) Run(ctx context.Context) error {
 	}
 }
 
-// listen passes on the calls of DRBD's unfence-peer handler. One that is missed costs lookEvery at most.
+// listen forwards the calls of DRBD's unfence-peer handler to unfenced. A missed call delays the next
+// inspection by at most inspectInterval.
 func (k *Keeper) listen(ctx context.Context, unfenced chan<- struct{}) {
 	for ctx.Err() == nil {
-		if k.deps.AwaitUnfence(ctx) != nil { // the next look reports what is wrong with the Service
+		// Ignore the error, because the next inspection reports a failure of the Service.
+		if k.deps.AwaitUnfence(ctx) != nil {
 			select {
 			case <-ctx.Done():
 			case <-time.After(inspectInterval):
@@ -152,18 +164,21 @@ func (k *Keeper) listen(ctx context.Context, unfenced chan<- struct{}) {
 	}
 }
 
-// advance looks at the disk and begins the next step.
+// advance inspects the disk, publishes a report and starts the next step.
 func (r *keeperLoop) advance(ctx context.Context) {
-	record, epoch := r.deps.Record() // before the look: what is seen then is at least as new
+	// Read the record first, so that the inspection is at least as recent as the record.
+	record, epoch := r.deps.Record()
 	look, err := r.deps.Look(ctx)
 	if err != nil {
-		report := r.Report() // what nobody can look at is as it was: a busy host is no reason to end its server
+		// Keep the previous state. An inspection can fail on a busy host, which must not stop the server.
+		report := r.Report()
 		report.Trouble = err.Error()
 		r.publish(report)
 		return
 	}
 	if last := r.Report(); look.Connection != Connected && len(look.Generations) == 0 {
-		look.Generations, look.Ahead = last.Generations, last.Ahead // it tries to connect, and has the same data
+		// Keep the previous values while the host tries to connect, because its data has not changed.
+		look.Generations, look.Ahead = last.Generations, last.Ahead
 	}
 	v := r.view(record, look)
 	step := Next(v)
@@ -196,7 +211,7 @@ func (r *keeperLoop) view(record diskowner.Disk, look Look) View {
 	return v
 }
 
-// ViewOf returns what follows for a host from the record and a look.
+// ViewOf returns the View of host, given the ownership record and an inspection of its disk.
 func ViewOf(record diskowner.Disk, host string, look Look) View {
 	return View{
 		Look: look, Order: orderOf(record, host), Accepted: record.Accepted == host,
@@ -204,12 +219,13 @@ func ViewOf(record diskowner.Disk, host string, look Look) View {
 	}
 }
 
-// orderOf returns what the record wants of a host.
+// orderOf returns the Order that the ownership record implies for host.
 func orderOf(record diskowner.Disk, host string) Order {
 	switch {
 	case record.Holder == host:
 		return Hold
-	case record.Holder == "" && !record.Aside(), !slices.Contains(record.Hosts, host): // it may be the holder, by another name
+	case record.Holder == "" && !record.Aside(), !slices.Contains(record.Hosts, host):
+		// A host that the record does not list may be the owner under another name.
 		return Leave
 	}
 	return GiveUp
@@ -239,7 +255,8 @@ func (r *keeperLoop) stepEnded(o outcome) {
 	r.tried[o.action] = t
 }
 
-// Take carries out a step that follows from a look, and from the record as it was in epoch seen.
+// Take executes a step that was derived from the inspection l and from record, which is the ownership record
+// at epoch seen.
 func (d Deps) Take(ctx context.Context, l Look, action Action, record diskowner.Disk, seen uint64) error {
 	term := record.Term
 	switch action {

@@ -18,15 +18,15 @@ import (
 
 var hosts = [2]string{"h1", "h2"}
 
-// rig is the record, and a pair whose hosts have a Keeper each.
+// rig is a simulated DRBD pair with an ownership record and a Keeper on each host.
 type rig struct {
 	mu struct {
-		sync.Mutex // also of the pair, which is driven by one goroutine at a time
+		sync.Mutex // also guards the pair, which is not safe for concurrent use
 		record     diskowner.Disk
 		epoch      uint64
-		split      bool   // as the leader would find
-		steps      [2]int // that each host has taken
-		blind      bool   // nobody can look at a disk
+		split      bool   // whether the leader reports a split brain
+		steps      [2]int // number of steps that each host has taken
+		blind      bool   // if set, every inspection fails
 	}
 	pair     *drbdpair.Pair
 	changed  notify.Notifier
@@ -101,7 +101,7 @@ func (c *rig) give(t *testing.T, host string) {
 	}
 }
 
-// with has the pair changed while nobody looks at it.
+// with calls f on the pair while no Keeper can access it.
 func (c *rig) with(f func(*drbdpair.Pair)) { c.mu.Lock(); defer c.mu.Unlock(); f(c.pair) }
 
 func (c *rig) writes(n int) bool { c.mu.Lock(); defer c.mu.Unlock(); return c.pair.Host(n).Writes() }
@@ -130,7 +130,8 @@ func TestPlannedMove(t *testing.T) {
 	})
 }
 
-// On a busy host a look may take too long, and the server goes on. Once another host is to hold the disk it must not.
+// TestALookFails checks that the server may keep running when an inspection fails, as it can on a busy host.
+// That ends when the other host becomes the owner.
 func TestALookFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -164,7 +165,8 @@ func TestHolderIsLost(t *testing.T) {
 	})
 }
 
-// The pgproxy of the holder is dead, and its disk connected: DRBD refuses a second primary until the link is cut.
+// TestNobodyAnswersOnTheHolder checks a takeover from an owner whose pgproxy is dead while its disk is still
+// connected. DRBD refuses a second primary until the connection is cut.
 func TestNobodyAnswersOnTheHolder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -180,7 +182,7 @@ func TestNobodyAnswersOnTheHolder(t *testing.T) {
 		if !c.keepers[1].Usable() || c.writes(0) {
 			t.Errorf("want h2 to hold the disk, and h1 frozen:\n%v\n%v", c.pair.Host(0), c.pair.Host(1))
 		}
-		c.start(t, 0) // it gives up by force, and follows
+		c.start(t, 0) // the old owner abandons its frozen writes and becomes the secondary
 		time.Sleep(20 * time.Second)
 		c.with(func(p *drbdpair.Pair) { p.Sync() })
 		time.Sleep(5 * time.Second)
@@ -188,7 +190,8 @@ func TestNobodyAnswersOnTheHolder(t *testing.T) {
 	})
 }
 
-// With what DRBD 9 prints: a move, a takeover from a holder that is connected, and its return.
+// TestNine uses the output of DRBD 9 to check a planned move, a takeover from a connected owner, and the
+// return of that owner.
 func TestNine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -236,14 +239,15 @@ func TestLinkIsCut(t *testing.T) {
 	})
 }
 
-// DRBD's unfence-peer handler has the holder look at once. The record changes by what that look sees, not by the call.
+// TestUnfenceIsAReasonToLook checks that DRBD's unfence-peer handler triggers an immediate inspection. The
+// record changes according to that inspection, not because of the call itself.
 func TestUnfenceIsAReasonToLook(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		unfence := func() {
 			synctest.Wait()
 			c.services[0].handle(t.Context(), request{Unfence: drbdpair.Resource})
-			synctest.Wait() // no time passes
+			synctest.Wait() // does not advance the clock
 		}
 		c.give(t, "h1")
 		time.Sleep(3 * time.Second)
@@ -258,7 +262,8 @@ func TestUnfenceIsAReasonToLook(t *testing.T) {
 	})
 }
 
-// The leader's file has new names for the hosts before their pgproxy is restarted with it.
+// TestHostsAreRenamed checks that the owner keeps the disk if the leader's configuration renames the hosts
+// before their pgproxy is restarted.
 func TestHostsAreRenamed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -275,7 +280,8 @@ func TestHostsAreRenamed(t *testing.T) {
 			t.Fatalf("the holder has given up the disk: %+v", r)
 		}
 
-		// Only the other host has a new name. Its disk stops counting when it gets no writes, although nothing freezes.
+		// Only the peer has a new name. Its disk must be recorded as out of date when it fails, even though
+		// no writes freeze.
 		rename("h1", "b")
 		c.with(func(p *drbdpair.Pair) { p.Host(1).FailDisk() })
 		time.Sleep(3 * time.Second)
@@ -283,7 +289,8 @@ func TestHostsAreRenamed(t *testing.T) {
 	})
 }
 
-// A standby takes the server's place. If it is given up, a host takes the disk again.
+// TestDiskIsSetAside checks that the owner releases the disk when a standby is to replace the server, and
+// that a host can take the disk again afterwards.
 func TestDiskIsSetAside(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -307,7 +314,7 @@ func TestDiskIsSetAside(t *testing.T) {
 	})
 }
 
-// lossAccepted has h2 take over, which lacks what only h1 has.
+// lossAccepted makes h2 take over although it is missing writes that only h1 has.
 func (c *rig) lossAccepted(t *testing.T) {
 	t.Helper()
 	if err := c.change(func(d diskowner.Disk, _ uint64) (diskowner.Disk, error) { return d.Accept("h2") }); err != nil {
@@ -316,8 +323,8 @@ func (c *rig) lossAccepted(t *testing.T) {
 	c.give(t, "h2")
 }
 
-// The host that alone has the last commits is lost, and an operator gives them up. When it comes back after all nothing is thrown
-// away before he has said whose changes go.
+// TestLossIsAccepted loses the only host with the last commits, and an operator accepts the loss. It checks
+// that when that host returns, no data is discarded until the operator resolves the split brain.
 func TestLossIsAccepted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -342,10 +349,12 @@ func TestLossIsAccepted(t *testing.T) {
 			t.Fatalf("want a split brain with both sides' sizes:\n%+v\n%+v", one, two)
 		}
 		c.stop[1]()
-		time.Sleep(10 * time.Second) // from now on h2 is the second one that tries to connect
+		// After this restart, h2 is the later of the two hosts to try connecting.
+		time.Sleep(10 * time.Second)
 		c.start(t, 1)
 		time.Sleep(time.Second)
-		for range 30 { // the leader hears of both only now and then
+		// The leader receives reports only at intervals, so every report must include the generations.
+		for range 30 {
 			time.Sleep(700 * time.Millisecond)
 			if one := c.keepers[0].Report(); len(one.Generations) == 0 {
 				t.Fatalf("h1 does not say what it has: %+v", one)
@@ -354,7 +363,7 @@ func TestLossIsAccepted(t *testing.T) {
 		c.mu.Lock()
 		c.mu.split = true
 		c.mu.Unlock()
-		time.Sleep(5 * time.Second) // for a step that was under way
+		time.Sleep(5 * time.Second) // let a running step finish
 		c.with(func(*drbdpair.Pair) { c.mu.steps = [2]int{} })
 		time.Sleep(20 * time.Second)
 		c.with(func(p *drbdpair.Pair) {
@@ -372,7 +381,8 @@ func TestLossIsAccepted(t *testing.T) {
 	})
 }
 
-// DRBD refuses a disk that it knows to be behind. Only the operator uses force, and pgproxy goes on from there.
+// TestOutdatedDiskIsForcedByTheOperator checks that pgproxy never forces the promotion of an Outdated disk,
+// and that it continues after an operator has forced it.
 func TestOutdatedDiskIsForcedByTheOperator(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -398,7 +408,9 @@ func TestOutdatedDiskIsForcedByTheOperator(t *testing.T) {
 	})
 }
 
-// The lost host is back before the operator uses force, and is lost again while it is copied: it alone has everything.
+// TestHalfACopyIsNotRecorded checks that an Inconsistent disk is never recorded as current. The only host
+// with all writes returns before the operator forces the promotion, and fails again during the
+// resynchronization.
 func TestHalfACopyIsNotRecorded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -429,7 +441,8 @@ func TestHalfACopyIsNotRecorded(t *testing.T) {
 	})
 }
 
-// The holder's disk fails: it works on that of the other host, and can be moved there. Once replaced it counts again.
+// TestDiskOfTheHolderFails checks that an owner with a failed disk works on the peer's disk and can be moved
+// to the peer. After the disk is replaced, it is recorded as current again.
 func TestDiskOfTheHolderFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)

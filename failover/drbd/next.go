@@ -2,74 +2,82 @@ package drbd
 
 import "fmt"
 
-// Action is what a Step does.
+// Action is the kind of a Step.
 type Action string
 
-// The actions. The first group is carried out by a Service, the second by a majority of the members.
+// These are the values of Action. The Service executes the first group. The second group changes the
+// ownership record, which requires a majority of the members.
 const (
 	None    Action = ""
-	Adjust  Action = "adjust"  // configure, attach and connect what is missing
-	Promote Action = "promote" // make this host the primary
+	Adjust  Action = "adjust"  // configure, attach and connect the resource as necessary
+	Promote Action = "promote" // make this host the DRBD primary
 	Mount   Action = "mount"
 	Unmount Action = "unmount"
 	Demote  Action = "demote"
-	Cut     Action = "cut"     // disconnect, so that the other host freezes
-	Abandon Action = "abandon" // take the disk from below frozen writes, so that they fail
-	Renew   Action = "renew"   // attach the disk again after an error or Abandon
-	Resume  Action = "resume"  // let frozen writes go on
+	Cut     Action = "cut"     // disconnect by force, so that the peer freezes its writes
+	Abandon Action = "abandon" // detach the disk, so that frozen writes fail
+	Renew   Action = "renew"   // attach the disk again after an I/O error or Abandon
+	Resume  Action = "resume"  // let frozen writes complete
 
-	GoAlone Action = "go alone" // have a majority record that the other disk gets nothing, then Resume or Promote
-	Rely    Action = "rely"     // have it recorded that only the other disk gets what is written
-	Rejoin  Action = "rejoin"   // have it recorded that both disks have everything again
+	GoAlone Action = "go alone" // record that the peer's disk receives no writes, then Resume or Promote
+	Rely    Action = "rely"     // record that only the peer's disk receives writes
+	Rejoin  Action = "rejoin"   // record that both disks are up to date again
 )
 
-// Order is what the cluster's state wants of this host.
+// Order is the role that the ownership record assigns to this host.
 type Order uint8
 
-// The orders.
+// These are the values of Order.
 const (
-	Leave  Order = iota // it is not known, or nobody has held the disk yet: everything stays as it is
-	Hold                // the disk is to be mounted here
-	GiveUp              // another host holds it, or it is set aside
+	Leave  Order = iota // change nothing, because the owner is unknown or there has never been one
+	Hold                // this host owns the disk and must mount it
+	GiveUp              // the peer owns the disk, or a standby has replaced the server on it
 )
 
-// Look is what one look at this host has seen.
+// Look is the result of one inspection of the disk on this host.
 type Look struct {
 	Status
 	Mounted bool `json:"mounted,omitempty"`
-	// Generations of the data, the newest first, and how many bytes the other host lacks. Only while the hosts are not connected,
-	// and this one has nothing better to do.
+	// Generations lists DRBD's data generation identifiers, newest first. Ahead is the number of bytes that
+	// the peer is missing. Both are set only while the hosts are disconnected and this host is not taking
+	// over.
 	Generations []uint64 `json:"generations,omitempty"`
 	Ahead       uint64   `json:"ahead,omitempty"`
-	// Unsafe names the settings in effect with which this host could acknowledge a write that the other disk lacks, and how to
-	// correct them. Unchecked is the error of the last attempt to read the settings; Unsafe is then the result of an earlier one.
+	// Unsafe describes the active settings with which this host could acknowledge a write that the peer's
+	// disk lacks, and how to correct them. Unchecked is the error of the last attempt to read the settings;
+	// if it is set, Unsafe is the result of an earlier attempt.
 	Unsafe    string `json:"unsafe,omitempty"`
 	Unchecked string `json:"unchecked,omitempty"`
 }
 
-// View is all that Next looks at.
+// View is the complete input of Next.
 type View struct {
 	Look
 	Order Order
-	// Own and Peer: the record says that this disk, and the other one, has every acknowledged commit.
+	// Own is true if the ownership record shows that the local disk has every acknowledged commit. Peer is
+	// the same for the peer's disk.
 	Own, Peer bool
-	// Accepted: an operator has this host take over although its disk lacks commits.
+	// Accepted is true if an operator has told this host to take over even though its disk is missing
+	// commits.
 	Accepted bool
-	// Split: both disks have what the other one lacks, and an operator has to say whose changes go.
+	// Split is true in a split brain: each disk has writes that the other lacks, and an operator must choose
+	// which ones to discard.
 	Split bool
-	// Waited: the other host has had its time to give the disk up.
+	// Waited is true once the peer has had GiveUpWait to release the disk.
 	Waited bool
 }
 
-// Step is what is to be done next, and why. Trouble is set when that needs somebody's attention.
+// Step is the next action and the reason for it. Trouble is set if the situation needs an operator's
+// attention.
 type Step struct {
 	Action  Action
 	Why     string
 	Trouble string
 }
 
-// Next returns what is missing for the order. It goes by what is seen alone: after a crash the same step comes again,
-// and one whose work is done does not. When there is nothing left to do, a host that holds the disk has it mounted.
+// Next returns the next step toward the state that v.Order requires. It depends only on the observed state,
+// so an interrupted step is repeated after a crash and a completed step is not. The final state of the owner
+// is a mounted disk.
 func Next(v View) Step {
 	switch {
 	case v.Order == Leave:
@@ -80,7 +88,8 @@ func Next(v View) Step {
 		return nextAsOwner(v)
 	case v.Order == Hold:
 		return nextAsCandidate(v)
-	case v.Role == Primary && (v.Frozen || v.Suspended): // the disk could not be unmounted
+	case v.Role == Primary && (v.Frozen || v.Suspended):
+		// A disk with blocked writes cannot be unmounted.
 		return Step{Action: Abandon, Why: "it holds the disk no more: what was not acknowledged fails"}
 	case v.Role == Primary:
 		return releaseDisk(v, "it holds the disk no more")
@@ -88,7 +97,7 @@ func Next(v View) Step {
 	return nextAsSecondary(v)
 }
 
-// together reports whether each write is on both disks before it is acknowledged.
+// inSync reports whether each write reaches both disks before it is acknowledged.
 func (s Status) inSync() bool {
 	return s.Connection == Connected && s.Disk == UpToDate && s.PeerDisk == UpToDate
 }
@@ -100,14 +109,17 @@ func nextAsOwner(v View) Step {
 	case v.Disk == Diskless && v.PeerDisk == UpToDate:
 		return refuse("its disk has failed, and it works on that of the other host: move the server there")
 	case v.Disk == Diskless:
-		return releaseDisk(v, "every write fails since its disk was taken away") // when another host was to hold it, or by an error
-	case v.Frozen && v.Disk == Inconsistent: // whatever the record would let it do
+		// The disk was detached by Abandon, while the peer was to own it, or by an I/O error.
+		return releaseDisk(v, "every write fails since its disk was taken away")
+	case v.Frozen && v.Disk == Inconsistent:
+		// An inconsistent disk is unusable, regardless of the ownership record.
 		return refuse("its disk is half a copy, and the other host, which has everything, is lost: bring that back")
 	case v.Disk == Outdated && v.PeerDisk != UpToDate:
 		return refuse("DRBD has marked its disk Outdated because the other host has newer data: every write fails")
 	case v.Frozen && (!v.Suspended || v.Peer):
-		// Also where the record says so already: what was seen before the connection broke may still be on its way.
-		// During an operator's suspend-io only the record changes. It cannot wait, because resume-io ends DRBD's freeze, too.
+		// Write a new record even if the peer's disk is already listed as out of date, because a Rejoin from
+		// before the disconnect may still be in flight. During an operator's suspend-io, this step changes
+		// only the record. It cannot wait, because the operator's resume-io also ends DRBD's freeze.
 		return Step{Action: GoAlone, Why: "it has lost the other host, and writes stand still"}
 	case v.Disk == UpToDate && !v.inSync() && v.Peer:
 		return Step{Action: GoAlone, Why: "the other disk does not get what is written"}
@@ -125,8 +137,8 @@ func nextAsOwner(v View) Step {
 	return wait("it holds the disk")
 }
 
-// candidate: this host is to hold the disk and is not primary yet. The record has let it, and so its disk has everything,
-// unless DRBD knows better.
+// nextAsCandidate returns the step for a host that owns the disk but is not the DRBD primary yet. The
+// ownership record has approved its disk, but DRBD's own disk state can still prevent the promotion.
 func nextAsCandidate(v View) Step {
 	switch {
 	case v.Disk == Diskless:
@@ -135,7 +147,8 @@ func nextAsCandidate(v View) Step {
 		return refuse("DRBD refuses to use its disk, which is Outdated; to use it all the same run on that host: drbdadm primary --force %s", v.Resource)
 	case v.Disk != UpToDate && v.Disk != Consistent:
 		return refuse("its disk is %s", v.Disk)
-	case v.Suspended: // the mount would hang
+	case v.Suspended:
+		// Mounting would hang while I/O is suspended.
 		return refuseSuspended(v)
 	case v.Connection == Connected && v.PeerRole == Primary && !v.Waited:
 		return wait("the other host is giving up the disk")
@@ -151,7 +164,8 @@ func refuseSuspended(v View) Step {
 	return refuse("an operator has suspended writes to its disk; to end that, run on that host: drbdadm resume-io %s", v.Resource)
 }
 
-// leave makes a primary one no more. The agent stops the server meanwhile.
+// releaseDisk returns the next step toward making a DRBD primary a secondary. The agent stops the server
+// concurrently.
 func releaseDisk(v View, why string) Step {
 	if v.Mounted {
 		return Step{Action: Unmount, Why: why}
@@ -159,13 +173,14 @@ func releaseDisk(v View, why string) Step {
 	return Step{Action: Demote, Why: why}
 }
 
-// follower: this host gets what the other one writes.
+// nextAsSecondary returns the step for a host that should receive the peer's writes.
 func nextAsSecondary(v View) Step {
 	switch {
 	case v.Disk == Diskless:
 		return Step{Action: Renew, Why: "it has no disk"}
 	case v.Split:
-		return wait("an operator has to say whose changes go") // to connect would disturb him
+		// Reconnecting would interfere with the operator's repair.
+		return wait("an operator has to say whose changes go")
 	case v.Connection == StandAlone:
 		return Step{Action: Adjust, Why: "it is not connected with the other host, and does not try"}
 	case v.Connection != Connected:

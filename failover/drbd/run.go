@@ -13,10 +13,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Execute is Run for the programs of this host. What touches a frozen disk cannot be killed: it is left behind, and ends when the
-// disk does.
+// Execute implements Run with real processes. When ctx ends, it kills the process but does not wait for it,
+// because a process that is blocked on a frozen disk cannot exit until the disk is unfrozen.
 func Execute(ctx context.Context, program string, args ...string) (string, error) {
-	cmd := exec.Command(findProgram(program), args...) // not CommandContext: its Wait would wait for what cannot be killed
+	// With CommandContext, the caller would wait for a process that cannot be killed.
+	cmd := exec.Command(findProgram(program), args...)
 	cmd.Env = []string{"PATH=" + strings.Join(searchPath, ":"), "LC_ALL=C"}
 	cmd.Dir = "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -40,7 +41,8 @@ func Execute(ctx context.Context, program string, args ...string) (string, error
 	}
 }
 
-// directories are where root finds programs. Who runs `pgproxy check` may not have all of them in his PATH.
+// searchPath lists the directories in which root finds commands. A user who runs `pgproxy check` may not have
+// all of them in PATH.
 var searchPath = []string{"/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/local/bin", "/usr/bin", "/bin"}
 
 func findProgram(program string) string {

@@ -21,7 +21,7 @@ func TestExecute(t *testing.T) {
 	}
 }
 
-// A program that does not end is given up, and does not keep the caller.
+// TestExecuteIsBounded checks that Execute returns when its context ends, even if the process does not exit.
 func TestExecuteIsBounded(t *testing.T) {
 	ctx, cancel := context.WithTimeoutCause(t.Context(), 50*time.Millisecond, errors.New("too long"))
 	defer cancel()

@@ -18,51 +18,56 @@ import (
 	"github.com/pgproxy/pgproxy/internal/notify"
 )
 
-// Socket is where the Service of a host listens.
+// Socket is the path of the Unix socket on which the Service listens.
 const Socket = "/run/pgproxy-disk.sock"
 
 const (
 	inspectTimeout = 5 * time.Second
-	// stepTimeout is long: `drbdadm primary` waits for a host that has just died, and tries four times.
+	// stepTimeout limits one step. It is long because `drbdadm primary` waits for a peer that has just
+	// failed, and makes four attempts.
 	stepTimeout = time.Minute
-	// fenceTimeout is for a question that this process answers from memory.
+	// fenceTimeout limits a request that the Service answers from memory.
 	fenceTimeout = 2 * time.Second
-	// awaitTimeout ends the wait of a client that may have gone.
+	// awaitTimeout limits an Await request, because its client may have disconnected.
 	awaitTimeout = time.Minute
 )
 
-// Limits on the clients of the socket. A Keeper has a few requests open, each of less than 100 bytes.
+// These constants limit the clients of the socket. A Keeper has only a few requests open, each smaller than
+// 100 bytes.
 const (
-	maxRequest        = 4 << 10 // bytes
-	maxClients        = 64      // further ones are refused
-	requestsPerSecond = 200     // further ones wait in the kernel's backlog
+	maxRequest        = 4 << 10 // maximum size of a request in bytes
+	maxClients        = 64      // additional clients are refused
+	requestsPerSecond = 200     // additional connections wait in the kernel's backlog
 )
 
-// request is one line that a client sends, and answer the line that it gets.
+// request is the line of JSON that a client sends. The Service replies with one response.
 type request struct {
 	Look   bool   `json:"look,omitempty"`
 	Action Action `json:"action,omitempty"`
-	// Alone: a majority has recorded that the other disk gets nothing. With Promote only.
+	// Alone means that a majority has recorded that the peer's disk no longer receives writes. It applies
+	// only to Promote.
 	Alone bool `json:"alone,omitempty"`
-	// Fence is the resource about whose other host DRBD's handler asks.
+	// Fence is the resource for which DRBD has called the fence-peer handler.
 	Fence string `json:"fence,omitempty"`
-	// Unfence is the resource whose disks are both up to date again, as DRBD's handler reports.
+	// Unfence is the resource for which DRBD has called the unfence-peer handler, because both disks are up
+	// to date again.
 	Unfence string `json:"unfence,omitempty"`
-	Await   bool   `json:"await,omitempty"` // the answer comes at the next Unfence
+	Await   bool   `json:"await,omitempty"` // delays the response until the next Unfence request
 	// Shutdown asks whether the host is shutting down.
 	Shutdown bool `json:"shutdown,omitempty"`
 }
 
 type response struct {
 	Look  *Look  `json:"look,omitempty"`
-	Alone bool   `json:"alone,omitempty"` // of Fence: this host may go on without the other one
+	Alone bool   `json:"alone,omitempty"` // result of Fence: true if this host may continue without its peer
 	Error string `json:"error,omitempty"`
-	Later bool   `json:"later,omitempty"` // the step was refused by the state of the hosts, which may change
+	Later bool   `json:"later,omitempty"` // true if DRBD refused the step in the current state of the hosts
 
-	Shutdown bool `json:"shutdown,omitempty"` // of Shutdown: the host is shutting down
+	Shutdown bool `json:"shutdown,omitempty"` // result of Shutdown: true if the host is shutting down
 }
 
-// Service carries out steps for the pgproxy of this host. It runs as root, and does nothing by itself.
+// Service executes steps on behalf of the pgproxy member on this host. It runs as root and acts only on
+// request.
 type Service struct {
 	device *Device
 	cfg    Config
@@ -73,19 +78,20 @@ type Service struct {
 
 	mu struct {
 		sync.Mutex
-		running map[Action]time.Time // steps that have not ended, and since when
-		alone   bool                 // a Promote without the other disk is one of them
+		running map[Action]time.Time // start time of each running step
+		alone   bool                 // true while a Promote without the peer's disk is running
 	}
 }
 
-// NewService returns a service for one disk.
+// NewService returns a Service for the disk that cfg describes.
 func NewService(cfg Config, run Run, log *slog.Logger) *Service {
 	s := &Service{device: NewDevice(cfg, run), cfg: cfg, log: log}
 	s.mu.running = make(map[Action]time.Time)
 	return s
 }
 
-// Run answers the clients of a listener until ctx ends. Who may connect is for the mode of its socket to say.
+// Run serves requests from the listener until ctx ends. Access is controlled only by the permissions of the
+// socket.
 func (s *Service) Run(ctx context.Context, in net.Listener) error {
 	defer context.AfterFunc(ctx, func() { in.Close() })()
 	var clients sync.WaitGroup
@@ -93,7 +99,7 @@ func (s *Service) Run(ctx context.Context, in net.Listener) error {
 	slots := make(chan struct{}, maxClients)
 	pace := rate.NewLimiter(requestsPerSecond, requestsPerSecond)
 	for {
-		_ = pace.Wait(ctx) // it fails only when ctx ends
+		_ = pace.Wait(ctx) // fails only when ctx ends
 		conn, err := in.Accept()
 		if ctx.Err() != nil {
 			return nil
@@ -130,7 +136,8 @@ func (s *Service) serve(ctx context.Context, conn net.Conn) {
 	default:
 		a.Error = fmt.Sprintf("read request: %v", err)
 	}
-	_ = json.NewEncoder(conn).Encode(a) // a client that has gone asks again
+	// Ignore a write error. A client that has disconnected sends its request again.
+	_ = json.NewEncoder(conn).Encode(a)
 }
 
 func (s *Service) handle(ctx context.Context, q request) (a response) {
@@ -168,7 +175,7 @@ func (s *Service) handle(ctx context.Context, q request) (a response) {
 	return a
 }
 
-// Look returns the state of the disk, and checks the settings that DRBD runs with.
+// Look returns the current state of the disk, including the result of checking DRBD's active settings.
 func (s *Service) Look(ctx context.Context) (Look, error) {
 	l, err := s.device.Look(ctx)
 	if err == nil && l.Configured {
@@ -177,17 +184,19 @@ func (s *Service) Look(ctx context.Context) (Look, error) {
 	return l, err
 }
 
-// shuttingDown reports whether systemd is shutting the host down. It returns false on a host without systemd. The question is the
-// Service's because other users than root reach systemd only through D-Bus, which may have stopped already.
+// shuttingDown reports whether systemd is shutting down the host. It returns false on a host without systemd.
+// The Service performs this check because users other than root reach systemd only through D-Bus, which may
+// have stopped already.
 func (s *Service) shuttingDown(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
-	state, _ := s.device.run(ctx, "systemctl", "is-system-running") // every state but "running" is an error
+	// systemctl exits with an error in every state except "running".
+	state, _ := s.device.run(ctx, "systemctl", "is-system-running")
 	return slices.Contains(strings.Split(state, "\n"), "stopping")
 }
 
-// Do carries out a step, unless the same one has not ended yet: that may be for as long as the disk is frozen, and the way
-// out of that is another step.
+// Do executes a step. It returns an error if a step with the same action is still running. Different actions
+// may run concurrently, because a step can hang on a frozen disk until another step unfreezes it.
 func (s *Service) Do(ctx context.Context, action Action, alone bool) error {
 	s.mu.Lock()
 	if since, busy := s.mu.running[action]; busy {
@@ -215,9 +224,11 @@ func (s *Service) Do(ctx context.Context, action Action, alone bool) error {
 	return err
 }
 
-// MayGoAlone answers DRBD's handler. It is called for a secondary that is to become primary without the other host, and for a primary
-// that has lost it. Only the first gets a yes, and only while the order for it is carried out. The other one stays frozen
-// until a Resume: so the handler never has to wait for the leader, and DRBD, which asks once, is not left without an answer.
+// MayGoAlone answers DRBD's fence-peer handler. DRBD calls the handler when a secondary is to be promoted
+// without its peer, and when a primary has lost its peer. MayGoAlone returns true only in the first case, and
+// only while a Promote that a majority has recorded is running. A primary stays frozen until a Resume step.
+// The handler therefore never waits for the leader, and DRBD, which calls it only once, always gets a
+// response.
 func (s *Service) MayGoAlone(resource string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -16,7 +16,7 @@ import (
 
 var testConfig = Config{Kind: "drbd", Resource: drbdpair.Resource, Mount: "/data", Filesystem: "ext4"}
 
-// serviceOn returns a Service on a host of a model, which asks it as DRBD does.
+// serviceOn returns a Service for a simulated host, which calls the Service's handlers as DRBD would.
 func serviceOn(h *drbdpair.Host) *Service {
 	run := func(_ context.Context, program string, args ...string) (string, error) {
 		output, code := h.Run(program, args...)
@@ -33,7 +33,7 @@ func serviceOn(h *drbdpair.Host) *Service {
 	return s
 }
 
-// serve runs a Service on a host of a pair and returns its client.
+// serve runs s on a socket and returns a client for it.
 func serve(t *testing.T, s *Service) Client {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "s")
@@ -71,7 +71,8 @@ func TestClientTakesTheDisk(t *testing.T) {
 	}
 }
 
-// DRBD's handler gets a yes only while a promotion is under way that a majority knows of.
+// TestOnlyARecordedPromotionFences checks that the fence-peer handler succeeds only during a promotion that a
+// majority has recorded.
 func TestOnlyARecordedPromotionFences(t *testing.T) {
 	pair := drbdpair.New()
 	h := pair.Host(1)
@@ -113,7 +114,8 @@ func TestStrangeRequests(t *testing.T) {
 	}
 }
 
-// Who can write to the disk must get no other rights by it.
+// TestMountGivesNoRights checks that the disk is mounted with nosuid and nodev, so that write access to it
+// grants no other privileges.
 func TestMountGivesNoRights(t *testing.T) {
 	var last string
 	d := NewDevice(testConfig, func(_ context.Context, program string, args ...string) (string, error) {

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// handlerEvery is how often a Service reads DRBD's configuration files again.
+// handlerCheckInterval is how often a Service rereads the fence-peer handler from DRBD's configuration files.
 const handlerCheckInterval = 10 * time.Second
 
 // wrongInKernel describes the options of the running resource that differ from the requirements. It returns "" if none does.
@@ -23,7 +23,7 @@ func (d *Device) wrongInKernel(ctx context.Context, isV9 bool) (string, error) {
 	}
 	var wrong []string
 	required := requirements(isV9)
-	for line := range strings.Lines(text) { // such as "protocol C; # default"
+	for line := range strings.Lines(text) { // for example "protocol C; # default"
 		option, _, _ := strings.Cut(line, ";")
 		words := strings.Fields(option)
 		for _, r := range required {
@@ -38,8 +38,9 @@ func (d *Device) wrongInKernel(ctx context.Context, isV9 bool) (string, error) {
 	return fmt.Sprintf("DRBD runs with %s; when its files are right, run on that host: drbdadm adjust %s", strings.Join(wrong, ", "), d.cfg.Resource), nil
 }
 
-// wrongFencePeer describes a fence-peer handler that is not pgproxy's. It returns "" for pgproxy's. The kernel does not know the
-// handlers: drbdadm reads them from the files at each call, so a change takes effect without `adjust`.
+// wrongFencePeer returns a message if the fence-peer handler is not pgproxy's, or "" if it is. It checks the
+// configuration files rather than the kernel, because drbdadm reads the handlers from the files at each call.
+// A change therefore takes effect without `adjust`.
 func (d *Device) wrongFencePeer(ctx context.Context) (string, error) {
 	resource, err := readResource(ctx, d.run, d.cfg.Resource)
 	if err != nil {
@@ -51,16 +52,17 @@ func (d *Device) wrongFencePeer(ctx context.Context) (string, error) {
 	return "", nil
 }
 
-// settingsWatch checks the settings that DRBD has in effect. When they cannot be read, as on an overloaded host, the last result stands.
+// settingsWatch checks DRBD's active settings. If they cannot be read, for example on an overloaded host, it
+// keeps the previous result.
 type settingsWatch struct {
 	mu struct {
 		sync.Mutex
-		kernel, handler string    // what was last found wrong
-		filesRead       time.Time // without an error
+		kernel, handler string    // last results of wrongInKernel and wrongFencePeer
+		filesRead       time.Time // when the configuration files were last read successfully
 	}
 }
 
-// check returns Look.Unsafe and Look.Unchecked.
+// check returns the values for Look.Unsafe and Look.Unchecked.
 func (w *settingsWatch) check(ctx context.Context, d *Device, isV9 bool) (unsafe, unchecked string) {
 	w.mu.Lock()
 	filesDue := time.Since(w.mu.filesRead) >= handlerCheckInterval

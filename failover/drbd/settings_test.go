@@ -45,7 +45,8 @@ func TestCheckReadsTheKernel(t *testing.T) {
 	}
 }
 
-// While the holder runs with unsafe settings, the record must not allow a failover to the other disk.
+// TestSettingsChangeWhileRunning checks that the record forbids a failover to the peer's disk while the owner
+// runs with unsafe settings.
 func TestSettingsChangeWhileRunning(t *testing.T) {
 	for want, spoil := range map[string]func(*drbdpair.Host){
 		"fencing dont-care": func(h *drbdpair.Host) { h.Options = map[string]string{"fencing": "dont-care"} },
@@ -55,7 +56,7 @@ func TestSettingsChangeWhileRunning(t *testing.T) {
 			c.with(func(p *drbdpair.Pair) { spoil(p.Host(1)) })
 			time.Sleep(handlerCheckInterval + 2*time.Second)
 			c.wantTrouble(t, 1, want)
-			c.holds(t, 0, "h1", "h2") // the settings of the waiting host do not affect writes
+			c.holds(t, 0, "h1", "h2") // the secondary's settings do not affect writes
 
 			c.give(t, "h2")
 			time.Sleep(5 * time.Second)
@@ -78,7 +79,8 @@ func TestSettingsChangeWhileRunning(t *testing.T) {
 	}
 }
 
-// A check that fails changes no verdict: a busy host must neither lose its partner nor get it back by that.
+// TestSettingsCannotBeRead checks that a failed check of the settings keeps the previous result. The peer's
+// disk must be neither removed from the record nor added to it.
 func TestSettingsCannotBeRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := drbdpair.New().Host(0)

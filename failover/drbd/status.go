@@ -6,58 +6,59 @@ import (
 	"strings"
 )
 
-// Role is what DRBD lets a host do with the device.
+// Role is the DRBD role of a host.
 type Role string
 
-// The roles, in DRBD's words.
+// These are the roles, as DRBD spells them.
 const (
-	Primary     Role = "Primary"   // the only one that may open the device
-	Secondary   Role = "Secondary" // it gets what the other one writes
-	RoleUnknown Role = "Unknown"   // of a host that is not connected
+	Primary     Role = "Primary"   // the only role that may open the device
+	Secondary   Role = "Secondary" // receives the writes of the primary
+	RoleUnknown Role = "Unknown"   // role of a peer that is not connected
 )
 
-// Disk is the state of one host's copy, in DRBD's words. It tells how the copy stood when the hosts last met: one that
-// was cut off goes on calling itself UpToDate.
+// Disk is the DRBD state of one host's disk. It reflects the last contact between the hosts, so a disk that
+// was cut off from its peer still reports UpToDate.
 type Disk string
 
-// The states that steps depend on. Attaching, Failed and Negotiating pass by themselves.
+// These are the disk states that steps depend on. The states Attaching, Failed and Negotiating are transient.
 const (
 	Diskless     Disk = "Diskless"
-	Inconsistent Disk = "Inconsistent" // half a copy, while it is being synchronized
-	Outdated     Disk = "Outdated"     // whole, and known to lack writes
-	DiskUnknown  Disk = "DUnknown"     // of a host that is not connected
-	Consistent   Disk = "Consistent"   // whole; nobody was asked yet whether it lacks writes
+	Inconsistent Disk = "Inconsistent" // unusable until a resynchronization completes
+	Outdated     Disk = "Outdated"     // consistent, but known to be missing writes
+	DiskUnknown  Disk = "DUnknown"     // disk of a peer that is not connected
+	Consistent   Disk = "Consistent"   // consistent, but not yet known to be up to date
 	UpToDate     Disk = "UpToDate"
 )
 
-// Connection is how far a host is connected with the other one.
+// Connection is the state of the DRBD connection to the peer.
 type Connection string
 
-// The states that steps depend on.
+// These are the connection states that steps depend on.
 const (
 	Connected  Connection = "Connected"
-	StandAlone Connection = "StandAlone" // it does not try any more: an order, or two that were primaries
+	StandAlone Connection = "StandAlone" // not trying to connect, after a disconnect command or a split brain
 )
 
-// Status is what DRBD says of the resource on this host.
+// Status is the state that DRBD reports for the resource on this host.
 type Status struct {
-	Configured bool       `json:"configured"`         // the kernel has the resource
-	Resource   string     `json:"resource,omitempty"` // its name
+	Configured bool       `json:"configured"`         // true if the resource exists in the kernel
+	Resource   string     `json:"resource,omitempty"` // name of the resource
 	Role       Role       `json:"role,omitempty"`
 	Disk       Disk       `json:"disk,omitempty"`
-	Frozen     bool       `json:"frozen,omitempty"`    // DRBD itself holds all writes, and their writers cannot be killed
-	Suspended  bool       `json:"suspended,omitempty"` // an operator holds all writes, with `drbdadm suspend-io`
+	Frozen     bool       `json:"frozen,omitempty"`    // true if DRBD has frozen all writes; blocked writers cannot be killed
+	Suspended  bool       `json:"suspended,omitempty"` // true if an operator has run `drbdadm suspend-io`
 	Connection Connection `json:"connection,omitempty"`
 	PeerRole   Role       `json:"peer_role,omitempty"`
 	PeerDisk   Disk       `json:"peer_disk,omitempty"`
-	Synced     float64    `json:"synced,omitempty"` // per cent, while one copy is made from the other
+	Synced     float64    `json:"synced,omitempty"` // progress of a running resynchronization, in percent
 
-	minor string // of the device
-	isV9  bool   // the kernel runs DRBD 9
+	minor string // minor number of the device
+	isV9  bool   // true if the kernel runs DRBD 9
 }
 
-// parseStatus reads what `drbdsetup status RESOURCE --verbose` prints. Versions 8.4 and 9 use the same words; 8.4 has no JSON. The
-// connection stands in front of the peer's role, and what comes before it is of this host.
+// parseStatus parses the output of `drbdsetup status RESOURCE --verbose`. DRBD 8.4 has no JSON output, but
+// uses the same keys as DRBD 9. A role before the "connection" key belongs to this host, and a role after it
+// belongs to the peer.
 func parseStatus(text string) (Status, error) {
 	s := Status{Connection: StandAlone, PeerRole: RoleUnknown, PeerDisk: DiskUnknown}
 	disks, peers := 0, 0
@@ -103,22 +104,23 @@ func parseStatus(text string) (Status, error) {
 	case !s.Configured:
 		return Status{}, fmt.Errorf("read status of DRBD: no role in %q", text)
 	case disks == 0:
-		return Status{}, nil // it is being configured
+		// The resource is still being configured.
+		return Status{}, nil
 	case disks > 1 || peers > 1:
 		return Status{}, fmt.Errorf("read status of DRBD: %d volumes and %d other hosts, want one of each", disks, peers)
 	}
 	return s, nil
 }
 
-// justCreated is the generation of a copy on which nothing was written yet (8.4: UUID_JUST_CREATED).
+// justCreated is the data generation of a disk that has never been written (UUID_JUST_CREATED in DRBD 8.4).
 const justCreated = 4
 
-// parseGenerations reads what `drbdadm get-gi` prints: the newest generation of the data, and those before it. The lowest bit of
-// each tells another thing, namely whether the host was primary.
+// parseGenerations parses the output of `drbdadm get-gi` into the data generations, newest first. It clears
+// the lowest bit of each identifier, which only records whether the host was the primary.
 func parseGenerations(text string) (all []uint64) {
 	for i, field := range strings.Split(text, ":") {
 		n, err := strconv.ParseUint(strings.TrimSpace(field), 16, 64)
-		if err != nil || i >= 4 { // flags follow
+		if err != nil || i >= 4 { // the remaining fields are flags
 			break
 		}
 		if n &^= 1; n != 0 && n != justCreated {
@@ -128,7 +130,8 @@ func parseGenerations(text string) (all []uint64) {
 	return all
 }
 
-// parseAhead reads in /proc/drbd of 8.4 how many bytes the other host lacks. Version 9 does not have that there: 0.
+// parseAhead returns the number of bytes that the peer is missing, from the /proc/drbd text of DRBD 8.4. It
+// returns 0 for DRBD 9, which does not list that number there.
 func parseAhead(text, minor string) uint64 {
 	_, text, _ = strings.Cut("\n"+text, fmt.Sprintf("\n%2s: cs:", minor))
 	_, text, _ = strings.Cut(text, " oos:")

@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// The texts of 8.4 are from drbd-utils 9.22 with the module 8.4.11, that of 9 from drbd-utils 9.33.
+// TestParseStatus parses real output: for DRBD 8.4 from drbd-utils 9.22 with module 8.4.11, and for DRBD 9
+// from drbd-utils 9.33.
 func TestParseStatus(t *testing.T) {
 	for name, c := range map[string]struct {
 		text string
@@ -73,7 +74,7 @@ func TestParseStatusRefuses(t *testing.T) {
 	}
 }
 
-// From a real pair whose hosts were both primary without each other.
+// TestParseWhatIsAhead parses the generations and out-of-sync sizes of a real pair in a split brain.
 func TestParseWhatIsAhead(t *testing.T) {
 	one, two := parseGenerations("250BD0002D836B05:ED0B111CD0051F11:0000000000000000:0000000000000000:1:1:1:0:0:0:0\n"),
 		parseGenerations("4EB35FCC261A9CF8:ED0B111CD0051F10:0000000000000000:0000000000000000:1:1:0:0:0:1:0\n")

@@ -9,7 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
 )
 
-// onBothVersions runs a test on the models of DRBD 8.4 and 9. It begins when h1 holds the disk and both disks count.
+// onBothVersions runs a test on the simulations of DRBD 8.4 and 9. The test starts with h1 as the owner and
+// both disks up to date.
 func onBothVersions(t *testing.T, name string, test func(*testing.T, *rig)) {
 	for version, nine := range map[string]bool{"8.4": false, "9": true} {
 		t.Run(name+" on "+version, func(t *testing.T) {
@@ -24,7 +25,7 @@ func onBothVersions(t *testing.T, name string, test func(*testing.T, *rig)) {
 	}
 }
 
-// drbdadm runs a command as an operator does.
+// drbdadm runs a drbdadm command on host n, as an operator would.
 func (c *rig) drbdadm(t *testing.T, n int, command string) {
 	t.Helper()
 	c.with(func(p *drbdpair.Pair) {
@@ -41,7 +42,7 @@ func (c *rig) wantTrouble(t *testing.T, n int, want string) {
 	}
 }
 
-// idles checks that the Keepers take no further step and leave the record as it is.
+// idles checks that the Keepers take no further step and leave the record unchanged.
 func (c *rig) idles(t *testing.T) {
 	t.Helper()
 	var epoch uint64
@@ -54,7 +55,8 @@ func (c *rig) idles(t *testing.T) {
 	})
 }
 
-// sync waits for the hosts to connect, lets the synchronization end, and waits for its record.
+// sync waits for the hosts to connect, completes the resynchronization, and waits until the record reflects
+// it.
 func (c *rig) sync() {
 	time.Sleep(20 * time.Second)
 	c.with((*drbdpair.Pair).Sync)
@@ -74,7 +76,7 @@ func TestFailedDiskIsAttachedAgain(t *testing.T) {
 		c.with(func(p *drbdpair.Pair) { p.Host(0).Run("umount", "/data") })
 		c.drbdadm(t, 0, "secondary")
 		c.give(t, "h2")
-		time.Sleep(3 * time.Second) // h2 is the primary before h1 attaches its disk
+		time.Sleep(3 * time.Second) // let h2 become the primary before h1 attaches its disk
 		c.start(t, 0)
 		c.sync()
 		c.holds(t, 1, "h2", "h1")
@@ -95,7 +97,7 @@ func TestSuspendIO(t *testing.T) {
 		c.drbdadm(t, 0, "suspend-io")
 		c.with(func(p *drbdpair.Pair) { p.Cut(); p.Notice() })
 		time.Sleep(2 * time.Second)
-		c.holds(t, 0, "h1") // the operator's resume-io will not ask
+		c.holds(t, 0, "h1") // the record must change now, because resume-io does not call the handler
 		c.idles(t)
 		if c.writes(0) {
 			t.Error("writes go on")
@@ -129,7 +131,8 @@ func TestSuspendIO(t *testing.T) {
 	})
 }
 
-// This is why the server is moved before its host shuts down.
+// TestShutdownOfAPrimaryOfNine checks that the peer can take over from a DRBD 9 primary that shuts down only
+// if the server was moved first.
 func TestShutdownOfAPrimaryOfNine(t *testing.T) {
 	for _, moved := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -154,7 +157,8 @@ func TestShutdownOfAPrimaryOfNine(t *testing.T) {
 	}
 }
 
-// The link between the disks returns before the former holder has heard of the new record.
+// TestFrozenPrimaryOfNineMeetsANewerOne restores the DRBD connection before the former owner has seen the new
+// record. It checks that the former owner does not continue on its Outdated disk.
 func TestFrozenPrimaryOfNineMeetsANewerOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -193,7 +197,8 @@ func TestFrozenPrimaryOfNineMeetsANewerOne(t *testing.T) {
 	})
 }
 
-// The former holder may still be connected when it gives up its writes. The disk of the next holder must stay usable.
+// TestAbandonLeavesTheOtherDiskUpToDate checks that the next owner's disk stays usable if the former owner
+// abandons its writes while still connected.
 func TestAbandonLeavesTheOtherDiskUpToDate(t *testing.T) {
 	onBothVersions(t, "connected", func(t *testing.T, c *rig) {
 		c.stop[0]()
