@@ -135,7 +135,7 @@ func (p *taskProgress) get() (float64, string) {
 // New returns an Agent. It opens no files or connections.
 func New(cfg Config, deps Deps) (*Agent, error) {
 	if os.Geteuid() == 0 {
-		return nil, errors.New("an agent must run as the operating system's user of the PostgreSQL server, mostly postgres, and not as root: the server refuses root, and so do its programs")
+		return nil, errors.New("the agent must run as the operating system user of the PostgreSQL server (usually postgres), not as root: PostgreSQL refuses to run as root")
 	}
 	if err := cfg.validate(); err != nil {
 		return nil, err
@@ -258,7 +258,7 @@ func (a *Agent) initialize() error {
 	a.archive.load()
 	// The server's disk may be unmounted or read-only, which must not stop pgproxy.
 	if err := a.resumeRebuild(); err != nil {
-		a.log.Warn("an interrupted rebuild is neither finished nor taken back yet", "err", err)
+		a.log.Warn("could not finish or roll back an interrupted rebuild; it will be retried", "err", err)
 	}
 	return nil
 }
@@ -269,7 +269,7 @@ func (a *Agent) startCheckpoint() {
 	go func() {
 		defer a.background.Done()
 		if err := a.checkpoint(a.runCtx); err != nil && a.runCtx.Err() == nil {
-			a.log.Warn("checkpoint after the promotion", "err", err)
+			a.log.Warn("checkpoint after the promotion failed", "err", err)
 		}
 	}()
 }
@@ -282,7 +282,7 @@ func (a *Agent) awaitConfirmation(ctx context.Context, t *task) error {
 		err := a.confirm(ctx, t)
 		// The operation may need the data of the old server.
 		if err == nil && a.deps.State().Operation != nil {
-			err = errors.New("the primary is being changed")
+			err = errors.New("a failover or switchover is in progress")
 		}
 		if err == nil || errors.Is(err, errStateChanged) {
 			return err
@@ -366,7 +366,7 @@ func (a *Agent) saveLayout(s inspection) error {
 	}
 	links, err := os.ReadDir(filepath.Join(dir, "pg_tblspc"))
 	if err != nil {
-		return fmt.Errorf("look at tablespaces: %w", err)
+		return fmt.Errorf("list tablespaces: %w", err)
 	}
 	for _, e := range links {
 		if target, err := os.Readlink(filepath.Join(dir, "pg_tblspc", e.Name())); err == nil {

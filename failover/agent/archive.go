@@ -83,7 +83,7 @@ func (k *archiveKeeper) run(ctx context.Context) {
 		err := k.check(ctx)
 		if text := fmt.Sprint(err); text != lastLogged && ctx.Err() == nil {
 			if lastLogged = text; err != nil {
-				k.a.log.Warn("keep the WAL archive whole", "err", err)
+				k.a.log.Warn("could not check or complete the WAL archive", "err", err)
 			}
 		}
 		wait := inspectInterval
@@ -196,7 +196,7 @@ func (k *archiveKeeper) dropArchived(ctx context.Context, v archiveView) (kept [
 			kept = append(kept, name)
 			continue
 		}
-		k.a.log.Info("another server has archived a kept file", "file", name)
+		k.a.log.Info("removing a kept WAL file that another server has archived", "file", name)
 		err = errors.Join(err, remove(filepath.Join(k.a.keptWALDir(), name)))
 	}
 	return kept, err
@@ -268,7 +268,7 @@ func (k *archiveKeeper) publish(ctx context.Context, v archiveView, primary bool
 	case k.backlogSince.IsZero():
 		k.backlogSince = time.Now()
 	case time.Since(k.backlogSince) >= backlogWait:
-		detail := fmt.Sprintf("files wait in %s: %s. Remove a file there if the archive has an identical one", k.a.keptWALDir(), k.lastError)
+		detail := fmt.Sprintf("files are waiting in %s: %s. Remove a file from there if the archive has an identical one", k.a.keptWALDir(), k.lastError)
 		r.problems = append(r.problems, cluster.LocalProblem{Kind: cluster.ProblemArchiveBacklog.String(), Detail: detail})
 	}
 	hole, err := k.openHole(ctx, v)

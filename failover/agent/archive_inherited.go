@@ -111,7 +111,7 @@ func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to
 	if !earlier {
 		// Agents of earlier releases never report an archive position, so its absence means nothing there.
 		if v.state.Format >= cluster.FourthRelease {
-			err = k.recordHole("it is not known how far the last primary had archived", walFileName(last.Timeline, uint64(last.End)/v.segmentSize-1, v.segmentSize))
+			err = k.recordHole("it is unknown how far the previous primary had archived", walFileName(last.Timeline, uint64(last.End)/v.segmentSize-1, v.segmentSize))
 		}
 		return v.segmentStart(last.End), v.segmentStart(last.End), err
 	}
@@ -129,11 +129,11 @@ func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to
 		}
 	}
 	if len(names) > 0 {
-		k.a.log.Info("archive the WAL that the last primary may not have archived", "first", names[0], "files", len(names), "missing", len(missing))
+		k.a.log.Info("archiving WAL that the previous primary may not have archived", "first", names[0], "files", len(names), "missing", len(missing))
 		err = errors.Join(err, syncDir(filepath.Dir(k.a.statusFile("", ".ready"))), k.wakeArchiver())
 	}
 	if len(missing) > 0 {
-		text := fmt.Sprintf("this server did not have %s to %s when it had to archive them", missing[0], missing[len(missing)-1])
+		text := fmt.Sprintf("WAL files %s to %s were missing on this server when it had to archive them", missing[0], missing[len(missing)-1])
 		err = errors.Join(err, k.recordHole(text, missing[0], missing[len(missing)-1]))
 	}
 	return from, to, err
@@ -156,7 +156,7 @@ func (a *Agent) markOldSegmentsDone() {
 		}
 	}
 	if err != nil {
-		a.log.Warn("old WAL may be archived again", "err", err)
+		a.log.Warn("could not mark old WAL segments as archived; they may be archived again", "err", err)
 	}
 }
 
@@ -196,14 +196,14 @@ func (k *archiveKeeper) switchSegment(ctx context.Context) error {
 func (k *archiveKeeper) superviseArchiver(ctx context.Context, v archiveView, inherited []string) error {
 	row, err := query(ctx, &k.a.localConn, `SELECT last_failed_wal, (extract(epoch FROM last_failed_time) * 1e6)::bigint FROM pg_stat_archiver`)
 	if err != nil {
-		return fmt.Errorf("look at the archiver: %w", err)
+		return fmt.Errorf("read pg_stat_archiver: %w", err)
 	}
 	r := rowReader{row: row}
 	failed, failedAt := r.text(), time.UnixMicro(int64(r.number()))
 	marked, err := os.Stat(k.a.statusFile(failed, ".ready"))
 	failing := err == nil && failedAt.After(marked.ModTime())
 	if failing {
-		k.lastError = "the archiver fails, and the server log says why"
+		k.lastError = "archiving fails (see the server log)"
 	}
 	if failing && slices.Contains(inherited, failed) {
 		k.failedAt[failed] = time.Now()

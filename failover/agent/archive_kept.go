@@ -49,7 +49,7 @@ func (a *Agent) keepUnarchived(ctx context.Context) {
 		return
 	}
 	if err := a.keepForArchive(ready, c.segmentSize); err != nil {
-		a.log.Error("log that is not archived yet is lost to the archive", "first", ready[0], "files", len(ready), "err", err)
+		a.log.Error("could not save unarchived WAL; it may be missing from the archive", "first", ready[0], "files", len(ready), "err", err)
 		return
 	}
 	left := archivePosition{SystemID: c.systemID, Archived: cluster.Archived{Timeline: c.timeline, From: math.MaxUint64}}
@@ -58,10 +58,10 @@ func (a *Agent) keepUnarchived(ctx context.Context) {
 	}
 	a.archive.formerPosition.Store(&left)
 	if err := writeJSON(a.files.archiveLeft(), left); err != nil {
-		a.log.Warn("what this server has archived is forgotten when pgproxy is restarted", "err", err)
+		a.log.Warn("could not save the archive position; it will be lost if pgproxy restarts", "err", err)
 	}
 	if len(ready) > 0 {
-		a.log.Info("log that is not archived yet is kept", "in", a.keptWALDir(), "files", len(ready))
+		a.log.Info("saved unarchived WAL for later archiving", "in", a.keptWALDir(), "files", len(ready))
 	}
 }
 
@@ -72,7 +72,7 @@ func (a *Agent) keepForArchive(names []string, size uint64) error {
 		return nil
 	}
 	to := a.keptWALDir()
-	if err := checkDiskSpace(filepath.Dir(to), "the log that is not archived yet", uint64(len(names))*size+backupSpareBytes); err != nil {
+	if err := checkDiskSpace(filepath.Dir(to), "the unarchived WAL", uint64(len(names))*size+backupSpareBytes); err != nil {
 		return err
 	}
 	for _, name := range names {
@@ -138,7 +138,7 @@ func (k *archiveKeeper) pruneKept(v archiveView, primary bool) (kept []string, e
 		return nil, fmt.Errorf("list the WAL that is kept for the archive: %w", err)
 	}
 	if len(v.history) == 0 && v.state.Timeline > 1 {
-		return nil, errors.New("the kept WAL waits, because it is not known where its timeline was left")
+		return nil, errors.New("the saved WAL cannot be archived yet, because the timeline history is unknown")
 	}
 	for _, e := range entries {
 		switch f := parseWALFile(e.Name(), v.segmentSize); {
@@ -146,7 +146,7 @@ func (k *archiveKeeper) pruneKept(v archiveView, primary bool) (kept []string, e
 		case f.onHistory(v.history, v.segmentSize), primary && f.timeline == v.state.Timeline:
 			kept = append(kept, e.Name())
 		default:
-			k.a.log.Info("WAL past the fork is not archived", "file", e.Name())
+			k.a.log.Info("discarding a WAL file that lies past the timeline fork instead of archiving it", "file", e.Name())
 			err = errors.Join(err, remove(filepath.Join(dir, e.Name())))
 		}
 	}
@@ -179,11 +179,11 @@ func (k *archiveKeeper) archiveKept(ctx context.Context, v archiveView) error {
 		if err := k.runCommand(ctx, row[0], name); err != nil {
 			if k.failedAt[name] = time.Now(); err.Error() != k.lastError && i == 0 {
 				k.lastError = err.Error()
-				k.a.log.Warn("kept WAL is not archived yet", "file", name, "err", err)
+				k.a.log.Warn("could not archive a saved WAL file; it will be retried", "file", name, "err", err)
 			}
 			continue
 		}
-		k.a.log.Info("kept WAL is archived", "file", name)
+		k.a.log.Info("archived a saved WAL file", "file", name)
 		if err := remove(filepath.Join(k.a.keptWALDir(), name)); err != nil {
 			return err
 		}

@@ -26,7 +26,7 @@ func (a *Agent) stopReplaced(ctx context.Context) error {
 	a.suspendMu.Lock()
 	defer a.suspendMu.Unlock()
 	if err := a.suspendArchiving(ctx); err != nil {
-		a.log.Warn("the server may archive WAL past the fork while it shuts down", "err", err)
+		a.log.Warn("could not suspend archiving; the server may archive WAL past the timeline fork while it shuts down", "err", err)
 	}
 	if err := a.stopHard(ctx); err != nil {
 		return err

@@ -85,7 +85,7 @@ func runChild(ctx context.Context, cmd *exec.Cmd, line func(string)) error {
 			keep(s.Text())
 		}
 		if err := s.Err(); err != nil { // a line was too long for the scanner
-			keep(fmt.Sprintf("the rest was not read: %v", err))
+			keep(fmt.Sprintf("the remaining output was not read: %v", err))
 			_, _ = io.Copy(io.Discard, r)
 		}
 	}()

@@ -121,7 +121,7 @@ const commandLineQuery = `SELECT name, setting, unit, files FROM (SELECT name, s
 func (a *Agent) overriddenSettings(ctx context.Context, last *overrides) (string, error) {
 	rows, err := queryRows(ctx, &a.localConn, commandLineQuery)
 	if err != nil {
-		return "", fmt.Errorf("look at the server's command line: %w", err)
+		return "", fmt.Errorf("read the server's command-line settings: %w", err)
 	}
 	if fmt.Sprint(rows) == last.queryResult {
 		return last.text, nil

@@ -65,7 +65,7 @@ func (c Config) Validate(fault func(key, format string, args ...any)) {
 		fault("data_directory", "want an absolute path")
 	case filepath.Clean(c.DataDirectory) == "/":
 		// recover --in-place deletes everything in the data directory.
-		fault("data_directory", "want a directory of the server's own, not /")
+		fault("data_directory", "want a directory that only the server uses, not /")
 	}
 	const pairs = "want keyword=value pairs such as host=/run/postgresql port=5432 user=postgres"
 	if c.Connect == "" || strings.Contains(c.Connect, "://") {

@@ -52,16 +52,16 @@ func isNotConfiguration(name string) bool {
 func (f files) saveConfiguration(dataDir string, l *layout) error {
 	fresh := f.configurationCopy() + ".new"
 	if err := os.RemoveAll(fresh); err != nil {
-		return fmt.Errorf("keep configuration: %w", err)
+		return fmt.Errorf("save configuration files: %w", err)
 	}
 	if err := copyConfiguration(dataDir, fresh); err != nil {
-		return fmt.Errorf("keep configuration: %w", err)
+		return fmt.Errorf("save configuration files: %w", err)
 	}
 	if !l.hasConfigFiles(fresh) {
 		return removeAll(fresh)
 	}
 	if err := os.RemoveAll(f.configurationCopy()); err != nil {
-		return fmt.Errorf("keep configuration: %w", err)
+		return fmt.Errorf("save configuration files: %w", err)
 	}
 	return rename(fresh, f.configurationCopy())
 }
@@ -118,7 +118,7 @@ func (f files) removeSourceFiles(dataDir string) error {
 		err = errors.Join(err, os.RemoveAll(filepath.Join(dataDir, name)))
 	}
 	if err != nil {
-		return fmt.Errorf("remove what is the source's: %w", err)
+		return fmt.Errorf("remove files copied from the source server: %w", err)
 	}
 	return nil
 }
@@ -323,7 +323,7 @@ const othersWrite = 0o002
 func setStartable(dataDir string, startable bool) error {
 	info, err := os.Stat(dataDir)
 	if err != nil {
-		return fmt.Errorf("look at data directory: %w", err)
+		return fmt.Errorf("examine data directory: %w", err)
 	}
 	mode := info.Mode() | othersWrite
 	if startable {

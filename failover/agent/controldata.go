@@ -175,7 +175,7 @@ func timelineAt(dataDir string, end cluster.LSN, segment uint64) (uint32, error)
 	suffix := walFileName(0, uint64(end-1)/segment, segment)[8:]
 	files, err := os.ReadDir(filepath.Join(dataDir, "pg_wal"))
 	if err != nil {
-		return 0, fmt.Errorf("look for the newest timeline: %w", err)
+		return 0, fmt.Errorf("find the newest timeline: %w", err)
 	}
 	var newest uint32
 	for _, f := range files {

@@ -22,16 +22,16 @@ func (a *Agent) reportLoss(ctx context.Context, t *task) {
 	}
 	left, ok := cluster.LeftAt(a.deps.State().History, t.timeline)
 	if !ok {
-		a.deps.Loss(nil, fmt.Sprintf("the primary's history does not say where it left timeline %d", t.timeline))
+		a.deps.Loss(nil, fmt.Sprintf("the primary's timeline history does not contain timeline %d", t.timeline))
 		return
 	}
 	loss, err := a.readLoss(ctx, t.timeline, left)
 	if err != nil {
-		a.log.Warn("what is discarded is not known", "error", err)
+		a.log.Warn("could not determine how much WAL is discarded", "error", err)
 		a.deps.Loss(nil, err.Error())
 		return
 	}
-	a.log.Info("discards what the primary did not get", "transactions", loss.Transactions, "bytes", loss.Bytes)
+	a.log.Info("discarding WAL that the current primary never received", "transactions", loss.Transactions, "bytes", loss.Bytes)
 	a.deps.Loss(&loss, "")
 }
 

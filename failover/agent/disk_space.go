@@ -20,7 +20,7 @@ const (
 
 // errDiskFull means that a step ran out of disk space. It is not a final error, because an operator can free
 // space.
-var errDiskFull = errors.New("no space is left on its disk; it is tried again")
+var errDiskFull = errors.New("no space is left on the server's disk; the step will be retried")
 
 // diskSpaceError means that there is too little free disk space to begin a step.
 type diskSpaceError struct{ text string }
@@ -35,7 +35,7 @@ const diskSpaceRetryInterval = 5 * time.Second
 func freeBytes(dir string) (uint64, error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
-		return 0, fmt.Errorf("look at the space of %s: %w", dir, err)
+		return 0, fmt.Errorf("read the free space of %s: %w", dir, err)
 	}
 	return st.Bavail * uint64(st.Bsize), nil
 }
@@ -54,7 +54,7 @@ func checkDiskSpace(dir, what string, bytes uint64) error {
 		if bytes >= 1<<30 {
 			needed = fmt.Sprintf("%d GB", (bytes+1<<30-1)>>30)
 		}
-		return &diskSpaceError{fmt.Sprintf("too little space for %s in %s: %s are needed, and less is free", what, dir, needed)}
+		return &diskSpaceError{fmt.Sprintf("not enough free space for %s in %s: %s are needed", what, dir, needed)}
 	}
 	return nil
 }

@@ -18,7 +18,7 @@ func TestFullDiskIsNotFinal(t *testing.T) {
 }
 
 func TestRoom(t *testing.T) {
-	if err := checkDiskSpace(t.TempDir(), "a rewind", 1<<60); err == nil || !strings.Contains(err.Error(), "too little space for a rewind") {
+	if err := checkDiskSpace(t.TempDir(), "a rewind", 1<<60); err == nil || !strings.Contains(err.Error(), "not enough free space for a rewind") {
 		t.Errorf("an exabyte is there: %v", err)
 	}
 	if err := checkDiskSpace(t.TempDir(), "a rewind", 0); err != nil {

@@ -10,7 +10,7 @@ import (
 func TestNoStandbyOnASharedDisk(t *testing.T) {
 	a := idleAgent(t)
 	a.deps.Disk = func() bool { return true }
-	if err := a.startStandby(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "another host has its disk") {
+	if err := a.startStandby(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "cannot be started as a standby") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -69,7 +69,7 @@ func (a *Agent) Weaknesses(ctx context.Context) []string {
 func (a *Agent) durabilityProblems(ctx context.Context, conn execer, level *commitLevel, catalogs bool) ([]cluster.Problem, error) {
 	results, err := conn.exec(ctx, durabilityQuery)
 	if err != nil {
-		return nil, fmt.Errorf("look for settings that weaken synchronous replication: %w", err)
+		return nil, fmt.Errorf("check for settings that weaken synchronous replication: %w", err)
 	}
 	server, promised := textRows(results[0])[0], a.deps.Bounds().Synchronous
 	safe := waitsForFlush

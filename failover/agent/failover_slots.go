@@ -33,11 +33,11 @@ func (a *Agent) dropStaleSlots(ctx context.Context, source *cluster.Backend) err
 		name := sqlquote.Literal(row[0])
 		own, err := query(ctx, &a.localConn, "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE slot_name = "+name)
 		if err != nil {
-			return fmt.Errorf("look at slot %s: %w", row[0], err)
+			return fmt.Errorf("read replication slot %s: %w", row[0], err)
 		}
 		further, err := queryRows(ctx, conn, "SELECT FROM pg_replication_slots WHERE slot_name = "+name+" AND confirmed_flush_lsn >= "+sqlquote.Literal(own[0])+"::pg_lsn")
 		if err != nil {
-			return fmt.Errorf("look for slot %s on %s: %w", row[0], source.Name, err)
+			return fmt.Errorf("read replication slot %s on %s: %w", row[0], source.Name, err)
 		}
 		if len(further) == 0 {
 			// The consumer may still need the changes that only the local slot retains.
@@ -46,7 +46,7 @@ func (a *Agent) dropStaleSlots(ctx context.Context, source *cluster.Backend) err
 		if _, err := query(ctx, &a.localConn, "SELECT pg_drop_replication_slot("+name+")"); err != nil {
 			return fmt.Errorf("drop slot %s: %w", row[0], err)
 		}
-		a.log.Info("the slot of the time as the primary is dropped, and is synchronized from now on", "slot", row[0], "with", source.Name)
+		a.log.Info("dropped a failover slot left from this server's time as the primary, so that it can be synchronized", "slot", row[0], "with", source.Name)
 	}
 	return nil
 }

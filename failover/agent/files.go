@@ -60,7 +60,7 @@ func (f files) configurationCopy() string { return f.path("configuration") }
 // prepare creates the agent's directory and the password file that the server and PostgreSQL's tools read.
 func (f files) prepare(user, password string) error {
 	if err := os.MkdirAll(f.dir, 0o700); err != nil {
-		return fmt.Errorf("make the agent's directory: %w", err)
+		return fmt.Errorf("create the agent's directory: %w", err)
 	}
 	if password == "" {
 		return remove(f.passfile())

@@ -62,7 +62,7 @@ func (a *Agent) keepGuarantee(ctx context.Context) {
 		// Log an error only when it repeats, because a single one may mean that the server was just being
 		// stopped.
 		if text != "" && text == before && text != lastLogged {
-			a.log.Warn("keep synchronous_standby_names", "err", err)
+			a.log.Warn("could not check or update synchronous_standby_names", "err", err)
 			lastLogged = text
 		}
 		before = text
@@ -122,7 +122,7 @@ func (a *Agent) reconcileGuarantee(ctx context.Context, watch *replicationWatch,
 		now.followers, now.stalled, now.renamed = v.Followers(), v.stalled(), v.Renamed()
 	}
 	if step.Changed {
-		a.log.Warn("synchronous_standby_names was changed, and is put back", "to", v.Setting, "back", *step.Set)
+		a.log.Warn("synchronous_standby_names was changed outside pgproxy; restoring it", "to", v.Setting, "back", *step.Set)
 		now.changed, now.changedAt, *tested = v.Setting, time.Now(), TestWrite{}
 	}
 	a.reportGuarantee(now)
@@ -197,7 +197,7 @@ func (a *Agent) readSenders(ctx context.Context, v *GuaranteeView) (flushed clus
 			sync_state IN ('sync', 'quorum'), coalesce(host(client_addr), 'a local socket')
 		FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid`)
 	if err != nil {
-		return 0, fmt.Errorf("look at the synchronous standbys: %w", err)
+		return 0, fmt.Errorf("read pg_stat_replication: %w", err)
 	}
 	r := rowReader{row: textRows(results[0])[0]}
 	v.Setting, flushed = r.text(), r.lsn()
@@ -208,13 +208,13 @@ func (a *Agent) readSenders(ctx context.Context, v *GuaranteeView) (flushed clus
 		})
 	}
 	if r.err != nil {
-		return 0, fmt.Errorf("look at the synchronous standbys: %w", r.err)
+		return 0, fmt.Errorf("read pg_stat_replication: %w", r.err)
 	}
 	return flushed, nil
 }
 
 // errCommandLine means that synchronous_standby_names cannot be changed without restarting the server.
-var errCommandLine = errors.New("synchronous_standby_names stays as it is: it is set on the server's command line")
+var errCommandLine = errors.New("synchronous_standby_names cannot be changed, because it is set on the server's command line")
 
 // setSyncNames sets synchronous_standby_names and waits until the server has reloaded it.
 func (a *Agent) setSyncNames(ctx context.Context, value string) error {
@@ -229,7 +229,7 @@ func (a *Agent) setSyncNames(ctx context.Context, value string) error {
 	}
 	if !a.files.ownsSyncNames() {
 		if err := writeFile(a.files.syncNames(), nil); err != nil {
-			return fmt.Errorf("note that synchronous_standby_names is pgproxy's: %w", err)
+			return fmt.Errorf("record that pgproxy manages synchronous_standby_names: %w", err)
 		}
 	}
 	if err := a.alterSystem(ctx, []setting{{"synchronous_standby_names", value}}); err != nil {
@@ -242,7 +242,7 @@ func (a *Agent) setSyncNames(ctx context.Context, value string) error {
 		return err == nil && row[0] == value, err
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		return errors.New("synchronous_standby_names stays as it was: the server has not read its files again")
+		return errors.New("synchronous_standby_names has not changed, because the server has not reloaded its configuration")
 	}
 	return err
 }
@@ -254,9 +254,9 @@ func (a *Agent) resetSyncNames(ctx context.Context, seen *cluster.State) error {
 		return err
 	}
 	if err := a.alterSystem(ctx, nil, "synchronous_standby_names"); err != nil {
-		return fmt.Errorf("hand synchronous_standby_names back: %w", err)
+		return fmt.Errorf("reset synchronous_standby_names: %w", err)
 	}
-	a.log.Info("synchronous_standby_names is as postgresql.conf has it again")
+	a.log.Info("reset synchronous_standby_names to the value in postgresql.conf")
 	return remove(a.files.syncNames())
 }
 
@@ -310,7 +310,7 @@ func (a *Agent) writeTest(ctx context.Context) (cluster.LSN, error) {
 			return r.lsn(), r.err
 		}
 		if err = errors.Join(err, <-written); err != nil {
-			return 0, fmt.Errorf("see a commit wait for a synchronous standby: %w", err)
+			return 0, fmt.Errorf("verify that a commit waits for a synchronous standby: %w", err)
 		}
 	}
 }

@@ -292,10 +292,10 @@ func (v GuaranteeView) replicated(to cluster.LSN) bool {
 func (f foundImpostor) text() string {
 	text := fmt.Sprintf("a replication client at %s streams with the slot or the name of %s, but is not that server; stop it, or change its primary_conninfo and primary_slot_name", f.address, f.Backend)
 	if !f.Certain {
-		text = fmt.Sprintf("a replication client at %s has streamed in the name of %s, and %[2]s cannot be asked whether that was its connection; stop the client, or make %[2]s reachable", f.address, f.Backend)
+		text = fmt.Sprintf("a replication client at %s has streamed in the name of %s, and %[2]s cannot be reached to verify that connection; stop the client, or make %[2]s reachable", f.address, f.Backend)
 	}
 	if f.Confirmed {
-		text += ". It may have confirmed commits, so no failover takes place until it confirms no more and a real standby has them"
+		text += ". The client may have confirmed commits, so failover is blocked until it stops confirming and a real standby has those commits"
 	}
 	return text
 }
@@ -310,10 +310,10 @@ func (a *Agent) watchImpostors(ctx context.Context, w *impostorWatch, v *Guarant
 		if s.Identity != IdentityRefuted || isExternalSlot(s.Slot) {
 			continue
 		}
-		a.log.Warn("end a replication connection that uses the slot of a standby and is not that standby", "slot", s.Slot, "client", s.Address)
+		a.log.Warn("terminating a replication connection that uses a standby's slot but is not that standby", "slot", s.Slot, "client", s.Address)
 		end := fmt.Sprintf("SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE active_pid = %d", s.PID)
 		if _, err := queryRows(ctx, &a.localConn, end); err != nil {
-			return fmt.Errorf("end the connection that uses slot %s: %w", s.Slot, err)
+			return fmt.Errorf("terminate the connection that uses slot %s: %w", s.Slot, err)
 		}
 	}
 	return nil

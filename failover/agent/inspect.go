@@ -62,7 +62,7 @@ func (a *Agent) inspect(ctx context.Context) inspection {
 	case s = <-done:
 	case <-time.After(2 * a.cfg.Timeout):
 		// A read of the data directory is blocked. The goroutine ends when that read returns.
-		s.State, s.DiskSlow, s.err = cluster.ServerHung, true, errors.New("its data directory cannot be read")
+		s.State, s.DiskSlow, s.err = cluster.ServerHung, true, errors.New("reading the data directory hangs")
 	}
 	s.ended = time.Now()
 	return s
@@ -106,7 +106,7 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 		}
 	case orphans:
 		// The postmaster was killed, but its children are still running and can still change data.
-		s.State, s.err = cluster.ServerHung, errors.New("its postmaster is gone, other processes are not")
+		s.State, s.err = cluster.ServerHung, errors.New("the postmaster has exited, but other server processes are still running")
 	case !exists(filepath.Join(dir, "PG_VERSION")):
 		s.State = cluster.ServerMissing
 	default:
@@ -134,7 +134,7 @@ func (a *Agent) inspectSettings(dir string, s *inspection) {
 		return nil
 	})
 	if s.NoHotStandby = isOff(settings["hot_standby"]); s.NoHotStandby {
-		s.err = errors.New("it has hot_standby = off, so it follows the primary but serves no reads and is never promoted")
+		s.err = errors.New("the standby has hot_standby = off, so it follows the primary but serves no reads and is never promoted")
 	}
 }
 
@@ -297,7 +297,7 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 		r.fail(err)
 	}
 	if r.err != nil {
-		s.State, s.err = cluster.ServerUnknown, fmt.Errorf("read what the server says: %w", r.err)
+		s.State, s.err = cluster.ServerUnknown, fmt.Errorf("read the server's status: %w", r.err)
 	}
 }
 
@@ -318,10 +318,10 @@ const pauseWaitEvent = "RecoveryPause"
 func (a *Agent) runInspectQuery(ctx context.Context) ([]*pgconn.Result, error) {
 	results, err := a.localConn.exec(ctx, inspectQuery)
 	if err != nil {
-		return nil, fmt.Errorf("ask the local server: %w", err)
+		return nil, fmt.Errorf("query the local server: %w", err)
 	}
 	if len(results) != 2 || len(results[0].Rows) != 1 || len(results[1].Rows) != 1 {
-		return nil, errors.New("ask the local server: unexpected shape of the answer")
+		return nil, errors.New("query the local server: unexpected number of results or rows")
 	}
 	return results, nil
 }

@@ -56,7 +56,7 @@ func (a *Agent) removeStaleLocks(ctx context.Context, dir string) error {
 	if there, err := pgproc.In(dir); err != nil || len(there) > 0 {
 		return err
 	}
-	a.log.Info("lock file of a postmaster that is gone removed", "pid", pid)
+	a.log.Info("removing the stale lock file of a dead postmaster", "pid", pid)
 	return remove(path)
 }
 
@@ -73,9 +73,9 @@ func (a *Agent) checkNoListener(ctx context.Context) error {
 		return nil
 	} else if _, said := errors.AsType[*pgconn.PgError](err); !said {
 		// The server may be hanging, or the agent may be out of file descriptors.
-		return fmt.Errorf("nobody knows whether the server runs whose lock file is there: %w", err)
+		return fmt.Errorf("postmaster.pid exists, and it is unknown whether that server is running: %w", err)
 	}
-	return errors.New("a server answers on agent.connect, and none of its processes is seen: pgproxy must see the processes of its host's server")
+	return errors.New("a server responds at agent.connect, but its processes are not visible: pgproxy must be able to see the processes of the local server")
 }
 
 // lockLines returns the lines of a lock file, or nil if the file does not exist.

@@ -494,7 +494,7 @@ func (l *loop) housekeepingEnded(u housekeepingResult) {
 		text = u.err.Error()
 	}
 	if text != "" && text != l.housekeepingErr {
-		l.a.log.Warn("keep up slots and configuration", "err", u.err)
+		l.a.log.Warn("could not update replication slots or check the server", "err", u.err)
 	}
 	l.housekeepingErr = text
 }

@@ -14,7 +14,7 @@ type metrics struct {
 func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 	m := &metrics{steps: prometheus.NewCounterVec(prometheus.CounterOpts{
 		Namespace: "pgproxy", Name: "agent_steps_total",
-		Help: "Steps that the agent has carried out on its server, by their outcome.",
+		Help: "Number of steps that the agent has run on the local server, by step and outcome.",
 	}, []string{"step", "outcome"})}
 	if err := reg.Register(m.steps); err != nil {
 		return nil, fmt.Errorf("register metrics of failover/agent: %w", err)

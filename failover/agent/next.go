@@ -161,7 +161,7 @@ func Next(v View) Step {
 		return s
 	}
 	if t.Final || v.Now.Before(t.Again) {
-		return Step{Why: "waits before the next attempt", Trouble: fmt.Sprintf("%s: %s", s.Action, t.Err)}
+		return Step{Why: "waiting before the next attempt", Trouble: fmt.Sprintf("%s: %s", s.Action, t.Err)}
 	}
 	return s
 }
@@ -187,17 +187,17 @@ func next(v View) Step {
 	case v.Disk.Shared && !v.Disk.Usable:
 		return nextWithoutDisk(v)
 	case v.Stopped == StoppedFilled && (b == nil || b.Recovery == nil):
-		return refuse("somebody has put files into its data directory: start it when they are whole, or pgproxy recover %s copies the primary", v.Backend)
+		return refuse("the data directory was filled outside pgproxy: start the server when the files are complete, or rebuild it with pgproxy recover %s", v.Backend)
 	case v.isOtherCluster():
-		return refuse("its system identifier is %d, the cluster's is %d: it is never touched. Is it the cluster's after a major upgrade, pgproxy adopt %s says so", v.Server.SystemID, v.State.SystemID, v.Backend)
+		return refuse("the server has system identifier %d, but the cluster has %d, so pgproxy does not manage it; if this is the result of a major upgrade, run pgproxy adopt %s", v.Server.SystemID, v.State.SystemID, v.Backend)
 	case b != nil && b.Status == cluster.StatusDetached:
 		return nextDetached(v, b)
 	case fence:
-		return Step{Action: ActionFence, Why: fmt.Sprintf("no quorum for %v", v.fenceAfter())}
+		return Step{Action: ActionFence, Why: fmt.Sprintf("this member has had no majority for %v", v.fenceAfter())}
 	case b.Recovery != nil && v.Files.Rebuilt != b.Recovery.ID && v.State.Operation == nil:
 		return nextRecovery(v, b)
 	case !v.Managed && v.Server.Streaming && (v.Files.Marker || v.Files.Left):
-		return Step{Action: ActionCleanUp, Why: "it was rebuilt and streams"}
+		return Step{Action: ActionCleanUp, Why: "the rebuilt server is streaming"}
 	case !v.Managed:
 		return wait("failover.mode is not managed")
 	case v.State.Operation != nil:
@@ -284,18 +284,18 @@ func nextDetached(v View, b *cluster.Backend) Step {
 func nextRecovery(v View, b *cluster.Backend) Step {
 	switch {
 	case v.Server.State == cluster.ServerPrimary:
-		return Step{Action: ActionStopHard, Source: v.State.Primary, Why: "it is to be rebuilt and runs as a primary"}
+		return Step{Action: ActionStopHard, Source: v.State.Primary, Why: "the server needs a rebuild but is running as a primary"}
 	case v.State.Primary == "":
-		return wait("the recovery waits for a primary to copy")
+		return wait("the rebuild is waiting for a primary")
 	case v.Server.State == cluster.ServerStandby && v.Managed && !b.Rebuild && v.Server.Follows != v.State.Primary && v.canFollow():
-		follow := Step{Action: ActionFollow, Source: v.State.Primary, Why: "its data may be needed until the copy is there"}
+		follow := Step{Action: ActionFollow, Source: v.State.Primary, Why: "the old data may be needed until the base backup is complete"}
 		if t, tried := v.Tried[ActionFollow]; !tried || t.For != v.purpose(follow) || !t.Final && !v.Now.Before(t.Again) {
 			return follow
 		}
 	}
 	return Step{
 		Action: ActionRebuild, Source: v.State.Primary, Recovery: b.Recovery.ID,
-		InPlace: b.Recovery.InPlace || v.Files.InPlace, Why: "by order of an operator",
+		InPlace: b.Recovery.InPlace || v.Files.InPlace, Why: "a rebuild was requested",
 	}
 }
 
@@ -305,32 +305,32 @@ func nextAsPrimary(v View, b *cluster.Backend) Step {
 	switch v.Server.State {
 	case cluster.ServerPrimary:
 		if v.Files.Marker || v.Files.Left || v.Files.Fenced {
-			return Step{Action: ActionCleanUp, Why: "it is the primary"}
+			return Step{Action: ActionCleanUp, Why: "the server is the primary"}
 		}
-		return wait("it is the primary")
+		return wait("the server is the primary")
 	case cluster.ServerStandby:
 		switch {
 		case v.Files.Fenced && !v.Now.Before(v.QuorumUntil):
-			return wait("it was fenced and there is no quorum yet")
+			return wait("the server was fenced, and there is no majority yet")
 		case v.Files.Fenced:
-			return Step{Action: ActionRestartPrimary, Why: "the quorum is back and it is still the recorded primary"}
+			return Step{Action: ActionRestartPrimary, Why: "the majority is back, and the server is still the cluster's primary"}
 		}
-		return refuse("it is the recorded primary and runs as a standby")
+		return refuse("the server should be the primary but is running as a standby")
 	case cluster.ServerStopped:
 		return nextStoppedPrimary(v, b)
 	case cluster.ServerMissing:
-		return refuse("it is the recorded primary and its data directory is gone")
+		return refuse("the server should be the primary, but its data directory is missing")
 	case cluster.ServerHung:
-		return refuse("it does not answer")
+		return refuse("the server does not respond")
 	case cluster.ServerUnknown, cluster.ServerStarting, cluster.ServerBusy:
 	}
 	if v.Server.Stopping {
 		if v.Now.Sub(v.StoppingSince) >= v.RestartWait {
-			return Step{Action: ActionEndSenders, Why: "its shutdown waits for somebody to receive the rest of its log"}
+			return Step{Action: ActionEndSenders, Why: "the shutdown is waiting for a receiver that does not read the remaining WAL"}
 		}
-		return wait("it is shutting down")
+		return wait("the server is shutting down")
 	}
-	return wait("it is starting")
+	return wait("the server is starting")
 }
 
 // nextStoppedPrimary returns the step for a primary that is not running. After a crash, if another server
@@ -339,27 +339,27 @@ func nextStoppedPrimary(v View, b *cluster.Backend) Step {
 	start := Step{Action: ActionStartPrimary}
 	switch {
 	case v.Files.Marker || b.Rebuild:
-		return refuse("it is the recorded primary and can only be rebuilt")
+		return refuse("the server should be the primary, but cannot be started without a rebuild")
 	case v.controlUnreadable():
-		return refuse("it is the recorded primary and its control file cannot be read")
+		return refuse("the server should be the primary, but its control file cannot be read")
 	case v.Files.Fenced && v.Now.Before(v.QuorumUntil):
-		start.Why = "it was fenced, the quorum is back and it is still the recorded primary"
+		start.Why = "the server was fenced, the majority is back, and the server is still the cluster's primary"
 	case v.Stopped == StoppedBeforeAgent:
-		start.Why = "it is the recorded primary"
+		start.Why = "the server is the cluster's primary"
 	case v.staysStopped():
-		return wait("it was shut down by its operator")
+		return wait("an operator has shut the server down")
 	case v.Stopped == StoppedByOperator:
-		start.Why = "it was shut down, and no other server runs"
+		start.Why = "the server was shut down, but PostgreSQL was updated or no other server is running"
 	case v.State.FailoverOff:
-		start.Why = "it has crashed and failover is off"
+		start.Why = "the server has crashed, and failover is off"
 	case v.awaitsMove():
 		return wait("%s; the other host takes over", cluster.CrashedTwice)
 	case !v.replaceable():
-		start.Why = "it has crashed and no other server can take its place"
+		start.Why = "the server has crashed, and no standby can be promoted"
 	case v.Now.Sub(v.DownSince) >= v.RestartWait:
-		start.Why = fmt.Sprintf("it has crashed and no failover has begun within %v", v.RestartWait)
+		start.Why = fmt.Sprintf("the server has crashed, and no failover has begun within %v", v.RestartWait)
 	default:
-		return wait("it has crashed; a failover is the leader's to begin")
+		return wait("the server has crashed; waiting for the leader to begin a failover")
 	}
 	return start
 }
@@ -387,39 +387,39 @@ func nextAsStandby(v View, b *cluster.Backend) Step {
 		if s.Action == ActionNone && v.startsAsPrimary(b) {
 			// This step has no Source, so its purpose differs from that of stopping a running primary. A
 			// failure of this step therefore does not delay such a stop.
-			return Step{Action: ActionStopHard, Why: "it was a primary, and is to come up as a standby"}
+			return Step{Action: ActionStopHard, Why: "the server is a replaced primary and must start as a standby"}
 		}
 		return s
 	case cluster.ServerMissing:
 		if v.Files.Marker {
-			return rebuildStep(v, "a copy in place was not finished")
+			return rebuildStep(v, "an in-place rebuild was interrupted")
 		}
 		if v.Files.Moving {
-			return rebuildStep(v, "its copy has not come to its place")
+			return rebuildStep(v, "the base backup has not been moved into place")
 		}
-		return refuse("its data directory is gone: pgproxy recover %s makes it anew", v.Backend)
+		return refuse("the data directory is missing: rebuild the server with pgproxy recover %s", v.Backend)
 	case cluster.ServerHung:
-		return refuse("it does not answer")
+		return refuse("the server does not respond")
 	case cluster.ServerStarting:
 		if v.Files.Marker && v.Server.LogGone {
-			return rebuildStep(v, "it was rewound, and neither "+v.State.Primary+" nor an archive has the log that it needs")
+			return rebuildStep(v, "the server was rewound, but neither "+v.State.Primary+" nor the archive has the WAL that it needs")
 		}
 		// Stop the server, because only the control file of a stopped server shows whether it can follow the
 		// primary or needs a rewind.
 		if v.Server.NoHotStandby && v.Server.Follows != v.State.Primary {
-			return Step{Action: ActionStopHard, Source: v.State.Primary, Why: "it has hot_standby = off, and is to follow " + v.State.Primary}
+			return Step{Action: ActionStopHard, Source: v.State.Primary, Why: "the standby has hot_standby = off and must be restarted to follow " + v.State.Primary}
 		}
 	case cluster.ServerUnknown, cluster.ServerBusy:
 	}
-	return wait("it is starting")
+	return wait("the server is starting")
 }
 
 // nextFalsePrimary returns the step for a server that runs as a primary but is not the recorded primary (S6).
 func nextFalsePrimary(v View, b *cluster.Backend) Step {
 	if v.Server.Timeline > v.State.Timeline && !b.Rebuild {
-		return refuse("it is a primary on timeline %d, newer than the recorded %d: an operator decides", v.Server.Timeline, v.State.Timeline)
+		return refuse("the server is a primary on timeline %d, which is newer than the cluster's timeline %d: an operator must decide which data to keep", v.Server.Timeline, v.State.Timeline)
 	}
-	return Step{Action: ActionStopHard, Source: v.State.Primary, Why: "it runs as a primary and " + nameOrNone(v.State.Primary) + " is the recorded one"}
+	return Step{Action: ActionStopHard, Source: v.State.Primary, Why: "the server is running as a primary, but the cluster's primary is " + nameOrNone(v.State.Primary)}
 }
 
 // startsAsPrimary reports whether this stopped, replaced server would become a second primary if its host
@@ -432,7 +432,7 @@ func (v View) startsAsPrimary(b *cluster.Backend) bool {
 
 func nameOrNone(name string) string {
 	if name == "" {
-		return "nobody"
+		return "not set"
 	}
 	return name
 }
@@ -445,27 +445,27 @@ func nextStoppedStandby(v View, b *cluster.Backend) Step {
 	promoted := v.Server.WasPrimary && !v.Server.Backup && v.Server.Timeline > v.State.Timeline && !b.Rebuild
 	switch {
 	case v.Files.Marker && !v.Files.Rewound && !promoted:
-		return rebuildStep(v, "a rewind or a copy was begun and not finished")
+		return rebuildStep(v, "a rewind or an in-place rebuild was interrupted")
 	case b.Rebuild && b.Recovery == nil:
-		return wait("it is to be rebuilt")
+		return wait("the server needs a rebuild")
 	case v.staysStopped():
-		return wait("it was shut down by its operator")
+		return wait("an operator has shut the server down")
 	case v.Server.Timeline > v.State.Timeline && b.Recovery == nil:
-		return refuse("its data is on timeline %d, newer than the recorded %d: an operator decides", v.Server.Timeline, v.State.Timeline)
+		return refuse("the server's data is on timeline %d, which is newer than the cluster's timeline %d: an operator must decide which data to keep", v.Server.Timeline, v.State.Timeline)
 	case v.Server.Backup && v.Server.Timeline < v.State.Timeline && len(v.history()) > 0 && !v.canFollow():
-		return rebuildStep(v, "its source was lost before it was started: "+v.describeDivergence())
+		return rebuildStep(v, "the source server failed before this server was started: "+v.describeDivergence())
 	case v.Server.Backup:
-		return Step{Action: ActionStartStandby, Source: v.State.Primary, Why: "it is a new copy"}
+		return Step{Action: ActionStartStandby, Source: v.State.Primary, Why: "the data directory is a new base backup or was just rewound"}
 	case v.controlUnreadable():
-		return refuse("its control file cannot be read: pgproxy recover %s makes it anew", v.Backend)
+		return refuse("the control file cannot be read: rebuild the server with pgproxy recover %s", v.Backend)
 	case v.divergedTimeline():
-		return rebuildStep(v, fmt.Sprintf("there was another timeline %d, and a rewind would see nothing to do", v.Server.Timeline))
+		return rebuildStep(v, fmt.Sprintf("the server's timeline %d differs from the cluster's timeline of the same number, which pg_rewind cannot detect", v.Server.Timeline))
 	case v.Server.WasPrimary && !v.Server.Clean:
-		return rewindStep(v, "it was a primary and has crashed")
+		return rewindStep(v, "the server crashed while it was a primary")
 	case !v.canFollow():
 		return rewindStep(v, v.describeDivergence())
 	}
-	return Step{Action: ActionStartStandby, Source: v.State.Primary, Why: "it is a standby of " + v.State.Primary}
+	return Step{Action: ActionStartStandby, Source: v.State.Primary, Why: "the server is a standby of " + v.State.Primary}
 }
 
 // nextRunningStandby returns the step for a server that runs as a standby.
@@ -473,27 +473,27 @@ func nextRunningStandby(v View, b *cluster.Backend) Step {
 	s := v.Server
 	switch {
 	case b.Rebuild && b.Recovery == nil:
-		return wait("it is to be rebuilt")
+		return wait("the server needs a rebuild")
 	case s.Timeline > v.State.Timeline:
-		return refuse("it is a standby on timeline %d, newer than the recorded %d: an operator decides", s.Timeline, v.State.Timeline)
+		return refuse("the server is a standby on timeline %d, which is newer than the cluster's timeline %d: an operator must decide which data to keep", s.Timeline, v.State.Timeline)
 	case v.divergedTimeline():
-		return rebuildStep(v, fmt.Sprintf("there was another timeline %d, and a rewind would see nothing to do", s.Timeline))
+		return rebuildStep(v, fmt.Sprintf("the server's timeline %d differs from the cluster's timeline of the same number, which pg_rewind cannot detect", s.Timeline))
 	case !v.canFollow():
 		return rewindStep(v, v.describeDivergence())
 	case s.Insufficient != "" && v.State.Operation == nil:
-		return Step{Action: ActionRestartStandby, Source: v.State.Primary, Why: "it replays no more log: " + s.Insufficient}
+		return Step{Action: ActionRestartStandby, Source: v.State.Primary, Why: "WAL replay is paused: " + s.Insufficient}
 	case s.Follows != v.State.Primary:
 		return Step{Action: ActionFollow, Source: v.State.Primary, Why: v.State.Primary + " is the primary"}
 	case s.Streaming && (v.Files.Marker || v.Files.Left || v.Files.Fenced):
-		return Step{Action: ActionCleanUp, Why: "it streams"}
+		return Step{Action: ActionCleanUp, Why: "the server is streaming"}
 	case s.Streaming:
-		return wait("it streams from %s", v.State.Primary)
+		return wait("the server is streaming from %s", v.State.Primary)
 	case s.LogGone:
-		return rebuildStep(v, v.State.Primary+" no longer has the log that it needs")
+		return rebuildStep(v, v.State.Primary+" no longer has the WAL that this server needs")
 	case v.Files.Marker && !v.NotStreamingSince.IsZero() && v.Now.Sub(v.NotStreamingSince) >= streamAfterRewindTimeout:
-		return rebuildStep(v, fmt.Sprintf("it was rewound and has not streamed for %v", streamAfterRewindTimeout))
+		return rebuildStep(v, fmt.Sprintf("the server was rewound and has not streamed for %v", streamAfterRewindTimeout))
 	}
-	return wait("it does not stream from %s yet", v.State.Primary)
+	return wait("the server is not streaming from %s yet", v.State.Primary)
 }
 
 // divergedTimeline reports whether this server's timeline has the same number as a timeline of the cluster
@@ -532,10 +532,10 @@ func (v View) history() []cluster.Fork {
 // describeDivergence describes for the operator how this server's WAL differs from the recorded timeline.
 func (v View) describeDivergence() string {
 	if left, ok := cluster.LeftAt(v.history(), v.Server.Timeline); ok && v.Server.End > left {
-		return fmt.Sprintf("timeline %d was left at %v and its log ends at %v: %d bytes are discarded",
+		return fmt.Sprintf("the cluster forked from timeline %d at %v, but this server's WAL ends at %v: %d bytes are discarded",
 			v.Server.Timeline, left, v.Server.End, uint64(v.Server.End-left))
 	}
-	return fmt.Sprintf("its timeline %d is not in the history of timeline %d", v.Server.Timeline, v.State.Timeline)
+	return fmt.Sprintf("the server's timeline %d is not in the history of timeline %d", v.Server.Timeline, v.State.Timeline)
 }
 
 // rewindMissesFork reports whether pg_rewind would miss changes on this server. pg_rewind assumes that two
@@ -559,13 +559,13 @@ func (v View) rewindMissesFork() bool {
 func rewindStep(v View, why string) Step {
 	s := Step{Action: ActionRewind, Source: v.State.Primary, Why: why}
 	if v.Files.Marker {
-		return rebuildStep(v, why+"; the rewind before has not come to its end")
+		return rebuildStep(v, why+"; an earlier rewind did not finish")
 	}
 	if v.rewindMissesFork() {
-		return rebuildStep(v, why+"; a rewind would take a later position for the one where they part")
+		return rebuildStep(v, why+"; pg_rewind would assume a later fork position and miss changes")
 	}
 	if !v.Server.Rewindable {
-		return rebuildStep(v, why+"; it has neither checksums nor wal_log_hints for a rewind")
+		return rebuildStep(v, why+"; a rewind needs data checksums or wal_log_hints, and both are off")
 	}
 	if t, ok := v.Tried[ActionRewind]; ok && t.Final && t.For == v.purpose(s) {
 		return rebuildStep(v, why+"; the rewind failed: "+t.Err)
@@ -590,17 +590,17 @@ func nextWithoutPrimary(v View, b *cluster.Backend) Step {
 	case v.Server.State != cluster.ServerStopped:
 		return wait("there is no primary")
 	case v.State.SystemID == 0:
-		return refuse("it does not run, and no primary was ever adopted: start the servers of the cluster")
+		return refuse("the server is not running, and the cluster has never had a primary: start the PostgreSQL servers")
 	case v.Files.Marker || b.Rebuild:
-		return wait("it is to be rebuilt when there is a primary")
+		return wait("the server will be rebuilt when there is a primary")
 	case v.staysStopped():
-		return wait("it was shut down by its operator")
+		return wait("an operator has shut the server down")
 	case v.controlUnreadable():
-		return refuse("its control file cannot be read")
+		return refuse("the control file cannot be read")
 	case v.Server.WasPrimary:
-		return wait("it was a primary, and comes back when there is another")
+		return wait("the server is a former primary and rejoins when there is a new primary")
 	}
-	return Step{Action: ActionStartStandby, Why: "it is a standby"}
+	return Step{Action: ActionStartStandby, Why: "the server is a standby"}
 }
 
 func wait(format string, args ...any) Step { return Step{Why: fmt.Sprintf(format, args...)} }

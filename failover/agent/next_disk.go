@@ -17,7 +17,7 @@ func nextWithoutDisk(v View) Step {
 		}
 	case cluster.ServerUnknown, cluster.ServerMissing, cluster.ServerStopped, cluster.ServerBusy:
 	}
-	return wait("its disk is not mounted")
+	return wait("the DRBD disk is not mounted")
 }
 
 // awaitsMove reports whether a server that crashes repeatedly is left stopped, so that the leader can move it

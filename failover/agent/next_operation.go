@@ -16,7 +16,7 @@ func nextInOperation(v View, b *cluster.Backend) Step {
 	case b.Recovery != nil || b.Rebuild:
 		s = nextAwaitingRebuild(v, b, o)
 	case v.controlUnreadable():
-		s = refuse("its control file cannot be read")
+		s = refuse("the control file cannot be read")
 	case o.Phase == cluster.PhasePromote && o.Candidate == v.Backend:
 		s = nextAsCandidate(v)
 	case o.Old == v.Backend && o.Kind == cluster.Switchover:
@@ -41,9 +41,9 @@ func nextBeforeBarrier(v View, b *cluster.Backend, o *cluster.Operation) Step {
 	// Skip the checkpoint during an outage. No client would benefit, and on a full disk it would crash the
 	// server.
 	if v.Server.State == cluster.ServerPrimary && !v.stepDone(ActionCheckpoint, o.ID) && v.State.Outage == nil {
-		return Step{Action: ActionCheckpoint, Why: "it is about to be stopped"}
+		return Step{Action: ActionCheckpoint, Why: "the server is about to be stopped for a switchover"}
 	}
-	return wait("its sessions come to their end")
+	return wait("waiting for the sessions to drain")
 }
 
 // stepDone reports whether a step whose effect no inspection can detect has succeeded in the given operation.
@@ -57,27 +57,27 @@ func (v View) stepDone(a Action, operation uint64) bool {
 func nextAsCandidate(v View) Step {
 	switch v.Server.State {
 	case cluster.ServerStandby:
-		return Step{Action: ActionPromote, Why: "it is the candidate"}
+		return Step{Action: ActionPromote, Why: "the server was chosen as the new primary"}
 	case cluster.ServerStopped:
 		if v.Disk.Shared {
-			return Step{Action: ActionStartPrimary, Why: "it has the disk now"}
+			return Step{Action: ActionStartPrimary, Why: "this host now owns the DRBD disk"}
 		}
 		if v.Files.Marker {
-			return refuse("a rewind was begun and not finished")
+			return refuse("the server cannot be promoted, because a rewind was interrupted")
 		}
 		// The server stopped after its promotion had begun a new timeline, so start it as a primary.
 		if v.Server.WasPrimary && v.Server.Timeline > v.State.Timeline {
-			return Step{Action: ActionStartPrimary, Why: "it is the candidate and was promoted when it ended"}
+			return Step{Action: ActionStartPrimary, Why: "the server was chosen as the new primary and stopped after its promotion"}
 		}
-		return Step{Action: ActionStartStandby, Why: "it is the candidate and does not run"}
+		return Step{Action: ActionStartStandby, Why: "the server was chosen as the new primary but is not running"}
 	case cluster.ServerPrimary:
 		if v.Server.Timeline > v.State.Timeline || v.Disk.Shared {
-			return wait("it is promoted")
+			return wait("the server has been promoted")
 		}
-		return refuse("it is a primary on the recorded timeline %d without having been promoted", v.State.Timeline)
+		return refuse("the server is running as a primary on the cluster's timeline %d without having been promoted", v.State.Timeline)
 	case cluster.ServerUnknown, cluster.ServerMissing, cluster.ServerStarting, cluster.ServerHung, cluster.ServerBusy:
 	}
-	return wait("it is the candidate and is %s", v.Server.State)
+	return wait("the server was chosen as the new primary and is %s", v.Server.State)
 }
 
 // nextSwitchoverOldPrimary returns the step for the old primary of a switchover.
@@ -86,11 +86,11 @@ func nextSwitchoverOldPrimary(v View, o *cluster.Operation) Step {
 	switch o.Phase {
 	case cluster.PhaseStop:
 		if state == cluster.ServerPrimary {
-			return Step{Action: ActionStopClean, Why: o.Target + " takes its place"}
+			return Step{Action: ActionStopClean, Why: o.Target + " becomes the primary"}
 		}
 	case cluster.PhasePromote:
 		if state == cluster.ServerPrimary {
-			return Step{Action: ActionStopHard, Why: o.Candidate + " takes its place"}
+			return Step{Action: ActionStopHard, Why: o.Candidate + " becomes the primary"}
 		}
 	case cluster.PhaseRestart:
 		switch {
@@ -100,7 +100,7 @@ func nextSwitchoverOldPrimary(v View, o *cluster.Operation) Step {
 			return Step{Action: ActionRestartPrimary, Why: "the switchover has failed"}
 		case v.Server.Stopping:
 			// The shutdown is waiting for the archiver, or for a standby that lags far behind.
-			return Step{Action: ActionRestartPrimary, Why: "the switchover has failed, and it does not stop"}
+			return Step{Action: ActionRestartPrimary, Why: "the switchover has failed, and the server is still shutting down"}
 		}
 	case cluster.PhaseUnknown, cluster.PhaseCheckpoint, cluster.PhaseDrain, cluster.PhaseBarrier, cluster.PhaseDetach:
 	}
@@ -113,19 +113,19 @@ func nextFailoverOldPrimary(v View, b *cluster.Backend) Step {
 	switch v.Server.State {
 	case cluster.ServerStarting:
 		if v.Server.StandbySignal {
-			return wait("it is starting as a standby")
+			return wait("the server is starting as a standby")
 		}
-		return Step{Action: ActionKill, Why: "another server takes its place"}
+		return Step{Action: ActionKill, Why: "a failover is replacing this server"}
 	case cluster.ServerPrimary:
 		if v.Server.Timeline > v.State.Timeline {
 			return nextFalsePrimary(v, b)
 		}
-		return Step{Action: ActionKill, Why: "another server takes its place"}
+		return Step{Action: ActionKill, Why: "a failover is replacing this server"}
 	case cluster.ServerHung, cluster.ServerUnknown:
-		return Step{Action: ActionKill, Why: "another server takes its place"}
+		return Step{Action: ActionKill, Why: "a failover is replacing this server"}
 	case cluster.ServerMissing, cluster.ServerStopped, cluster.ServerStandby, cluster.ServerBusy:
 	}
-	return wait("another server takes its place")
+	return wait("a failover is replacing this server")
 }
 
 // nextOtherStandby returns the step for a standby that is neither the candidate nor the failed primary. In a
@@ -135,11 +135,11 @@ func nextOtherStandby(v View, o *cluster.Operation) Step {
 	switch v.Server.State {
 	case cluster.ServerStandby:
 		if detaching && (v.Server.Follows != "" || v.Server.Receiver || v.Server.Replays) {
-			return Step{Action: ActionDetach, Why: "the primary is lost"}
+			return Step{Action: ActionDetach, Why: "the primary has failed"}
 		}
 	case cluster.ServerStopped:
 		if !v.Files.Marker && !v.staysStopped() && !v.Server.WasPrimary && v.Server.Timeline <= v.State.Timeline {
-			return Step{Action: ActionStartStandby, Why: "it is a standby"}
+			return Step{Action: ActionStartStandby, Why: "the server is a standby"}
 		}
 	case cluster.ServerPrimary:
 		if o.Phase != cluster.PhaseBarrier {
@@ -161,7 +161,7 @@ func nextAwaitingRebuild(v View, b *cluster.Backend, o *cluster.Operation) Step 
 	case v.Server.State == cluster.ServerStandby:
 		return nextOtherStandby(v, o)
 	}
-	return wait("it is to be rebuilt when there is a primary")
+	return wait("the server will be rebuilt when there is a primary")
 }
 
 // Report derives the report for the leader from v. The caller adds Age, Task, Progress and Detail.
@@ -226,7 +226,7 @@ func reportOperation(v View, o *cluster.Operation, l *cluster.Local) {
 		switch {
 		case l.Stopped, v.controlUnreadable():
 		case s.State == cluster.ServerStopped:
-			l.Failed = "it has not shut down cleanly"
+			l.Failed = "the server did not shut down cleanly"
 		default:
 			l.Failed = v.finalFailure(o.ID, ActionStopClean)
 		}

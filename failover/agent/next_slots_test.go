@@ -152,9 +152,14 @@ func TestNextSlotsOfOthers(t *testing.T) {
 		want  string
 	}{
 		// the slot was used on this primary, so it is left alone
-		{archive, 3, ""}, {large, 3, ""}, {lost, 3, ""}, {forgotten, 3, ""},
+		{archive, 3, ""},
+		{large, 3, ""},
+		{lost, 3, ""},
+		{forgotten, 3, ""},
 		// no receiver has used the mirror yet
-		{archive, 2, ""}, {large, 2, ""}, {forgotten, 2, "drop archive, create archive"},
+		{archive, 2, ""},
+		{large, 2, ""},
+		{forgotten, 2, "drop archive, create archive"},
 	} {
 		v := slotView{backend: "h1", state: state, timeline: 3, maxRetained: 1000, slots: []slot{h2, tt.slot}, mirrored: mirroredSlots{"archive": tt.since}}
 		if text := describeChanges(nextSlots(v)); text != tt.want {

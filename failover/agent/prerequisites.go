@@ -58,7 +58,7 @@ func (c Config) Lacks() []Lack {
 	}
 	unknown, err := libpq.UnknownKeywords(c.Replication.Options)
 	if err != nil {
-		all = append(all, Lack{"agent.replication.options", fmt.Sprintf("nobody can connect with them: %s", libpq.Reason(err))})
+		all = append(all, Lack{"agent.replication.options", fmt.Sprintf("the options are invalid, so no standby can connect: %s", libpq.Reason(err))})
 	}
 	for _, word := range unknown {
 		all = append(all, Lack{"agent.replication.options", fmt.Sprintf("libpq has no keyword %q: a standby could not connect", word)})
@@ -138,7 +138,7 @@ func (a *Agent) lowLimits(own limits, backends []cluster.Backend, theirs []limit
 			}
 		}
 		if on != "" {
-			all = append(all, fmt.Sprintf("%s: %s is %d, and %d on %s: a standby must not have less than its primary", a.deps.Backend, l.name, own[i], most, on))
+			all = append(all, fmt.Sprintf("%s: %s is %d, but %d on %s: a standby must not have a lower value than its primary", a.deps.Backend, l.name, own[i], most, on))
 		}
 	}
 	return all
@@ -192,7 +192,7 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 	}
 	r := rowReader{row: row}
 	if user, super := r.text(), r.text(); super != "on" {
-		add("%s is no superuser (agent.connect): in a failover it can neither be promoted nor follow another server", user)
+		add("the role %s in agent.connect is not a superuser: in a failover, this server can neither be promoted nor follow another server", user)
 	}
 	if err := a.checkReplaceable(); err != nil && !shared {
 		add("%v", err)
@@ -203,52 +203,52 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 	}
 	_ = walkConfiguration(data, func(rel string, _ fs.FileInfo) error {
 		if errors.Is(unix.Access(filepath.Join(data, rel), unix.R_OK), fs.ErrPermission) {
-			addForStandbys("%s may not be read by the server: while it is there, no other one can be copied from this or rewound to it", filepath.Join(data, rel))
+			addForStandbys("the server cannot read %s: while that file exists, no other server can be rebuilt or rewound from this one", filepath.Join(data, rel))
 		}
 		return nil
 	})
 	if level := r.text(); level == "minimal" {
-		addForStandbys("wal_level is minimal: no standby can follow it")
+		addForStandbys("wal_level is minimal: no standby can replicate from this server")
 	}
 	if r.text() == "off" && !shared {
-		add("hot_standby is off: as a standby it cannot be asked, and is never promoted")
+		add("hot_standby is off: as a standby, this server cannot be queried and is never promoted")
 	}
 	if r.text() == "off" {
-		addForStandbys("full_page_writes is off: no other server can be rewound to it")
+		addForStandbys("full_page_writes is off: no other server can be rewound from this one")
 	}
 	if r.text() == "f" && !shared {
-		add("it has neither data checksums nor wal_log_hints: after a crash as the primary it is copied anew instead of rewound")
+		add("data checksums and wal_log_hints are both off: after a crash as the primary, this server needs a rebuild instead of a rewind")
 	}
 	senders, slots, foreign := r.number(), r.number(), r.number()
 	if want := uint64(others) + 2; senders < want {
-		addForStandbys("max_wal_senders is %d: as the primary it needs %d, one for each standby and two for a copy", senders, want)
+		addForStandbys("max_wal_senders is %d: as the primary, this server needs %d, one for each standby and two for a base backup", senders, want)
 	}
 	if want := uint64(others) + foreign; slots < want {
-		addForStandbys("max_replication_slots is %d: it needs %d, one for each other server beside the %d of others", slots, want, foreign)
+		addForStandbys("max_replication_slots is %d: this server needs %d, one for each other server plus %d for slots that are not pgproxy's", slots, want, foreign)
 	}
 	if receivers := r.text(); receivers != "" { // receivers such as pg_receivewal and logical subscribers
-		add("synchronous_standby_names lets %s acknowledge, which is no standby: rows that only it has are lost in a failover", receivers)
+		add("synchronous_standby_names lets %s confirm commits, but it is not a standby: commits that only it has are lost in a failover", receivers)
 	}
 	if unknownStandbys := r.text(); unknownStandbys != "" {
-		add("synchronous_standby_names lets %s acknowledge, which is not in backends: a failover waits for you, because it may alone have a commit", unknownStandbys)
+		add("synchronous_standby_names lets %s confirm commits, but it is not in backends: a failover waits for an operator, because that standby may be the only one with a commit", unknownStandbys)
 	}
 	names, namesErr := cluster.ParseSyncNames(r.text())
 	if targets := r.text(); targets != "" {
-		add("%s is left from a restore: if this server is started as a standby by others than pgproxy, it replays no more log than that", targets)
+		add("%s is left from a restore: if this server is started as a standby outside pgproxy, WAL replay stops at that target", targets)
 	}
 	if needed, _ := targetOverrides(data, a.configFile()); len(needed) > 0 && exists(filepath.Join(data, "standby.signal")) {
-		add("%s is left from a restore: remove it from postgresql.conf, because pgproxy overrides it, also in backups of this standby", needed[0].name)
+		add("%s is left from a restore: remove it from postgresql.conf; until then pgproxy overrides it, and backups of this standby contain the override", needed[0].name)
 	}
 	if fixed := r.text() == "t"; fixed && a.deps.State != nil && a.deps.State().Guarantee != nil {
-		add("synchronous_standby_names is set on its command line: as the primary it does not wait for the standbys that pgproxy chooses (failover.synchronous)")
+		add("synchronous_standby_names is set on the command line: as the primary, this server would not wait for the standbys that pgproxy chooses (failover.synchronous)")
 	}
 	if update := releaseWithSyncFix(r.number()); update != "" && a.deps.Bounds().Synchronous {
-		add("for a moment after each start commits wait for no standby (failover.synchronous): update it to PostgreSQL %s", update)
+		add("this PostgreSQL version does not wait for synchronous standbys for a moment after each start (failover.synchronous): update it to PostgreSQL %s", update)
 	}
 	// If pgproxy manages the setting, the promotion sets it correctly.
 	if namesErr == nil && !a.files.ownsSyncNames() {
 		if otherNames := slices.DeleteFunc(names.Names, a.isOwnName); len(otherNames) < names.Num && !slices.Contains(otherNames, "*") {
-			add("synchronous_standby_names has %d names beside its own, and commits wait for %d: as the primary it would keep them waiting for ever", len(otherNames), names.Num)
+			add("synchronous_standby_names lists %d other servers but requires %d: if this server became the primary, commits would wait forever", len(otherNames), names.Num)
 		}
 	}
 	copies, err := a.files.mirroredSlots()
@@ -275,7 +275,7 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 	case rights[0][0] != "t":
 		addForStandbys("the role %q needs LOGIN and REPLICATION", role)
 	case rights[0][1] != "t":
-		addForStandbys("the role %q may not read what pg_rewind needs: as a superuser run what `pgproxy setup-sql --replication %s` prints", role, role)
+		addForStandbys("the role %q lacks the privileges that pg_rewind needs: as a superuser, run the output of `pgproxy setup-sql --replication %s`", role, role)
 	}
 	return all, own, r.err
 }
@@ -315,7 +315,7 @@ func (a *Agent) loginError(ctx context.Context, b *cluster.Backend, purpose stri
 	case err == nil, unreadable, refused && isTransient(pg.Code), (a.deps.Observations != nil || b.Storage != "") && isUnreachable(err):
 		return ""
 	case refused:
-		return fmt.Sprintf("%s does not let %s in from %s (%s): %s", b.Name, a.cfg.Replication.User, a.deps.Backend, purpose, pg.Message)
+		return fmt.Sprintf("%s rejects the role %s from %s (%s): %s", b.Name, a.cfg.Replication.User, a.deps.Backend, purpose, pg.Message)
 	}
 	why := strings.Join(strings.Fields(errors.Unwrap(err).Error()), " ")
 	return fmt.Sprintf("%s cannot connect to %s (%s): %s", a.deps.Backend, b.Name, b.Address, why)
@@ -334,7 +334,7 @@ func (a *Agent) logMissingPrerequisites(ctx context.Context) {
 	now := a.Lacks(ctx)
 	for _, text := range now {
 		if !slices.Contains(a.missingPrerequisites, text) {
-			a.log.Warn("missing for a failover", "what", text)
+			a.log.Warn("a prerequisite for failover is missing", "what", text)
 		}
 	}
 	a.missingPrerequisites, a.prerequisitesCheckedAt = now, time.Now()

@@ -28,13 +28,13 @@ func TestFollowRefused(t *testing.T) {
 	conninfo := w.value("h2", "SHOW primary_conninfo")
 	h1.setHBA(t, "host replication repl 127.0.0.1/32 reject\n"+others)
 	h2.run()
-	l := h2.wait("refused", func(l *cluster.Local) bool { return strings.Contains(l.Trouble, "would not stream any more") })
+	l := h2.wait("refused", func(l *cluster.Local) bool { return strings.Contains(l.Trouble, "keeps its current connection") })
 	if got := w.value("h2", "SHOW primary_conninfo"); got != conninfo {
 		t.Errorf("it follows %s, and reports %s", got, l.Trouble)
 	}
 	h2.waitTrue(streams)
 	lacks := h2.agent.Lacks(t.Context())
-	if len(lacks) != 1 || !strings.HasPrefix(lacks[0], "h1 does not let repl in from h2 (replication): pg_hba.conf rejects") {
+	if len(lacks) != 1 || !strings.HasPrefix(lacks[0], "h1 rejects the role repl from h2 (replication): pg_hba.conf rejects") {
 		t.Errorf("missing: %q", lacks)
 	}
 	if before, err := Missing(t.Context(), h2.cfg, "h2", h2.agent.deps.Password, h2.agent.deps.State().Backends, Bounds{}); err != nil || !slices.Equal(before, lacks) {
@@ -117,7 +117,7 @@ func TestLacks(t *testing.T) {
 	h1 := w.hosts["h1"]
 	w.exec("h1", "REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text) FROM repl")
 	got := strings.Join(h1.agent.Lacks(t.Context()), "\n")
-	for _, want := range []string{"wal_level", "hot_standby", "full_page_writes", "max_wal_senders is 0", "has 0 names beside its own, and commits wait for 1", "setup-sql --replication repl"} {
+	for _, want := range []string{"wal_level", "hot_standby", "full_page_writes", "max_wal_senders is 0", "lists 0 other servers but requires 1", "setup-sql --replication repl"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("%s is not named in %s", want, got)
 		}
@@ -133,8 +133,8 @@ func TestLacks(t *testing.T) {
 func TestReceiverAcknowledges(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"synchronous_standby_names": "ANY 1 (*)"}}, "h1")
 	h1 := w.hosts["h1"]
-	const missing = "lets pg_receivewal acknowledge"
-	if got := strings.Join(h1.agent.Lacks(t.Context()), "\n"); strings.Contains(got, "acknowledge") {
+	const missing = "lets pg_receivewal confirm commits"
+	if got := strings.Join(h1.agent.Lacks(t.Context()), "\n"); strings.Contains(got, "confirm commits") {
 		t.Errorf("with a standby only: %s", got)
 	}
 	cmd := exec.CommandContext(t.Context(), filepath.Join(binaries(t).Dir, "pg_receivewal"), "--synchronous", "--no-loop",
@@ -157,7 +157,7 @@ func TestLacksSuperuser(t *testing.T) {
 	h1 := w.hosts["h1"]
 	h1.cfg.Connect = h1.server.DSN("postgres", "looks")
 	h1.run()
-	if lacks := strings.Join(h1.agent.Lacks(t.Context()), "\n"); !strings.Contains(lacks, "looks is no superuser (agent.connect)") {
+	if lacks := strings.Join(h1.agent.Lacks(t.Context()), "\n"); !strings.Contains(lacks, "the role looks in agent.connect is not a superuser") {
 		t.Errorf("missing: %q", lacks)
 	}
 }

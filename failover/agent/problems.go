@@ -63,7 +63,7 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 	if primary {
 		row, err := query(ctx, &a.localConn, problemQuery)
 		if err != nil {
-			return fmt.Errorf("look for problems: %w", err)
+			return fmt.Errorf("check the server for problems: %w", err)
 		}
 		r := rowReader{row: row}
 		if a.readOnly.Store(r.text() == "t"); a.readOnly.Load() && full == "" {
@@ -94,13 +94,13 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 			add(cluster.ProblemArchiveLate, fmt.Sprintf("%.0f minutes", a.reportedArchiveDelay.Minutes()))
 		}
 	} else if why, err := a.whyNoReplay(ctx, s); err != nil {
-		return fmt.Errorf("look for problems: %w", err)
+		return fmt.Errorf("check the server for problems: %w", err)
 	} else if why != "" {
 		add(cluster.ProblemNotReplaying, why)
 	}
 	row, err := query(ctx, &a.localConn, settingsQuery)
 	if err != nil {
-		return fmt.Errorf("look for problems: %w", err)
+		return fmt.Errorf("check the server for problems: %w", err)
 	}
 	a.remoteApply.Store(row[1] == "t")
 	if row[0] != "" {
@@ -189,7 +189,7 @@ func (a *Agent) whyNoReplay(ctx context.Context, s *inspection) (string, error) 
 		return "an operator has paused that, and pg_wal_replay_resume() ends it", nil
 	}
 	if sessions := a.Blockers(ctx); sessions != "" {
-		return "it waits for " + sessions, nil
+		return "replay is blocked by these sessions: " + sessions, nil
 	}
 	return "its log may say why", nil
 }

@@ -28,7 +28,7 @@ func postmaster(dir string) (int, error) {
 		return 0, nil
 	}
 	if err != nil {
-		return 0, fmt.Errorf("read which server runs: %w", err)
+		return 0, fmt.Errorf("read postmaster.pid: %w", err)
 	}
 	line, _, _ := strings.Cut(string(content), "\n")
 	pid, err := strconv.Atoi(strings.TrimSpace(line))

@@ -41,16 +41,16 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 	if chosen := t.state.Operation.Chosen; chosen != nil {
 		// A primary without the chosen synchronous standbys is better than no primary.
 		if err := a.setSyncNames(ctx, chosen.Setting(t.state.Guarantee)); errors.Is(err, errCommandLine) {
-			a.log.Warn("commits do not wait for the standbys that pgproxy has chosen", "err", err)
+			a.log.Warn("promoting anyway; commits will not wait for the standbys that pgproxy has chosen", "err", err)
 		} else if err != nil {
 			return fmt.Errorf("promote: %w", err)
 		}
 	} else if err := a.replaceOwnSyncName(ctx, t.state.Operation.Old); err != nil {
 		// A failure here must not prevent the promotion.
-		a.log.Warn("synchronous_standby_names has this server, and commits may wait for it", "err", err)
+		a.log.Warn("could not remove this server from its own synchronous_standby_names; commits may block", "err", err)
 	}
 	if err := a.disableRestore(ctx); err != nil {
-		a.log.Warn("the standby may wait for its archive", "err", err)
+		a.log.Warn("could not disable restore_command; it may delay the standby", "err", err)
 	}
 	// Confirm only now, after all slow preparations.
 	if err := a.confirm(ctx, t); err != nil {
@@ -70,7 +70,7 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 			return fmt.Errorf("promote: %w", err)
 		}
 		if row[0] == "f" {
-			return errors.New("promote: the server could not be told")
+			return errors.New("promote: pg_promote returned false")
 		}
 	}
 	// The server first replays its remaining WAL, which can take a long time. There is no overall timeout
@@ -91,7 +91,7 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 			return err == nil, err
 		}
 		if !stillWanted(t, a.deps.State(), a.deps.Backend) {
-			return false, final("it was given up")
+			return false, final("the leader has abandoned the promotion")
 		}
 		if !woken && time.Since(began) >= wakeDelay {
 			woken = true
@@ -105,7 +105,7 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 			for _, name := range names {
 				// A session that is already listed is still terminating.
 				if !slices.Contains(sessions, name) {
-					a.log.Warn("ended because the replay waits for it, and the server is to become the primary", "session", name)
+					a.log.Warn("terminated a session that blocked WAL replay during the promotion", "session", name)
 					sessions = append(sessions, name)
 				}
 			}
@@ -140,7 +140,7 @@ func (a *Agent) replaceOwnSyncName(ctx context.Context, old string) error {
 		return nil
 	}
 	names.Names[own] = old
-	a.log.Info("synchronous_standby_names has had this server, and gets the old primary instead", "before", row[0], "now", names.String())
+	a.log.Info("replacing this server with the old primary in synchronous_standby_names", "before", row[0], "now", names.String())
 	return a.alterSystem(ctx, []setting{{"synchronous_standby_names", names.String()}})
 }
 

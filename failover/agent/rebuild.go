@@ -164,10 +164,10 @@ func (a *Agent) firstWALDirectory(ctx context.Context, source *cluster.Backend) 
 	}
 	entries, err := os.ReadDir(l.WALDirectory)
 	if err == nil && len(entries) > 0 {
-		err = errors.New("it is not empty")
+		err = errors.New("the directory is not empty")
 	}
 	if err != nil {
-		a.log.Warn("pg_wal is a link on the source, and will be a directory in the data directory here", "source", source.Name, "target", l.WALDirectory, "err", err)
+		a.log.Warn("cannot use the target of the source's pg_wal link on this host; pg_wal will be inside the data directory", "source", source.Name, "target", l.WALDirectory, "err", err)
 		return ""
 	}
 	return resolve(l.WALDirectory)
@@ -198,7 +198,7 @@ func (a *Agent) recreateSlot(ctx context.Context, source *cluster.Backend) (stri
 		return "", nil
 	}
 	if err != nil {
-		return "", fmt.Errorf("make slot %s on %s anew: %w", slot, source.Name, err)
+		return "", fmt.Errorf("recreate replication slot %s on %s: %w", slot, source.Name, err)
 	}
 	return slot, a.createSlot(ctx, source)
 }
@@ -237,7 +237,7 @@ func (p *rebuildPlan) querySizes(ctx context.Context, conn execer) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("ask for the size of the source: %w", err)
+		return fmt.Errorf("read the tablespace sizes of the source server: %w", err)
 	}
 	for _, row := range rows {
 		r := rowReader{row: row}
@@ -307,7 +307,7 @@ func (a *Agent) beginSideBySide(p rebuildPlan, s *swap) error {
 		if bytes == 0 {
 			continue
 		}
-		if err := checkDiskSpace(at[on], "a copy", bytes+backupSpareBytes); err != nil {
+		if err := checkDiskSpace(at[on], "a base backup", bytes+backupSpareBytes); err != nil {
 			return fmt.Errorf("%w; %s", err, a.inPlaceHint())
 		}
 	}
@@ -374,7 +374,7 @@ func (a *Agent) beginInPlace(ctx context.Context, t *task, p rebuildPlan, s *swa
 		}
 	}
 	if err := os.MkdirAll(p.data, 0o700); err != nil {
-		return fmt.Errorf("make data directory: %w", err)
+		return fmt.Errorf("create data directory: %w", err)
 	}
 	return setStartable(p.data, false)
 }

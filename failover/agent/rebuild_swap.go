@@ -74,14 +74,14 @@ func (a *Agent) resumeRebuild() error {
 	case s.Phase == swapMoving && exists(dir+newSuffix) && len(running) > 0:
 		// The old server has been started again. Its data directory is the first to be renamed, so nothing
 		// has been moved yet.
-		a.log.Warn("rebuild: the old server runs again, what was copied is removed", "after", "an interruption")
+		a.log.Warn("rebuild: the old server is running again; removing the base backup", "after", "an interruption")
 		return a.removeNewDirs(s)
 	case s.Phase == swapMoving:
-		a.log.Info("rebuild: new directories take the places of the old", "after", "an interruption")
+		a.log.Info("rebuild: replacing the old directories with the new ones", "after", "an interruption")
 		// If this fails, finishMove retries it.
 		return a.moveIntoPlace(s)
 	case s.Phase == swapCopying && !s.InPlace:
-		a.log.Info("rebuild: what was copied is removed", "after", "an interruption")
+		a.log.Info("rebuild: removing the incomplete base backup", "after", "an interruption")
 		return a.removeNewDirs(s)
 	}
 	// Either the rebuild is done, or it was in place and the marker causes it to be repeated.
@@ -119,7 +119,9 @@ func (a *Agent) leftoversOf(s *swap) *swap {
 // missingDirError means that neither a directory nor its replacement exists.
 type missingDirError struct{ dir string }
 
-func (e *missingDirError) Error() string { return e.dir + " is not there: its disk may not be mounted" }
+func (e *missingDirError) Error() string {
+	return e.dir + " does not exist: its disk may not be mounted"
+}
 
 // checkDirs returns a missingDirError if one of the directories cannot be found. For a tablespace that the
 // source has dropped, the directory with oldSuffix is sufficient.
@@ -256,18 +258,18 @@ func checkRefillable(dir string) error {
 	}
 	const all = unix.R_OK | unix.W_OK | unix.X_OK
 	if err := unix.Access(there, all); err != nil {
-		return fmt.Errorf("nothing is removed, because %s could not get the copy: %s: %w", dir, there, err)
+		return fmt.Errorf("no data was removed, because the base backup could not be written to %s: %s: %w", dir, there, err)
 	}
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("look at directory: %w", err)
+		return fmt.Errorf("examine directory: %w", err)
 	}
 	for _, e := range entries {
 		// lost+found belongs to root, and pg_basebackup requires an empty directory. Removing it is safe,
 		// because fsck recreates it.
 		path := filepath.Join(dir, e.Name())
 		if e.IsDir() && unix.Access(path, all) != nil && os.Remove(path) != nil {
-			return fmt.Errorf("nothing is removed, because %s cannot be: it is another user's, and not empty; move it elsewhere", path)
+			return fmt.Errorf("no data was removed, because %s belongs to another user and is not empty; move it elsewhere", path)
 		}
 	}
 	return nil
@@ -280,7 +282,7 @@ func (a *Agent) checkReplaceable() error {
 	dirs := []string{data}
 	links, err := filepath.Glob(filepath.Join(data, "pg_tblspc", "*"))
 	if err != nil {
-		return fmt.Errorf("look at tablespaces: %w", err)
+		return fmt.Errorf("list tablespaces: %w", err)
 	}
 	for _, link := range append(links, filepath.Join(data, "pg_wal")) {
 		if dir := resolve(link); dir != link {
@@ -302,10 +304,10 @@ func (a *Agent) checkSiblingDir(dir string) error {
 		return err
 	}
 	if itself {
-		return final("no copy can be made beside %s: it is a mount point; %s", dir, a.inPlaceHint())
+		return final("cannot create a base backup next to %s: it is a mount point; %s", dir, a.inPlaceHint())
 	}
 	if err := unix.Access(filepath.Dir(dir), unix.W_OK|unix.X_OK); err != nil {
-		return final("no copy can be made beside %s: %w; %s", dir, err, a.inPlaceHint())
+		return final("cannot create a base backup next to %s: %w; %s", dir, err, a.inPlaceHint())
 	}
 	return nil
 }
@@ -320,12 +322,12 @@ var mountEscapes = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", 
 func isMountPoint(table, dir string) (itself bool, err error) {
 	content, err := os.ReadFile(table)
 	if err != nil {
-		return false, fmt.Errorf("look for mount points: %w", err)
+		return false, fmt.Errorf("list mount points: %w", err)
 	}
 	for line := range strings.Lines(string(content)) {
 		point := mountEscapes.Replace(strings.Fields(line)[4])
 		if strings.HasPrefix(point, dir+"/") {
-			return false, fmt.Errorf("no copy can take the place of %s, because %s is a mount point: mount that disk elsewhere, and make a symbolic link to a directory on it",
+			return false, fmt.Errorf("a rebuild cannot replace %s, because %s is a mount point: mount that disk elsewhere, and create a symbolic link to a directory on it",
 				dir, point)
 		}
 		itself = itself || point == dir
@@ -336,11 +338,11 @@ func isMountPoint(table, dir string) (itself bool, err error) {
 func device(path string) (uint64, error) {
 	info, err := os.Stat(path)
 	if err != nil {
-		return 0, fmt.Errorf("look at directory: %w", err)
+		return 0, fmt.Errorf("examine directory: %w", err)
 	}
 	st, ok := info.Sys().(*syscall.Stat_t)
 	if !ok {
-		return 0, fmt.Errorf("look at directory %s: no device", path)
+		return 0, fmt.Errorf("examine directory %s: no device number", path)
 	}
 	return uint64(st.Dev), nil
 }

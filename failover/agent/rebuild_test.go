@@ -144,7 +144,7 @@ func TestInPlaceOnDiskOfItsOwn(t *testing.T) {
 	h2.cfg.Tablespaces = map[string]string{there: here}
 	w.do(cluster.Command{Kind: cluster.KindRecover, Backend: "h2", InPlace: true})
 	h2.run()
-	l := h2.wait("refused", func(l *cluster.Local) bool { return strings.Contains(l.Trouble, "nothing is removed") })
+	l := h2.wait("refused", func(l *cluster.Local) bool { return strings.Contains(l.Trouble, "no data was removed") })
 	if !exists(filepath.Join(h2.cfg.DataDirectory, "PG_VERSION")) {
 		t.Error("the data is gone")
 	}
@@ -433,7 +433,7 @@ func TestRebuildRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.Chmod(parent, 0o711) })
-	const said = "h2: no copy can be made beside "
+	const said = "h2: cannot create a base backup next to "
 	if lacks := strings.Join(h2.agent.Lacks(t.Context()), "\n"); !strings.Contains(lacks, said) || !strings.Contains(lacks, "recover --in-place h2") {
 		t.Errorf("missing: %q", lacks)
 	}

@@ -51,7 +51,7 @@ func (a *Agent) reconnectExclusively(ctx context.Context, source *cluster.Backen
 	_, err = queryRows(ctx, lockConn, fmt.Sprintf(`BEGIN; SET LOCAL lock_timeout = %d; SET LOCAL idle_in_transaction_session_timeout = %d;
 		SELECT pg_advisory_xact_lock(%d)`, reconnectTimeout.Milliseconds(), 2*reconnectTimeout.Milliseconds(), reconnectLockKey))
 	if err != nil {
-		return fmt.Errorf("wait until another standby streams again: %w", err)
+		return fmt.Errorf("wait for another standby to finish reconnecting: %w", err)
 	}
 	replaced, err := a.findReplacedSlot(ctx, lockConn, before)
 	if err != nil {
@@ -63,7 +63,7 @@ func (a *Agent) reconnectExclusively(ctx context.Context, source *cluster.Backen
 	bounded, cancel := context.WithTimeout(ctx, reconnectTimeout)
 	defer cancel()
 	if err := a.awaitStreaming(bounded, lockConn, a.slotOn(source), before.pid); err != nil {
-		a.log.Warn("the standby does not stream again yet", "from", source.Name, "err", err)
+		a.log.Warn("the standby has not resumed streaming yet", "from", source.Name, "err", err)
 		a.logReplacedSlot(before.slot, err)
 		return nil
 	}

@@ -62,7 +62,7 @@ func (a *Agent) removeOverrides(ctx context.Context, primary bool) error {
 		reset = slices.DeleteFunc(reset, func(name string) bool { return !slices.Contains(others, name) })
 	}
 	if len(reset) > 0 {
-		a.log.Info("remove empty recovery targets from postgresql.auto.conf", "settings", reset)
+		a.log.Info("removing empty recovery targets from postgresql.auto.conf", "settings", reset)
 		// Recovery targets take effect only at the next start, so no reload is needed.
 		err = errors.Join(err, a.editAutoConf(ctx, nil, reset...))
 	}

@@ -236,7 +236,7 @@ func TestFileOfRoot(t *testing.T) {
 	h1.run()
 	h1.waitStreaming("h2")
 	leave()
-	if lacks := strings.Join(h1.agent.Lacks(t.Context()), "\n"); !strings.Contains(lacks, "postgresql.conf.bak may not be read") {
+	if lacks := strings.Join(h1.agent.Lacks(t.Context()), "\n"); !strings.Contains(lacks, "postgresql.conf.bak: while that file exists") {
 		t.Errorf("missing: %q", lacks)
 	}
 	h1.w.recover("h1", false)
@@ -313,7 +313,7 @@ func TestPrimaryHadMore(t *testing.T) {
 	h2.run()
 	h2.waitStreaming("h1")
 	h3.waitStreaming("h1")
-	const said = "h1: max_connections is 100, and 300 on h2"
+	const said = "h1: max_connections is 100, but 300 on h2"
 	// Poll, because the limits of a server that responds late are not compared.
 	h1.wait("warned", func(*cluster.Local) bool {
 		return strings.Contains(strings.Join(h1.agent.Lacks(t.Context()), "\n"), said)
@@ -367,11 +367,11 @@ func TestNoCopyForItsConfiguration(t *testing.T) {
 			return l.Server == cluster.ServerStopped && strings.Contains(l.Trouble, text)
 		})
 	}
-	says(`rewind: read its configuration: LOG:  unrecognized configuration parameter "work_memory"`)
+	says(`rewind: read the server's configuration: LOG:  unrecognized configuration parameter "work_memory"`)
 	if err := os.WriteFile(conf, good, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	says("start server: it has ended; FATAL:  could not create any TCP/IP sockets")
+	says("start server: the postmaster has exited; FATAL:  could not create any TCP/IP sockets")
 	if err := taken.Close(); err != nil {
 		t.Fatal(err)
 	}

@@ -16,7 +16,7 @@ import (
 //  2. On the primary, the slot is in use from this host with the standby's application_name.
 //  3. The slot becomes inactive once the standby streams through its new slot.
 
-var errNotProven = errors.New("it is not known to be this standby's alone")
+var errNotProven = errors.New("the slot could not be proven to belong only to this standby")
 
 // findReplacedSlot returns the slot through which this standby streams from the server at the other end of
 // conn. It returns "" if the slot is pgproxy's own, or cannot be attributed to this standby with certainty.
@@ -28,7 +28,7 @@ func (a *Agent) findReplacedSlot(ctx context.Context, conn execer, before receiv
 		WHERE s.slot_type = 'physical' AND s.slot_name = `+sqlquote.Literal(before.slot)+`
 			AND r.client_addr = inet_client_addr() AND r.application_name = `+sqlquote.Literal(before.name))
 	if err != nil {
-		return "", fmt.Errorf("look for slot %s: %w", before.slot, err)
+		return "", fmt.Errorf("look up replication slot %s: %w", before.slot, err)
 	}
 	if len(rows) != 1 {
 		return "", nil
@@ -59,9 +59,9 @@ func (a *Agent) logReplacedSlot(slot string, err error) {
 	case slot == "", strings.HasPrefix(slot, slotPrefix):
 		// A slot of pgproxy is maintained by the agent of the server that has it.
 	case err == nil:
-		a.log.Info("the replication slot by which the standby streamed before is dropped", "slot", slot)
+		a.log.Info("dropped the standby's previous replication slot", "slot", slot)
 	default:
-		a.log.Warn("the replication slot by which the standby streamed before is left, and keeps log for ever on the server that has it",
+		a.log.Warn("the standby's previous replication slot was not dropped, and retains WAL until you drop it",
 			"slot", slot, "drop", "SELECT pg_drop_replication_slot("+sqlquote.Literal(slot)+")", "err", err)
 	}
 }
@@ -80,7 +80,7 @@ func idleSlots(ctx context.Context, conn execer, threshold uint64, copied mirror
 			FROM pg_replication_slots r WHERE NOT active AND NOT starts_with(slot_name, '%s')) s
 		WHERE slot_type = 'physical' AND held >= %d OR slot_type = 'logical' AND pg_is_in_recovery() AND NOT synced ORDER BY slot_name`, slotPrefix, threshold))
 	if err != nil {
-		return nil, fmt.Errorf("look for slots that nobody uses: %w", err)
+		return nil, fmt.Errorf("list inactive replication slots: %w", err)
 	}
 	var all []string
 	for _, row := range rows {
@@ -89,10 +89,10 @@ func idleSlots(ctx context.Context, conn execer, threshold uint64, copied mirror
 		}
 		drop := "SELECT pg_drop_replication_slot(" + sqlquote.Literal(row[0]) + ")"
 		if row[1] == "logical" {
-			all = append(all, fmt.Sprintf("the logical replication slot %s was left when another server became the primary; nobody can use it here, and it keeps log until the disk is full: %s", row[0], drop))
+			all = append(all, fmt.Sprintf("the logical replication slot %s is left from before another server became the primary; it is unusable here and retains WAL until the disk is full: %s", row[0], drop))
 			continue
 		}
-		all = append(all, fmt.Sprintf("nobody uses the replication slot %s, which keeps log until the disk is full: if it is not needed, %s", row[0], drop))
+		all = append(all, fmt.Sprintf("the replication slot %s is inactive and retains WAL until the disk is full: if it is not needed, run %s", row[0], drop))
 	}
 	return all, nil
 }

@@ -40,7 +40,7 @@ func (a *Agent) detach(ctx context.Context) error {
 		return err == nil && row[0] == "0", err
 	})
 	if err != nil {
-		return fmt.Errorf("detach standby: wait for the end of its walreceiver: %w", err)
+		return fmt.Errorf("detach standby: wait for the WAL receiver to exit: %w", err)
 	}
 	if err := a.findWALEnd(ctx); err != nil {
 		return fmt.Errorf("detach standby: %w", err)
@@ -72,7 +72,7 @@ func (a *Agent) reconnect(ctx context.Context, source *cluster.Backend, change f
 		return change()
 	}
 	if err := a.reserveSlot(ctx, source); err != nil && streams {
-		return fmt.Errorf("it would not stream any more: %w", err)
+		return fmt.Errorf("the standby keeps its current connection, because a new one would fail: %w", err)
 	}
 	if !streams {
 		return change()
@@ -109,7 +109,7 @@ func (a *Agent) setUpstream(ctx context.Context, conninfo, slot string) error {
 		return err == nil && row[0] == conninfo && row[1] == slot, err
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		return errors.New("primary_conninfo stays as it was: it is set in another place than postgresql.auto.conf")
+		return errors.New("primary_conninfo has not changed: a setting outside postgresql.auto.conf probably overrides it")
 	}
 	return err
 }
@@ -124,7 +124,7 @@ func (a *Agent) checkpoint(ctx context.Context) error {
 	}
 	defer closeConn(conn)
 	if _, err := queryRows(ctx, conn, "CHECKPOINT"); err != nil {
-		return fmt.Errorf("make checkpoint: %w", err)
+		return fmt.Errorf("run checkpoint: %w", err)
 	}
 	return nil
 }
@@ -143,7 +143,7 @@ func (a *Agent) checkpointOn(ctx context.Context, source *cluster.Backend, timel
 	defer closeConn(conn)
 	_, denied := queryRows(ctx, conn, "CHECKPOINT")
 	if pg, ok := errors.AsType[*pgconn.PgError](denied); denied != nil && (!ok || pg.Code != pgerrcode.InsufficientPrivilege) {
-		return fmt.Errorf("make checkpoint on %s: %w", source.Name, denied)
+		return fmt.Errorf("run checkpoint on %s: %w", source.Name, denied)
 	}
 	err = pollUntil(ctx, func() (bool, error) {
 		row, err := query(ctx, conn, "SELECT timeline_id FROM pg_control_checkpoint()")
@@ -172,7 +172,7 @@ func (a *Agent) walRemovedOn(ctx context.Context, source *cluster.Backend, end c
 	from := end - end%cluster.LSN(max(1, segment))
 	conn.Frontend().SendQuery(&pgproto3.Query{String: fmt.Sprintf("START_REPLICATION PHYSICAL %s TIMELINE %d", from, timeline)})
 	if err := conn.Frontend().Flush(); err != nil {
-		return false, fmt.Errorf("ask %s for log: %w", source.Name, err)
+		return false, fmt.Errorf("request WAL from %s: %w", source.Name, err)
 	}
 	for {
 		msg, err := conn.ReceiveMessage(ctx)
@@ -180,7 +180,7 @@ func (a *Agent) walRemovedOn(ctx context.Context, source *cluster.Backend, end c
 			return isWALRemovedError(pg.Code, pg.Message), nil
 		}
 		if err != nil {
-			return false, fmt.Errorf("ask %s for log: %w", source.Name, err)
+			return false, fmt.Errorf("request WAL from %s: %w", source.Name, err)
 		}
 		switch m := msg.(type) {
 		case *pgproto3.ErrorResponse:

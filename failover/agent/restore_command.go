@@ -46,7 +46,7 @@ func (a *Agent) startWithArchive(ctx context.Context) error {
 	if !changed && !dropped || changeErr != nil || dropErr != nil {
 		return err
 	}
-	a.log.Warn("start as standby: once more, without its archive", "err", err)
+	a.log.Warn("the standby failed to start; retrying without restore_command", "err", err)
 	return a.start(ctx)
 }
 
@@ -62,7 +62,7 @@ func (a *Agent) removeNewerHistories() (dropped bool, err error) {
 	for _, file := range files {
 		timeline, parseErr := strconv.ParseUint(strings.TrimSuffix(filepath.Base(file), ".history"), 16, 32)
 		if parseErr == nil && uint32(timeline) > state.Timeline {
-			a.log.Warn("a timeline that is not the cluster's is left out", "history", file)
+			a.log.Warn("removing the history file of a timeline that does not belong to the cluster", "history", file)
 			dropped, err = true, errors.Join(err, remove(file))
 		}
 	}
@@ -118,7 +118,7 @@ func (a *Agent) disableRestoreForSwitchover(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 	defer cancel()
 	if err := a.disableRestore(ctx); err != nil {
-		a.log.Warn("the standby may wait for its archive", "err", err)
+		a.log.Warn("could not disable restore_command; it may delay the standby", "err", err)
 	}
 }
 
@@ -137,7 +137,7 @@ func (a *Agent) reenableRestore(ctx context.Context) error {
 		err = a.alterSystem(ctx, nil, "restore_command")
 	}
 	if err != nil {
-		return fmt.Errorf("return restore_command: %w", err)
+		return fmt.Errorf("re-enable restore_command: %w", err)
 	}
 	return remove(a.files.restoreCommandFile())
 }
@@ -170,7 +170,7 @@ func (a *Agent) killHungRestore(ctx context.Context, seen map[int]time.Time) err
 			if time.Since(seen[pid]) < restoreCommandTimeout {
 				continue
 			}
-			a.log.Warn("restore_command is ended: the standby is to become the primary, and needs nothing from the archive")
+			a.log.Warn("killing restore_command, because it delays the promotion and the standby needs nothing from the archive")
 			err = errors.Join(err, parseErr, signal(pid, syscall.SIGKILL))
 		}
 	}

@@ -84,10 +84,10 @@ func (a *Agent) checkChecksums(ctx context.Context, source *cluster.Backend) err
 	defer closeConn(conn)
 	row, err := query(ctx, conn, "SHOW data_checksums")
 	if err != nil {
-		return fmt.Errorf("ask %s for data_checksums: %w", source.Name, err)
+		return fmt.Errorf("read data_checksums on %s: %w", source.Name, err)
 	}
 	if c.checksums != (row[0] == "on") {
-		return final("data_checksums is %s on %s, and not on this server", row[0], source.Name)
+		return final("data_checksums is %s on %s, which differs from this server", row[0], source.Name)
 	}
 	return nil
 }
@@ -168,7 +168,7 @@ func (a *Agent) restoreRewound(ctx context.Context, t *task, dir string) error {
 		}
 		if text := err.Error(); text != lastLogged {
 			lastLogged = text
-			a.log.Warn("configuration of the rewound server is not restored yet", "err", err)
+			a.log.Warn("could not restore the configuration of the rewound server; retrying", "err", err)
 			t.progress.set(1, text)
 		}
 		select {
@@ -213,7 +213,7 @@ func (a *Agent) runCrashRecovery(ctx context.Context) error {
 		if _, bad := a.configuredValue(ctx, a.configOption(), "port"); bad != nil {
 			return &configurationError{bad}
 		}
-		return finalUnlessFull(fmt.Errorf("replay its log: %w", err))
+		return finalUnlessFull(fmt.Errorf("run crash recovery: %w", err))
 	}
 	return nil
 }
@@ -232,7 +232,7 @@ func (a *Agent) exposeRestoreCommand(ctx context.Context) (undo func(), err erro
 	}
 	return func() {
 		if err := remove(path); err != nil {
-			a.log.Warn("remove what pg_rewind has read", "err", err)
+			a.log.Warn("could not remove the temporary postgresql.conf for pg_rewind", "err", err)
 		}
 	}, err
 }

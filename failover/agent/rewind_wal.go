@@ -36,10 +36,10 @@ func (a *Agent) checkWALAvailable(ctx context.Context, t *task, source *cluster.
 	}
 	missing, gone, err := a.findMissingWAL(ctx, source, from, t.state.Timeline, c.segmentSize)
 	if err != nil {
-		a.log.Warn("ask for the log that a rewound server needs", "err", err)
+		a.log.Warn("could not check whether the source has the WAL that the rewound server needs", "err", err)
 	}
 	if gone {
-		return final("%s no longer has the log that it needs, from %v on", source.Name, missing)
+		return final("%s no longer has the WAL that this server needs, starting at %v", source.Name, missing)
 	}
 	return nil
 }
@@ -77,7 +77,7 @@ func (a *Agent) followStarting(ctx context.Context, source *cluster.Backend) err
 	if err != nil || pid == 0 {
 		return err
 	}
-	a.log.Info("starting server follows another one", "source", source.Name)
+	a.log.Info("pointing the starting standby at the current primary", "source", source.Name)
 	if err := a.setReplication(a.dataDir(), conninfo, a.slotOn(source)); err != nil {
 		return err
 	}
@@ -118,11 +118,11 @@ func replaysFrom(dataDir string) (cluster.LSN, error) {
 		return 0, nil
 	}
 	if err != nil {
-		return 0, fmt.Errorf("read what was rewound: %w", err)
+		return 0, fmt.Errorf("read backup_label: %w", err)
 	}
 	var from string
 	if _, err := fmt.Sscanf(string(label), "START WAL LOCATION: %s ", &from); err != nil {
-		return 0, fmt.Errorf("read what was rewound: backup_label has no position: %w", err)
+		return 0, fmt.Errorf("read backup_label: no start WAL location: %w", err)
 	}
 	return cluster.ParseLSN(from)
 }

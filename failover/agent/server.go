@@ -48,7 +48,7 @@ func (a *Agent) start(ctx context.Context) error {
 	if err := awaitGone(orphans, dir); err != nil && ctx.Err() != nil {
 		return ctx.Err()
 	} else if err != nil {
-		return fmt.Errorf("start server: its last processes do not end: %s", processesIn(dir))
+		return fmt.Errorf("start server: processes of the previous server have not exited: %s", processesIn(dir))
 	}
 	if err := a.removeStaleLocks(ctx, dir); err != nil {
 		return fmt.Errorf("start server: %w", err)
@@ -61,7 +61,7 @@ func (a *Agent) start(ctx context.Context) error {
 		err = fmt.Errorf("start server: %w; %s", err, a.fatalMessagesSince(logAt, refusals))
 		short := a.configuredShortages(ctx, a.configOption())
 		if len(short) > 0 {
-			err = fmt.Errorf("%w; in its configuration %v", err, short)
+			err = fmt.Errorf("%w; settings are too low for a standby: %v", err, short)
 		}
 		if a.controlFileModTime().Equal(replayAt) || a.cfg.StartCommand != "" && len(short) > 0 {
 			return &configurationError{err}
@@ -88,7 +88,7 @@ func (a *Agent) start(ctx context.Context) error {
 		case err != nil:
 			return false, err
 		case !alive && (seen || time.Since(began) > pidFileTimeout):
-			return false, failed(errors.New("it has ended"))
+			return false, failed(errors.New("the postmaster has exited"))
 		case !alive:
 			return false, nil
 		}
@@ -142,7 +142,7 @@ func (a *Agent) launch(ctx context.Context) (ended <-chan struct{}, err error) {
 	args = append(args, host.Control...)
 	options := slices.Concat(a.configOption(), host.Options)
 	if raised := a.configuredShortages(ctx, options).options(); len(raised) > 0 {
-		a.log.Warn("start as standby with more than its configuration has, because its primary does", "options", strings.Join(raised, " "))
+		a.log.Warn("starting the standby with higher settings than configured, to match its primary", "options", strings.Join(raised, " "))
 		options = slices.Concat(options, raised)
 	}
 	// pg_ctl joins the -o options and passes them to a shell, so they need quoting.
@@ -240,12 +240,12 @@ func (a *Agent) controlFileModTime() time.Time {
 func (a *Agent) fatalMessagesSince(size int64, ignore []string) string {
 	content, err := os.ReadFile(a.logFile())
 	if err != nil || int64(len(content)) < size {
-		return "see the server's log"
+		return "see the server log"
 	}
 	if faults := fatalMessages(string(content[size:]), ignore); len(faults) > 0 {
 		return strings.Join(faults[max(0, len(faults)-3):], "; ")
 	}
-	return "see the server's log " + a.logFile()
+	return "see the server log " + a.logFile()
 }
 
 // fatalMessages returns the FATAL and PANIC messages in a server log, with their DETAIL and without the line
@@ -314,7 +314,7 @@ func (a *Agent) shutDown(ctx context.Context, within time.Duration, done func() 
 		<-requestDone
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = fmt.Errorf("it has not stopped within %v: %s", within, processesIn(dir))
+		err = fmt.Errorf("the server has not stopped within %v: %s", within, processesIn(dir))
 	}
 	if err != nil {
 		return fmt.Errorf("stop server: %w", err)
@@ -346,7 +346,7 @@ func (a *Agent) requestStop(ctx context.Context, pid int) error {
 		if now, err := postmaster(a.dataDir()); now != pid || err != nil || stopping(a.dataDir()) {
 			return err
 		}
-		a.log.Warn("agent.stop_command has left the server running; it is stopped by a signal")
+		a.log.Warn("agent.stop_command left the server running; stopping it with a signal")
 	}
 	return signal(pid, syscall.SIGINT)
 }
@@ -381,7 +381,7 @@ func (a *Agent) stopClean(ctx context.Context, target string) error {
 		case c.clean():
 			return true, nil
 		case pid == 0:
-			return false, fmt.Errorf("it has ended %s", c.state)
+			return false, fmt.Errorf("the server exited without a clean shutdown; pg_control shows the state %s", c.state)
 		case time.Since(began) >= walSenderTimeout:
 			return false, a.endSenders(spared)
 		}
@@ -396,7 +396,7 @@ func (a *Agent) endSenders(except int) error {
 		if pid == except {
 			return nil
 		}
-		a.log.Warn("cut off, because the server is shutting down and waits for it", "process", title)
+		a.log.Warn("terminating a WAL sender that delays the shutdown", "process", title)
 		return signal(pid, syscall.SIGTERM)
 	})
 }
@@ -448,7 +448,7 @@ func (a *Agent) stopHard(ctx context.Context) error {
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
-	a.log.Warn("stop server: next an immediate shutdown", "err", err)
+	a.log.Warn("fast shutdown failed; trying an immediate shutdown", "err", err)
 	if pid, err := postmaster(dir); pid != 0 && err == nil {
 		if err := signal(pid, syscall.SIGQUIT); err != nil {
 			return fmt.Errorf("stop server: %w", err)
@@ -458,7 +458,7 @@ func (a *Agent) stopHard(ctx context.Context) error {
 		if awaitGone(immediate, dir) == nil {
 			return nil
 		}
-		a.log.Warn("stop server: next SIGKILL")
+		a.log.Warn("immediate shutdown failed; sending SIGKILL")
 	}
 	killed, cancel := context.WithTimeout(ctx, immediateShutdownTimeout)
 	defer cancel()
@@ -495,6 +495,6 @@ func (a *Agent) preventPrimaryStart() {
 		return
 	}
 	if err := a.markStandby(); err != nil {
-		a.log.Warn("its host could start it as a primary", "err", err)
+		a.log.Warn("could not create standby.signal; the host could start the server as a primary", "err", err)
 	}
 }

@@ -57,7 +57,7 @@ func readIncluded(path string, depth int) (map[string]string, error) {
 		}
 		for _, f := range files {
 			if depth == maxDepth {
-				return nil, fmt.Errorf("read settings: %s is included too deep", f)
+				return nil, fmt.Errorf("read settings: includes are nested too deeply at %s", f)
 			}
 			included, err := readIncluded(f, depth+1)
 			if err != nil {

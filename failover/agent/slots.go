@@ -42,7 +42,7 @@ func (a *Agent) updateSlots(ctx context.Context, last inspection) error {
 	results, err := a.localConn.exec(ctx, slotQuery+`; SELECT checkpoint_lsn, redo_lsn, current_setting('max_replication_slots'),
 		least(pg_last_wal_replay_lsn(), redo_lsn) FROM pg_control_checkpoint()`)
 	if err != nil {
-		return fmt.Errorf("look at the slots: %w", err)
+		return fmt.Errorf("read the replication slots: %w", err)
 	}
 	slots := readSlots(textRows(results[0]))
 	a.trackUnused(slots, last.State == cluster.ServerPrimary)
@@ -77,7 +77,7 @@ func (a *Agent) updateSlots(ctx context.Context, last inspection) error {
 	var failed error
 	for _, c := range nextSlots(v) {
 		if err := a.changeSlot(ctx, c); err != nil && failed == nil {
-			failed = fmt.Errorf("keep slot %s: %w", c.create+c.drop+c.advance, err)
+			failed = fmt.Errorf("update replication slot %s: %w", c.create+c.drop+c.advance, err)
 		}
 	}
 	return failed
@@ -233,7 +233,7 @@ func (a *Agent) createSlot(ctx context.Context, source *cluster.Backend) error {
 		err = a.matchSyncList(row[0])
 	}
 	if err != nil {
-		return fmt.Errorf("ask for the synchronous standbys: %w", err)
+		return fmt.Errorf("read synchronous_standby_names of the source server: %w", err)
 	}
 	slot := a.slotOn(source)
 	if slot == "" {
@@ -247,7 +247,7 @@ func (a *Agent) createSlot(ctx context.Context, source *cluster.Backend) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("make slot %s: %w", slot, err)
+		return fmt.Errorf("create replication slot %s: %w", slot, err)
 	}
 	return nil
 }
@@ -262,7 +262,7 @@ func hasSlot(ctx context.Context, conn connection, slot string) (bool, error) {
 	}
 	row, err := query(ctx, conn, "READ_REPLICATION_SLOT "+slot)
 	if err != nil {
-		return false, fmt.Errorf("look for slot %s: %w", slot, err)
+		return false, fmt.Errorf("look up replication slot %s: %w", slot, err)
 	}
 	return row[0] != "", nil
 }

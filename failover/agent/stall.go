@@ -33,7 +33,7 @@ func (a *Agent) watchSenders(ctx context.Context, w *senderWatch, v *GuaranteeVi
 	if w.stalls.replayLags(v.Senders, now) {
 		row, err := query(ctx, &a.localConn, oldestCommitQuery)
 		if err != nil {
-			return fmt.Errorf("look for commits that wait: %w", err)
+			return fmt.Errorf("find commits that wait for a standby: %w", err)
 		}
 		commit = row[0]
 	}
@@ -64,7 +64,7 @@ func (a *Agent) endStuckSender(pid int) error {
 	if err != nil || !slices.Contains(own, pid) {
 		return err
 	}
-	a.log.Warn("end the WAL sender of a stalled standby, because commits still wait for it", "pid", pid)
+	a.log.Warn("terminating the WAL sender of a stalled standby, because commits still wait for it", "pid", pid)
 	return errors.Join(signal(pid, syscall.SIGTERM), signal(pid, syscall.SIGCONT))
 }
 

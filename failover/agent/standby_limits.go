@@ -51,7 +51,7 @@ func (own limits) below(primary limits) shortages {
 func (all shortages) String() string {
 	texts := make([]string, len(all))
 	for i, s := range all {
-		texts[i] = fmt.Sprintf("%s is %d, and %d on its primary", s.name, s.own, s.primary)
+		texts[i] = fmt.Sprintf("%s is %d, but %d on the primary", s.name, s.own, s.primary)
 	}
 	return strings.Join(texts, ", ")
 }
@@ -96,7 +96,7 @@ func parseLimits(row []string) (limits, error) {
 func (a *Agent) insufficientSettings(ctx context.Context) (string, error) {
 	results, err := a.localConn.exec(ctx, limitsQuery())
 	if err != nil {
-		return "", fmt.Errorf("ask the local server: %w", err)
+		return "", fmt.Errorf("query the local server: %w", err)
 	}
 	own, err := parseLimits(textRows(results[0])[0])
 	if err != nil {
@@ -121,7 +121,7 @@ func (a *Agent) checkRestart(ctx context.Context) error {
 		return err
 	}
 	if short := a.configuredShortages(ctx, options); len(short) > 0 {
-		return fmt.Errorf("raise it in its configuration, agent.start_command starts it with that: %v", short)
+		return fmt.Errorf("raise these settings in the server's configuration, because pgproxy cannot override them with agent.start_command: %v", short)
 	}
 	return nil
 }
@@ -158,10 +158,10 @@ func (a *Agent) configuredValue(ctx context.Context, options []string, name stri
 	args := slices.Concat([]string{"-D", a.cfg.DataDirectory}, options, []string{"-C", name})
 	out, err := a.command(ctx, "postgres", args...).Output()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-		return "", fmt.Errorf("read its configuration: %s", lastLines(logPrefix.ReplaceAllString(string(exit.Stderr), "$1"), 3))
+		return "", fmt.Errorf("read the server's configuration: %s", lastLines(logPrefix.ReplaceAllString(string(exit.Stderr), "$1"), 3))
 	}
 	if err != nil {
-		return "", fmt.Errorf("read its configuration: %w", err)
+		return "", fmt.Errorf("read the server's configuration: %w", err)
 	}
 	return strings.TrimSpace(string(out)), nil
 }

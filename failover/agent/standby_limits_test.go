@@ -72,7 +72,7 @@ func TestPrimaryGetsMore(t *testing.T) {
 	w.exec("h3", "SELECT pg_wal_replay_resume()")
 	h3.wait("said", func(l *cluster.Local) bool {
 		return l.Server == cluster.ServerStopped && strings.Contains(l.Trouble, "/nowhere") &&
-			strings.Contains(l.Trouble, "max_connections is 100, and 150 on its primary, max_locks_per_transaction is 64, and 70 on its primary")
+			strings.Contains(l.Trouble, "max_connections is 100, but 150 on the primary, max_locks_per_transaction is 64, but 70 on the primary")
 	})
 	if err := os.WriteFile(conf, good, 0o600); err != nil {
 		t.Fatal(err)
@@ -103,7 +103,7 @@ func TestPromotedWithLess(t *testing.T) {
 		h2.cfg.StartCommand, h2.cfg.StopCommand = "exit 1", "exit 1"
 		h2.run()
 		h2.wait("said", func(l *cluster.Local) bool {
-			return l.Server == cluster.ServerStandby && strings.Contains(l.Trouble, "agent.start_command starts it with that: max_connections is 100, and 150 on its primary")
+			return l.Server == cluster.ServerStandby && strings.Contains(l.Trouble, "cannot override them with agent.start_command: max_connections is 100, but 150 on the primary")
 		})
 		h2.stop()
 		if now := postmasterOf(t, h2.cfg.DataDirectory); now != before {

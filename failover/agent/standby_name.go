@@ -61,9 +61,9 @@ func (a *Agent) matchSyncList(list string) error {
 			return nil
 		}
 		if err := writeFile(a.files.syncListNameFile(), []byte(name)); err != nil {
-			return fmt.Errorf("keep the name of a synchronous standby: %w", err)
+			return fmt.Errorf("save the standby's application_name: %w", err)
 		}
-		a.log.Info("synchronous_standby_names has this standby by another name", "application_name", name, "before", now)
+		a.log.Info("changing application_name to the name that synchronous_standby_names lists for this standby", "application_name", name, "before", now)
 		a.syncListName.Store(&name)
 		return nil
 	}
@@ -75,7 +75,7 @@ func (a *Agent) readNames(known *layout) error {
 	a.originalName.Store(&known.StandbyName)
 	kept, err := os.ReadFile(a.files.syncListNameFile())
 	if err != nil && !os.IsNotExist(err) {
-		return fmt.Errorf("read the name of a synchronous standby: %w", err)
+		return fmt.Errorf("read the standby's saved application_name: %w", err)
 	}
 	a.syncListName.Store(new(string(kept)))
 	return nil

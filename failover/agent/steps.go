@@ -62,7 +62,7 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 		// archive, so do not let restore_command delay it.
 		if t.stoppedAsPrimary && a.savedLayout.Load().Version >= reloadsRestoreCommand {
 			if _, err := a.disableRestoreOffline(ctx); err != nil {
-				a.log.Warn("the standby may wait for its archive", "err", err)
+				a.log.Warn("could not disable restore_command; it may delay the standby", "err", err)
 			}
 		}
 		return a.startStandby(ctx, source)
@@ -109,7 +109,7 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 		return a.clearMarkers()
 	case ActionNone:
 	}
-	return fmt.Errorf("BUG: take action %d", t.step.Action)
+	return fmt.Errorf("BUG: unknown action %d", t.step.Action)
 }
 
 // confirm asks the leader whether this member's cluster state is current, and checks that the state still
@@ -122,7 +122,7 @@ func (a *Agent) confirm(ctx context.Context, t *task) error {
 		return &unconfirmedError{err}
 	}
 	if time.Since(asked) >= leaseLength {
-		return &unconfirmedError{errors.New("the answer came too late")}
+		return &unconfirmedError{errors.New("the confirmation took longer than one lease")}
 	}
 	// The leader confirmed the state that is applied now, which may be newer than the task's.
 	if !stillWanted(t, a.deps.State(), a.deps.Backend) {
@@ -161,7 +161,7 @@ func (a *Agent) startPrimary(ctx context.Context) error {
 	// this host.
 	if a.deps.Disk != nil {
 		if err := os.Remove(filepath.Join(a.dataDir(), "postmaster.pid")); err != nil && !errors.Is(err, os.ErrNotExist) {
-			return fmt.Errorf("remove the lock of the other host: %w", err)
+			return fmt.Errorf("remove postmaster.pid of the other DRBD host: %w", err)
 		}
 	}
 	if err := setSignal(a.dataDir(), false); err != nil {
@@ -178,7 +178,7 @@ func (a *Agent) startPrimary(ctx context.Context) error {
 func (a *Agent) startStandby(ctx context.Context, source *cluster.Backend) error {
 	// markStandby does not create standby.signal on a DRBD disk, so the server would start as a primary.
 	if a.deps.Disk != nil {
-		return errors.New("another host has its disk, too: it is started as the primary or not at all")
+		return errors.New("a server on a DRBD disk cannot be started as a standby")
 	}
 	if err := a.endLingering(ctx, a.cfg.StopTimeout); err != nil {
 		return err
@@ -187,7 +187,7 @@ func (a *Agent) startStandby(ctx context.Context, source *cluster.Backend) error
 	a.markOldSegmentsDone()
 	if source != nil {
 		if err := a.reserveSlot(ctx, source); err != nil {
-			a.log.Warn("start as standby: the primary keeps no log for it yet", "err", err)
+			a.log.Warn("could not create this standby's replication slot on the primary; starting the standby anyway", "err", err)
 		}
 		if err := a.setReplication(a.dataDir(), a.conninfo(source), a.slotOn(source)); err != nil {
 			return err

@@ -44,7 +44,7 @@ func (a *Agent) saveStopCause() {
 	a.stopCauseMu.Lock()
 	defer a.stopCauseMu.Unlock()
 	if err := a.files.setStopCause(StopCause(a.stopCause.Load())); err != nil {
-		a.log.Warn("why the server does not run is forgotten when pgproxy is restarted", "err", err)
+		a.log.Warn("could not save why the server is stopped; pgproxy may start the server after its own restart", "err", err)
 	}
 }
 

@@ -77,7 +77,7 @@ func TestFollowBusyPrimary(t *testing.T) {
 	t.Cleanup(func() { _ = syscall.Kill(pid, syscall.SIGCONT) })
 	h2.run()
 	h2.wait("waiting for its primary", func(l *cluster.Local) bool {
-		return strings.Contains(l.Trouble, "would not stream any more") || w.value("h2", "SHOW primary_slot_name") != before
+		return strings.Contains(l.Trouble, "keeps its current connection") || w.value("h2", "SHOW primary_slot_name") != before
 	})
 	if slot := w.value("h2", "SHOW primary_slot_name"); slot != before || w.value("h2", streams) != "t" {
 		t.Fatalf("it was pointed to the slot %s of a primary that has not answered", slot)

@@ -27,7 +27,7 @@ const asideSuffix = ".pgproxy-aside"
 func userFiles(dataDir string) ([]string, error) {
 	entries, err := os.ReadDir(dataDir)
 	if err != nil {
-		return nil, fmt.Errorf("look at data directory: %w", err)
+		return nil, fmt.Errorf("examine data directory: %w", err)
 	}
 	kept := make(map[string]int) // number of configuration files under each top-level name
 	err = walkConfiguration(dataDir, func(rel string, info fs.FileInfo) error {
@@ -38,7 +38,7 @@ func userFiles(dataDir string) ([]string, error) {
 		return nil
 	})
 	if err != nil {
-		return nil, fmt.Errorf("look at data directory: %w", err)
+		return nil, fmt.Errorf("examine data directory: %w", err)
 	}
 	var all []string
 	for _, e := range entries {
@@ -77,7 +77,7 @@ func (a *Agent) checkUserFiles(dataDir string) error {
 	if len(names) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%s in %s is not PostgreSQL's, and cannot be put aside for a rewind: move it elsewhere", strings.Join(names, ", "), dataDir)
+	return fmt.Errorf("%s in %s does not belong to PostgreSQL and cannot be moved aside for a rewind: move it out of the data directory", strings.Join(names, ", "), dataDir)
 }
 
 // putAsideUserFiles moves the user files out of a data directory that is about to be rewound or emptied.
@@ -90,7 +90,7 @@ func (a *Agent) putAsideUserFiles(dataDir string) error {
 		return a.checkUserFiles(dataDir)
 	}
 	if err := os.MkdirAll(dataDir+asideSuffix, 0o700); err != nil {
-		return fmt.Errorf("put aside what is not PostgreSQL's: %w", err)
+		return fmt.Errorf("move user files out of the data directory: %w", err)
 	}
 	return moveUserFiles(dataDir, dataDir+asideSuffix, names)
 }
@@ -102,7 +102,7 @@ func restoreUserFiles(dataDir string) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("put back what is not PostgreSQL's: %w", err)
+		return fmt.Errorf("move user files back into the data directory: %w", err)
 	}
 	names := make([]string, len(entries))
 	for i, e := range entries {
@@ -121,7 +121,7 @@ func rescueUserFiles(from, to string) error {
 		return err
 	}
 	if err := os.MkdirAll(to, 0o700); err != nil {
-		return fmt.Errorf("put aside what is not PostgreSQL's: %w", err)
+		return fmt.Errorf("move user files out of the data directory: %w", err)
 	}
 	return moveUserFiles(from, to, names)
 }
@@ -129,7 +129,7 @@ func rescueUserFiles(from, to string) error {
 func moveUserFiles(from, to string, names []string) error {
 	for _, name := range names {
 		if err := mergeInto(filepath.Join(from, name), filepath.Join(to, name)); err != nil {
-			return fmt.Errorf("move what is not PostgreSQL's: %w", err)
+			return fmt.Errorf("move user files: %w", err)
 		}
 	}
 	return errors.Join(syncDir(from), syncDir(to))

@@ -36,7 +36,7 @@ func (a *Agent) findWALEnd(ctx context.Context) error {
 	}
 	end, err := a.walEndAfter(ctx, replayed, segment)
 	if err != nil {
-		return fmt.Errorf("find the end of the log: %w", err)
+		return fmt.Errorf("find the end of the WAL: %w", err)
 	}
 	a.localWALEnd.Store(&localWALEnd{pid: int(a.postmasterPID.Load()), end: max(end, replayed)})
 	return nil

@@ -144,19 +144,19 @@ type requirement struct {
 
 // requirements returns the option values that both the configuration files and the kernel must have.
 func requirements(isV9 bool) []requirement {
-	const fenced = "a host that has lost the other one must write nothing until pgproxy says so"
+	const fenced = "a host that has lost its peer must not write until pgproxy allows it"
 	all := []requirement{
 		{"disk", "fencing", "resource-and-stonith", false, fenced},
 		{"net", "protocol", "C", true, "a commit must be on both disks before it is acknowledged"},
-		{"net", "allow-two-primaries", "no", true, "two hosts would write on one file system"},
+		{"net", "allow-two-primaries", "no", true, "both hosts could write to the same file system"},
 	}
 	for _, name := range []string{"after-sb-0pri", "after-sb-1pri", "after-sb-2pri", "rr-conflict"} {
-		all = append(all, requirement{"net", name, "disconnect", true, "DRBD would throw data away by itself"})
+		all = append(all, requirement{"net", name, "disconnect", true, "DRBD would discard data automatically"})
 	}
 	if isV9 {
 		all[0].section = "net"
 		all = append(all,
-			requirement{"options", "auto-promote", "no", false, "whoever mounts the disk would become its holder"},
+			requirement{"options", "auto-promote", "no", false, "any host that mounts the disk would become the DRBD primary"},
 			requirement{"options", "quorum", "off", true, "fencing and quorum exclude each other"})
 	}
 	return all
@@ -208,20 +208,20 @@ func (c Config) autostartConflicts(root string) (all []string) {
 		}
 		options := strings.Split(append(fields, "", "")[3], ",")
 		if !slices.Contains(options, "noauto") || slices.Contains(options, "x-systemd.automount") {
-			all = append(all, fmt.Sprintf("/etc/fstab mounts %s at the start of the host: remove the line", c.Mount))
+			all = append(all, fmt.Sprintf("/etc/fstab mounts %s at boot: remove the line", c.Mount))
 		}
 	}
 	units, _ := filepath.Glob(filepath.Join(root, "etc/systemd/system/*.wants/*"))
 	for _, unit := range units {
 		if name := filepath.Base(unit); c.conflictsWithUnit(name) {
-			all = append(all, fmt.Sprintf("%s starts with the host: systemctl disable %s", name, name))
+			all = append(all, fmt.Sprintf("%s starts at boot: run systemctl disable %s", name, name))
 		}
 	}
 	automatic, _ := filepath.Glob(filepath.Join(root, "etc/postgresql/*/*/start.conf"))
 	for _, file := range automatic {
 		text, _ := os.ReadFile(file)
 		if slices.Contains(strings.Split(string(text), "\n"), "auto") {
-			all = append(all, fmt.Sprintf("%s starts PostgreSQL with the host: write manual into it", strings.TrimPrefix(file, strings.TrimSuffix(root, "/"))))
+			all = append(all, fmt.Sprintf("%s starts PostgreSQL at boot: change auto to manual in that file", strings.TrimPrefix(file, strings.TrimSuffix(root, "/"))))
 		}
 	}
 	return all

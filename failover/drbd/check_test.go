@@ -37,7 +37,7 @@ func configErrorsOf(t *testing.T, xml, version string) []string {
 	c.Mount = "/nowhere"
 	all := c.LacksInFiles(t.Context(), run)
 	// ignore the services of the test machine
-	return slices.DeleteFunc(all, func(s string) bool { return strings.Contains(s, "with the host") })
+	return slices.DeleteFunc(all, func(s string) bool { return strings.Contains(s, "at boot") })
 }
 
 func TestResourceIsSafe(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 
 // ErrLater means that DRBD refused a step because of the current state of the two hosts. The step may succeed
 // later.
-var ErrLater = errors.New("not now")
+var ErrLater = errors.New("not possible at the moment")
 
 // Client sends requests to the Service on this host.
 type Client struct{ Socket string }
@@ -25,7 +25,7 @@ func (c Client) Look(ctx context.Context) (Look, error) {
 		return Look{}, err
 	}
 	if a.Look == nil {
-		return Look{}, errors.New("pgproxy disk has answered nothing")
+		return Look{}, errors.New("pgproxy disk returned an empty response")
 	}
 	return *a.Look, nil
 }
@@ -74,7 +74,7 @@ func (c Client) ShuttingDown(ctx context.Context) (bool, error) {
 func (c Client) roundTrip(ctx context.Context, q request) (response, error) {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", c.Socket)
 	if err != nil {
-		return response{}, fmt.Errorf("ask pgproxy disk, which root has to run on this host: %w", err)
+		return response{}, fmt.Errorf("connect to pgproxy disk, which must be running as root on this host: %w", err)
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
@@ -84,9 +84,9 @@ func (c Client) roundTrip(ctx context.Context, q request) (response, error) {
 	}
 	switch {
 	case ctx.Err() != nil:
-		return response{}, fmt.Errorf("ask pgproxy disk: %w", ctx.Err())
+		return response{}, fmt.Errorf("send a request to pgproxy disk: %w", ctx.Err())
 	case err != nil:
-		return response{}, fmt.Errorf("ask pgproxy disk: %w", err)
+		return response{}, fmt.Errorf("send a request to pgproxy disk: %w", err)
 	case a.Later:
 		return a, fmt.Errorf("%w: %s", ErrLater, a.Error)
 	case a.Error != "":

@@ -40,9 +40,9 @@ func (c Config) Validate(dataDirectory string, fault func(key, format string, ar
 	}
 	switch below, err := filepath.Rel(c.Mount, dataDirectory); {
 	case !filepath.IsAbs(c.Mount) || slices.Contains(systemDirectories, filepath.Clean(c.Mount)):
-		fault("mount", "want the absolute path of a directory where nothing else is, got %q", c.Mount)
+		fault("mount", "want the absolute path of a dedicated mount point, got %q", c.Mount)
 	case err != nil || below == ".." || strings.HasPrefix(below, "../"):
-		fault("mount", "agent.data_directory, %s, is not below %s: it would not be on the disk that both hosts have", dataDirectory, c.Mount)
+		fault("mount", "agent.data_directory, %s, is not below %s, so it would not be on the DRBD disk", dataDirectory, c.Mount)
 	}
 }
 
@@ -163,7 +163,7 @@ func (d *Device) Do(ctx context.Context, action Action) error {
 		return d.unmount(ctx)
 	case None, GoAlone, Rely, Rejoin:
 	}
-	return fmt.Errorf("%q is no step of a disk", action)
+	return fmt.Errorf("%q is not a valid disk action", action)
 }
 
 func (d *Device) drbdadm(ctx context.Context, command string, options ...string) error {

@@ -77,7 +77,7 @@ type Keeper struct {
 // NewKeeper returns a Keeper. The Keeper does nothing until Run is called.
 func NewKeeper(deps Deps) *Keeper {
 	k := &Keeper{deps: deps}
-	k.report.Store(&Report{Trouble: "nobody has looked at its disk yet"})
+	k.report.Store(&Report{Trouble: "the DRBD disk has not been inspected yet"})
 	return k
 }
 
@@ -262,7 +262,7 @@ func (d Deps) Take(ctx context.Context, l Look, action Action, record diskowner.
 	switch action {
 	case GoAlone:
 		if err := d.Rely(ctx, term, d.Self); err != nil {
-			return fmt.Errorf("record that the other disk gets nothing: %w", err)
+			return fmt.Errorf("record that the peer's disk is out of date: %w", err)
 		}
 		if l.Role == Primary {
 			return d.Do(ctx, Resume, false)

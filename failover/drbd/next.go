@@ -81,7 +81,7 @@ type Step struct {
 func Next(v View) Step {
 	switch {
 	case v.Order == Leave:
-		return wait("nobody has said who holds the disk")
+		return wait("the owner of the disk is unknown")
 	case !v.Configured:
 		return Step{Action: Adjust, Why: "DRBD does not have the resource yet"}
 	case v.Order == Hold && v.Role == Primary:
@@ -90,9 +90,9 @@ func Next(v View) Step {
 		return nextAsCandidate(v)
 	case v.Role == Primary && (v.Frozen || v.Suspended):
 		// A disk with blocked writes cannot be unmounted.
-		return Step{Action: Abandon, Why: "it holds the disk no more: what was not acknowledged fails"}
+		return Step{Action: Abandon, Why: "this host no longer owns the disk, so its blocked writes must fail"}
 	case v.Role == Primary:
-		return releaseDisk(v, "it holds the disk no more")
+		return releaseDisk(v, "this host no longer owns the disk")
 	}
 	return nextAsSecondary(v)
 }
@@ -105,36 +105,36 @@ func (s Status) inSync() bool {
 func nextAsOwner(v View) Step {
 	switch {
 	case v.Disk != UpToDate && v.Own && v.PeerDisk == UpToDate:
-		return Step{Action: Rely, Why: "its disk has failed, and it works on that of the other host"}
+		return Step{Action: Rely, Why: "the local disk has failed, and DRBD is using the peer's disk"}
 	case v.Disk == Diskless && v.PeerDisk == UpToDate:
-		return refuse("its disk has failed, and it works on that of the other host: move the server there")
+		return refuse("the local disk has failed, and DRBD is using the peer's disk: move the server to the peer")
 	case v.Disk == Diskless:
 		// The disk was detached by Abandon, while the peer was to own it, or by an I/O error.
-		return releaseDisk(v, "every write fails since its disk was taken away")
+		return releaseDisk(v, "the local disk is detached, so every write fails")
 	case v.Frozen && v.Disk == Inconsistent:
 		// An inconsistent disk is unusable, regardless of the ownership record.
-		return refuse("its disk is half a copy, and the other host, which has everything, is lost: bring that back")
+		return refuse("the local disk is only partly synchronized, and the peer with the complete data is unreachable: bring the peer back")
 	case v.Disk == Outdated && v.PeerDisk != UpToDate:
-		return refuse("DRBD has marked its disk Outdated because the other host has newer data: every write fails")
+		return refuse("DRBD has marked the local disk Outdated because the peer has newer data: every write fails")
 	case v.Frozen && (!v.Suspended || v.Peer):
 		// Write a new record even if the peer's disk is already listed as out of date, because a Rejoin from
 		// before the disconnect may still be in flight. During an operator's suspend-io, this step changes
 		// only the record. It cannot wait, because the operator's resume-io also ends DRBD's freeze.
-		return Step{Action: GoAlone, Why: "it has lost the other host, and writes stand still"}
+		return Step{Action: GoAlone, Why: "the peer is unreachable, and writes are frozen"}
 	case v.Disk == UpToDate && !v.inSync() && v.Peer:
-		return Step{Action: GoAlone, Why: "the other disk does not get what is written"}
+		return Step{Action: GoAlone, Why: "the peer's disk is not receiving writes"}
 	case v.Unsafe != "" && v.Own && v.Peer && v.Disk == UpToDate:
-		return Step{Action: GoAlone, Why: "DRBD's settings do not guarantee that the other disk gets what is written"}
+		return Step{Action: GoAlone, Why: "DRBD's settings do not guarantee that writes reach the peer's disk"}
 	case v.Suspended:
 		return refuseSuspended(v)
 	case !v.Mounted:
-		return Step{Action: Mount, Why: "this host holds the disk"}
+		return Step{Action: Mount, Why: "this host owns the disk"}
 	case v.inSync() && (!v.Own || !v.Peer && v.Unsafe == "" && v.Unchecked == ""):
-		return Step{Action: Rejoin, Why: "both disks have everything again"}
+		return Step{Action: Rejoin, Why: "both disks are up to date again"}
 	case v.Connection == StandAlone:
-		return Step{Action: Adjust, Why: "it is not connected with the other host, and does not try"}
+		return Step{Action: Adjust, Why: "DRBD is disconnected from the peer and is not trying to reconnect"}
 	}
-	return wait("it holds the disk")
+	return wait("this host owns the disk and has mounted it")
 }
 
 // nextAsCandidate returns the step for a host that owns the disk but is not the DRBD primary yet. The
@@ -142,26 +142,26 @@ func nextAsOwner(v View) Step {
 func nextAsCandidate(v View) Step {
 	switch {
 	case v.Disk == Diskless:
-		return Step{Action: Renew, Why: "it has no disk"}
+		return Step{Action: Renew, Why: "the local disk is detached"}
 	case v.Disk == Outdated && v.Accepted:
-		return refuse("DRBD refuses to use its disk, which is Outdated; to use it all the same run on that host: drbdadm primary --force %s", v.Resource)
+		return refuse("DRBD refuses to use the local disk, which is Outdated; to use it anyway, run on that host: drbdadm primary --force %s", v.Resource)
 	case v.Disk != UpToDate && v.Disk != Consistent:
-		return refuse("its disk is %s", v.Disk)
+		return refuse("the local disk cannot be promoted, because it is %s", v.Disk)
 	case v.Suspended:
 		// Mounting would hang while I/O is suspended.
 		return refuseSuspended(v)
 	case v.Connection == Connected && v.PeerRole == Primary && !v.Waited:
-		return wait("the other host is giving up the disk")
+		return wait("the peer is releasing the disk")
 	case v.Connection == Connected && v.PeerRole == Primary:
-		return Step{Action: Cut, Why: "the other host does not give up the disk"}
+		return Step{Action: Cut, Why: "the peer has not released the disk in time"}
 	case !v.inSync():
-		return Step{Action: GoAlone, Why: "it takes over without the other disk"}
+		return Step{Action: GoAlone, Why: "this host takes over without the peer's disk"}
 	}
-	return Step{Action: Promote, Why: "it takes over"}
+	return Step{Action: Promote, Why: "this host takes over the disk"}
 }
 
 func refuseSuspended(v View) Step {
-	return refuse("an operator has suspended writes to its disk; to end that, run on that host: drbdadm resume-io %s", v.Resource)
+	return refuse("an operator has suspended writes to the DRBD disk; to resume them, run on that host: drbdadm resume-io %s", v.Resource)
 }
 
 // releaseDisk returns the next step toward making a DRBD primary a secondary. The agent stops the server
@@ -177,16 +177,16 @@ func releaseDisk(v View, why string) Step {
 func nextAsSecondary(v View) Step {
 	switch {
 	case v.Disk == Diskless:
-		return Step{Action: Renew, Why: "it has no disk"}
+		return Step{Action: Renew, Why: "the local disk is detached"}
 	case v.Split:
 		// Reconnecting would interfere with the operator's repair.
-		return wait("an operator has to say whose changes go")
+		return wait("split brain: an operator must choose which host's changes to discard")
 	case v.Connection == StandAlone:
-		return Step{Action: Adjust, Why: "it is not connected with the other host, and does not try"}
+		return Step{Action: Adjust, Why: "DRBD is disconnected from the peer and is not trying to reconnect"}
 	case v.Connection != Connected:
-		return wait("it waits for the other host")
+		return wait("waiting for the peer to connect")
 	}
-	return wait("it gets what the other host writes")
+	return wait("this host receives the peer's writes")
 }
 
 func wait(format string, args ...any) Step { return Step{Why: fmt.Sprintf(format, args...)} }

@@ -37,7 +37,7 @@ func Execute(ctx context.Context, program string, args ...string) (string, error
 		return output.String(), err
 	case <-ctx.Done():
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
-		return "", fmt.Errorf("%s has not ended: %w", command, context.Cause(ctx))
+		return "", fmt.Errorf("%s did not finish: %w", command, context.Cause(ctx))
 	}
 }
 

@@ -25,7 +25,7 @@ func TestExecute(t *testing.T) {
 func TestExecuteIsBounded(t *testing.T) {
 	ctx, cancel := context.WithTimeoutCause(t.Context(), 50*time.Millisecond, errors.New("too long"))
 	defer cancel()
-	if _, err := Execute(ctx, "sleep", "60"); err == nil || !strings.Contains(err.Error(), "sleep 60 has not ended: too long") {
+	if _, err := Execute(ctx, "sleep", "60"); err == nil || !strings.Contains(err.Error(), "sleep 60 did not finish: too long") {
 		t.Errorf("got %v, want an error that says for whom nobody waits", err)
 	}
 }

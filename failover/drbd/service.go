@@ -145,12 +145,12 @@ func (s *Service) handle(ctx context.Context, q request) (a response) {
 	switch {
 	case q.Fence != "":
 		a.Alone = s.MayGoAlone(q.Fence)
-		s.log.Info("DRBD asks whether this host may go on without the other", "resource", q.Fence, "may", a.Alone)
+		s.log.Info("DRBD's fence-peer handler asks whether this host may continue without its peer", "resource", q.Fence, "may", a.Alone)
 	case q.Unfence == s.cfg.Resource:
 		s.log.Info("DRBD reports that both disks are up to date", "resource", q.Unfence)
 		s.unfenced.Notify()
 	case q.Unfence != "":
-		err = fmt.Errorf("pgproxy keeps the resource %s, not %s", s.cfg.Resource, q.Unfence)
+		err = fmt.Errorf("pgproxy manages the resource %s, not %s", s.cfg.Resource, q.Unfence)
 	case q.Await:
 		select {
 		case <-s.unfenced.Next():
@@ -201,7 +201,7 @@ func (s *Service) Do(ctx context.Context, action Action, alone bool) error {
 	s.mu.Lock()
 	if since, busy := s.mu.running[action]; busy {
 		s.mu.Unlock()
-		return fmt.Errorf("%s is under way since %v", action, time.Since(since).Round(time.Second))
+		return fmt.Errorf("%s has already been running for %v", action, time.Since(since).Round(time.Second))
 	}
 	s.mu.running[action] = time.Now()
 	if action == Promote {
@@ -216,7 +216,7 @@ func (s *Service) Do(ctx context.Context, action Action, alone bool) error {
 			s.mu.alone = false
 		}
 	}()
-	ctx, cancel := context.WithTimeoutCause(ctx, stepTimeout, errors.New("no end after a minute"))
+	ctx, cancel := context.WithTimeoutCause(ctx, stepTimeout, errors.New("timed out after one minute"))
 	defer cancel()
 	began := time.Now()
 	err := s.device.Do(ctx, action)

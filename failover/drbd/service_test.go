@@ -100,7 +100,7 @@ func TestOnlyARecordedPromotionFences(t *testing.T) {
 
 func TestStrangeRequests(t *testing.T) {
 	c := serve(t, serviceOn(drbdpair.New().Host(0)))
-	if err := c.Do(t.Context(), "rm -rf", false); err == nil || !strings.Contains(err.Error(), "no step") {
+	if err := c.Do(t.Context(), "rm -rf", false); err == nil || !strings.Contains(err.Error(), "not a valid disk action") {
 		t.Errorf("got %v, want a refusal", err)
 	}
 	if alone, err := c.MayGoAlone(t.Context(), "r1"); alone || err != nil {
@@ -109,7 +109,7 @@ func TestStrangeRequests(t *testing.T) {
 	if err := c.Unfence(t.Context(), "r1"); err == nil || !strings.Contains(err.Error(), "not r1") {
 		t.Errorf("unfence-peer of another resource: got %v, want a refusal", err)
 	}
-	if _, err := (Client{Socket: "/nowhere"}).Look(t.Context()); err == nil || !strings.Contains(err.Error(), "pgproxy disk, which root has to run") {
+	if _, err := (Client{Socket: "/nowhere"}).Look(t.Context()); err == nil || !strings.Contains(err.Error(), "pgproxy disk, which must be running as root") {
 		t.Errorf("got %v, want an error that says what does not run", err)
 	}
 }
@@ -135,9 +135,9 @@ func TestConfigurationNamesItsFaults(t *testing.T) {
 	}{
 		{testConfig, "/data/pg", ""},
 		{testConfig, "/data", ""},
-		{testConfig, "/var/lib/postgresql/15/main", "mount: agent.data_directory, /var/lib/postgresql/15/main, is not below /data: it would not be on the disk that both hosts have"},
-		{Config{Kind: "drbd", Resource: "r0", Mount: "/", Filesystem: "ext4"}, "/data", `mount: want the absolute path of a directory where nothing else is, got "/"`},
-		{Config{Kind: "drbd", Resource: "r0", Mount: "/var/lib/", Filesystem: "ext4"}, "/var/lib/pg", `mount: want the absolute path of a directory where nothing else is, got "/var/lib/"`},
+		{testConfig, "/var/lib/postgresql/15/main", "mount: agent.data_directory, /var/lib/postgresql/15/main, is not below /data, so it would not be on the DRBD disk"},
+		{Config{Kind: "drbd", Resource: "r0", Mount: "/", Filesystem: "ext4"}, "/data", `mount: want the absolute path of a dedicated mount point, got "/"`},
+		{Config{Kind: "drbd", Resource: "r0", Mount: "/var/lib/", Filesystem: "ext4"}, "/var/lib/pg", `mount: want the absolute path of a dedicated mount point, got "/var/lib/"`},
 		{Config{Kind: "ceph", Resource: "r0", Mount: "/data", Filesystem: "ext4"}, "/data", `kind: want drbd, got "ceph"`},
 		{Config{Kind: "drbd", Resource: "all", Mount: "/data", Filesystem: "ext4"}, "/data", `resource: want the name of one resource, as in DRBD's configuration, got "all"`},
 		{Config{Kind: "drbd", Resource: "r0", Mount: "/data"}, "/data", `filesystem: want the type of the file system, such as ext4 or xfs, got ""`},

@@ -35,7 +35,7 @@ func (d *Device) wrongInKernel(ctx context.Context, isV9 bool) (string, error) {
 	if len(wrong) == 0 {
 		return "", nil
 	}
-	return fmt.Sprintf("DRBD runs with %s; when its files are right, run on that host: drbdadm adjust %s", strings.Join(wrong, ", "), d.cfg.Resource), nil
+	return fmt.Sprintf("DRBD runs with %s; correct its configuration files if necessary, then run on that host: drbdadm adjust %s", strings.Join(wrong, ", "), d.cfg.Resource), nil
 }
 
 // wrongFencePeer returns a message if the fence-peer handler is not pgproxy's, or "" if it is. It checks the
@@ -47,7 +47,7 @@ func (d *Device) wrongFencePeer(ctx context.Context) (string, error) {
 		return "", err
 	}
 	if line := resource.wrongHandler("fence-peer"); line != "" {
-		return "DRBD's files need " + line, nil
+		return "DRBD's configuration files need " + line, nil
 	}
 	return "", nil
 }

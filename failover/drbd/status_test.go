@@ -65,7 +65,7 @@ func TestParseStatus(t *testing.T) {
 func TestParseStatusRefuses(t *testing.T) {
 	for text, want := range map[string]string{
 		"":                                      "no role",
-		"r0 role:Primary disk:UpToDate done:x%": "is no number",
+		"r0 role:Primary disk:UpToDate done:x%": "is not a number",
 		"r0 role:Primary disk:UpToDate\n h2 connection:Connected role:Secondary\n h3 connection:Connected role:Secondary": "1 volumes and 2 other hosts, want one of each",
 	} {
 		if _, err := parseStatus(text); err == nil || !strings.Contains(err.Error(), want) {
