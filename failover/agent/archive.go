@@ -145,7 +145,7 @@ type archiveView struct {
 	kept        []string       // files in keptWALDir that wait to be archived, oldest first
 }
 
-// segmentStart returns the start of the WAL segment that contains the position at.
+// segmentStart returns the start of the WAL segment that contains the given position.
 func (v archiveView) segmentStart(at cluster.LSN) cluster.LSN {
 	return at - at%cluster.LSN(v.segmentSize)
 }
@@ -162,9 +162,9 @@ func (v archiveView) firstUnarchived(end cluster.LSN, waiting []string) cluster.
 	return first
 }
 
-// covers reports whether the record a proves that the named file is in the archive. A history file is
-// archived before the first segment of its timeline. No restore needs a partial segment or a backup history
-// file, so those count as archived once a later primary has archived past them.
+// covers reports whether a server's archive record proves that the named file is in the archive. A history
+// file is archived before the first segment of its timeline. No restore needs a partial segment or a backup
+// history file, so those count as archived once a later primary has archived past them.
 func (v archiveView) covers(a *cluster.Archived, name string) bool {
 	f := parseWALFile(name, v.segmentSize)
 	if a == nil || a.Timeline < f.timeline {

@@ -85,8 +85,8 @@ func (k *archiveKeeper) archivedByLastPrimary(ctx context.Context, v archiveView
 	return best, final
 }
 
-// unarchivedBefore returns the names of the WAL and history files that a restore needs to get from the
-// position from to the start of timeline.
+// unarchivedBefore returns the names of the WAL and history files that a restore reads between the given
+// position and the start of the given timeline.
 func unarchivedBefore(from cluster.LSN, history []cluster.Fork, timeline uint32, segment uint64) (names []string) {
 	for i, f := range history {
 		if i+1 < len(history) && f.End >= from {
@@ -103,8 +103,8 @@ func unarchivedBefore(from cluster.LSN, history []cluster.Fork, timeline uint32,
 }
 
 // inherit marks the WAL that earlier primaries may not have archived as ready, and records a hole if some of
-// it is missing. It returns two positions: this server archives all WAL after from itself, and has nothing to
-// archive before to.
+// it is missing. It returns the values for cluster.Archived: From is where this server's own archiving
+// begins, and To is the first position that still has to be archived.
 func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to cluster.LSN, err error) {
 	last := v.history[len(v.history)-1]
 	left, earlier := cluster.LeftAt(v.history, known.Timeline)

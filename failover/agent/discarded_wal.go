@@ -35,7 +35,7 @@ func (a *Agent) reportLoss(ctx context.Context, t *task) {
 	a.deps.Loss(&loss, "")
 }
 
-// readLoss summarizes this server's WAL on timeline after the fork position left.
+// readLoss summarizes this server's WAL on the given timeline after the fork position.
 func (a *Agent) readLoss(ctx context.Context, timeline uint32, left cluster.LSN) (cluster.Loss, error) {
 	ctx, cancel := context.WithTimeout(ctx, lossTimeout)
 	defer cancel()

@@ -19,6 +19,9 @@
 //     detecting problems.
 //   - The source is the server that a standby replicates from, or that a rewind or rebuild reads from.
 //   - The recorded primary and the recorded timeline are the primary and the timeline in the cluster state.
+//   - An external slot is a replication slot that belongs to a receiver outside the cluster, not to pgproxy.
+//   - Kept WAL is unarchived WAL that the agent has copied out of pg_wal, to archive it later.
+//   - A Guarantee (cluster.Guarantee) is pgproxy's choice of synchronous standbys.
 //   - S1 to S9 are the safety rules in docs/failover.md.
 //
 // The agent guarantees the following:

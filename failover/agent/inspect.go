@@ -138,10 +138,10 @@ func (a *Agent) inspectSettings(dir string, s *inspection) {
 	}
 }
 
-// isUnstartedBackup reports whether dir holds a base backup that has never been started. Before PostgreSQL
-// 15, a server also has a backup_label during an exclusive backup. If it crashes then, postmaster.opts
-// distinguishes it from a base backup. postmaster.pid cannot be used for that, because a failed start removes
-// it.
+// isUnstartedBackup reports whether dir holds a base backup, or the result of pg_rewind, that has not been
+// started yet. Before PostgreSQL 15, a server also has a backup_label during an exclusive backup. If it
+// crashes then, postmaster.opts distinguishes it from a base backup. postmaster.pid cannot be used for that,
+// because a failed start removes it.
 func isUnstartedBackup(dir string) bool {
 	path := filepath.Join(dir, "backup_label")
 	label, err := os.ReadFile(path)

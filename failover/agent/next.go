@@ -25,8 +25,8 @@ type Server struct {
 
 	// Clean, WasPrimary and Backup describe a stopped server. Clean is true if the control file shows a clean
 	// shutdown, and WasPrimary if it shows that the server ran as a primary. Backup is true for a base backup
-	// that has never been started. Such a backup has the control file of its source, so WasPrimary may be
-	// true although the backup never was a primary.
+	// or a rewound data directory that has not been started yet. Its control file comes from the source
+	// server, so WasPrimary may be true even if this server never was a primary.
 	Clean, WasPrimary, Backup bool
 
 	Stopping      bool // true while the server is shutting down

@@ -140,7 +140,7 @@ func tooFewStandbys(syncNames string, available int) bool {
 	return available < max(1, names.Num)
 }
 
-// oldestReadyAge returns the age of the oldest .ready file in the archive_status directory status.
+// oldestReadyAge returns the age of the oldest .ready file in the given archive_status directory.
 func oldestReadyAge(status string) (longest time.Duration) {
 	files, _ := os.ReadDir(status)
 	for _, f := range files {
@@ -151,9 +151,9 @@ func oldestReadyAge(status string) (longest time.Duration) {
 	return longest
 }
 
-// delayToReport rounds the archiving delay waited down to archiveDelayThreshold times a power of two. It
-// returns 0 if no delay should be reported. Each change of the result creates an event, so the result never
-// drops below previous until the archiver has clearly caught up.
+// delayToReport rounds an archiving delay down to archiveDelayThreshold times a power of two. It returns 0 if
+// no delay should be reported. Each change of the result creates an event, so the result never drops below
+// previous until the archiver has clearly caught up.
 func delayToReport(previous, waited time.Duration) time.Duration {
 	if waited < archiveDelayThreshold/2 || previous == 0 && waited < archiveDelayThreshold {
 		return 0

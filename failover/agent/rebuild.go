@@ -471,7 +471,7 @@ func (a *Agent) saveCurrentConfiguration() error {
 	return a.files.saveConfiguration(dir, a.savedLayout.Load())
 }
 
-// relink replaces the symbolic link at link with one that points to the path to.
+// relink changes the target of a symbolic link.
 func relink(link, to string) error {
 	if err := remove(link); err != nil {
 		return err

@@ -93,7 +93,7 @@ func (a *Agent) missingWALFor(missing cluster.LSN, gone bool) time.Duration {
 	return time.Since(a.missingWALSince)
 }
 
-// findMissingWAL returns the first position at or after from for which this server has no WAL, and whether
+// findMissingWAL returns the first gap in this server's WAL, searching from the given position, and whether
 // source has removed that WAL.
 func (a *Agent) findMissingWAL(ctx context.Context, source *cluster.Backend, from cluster.LSN, timeline uint32, segment uint64) (missing cluster.LSN, gone bool, err error) {
 	history, err := historyOf(a.dataDir(), timeline)
@@ -127,9 +127,9 @@ func replaysFrom(dataDir string) (cluster.LSN, error) {
 	return cluster.ParseLSN(from)
 }
 
-// firstMissing returns the first position at or after from whose segment is missing from pg_wal, and the
-// timeline of that position. history is the history of timeline. For a segment that contains a fork, the file
-// of the newer timeline is required, because the older file continues with discarded WAL.
+// firstMissing returns the first position, starting at the given one, whose segment is missing from pg_wal,
+// and the timeline of that position. history is the history of timeline. For a segment that contains a fork,
+// the file of the newer timeline is required, because the older file continues with discarded WAL.
 func firstMissing(dataDir string, history []cluster.Fork, from cluster.LSN, timeline uint32, segment uint64) (cluster.LSN, uint32) {
 	for {
 		next := from - from%cluster.LSN(segment) + cluster.LSN(segment)
@@ -140,7 +140,7 @@ func firstMissing(dataDir string, history []cluster.Fork, from cluster.LSN, time
 	}
 }
 
-// timelineOf returns the timeline that contains the position at, given the current timeline and its history.
+// timelineOf returns the timeline that contains a WAL position, given the current timeline and its history.
 func timelineOf(history []cluster.Fork, timeline uint32, at cluster.LSN) uint32 {
 	for _, f := range slices.Backward(history) {
 		if at >= f.End {

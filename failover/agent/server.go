@@ -235,8 +235,8 @@ func (a *Agent) controlFileModTime() time.Time {
 }
 
 // fatalMessagesSince returns the last three fatal messages that were written to the server log after the
-// offset size. It skips lines that contain a string in ignore. If it finds no message, it returns a reference
-// to the server log.
+// given file offset. It skips lines that contain a string in ignore. If it finds no message, it returns a
+// reference to the server log.
 func (a *Agent) fatalMessagesSince(size int64, ignore []string) string {
 	content, err := os.ReadFile(a.logFile())
 	if err != nil || int64(len(content)) < size {
@@ -389,8 +389,8 @@ func (a *Agent) stopClean(ctx context.Context, target string) error {
 	})
 }
 
-// endSenders terminates all WAL senders other than the process except. A shutdown would otherwise wait for
-// them indefinitely.
+// endSenders terminates all WAL senders except the one with the given process ID. A shutdown would otherwise
+// wait for them indefinitely.
 func (a *Agent) endSenders(except int) error {
 	return a.eachProcess("walsender", func(pid int, title string) error {
 		if pid == except {

@@ -131,7 +131,7 @@ func (a *Agent) confirm(ctx context.Context, t *task) error {
 	return nil
 }
 
-// stillWanted reports whether the cluster state now still calls for the task.
+// stillWanted reports whether the current cluster state still calls for the task.
 func stillWanted(t *task, now *cluster.State, self string) bool {
 	was := t.state
 	if t.step.Action == ActionRebuild {

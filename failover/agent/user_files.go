@@ -114,7 +114,7 @@ func restoreUserFiles(dataDir string) error {
 	return removeAll(dataDir + asideSuffix)
 }
 
-// rescueUserFiles moves the user files out of the directory from, which is about to be removed.
+// rescueUserFiles moves the user files out of a directory that is about to be removed.
 func rescueUserFiles(from, to string) error {
 	names, err := userFiles(from)
 	if err != nil || len(names) == 0 {
@@ -147,7 +147,7 @@ func sameFile(a, b string) bool {
 	return err1 == nil && err2 == nil && bytes.Equal(x, y)
 }
 
-// mergeInto moves a file or directory to the path to, merging directories that exist on both sides. An
+// mergeInto moves a file or directory to a new path, merging directories that exist on both sides. An
 // existing file is kept, because the server may be writing to it; the moved file then gets the suffix
 // ".before".
 func mergeInto(from, to string) error {

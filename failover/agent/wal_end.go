@@ -42,7 +42,7 @@ func (a *Agent) findWALEnd(ctx context.Context) error {
 	return nil
 }
 
-// walEndAfter returns the end of the contiguous WAL in pg_wal that continues from the position from.
+// walEndAfter returns the end of the contiguous WAL in pg_wal that follows the given position.
 func (a *Agent) walEndAfter(ctx context.Context, from cluster.LSN, segment uint64) (cluster.LSN, error) {
 	dir := filepath.Join(a.dataDir(), "pg_wal")
 	number, files := uint64(from)/segment, []string(nil)

@@ -44,7 +44,7 @@ type Deps struct {
 	// Do asks the Service to execute a step. alone means that a majority has recorded that the peer's disk no
 	// longer receives writes.
 	Do func(ctx context.Context, action Action, alone bool) error
-	// Rely records in the cluster state that writes reach only the disk of the host on, and returns when a
+	// Rely records in the cluster state that writes reach only the disk of the named host, and returns when a
 	// majority has stored that. Each call must create a new Raft log entry.
 	Rely func(ctx context.Context, term uint64, on string) error
 	// Rejoin records in the cluster state that both disks are up to date again. seen is the epoch that this
