@@ -15,114 +15,127 @@ import (
 )
 
 const (
-	lookEvery = time.Second
-	// While an operation is under way the leader waits for what is seen, most of all
-	// for the target of a switchover to receive the last of the log.
-	lookInOperation = 200 * time.Millisecond
-	lookAsTarget    = 50 * time.Millisecond
-	// quietWait is for how long a standby with an empty primary_conninfo must have been
-	// without a walreceiver before it counts as detached. Its startup process may have
-	// asked for one just before it read the new setting.
-	quietWait = 50 * time.Millisecond
-	// upkeepEvery is how often slots and what is remembered are brought up to date.
-	upkeepEvery = 5 * time.Second
-	// idleLook is for how long a standby must not have streamed before its source is
-	// asked whether it still has the log.
-	idleLook = 5 * time.Second
+	inspectInterval = time.Second
+	// Inspections are more frequent during a failover or switchover, because the leader waits for their
+	// results. They are most frequent on the target of a switchover while it receives the last WAL of the old
+	// primary.
+	inspectIntervalInOperation = 200 * time.Millisecond
+	inspectIntervalAsTarget    = 50 * time.Millisecond
+	// receiverGracePeriod is how long a standby with an empty primary_conninfo must run without a WAL
+	// receiver before it counts as detached. Its startup process may have requested a WAL receiver just
+	// before it read the new setting.
+	receiverGracePeriod = 50 * time.Millisecond
+	// housekeepingInterval is how often the agent updates the replication slots and the saved layout of the
+	// server.
+	housekeepingInterval = 5 * time.Second
+	// walCheckDelay is how long a standby must go without streaming before the agent checks whether the
+	// primary still has the WAL that the standby needs.
+	walCheckDelay = 5 * time.Second
 )
 
-// Agent controls the server of this host. Methods may be called by anybody at any
-// time.
+// Agent manages the PostgreSQL server on this host. Its exported methods are safe for concurrent use.
 type Agent struct {
-	cfg     Config
-	deps    Deps
-	log     *slog.Logger
-	metrics *metrics
-	files   files
-	disk    disk
-	session session // of inspections
-	archive archiveKeeper
+	cfg       Config
+	deps      Deps
+	log       *slog.Logger
+	metrics   *metrics
+	files     files
+	disk      diskProbe
+	localConn persistentConn // connection for inspections and other short queries
+	archive   archiveKeeper
 
-	password atomic.Pointer[string] // of agent.replication.user; "" where none is asked for, never nil
-	// ownName and keptName are application_names: the one that the server has as a standby without pgproxy, and the one
-	// that it streams with because a primary's list of synchronous standbys has it. "": none; ownName is never nil.
-	ownName, keptName atomic.Pointer[string]
+	// password is the password of agent.replication.user, or "" if the role needs none. The pointer is never
+	// nil.
+	password atomic.Pointer[string]
+	// originalName is the application_name that the server has as a standby without pgproxy; this pointer is
+	// never nil. syncListName is the application_name that the server streams with because the primary's
+	// synchronous_standby_names lists it. Either name is "" if there is none.
+	originalName, syncListName atomic.Pointer[string]
 
-	known                 atomic.Pointer[layout] // what the running server has told; never nil
-	local                 atomic.Pointer[reported]
-	problems              atomic.Pointer[[]cluster.LocalProblem] // nil: none was looked for
-	guaranteed            atomic.Pointer[guaranteed]             // nil: nobody has looked
-	impostors             atomic.Pointer[[]foundImpostor]        // nil before the first look at the WAL senders
-	localLog              atomic.Pointer[localLog]               // nil: none was looked for
-	wanted                chan chan struct{}                     // an inspection wanted, closed when Local has it
-	extras                sync.WaitGroup                         // goroutines that outlive a step: checkpoints
-	base                  context.Context                        // of Run, for them
-	stopped               atomic.Uint32                          // StopCause, as noteStopped writes it down
-	restoreSetting        sync.Mutex                             // held while restore_command of the running server is changed
-	suspending            sync.Mutex                             // held while archiving is suspended for a stop
-	noting                sync.Mutex
-	readOnly, remoteApply atomic.Bool // as in cluster.Local; upkeep sets them
-	readingFiles          atomic.Bool // an inspection reads the data directory, which may hang
-	// inspected is the data directory that the last inspection read.
-	inspected atomic.Pointer[string]
-	// postmaster is the process that the last look found; 0: none.
-	postmaster atomic.Int64
+	savedLayout atomic.Pointer[layout] // paths and settings last read from the running server; never nil
+	local       atomic.Pointer[localReport]
+	problems    atomic.Pointer[[]cluster.LocalProblem] // result of findProblems; nil until its first run
+	syncReport  atomic.Pointer[syncReport]             // state of synchronous replication; nil until the first check
+	impostors   atomic.Pointer[[]foundImpostor]        // nil until the WAL senders have been checked
+	localWALEnd atomic.Pointer[localWALEnd]            // result of findWALEnd; nil until it has one
+	// inspectRequests carries the requests of Inspect. The loop closes each request's channel when Local has
+	// the result.
+	inspectRequests  chan chan struct{}
+	background       sync.WaitGroup  // background goroutines that Run waits for, such as checkpoints
+	runCtx           context.Context // context of Run, for the background goroutines
+	stopCause        atomic.Uint32   // StopCause that saveStopCause writes to disk
+	restoreCommandMu sync.Mutex      // held while restore_command of the running server is being changed
+	suspendMu        sync.Mutex      // held while archiving is suspended to stop the server
+	stopCauseMu      sync.Mutex
+	// readOnly and remoteApply are the values for ReadOnly and RemoteApply in cluster.Local. Housekeeping
+	// sets them.
+	readOnly, remoteApply atomic.Bool
+	readingFiles          atomic.Bool // true while an inspection reads the data directory, which may hang
+	// inspectedDir is the data directory that the last inspection read.
+	inspectedDir atomic.Pointer[string]
+	// postmasterPID is the process ID of the postmaster that the last inspection found, or 0 if it found
+	// none.
+	postmasterPID atomic.Int64
 
-	// Of upkeep.
-	keptAs        string   // signature of the configuration that was kept last
-	lacked        []string // what was missing at lookedAt
-	lookedAt      time.Time
-	commitLevel   commitLevel
-	overrides     overrides
-	settingsFound []cluster.Problem  // the last result of settingProblems
-	upPostmaster  int                // the postmaster at the last upkeep, if its backend was up
-	unused        map[string]slotUse // by slot of a primary that nobody uses
-	// received are the slots of others that were in use when the last primary was seen, without those that have been since on this server.
-	received []string
-	// unslotted are the same of receivers that have no slot. standbyAt is when this server was last seen as a standby.
-	unslotted []string
-	standbyAt time.Time
-	replay    replay // of a standby
-	// archiveLate is what was last said of a primary's log that waits for its archive; 0 nothing.
-	archiveLate time.Duration
-	// missed is the log that a rewound server needs next and its source has removed; which postmaster does, and since when.
-	missed      cluster.LSN
-	missedBy    int64
-	missedSince time.Time
+	// Only the housekeeping goroutine uses the fields below.
+	savedConfigSignature   string   // configSignature of the last saved configuration files
+	missingPrerequisites   []string // result of the last check of prerequisites
+	prerequisitesCheckedAt time.Time
+	commitLevel            commitLevel
+	overrides              overrides
+	lastSettingProblems    []cluster.Problem  // last successful result of settingProblems
+	upPostmaster           int                // postmaster PID at the last housekeeping run; 0 if the backend was not up
+	unusedSlots            map[string]slotUse // inactive slots of a primary, by slot name
+	// externalSlotsInUse lists the external slots that were active on the previous primary when it was last
+	// observed. A slot is removed from the list when it becomes active on this server.
+	externalSlotsInUse []string
+	// slotlessReceivers is the corresponding list for WAL receivers that use no slot. lastStandbyAt is when
+	// this server was last seen running as a standby.
+	slotlessReceivers []string
+	lastStandbyAt     time.Time
+	replayProgress    replayProgress // how far a standby has replayed
+	// reportedArchiveDelay is the archiving delay that was last reported for a primary, or 0 if none is
+	// reported.
+	reportedArchiveDelay time.Duration
+	// missingWAL is the WAL position that a rewound server needs next and that its source has removed. The
+	// two fields after it record which postmaster has been waiting for that WAL, and since when.
+	missingWAL           cluster.LSN
+	missingWALPostmaster int64
+	missingWALSince      time.Time
 }
 
-// reported is a Local and when it was true.
-type reported struct {
+// localReport is a cluster.Local with the time of the inspection that it is based on.
+type localReport struct {
 	cluster.Local
-	at   time.Time
-	task *notes // of the step under way; nil none
+	at       time.Time
+	progress *taskProgress // progress of the running step; nil if no step is running
 }
 
-// notes are what a step under way says about itself.
-type notes struct {
+// taskProgress is the progress that a running step reports. It is safe for concurrent use.
+type taskProgress struct {
 	mu struct {
 		sync.Mutex
-		share  float64
-		detail string
+		fraction float64
+		detail   string
 	}
 }
 
-func (n *notes) progress(share float64, detail string) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.mu.share, n.mu.detail = share, detail
+func (p *taskProgress) set(fraction float64, detail string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.fraction, p.mu.detail = fraction, detail
 }
 
-func (n *notes) get() (float64, string) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.mu.share, n.mu.detail
+func (p *taskProgress) get() (float64, string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.fraction, p.mu.detail
 }
 
-// New returns an Agent. It opens nothing.
+// New returns an Agent. It opens no files or connections.
 func New(cfg Config, deps Deps) (*Agent, error) {
 	if os.Geteuid() == 0 {
-		return nil, errors.New("an agent must run as the operating system's user of the PostgreSQL server, mostly postgres, and not as root: the server refuses root, and so do its programs")
+		return nil, errors.New("the agent must run as the operating system user of the PostgreSQL server (usually postgres), not as root: PostgreSQL refuses to run as root")
 	}
 	if err := cfg.validate(); err != nil {
 		return nil, err
@@ -133,61 +146,64 @@ func New(cfg Config, deps Deps) (*Agent, error) {
 	}
 	a := &Agent{
 		cfg: cfg, deps: deps, log: deps.Logger.With("backend", deps.Backend), metrics: m,
-		files: files{dir: filepath.Join(deps.DataDir, "agent")}, wanted: make(chan chan struct{}),
+		files: files{dir: filepath.Join(deps.DataDir, "agent")}, inspectRequests: make(chan chan struct{}),
 	}
-	a.disk.path, a.session.open, a.archive.a = a.dataDir, a.openSession, a
-	a.inspected.Store(new(string))
+	a.disk.path, a.localConn.open, a.archive.a = a.dataDir, a.openLocalConn, a
+	a.inspectedDir.Store(new(string))
 	a.password.Store(&deps.Password)
-	a.ownName.Store(new(string))
-	a.known.Store(&layout{})
-	a.local.Store(&reported{Local: cluster.Local{Backend: deps.Backend}, at: time.Now()})
+	a.originalName.Store(new(string))
+	a.savedLayout.Store(&layout{})
+	a.local.Store(&localReport{Local: cluster.Local{Backend: deps.Backend}, at: time.Now()})
 	return a, nil
 }
 
-// dataDir returns the data directory without links in its path: that is what its
-// processes have as their own, and what can be renamed.
+// dataDir returns the data directory with symbolic links resolved. The server's processes have this path as
+// their working directory, and a rebuild renames this path.
 func (a *Agent) dataDir() string { return resolve(a.cfg.DataDirectory) }
 
-// Local returns what the leader is to be told.
+// Local returns the agent's current report for the leader.
 func (a *Agent) Local() *cluster.Local {
 	r := a.local.Load()
 	l := r.Local
 	l.Age = time.Since(r.at)
-	l.DiskHangs, l.WriteHangs, l.Storage, l.RemoteApply = a.disk.hangs(), a.disk.writeHangs(), a.disk.fault(), a.remoteApply.Load()
+	l.DiskHangs, l.WriteHangs, l.Storage, l.RemoteApply = a.disk.hangs(), a.disk.writeHangs(), a.disk.writeError(), a.remoteApply.Load()
 	if l.Server == cluster.ServerPrimary {
 		l.WALStalled, l.ReadOnly = a.disk.walStalled(), a.readOnly.Load()
 	}
-	dir, pid := *a.inspected.Load(), int(a.postmaster.Load()) // the file system may hang
-	if l.Processes = a.session.evidence(dir, pid); l.Postmaster == cluster.PostmasterRunning && killed(dir, pid) {
-		l.Postmaster = cluster.PostmasterKilled // the next look will say more
+	// Use the cached path, because resolving it may hang on the file system.
+	dir, pid := *a.inspectedDir.Load(), int(a.postmasterPID.Load())
+	if l.Processes = a.localConn.processEvidence(dir, pid); l.Postmaster == cluster.PostmasterRunning && killed(dir, pid) {
+		// The next inspection provides the details.
+		l.Postmaster = cluster.PostmasterKilled
 	}
-	if r.task != nil {
-		l.Progress, l.Detail = r.task.get()
+	if r.progress != nil {
+		l.Progress, l.Detail = r.progress.get()
 	}
 	if found := a.problems.Load(); found != nil {
 		switch l.Server {
-		case cluster.ServerPrimary, cluster.ServerStandby, cluster.ServerUnknown, cluster.ServerHung: // what nobody can look at is not over
+		case cluster.ServerPrimary, cluster.ServerStandby, cluster.ServerUnknown, cluster.ServerHung:
+			// A problem is still reported while the server cannot be queried.
 			l.Problems = *found
 		case cluster.ServerMissing, cluster.ServerStopped, cluster.ServerStarting, cluster.ServerBusy:
 		}
 	}
 	a.addGuarantee(&l)
-	l.WALDirectory = a.known.Load().WALDirectory
+	l.WALDirectory = a.savedLayout.Load().WALDirectory
 	a.addImpostors(&l)
 	a.archive.report(&l)
 	return &l
 }
 
-// SuspectsWrites reports whether the agent has seen something that may keep its server from writing.
+// SuspectsWrites reports whether the agent has observed a condition that may prevent its server from writing.
 func (a *Agent) SuspectsWrites() bool {
-	return a.disk.fault() != "" || a.local.Load().DiskSlow || a.readOnly.Load()
+	return a.disk.writeError() != "" || a.local.Load().DiskSlow || a.readOnly.Load()
 }
 
-// Inspect inspects the server now and returns the result.
+// Inspect inspects the server immediately and returns the updated report.
 func (a *Agent) Inspect(ctx context.Context) *cluster.Local {
 	done := make(chan struct{})
 	select {
-	case a.wanted <- done:
+	case a.inspectRequests <- done:
 		select {
 		case <-done:
 		case <-ctx.Done():
@@ -197,8 +213,9 @@ func (a *Agent) Inspect(ctx context.Context) *cluster.Local {
 	return a.Local()
 }
 
-// UsePassword replaces the password of agent.replication.user, for connections that are made later. The servers and
-// their programs read it from the agent's files. There must have been one.
+// UsePassword replaces the password of agent.replication.user for future connections. It also rewrites the
+// password file that the server and PostgreSQL's tools read. The agent must have been created with a
+// password.
 func (a *Agent) UsePassword(password string) error {
 	if err := a.files.prepare(a.cfg.Replication.User, password); err != nil {
 		return err
@@ -207,84 +224,96 @@ func (a *Agent) UsePassword(password string) error {
 	return nil
 }
 
-// Run controls the server until ctx ends. It does not stop the server.
+// Run manages the server until ctx ends. It leaves the server running.
 func (a *Agent) Run(ctx context.Context) error {
-	if err := a.begin(); err != nil {
+	if err := a.initialize(); err != nil {
 		return err
 	}
-	a.base, a.session.base = ctx, ctx
-	defer a.session.end()
-	defer a.extras.Wait()
-	a.extras.Go(func() { a.keepGuarantee(ctx) })
-	a.extras.Go(func() { a.archive.run(ctx) })
+	a.runCtx, a.localConn.runCtx = ctx, ctx
+	defer a.localConn.shutdown()
+	defer a.background.Wait()
+	a.background.Go(func() { a.keepGuarantee(ctx) })
+	a.background.Go(func() { a.archive.run(ctx) })
 	l := newLoop(a)
 	return l.run(ctx)
 }
 
-// begin makes the agent's files and ends what a killed one has left.
-func (a *Agent) begin() error {
+// initialize creates or loads the agent's files, and cleans up after a rebuild that was interrupted when
+// pgproxy was killed.
+func (a *Agent) initialize() error {
 	if err := a.files.prepare(a.cfg.Replication.User, *a.password.Load()); err != nil {
 		return err
 	}
-	a.lookedAt = time.Now().Add(-lacksEvery / 2) // a standby that is taken over gets its slot first
+	// Delay the first check of prerequisites, so that a newly adopted standby gets its replication slot
+	// first.
+	a.prerequisitesCheckedAt = time.Now().Add(-prerequisitesInterval / 2)
 	known, err := a.files.layout()
 	if err != nil {
 		return err
 	}
-	a.known.Store(&known)
+	a.savedLayout.Store(&known)
 	if err := a.readNames(&known); err != nil {
 		return err
 	}
 	a.archive.load()
-	if err := a.resume(); err != nil { // its disk may be away, or read-only: no reason to end pgproxy
-		a.log.Warn("an interrupted rebuild is neither finished nor taken back yet", "err", err)
+	// The server's disk may be unmounted or read-only, which must not stop pgproxy.
+	if err := a.resumeRebuild(); err != nil {
+		a.log.Warn("could not finish or roll back an interrupted rebuild; it will be retried", "err", err)
 	}
 	return nil
 }
 
-// askCheckpoint makes a checkpoint in the background.
-func (a *Agent) askCheckpoint() {
-	a.extras.Add(1)
+// startCheckpoint runs a checkpoint in the background.
+func (a *Agent) startCheckpoint() {
+	a.background.Add(1)
 	go func() {
-		defer a.extras.Done()
-		if err := a.checkpoint(a.base); err != nil && a.base.Err() == nil {
-			a.log.Warn("checkpoint after the promotion", "err", err)
+		defer a.background.Done()
+		if err := a.checkpoint(a.runCtx); err != nil && a.runCtx.Err() == nil {
+			a.log.Warn("checkpoint after the promotion failed", "err", err)
 		}
 	}()
 }
 
-// confirmSoon is confirm for what must not be lost because there is no leader: it waits for one.
-func (a *Agent) confirmSoon(ctx context.Context, t *task) error {
+// awaitConfirmation calls confirm until the leader confirms the task, the cluster state no longer calls for
+// it, or ctx ends. It is for work that must not be discarded just because there is no leader. It also waits
+// while a failover or switchover is in progress.
+func (a *Agent) awaitConfirmation(ctx context.Context, t *task) error {
 	for {
 		err := a.confirm(ctx, t)
-		if err == nil && a.deps.State().Operation != nil { // what the old server has may be needed
-			err = errors.New("the primary is being changed")
+		// The operation may need the data of the old server.
+		if err == nil && a.deps.State().Operation != nil {
+			err = errors.New("a failover or switchover is in progress")
 		}
-		if err == nil || errors.Is(err, errMoved) {
+		if err == nil || errors.Is(err, errStateChanged) {
 			return err
 		}
-		t.notes.progress(1, err.Error())
+		t.progress.set(1, err.Error())
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(lookEvery):
+		case <-time.After(inspectInterval):
 		}
 	}
 }
 
-// upkeep brings the slots and what is remembered of the running server up to date,
-// and asks the source of a standby that does not stream whether it still can. One that has yet to replay log of its own asks for
-// none, for hours with recovery_min_apply_delay, or while a query or an operator holds it. slotsOnly: a step has the rest.
-func (a *Agent) upkeep(ctx context.Context, s inspection, notStreaming time.Time, slotsOnly bool) (logGone bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*upkeepEvery)
+// housekeeping updates the replication slots and the saved layout of the running server, and detects
+// problems. If slotsOnly is set, because a step is running, it updates only the slots.
+//
+// For a standby that has not streamed since notStreaming, housekeeping also checks whether the primary has
+// removed the WAL that the standby needs. It skips that check while the standby still has local WAL to
+// replay. Such a standby requests no WAL, possibly for hours: because of recovery_min_apply_delay, a
+// conflicting query, or a pause by an operator.
+func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming time.Time, slotsOnly bool) (walRemoved bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*housekeepingInterval)
 	defer cancel()
 	state := a.deps.State()
 	source := state.Backend(state.Primary)
 	if s.State == cluster.ServerStarting && s.files.Marker && a.deps.Managed && source != nil && source.Name != a.deps.Backend {
-		return a.waitsInVain(ctx, source, state.Timeline)
+		return a.waitsForRemovedWAL(ctx, source, state.Timeline)
 	}
 	if s.State != cluster.ServerPrimary && s.State != cluster.ServerStandby {
-		a.unused = nil // no standby could use a slot
+		// Time during which no standby can connect does not count as time in which a slot was unused.
+		a.unusedSlots = nil
 		return false, nil
 	}
 	if a.deps.Managed {
@@ -297,45 +326,47 @@ func (a *Agent) upkeep(ctx context.Context, s inspection, notStreaming time.Time
 		err = errors.Join(err, a.removeOverrides(ctx, s.State == cluster.ServerPrimary))
 	}
 	if s.State == cluster.ServerPrimary || s.Streaming && s.Timeline == state.Timeline {
-		err = errors.Join(err, a.returnArchive(ctx))
+		err = errors.Join(err, a.reenableRestore(ctx))
 	}
 	err = errors.Join(err, a.saveLayout(s), forgetOwnOptions(a.dataDir()))
-	if state.Primary != "" && time.Since(a.lookedAt) >= lacksEvery {
-		a.logLacks(ctx)
+	if state.Primary != "" && time.Since(a.prerequisitesCheckedAt) >= prerequisitesInterval {
+		a.logMissingPrerequisites(ctx)
 	}
 	err = errors.Join(err, a.findProblems(ctx, &s))
 	if a.deps.Managed && s.Streaming && source != nil && s.Follows == source.Name {
 		err = errors.Join(err, a.dropStaleSlots(ctx, source))
 	}
 	if o := a.deps.Observations()[state.Primary]; a.deps.Managed && o.Ready && o.Role == cluster.RolePrimary {
-		err = errors.Join(err, a.keepNameOf(o.SyncNames))
+		err = errors.Join(err, a.matchSyncList(o.SyncNames))
 	}
-	if a.deps.Managed && source != nil && s.Follows == source.Name && s.asksForLog && !notStreaming.IsZero() && time.Since(notStreaming) >= idleLook {
-		gone, askErr := a.logGone(ctx, source, s.End, s.Timeline, s.layout.Segment)
-		if gone && exists(a.files.archiveFile()) { // its archive may have it
-			return false, errors.Join(err, a.returnArchive(ctx))
+	if a.deps.Managed && source != nil && s.Follows == source.Name && s.waitsForWAL && !notStreaming.IsZero() && time.Since(notStreaming) >= walCheckDelay {
+		gone, checkErr := a.walRemovedOn(ctx, source, s.End, s.Timeline, s.layout.Segment)
+		// restore_command is disabled, and the archive may have the WAL.
+		if gone && exists(a.files.restoreCommandFile()) {
+			return false, errors.Join(err, a.reenableRestore(ctx))
 		}
-		return gone, errors.Join(err, askErr)
+		return gone, errors.Join(err, checkErr)
 	}
 	return false, err
 }
 
-// saveLayout saves what is needed when the server does not run.
+// saveLayout saves the paths, settings and configuration files that the agent needs when the server is not
+// running.
 func (a *Agent) saveLayout(s inspection) error {
 	dir := a.dataDir()
 	l := s.layout
-	l.StandbyName = *a.ownName.Load()
-	if (View{Backend: a.deps.Backend, State: a.deps.State(), Server: s.Server, PrimaryOf: a.known.Load().PrimaryOf}).isPrimary() {
+	l.StandbyName = *a.originalName.Load()
+	if (View{Backend: a.deps.Backend, State: a.deps.State(), Server: s.Server, PrimaryOf: a.savedLayout.Load().PrimaryOf}).isPrimary() {
 		l.PrimaryOf = s.Timeline
 	}
-	l.Startup = a.hostStartup(s.pid, a.known.Load().Startup)
+	l.Startup = a.hostStartup(s.pid, a.savedLayout.Load().Startup)
 	wal := filepath.Join(dir, "pg_wal")
 	if target := resolve(wal); target != wal {
 		l.WALDirectory = target
 	}
 	links, err := os.ReadDir(filepath.Join(dir, "pg_tblspc"))
 	if err != nil {
-		return fmt.Errorf("look at tablespaces: %w", err)
+		return fmt.Errorf("list tablespaces: %w", err)
 	}
 	for _, e := range links {
 		if target, err := os.Readlink(filepath.Join(dir, "pg_tblspc", e.Name())); err == nil {
@@ -346,23 +377,26 @@ func (a *Agent) saveLayout(s inspection) error {
 		}
 	}
 	if a.files.marked(dir) {
-		return nil // its configuration may be its source's
+		// During a rewind or rebuild, the configuration files may be those of the source server.
+		return nil
 	}
-	if sig := signature(dir); sig != a.keptAs {
+	if sig := configSignature(dir); sig != a.savedConfigSignature {
 		if err := a.files.saveConfiguration(dir, &l); err != nil {
 			return err
 		}
-		a.keptAs = sig
+		a.savedConfigSignature = sig
 	}
-	if !l.configured(dir) {
-		return nil // it is being deleted, and its links may be gone, too
+	if !l.hasConfigFiles(dir) {
+		// The data directory is being deleted, so its symbolic links may already be missing.
+		return nil
 	}
-	a.known.Store(&l)
+	a.savedLayout.Store(&l)
 	return a.files.setLayout(l)
 }
 
-// locals returns what the agents have last told the leader, by backend. It is empty while there is no leader.
-func (a *Agent) locals(ctx context.Context) map[string]*cluster.Local {
+// agentReports returns the last report that each agent sent to the leader, by backend name. The map is empty
+// while there is no leader.
+func (a *Agent) agentReports(ctx context.Context) map[string]*cluster.Local {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
 	defer cancel()
 	reports, _ := a.deps.Reports(ctx)

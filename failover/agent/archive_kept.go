@@ -17,58 +17,62 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// A primary that becomes a standby removes the WAL that it has yet to archive. So the agent copies those files first, and archives
-// them while the server runs as a standby. A hard link would not do, because PostgreSQL recycles its WAL files.
+// A primary that becomes a standby removes the WAL that it has not archived yet. The agent therefore copies
+// those files to a separate directory first, and archives these "kept" files while the server runs as a
+// standby. Hard links would not work, because PostgreSQL recycles WAL files.
 
-// unarchivedSuffix is appended to the data directory's path to name the directory for the copied files.
+// unarchivedSuffix is appended to the path of the data directory to form the directory for kept WAL files.
 const unarchivedSuffix = ".pgproxy-archive"
 
 const (
-	// archiveTimeout bounds one run of archive_command.
+	// archiveTimeout limits one run of archive_command.
 	archiveTimeout = 5 * time.Minute
-	// archiveEvery is the pause before a file that the archive has refused is tried again.
-	archiveEvery = 15 * time.Second
+	// archiveRetryInterval is the delay before a file whose archiving failed is tried again.
+	archiveRetryInterval = 15 * time.Second
 )
 
-// keepUnarchived copies the WAL that a stopped former primary has yet to archive. A failure is only logged, so that a full disk
-// does not keep a standby down.
+// keepUnarchived copies the unarchived WAL of a stopped former primary to keptWALDir. A failure is only
+// logged, so that a full disk does not keep a standby down.
 func (a *Agent) keepUnarchived(ctx context.Context) {
 	dir := a.dataDir()
 	ready := readyFiles(dir)
-	if a.files.marked(dir) || isCopy(dir) || len(ready) == 0 && a.archive.position.Load() == nil { // the files may be its source's
+	// After a rewind or a base backup, the files in pg_wal may be those of the source server.
+	if a.files.marked(dir) || isUnstartedBackup(dir) || len(ready) == 0 && a.archive.position.Load() == nil {
 		return
 	}
 	c, err := a.readControl(ctx)
 	if err != nil || !c.wasPrimary() {
 		return
 	}
-	if a.deps.State().WasSplitBrain(c.timeline, a.deps.Backend) { // the cluster's timeline of that number has other WAL
+	// The cluster has different WAL under the same timeline number, so these files must not be archived.
+	if a.deps.State().WasSplitBrain(c.timeline, a.deps.Backend) {
 		return
 	}
-	if err := a.keep(ready, c.segment); err != nil {
-		a.log.Error("log that is not archived yet is lost to the archive", "first", ready[0], "files", len(ready), "err", err)
+	if err := a.keepForArchive(ready, c.segmentSize); err != nil {
+		a.log.Error("could not save unarchived WAL; it may be missing from the archive", "first", ready[0], "files", len(ready), "err", err)
 		return
 	}
 	left := archivePosition{SystemID: c.systemID, Archived: cluster.Archived{Timeline: c.timeline, From: math.MaxUint64}}
 	if p := a.archive.position.Load(); p != nil && p.Own && p.SystemID == c.systemID && p.Timeline == c.timeline {
 		left.From = p.From
 	}
-	a.archive.left.Store(&left)
+	a.archive.formerPosition.Store(&left)
 	if err := writeJSON(a.files.archiveLeft(), left); err != nil {
-		a.log.Warn("what this server has archived is forgotten when pgproxy is restarted", "err", err)
+		a.log.Warn("could not save the archive position; it will be lost if pgproxy restarts", "err", err)
 	}
 	if len(ready) > 0 {
-		a.log.Info("log that is not archived yet is kept", "in", a.unarchived(), "files", len(ready))
+		a.log.Info("saved unarchived WAL for later archiving", "in", a.keptWALDir(), "files", len(ready))
 	}
 }
 
-// keep copies files that wait for the archiver into the kept directory, and marks them as done. None is larger than size.
-func (a *Agent) keep(names []string, size uint64) error {
+// keepForArchive copies the named files from pg_wal to keptWALDir and marks the originals as archived. size
+// is the maximum size of one file.
+func (a *Agent) keepForArchive(names []string, size uint64) error {
 	if len(names) == 0 {
 		return nil
 	}
-	to := a.unarchived()
-	if err := checkRoom(filepath.Dir(to), "the log that is not archived yet", uint64(len(names))*size+spare); err != nil {
+	to := a.keptWALDir()
+	if err := checkDiskSpace(filepath.Dir(to), "the unarchived WAL", uint64(len(names))*size+backupSpareBytes); err != nil {
 		return err
 	}
 	for _, name := range names {
@@ -86,9 +90,9 @@ func (a *Agent) keep(names []string, size uint64) error {
 	return nil
 }
 
-// unarchived returns the directory in which kept WAL waits for the archive.
-func (a *Agent) unarchived() string {
-	if dir := a.dataDir(); a.checkRoomBeside(dir) == nil {
+// keptWALDir returns the directory in which kept WAL files wait to be archived.
+func (a *Agent) keptWALDir() string {
+	if dir := a.dataDir(); a.checkSiblingDir(dir) == nil {
 		return dir + unarchivedSuffix
 	}
 	return a.files.path("unarchived")
@@ -97,7 +101,8 @@ func (a *Agent) unarchived() string {
 func copyToDisk(from, to string) error {
 	source, err := os.Open(from)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil // archived since
+		// The file has been archived and removed in the meantime.
+		return nil
 	}
 	if err != nil {
 		return fmt.Errorf("copy file: %w", err)
@@ -114,17 +119,17 @@ func copyToDisk(from, to string) error {
 	return rename(to+".tmp", to)
 }
 
-// onHistory reports whether all of a file belongs to a timeline's past. The segment with the fork does not: its end was
-// discarded, and the next timeline's segment has its beginning.
+// onHistory reports whether the whole file belongs to the given timeline history. The segment that contains
+// the fork does not: its end was discarded, and its beginning is in the first segment of the next timeline.
 func (f walFile) onHistory(history []cluster.Fork, segment uint64) bool {
 	left, ancestor := cluster.LeftAt(history, f.timeline)
 	return ancestor && (!f.segment || f.start+cluster.LSN(segment) <= left)
 }
 
-// sortKept returns the kept files that are to be archived, oldest first, and removes those that the cluster has discarded. The
-// State must have a primary.
-func (k *archiveKeeper) sortKept(v archiveView, primary bool) (kept []string, err error) {
-	dir := k.a.unarchived()
+// pruneKept removes the kept files that lie past a fork, and returns the files that still have to be
+// archived, oldest first. The cluster state must have a primary.
+func (k *archiveKeeper) pruneKept(v archiveView, primary bool) (kept []string, err error) {
+	dir := k.a.keptWALDir()
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -133,19 +138,20 @@ func (k *archiveKeeper) sortKept(v archiveView, primary bool) (kept []string, er
 		return nil, fmt.Errorf("list the WAL that is kept for the archive: %w", err)
 	}
 	if len(v.history) == 0 && v.state.Timeline > 1 {
-		return nil, errors.New("the kept WAL waits, because it is not known where its timeline was left")
+		return nil, errors.New("the saved WAL cannot be archived yet, because the timeline history is unknown")
 	}
 	for _, e := range entries {
-		switch f := parseWALFile(e.Name(), v.segment); {
+		switch f := parseWALFile(e.Name(), v.segmentSize); {
 		case strings.HasSuffix(e.Name(), ".tmp") || f.timeline == 0:
-		case f.onHistory(v.history, v.segment), primary && f.timeline == v.state.Timeline:
+		case f.onHistory(v.history, v.segmentSize), primary && f.timeline == v.state.Timeline:
 			kept = append(kept, e.Name())
 		default:
-			k.a.log.Info("WAL past the fork is not archived", "file", e.Name())
+			k.a.log.Info("discarding a WAL file that lies past the timeline fork instead of archiving it", "file", e.Name())
 			err = errors.Join(err, remove(filepath.Join(dir, e.Name())))
 		}
 	}
-	if len(entries) == 0 && k.a.local.Load().Task == "" { // a step may be about to fill it
+	// Remove the empty directory only if no step is running, because a step may be about to fill it.
+	if len(entries) == 0 && k.a.local.Load().Task == "" {
 		_ = os.Remove(dir)
 	}
 	return kept, err
@@ -161,24 +167,24 @@ func (k *archiveKeeper) archiveKept(ctx context.Context, v archiveView) error {
 	if i < 0 || err != nil {
 		return err
 	}
-	bounded, cancel := context.WithTimeout(ctx, upkeepEvery)
+	bounded, cancel := context.WithTimeout(ctx, housekeepingInterval)
 	defer cancel()
-	row, err := query(bounded, &k.a.session, "SHOW archive_command")
+	row, err := query(bounded, &k.a.localConn, "SHOW archive_command")
 	if err != nil {
 		return fmt.Errorf("archive kept WAL: %w", err)
 	}
-	// The report has to follow, because the new primary goes by it.
-	for began := time.Now(); i >= 0 && time.Since(began) < lookEvery; i = k.nextDue(kept) {
+	// Return after a short time, so that the report is updated. The new primary depends on that report.
+	for began := time.Now(); i >= 0 && time.Since(began) < inspectInterval; i = k.nextDue(kept) {
 		name := kept[i]
 		if err := k.runCommand(ctx, row[0], name); err != nil {
 			if k.failedAt[name] = time.Now(); err.Error() != k.lastError && i == 0 {
 				k.lastError = err.Error()
-				k.a.log.Warn("kept WAL is not archived yet", "file", name, "err", err)
+				k.a.log.Warn("could not archive a saved WAL file; it will be retried", "file", name, "err", err)
 			}
 			continue
 		}
-		k.a.log.Info("kept WAL is archived", "file", name)
-		if err := remove(filepath.Join(k.a.unarchived(), name)); err != nil {
+		k.a.log.Info("archived a saved WAL file", "file", name)
+		if err := remove(filepath.Join(k.a.keptWALDir(), name)); err != nil {
 			return err
 		}
 		kept = slices.Delete(kept, i, i+1)
@@ -197,7 +203,7 @@ func (k *archiveKeeper) runCommand(ctx context.Context, command, name string) (e
 		defer func() { err = errors.Join(err, remove(placed)) }()
 	}
 	defer func() { err = errors.Join(err, remove(ready)) }()
-	if err := errors.Join(copyToDisk(filepath.Join(k.a.unarchived(), name), placed), os.WriteFile(ready, nil, 0o600)); err != nil {
+	if err := errors.Join(copyToDisk(filepath.Join(k.a.keptWALDir(), name), placed), os.WriteFile(ready, nil, 0o600)); err != nil {
 		return err
 	}
 	file, err := os.Open(placed)
@@ -212,7 +218,8 @@ func (k *archiveKeeper) runCommand(ctx context.Context, command, name string) (e
 	if err := runShell(ctx, command, k.a.dataDir(), k.a.archiveEnvironment()); err != nil {
 		return err
 	}
-	if !bytes.Equal(before, pageHeaderOf(file)) { // a standby recycles old segments whatever their status
+	// A standby recycles old segments regardless of their archive status.
+	if !bytes.Equal(before, pageHeaderOf(file)) {
 		return k.recordHole(name+" was overwritten while it was being archived", name)
 	}
 	return nil
@@ -220,6 +227,7 @@ func (k *archiveKeeper) runCommand(ctx context.Context, command, name string) (e
 
 func pageHeaderOf(file *os.File) []byte {
 	header := make([]byte, pageHeader)
-	n, _ := file.ReadAt(header, 0) // a history file may be shorter
+	// A history file may be shorter than a page header.
+	n, _ := file.ReadAt(header, 0)
 	return header[:n]
 }

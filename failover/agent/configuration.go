@@ -16,57 +16,62 @@ import (
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
-// setting is a line of a file of settings.
+// setting is one name and value in a PostgreSQL configuration file.
 type setting struct{ name, value string }
 
-// maxKept bounds a file of the configuration, in bytes. What is longer is a log.
-const maxKept = 4 << 20
+// maxConfigFileSize is the size in bytes above which a file is assumed to be a log file rather than
+// configuration.
+const maxConfigFileSize = 4 << 20
 
-// serverNames are what PostgreSQL itself has at the top of a data directory (manual, "Database File Layout").
-var serverNames = []string{
+// postgresNames are the files and directories that PostgreSQL itself keeps at the top level of a data
+// directory (PostgreSQL manual, "Database File Layout").
+var postgresNames = []string{
 	"PG_VERSION", "base", "global", "current_logfiles", "postmaster.pid", "postmaster.opts", "standby.signal",
 	"recovery.signal", "backup_label", "backup_label.old", "backup_manifest", "tablespace_map", "tablespace_map.old",
 	"pg_commit_ts", "pg_dynshmem", "pg_logical", "pg_multixact", "pg_notify", "pg_replslot", "pg_serial", "pg_snapshots", "pg_stat",
 	"pg_stat_tmp", "pg_subtrans", "pg_tblspc", "pg_twophase", "pg_wal", "pg_xact", "pg_internal.init", "autoprewarm.blocks",
 }
 
-func ofPostgres(name string) bool {
-	return slices.Contains(serverNames, name) || strings.HasPrefix(name, "pgsql_tmp") || strings.HasSuffix(name, ".tmp")
+func isPostgresFile(name string) bool {
+	return slices.Contains(postgresNames, name) || strings.HasPrefix(name, "pgsql_tmp") || strings.HasSuffix(name, ".tmp")
 }
 
-// isLogs reports whether a name at the top of a data directory is that of the server's own log, by default.
-func isLogs(name string) bool { return name == "log" || name == "pg_log" }
+// isLogDirectory reports whether name is one of the default names of the server log directory.
+func isLogDirectory(name string) bool { return name == "log" || name == "pg_log" }
 
-// ofServer reports whether a name at the top of a data directory is none of this server's configuration, keys and certificates,
-// which a copy from another server must not replace.
-func ofServer(name string) bool {
-	return ofPostgres(name) || isLogs(name) || name == "lost+found" || name == "core" || strings.HasPrefix(name, "core.") || name == markerInData
+// isNotConfiguration reports whether a top-level name in a data directory is known not to be configuration.
+// Every other name may be a configuration file, key or certificate of this server, which files from another
+// server must not replace.
+func isNotConfiguration(name string) bool {
+	return isPostgresFile(name) || isLogDirectory(name) || name == "lost+found" || name == "core" || strings.HasPrefix(name, "core.") || name == markerInData
 }
 
-// saveConfiguration copies the configuration in a data directory to where it outlives it. What was kept before
-// stays where the directory lacks what its server cannot do without: somebody is deleting it.
+// saveConfiguration copies the configuration files from dataDir to the agent's directory, where they survive
+// the loss of dataDir. If essential files are missing, dataDir is probably being deleted, and the previous
+// copy is kept.
 func (f files) saveConfiguration(dataDir string, l *layout) error {
 	fresh := f.configurationCopy() + ".new"
 	if err := os.RemoveAll(fresh); err != nil {
-		return fmt.Errorf("keep configuration: %w", err)
+		return fmt.Errorf("save configuration files: %w", err)
 	}
 	if err := copyConfiguration(dataDir, fresh); err != nil {
-		return fmt.Errorf("keep configuration: %w", err)
+		return fmt.Errorf("save configuration files: %w", err)
 	}
-	if !l.configured(fresh) {
+	if !l.hasConfigFiles(fresh) {
 		return removeAll(fresh)
 	}
 	if err := os.RemoveAll(f.configurationCopy()); err != nil {
-		return fmt.Errorf("keep configuration: %w", err)
+		return fmt.Errorf("save configuration files: %w", err)
 	}
 	return rename(fresh, f.configurationCopy())
 }
 
-// configured reports whether a directory has the files that the server reads in its data directory. Initdb makes
-// postgresql.auto.conf, which is always there.
-func (l *layout) configured(dir string) bool {
+// hasConfigFiles reports whether dir contains the configuration files that the server reads from its data
+// directory. That always includes postgresql.auto.conf, which initdb creates.
+func (l *layout) hasConfigFiles(dir string) bool {
 	if l.DataDirectory == "" {
-		return true // it was never seen running
+		// The server has never been seen running, so its files are unknown.
+		return true
 	}
 	for _, file := range []string{l.ConfigFile, l.HBAFile, filepath.Join(l.DataDirectory, "postgresql.auto.conf")} {
 		rel, err := filepath.Rel(l.DataDirectory, file)
@@ -77,8 +82,8 @@ func (l *layout) configured(dir string) bool {
 	return true
 }
 
-// signature changes when the configuration in a data directory does.
-func signature(dataDir string) string {
+// configSignature returns a string that changes whenever a configuration file in dataDir changes.
+func configSignature(dataDir string) string {
 	var b strings.Builder
 	_ = walkConfiguration(dataDir, func(rel string, info fs.FileInfo) error {
 		fmt.Fprintf(&b, "%s %d %d\n", rel, info.Size(), info.ModTime().UnixNano())
@@ -87,23 +92,24 @@ func signature(dataDir string) string {
 	return b.String()
 }
 
-// restore replaces the configuration that came with a copy by the one that was
-// kept. Without a kept one, as on a new host, the copy's stays.
-func (f files) restore(dataDir string) error {
-	if err := f.clear(dataDir); err != nil {
+// restoreConfiguration replaces the configuration files of a base backup with this server's saved ones. If
+// none were saved, as on a new host, the files from the backup remain.
+func (f files) restoreConfiguration(dataDir string) error {
+	if err := f.removeSourceFiles(dataDir); err != nil {
 		return err
 	}
-	return f.giveBack(dataDir)
+	return f.copyBackConfiguration(dataDir)
 }
 
-// clear removes what came from another server and is not PostgreSQL's, but for a configuration that nothing stands for here.
-func (f files) clear(dataDir string) error {
-	names, err := foreign(dataDir)
+// removeSourceFiles removes the files that were copied from the source server and do not belong to PostgreSQL
+// itself. It removes the source's configuration files only if this server has saved ones to replace them.
+func (f files) removeSourceFiles(dataDir string) error {
+	names, err := userFiles(dataDir)
 	if exists(f.configurationCopy()) {
 		var entries []fs.DirEntry
 		entries, err = os.ReadDir(dataDir)
 		for _, e := range entries {
-			if !ofServer(e.Name()) {
+			if !isNotConfiguration(e.Name()) {
 				names = append(names, e.Name())
 			}
 		}
@@ -112,13 +118,13 @@ func (f files) clear(dataDir string) error {
 		err = errors.Join(err, os.RemoveAll(filepath.Join(dataDir, name)))
 	}
 	if err != nil {
-		return fmt.Errorf("remove what is the source's: %w", err)
+		return fmt.Errorf("remove files copied from the source server: %w", err)
 	}
 	return nil
 }
 
-// giveBack puts the kept configuration into a data directory, where there may be some of it.
-func (f files) giveBack(dataDir string) error {
+// copyBackConfiguration copies the saved configuration files into dataDir, overwriting existing ones.
+func (f files) copyBackConfiguration(dataDir string) error {
 	if !exists(f.configurationCopy()) {
 		return nil
 	}
@@ -154,25 +160,27 @@ func copyConfiguration(from, to string) error {
 		if err := writeFile(target, content); err != nil {
 			return err
 		}
-		return os.Chmod(target, keptMode(info))
+		return os.Chmod(target, copiedMode(info))
 	})
 	return err
 }
 
-// keptMode returns the permissions of a file that was copied: it is this user's now. PostgreSQL lets the group read a key of root's,
-// and refuses that of a key of its own.
-func keptMode(info fs.FileInfo) fs.FileMode {
+// copiedMode returns the permissions for the copy of a file. If another user owns the original, group and
+// other permissions are removed. PostgreSQL accepts a group-readable key file that root owns, but not one
+// that its own user owns.
+func copiedMode(info fs.FileInfo) fs.FileMode {
 	if st, ok := info.Sys().(*syscall.Stat_t); ok && int(st.Uid) != os.Geteuid() {
 		return info.Mode().Perm() & 0o700
 	}
 	return info.Mode().Perm()
 }
 
-// logName matches the names of log files, also of those that logrotate(8) has put aside.
+// logName matches the names of log files, including files rotated by logrotate(8).
 var logName = regexp.MustCompile(`\.log([.-]\d[\d.-]*)?(\.gz)?$`)
 
-// walkConfiguration calls visit for all that is not PostgreSQL's own, also for a file or directory of another user. What this user
-// may not read, the server cannot need.
+// walkConfiguration calls visit for each file, link and directory in dir that may be configuration,
+// regardless of its owner. It skips PostgreSQL's own files and log files. It also skips unreadable
+// directories, because the server cannot read those either.
 func walkConfiguration(dir string, visit func(rel string, info fs.FileInfo) error) error {
 	logs := logDirectory(dir)
 	return filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
@@ -189,7 +197,7 @@ func walkConfiguration(dir string, visit func(rel string, info fs.FileInfo) erro
 		if err != nil {
 			return err
 		}
-		if filepath.Dir(rel) == "." && ofServer(rel) {
+		if filepath.Dir(rel) == "." && isNotConfiguration(rel) {
 			if e.IsDir() {
 				return fs.SkipDir
 			}
@@ -197,12 +205,12 @@ func walkConfiguration(dir string, visit func(rel string, info fs.FileInfo) erro
 		}
 		info, err := e.Info()
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil // gone since
+			return nil // the file was removed meanwhile
 		}
 		if err != nil {
 			return err
 		}
-		plain := info.Mode().IsRegular() && info.Size() <= maxKept &&
+		plain := info.Mode().IsRegular() && info.Size() <= maxConfigFileSize &&
 			!logName.MatchString(info.Name()) && (filepath.Dir(path) != logs || logs == dir)
 		if !plain && !info.IsDir() && info.Mode()&fs.ModeSymlink == 0 {
 			return nil
@@ -211,23 +219,25 @@ func walkConfiguration(dir string, visit func(rel string, info fs.FileInfo) erro
 	})
 }
 
-// logDirectory returns the directory of the files that the server logs to, by the name that log_directory had when it was started.
+// logDirectory returns the directory of the current server log, according to the current_logfiles file.
 func logDirectory(dataDir string) string {
-	content, _ := os.ReadFile(filepath.Join(dataDir, "current_logfiles")) // it is there with a logging collector only
+	// The file exists only if logging_collector is on.
+	content, _ := os.ReadFile(filepath.Join(dataDir, "current_logfiles"))
 	line, _, _ := strings.Cut(string(content), "\n")
-	_, file, _ := strings.Cut(line, " ") // "stderr log/postgresql.log"
+	_, file, _ := strings.Cut(line, " ") // for example "stderr log/postgresql.log"
 	if !filepath.IsAbs(file) {
 		file = filepath.Join(dataDir, file)
 	}
 	return resolve(filepath.Dir(file))
 }
 
-// setReplication writes where a stopped standby gets its WAL from.
+// setReplication writes primary_conninfo and primary_slot_name for a stopped standby.
 func (a *Agent) setReplication(dataDir, conninfo, slot string) error {
 	return writeStandbySettings(dataDir, a.configFile(), setting{"primary_conninfo", conninfo}, setting{"primary_slot_name", slot})
 }
 
-// writeSettings writes settings of a stopped server as ALTER SYSTEM would, and takes some out. Others stay.
+// writeSettings edits postgresql.auto.conf directly, as ALTER SYSTEM would. It writes settings, removes the
+// names in reset, and keeps all other lines.
 func writeSettings(dataDir string, settings []setting, reset ...string) error {
 	path := filepath.Join(dataDir, "postgresql.auto.conf")
 	content, err := os.ReadFile(path)
@@ -251,17 +261,19 @@ func writeSettings(dataDir string, settings []setting, reset ...string) error {
 	return writeFile(path, b.Bytes())
 }
 
-// alterSystem changes settings of the running server, removes others from postgresql.auto.conf, and has the server reload its files.
+// alterSystem writes settings to postgresql.auto.conf of the running server, removes the names in reset, and
+// reloads the configuration.
 func (a *Agent) alterSystem(ctx context.Context, settings []setting, reset ...string) error {
 	if err := a.editAutoConf(ctx, settings, reset...); err != nil {
 		return err
 	}
-	_, err := query(ctx, &a.session, "SELECT pg_reload_conf()")
+	_, err := query(ctx, &a.localConn, "SELECT pg_reload_conf()")
 	return err
 }
 
-// editAutoConf is alterSystem without the reload. ALTER SYSTEM locks the file against others. A server that refuses the command
-// (allow_alter_system, since version 17) refuses it to all users, so its file can be written directly.
+// editAutoConf is like alterSystem, but does not reload. It uses ALTER SYSTEM, which locks the file against
+// concurrent changes. If the server rejects that command (allow_alter_system, from PostgreSQL 17 on), it
+// rejects it for all users, so the file can safely be written directly.
 func (a *Agent) editAutoConf(ctx context.Context, settings []setting, reset ...string) error {
 	var changes []string
 	for _, s := range settings {
@@ -270,9 +282,11 @@ func (a *Agent) editAutoConf(ctx context.Context, settings []setting, reset ...s
 	for _, name := range reset {
 		changes = append(changes, "RESET "+name)
 	}
-	for _, change := range changes { // each alone: it runs outside of a transaction only
-		_, err := queryRows(ctx, &a.session, "ALTER SYSTEM "+change)
-		if pg, refused := asPgError(err); refused && pg.SeverityUnlocalized == "ERROR" { // else the session has ended
+	// Send each statement separately, because ALTER SYSTEM cannot run inside a transaction block.
+	for _, change := range changes {
+		_, err := queryRows(ctx, &a.localConn, "ALTER SYSTEM "+change)
+		// A more severe error means that the session has ended, not that the command is disallowed.
+		if pg, refused := asPgError(err); refused && pg.SeverityUnlocalized == "ERROR" {
 			err = writeSettings(a.dataDir(), settings, reset...)
 		}
 		if err != nil {
@@ -282,12 +296,13 @@ func (a *Agent) editAutoConf(ctx context.Context, settings []setting, reset ...s
 	return nil
 }
 
-// quoteSetting quotes a value for a file of settings (guc-file.l), as ALTER SYSTEM does.
+// quoteSetting quotes a value for a configuration file in the same way as ALTER SYSTEM (see guc-file.l).
 func quoteSetting(value string) string {
 	return "'" + strings.NewReplacer(`\`, `\\`, `'`, `''`).Replace(value) + "'"
 }
 
-// setSignal says what a stopped server starts as.
+// setSignal creates or removes standby.signal, which determines the role in which the server starts. It
+// always removes recovery.signal.
 func setSignal(dataDir string, standby bool) error {
 	if err := remove(filepath.Join(dataDir, "recovery.signal")); err != nil {
 		return err
@@ -299,15 +314,16 @@ func setSignal(dataDir string, standby bool) error {
 	return writeFile(path, nil)
 }
 
-// othersWrite is the permission with which PostgreSQL refuses a data directory (checkDataDir in miscinit.c). It lets nobody in:
-// others cannot enter the directory.
+// othersWrite is a permission bit that makes PostgreSQL refuse to start on a data directory (checkDataDir in
+// miscinit.c). The bit grants no actual access, because other users still cannot enter the directory.
 const othersWrite = 0o002
 
-// setStartable says whether a server starts on a data directory, whoever tries.
+// setStartable allows or prevents any start of a server on dataDir, by changing the permissions of the
+// directory.
 func setStartable(dataDir string, startable bool) error {
 	info, err := os.Stat(dataDir)
 	if err != nil {
-		return fmt.Errorf("look at data directory: %w", err)
+		return fmt.Errorf("examine data directory: %w", err)
 	}
 	mode := info.Mode() | othersWrite
 	if startable {
@@ -319,7 +335,7 @@ func setStartable(dataDir string, startable bool) error {
 	return syncDir(dataDir)
 }
 
-// startable is what setStartable has said.
+// startable reports whether dataDir exists and setStartable has not blocked it.
 func startable(dataDir string) bool {
 	info, err := os.Stat(dataDir)
 	return err == nil && info.Mode().Perm()&othersWrite == 0

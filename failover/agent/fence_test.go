@@ -7,8 +7,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// A process that was stopped for longer than FenceAfter has not asked for a lease meanwhile. It fences its
-// primary only when it has been awake for that long without one.
+// TestPauseIsNoReasonToFence checks that a process that was paused for longer than FenceAfter does not fence
+// its primary at once. It could not request a lease while paused, so it fences only after running that long
+// without one.
 func TestPauseIsNoReasonToFence(t *testing.T) {
 	const usual, fenceAfter = 4 * time.Second, 10 * time.Second
 	start := time.Now()
@@ -17,9 +18,9 @@ func TestPauseIsNoReasonToFence(t *testing.T) {
 			Backend: "h1", State: &cluster.State{Primary: "h1", Timeline: 3, SystemID: 7}, QuorumUntil: start, FenceAfter: fenceAfter,
 			Server: Server{State: cluster.ServerPrimary, Timeline: 3},
 		}
-		v.wakeAt(start, usual)
+		v.setNow(start, usual)
 		for awake := time.Duration(0); ; awake += time.Second {
-			v.wakeAt(start.Add(pause+awake), usual)
+			v.setNow(start.Add(pause+awake), usual)
 			if v.fenceDue() {
 				return awake
 			}

@@ -13,57 +13,62 @@ import (
 )
 
 const (
-	// guaranteeEvery is how often the Guarantee of a running primary is looked after.
-	guaranteeEvery = 250 * time.Millisecond
-	// testWait bounds a test write.
-	testWait = 3 * time.Second
-	// changedShown is for how long it is reported that somebody else has changed synchronous_standby_names.
-	changedShown = 10 * time.Second
+	// guaranteeInterval is how often the agent checks the synchronous replication of a running primary.
+	guaranteeInterval = 250 * time.Millisecond
+	// testWriteTimeout limits a test write.
+	testWriteTimeout = 3 * time.Second
+	// changeReportTime is how long the agent keeps reporting that synchronous_standby_names was changed
+	// outside pgproxy.
+	changeReportTime = 10 * time.Second
 )
 
-// guaranteed is what the leader is told of a primary's synchronous replication.
-type guaranteed struct {
-	id                 uint64 // as cluster.Local has it
+// syncReport is the part of the agent's report that concerns a primary's synchronous replication.
+type syncReport struct {
+	id                 uint64 // see cluster.Local.Guaranteed
 	followers, stalled []string
 	renamed            bool
-	changed            string    // the value that somebody else has set
-	changedAt          time.Time // when that was last seen
+	changed            string    // value of synchronous_standby_names that was set outside pgproxy
+	changedAt          time.Time // when that value was last seen
 }
 
-// replicationWatch is what keepGuarantee remembers between two looks.
+// replicationWatch is the state that keepGuarantee carries from one check to the next.
 type replicationWatch struct {
 	tested    TestWrite
-	wanted    string // the synchronous_standby_names of the Guarantee at the last look
-	setting   string // that of a primary at the last look
+	wanted    string // synchronous_standby_names that the Guarantee required at the last check
+	setting   string // synchronous_standby_names that the primary had at the last check
 	senders   senderWatch
 	impostors impostorWatch
 }
 
-// keepGuarantee keeps synchronous_standby_names as the State has it, and watches the WAL senders of a primary, until ctx ends.
+// keepGuarantee keeps synchronous_standby_names in line with the cluster state and monitors the WAL senders
+// of a primary. It runs until ctx ends.
 func (a *Agent) keepGuarantee(ctx context.Context) {
 	var watch replicationWatch
-	var before, said string
+	var before, lastLogged string
 	for {
-		changed := a.deps.Changed() // taken before State is read
+		// Get the channel before reading State, so that no change is missed.
+		changed := a.deps.Changed()
 		managing := a.deps.State().Guarantee != nil || a.deps.Bounds().Synchronous || a.files.ownsSyncNames()
-		bounded, cancel := context.WithTimeout(ctx, 3*testWait)
-		err := a.lookAfterGuarantee(bounded, &watch, managing)
+		bounded, cancel := context.WithTimeout(ctx, 3*testWriteTimeout)
+		err := a.reconcileGuarantee(bounded, &watch, managing)
 		cancel()
 		text := ""
 		if err != nil && ctx.Err() == nil {
 			text = err.Error()
 		}
 		if text != "" && !errors.Is(err, errCommandLine) {
-			a.reportGuarantee(guaranteed{})
+			a.reportGuarantee(syncReport{})
 		}
-		if text != "" && text == before && text != said { // else the server may have been stopped just then
-			a.log.Warn("keep synchronous_standby_names", "err", err)
-			said = text
+		// Log an error only when it repeats, because a single one may mean that the server was just being
+		// stopped.
+		if text != "" && text == before && text != lastLogged {
+			a.log.Warn("could not check or update synchronous_standby_names", "err", err)
+			lastLogged = text
 		}
 		before = text
-		wait := upkeepEvery
-		if managing || watch.setting != "" || watch.impostors.suspects() {
-			wait = guaranteeEvery
+		wait := housekeepingInterval
+		if managing || watch.setting != "" || watch.impostors.hasSuspects() {
+			wait = guaranteeInterval
 		}
 		select {
 		case <-ctx.Done():
@@ -74,11 +79,12 @@ func (a *Agent) keepGuarantee(ctx context.Context) {
 	}
 }
 
-// lookAfterGuarantee looks at the server once, and does the next step. Unless pgproxy manages synchronous_standby_names, it only
-// looks for impostors.
-func (a *Agent) lookAfterGuarantee(ctx context.Context, watch *replicationWatch, managing bool) error {
+// reconcileGuarantee checks the server once and performs the step that NextGuarantee returns. If pgproxy does
+// not manage synchronous_standby_names, it only checks for impostors.
+func (a *Agent) reconcileGuarantee(ctx context.Context, watch *replicationWatch, managing bool) error {
 	v := GuaranteeView{Backend: a.deps.Backend, State: a.deps.State(), Own: a.files.ownsSyncNames()}
-	if g := v.State.Guarantee; g != nil && g.Setting() != watch.wanted { // the names may change without a new ID
+	// The names in the setting can change while the ID of the Guarantee stays the same.
+	if g := v.State.Guarantee; g != nil && g.Setting() != watch.wanted {
 		watch.wanted, watch.tested = g.Setting(), TestWrite{}
 	}
 	tested := &watch.tested
@@ -90,7 +96,7 @@ func (a *Agent) lookAfterGuarantee(ctx context.Context, watch *replicationWatch,
 		a.reportImpostors(&watch.impostors)
 	}
 	if !v.Standby && l.Server != cluster.ServerPrimary || !a.deps.Managed || !managing && !v.Primary {
-		a.reportGuarantee(guaranteed{})
+		a.reportGuarantee(syncReport{})
 		return nil
 	}
 	flushed, err := a.readSenders(ctx, &v)
@@ -104,25 +110,25 @@ func (a *Agent) lookAfterGuarantee(ctx context.Context, watch *replicationWatch,
 		}
 	}
 	if !managing {
-		a.reportGuarantee(guaranteed{})
+		a.reportGuarantee(syncReport{})
 		return nil
 	}
 	if err := a.watchSenders(ctx, &watch.senders, &v, flushed); err != nil {
 		return err
 	}
 	step := NextGuarantee(v)
-	now := guaranteed{id: step.InForce}
+	now := syncReport{id: step.InForce}
 	if v.Primary {
 		now.followers, now.stalled, now.renamed = v.Followers(), v.stalled(), v.Renamed()
 	}
 	if step.Changed {
-		a.log.Warn("synchronous_standby_names was changed, and is put back", "to", v.Setting, "back", *step.Set)
+		a.log.Warn("synchronous_standby_names was changed outside pgproxy; restoring it", "to", v.Setting, "back", *step.Set)
 		now.changed, now.changedAt, *tested = v.Setting, time.Now(), TestWrite{}
 	}
 	a.reportGuarantee(now)
 	switch {
 	case step.HandBack:
-		return a.handBackSyncNames(ctx, v.State)
+		return a.resetSyncNames(ctx, v.State)
 	case step.Set != nil:
 		if v.Primary {
 			if err := a.confirmGuarantee(ctx, v.State); err != nil {
@@ -140,33 +146,35 @@ func (a *Agent) lookAfterGuarantee(ctx context.Context, watch *replicationWatch,
 	return nil
 }
 
-// reportGuarantee has the leader told. A change by somebody else is seen once, so it stays in the report whatever fails next.
-func (a *Agent) reportGuarantee(now guaranteed) {
-	before := cmp.Or(a.guaranteed.Load(), &guaranteed{})
+// reportGuarantee stores the report and nudges the leader if it has changed. An outside change of the setting
+// is observed only once, so it is carried over into later reports even if those checks fail.
+func (a *Agent) reportGuarantee(now syncReport) {
+	before := cmp.Or(a.syncReport.Load(), &syncReport{})
 	if now.changedAt.IsZero() {
 		now.changed, now.changedAt = before.changed, before.changedAt
 	}
-	a.guaranteed.Store(&now)
+	a.syncReport.Store(&now)
 	if before.id != now.id || before.renamed != now.renamed || !slices.Equal(before.followers, now.followers) || !slices.Equal(before.stalled, now.stalled) {
 		a.deps.Nudge()
 	}
 }
 
-// addGuarantee adds what the leader is to know to a report.
+// addGuarantee adds the state of synchronous replication to the report l.
 func (a *Agent) addGuarantee(l *cluster.Local) {
-	g := a.guaranteed.Load()
+	g := a.syncReport.Load()
 	if g == nil || l.Server != cluster.ServerPrimary {
 		return
 	}
 	l.Guaranteed, l.Followers, l.Stalled, l.Renamed = g.id, g.followers, g.stalled, g.renamed
-	if !g.changedAt.IsZero() && time.Since(g.changedAt) < changedShown {
+	if !g.changedAt.IsZero() && time.Since(g.changedAt) < changeReportTime {
 		p := cluster.LocalProblem{Kind: cluster.ProblemSyncChanged.String(), Detail: sqlquote.Literal(g.changed)}
 		l.Problems = append(slices.Clip(l.Problems), p)
 	}
 }
 
-// confirmGuarantee asks the leader whether the State that this member has applied is in force: one from before a restart could end
-// the wait of commits that others rely on.
+// confirmGuarantee asks the leader whether this member's cluster state is current, and checks that it still
+// has the Guarantee of seen. A stale state, such as one from before a restart, could disable a synchronous
+// standby that other members rely on.
 func (a *Agent) confirmGuarantee(ctx context.Context, seen *cluster.State) error {
 	ctx, cancel := context.WithTimeout(ctx, leaseLength)
 	defer cancel()
@@ -176,21 +184,22 @@ func (a *Agent) confirmGuarantee(ctx context.Context, seen *cluster.State) error
 	now := a.deps.State()
 	if now.Primary != seen.Primary || now.Timeline != seen.Timeline || now.Operation.BarrierBegun() || (now.Guarantee == nil) != (seen.Guarantee == nil) ||
 		now.Guarantee != nil && (now.Guarantee.ID != seen.Guarantee.ID || now.Guarantee.Setting() != seen.Guarantee.Setting()) {
-		return &unconfirmedError{errMoved}
+		return &unconfirmedError{errStateChanged}
 	}
 	return nil
 }
 
-// readSenders reads the setting and the WAL senders. It returns the end of a primary's flushed WAL.
+// readSenders reads synchronous_standby_names and the WAL senders into v. It returns the flushed WAL position
+// of a primary.
 func (a *Agent) readSenders(ctx context.Context, v *GuaranteeView) (flushed cluster.LSN, err error) {
-	results, err := a.session.exec(ctx, `SELECT current_setting('synchronous_standby_names'), CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END;
+	results, err := a.localConn.exec(ctx, `SELECT current_setting('synchronous_standby_names'), CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END;
 		SELECT application_name, slot_name, state = 'streaming', sync_priority, flush_lsn, replay_lsn, pid,
 			sync_state IN ('sync', 'quorum'), coalesce(host(client_addr), 'a local socket')
 		FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid`)
 	if err != nil {
-		return 0, fmt.Errorf("look at the synchronous standbys: %w", err)
+		return 0, fmt.Errorf("read pg_stat_replication: %w", err)
 	}
-	r := reader{row: textRows(results[0])[0]}
+	r := rowReader{row: textRows(results[0])[0]}
 	v.Setting, flushed = r.text(), r.lsn()
 	for _, r.row = range textRows(results[1]) {
 		v.Senders = append(v.Senders, Sender{
@@ -199,17 +208,17 @@ func (a *Agent) readSenders(ctx context.Context, v *GuaranteeView) (flushed clus
 		})
 	}
 	if r.err != nil {
-		return 0, fmt.Errorf("look at the synchronous standbys: %w", r.err)
+		return 0, fmt.Errorf("read pg_stat_replication: %w", r.err)
 	}
 	return flushed, nil
 }
 
-// errCommandLine: nobody can change synchronous_standby_names while the server runs.
-var errCommandLine = errors.New("synchronous_standby_names stays as it is: it is set on the server's command line")
+// errCommandLine means that synchronous_standby_names cannot be changed without restarting the server.
+var errCommandLine = errors.New("synchronous_standby_names cannot be changed, because it is set on the server's command line")
 
-// setSyncNames sets synchronous_standby_names and waits until new sessions have it.
+// setSyncNames sets synchronous_standby_names and waits until the server has reloaded it.
 func (a *Agent) setSyncNames(ctx context.Context, value string) error {
-	row, err := query(ctx, &a.session, "SELECT source = 'command line', setting FROM pg_settings WHERE name = 'synchronous_standby_names'")
+	row, err := query(ctx, &a.localConn, "SELECT source = 'command line', setting FROM pg_settings WHERE name = 'synchronous_standby_names'")
 	switch {
 	case err != nil:
 		return fmt.Errorf("set synchronous_standby_names: %w", err)
@@ -220,40 +229,42 @@ func (a *Agent) setSyncNames(ctx context.Context, value string) error {
 	}
 	if !a.files.ownsSyncNames() {
 		if err := writeFile(a.files.syncNames(), nil); err != nil {
-			return fmt.Errorf("note that synchronous_standby_names is pgproxy's: %w", err)
+			return fmt.Errorf("record that pgproxy manages synchronous_standby_names: %w", err)
 		}
 	}
 	if err := a.alterSystem(ctx, []setting{{"synchronous_standby_names", value}}); err != nil {
 		return fmt.Errorf("set synchronous_standby_names: %w", err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, settingWait)
+	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 	defer cancel()
 	err = pollUntil(ctx, func() (bool, error) {
-		row, err := query(ctx, &a.session, "SHOW synchronous_standby_names")
+		row, err := query(ctx, &a.localConn, "SHOW synchronous_standby_names")
 		return err == nil && row[0] == value, err
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		return errors.New("synchronous_standby_names stays as it was: the server has not read its files again")
+		return errors.New("synchronous_standby_names has not changed, because the server has not reloaded its configuration")
 	}
 	return err
 }
 
-// handBackSyncNames has the operator's value of synchronous_standby_names in force again.
-func (a *Agent) handBackSyncNames(ctx context.Context, seen *cluster.State) error {
+// resetSyncNames removes pgproxy's value of synchronous_standby_names, so that the operator's value applies
+// again.
+func (a *Agent) resetSyncNames(ctx context.Context, seen *cluster.State) error {
 	if err := a.confirmGuarantee(ctx, seen); err != nil {
 		return err
 	}
 	if err := a.alterSystem(ctx, nil, "synchronous_standby_names"); err != nil {
-		return fmt.Errorf("hand synchronous_standby_names back: %w", err)
+		return fmt.Errorf("reset synchronous_standby_names: %w", err)
 	}
-	a.log.Info("synchronous_standby_names is as postgresql.conf has it again")
+	a.log.Info("reset synchronous_standby_names to the value in postgresql.conf")
 	return remove(a.files.syncNames())
 }
 
-// writeTest commits something that changes nothing, sees that the commit waits for a standby, and returns where the log ended
-// after it. The wait may last for less than a millisecond, so the server itself looks for it in a loop.
+// writeTest commits a transaction that changes no data, verifies that the commit waits for a standby, and
+// returns the flushed WAL position after it. The wait can last less than a millisecond, so a query polls for
+// it in a loop inside the server.
 func (a *Agent) writeTest(ctx context.Context) (cluster.LSN, error) {
-	ctx, cancel := context.WithTimeout(ctx, testWait)
+	ctx, cancel := context.WithTimeout(ctx, testWriteTimeout)
 	defer cancel()
 	writer, err := a.connect(ctx)
 	if err != nil {
@@ -269,18 +280,19 @@ func (a *Agent) writeTest(ctx context.Context) (cluster.LSN, error) {
 		return 0, err
 	}
 	ended := false
-	defer func() { // it would wait on if its standby has been lost
+	// Terminate the writer, because its commit would wait forever if the standby has failed.
+	defer func() {
 		if ended {
 			return
 		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.cfg.Timeout)
 		defer cancel()
-		_, _ = queryRows(ctx, &a.session, fmt.Sprintf("SELECT pg_terminate_backend(%d)", writer.PID()))
+		_, _ = queryRows(ctx, &a.localConn, fmt.Sprintf("SELECT pg_terminate_backend(%d)", writer.PID()))
 	}()
 	watch := fmt.Sprintf(`SELECT EXISTS (SELECT FROM generate_series(1, 2000) n, pg_stat_get_activity(%d + 0 * n) WHERE wait_event = 'SyncRep')`, writer.PID())
 	for {
 		written := make(chan error, 1)
-		a.extras.Go(func() {
+		a.background.Go(func() {
 			_, err := queryRows(ctx, writer, "SELECT pg_logical_emit_message(true, 'pgproxy', '')")
 			written <- err
 		})
@@ -294,11 +306,11 @@ func (a *Agent) writeTest(ctx context.Context) (cluster.LSN, error) {
 				ended = true
 			case <-ctx.Done():
 			}
-			r := reader{row: row}
+			r := rowReader{row: row}
 			return r.lsn(), r.err
 		}
 		if err = errors.Join(err, <-written); err != nil {
-			return 0, fmt.Errorf("see a commit wait for a synchronous standby: %w", err)
+			return 0, fmt.Errorf("verify that a commit waits for a synchronous standby: %w", err)
 		}
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// metrics are the instruments of this package.
+// metrics holds the agent's Prometheus metrics.
 type metrics struct {
 	steps *prometheus.CounterVec
 }
@@ -14,7 +14,7 @@ type metrics struct {
 func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 	m := &metrics{steps: prometheus.NewCounterVec(prometheus.CounterOpts{
 		Namespace: "pgproxy", Name: "agent_steps_total",
-		Help: "Steps that the agent has carried out on its server, by their outcome.",
+		Help: "Number of steps that the agent has run on the local server, by step and outcome.",
 	}, []string{"step", "outcome"})}
 	if err := reg.Register(m.steps); err != nil {
 		return nil, fmt.Errorf("register metrics of failover/agent: %w", err)

@@ -6,25 +6,25 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// operation does this server's part of the change of the primary that is under way.
-func operation(v View, b *cluster.Backend) Step {
+// nextInOperation returns this server's step in the failover or switchover that is in progress.
+func nextInOperation(v View, b *cluster.Backend) Step {
 	o := v.State.Operation
 	var s Step
 	switch {
 	case !o.BarrierBegun():
-		s = draining(v, b, o)
+		s = nextBeforeBarrier(v, b, o)
 	case b.Recovery != nil || b.Rebuild:
-		s = awaitingRebuild(v, b, o)
-	case v.unread():
-		s = refuse("its control file cannot be read")
+		s = nextAwaitingRebuild(v, b, o)
+	case v.controlUnreadable():
+		s = refuse("the control file cannot be read")
 	case o.Phase == cluster.PhasePromote && o.Candidate == v.Backend:
-		s = candidate(v)
+		s = nextAsCandidate(v)
 	case o.Old == v.Backend && o.Kind == cluster.Switchover:
-		s = switchedOver(v, o)
+		s = nextSwitchoverOldPrimary(v, o)
 	case o.Old == v.Backend && v.Server.State != cluster.ServerStandby:
-		s = failedOver(v, b)
+		s = nextFailoverOldPrimary(v, b)
 	default:
-		s = uninvolved(v, o)
+		s = nextOtherStandby(v, o)
 	}
 	if s.Action != ActionNone {
 		s.Operation = o.ID
@@ -32,64 +32,65 @@ func operation(v View, b *cluster.Backend) Step {
 	return s
 }
 
-// draining: the primary still is one, and all goes on as before. Its checkpoint is written before
-// any client has to wait.
-func draining(v View, b *cluster.Backend, o *cluster.Operation) Step {
+// nextBeforeBarrier returns the step for the phases of an operation in which the old primary is still in
+// service. Standbys behave as usual. The primary runs a checkpoint before any client has to wait.
+func nextBeforeBarrier(v View, b *cluster.Backend, o *cluster.Operation) Step {
 	if o.Old != v.Backend {
-		return asStandby(v, b)
+		return nextAsStandby(v, b)
 	}
-	// On a full disk a checkpoint would crash the server, and during an outage no client gains by it.
-	if v.Server.State == cluster.ServerPrimary && !v.done(ActionCheckpoint, o.ID) && v.State.Outage == nil {
-		return Step{Action: ActionCheckpoint, Why: "it is about to be stopped"}
+	// Skip the checkpoint during an outage. No client would benefit, and on a full disk it would crash the
+	// server.
+	if v.Server.State == cluster.ServerPrimary && !v.stepDone(ActionCheckpoint, o.ID) && v.State.Outage == nil {
+		return Step{Action: ActionCheckpoint, Why: "the server is about to be stopped for a switchover"}
 	}
-	return wait("its sessions come to their end")
+	return wait("waiting for the sessions to drain")
 }
 
-// done reports whether a step that leaves no trace was made for that operation: the
-// shell notes it like a failed one, without an error.
-func (v View) done(a Action, operation uint64) bool {
+// stepDone reports whether a step whose effect no inspection can detect has succeeded in the given operation.
+// The loop records such a step as a final Attempt without an error.
+func (v View) stepDone(a Action, operation uint64) bool {
 	t, ok := v.Tried[a]
 	return ok && t.Final && t.For == v.purpose(Step{Action: a, Operation: operation})
 }
 
-// candidate: this server is to become the primary.
-func candidate(v View) Step {
+// nextAsCandidate returns the step for the server that is to become the primary.
+func nextAsCandidate(v View) Step {
 	switch v.Server.State {
 	case cluster.ServerStandby:
-		return Step{Action: ActionPromote, Why: "it is the candidate"}
+		return Step{Action: ActionPromote, Why: "the server was chosen as the new primary"}
 	case cluster.ServerStopped:
 		if v.Disk.Shared {
-			return Step{Action: ActionStartPrimary, Why: "it has the disk now"}
+			return Step{Action: ActionStartPrimary, Why: "this host now owns the DRBD disk"}
 		}
 		if v.Files.Marker {
-			return refuse("a rewind was begun and not finished")
+			return refuse("the server cannot be promoted, because a rewind was interrupted")
 		}
-		// It ended in the middle of its promotion: on from where it was.
+		// The server stopped after its promotion had begun a new timeline, so start it as a primary.
 		if v.Server.WasPrimary && v.Server.Timeline > v.State.Timeline {
-			return Step{Action: ActionStartPrimary, Why: "it is the candidate and was promoted when it ended"}
+			return Step{Action: ActionStartPrimary, Why: "the server was chosen as the new primary and stopped after its promotion"}
 		}
-		return Step{Action: ActionStartStandby, Why: "it is the candidate and does not run"}
+		return Step{Action: ActionStartStandby, Why: "the server was chosen as the new primary but is not running"}
 	case cluster.ServerPrimary:
 		if v.Server.Timeline > v.State.Timeline || v.Disk.Shared {
-			return wait("it is promoted")
+			return wait("the server has been promoted")
 		}
-		return refuse("it is a primary on the recorded timeline %d without having been promoted", v.State.Timeline)
+		return refuse("the server is running as a primary on the cluster's timeline %d without having been promoted", v.State.Timeline)
 	case cluster.ServerUnknown, cluster.ServerMissing, cluster.ServerStarting, cluster.ServerHung, cluster.ServerBusy:
 	}
-	return wait("it is the candidate and is %s", v.Server.State)
+	return wait("the server was chosen as the new primary and is %s", v.Server.State)
 }
 
-// switchedOver: this server is the old primary of a switchover.
-func switchedOver(v View, o *cluster.Operation) Step {
+// nextSwitchoverOldPrimary returns the step for the old primary of a switchover.
+func nextSwitchoverOldPrimary(v View, o *cluster.Operation) Step {
 	state := v.Server.State
 	switch o.Phase {
 	case cluster.PhaseStop:
 		if state == cluster.ServerPrimary {
-			return Step{Action: ActionStopClean, Why: o.Target + " takes its place"}
+			return Step{Action: ActionStopClean, Why: o.Target + " becomes the primary"}
 		}
 	case cluster.PhasePromote:
 		if state == cluster.ServerPrimary {
-			return Step{Action: ActionStopHard, Why: o.Candidate + " takes its place"}
+			return Step{Action: ActionStopHard, Why: o.Candidate + " becomes the primary"}
 		}
 	case cluster.PhaseRestart:
 		switch {
@@ -97,76 +98,77 @@ func switchedOver(v View, o *cluster.Operation) Step {
 			return Step{Action: ActionStartPrimary, Why: "the switchover has failed"}
 		case state == cluster.ServerStandby:
 			return Step{Action: ActionRestartPrimary, Why: "the switchover has failed"}
-		case v.Server.Stopping: // its shutdown waits for the archive, or for a standby that is far behind
-			return Step{Action: ActionRestartPrimary, Why: "the switchover has failed, and it does not stop"}
+		case v.Server.Stopping:
+			// The shutdown is waiting for the archiver, or for a standby that lags far behind.
+			return Step{Action: ActionRestartPrimary, Why: "the switchover has failed, and the server is still shutting down"}
 		}
 	case cluster.PhaseUnknown, cluster.PhaseCheckpoint, cluster.PhaseDrain, cluster.PhaseBarrier, cluster.PhaseDetach:
 	}
 	return wait("%s: %s", o.Kind, o.Phase)
 }
 
-// failedOver: this server is the lost primary of a failover and its agent is there.
-// What is left of it must not answer those who connect to it directly, and a frozen
-// one stops no other way.
-func failedOver(v View, b *cluster.Backend) Step {
+// nextFailoverOldPrimary returns the step for the failed primary of a failover. Its remaining processes are
+// killed, so that they cannot serve clients that connect directly. Only SIGKILL stops a frozen server.
+func nextFailoverOldPrimary(v View, b *cluster.Backend) Step {
 	switch v.Server.State {
 	case cluster.ServerStarting:
 		if v.Server.StandbySignal {
-			return wait("it is starting as a standby")
+			return wait("the server is starting as a standby")
 		}
-		return Step{Action: ActionKill, Why: "another server takes its place"}
+		return Step{Action: ActionKill, Why: "a failover is replacing this server"}
 	case cluster.ServerPrimary:
 		if v.Server.Timeline > v.State.Timeline {
-			return falsePrimary(v, b)
+			return nextFalsePrimary(v, b)
 		}
-		return Step{Action: ActionKill, Why: "another server takes its place"}
+		return Step{Action: ActionKill, Why: "a failover is replacing this server"}
 	case cluster.ServerHung, cluster.ServerUnknown:
-		return Step{Action: ActionKill, Why: "another server takes its place"}
+		return Step{Action: ActionKill, Why: "a failover is replacing this server"}
 	case cluster.ServerMissing, cluster.ServerStopped, cluster.ServerStandby, cluster.ServerBusy:
 	}
-	return wait("another server takes its place")
+	return wait("a failover is replacing this server")
 }
 
-// uninvolved is for a standby that is neither the candidate nor lost. In a failover it is
-// cut off from the old primary, so that what it says about its log stays true (S5).
-func uninvolved(v View, o *cluster.Operation) Step {
+// nextOtherStandby returns the step for a standby that is neither the candidate nor the failed primary. In a
+// failover it is detached from the old primary, so that the WAL position that it reports stays valid (S5).
+func nextOtherStandby(v View, o *cluster.Operation) Step {
 	detaching := o.Kind == cluster.Failover && (o.Phase == cluster.PhaseDetach || o.Phase == cluster.PhasePromote)
 	switch v.Server.State {
 	case cluster.ServerStandby:
 		if detaching && (v.Server.Follows != "" || v.Server.Receiver || v.Server.Replays) {
-			return Step{Action: ActionDetach, Why: "the primary is lost"}
+			return Step{Action: ActionDetach, Why: "the primary has failed"}
 		}
 	case cluster.ServerStopped:
-		if !v.Files.Marker && !v.respected() && !v.Server.WasPrimary && v.Server.Timeline <= v.State.Timeline {
-			return Step{Action: ActionStartStandby, Why: "it is a standby"}
+		if !v.Files.Marker && !v.staysStopped() && !v.Server.WasPrimary && v.Server.Timeline <= v.State.Timeline {
+			return Step{Action: ActionStartStandby, Why: "the server is a standby"}
 		}
 	case cluster.ServerPrimary:
 		if o.Phase != cluster.PhaseBarrier {
-			return falsePrimary(v, v.State.Backend(v.Backend))
+			return nextFalsePrimary(v, v.State.Backend(v.Backend))
 		}
 	case cluster.ServerUnknown, cluster.ServerMissing, cluster.ServerStarting, cluster.ServerHung, cluster.ServerBusy:
 	}
 	return wait("%s: %s", o.Kind, o.Phase)
 }
 
-// awaitingRebuild: this server is to be rebuilt and has no part in the operation. But if it runs as a
-// primary it is stopped.
-func awaitingRebuild(v View, b *cluster.Backend, o *cluster.Operation) Step {
+// nextAwaitingRebuild returns the step during an operation for a server that is waiting for a rebuild. The
+// server is stopped if it runs as a primary. If it runs as a standby, it is treated like any other standby.
+func nextAwaitingRebuild(v View, b *cluster.Backend, o *cluster.Operation) Step {
 	switch {
 	case v.Server.State == cluster.ServerPrimary:
-		return falsePrimary(v, b)
+		return nextFalsePrimary(v, b)
 	case o.Old == v.Backend && v.Server.State != cluster.ServerStandby:
-		return failedOver(v, b)
+		return nextFailoverOldPrimary(v, b)
 	case v.Server.State == cluster.ServerStandby:
-		return uninvolved(v, o)
+		return nextOtherStandby(v, o)
 	}
-	return wait("it is to be rebuilt when there is a primary")
+	return wait("the server will be rebuilt when there is a primary")
 }
 
-// Report is what the leader is told. The shell adds Age, Task, Progress and Detail.
+// Report derives the report for the leader from v. The caller adds Age, Task, Progress and Detail.
 func Report(v View) cluster.Local {
 	s := v.Server
-	if v.Stopped == StoppedFilled { // it may be half of a server
+	// The data directory may be incomplete, so report it as missing.
+	if v.Stopped == StoppedFilled {
 		s = Server{State: cluster.ServerMissing, DiskSlow: s.DiskSlow}
 	}
 	l := cluster.Local{
@@ -192,15 +194,15 @@ func Report(v View) cluster.Local {
 	return l
 }
 
-// reportOperation tells how far this server's part of the operation is, by what is
-// seen of the server and not by what was done.
+// reportOperation adds this server's progress in the operation to l. Progress is derived from the observed
+// condition of the server rather than from the steps that were run.
 func reportOperation(v View, o *cluster.Operation, l *cluster.Local) {
 	s := v.Server
 	switch o.Phase {
 	case cluster.PhaseCheckpoint:
 		if o.Old == v.Backend {
-			l.Failed = v.failed(o.ID, ActionCheckpoint)
-			l.Flushed = l.Failed == "" && v.done(ActionCheckpoint, o.ID)
+			l.Failed = v.finalFailure(o.ID, ActionCheckpoint)
+			l.Flushed = l.Failed == "" && v.stepDone(ActionCheckpoint, o.ID)
 		}
 	case cluster.PhaseDetach:
 		l.Detached = s.detached()
@@ -211,7 +213,7 @@ func reportOperation(v View, o *cluster.Operation, l *cluster.Local) {
 		}
 		l.Promoted = s.State == cluster.ServerPrimary && (s.Timeline > v.State.Timeline || v.Disk.Shared && v.Disk.Usable)
 		if !l.Promoted {
-			l.Failed = v.failed(o.ID, ActionPromote, ActionStartStandby, ActionStartPrimary)
+			l.Failed = v.finalFailure(o.ID, ActionPromote, ActionStartStandby, ActionStartPrimary)
 		}
 		if !l.Promoted && s.State == cluster.ServerPrimary && s.Timeline <= v.State.Timeline || v.Files.Marker {
 			l.Failed = l.Trouble
@@ -222,33 +224,35 @@ func reportOperation(v View, o *cluster.Operation, l *cluster.Local) {
 		}
 		l.Stopped = s.State == cluster.ServerStopped && s.Clean && s.WasPrimary
 		switch {
-		case l.Stopped, v.unread():
+		case l.Stopped, v.controlUnreadable():
 		case s.State == cluster.ServerStopped:
-			l.Failed = "it has not shut down cleanly"
+			l.Failed = "the server did not shut down cleanly"
 		default:
-			l.Failed = v.failed(o.ID, ActionStopClean)
+			l.Failed = v.finalFailure(o.ID, ActionStopClean)
 		}
 	case cluster.PhaseRestart:
 		if o.Old == v.Backend {
 			l.Restarted = s.State == cluster.ServerPrimary && s.Timeline == v.State.Timeline
 			if !l.Restarted {
-				l.Failed = v.failed(o.ID, ActionStartPrimary, ActionRestartPrimary)
+				l.Failed = v.finalFailure(o.ID, ActionStartPrimary, ActionRestartPrimary)
 			}
 		}
 	case cluster.PhaseUnknown, cluster.PhaseDrain, cluster.PhaseBarrier:
 	}
 }
 
-// detached: a standby whose log does not grow any more.
+// detached reports whether s is a standby whose WAL position can no longer advance.
 func (s Server) detached() bool {
 	return s.State == cluster.ServerStandby && s.Follows == "" && !s.Receiver && !s.ReceiverMayStart && !s.Replays
 }
 
-// promoteTries is how often a promotion may fail until it counts as failed for good. It is tried on all the same.
+// promoteTries is the number of failed attempts after which a promotion is reported as failed. The agent
+// keeps trying nevertheless.
 const promoteTries = 3
 
-// failed returns why one of these steps has failed for good in the operation.
-func (v View) failed(operation uint64, actions ...Action) string {
+// finalFailure returns the error of the first of the given actions that has failed permanently in the
+// operation, or "".
+func (v View) finalFailure(operation uint64, actions ...Action) string {
 	for _, a := range actions {
 		t, ok := v.Tried[a]
 		if final := t.Final || a == ActionPromote && t.Count >= promoteTries; ok && final && t.Err != "" && t.For == v.purpose(Step{Action: a, Operation: operation}) {

@@ -13,7 +13,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// problemQuery reads what keeps clients of a primary from writing, or will: the last two are about its archive.
+// problemQuery reads the conditions that prevent clients from writing on a primary, or soon will. The last
+// two columns concern WAL archiving.
 const problemQuery = `SELECT
 	(SELECT setting::boolean FROM pg_file_settings WHERE name = 'default_transaction_read_only' AND applied),
 	current_setting('synchronous_standby_names'),
@@ -22,24 +23,29 @@ const problemQuery = `SELECT
 	(SELECT last_failed_wal FROM pg_stat_archiver WHERE last_failed_time > coalesce(last_archived_time, '-infinity') AND current_setting('archive_mode') <> 'off'),
 	current_setting('archive_mode') <> 'off' AND pg_postmaster_start_time() < clock_timestamp() - interval '30 s'`
 
-// settingsQuery finds changed settings that need a restart, which does not change those on the command line. It also finds
-// whether commits wait for replay by default: the agent's own session overrides synchronous_commit.
+// settingsQuery returns the changed settings that need a restart, except those that the command line
+// overrides. It also returns whether synchronous_commit is remote_apply for the server, a database or a role.
+// It cannot use current_setting for that, because the agent's connection overrides the value.
 const settingsQuery = `SELECT (SELECT string_agg(name, ', ' ORDER BY name) FROM pg_settings WHERE pending_restart AND source <> 'command line' AND name NOT LIKE 'recovery\_target%'),
 	EXISTS (SELECT FROM pg_file_settings WHERE name = 'synchronous_commit' AND applied AND lower(setting) = 'remote_apply')
 	OR EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) s WHERE lower(s) = 'synchronous_commit=remote_apply')`
 
 const (
-	// fullBytes is so little room that PostgreSQL finds none for the next file of its log.
-	fullBytes = 16 << 20
-	// fillingShare is the share of a file system, in per cent, below which its disk is nearly full.
-	fillingShare = 5
-	// lateWait is for how long log may wait for an archive that works.
-	lateWait = 5 * time.Minute
-	// replayWait is for how long a standby may keep log that it does not replay.
-	replayWait = 2 * time.Minute
+	// diskFullBytes is the free space below which a disk counts as full, because PostgreSQL cannot create
+	// another WAL segment.
+	diskFullBytes = 16 << 20
+	// diskFillingPercent is the percentage of free space below which a disk counts as nearly full.
+	diskFillingPercent = 5
+	// archiveDelayThreshold is how long WAL may wait for a working archiver before the agent reports a
+	// problem.
+	archiveDelayThreshold = 5 * time.Minute
+	// replayStallThreshold is how long a standby may have WAL without replaying any before the agent reports
+	// a problem.
+	replayStallThreshold = 2 * time.Minute
 )
 
-// findProblems looks for what is wrong with the running server and is no reason for a step.
+// findProblems detects the problems of the running server that no step of the agent resolves, and stores them
+// for the report.
 func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 	primary := s.State == cluster.ServerPrimary
 	var all []cluster.LocalProblem
@@ -47,24 +53,25 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 		all = append(all, cluster.LocalProblem{Kind: kind.String(), Detail: detail})
 	}
 	full, _ := fullDisks(tablespaces(a.dataDir()))
-	if full != "" && primary { // a write probe cannot use a tablespace
+	// Write probes do not touch tablespaces, so they would miss a full one.
+	if full != "" && primary {
 		add(cluster.ProblemWritesFail, full)
 	}
 	if _, filling := fullDisks(serverDirs(a.dataDir())); filling != "" {
 		add(cluster.ProblemDiskFilling, filling)
 	}
 	if primary {
-		row, err := query(ctx, &a.session, problemQuery)
+		row, err := query(ctx, &a.localConn, problemQuery)
 		if err != nil {
-			return fmt.Errorf("look for problems: %w", err)
+			return fmt.Errorf("check the server for problems: %w", err)
 		}
-		r := reader{row: row}
+		r := rowReader{row: row}
 		if a.readOnly.Store(r.text() == "t"); a.readOnly.Load() && full == "" {
 			add(cluster.ProblemWritesFail, "default_transaction_read_only is on")
 		}
 		names, waiting := r.text(), r.number()
 		standbys := strings.FieldsFunc(r.text(), func(c rune) bool { return c == '\n' })
-		if waiting > 0 && tooFew(names, a.deps.State().NotDown(standbys)) {
+		if waiting > 0 && tooFewStandbys(names, a.deps.State().NotDown(standbys)) {
 			add(cluster.ProblemCommitsWait, names)
 		}
 		if lost := a.lostReceivers(); len(lost) > 0 {
@@ -72,38 +79,43 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 		}
 		status := filepath.Join(a.dataDir(), "pg_wal", "archive_status")
 		file, waited := r.text(), time.Duration(0)
-		if r.text() == "t" { // else the archive has not had the time for what waited when the server was down
-			waited = longestReady(status)
+		// Ignore the delay during the first 30 seconds after a start, while the archiver catches up on older
+		// files.
+		if r.text() == "t" {
+			waited = oldestReadyAge(status)
 		}
-		a.archiveLate = lateFor(a.archiveLate, waited)
-		inherited := a.deps.Managed && parseWALFile(file, 0).timeline < s.Timeline // the archiveKeeper sets it aside, and reports it if it stays
+		a.reportedArchiveDelay = delayToReport(a.reportedArchiveDelay, waited)
+		// archiveKeeper handles a failing file of an earlier timeline, and reports it if the failure
+		// persists.
+		inherited := a.deps.Managed && parseWALFile(file, 0).timeline < s.Timeline
 		if !inherited && exists(filepath.Join(status, file+".ready")) {
 			add(cluster.ProblemArchiveFails, file)
-		} else if a.archiveLate > 0 {
-			add(cluster.ProblemArchiveLate, fmt.Sprintf("%.0f minutes", a.archiveLate.Minutes()))
+		} else if a.reportedArchiveDelay > 0 {
+			add(cluster.ProblemArchiveLate, fmt.Sprintf("%.0f minutes", a.reportedArchiveDelay.Minutes()))
 		}
 	} else if why, err := a.whyNoReplay(ctx, s); err != nil {
-		return fmt.Errorf("look for problems: %w", err)
+		return fmt.Errorf("check the server for problems: %w", err)
 	} else if why != "" {
 		add(cluster.ProblemNotReplaying, why)
 	}
-	row, err := query(ctx, &a.session, settingsQuery)
+	row, err := query(ctx, &a.localConn, settingsQuery)
 	if err != nil {
-		return fmt.Errorf("look for problems: %w", err)
+		return fmt.Errorf("check the server for problems: %w", err)
 	}
 	a.remoteApply.Store(row[1] == "t")
 	if row[0] != "" {
 		add(cluster.ProblemServerRestart, row[0])
 	}
 	found, err := a.settingProblems(ctx)
-	if err == nil { // otherwise the last result stands
-		a.settingsFound = found
+	// After an error, the previous result remains in the report.
+	if err == nil {
+		a.lastSettingProblems = found
 	}
-	for _, p := range a.settingsFound {
+	for _, p := range a.lastSettingProblems {
 		add(p.Kind, p.Detail)
 	}
-	if len(a.lacked) > 0 {
-		add(cluster.ProblemUnprepared, strings.Join(a.lacked, "; "))
+	if len(a.missingPrerequisites) > 0 {
+		add(cluster.ProblemUnprepared, strings.Join(a.missingPrerequisites, "; "))
 	}
 	a.problems.Store(&all)
 	return err
@@ -115,21 +127,21 @@ func (a *Agent) settingProblems(ctx context.Context) ([]cluster.Problem, error) 
 	if err != nil {
 		return nil, err
 	}
-	found, err := a.durability(ctx, &a.session, &a.commitLevel, false)
+	found, err := a.durabilityProblems(ctx, &a.localConn, &a.commitLevel, false)
 	if overridden != "" {
 		found = append(found, cluster.Problem{Kind: cluster.ProblemCommandLine, Detail: overridden})
 	}
 	return found, err
 }
 
-// tooFew reports whether commits wait for more synchronous standbys than there are.
-func tooFew(syncNames string, there int) bool {
+// tooFewStandbys reports whether syncNames requires more synchronous standbys than are available.
+func tooFewStandbys(syncNames string, available int) bool {
 	names, _ := cluster.ParseSyncNames(syncNames)
-	return there < max(1, names.Num)
+	return available < max(1, names.Num)
 }
 
-// longestReady returns for how long the oldest log has waited for the archive.
-func longestReady(status string) (longest time.Duration) {
+// oldestReadyAge returns the age of the oldest .ready file in the given archive_status directory.
+func oldestReadyAge(status string) (longest time.Duration) {
 	files, _ := os.ReadDir(status)
 	for _, f := range files {
 		if info, err := f.Info(); err == nil && strings.HasSuffix(f.Name(), ".ready") {
@@ -139,48 +151,50 @@ func longestReady(status string) (longest time.Duration) {
 	return longest
 }
 
-// lateFor returns what is said of log that has waited for so long, where said was said before: lateWait, or twice that, and so on; 0
-// nothing. Each change is an event, so it only grows, until the archive has clearly caught up.
-func lateFor(said, waited time.Duration) time.Duration {
-	if waited < lateWait/2 || said == 0 && waited < lateWait {
+// delayToReport rounds an archiving delay down to archiveDelayThreshold times a power of two. It returns 0 if
+// no delay should be reported. Each change of the result creates an event, so the result never drops below
+// previous until the archiver has clearly caught up.
+func delayToReport(previous, waited time.Duration) time.Duration {
+	if waited < archiveDelayThreshold/2 || previous == 0 && waited < archiveDelayThreshold {
 		return 0
 	}
-	for said = max(said, lateWait); waited >= 2*said; {
-		said *= 2
+	for previous = max(previous, archiveDelayThreshold); waited >= 2*previous; {
+		previous *= 2
 	}
-	return said
+	return previous
 }
 
-// replay is how far a standby had replayed its log, and since when.
-type replay struct {
-	to    string // and since when the server runs: after a restart it begins again
-	since time.Time
+// replayProgress records a standby's replay position and when the replay last made progress.
+type replayProgress struct {
+	position string // replay LSN and postmaster start time, so that a restart counts as progress
+	since    time.Time
 }
 
-// whyNoReplay says why a standby keeps log that it does not replay; "" it does, or is to wait (recovery_min_apply_delay).
+// whyNoReplay returns the reason why a standby has not replayed its WAL for replayStallThreshold. It returns
+// "" if replay is progressing, has nothing to do, or waits because of recovery_min_apply_delay.
 func (a *Agent) whyNoReplay(ctx context.Context, s *inspection) (string, error) {
-	row, err := query(ctx, &a.session, `SELECT concat(pg_last_wal_replay_lsn(), ' ', pg_postmaster_start_time()), pg_is_wal_replay_paused(),
+	row, err := query(ctx, &a.localConn, `SELECT concat(pg_last_wal_replay_lsn(), ' ', pg_postmaster_start_time()), pg_is_wal_replay_paused(),
 		(SELECT wait_event = 'RecoveryApplyDelay' FROM pg_stat_activity WHERE backend_type = 'startup')`)
 	if err != nil {
 		return "", err
 	}
 	paused := row[1] == "t"
-	if row[0] != a.replay.to || s.asksForLog || row[2] == "t" {
-		a.replay = replay{row[0], time.Now()}
+	if row[0] != a.replayProgress.position || s.waitsForWAL || row[2] == "t" {
+		a.replayProgress = replayProgress{row[0], time.Now()}
 	}
-	if time.Since(a.replay.since) < replayWait {
+	if time.Since(a.replayProgress.since) < replayStallThreshold {
 		return "", nil
 	}
 	if paused {
 		return "an operator has paused that, and pg_wal_replay_resume() ends it", nil
 	}
 	if sessions := a.Blockers(ctx); sessions != "" {
-		return "it waits for " + sessions, nil
+		return "replay is blocked by these sessions: " + sessions, nil
 	}
 	return "its log may say why", nil
 }
 
-// tablespaces returns the links to the tablespaces of a data directory.
+// tablespaces returns the paths of the tablespace links in the data directory dir.
 func tablespaces(dir string) []string {
 	links, _ := filepath.Glob(filepath.Join(dir, "pg_tblspc", "*"))
 	return links
@@ -191,7 +205,8 @@ func serverDirs(dir string) []string {
 	return append([]string{dir, filepath.Join(dir, "pg_wal")}, tablespaces(dir)...)
 }
 
-// fullDisks describes a directory that takes no writes, and names one whose disk is nearly full. Either may be "".
+// fullDisks checks the file systems of dirs. full describes one that is full or read-only, and filling is the
+// path of a directory whose disk is nearly full. Either may be "".
 func fullDisks(dirs []string) (full, filling string) {
 	for _, d := range dirs {
 		var st unix.Statfs_t
@@ -201,9 +216,9 @@ func fullDisks(dirs []string) (full, filling string) {
 		switch free := st.Bavail * uint64(st.Bsize); {
 		case st.Flags&unix.ST_RDONLY != 0:
 			full = "the file system of " + resolve(d) + " is read-only"
-		case free < fullBytes:
+		case free < diskFullBytes:
 			full, filling = "the disk of "+resolve(d)+" is full", resolve(d)
-		case st.Bavail*100/st.Blocks < fillingShare:
+		case st.Bavail*100/st.Blocks < diskFillingPercent:
 			filling = resolve(d)
 		}
 	}

@@ -11,7 +11,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestLockedOut: what was wrong with a server is not over because it lets its agent in no longer.
+// TestLockedOut checks that a server's problems are still reported after the server stops accepting the
+// agent's logins.
 func TestLockedOut(t *testing.T) {
 	w := newWorld(t, pgtest.Options{})
 	h1 := w.hosts["h1"]
@@ -31,7 +32,8 @@ func TestLockedOut(t *testing.T) {
 	}
 }
 
-// TestArchiveLate: an archive that is slow and works is one problem, not one event for each file that it takes.
+// TestArchiveLate checks that slow but working archiving is one lasting problem, and does not create an event
+// for each file.
 func TestArchiveLate(t *testing.T) {
 	said := time.Duration(0)
 	for _, step := range []struct{ waited, want time.Duration }{
@@ -46,13 +48,14 @@ func TestArchiveLate(t *testing.T) {
 		{2, 0},
 		{4, 0},
 	} {
-		if said = lateFor(said, step.waited*time.Minute); said != step.want*time.Minute {
+		if said = delayToReport(said, step.waited*time.Minute); said != step.want*time.Minute {
 			t.Errorf("log has waited for %d minutes: said %v, want %d minutes", step.waited, said, step.want)
 		}
 	}
 }
 
-// TestTooFew: commits wait for as many standbys as the setting says, and one may be there.
+// TestTooFew checks that the number of available standbys is compared with the number that
+// synchronous_standby_names requires.
 func TestTooFew(t *testing.T) {
 	for _, c := range []struct {
 		names string
@@ -64,7 +67,7 @@ func TestTooFew(t *testing.T) {
 		{"ANY 1 (h2, h3)", 0, true},
 		{"h2, h3", 1, false},
 	} {
-		if got := tooFew(c.names, c.there); got != c.want {
+		if got := tooFewStandbys(c.names, c.there); got != c.want {
 			t.Errorf("%s, and %d are there: %t, want %t", c.names, c.there, got, c.want)
 		}
 	}

@@ -11,20 +11,21 @@ import (
 	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
 )
 
-// TestServerThatBegins: a postmaster is in its directory before its file is, and is none of the
-// processes that a killed one has left.
+// TestServerThatBegins checks that a postmaster that has not written postmaster.pid yet is not mistaken for
+// an orphan of a killed server.
 func TestServerThatBegins(t *testing.T) {
 	dir, err := filepath.EvalSymlinks(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if pid, orphans, err := serverIn(t.Context(), dir); pid != 0 || orphans || err != nil {
+	if pid, orphans, err := findServer(t.Context(), dir); pid != 0 || orphans || err != nil {
 		t.Errorf("nobody is there: postmaster %d, others %v, %v", pid, orphans, err)
 	}
 	server := postgresIn(t)
-	for attempt := 1; ; attempt++ { // one that has no processor for a second takes too long
+	// Retry, because on a busy machine the fake postmaster may miss the one-second limit.
+	for attempt := 1; ; attempt++ {
 		begins := startIn(t, fmt.Sprintf("cd %s; exec %s -c 'echo here; sleep 0.4; echo $$ > postmaster.pid; read x'", dir, server), nil)
-		pid, orphans, err := serverIn(t.Context(), dir)
+		pid, orphans, err := findServer(t.Context(), dir)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -43,12 +44,13 @@ func TestServerThatBegins(t *testing.T) {
 		t.Fatal(err)
 	}
 	startIn(t, fmt.Sprintf(`cd %s; exec bash -c 'exec -a "postgres: checkpointer " %s -c "echo here; read x"'`, left, server), nil)
-	if pid, orphans, err := serverIn(t.Context(), left); pid != 0 || !orphans || err != nil {
+	if pid, orphans, err := findServer(t.Context(), left); pid != 0 || !orphans || err != nil {
 		t.Errorf("without a postmaster: %d, others %v, %v", pid, orphans, err)
 	}
 }
 
-// TestServerThatEnds: a postmaster that was found, and whose file is gone a moment later, has shut down.
+// TestServerThatEnds checks that a postmaster counts as shutting down if its postmaster.pid disappears just
+// after the postmaster was found.
 func TestServerThatEnds(t *testing.T) {
 	dir := t.TempDir()
 	if !stopping(dir) {
@@ -64,29 +66,29 @@ func TestServerThatEnds(t *testing.T) {
 	}
 }
 
-// TestNoDescriptorLeft: a pgproxy whose clients have taken all file descriptors does not take its server for gone, nor for killed
-// when it is to kill it.
+// TestNoDescriptorLeft checks that a pgproxy without free file descriptors does not conclude that its server
+// has exited, or that it has killed the server.
 func TestNoDescriptorLeft(t *testing.T) {
 	dir, err := filepath.EvalSymlinks(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
 	server := startIn(t, fmt.Sprintf("cd %s; echo $$ > postmaster.pid; exec %s -c 'echo here; read x'", dir, postgresIn(t)), nil)
-	if pid, _, err := serverIn(t.Context(), dir); pid != server || err != nil {
+	if pid, _, err := findServer(t.Context(), dir); pid != server || err != nil {
 		t.Fatalf("postmaster %d, %v, want %d", pid, err, server)
 	}
 	var pid int
 	var orphans, wasKilled bool
 	var killErr, goneErr error
 	lookErr := exhaustiontest.WithoutDescriptors(t, func() (err error) {
-		pid, orphans, err = serverIn(t.Context(), dir)
+		pid, orphans, err = findServer(t.Context(), dir)
 		wasKilled, killErr, goneErr = killed(dir, server), killAll(t.Context(), dir), awaitGone(t.Context(), dir)
 		return err
 	})
 	late, cancel := context.WithCancel(t.Context())
 	cancel()
 	lateErr := exhaustiontest.WithoutDescriptors(t, func() error {
-		_, _, err := serverIn(late, dir)
+		_, _, err := findServer(late, dir)
 		return err
 	})
 	if !errors.Is(lateErr, syscall.EMFILE) {

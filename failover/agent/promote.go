@@ -15,109 +15,118 @@ import (
 )
 
 const (
-	// wakeWait is how long a promotion may take until the startup process is woken by a reload. Where its walreceiver has just ended,
-	// it may have read the order and wait for wal_retrieve_retry_interval all the same, 5 s (xlogrecovery.c, WaitForWALToBecomeAvailable).
-	wakeWait = 50 * time.Millisecond
-	// blockedWait is how long a promotion may take until it is looked for what holds it up.
-	blockedWait = 200 * time.Millisecond
-	// restoreWait is how long one restore_command may take meanwhile. The startup process may begin several, for a segment and for
-	// histories, before it knows that it has none any more.
-	restoreWait = 3 * time.Second
+	// wakeDelay is how long a promotion may take before the agent wakes the startup process with a reload. If
+	// the WAL receiver has just exited, the startup process can see the promotion request and still sleep for
+	// wal_retrieve_retry_interval, 5 s by default (WaitForWALToBecomeAvailable in xlogrecovery.c).
+	wakeDelay = 50 * time.Millisecond
+	// blockerCheckDelay is how long a promotion may take before the agent checks what is blocking it.
+	blockerCheckDelay = 200 * time.Millisecond
+	// restoreCommandTimeout is how long one run of restore_command may take during a promotion. The startup
+	// process may run the command several times, for a segment and for history files, before it notices that
+	// the setting was emptied.
+	restoreCommandTimeout = 3 * time.Second
 )
 
-// promote makes the standby a primary and waits until it is one. It waits for no
-// checkpoint; one is asked for when the promotion is done. It asks in the session that is kept: the server may let nobody in
-// any more.
+// promote promotes the standby and waits until it is a primary. It then starts a checkpoint in the
+// background. It uses the persistent connection, because the server may no longer accept new logins.
 func (a *Agent) promote(ctx context.Context, t *task) error {
-	if _, err := query(ctx, &a.session, "SELECT 1"); err != nil { // it may have to be opened
+	// Open the persistent connection if necessary.
+	if _, err := query(ctx, &a.localConn, "SELECT 1"); err != nil {
 		return fmt.Errorf("promote: %w", err)
 	}
-	if err := a.skipRecorded(); err != nil {
+	if err := a.reserveRecordedTimeline(); err != nil {
 		return err
 	}
 	a.markOldSegmentsDone()
 	if chosen := t.state.Operation.Chosen; chosen != nil {
-		if err := a.setSyncNames(ctx, chosen.Setting(t.state.Guarantee)); errors.Is(err, errCommandLine) { // better a primary than none
-			a.log.Warn("commits do not wait for the standbys that pgproxy has chosen", "err", err)
+		// A primary without the chosen synchronous standbys is better than no primary.
+		if err := a.setSyncNames(ctx, chosen.Setting(t.state.Guarantee)); errors.Is(err, errCommandLine) {
+			a.log.Warn("promoting anyway; commits will not wait for the standbys that pgproxy has chosen", "err", err)
 		} else if err != nil {
 			return fmt.Errorf("promote: %w", err)
 		}
-	} else if err := a.awaitOther(ctx, t.state.Operation.Old); err != nil { // no reason not to have a primary
-		a.log.Warn("synchronous_standby_names has this server, and commits may wait for it", "err", err)
+	} else if err := a.replaceOwnSyncName(ctx, t.state.Operation.Old); err != nil {
+		// A failure here must not prevent the promotion.
+		a.log.Warn("could not remove this server from its own synchronous_standby_names; commits may block", "err", err)
 	}
-	if err := a.leaveArchive(ctx); err != nil {
-		a.log.Warn("the standby may wait for its archive", "err", err)
+	if err := a.disableRestore(ctx); err != nil {
+		a.log.Warn("could not disable restore_command; it may delay the standby", "err", err)
 	}
-	if err := a.confirm(ctx, t); err != nil { // all that takes time is done
+	// Confirm only now, after all slow preparations.
+	if err := a.confirm(ctx, t); err != nil {
 		return err
 	}
 	for _, sql := range []string{
-		// A paused replay would go on within a second only.
+		// Resume a paused replay explicitly. The promotion would resume it too, but up to a second later.
 		"SELECT CASE WHEN pg_is_in_recovery() AND pg_is_wal_replay_paused() THEN pg_wal_replay_resume()::text END",
 		"SELECT CASE WHEN pg_is_in_recovery() THEN pg_promote(false) END",
 	} {
-		row, err := query(ctx, &a.session, sql)
+		row, err := query(ctx, &a.localConn, sql)
 		if pg, ok := asPgError(err); ok && pg.Code == pgerrcode.ObjectNotInPrerequisiteState {
-			continue // it is being promoted already, by the agent of before
+			// A previous agent process has already started the promotion.
+			continue
 		}
 		if err != nil {
 			return fmt.Errorf("promote: %w", err)
 		}
 		if row[0] == "f" {
-			return errors.New("promote: the server could not be told")
+			return errors.New("promote: pg_promote returned false")
 		}
 	}
-	// It replays its log first, which may take long. The leader knows whether another one has as much.
-	replayed, began, looked, woken := "", time.Now(), time.Now(), false
+	// The server first replays its remaining WAL, which can take a long time. There is no overall timeout
+	// here: the leader knows whether another standby has as much WAL, and decides whether to give up.
+	replayed, began, checkedAt, woken := "", time.Now(), time.Now(), false
 	restores := make(map[int]time.Time)
 	var sessions []string
 	defer func() {
 		if len(sessions) > 0 && a.deps.Ended != nil {
-			a.extras.Go(func() { a.deps.Ended(strings.Join(sessions, ", ")) })
+			a.background.Go(func() { a.deps.Ended(strings.Join(sessions, ", ")) })
 		}
 	}()
 	err := pollUntil(ctx, func() (bool, error) {
-		bounded, cancel := context.WithTimeout(ctx, promoteWait)
+		bounded, cancel := context.WithTimeout(ctx, promoteQueryTimeout)
 		defer cancel()
-		row, err := query(bounded, &a.session, "SELECT pg_is_in_recovery()")
+		row, err := query(bounded, &a.localConn, "SELECT pg_is_in_recovery()")
 		if err != nil || row[0] == "f" {
 			return err == nil, err
 		}
-		if !stillOrdered(t, a.deps.State(), a.deps.Backend) {
-			return false, final("it was given up")
+		if !stillWanted(t, a.deps.State(), a.deps.Backend) {
+			return false, final("the leader has abandoned the promotion")
 		}
-		if !woken && time.Since(began) >= wakeWait {
+		if !woken && time.Since(began) >= wakeDelay {
 			woken = true
-			if _, err := query(bounded, &a.session, "SELECT pg_reload_conf()"); err != nil {
+			if _, err := query(bounded, &a.localConn, "SELECT pg_reload_conf()"); err != nil {
 				return false, err
 			}
 		}
-		if time.Since(began) >= blockedWait {
+		if time.Since(began) >= blockerCheckDelay {
 			var names []string
 			replayed, names, err = a.blockers(bounded, replayed, true)
 			for _, name := range names {
-				if !slices.Contains(sessions, name) { // else it has not ended yet
-					a.log.Warn("ended because the replay waits for it, and the server is to become the primary", "session", name)
+				// A session that is already listed is still terminating.
+				if !slices.Contains(sessions, name) {
+					a.log.Warn("terminated a session that blocked WAL replay during the promotion", "session", name)
 					sessions = append(sessions, name)
 				}
 			}
 		}
-		if err == nil && time.Since(looked) >= blockedWait {
-			looked, err = time.Now(), a.endRestore(bounded, restores)
+		if err == nil && time.Since(checkedAt) >= blockerCheckDelay {
+			checkedAt, err = time.Now(), a.killHungRestore(bounded, restores)
 		}
 		return false, err
 	})
 	if err != nil {
 		return fmt.Errorf("promote: %w", err)
 	}
-	a.askCheckpoint()
+	a.startCheckpoint()
 	return nil
 }
 
-// awaitOther has commits wait for the old primary where synchronous_standby_names has this server: one list for all, or one that came
-// with a copy, would have it wait for itself for ever. The rest of the list stays as it is.
-func (a *Agent) awaitOther(ctx context.Context, old string) error {
-	row, err := query(ctx, &a.session, "SHOW synchronous_standby_names")
+// replaceOwnSyncName replaces this server's name in synchronous_standby_names with the name of the old
+// primary. The list can contain this server if all servers share one list, or if it came with a base backup.
+// Commits would then wait forever for the primary itself. The rest of the list is unchanged.
+func (a *Agent) replaceOwnSyncName(ctx context.Context, old string) error {
+	row, err := query(ctx, &a.localConn, "SHOW synchronous_standby_names")
 	if err != nil {
 		return err
 	}
@@ -126,19 +135,19 @@ func (a *Agent) awaitOther(ctx context.Context, old string) error {
 	if err != nil || own < 0 || slices.ContainsFunc(names.Names, func(n string) bool { return strings.EqualFold(n, old) }) {
 		return nil
 	}
-	// In a list of other names than those of the configuration the old primary may be, too.
+	// If the list does not use backend names, it may already contain the old primary under another name.
 	if !strings.EqualFold(names.Names[own], a.deps.Backend) && len(names.Names) > names.Num {
 		return nil
 	}
 	names.Names[own] = old
-	a.log.Info("synchronous_standby_names has had this server, and gets the old primary instead", "before", row[0], "now", names.String())
+	a.log.Info("replacing this server with the old primary in synchronous_standby_names", "before", row[0], "now", names.String())
 	return a.alterSystem(ctx, []setting{{"synchronous_standby_names", names.String()}})
 }
 
-// skipRecorded makes the number of the recorded timeline one that the server has
-// seen. A candidate that never followed the last primary would take it a second time;
-// PostgreSQL takes the first number without a history file (xlog.c, findNewestTimeLine).
-func (a *Agent) skipRecorded() error {
+// reserveRecordedTimeline writes the history file of the recorded timeline into pg_wal if it is missing. A
+// promotion picks the first timeline number that has no history file (findNewestTimeLine in xlog.c), so a
+// candidate that never followed the last primary would otherwise reuse that primary's number.
+func (a *Agent) reserveRecordedTimeline() error {
 	state := a.deps.State()
 	if state.Timeline < 2 || len(state.History) == 0 {
 		return nil

@@ -9,17 +9,18 @@ import (
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
-// A standby that is taken over gets a slot of pgproxy. The one that it had would keep log until the primary's disk is
-// full. It is dropped where it is proven to have been this standby's:
-//  1. the standby streams by a slot of that name
-//  2. on the primary the slot is used from this host, under the standby's application_name
-//  3. once the standby streams by its new slot, nobody uses it any more
+// When pgproxy adopts a standby, the standby switches to a replication slot of pgproxy. Its previous slot
+// would retain WAL until the primary's disk is full. The agent drops that slot if all of the following prove
+// that it belonged to this standby:
+//  1. The standby streams through a slot of that name.
+//  2. On the primary, the slot is in use from this host with the standby's application_name.
+//  3. The slot becomes inactive once the standby streams through its new slot.
 
-var errNotProven = errors.New("it is not known to be this standby's alone")
+var errNotProven = errors.New("the slot could not be proven to belong only to this standby")
 
-// findReplaced returns the slot by which the standby streams from the server that conn is a session of, "" where that is
-// not certain.
-func (a *Agent) findReplaced(ctx context.Context, conn asker, before receiver) (string, error) {
+// findReplacedSlot returns the slot through which this standby streams from the server at the other end of
+// conn. It returns "" if the slot is pgproxy's own, or cannot be attributed to this standby with certainty.
+func (a *Agent) findReplacedSlot(ctx context.Context, conn execer, before receiver) (string, error) {
 	if before.slot == "" || strings.HasPrefix(before.slot, slotPrefix) {
 		return "", nil
 	}
@@ -27,7 +28,7 @@ func (a *Agent) findReplaced(ctx context.Context, conn asker, before receiver) (
 		WHERE s.slot_type = 'physical' AND s.slot_name = `+sqlquote.Literal(before.slot)+`
 			AND r.client_addr = inet_client_addr() AND r.application_name = `+sqlquote.Literal(before.name))
 	if err != nil {
-		return "", fmt.Errorf("look for slot %s: %w", before.slot, err)
+		return "", fmt.Errorf("look up replication slot %s: %w", before.slot, err)
 	}
 	if len(rows) != 1 {
 		return "", nil
@@ -35,8 +36,8 @@ func (a *Agent) findReplaced(ctx context.Context, conn asker, before receiver) (
 	return before.slot, nil
 }
 
-// dropReplaced drops the slot that findReplaced has found, once it is not in use.
-func dropReplaced(ctx context.Context, conn asker, slot string) error {
+// dropReplacedSlot waits until the slot that findReplacedSlot returned is inactive, and then drops it.
+func dropReplacedSlot(ctx context.Context, conn execer, slot string) error {
 	if slot == "" {
 		return errNotProven
 	}
@@ -52,32 +53,34 @@ func dropReplaced(ctx context.Context, conn asker, slot string) error {
 	return err
 }
 
-// tellReplaced says what became of the slot by which the standby streamed before. err is why it was not dropped.
-func (a *Agent) tellReplaced(slot string, err error) {
+// logReplacedSlot logs whether the standby's previous slot was dropped. err is the reason why it was not.
+func (a *Agent) logReplacedSlot(slot string, err error) {
 	switch {
-	case slot == "", strings.HasPrefix(slot, slotPrefix): // the agent of its server keeps it
+	case slot == "", strings.HasPrefix(slot, slotPrefix):
+		// A slot of pgproxy is maintained by the agent of the server that has it.
 	case err == nil:
-		a.log.Info("the replication slot by which the standby streamed before is dropped", "slot", slot)
+		a.log.Info("dropped the standby's previous replication slot", "slot", slot)
 	default:
-		a.log.Warn("the replication slot by which the standby streamed before is left, and keeps log for ever on the server that has it",
+		a.log.Warn("the standby's previous replication slot was not dropped, and retains WAL until you drop it",
 			"slot", slot, "drop", "SELECT pg_drop_replication_slot("+sqlquote.Literal(slot)+")", "err", err)
 	}
 }
 
-// idleSlotKeeps is how much log, in bytes, a slot that is not pgproxy's may keep for nobody before Lacks names it.
-const idleSlotKeeps = 1 << 30
+// idleSlotThreshold is the amount of WAL, in bytes, from which Lacks reports an inactive external slot.
+const idleSlotThreshold = 1 << 30
 
-// idleSlots names the slots that nobody uses and that keep log: physical ones of others, such as those of standbys that did not run
-// when they were taken over, and logical ones that a former primary still has. Those that version 17 synchronizes are in use, and so
-// are the copies of a standby.
-func idleSlots(ctx context.Context, conn asker, most uint64, copied copies) ([]string, error) {
+// idleSlots returns a message for each inactive external slot that retains WAL. It reports physical slots
+// that retain at least threshold bytes, such as the slot of a standby that was down when pgproxy adopted it.
+// It also reports logical slots that are left on a former primary. It skips the slots that PostgreSQL 17
+// synchronizes, and the mirrored slots of a standby.
+func idleSlots(ctx context.Context, conn execer, threshold uint64, copied mirroredSlots) ([]string, error) {
 	rows, err := queryRows(ctx, conn, fmt.Sprintf(`SELECT slot_name, slot_type, pg_is_in_recovery() FROM (
 			SELECT slot_name, slot_type, coalesce((to_jsonb(r) ->> 'synced')::bool, false) AS synced,
 				pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, restart_lsn) AS held
 			FROM pg_replication_slots r WHERE NOT active AND NOT starts_with(slot_name, '%s')) s
-		WHERE slot_type = 'physical' AND held >= %d OR slot_type = 'logical' AND pg_is_in_recovery() AND NOT synced ORDER BY slot_name`, slotPrefix, most))
+		WHERE slot_type = 'physical' AND held >= %d OR slot_type = 'logical' AND pg_is_in_recovery() AND NOT synced ORDER BY slot_name`, slotPrefix, threshold))
 	if err != nil {
-		return nil, fmt.Errorf("look for slots that nobody uses: %w", err)
+		return nil, fmt.Errorf("list inactive replication slots: %w", err)
 	}
 	var all []string
 	for _, row := range rows {
@@ -86,10 +89,10 @@ func idleSlots(ctx context.Context, conn asker, most uint64, copied copies) ([]s
 		}
 		drop := "SELECT pg_drop_replication_slot(" + sqlquote.Literal(row[0]) + ")"
 		if row[1] == "logical" {
-			all = append(all, fmt.Sprintf("the logical replication slot %s was left when another server became the primary; nobody can use it here, and it keeps log until the disk is full: %s", row[0], drop))
+			all = append(all, fmt.Sprintf("the logical replication slot %s is left from before another server became the primary; it is unusable here and retains WAL until the disk is full: %s", row[0], drop))
 			continue
 		}
-		all = append(all, fmt.Sprintf("nobody uses the replication slot %s, which keeps log until the disk is full: if it is not needed, %s", row[0], drop))
+		all = append(all, fmt.Sprintf("the replication slot %s is inactive and retains WAL until the disk is full: if it is not needed, run %s", row[0], drop))
 	}
 	return all, nil
 }

@@ -12,40 +12,48 @@ import (
 	"time"
 )
 
-// A standby asks its archive whenever its stream breaks and when it is started. PostgreSQL ends one whose restore_command ends with a
-// code above 125, as ssh does for a host that is lost, and waits for one that hangs. And by an archive that others use, too, a
-// standby would follow a timeline that is not the cluster's. So it does without where that is in the way, and gets its archive back
-// when it streams, is the primary, or needs log that the primary no longer has.
+// A standby runs restore_command when it starts and whenever its stream breaks. That can get in the way:
+//   - PostgreSQL shuts down if the command exits with a status above 125, as ssh does for an unreachable
+//     host.
+//   - PostgreSQL waits for a command that hangs.
+//   - If other clusters share the archive, the standby may follow a timeline that does not belong to this
+//     cluster.
+//
+// In these situations the agent empties restore_command. It restores the setting when the server streams, is
+// the primary, or needs WAL that the primary no longer has.
 
-// reloadsRestoreCommand is the first version of PostgreSQL in which a reload changes restore_command.
+// reloadsRestoreCommand is the first PostgreSQL version in which restore_command can be changed without a
+// restart.
 const reloadsRestoreCommand = 140000
 
-// archiveSetting is the value that postgresql.auto.conf had for a setting, before the agent emptied it.
-type archiveSetting struct {
-	Set   bool   `json:"set"` // else the setting stands elsewhere
+// savedSetting is the value that a setting had in postgresql.auto.conf before the agent emptied it.
+type savedSetting struct {
+	Set   bool   `json:"set"` // false if postgresql.auto.conf did not contain the setting
 	Value string `json:"value,omitempty"`
 }
 
-func (f files) archiveFile() string { return f.path("restore_command.json") }
+func (f files) restoreCommandFile() string { return f.path("restore_command.json") }
 
-// startWithArchive starts the server as a standby, and where that fails once more without its archive.
+// startWithArchive starts the server as a standby. If that fails, it tries once more without restore_command
+// and without the history files of newer timelines.
 func (a *Agent) startWithArchive(ctx context.Context) error {
 	err := a.start(ctx)
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
-	changed, changeErr := a.withoutArchive(ctx)
-	dropped, dropErr := a.dropHistories()
+	changed, changeErr := a.disableRestoreOffline(ctx)
+	dropped, dropErr := a.removeNewerHistories()
 	if !changed && !dropped || changeErr != nil || dropErr != nil {
 		return err
 	}
-	a.log.Warn("start as standby: once more, without its archive", "err", err)
+	a.log.Warn("the standby failed to start; retrying without restore_command", "err", err)
 	return a.start(ctx)
 }
 
-// dropHistories removes the histories of timelines that are newer than the cluster's: they came from an archive that others use, too,
-// and PostgreSQL follows the newest timeline that it knows.
-func (a *Agent) dropHistories() (dropped bool, err error) {
+// removeNewerHistories removes the history files of timelines that are newer than the recorded timeline. Such
+// files come from an archive that is shared with another cluster, and PostgreSQL follows the newest timeline
+// that it finds.
+func (a *Agent) removeNewerHistories() (dropped bool, err error) {
 	state := a.deps.State()
 	if state.Primary == "" || state.Operation != nil {
 		return false, nil
@@ -54,28 +62,30 @@ func (a *Agent) dropHistories() (dropped bool, err error) {
 	for _, file := range files {
 		timeline, parseErr := strconv.ParseUint(strings.TrimSuffix(filepath.Base(file), ".history"), 16, 32)
 		if parseErr == nil && uint32(timeline) > state.Timeline {
-			a.log.Warn("a timeline that is not the cluster's is left out", "history", file)
+			a.log.Warn("removing the history file of a timeline that does not belong to the cluster", "history", file)
 			dropped, err = true, errors.Join(err, remove(file))
 		}
 	}
 	return dropped, err
 }
 
-// withoutArchive has the stopped server start without its archive. false: it has none, or does without already.
-func (a *Agent) withoutArchive(ctx context.Context) (bool, error) {
-	command, err := a.configured(ctx, a.configOption(), "restore_command")
+// disableRestoreOffline empties restore_command of the stopped server. It returns false if the setting is
+// already empty.
+func (a *Agent) disableRestoreOffline(ctx context.Context) (bool, error) {
+	command, err := a.configuredValue(ctx, a.configOption(), "restore_command")
 	if err != nil || command == "" {
 		return false, err
 	}
-	if err := a.noteArchive(); err != nil {
+	if err := a.saveRestoreCommand(); err != nil {
 		return false, err
 	}
 	return true, writeSettings(a.dataDir(), []setting{{"restore_command", ""}})
 }
 
-// noteArchive writes down what the setting was, before it is changed.
-func (a *Agent) noteArchive() error {
-	if exists(a.files.archiveFile()) { // it may have been changed since
+// saveRestoreCommand records the value of restore_command before the agent empties it.
+func (a *Agent) saveRestoreCommand() error {
+	// Keep the existing record, because the agent may already have emptied the setting.
+	if exists(a.files.restoreCommandFile()) {
 		return nil
 	}
 	altered, err := readSettings(filepath.Join(a.dataDir(), "postgresql.auto.conf"))
@@ -83,39 +93,41 @@ func (a *Agent) noteArchive() error {
 		return err
 	}
 	value, set := altered["restore_command"]
-	return writeJSON(a.files.archiveFile(), archiveSetting{set, value})
+	return writeJSON(a.files.restoreCommandFile(), savedSetting{set, value})
 }
 
-// leaveArchive has the running standby do without its archive, from its next question on. Before version 14 that needs a restart.
-func (a *Agent) leaveArchive(ctx context.Context) error {
-	a.restoreSetting.Lock()
-	defer a.restoreSetting.Unlock()
-	row, err := query(ctx, &a.session, "SHOW restore_command")
+// disableRestore empties restore_command of the running standby. A command that is already running is not
+// affected. Before PostgreSQL 14, the change takes effect only after a restart.
+func (a *Agent) disableRestore(ctx context.Context) error {
+	a.restoreCommandMu.Lock()
+	defer a.restoreCommandMu.Unlock()
+	row, err := query(ctx, &a.localConn, "SHOW restore_command")
 	if err != nil || row[0] == "" {
 		return err
 	}
-	if err := a.noteArchive(); err != nil {
+	if err := a.saveRestoreCommand(); err != nil {
 		return err
 	}
 	return a.alterSystem(ctx, []setting{{"restore_command", ""}})
 }
 
-// leaveArchiveForSwitchover has a streaming standby do without its archive before the primary stops. It would otherwise ask
-// the archive when its stream ends, and neither be promoted nor follow the new primary until the command returns. Before version 14
-// the setting needs a restart.
-func (a *Agent) leaveArchiveForSwitchover(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, settingWait)
+// disableRestoreForSwitchover empties restore_command of a streaming standby before the primary stops. The
+// standby would otherwise run the command when its stream ends, and could neither be promoted nor follow the
+// new primary until the command returns. Before PostgreSQL 14, the change takes effect only after a restart.
+func (a *Agent) disableRestoreForSwitchover(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 	defer cancel()
-	if err := a.leaveArchive(ctx); err != nil {
-		a.log.Warn("the standby may wait for its archive", "err", err)
+	if err := a.disableRestore(ctx); err != nil {
+		a.log.Warn("could not disable restore_command; it may delay the standby", "err", err)
 	}
 }
 
-// returnArchive takes that back on the running server, if it was done and no operation is under way.
-func (a *Agent) returnArchive(ctx context.Context) error {
-	a.restoreSetting.Lock()
-	defer a.restoreSetting.Unlock()
-	was, err := readJSON[archiveSetting](a.files.archiveFile())
+// reenableRestore restores restore_command on the running server if the agent has emptied it. It does nothing
+// during a failover or switchover.
+func (a *Agent) reenableRestore(ctx context.Context) error {
+	a.restoreCommandMu.Lock()
+	defer a.restoreCommandMu.Unlock()
+	was, err := readJSON[savedSetting](a.files.restoreCommandFile())
 	if was == nil || err != nil || a.deps.State().Operation != nil {
 		return err
 	}
@@ -125,36 +137,40 @@ func (a *Agent) returnArchive(ctx context.Context) error {
 		err = a.alterSystem(ctx, nil, "restore_command")
 	}
 	if err != nil {
-		return fmt.Errorf("return restore_command: %w", err)
+		return fmt.Errorf("re-enable restore_command: %w", err)
 	}
-	return remove(a.files.archiveFile())
+	return remove(a.files.restoreCommandFile())
 }
 
-// endRestore ends a restore_command that the startup process has waited for during restoreWait. That ends the server, too, which
-// comes back without it. seen is since when each has been there, and is kept from call to call.
-func (a *Agent) endRestore(ctx context.Context, seen map[int]time.Time) error {
-	row, err := query(ctx, &a.session, "SELECT (SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'), current_setting('recovery_end_command')")
-	if err != nil || row[0] == "" { // it is promoted
+// killHungRestore kills a restore_command that has been running for restoreCommandTimeout. That also shuts
+// down the server, which is then restarted without restore_command. seen records when each child of the
+// startup process was first seen; the caller keeps it between calls.
+func (a *Agent) killHungRestore(ctx context.Context, seen map[int]time.Time) error {
+	row, err := query(ctx, &a.localConn, "SELECT (SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'), current_setting('recovery_end_command')")
+	// There is no startup process, so the promotion has finished.
+	if err != nil || row[0] == "" {
 		return err
 	}
-	last, _, _ := strings.Cut(row[1], "%") // of the promotion itself
+	// recovery_end_command is part of the promotion and must not be killed.
+	last, _, _ := strings.Cut(row[1], "%")
 	stats, err := filepath.Glob("/proc/[0-9]*/stat")
 	for _, path := range stats {
 		content, readErr := os.ReadFile(path)
 		if readErr != nil {
-			continue // gone since
+			continue // the process has exited
 		}
-		_, rest, _ := strings.Cut(string(content), ") ") // behind the name: state, parent (proc_pid_stat(5))
+		// The state and the parent's process ID follow the process name (proc_pid_stat(5)).
+		_, rest, _ := strings.Cut(string(content), ") ")
 		command, _ := os.ReadFile(filepath.Join(filepath.Dir(path), "cmdline"))
 		if words := strings.Fields(rest); len(words) > 1 && words[1] == row[0] && (last == "" || !strings.Contains(string(command), last)) {
 			pid, parseErr := strconv.Atoi(filepath.Base(filepath.Dir(path)))
 			if _, ok := seen[pid]; !ok {
 				seen[pid] = time.Now()
 			}
-			if time.Since(seen[pid]) < restoreWait {
+			if time.Since(seen[pid]) < restoreCommandTimeout {
 				continue
 			}
-			a.log.Warn("restore_command is ended: the standby is to become the primary, and needs nothing from the archive")
+			a.log.Warn("killing restore_command, because it delays the promotion and the standby needs nothing from the archive")
 			err = errors.Join(err, parseErr, signal(pid, syscall.SIGKILL))
 		}
 	}

@@ -14,20 +14,20 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// rewind takes back what the server wrote beyond the fork, and starts it as a
-// standby of source (PostgreSQL manual, pg_rewind). The marker stands from before
-// the first change that cannot be undone until the server streams.
+// rewind discards the server's changes after the fork and starts it as a standby of source (PostgreSQL
+// manual, "pg_rewind"). The marker exists from before the first irreversible change until the server streams.
 func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) error {
-	a.keepFromPrimary()
-	// One that breaks off leaves nothing to go on with.
+	a.preventPrimaryStart()
+	// Check the disk space first, because a rewind that fails halfway leaves an unusable data directory.
 	for _, dir := range []string{a.dataDir(), filepath.Join(a.dataDir(), "pg_wal")} {
-		if err := checkRoom(dir, "a rewind", rewindSpare); err != nil {
+		if err := checkDiskSpace(dir, "a rewind", rewindSpareBytes); err != nil {
 			return err
 		}
 	}
-	if err := a.checkForeign(a.dataDir()); err != nil {
-		if a.checkRoomBeside(a.dataDir()) == nil {
-			return &finalError{err} // a copy leaves the old directory as it is until it streams
+	if err := a.checkUserFiles(a.dataDir()); err != nil {
+		if a.checkSiblingDir(a.dataDir()) == nil {
+			// Fall back to a rebuild, which leaves the old directory untouched until the new server streams.
+			return &finalError{err}
 		}
 		return err
 	}
@@ -43,30 +43,33 @@ func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) er
 	if err := a.stopHard(ctx); err != nil {
 		return err
 	}
-	a.tellLoss(ctx, t)
+	a.reportLoss(ctx, t)
 	dir := a.dataDir()
-	if err := a.files.saveConfiguration(dir, a.known.Load()); err != nil {
+	if err := a.files.saveConfiguration(dir, a.savedLayout.Load()); err != nil {
 		return err
 	}
 	if err := a.rewindFiles(ctx, t, source); err != nil {
 		return err
 	}
-	if err := a.checkLog(ctx, t, source); err != nil {
+	if err := a.checkWALAvailable(ctx, t, source); err != nil {
 		if _, ok := errors.AsType[*finalError](err); ok {
-			return errors.Join(err, setStartable(dir, false)) // only a copy makes it a server again
+			// Only a rebuild can make this data directory usable again.
+			return errors.Join(err, setStartable(dir, false))
 		}
 		return err
 	}
 	err := a.startStandby(ctx, source)
 	if _, ok := errors.AsType[*configurationError](err); ok {
-		// What was rewound is whole, and its start is tried again.
+		// The rewind succeeded and only the configuration is at fault. Remove the marker, so that the start
+		// is retried without a rebuild.
 		return errors.Join(err, a.files.unmark(dir))
 	}
 	return err
 }
 
-// checkChecksums refuses a rewind between servers of which only one has data checksums. pg_rewind would copy the source's control
-// file, so this server would verify pages that have no checksums, or stop keeping its own.
+// checkChecksums refuses a rewind if only one of the two servers has data checksums. pg_rewind copies the
+// source's control file, so this server would either verify pages that have no checksums or stop maintaining
+// its checksums.
 func (a *Agent) checkChecksums(ctx context.Context, source *cluster.Backend) error {
 	c, err := a.readControl(ctx)
 	if err != nil {
@@ -81,37 +84,37 @@ func (a *Agent) checkChecksums(ctx context.Context, source *cluster.Backend) err
 	defer closeConn(conn)
 	row, err := query(ctx, conn, "SHOW data_checksums")
 	if err != nil {
-		return fmt.Errorf("ask %s for data_checksums: %w", source.Name, err)
+		return fmt.Errorf("read data_checksums on %s: %w", source.Name, err)
 	}
 	if c.checksums != (row[0] == "on") {
-		return final("data_checksums is %s on %s, and not on this server", row[0], source.Name)
+		return final("data_checksums is %s on %s, which differs from this server", row[0], source.Name)
 	}
 	return nil
 }
 
 func (a *Agent) rewindFiles(ctx context.Context, t *task, source *cluster.Backend) error {
-	if err := a.endRecovery(ctx); err != nil {
+	if err := a.runCrashRecovery(ctx); err != nil {
 		return err
 	}
 	a.keepUnarchived(ctx)
-	// What is missing on source, or not allowed there, shows before anything changes.
+	// A dry run reveals missing files and missing privileges before anything is changed.
 	var archive []string
 	err := a.runRewind(ctx, t, source, "--dry-run")
-	if err != nil && reachable(err) {
-		// Log that this server has recycled since the fork may be in the archive.
+	if err != nil && reachedSource(err) {
+		// WAL that this server has recycled since the fork may still be in the archive.
 		archive = []string{"--restore-target-wal"}
-		takeBack, archived := a.lendRestoreCommand(ctx)
-		defer takeBack()
-		if archived == nil {
-			archived = a.runRewind(ctx, t, source, append([]string{"--dry-run"}, archive...)...)
+		undo, archiveErr := a.exposeRestoreCommand(ctx)
+		defer undo()
+		if archiveErr == nil {
+			archiveErr = a.runRewind(ctx, t, source, append([]string{"--dry-run"}, archive...)...)
 		}
-		if archived != nil && !reachable(archived) {
-			return archived
+		if archiveErr != nil && !reachedSource(archiveErr) {
+			return archiveErr
 		}
-		if archived != nil && !strings.Contains(archived.Error(), "restore_command is not set") {
-			err = fmt.Errorf("%w; with the archive: %w", err, archived)
+		if archiveErr != nil && !strings.Contains(archiveErr.Error(), "restore_command is not set") {
+			err = fmt.Errorf("%w; with the archive: %w", err, archiveErr)
 		}
-		if archived != nil {
+		if archiveErr != nil {
 			return finalUnlessFull(err)
 		}
 		err = nil
@@ -124,14 +127,15 @@ func (a *Agent) rewindFiles(ctx context.Context, t *task, source *cluster.Backen
 	}
 	dir := a.dataDir()
 	if err := errors.Join(a.files.mark(dir, marker{}), setStartable(dir, false)); err != nil {
-		return errors.Join(err, a.files.unmark(dir)) // half of it may be there
+		// One of the two marker files may have been written.
+		return errors.Join(err, a.files.unmark(dir))
 	}
-	if err := a.putAsideForeign(dir); err != nil {
-		return errors.Join(err, a.files.unmark(dir), returnForeign(dir))
+	if err := a.putAsideUserFiles(dir); err != nil {
+		return errors.Join(err, a.files.unmark(dir), restoreUserFiles(dir))
 	}
 	err = a.runRewind(ctx, t, source, archive...)
 	if _, ok := errors.AsType[*notStartedError](err); ok {
-		return errors.Join(finalUnlessFull(err), a.files.unmark(dir), returnForeign(dir))
+		return errors.Join(finalUnlessFull(err), a.files.unmark(dir), restoreUserFiles(dir))
 	}
 	if err != nil {
 		return &finalError{err}
@@ -139,20 +143,22 @@ func (a *Agent) rewindFiles(ctx context.Context, t *task, source *cluster.Backen
 	return a.restoreRewound(ctx, t, dir)
 }
 
-// restoreRewound makes the rewound server a standby with its own configuration. While that fails, as on a full disk, it is tried
-// again: the server would be copied anew otherwise.
+// restoreRewound restores the configuration and user files of the rewound server and marks it as a standby.
+// It retries after an error, such as a full disk, until ctx ends, because giving up would force a rebuild.
 func (a *Agent) restoreRewound(ctx context.Context, t *task, dir string) error {
-	for said, cleared := "", false; ; {
+	for lastLogged, cleared := "", false; ; {
 		err := a.files.markData(dir)
-		if err == nil && !cleared { // once, before this server's own is back
-			err = a.files.clear(dir)
+		// Remove the source's files only once, before this server's own files are back.
+		if err == nil && !cleared {
+			err = a.files.removeSourceFiles(dir)
 			cleared = err == nil
 		}
 		if err == nil {
-			err = errors.Join(returnForeign(dir), a.files.giveBack(dir))
+			err = errors.Join(restoreUserFiles(dir), a.files.copyBackConfiguration(dir))
 		}
 		if err == nil {
-			err = a.markStandby() // pg_rewind has removed the file: its source has none
+			// pg_rewind has removed standby.signal, because the source does not have it.
+			err = a.markStandby()
 		}
 		if err == nil {
 			err = setStartable(dir, true)
@@ -160,22 +166,22 @@ func (a *Agent) restoreRewound(ctx context.Context, t *task, dir string) error {
 		if err == nil {
 			return nil
 		}
-		if text := err.Error(); text != said {
-			said = text
-			a.log.Warn("configuration of the rewound server is not restored yet", "err", err)
-			t.notes.progress(1, text)
+		if text := err.Error(); text != lastLogged {
+			lastLogged = text
+			a.log.Warn("could not restore the configuration of the rewound server; retrying", "err", err)
+			t.progress.set(1, text)
 		}
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(lookEvery):
+		case <-time.After(inspectInterval):
 		}
 	}
 }
 
-// endRecovery has a crashed server replay its log to its end, as pg_rewind needs it,
-// and would do itself where the configuration file is in the data directory.
-func (a *Agent) endRecovery(ctx context.Context) error {
+// runCrashRecovery completes the crash recovery of the server in single-user mode, because pg_rewind requires
+// a clean shutdown. pg_rewind can do that itself only if postgresql.conf is in the data directory.
+func (a *Agent) runCrashRecovery(ctx context.Context) error {
 	c, err := a.readControl(ctx)
 	if err != nil {
 		return err
@@ -183,73 +189,76 @@ func (a *Agent) endRecovery(ctx context.Context) error {
 	if c.clean() {
 		return nil
 	}
-	if err := a.releaseLocks(ctx, a.dataDir()); err != nil {
+	if err := a.removeStaleLocks(ctx, a.dataDir()); err != nil {
 		return err
 	}
 	args := slices.Concat([]string{"--single", "-F", "-D", a.cfg.DataDirectory, "-c", "lc_messages=C", "-c", "log_min_messages=warning"}, a.configOption(), []string{"template1"})
-	// It knows no standby mode. It has looked for the file when it begins to replay: from then on it is there again for who starts
-	// the server after pgproxy was killed.
+	// Single-user mode does not support standby.signal, so remove the file. Recreate it as soon as replay has
+	// begun, so that the server cannot be started as a primary if pgproxy is killed meanwhile.
 	if err := setSignal(a.dataDir(), false); err != nil {
 		return err
 	}
-	cmd := a.command(ctx, "postgres", args...) // without input it ends at once
-	err = runTied(ctx, cmd, func(line string) {
+	// With empty input, postgres exits right after recovery.
+	cmd := a.command(ctx, "postgres", args...)
+	err = runChild(ctx, cmd, func(line string) {
 		if strings.Contains(line, "automatic recovery in progress") {
-			_ = a.markStandby() // tried again below
+			// If this fails, the call below retries it.
+			_ = a.markStandby()
 		}
 	})
 	if signalErr := a.markStandby(); signalErr != nil {
 		return errors.Join(signalErr, err)
 	}
 	if err != nil {
-		if _, bad := a.configured(ctx, a.configOption(), "port"); bad != nil {
+		if _, bad := a.configuredValue(ctx, a.configOption(), "port"); bad != nil {
 			return &configurationError{bad}
 		}
-		return finalUnlessFull(fmt.Errorf("replay its log: %w", err))
+		return finalUnlessFull(fmt.Errorf("run crash recovery: %w", err))
 	}
 	return nil
 }
 
-// lendRestoreCommand puts a postgresql.conf with the server's restore_command into the data directory until takeBack,
-// where the server's own lies elsewhere: pg_rewind looks there, and before version 15 nowhere else.
-func (a *Agent) lendRestoreCommand(ctx context.Context) (takeBack func(), err error) {
+// exposeRestoreCommand writes a temporary postgresql.conf with the server's restore_command into the data
+// directory, if the real file is elsewhere. Before PostgreSQL 15, pg_rewind reads the setting only from
+// there. undo removes the temporary file.
+func (a *Agent) exposeRestoreCommand(ctx context.Context) (undo func(), err error) {
 	path := filepath.Join(a.dataDir(), "postgresql.conf")
 	if a.configFile() == "" || exists(path) {
 		return func() {}, nil
 	}
-	command, err := a.configured(ctx, a.configOption(), "restore_command")
+	command, err := a.configuredValue(ctx, a.configOption(), "restore_command")
 	if err == nil {
 		err = writeFile(path, []byte("restore_command = "+quoteSetting(command)+"\n"))
 	}
 	return func() {
 		if err := remove(path); err != nil {
-			a.log.Warn("remove what pg_rewind has read", "err", err)
+			a.log.Warn("could not remove the temporary postgresql.conf for pg_rewind", "err", err)
 		}
 	}, err
 }
 
-// runRewind runs pg_rewind. The planner takes its query for the source's files for a huge one, and
-// to compile that takes ten times as long as to run it.
+// runRewind runs pg_rewind. It turns off JIT on the source, because the planner greatly overestimates the
+// query that lists the files, and compiling that query takes ten times as long as running it.
 func (a *Agent) runRewind(ctx context.Context, t *task, source *cluster.Backend, more ...string) error {
 	args := append([]string{
-		"--target-pgdata=" + a.cfg.DataDirectory, "--source-server=options='-c jit=off' " + a.readFrom(source),
+		"--target-pgdata=" + a.cfg.DataDirectory, "--source-server=options='-c jit=off' " + a.toolConninfo(source),
 		"--no-ensure-shutdown", "--progress",
 	}, more...)
-	return runTied(ctx, a.command(ctx, "pg_rewind", args...), func(line string) {
+	return runChild(ctx, a.command(ctx, "pg_rewind", args...), func(line string) {
 		a.log.Debug("pg_rewind", "line", line)
 		if p, ok := progressOf(line); ok {
-			t.notes.progress(p, strings.TrimSpace(line))
+			t.progress.set(p, strings.TrimSpace(line))
 		}
 	})
 }
 
-// percent is in the progress lines of pg_rewind and pg_basebackup:
-// "12345/67890 kB (18%) copied".
-var percent = regexp.MustCompile(`^\s*(\d+)/(\d+) kB \((\d+)%\)`)
+// progressLine matches a progress report of pg_rewind or pg_basebackup, such as "12345/67890 kB (18%)
+// copied".
+var progressLine = regexp.MustCompile(`^\s*(\d+)/(\d+) kB \((\d+)%\)`)
 
-// progressOf reads the share that is done.
+// progressOf returns the completed fraction, from 0 to 1, if line is a progress report.
 func progressOf(line string) (float64, bool) {
-	m := percent.FindStringSubmatch(line)
+	m := progressLine.FindStringSubmatch(line)
 	if m == nil {
 		return 0, false
 	}
@@ -257,9 +266,10 @@ func progressOf(line string) (float64, bool) {
 	return min(float64(n)/100, 1), err == nil
 }
 
-// reachable reports whether pg_rewind failed for another reason than its connection: libpq says what became of that. What stands
-// before the last message of pg_rewind may be from a restore_command.
-func reachable(err error) bool {
+// reachedSource reports whether pg_rewind reached the source server, that is, whether err is not a libpq
+// connection error. It examines only the last message of pg_rewind, because earlier output may come from
+// restore_command.
+func reachedSource(err error) bool {
 	text := err.Error()
 	text = text[max(0, strings.LastIndex(text, "pg_rewind: ")):]
 	return !slices.ContainsFunc([]string{

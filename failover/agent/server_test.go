@@ -10,7 +10,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestFaultsIn: the reason for which a server has not started, and not what it answered meanwhile.
+// TestFaultsIn checks that fatalMessages returns the reason for a failed start, and not the errors that
+// clients got during startup.
 func TestFaultsIn(t *testing.T) {
 	const log = `2026-12-21 02:00:00.100 UTC [7] LOG:  starting PostgreSQL 15.18
 2026-12-21 02:00:00.200 UTC [9] FATAL:  the database system is starting up
@@ -22,28 +23,28 @@ func TestFaultsIn(t *testing.T) {
 2026-12-21 02:00:00.500 UTC [7] LOG:  startup process (PID 8) exited with exit code 1
 `
 	want := []string{"FATAL:  recovery aborted because of insufficient parameter settings DETAIL:  max_connections = 100 is a lower setting than on the primary server, where its value was 300."}
-	if got := faultsIn(log, []string{"the database system is ", "das Datenbanksystem startet"}); !slices.Equal(got, want) {
+	if got := fatalMessages(log, []string{"the database system is ", "das Datenbanksystem startet"}); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
-// TestStopOrphans: a postmaster was killed, and one of its processes does not end by itself. It is killed, too, or a rebuild would
-// wait for it for ever.
+// TestStopOrphans checks that a process that outlives its killed postmaster is killed too. Otherwise a
+// rebuild would wait for it forever.
 func TestStopOrphans(t *testing.T) {
 	a := idleAgent(t)
 	if err := os.Mkdir(a.cfg.DataDirectory, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	startIn(t, fmt.Sprintf("cd %s; exec %s -c 'echo here; read x'", a.dataDir(), postgresIn(t)), nil)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if err := a.stopHard(ctx); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestStopCommandThatWaits stops a server on a shared disk although its stop command does not return, as systemctl does not during
-// a shutdown.
+// TestStopCommandThatWaits checks that a server on a DRBD disk is stopped even if the stop command blocks, as
+// systemctl does during a host shutdown.
 func TestStopCommandThatWaits(t *testing.T) {
 	w := newWorld(t, pgtest.Options{}, "none")
 	a := idleAgent(t)
@@ -51,7 +52,7 @@ func TestStopCommandThatWaits(t *testing.T) {
 	if err := os.MkdirAll(a.files.dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.stopFast(t.Context(), patience); err != nil {
+	if err := a.stopFast(t.Context(), waitTimeout); err != nil {
 		t.Error(err)
 	}
 }

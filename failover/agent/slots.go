@@ -15,11 +15,11 @@ import (
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
-// observedLately bounds the age of what this member has seen of other servers, for
-// advancing their slots.
-const observedLately = 10 * time.Second
+// maxObservationAge is the age up to which a probe of another server is used for decisions about replication
+// slots.
+const maxObservationAge = 10 * time.Second
 
-// slotQuery reads the physical slots.
+// slotQuery reads the permanent physical replication slots.
 const slotQuery = `SELECT slot_name, restart_lsn,
 	greatest(0, pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, restart_lsn))::bigint,
 	active, wal_status = 'lost', coalesce(xmin, catalog_xmin) IS NOT NULL
@@ -28,117 +28,125 @@ const slotQuery = `SELECT slot_name, restart_lsn,
 func readSlots(rows [][]string) []slot {
 	all := make([]slot, 0, len(rows))
 	for _, row := range rows {
-		r := reader{row: row}
+		r := rowReader{row: row}
 		all = append(all, slot{
-			name: r.text(), restart: r.lsn(), held: r.number(), active: r.text() == "t", lost: r.text() == "t", rows: r.text() == "t",
+			name: r.text(), restart: r.lsn(), retainedBytes: r.number(), active: r.text() == "t", lost: r.text() == "t", hasXmin: r.text() == "t",
 		})
 	}
 	return all
 }
 
-// updateSlots makes the slots of the local server what nextSlots wants. It asks in the session of the looks: only to
-// make or drop a slot, which waits for the disk, it logs in.
+// updateSlots applies the changes that nextSlots returns to the local server. It uses the persistent
+// connection, and opens a separate one only to create or drop a slot, because that waits for the disk.
 func (a *Agent) updateSlots(ctx context.Context, last inspection) error {
-	results, err := a.session.exec(ctx, slotQuery+`; SELECT checkpoint_lsn, redo_lsn, current_setting('max_replication_slots'),
+	results, err := a.localConn.exec(ctx, slotQuery+`; SELECT checkpoint_lsn, redo_lsn, current_setting('max_replication_slots'),
 		least(pg_last_wal_replay_lsn(), redo_lsn) FROM pg_control_checkpoint()`)
 	if err != nil {
-		return fmt.Errorf("look at the slots: %w", err)
+		return fmt.Errorf("read the replication slots: %w", err)
 	}
 	slots := readSlots(textRows(results[0]))
 	a.trackUnused(slots, last.State == cluster.ServerPrimary)
 	v := slotView{
 		backend: a.deps.Backend, state: a.deps.State(), standby: last.State == cluster.ServerStandby,
-		timeline: last.Timeline, slots: slots, keep: a.deps.Bounds().SlotKeep, replays: map[string]cluster.LSN{},
+		timeline: last.Timeline, slots: slots, maxRetained: a.deps.Bounds().SlotKeep, replayed: map[string]cluster.LSN{},
 	}
-	if v.copies, err = a.files.copiedSlots(); err != nil {
+	if v.mirrored, err = a.files.mirroredSlots(); err != nil {
 		return err
 	}
-	r := reader{row: textRows(results[1])[0]}
+	r := rowReader{row: textRows(results[1])[0]}
 	v.checkpoint, v.redo, v.maxSlots = r.lsn(), r.lsn(), int(r.number())
 	if v.standby {
-		v.needed, v.unarchived, a.standbyAt = r.lsn(), a.archive.keepFrom(), time.Now()
+		v.keepFrom, v.unarchived, a.lastStandbyAt = r.lsn(), a.archive.keepFrom(), time.Now()
 		for _, o := range a.deps.Observations() {
-			if o.Role == cluster.RoleStandby && o.Timeline == v.timeline && time.Since(o.At) < observedLately {
-				v.replays[o.Backend] = o.ReplayLSN
+			if o.Role == cluster.RoleStandby && o.Timeline == v.timeline && time.Since(o.At) < maxObservationAge {
+				v.replayed[o.Backend] = o.ReplayLSN
 			}
-			if o.Backend == v.state.Primary && o.Backend != v.backend && o.Ready && o.Role == cluster.RolePrimary && o.Timeline == v.state.Timeline && time.Since(o.At) < observedLately {
-				v.primary = a.slotsOfOthers(o.KeepsLog)
-				v.received, a.unslotted = a.received, slices.Clone(o.Unslotted)
+			if o.Backend == v.state.Primary && o.Backend != v.backend && o.Ready && o.Role == cluster.RolePrimary && o.Timeline == v.state.Timeline && time.Since(o.At) < maxObservationAge {
+				v.primarySlots = a.externalSlots(o.KeepsLog)
+				v.activeOnPrimary, a.slotlessReceivers = a.externalSlotsInUse, slices.Clone(o.Unslotted)
 			}
 		}
 	}
-	if next := v.nextCopies(); !maps.Equal(next, v.copies) { // first: a slot that is not known to be a copy stays for ever
-		if err := a.files.setCopiedSlots(next); err != nil {
+	// Save the record before creating slots. A slot that is not recorded as a mirror would never be dropped.
+	if next := v.nextMirrored(); !maps.Equal(next, v.mirrored) {
+		if err := a.files.setMirroredSlots(next); err != nil {
 			return err
 		}
-		v.copies = next
+		v.mirrored = next
 	}
 	var failed error
 	for _, c := range nextSlots(v) {
 		if err := a.changeSlot(ctx, c); err != nil && failed == nil {
-			failed = fmt.Errorf("keep slot %s: %w", c.create+c.drop+c.advance, err)
+			failed = fmt.Errorf("update replication slot %s: %w", c.create+c.drop+c.advance, err)
 		}
 	}
 	return failed
 }
 
-// slotsOfOthers returns those slots of the primary that are not pgproxy's, and notes which are in use.
-func (a *Agent) slotsOfOthers(all []cluster.Slot) map[string]cluster.LSN {
+// externalSlots returns the restart_lsn of each external slot of the primary, and records the active ones in
+// a.externalSlotsInUse.
+func (a *Agent) externalSlots(all []cluster.Slot) map[string]cluster.LSN {
 	found := make(map[string]cluster.LSN)
-	a.received = nil
+	a.externalSlotsInUse = nil
 	for _, s := range all {
-		if !ofOthers(s.Name) {
+		if !isExternalSlot(s.Name) {
 			continue
 		}
 		if found[s.Name] = s.Restart; s.Active {
-			a.received = append(a.received, s.Name)
+			a.externalSlotsInUse = append(a.externalSlotsInUse, s.Name)
 		}
 	}
 	return found
 }
 
-// unslottedWait is for how long after a promotion a receiver without a slot is missed: nothing tells that it is gone for good.
-const unslottedWait = 15 * time.Minute
+// slotlessReportTime is how long after a promotion a missing receiver without a slot is reported. It needs a
+// limit, because nothing shows that such a receiver has been removed for good.
+const slotlessReportTime = 15 * time.Minute
 
-// lostReceivers names who received from the last primary, and does not from this one, nor from a standby.
+// lostReceivers returns the external receivers that streamed from the previous primary and now stream from no
+// server of the cluster.
 func (a *Agent) lostReceivers() []string {
 	elsewhere := make(map[string]bool)
 	for _, o := range a.deps.Observations() {
-		if time.Since(o.At) >= observedLately {
+		if time.Since(o.At) >= maxObservationAge {
 			continue
 		}
 		for _, s := range o.KeepsLog {
 			elsewhere[s.Name] = elsewhere[s.Name] || s.Active
 		}
-		if o.Backend == a.deps.Backend { // it has come, and is not missed if it leaves later
-			a.unslotted = slices.DeleteFunc(a.unslotted, func(name string) bool { return slices.Contains(o.Unslotted, name) })
+		// A receiver that has connected to this server is not reported if it disconnects later.
+		if o.Backend == a.deps.Backend {
+			a.slotlessReceivers = slices.DeleteFunc(a.slotlessReceivers, func(name string) bool { return slices.Contains(o.Unslotted, name) })
 		}
 		for _, name := range o.Unslotted {
 			elsewhere[name] = true
 		}
 	}
 	var lost []string
-	for _, name := range a.received {
-		if u, ok := a.unused[name]; ok && time.Since(u.since) >= slotWait && !elsewhere[name] {
+	for _, name := range a.externalSlotsInUse {
+		if u, ok := a.unusedSlots[name]; ok && time.Since(u.since) >= slotGracePeriod && !elsewhere[name] {
 			lost = append(lost, "slot "+name)
 		}
 	}
-	for _, name := range a.unslotted {
-		if since := time.Since(a.standbyAt); since >= slotWait && since < unslottedWait && !elsewhere[name] {
+	for _, name := range a.slotlessReceivers {
+		if since := time.Since(a.lastStandbyAt); since >= slotGracePeriod && since < slotlessReportTime && !elsewhere[name] {
 			lost = append(lost, name)
 		}
 	}
 	return lost
 }
 
-// slotUse is since when no standby has used a slot, and when its server was last seen to replay the log that it has.
+// slotUse records since when a slot has been inactive, and when its standby was last seen starting up and
+// replaying local WAL.
 type slotUse struct{ since, starting time.Time }
 
-// startGap is for how long nobody may listen at a server that was starting, before that counts as its end.
-const startGap = 10 * time.Second
+// startingGracePeriod is how long a standby that was starting up may refuse TCP connections before it counts
+// as stopped.
+const startingGracePeriod = 10 * time.Second
 
-// trackUnused notes for how long no standby has used the slots of a primary. One that is starting, for hours after a copy, replays
-// the log that it has, and then needs what its slot keeps. One that ends each time before it is done does not.
+// trackUnused sets how long each slot of a primary has been unused. A slot does not count as unused while its
+// standby is starting up: after a rebuild, the standby may replay local WAL for hours, and then needs the WAL
+// that the slot retains. That exemption ends if the standby stops before it finishes starting.
 func (a *Agent) trackUnused(slots []slot, primary bool) {
 	seen := make(map[string]cluster.Observation)
 	for _, o := range a.deps.Observations() {
@@ -151,10 +159,10 @@ func (a *Agent) trackUnused(slots []slot, primary bool) {
 			continue
 		}
 		if s.active {
-			a.received = slices.DeleteFunc(a.received, func(name string) bool { return name == s.name })
+			a.externalSlotsInUse = slices.DeleteFunc(a.externalSlotsInUse, func(name string) bool { return name == s.name })
 			continue
 		}
-		now, u, o := time.Now(), a.unused[s.name], seen[s.name]
+		now, u, o := time.Now(), a.unusedSlots[s.name], seen[s.name]
 		switch {
 		case o.Alive && !o.Ready && stateOf(o.Err) == cluster.ServerStarting:
 			u.starting = now
@@ -164,21 +172,21 @@ func (a *Agent) trackUnused(slots []slot, primary bool) {
 		if u.since.IsZero() {
 			u.since = now
 		}
-		gap := slotWait
+		gap := slotGracePeriod
 		if o.Refused {
-			gap = startGap
+			gap = startingGracePeriod
 		}
 		if now.Sub(u.starting) >= gap {
 			s.unused = now.Sub(u.since)
 		}
 		unused[s.name] = u
 	}
-	a.unused = unused
+	a.unusedSlots = unused
 }
 
 func (a *Agent) changeSlot(ctx context.Context, c slotChange) error {
 	if c.advance != "" {
-		_, err := a.session.exec(ctx, c.sql())
+		_, err := a.localConn.exec(ctx, c.sql())
 		return err
 	}
 	conn, err := a.connect(ctx)
@@ -193,7 +201,7 @@ func (a *Agent) changeSlot(ctx context.Context, c slotChange) error {
 func (c slotChange) sql() string {
 	switch {
 	case c.create != "":
-		// true: it keeps log from now on, not only from its first use.
+		// The argument true reserves WAL immediately rather than at the first use of the slot.
 		return "SELECT slot_name FROM pg_create_physical_replication_slot(" + sqlquote.Literal(c.create) + ", true)"
 	case c.drop != "":
 		return "SELECT pg_drop_replication_slot(" + sqlquote.Literal(c.drop) + ")"
@@ -201,17 +209,19 @@ func (c slotChange) sql() string {
 	return fmt.Sprintf("SELECT end_lsn FROM pg_replication_slot_advance(%s, '%s')", sqlquote.Literal(c.advance), c.to)
 }
 
-// reserveSlot has source keep the log for this server from now on. The agent of source makes
-// the slot, too, within seconds. But a standby that asks for one that is not there yet asks
-// again after wal_retrieve_retry_interval (5 s) only, and is no use in a failover until then.
+// reserveSlot creates this server's replication slot on source, so that source retains WAL for it from now
+// on. The agent of source would also create the slot within seconds. But a standby that finds no slot retries
+// only after wal_retrieve_retry_interval (5 s), and is useless for a failover until then.
 func (a *Agent) reserveSlot(ctx context.Context, source *cluster.Backend) error {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
 	defer cancel()
 	return a.createSlot(ctx, source)
 }
 
-// createSlot logs in to source as a walreceiver does: who is refused would not stream either. There it makes the slot
-// of this server, unless it has one or needs none, and learns by which name source waits for it.
+// createSlot creates this server's replication slot on source, unless the slot exists or none is needed. It
+// connects in the same way as a WAL receiver, so a failed login means that the standby could not stream
+// either. It also adopts the application_name under which source lists this server in
+// synchronous_standby_names.
 func (a *Agent) createSlot(ctx context.Context, source *cluster.Backend) error {
 	conn, err := a.connectTo(ctx, source, true)
 	if err != nil {
@@ -220,10 +230,10 @@ func (a *Agent) createSlot(ctx context.Context, source *cluster.Backend) error {
 	defer closeConn(conn)
 	row, err := query(ctx, conn, "SHOW synchronous_standby_names")
 	if err == nil {
-		err = a.keepNameOf(row[0])
+		err = a.matchSyncList(row[0])
 	}
 	if err != nil {
-		return fmt.Errorf("ask for the synchronous standbys: %w", err)
+		return fmt.Errorf("read synchronous_standby_names of the source server: %w", err)
 	}
 	slot := a.slotOn(source)
 	if slot == "" {
@@ -237,13 +247,14 @@ func (a *Agent) createSlot(ctx context.Context, source *cluster.Backend) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("make slot %s: %w", slot, err)
+		return fmt.Errorf("create replication slot %s: %w", slot, err)
 	}
 	return nil
 }
 
-// hasSlot asks for a slot in a connection for replication, where SQL does not run. Before version 15 there is no such
-// question: to make it finds out, and leaves an error in the server's log.
+// hasSlot reports whether a slot exists, using a replication connection, which cannot run SQL. It always
+// returns false before PostgreSQL 15, which lacks READ_REPLICATION_SLOT. The caller then tries to create the
+// slot, which leaves an error in the server log if the slot exists.
 func hasSlot(ctx context.Context, conn connection, slot string) (bool, error) {
 	var major int
 	if _, err := fmt.Sscanf(conn.ParameterStatus("server_version"), "%d", &major); err != nil || major < 15 {
@@ -251,7 +262,7 @@ func hasSlot(ctx context.Context, conn connection, slot string) (bool, error) {
 	}
 	row, err := query(ctx, conn, "READ_REPLICATION_SLOT "+slot)
 	if err != nil {
-		return false, fmt.Errorf("look for slot %s: %w", slot, err)
+		return false, fmt.Errorf("look up replication slot %s: %w", slot, err)
 	}
 	return row[0] != "", nil
 }

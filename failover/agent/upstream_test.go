@@ -12,10 +12,10 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestAlterSystemRefused: a server that lets nobody ALTER SYSTEM is pointed at its primary, and
-// keeps its other settings.
+// TestAlterSystemRefused checks that a server that rejects ALTER SYSTEM is still redirected to its primary,
+// and keeps its other settings.
 func TestAlterSystemRefused(t *testing.T) {
-	off := binaries(t).Major >= 17 // the setting's first version
+	off := binaries(t).Major >= 17 // first version with allow_alter_system
 	o := pgtest.Options{Standbys: 1}
 	if off {
 		o.Settings = map[string]string{"allow_alter_system": "off"}
@@ -30,7 +30,8 @@ func TestAlterSystemRefused(t *testing.T) {
 	if err := os.WriteFile(auto, append(content, "work_mem = '7MB'\n"...), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if !off { // where ALTER SYSTEM cannot write it fails, too
+	// In older versions, make ALTER SYSTEM fail by blocking its temporary file.
+	if !off {
 		if err := os.Mkdir(auto+".tmp", 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -45,11 +46,11 @@ func TestAlterSystemRefused(t *testing.T) {
 	}
 }
 
-// TestSlotBeforeFollowing: a standby has its slot from the first second, although the agent of
-// its primary has not made it, and the primary lets the role in for replication only.
+// TestSlotBeforeFollowing checks that a standby creates its own slot before it follows a primary. The
+// primary's agent has not created the slot, and the primary admits the role only for replication.
 func TestSlotBeforeFollowing(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "none")
-	w.hosts["h1"].admit(t, "local all all trust\nhost all repl 127.0.0.1/32 reject\nhost all all 127.0.0.1/32 scram-sha-256\nhost replication repl 127.0.0.1/32 scram-sha-256\n")
+	w.hosts["h1"].setHBA(t, "local all all trust\nhost all repl 127.0.0.1/32 reject\nhost all all 127.0.0.1/32 scram-sha-256\nhost replication repl 127.0.0.1/32 scram-sha-256\n")
 	h2 := w.hosts["h2"]
 	h2.run()
 	h2.waitStreaming("h1")
@@ -58,25 +59,25 @@ func TestSlotBeforeFollowing(t *testing.T) {
 	}
 }
 
-// TestFollowBusyPrimary: a standby that streams goes on as it does while its primary answers no login, and so cannot
-// have its slot.
+// TestFollowBusyPrimary checks that a streaming standby keeps its connection while its primary responds to no
+// login, so that its slot cannot be created.
 func TestFollowBusyPrimary(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "none")
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
 	const streams = "SELECT count(*) = 1 FROM pg_stat_wal_receiver WHERE status = 'streaming'"
-	h2.until(streams)
+	h2.waitTrue(streams)
 	before := w.value("h2", "SHOW primary_slot_name")
 	pid := postmasterOf(t, h1.cfg.DataDirectory)
 	if pid == 0 {
 		t.Fatal("the primary's postmaster is not found")
 	}
-	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil { // sessions that are there go on
+	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil { // existing sessions keep working
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = syscall.Kill(pid, syscall.SIGCONT) })
 	h2.run()
 	h2.wait("waiting for its primary", func(l *cluster.Local) bool {
-		return strings.Contains(l.Trouble, "would not stream any more") || w.value("h2", "SHOW primary_slot_name") != before
+		return strings.Contains(l.Trouble, "keeps its current connection") || w.value("h2", "SHOW primary_slot_name") != before
 	})
 	if slot := w.value("h2", "SHOW primary_slot_name"); slot != before || w.value("h2", streams) != "t" {
 		t.Fatalf("it was pointed to the slot %s of a primary that has not answered", slot)
@@ -90,7 +91,8 @@ func TestFollowBusyPrimary(t *testing.T) {
 	}
 }
 
-// TestReplacedPassword: what the agent itself asks of other servers goes on with the password that a reload has brought.
+// TestReplacedPassword checks that the agent's own connections to other servers use the new password after a
+// reload.
 func TestReplacedPassword(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "h1")
 	h2 := w.hosts["h2"]
@@ -110,12 +112,12 @@ func TestReplacedPassword(t *testing.T) {
 	if err := h2.agent.checkpointOn(t.Context(), h1, 1); err != nil {
 		t.Errorf("before a rewind: %v", err)
 	}
-	if _, err := h2.agent.plan(t.Context(), h1); err != nil {
+	if _, err := h2.agent.planRebuild(t.Context(), h1); err != nil {
 		t.Errorf("before a copy: %v", err)
 	}
 }
 
-// TestFollowInTurn: of the standbys that connect anew one always streams.
+// TestFollowInTurn checks that one standby is always streaming while several standbys reconnect.
 func TestFollowInTurn(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 2}, "h1")
 	h1 := w.hosts["h1"]
@@ -124,16 +126,16 @@ func TestFollowInTurn(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close(t.Context())
-	if _, err := conn.Exec(t.Context(), "SELECT pg_advisory_lock($1)", turnLock); err != nil {
+	if _, err := conn.Exec(t.Context(), "SELECT pg_advisory_lock($1)", reconnectLockKey); err != nil {
 		t.Fatal(err)
 	}
 	w.hosts["h2"].run()
 	w.hosts["h3"].run()
-	h1.until("SELECT count(*) = 2 FROM pg_locks WHERE locktype = 'advisory' AND NOT granted")
-	if _, err := conn.Exec(t.Context(), "SELECT pg_advisory_unlock($1)", turnLock); err != nil {
+	h1.waitTrue("SELECT count(*) = 2 FROM pg_locks WHERE locktype = 'advisory' AND NOT granted")
+	if _, err := conn.Exec(t.Context(), "SELECT pg_advisory_unlock($1)", reconnectLockKey); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	for ours := 0; ours < 2; {
 		var streams int
@@ -148,14 +150,15 @@ func TestFollowInTurn(t *testing.T) {
 	}
 }
 
-// TestReplacedSlot: the slot by which a standby streamed before it was taken over is dropped, and no other.
+// TestReplacedSlot checks that the slot that a standby used before pgproxy adopted it is dropped, and that no
+// other slot is.
 func TestReplacedSlot(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 2}, "h1")
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
 	w.exec("h1", "SELECT pg_create_physical_replication_slot('backup', true)")
 	h2.run()
 	h2.waitStreaming("h1")
-	h1.until("SELECT string_agg(slot_name, ' ' ORDER BY slot_name) = 'backup h3 pgproxy_h1 pgproxy_h2 pgproxy_h3' FROM pg_replication_slots")
+	h1.waitTrue("SELECT string_agg(slot_name, ' ' ORDER BY slot_name) = 'backup h3 pgproxy_h1 pgproxy_h2 pgproxy_h3' FROM pg_replication_slots")
 	conn, err := h1.agent.connect(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -163,6 +166,6 @@ func TestReplacedSlot(t *testing.T) {
 	defer closeConn(conn)
 	idle, err := idleSlots(t.Context(), conn, 0, nil)
 	if err != nil || len(idle) != 1 || !strings.Contains(idle[0], "pg_drop_replication_slot('backup')") {
-		t.Errorf("slots that nobody uses: %q, %v", idle, err) // h3 streams by its own
+		t.Errorf("slots that nobody uses: %q, %v", idle, err) // h3 uses its own slot
 	}
 }

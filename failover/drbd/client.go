@@ -9,82 +9,84 @@ import (
 	"time"
 )
 
-// ErrLater is of a step that the state of the two hosts does not allow now. It may later.
-var ErrLater = errors.New("not now")
+// ErrLater means that DRBD refused a step because of the current state of the two hosts. The step may succeed
+// later.
+var ErrLater = errors.New("not possible at the moment")
 
-// Client asks the Service of this host.
+// Client sends requests to the Service on this host.
 type Client struct{ Socket string }
 
-// Look tells how the disk stands.
+// Look returns the current state of the disk.
 func (c Client) Look(ctx context.Context) (Look, error) {
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout+time.Second)
+	ctx, cancel := context.WithTimeout(ctx, inspectTimeout+time.Second)
 	defer cancel()
-	a, err := c.ask(ctx, request{Look: true})
+	a, err := c.roundTrip(ctx, request{Look: true})
 	if err != nil {
 		return Look{}, err
 	}
 	if a.Look == nil {
-		return Look{}, errors.New("pgproxy disk has answered nothing")
+		return Look{}, errors.New("pgproxy disk returned an empty response")
 	}
 	return *a.Look, nil
 }
 
-// Do has a step carried out. alone: a majority has recorded that the other disk gets nothing.
+// Do asks the Service to execute a step. alone means that a majority has recorded that the peer's disk no
+// longer receives writes.
 func (c Client) Do(ctx context.Context, action Action, alone bool) error {
-	ctx, cancel := context.WithTimeout(ctx, stepTimeout+busyWait)
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout+busyTimeout)
 	defer cancel()
-	_, err := c.ask(ctx, request{Action: action, Alone: alone})
+	_, err := c.roundTrip(ctx, request{Action: action, Alone: alone})
 	return err
 }
 
-// MayGoAlone asks for DRBD's handler whether this host may go on without the other one.
+// MayGoAlone reports whether this host may continue without its peer. DRBD's fence-peer handler calls it.
 func (c Client) MayGoAlone(ctx context.Context, resource string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
-	a, err := c.ask(ctx, request{Fence: resource})
+	a, err := c.roundTrip(ctx, request{Fence: resource})
 	return a.Alone, err
 }
 
-// Unfence reports for DRBD's handler that both disks are up to date again.
+// Unfence notifies the Service that both disks are up to date again. DRBD's unfence-peer handler calls it.
 func (c Client) Unfence(ctx context.Context, resource string) error {
 	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
-	_, err := c.ask(ctx, request{Unfence: resource})
+	_, err := c.roundTrip(ctx, request{Unfence: resource})
 	return err
 }
 
-// AwaitUnfence returns at the next Unfence, or after a minute without one.
+// AwaitUnfence blocks until the next call of Unfence, or for at most one minute.
 func (c Client) AwaitUnfence(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, awaitTimeout+busyWait)
+	ctx, cancel := context.WithTimeout(ctx, awaitTimeout+busyTimeout)
 	defer cancel()
-	_, err := c.ask(ctx, request{Await: true})
+	_, err := c.roundTrip(ctx, request{Await: true})
 	return err
 }
 
 // ShuttingDown reports whether this host is shutting down.
 func (c Client) ShuttingDown(ctx context.Context) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout+time.Second)
+	ctx, cancel := context.WithTimeout(ctx, inspectTimeout+time.Second)
 	defer cancel()
-	a, err := c.ask(ctx, request{Shutdown: true})
+	a, err := c.roundTrip(ctx, request{Shutdown: true})
 	return a.Shutdown, err
 }
 
-func (c Client) ask(ctx context.Context, q request) (answer, error) {
+func (c Client) roundTrip(ctx context.Context, q request) (response, error) {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", c.Socket)
 	if err != nil {
-		return answer{}, fmt.Errorf("ask pgproxy disk, which root has to run on this host: %w", err)
+		return response{}, fmt.Errorf("connect to pgproxy disk, which must be running as root on this host: %w", err)
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	var a answer
+	var a response
 	if err = json.NewEncoder(conn).Encode(q); err == nil {
 		err = json.NewDecoder(conn).Decode(&a)
 	}
 	switch {
 	case ctx.Err() != nil:
-		return answer{}, fmt.Errorf("ask pgproxy disk: %w", ctx.Err())
+		return response{}, fmt.Errorf("send a request to pgproxy disk: %w", ctx.Err())
 	case err != nil:
-		return answer{}, fmt.Errorf("ask pgproxy disk: %w", err)
+		return response{}, fmt.Errorf("send a request to pgproxy disk: %w", err)
 	case a.Later:
 		return a, fmt.Errorf("%w: %s", ErrLater, a.Error)
 	case a.Error != "":

@@ -2,176 +2,191 @@ package drbd
 
 import "fmt"
 
-// Action is what a Step does.
+// Action is the kind of a Step.
 type Action string
 
-// The actions. The first group is carried out by a Service, the second by a majority of the members.
+// These are the values of Action. The Service executes the first group. The second group changes the
+// ownership record, which requires a majority of the members.
 const (
 	None    Action = ""
-	Adjust  Action = "adjust"  // configure, attach and connect what is missing
-	Promote Action = "promote" // make this host the primary
+	Adjust  Action = "adjust"  // configure, attach and connect the resource as necessary
+	Promote Action = "promote" // make this host the DRBD primary
 	Mount   Action = "mount"
 	Unmount Action = "unmount"
 	Demote  Action = "demote"
-	Cut     Action = "cut"     // disconnect, so that the other host freezes
-	Abandon Action = "abandon" // take the disk from below frozen writes, so that they fail
-	Renew   Action = "renew"   // attach the disk again after an error or Abandon
-	Resume  Action = "resume"  // let frozen writes go on
+	Cut     Action = "cut"     // disconnect by force, so that the peer freezes its writes
+	Abandon Action = "abandon" // detach the disk, so that frozen writes fail
+	Renew   Action = "renew"   // attach the disk again after an I/O error or Abandon
+	Resume  Action = "resume"  // let frozen writes complete
 
-	GoAlone Action = "go alone" // have a majority record that the other disk gets nothing, then Resume or Promote
-	Rely    Action = "rely"     // have it recorded that only the other disk gets what is written
-	Rejoin  Action = "rejoin"   // have it recorded that both disks have everything again
+	GoAlone Action = "go alone" // record that the peer's disk receives no writes, then Resume or Promote
+	Rely    Action = "rely"     // record that only the peer's disk receives writes
+	Rejoin  Action = "rejoin"   // record that both disks are up to date again
 )
 
-// Order is what the cluster's state wants of this host.
+// Order is the role that the ownership record assigns to this host.
 type Order uint8
 
-// The orders.
+// These are the values of Order.
 const (
-	Leave  Order = iota // it is not known, or nobody has held the disk yet: everything stays as it is
-	Hold                // the disk is to be mounted here
-	GiveUp              // another host holds it, or it is set aside
+	Leave  Order = iota // change nothing, because the owner is unknown or there has never been one
+	Hold                // this host owns the disk and must mount it
+	GiveUp              // the peer owns the disk, or a standby has replaced the server on it
 )
 
-// Look is what one look at this host has seen.
+// Look is the result of one inspection of the disk on this host.
 type Look struct {
 	Status
 	Mounted bool `json:"mounted,omitempty"`
-	// Generations of the data, the newest first, and how many bytes the other host lacks. Only while the hosts are not connected,
-	// and this one has nothing better to do.
+	// Generations lists DRBD's data generation identifiers, newest first. Ahead is the number of bytes that
+	// the peer is missing. Both are set only while the hosts are disconnected and this host is not taking
+	// over.
 	Generations []uint64 `json:"generations,omitempty"`
 	Ahead       uint64   `json:"ahead,omitempty"`
-	// Unsafe names the settings in effect with which this host could acknowledge a write that the other disk lacks, and how to
-	// correct them. Unchecked is the error of the last attempt to read the settings; Unsafe is then the result of an earlier one.
+	// Unsafe describes the active settings with which this host could acknowledge a write that the peer's
+	// disk lacks, and how to correct them. Unchecked is the error of the last attempt to read the settings;
+	// if it is set, Unsafe is the result of an earlier attempt.
 	Unsafe    string `json:"unsafe,omitempty"`
 	Unchecked string `json:"unchecked,omitempty"`
 }
 
-// View is all that Next looks at.
+// View is the complete input of Next.
 type View struct {
 	Look
 	Order Order
-	// Own and Peer: the record says that this disk, and the other one, has every acknowledged commit.
+	// Own is true if the ownership record shows that the local disk has every acknowledged commit. Peer is
+	// the same for the peer's disk.
 	Own, Peer bool
-	// Accepted: an operator has this host take over although its disk lacks commits.
+	// Accepted is true if an operator has told this host to take over even though its disk is missing
+	// commits.
 	Accepted bool
-	// Split: both disks have what the other one lacks, and an operator has to say whose changes go.
+	// Split is true in a split brain: each disk has writes that the other lacks, and an operator must choose
+	// which ones to discard.
 	Split bool
-	// Waited: the other host has had its time to give the disk up.
+	// Waited is true once the peer has had GiveUpWait to release the disk.
 	Waited bool
 }
 
-// Step is what is to be done next, and why. Trouble is set when that needs somebody's attention.
+// Step is the next action and the reason for it. Trouble is set if the situation needs an operator's
+// attention.
 type Step struct {
 	Action  Action
 	Why     string
 	Trouble string
 }
 
-// Next returns what is missing for the order. It goes by what is seen alone: after a crash the same step comes again,
-// and one whose work is done does not. When there is nothing left to do, a host that holds the disk has it mounted.
+// Next returns the next step toward the state that v.Order requires. It depends only on the observed state,
+// so an interrupted step is repeated after a crash and a completed step is not. The final state of the owner
+// is a mounted disk.
 func Next(v View) Step {
 	switch {
 	case v.Order == Leave:
-		return wait("nobody has said who holds the disk")
+		return wait("the owner of the disk is unknown")
 	case !v.Configured:
 		return Step{Action: Adjust, Why: "DRBD does not have the resource yet"}
 	case v.Order == Hold && v.Role == Primary:
-		return holder(v)
+		return nextAsOwner(v)
 	case v.Order == Hold:
-		return candidate(v)
-	case v.Role == Primary && (v.Frozen || v.Suspended): // the disk could not be unmounted
-		return Step{Action: Abandon, Why: "it holds the disk no more: what was not acknowledged fails"}
+		return nextAsCandidate(v)
+	case v.Role == Primary && (v.Frozen || v.Suspended):
+		// A disk with blocked writes cannot be unmounted.
+		return Step{Action: Abandon, Why: "this host no longer owns the disk, so its blocked writes must fail"}
 	case v.Role == Primary:
-		return leave(v, "it holds the disk no more")
+		return releaseDisk(v, "this host no longer owns the disk")
 	}
-	return follower(v)
+	return nextAsSecondary(v)
 }
 
-// together reports whether each write is on both disks before it is acknowledged.
-func (s Status) together() bool {
+// inSync reports whether each write reaches both disks before it is acknowledged.
+func (s Status) inSync() bool {
 	return s.Connection == Connected && s.Disk == UpToDate && s.PeerDisk == UpToDate
 }
 
-func holder(v View) Step {
+func nextAsOwner(v View) Step {
 	switch {
 	case v.Disk != UpToDate && v.Own && v.PeerDisk == UpToDate:
-		return Step{Action: Rely, Why: "its disk has failed, and it works on that of the other host"}
+		return Step{Action: Rely, Why: "the local disk has failed, and DRBD is using the peer's disk"}
 	case v.Disk == Diskless && v.PeerDisk == UpToDate:
-		return refuse("its disk has failed, and it works on that of the other host: move the server there")
+		return refuse("the local disk has failed, and DRBD is using the peer's disk: move the server to the peer")
 	case v.Disk == Diskless:
-		return leave(v, "every write fails since its disk was taken away") // when another host was to hold it, or by an error
-	case v.Frozen && v.Disk == Inconsistent: // whatever the record would let it do
-		return refuse("its disk is half a copy, and the other host, which has everything, is lost: bring that back")
+		// The disk was detached by Abandon, while the peer was to own it, or by an I/O error.
+		return releaseDisk(v, "the local disk is detached, so every write fails")
+	case v.Frozen && v.Disk == Inconsistent:
+		// An inconsistent disk is unusable, regardless of the ownership record.
+		return refuse("the local disk is only partly synchronized, and the peer with the complete data is unreachable: bring the peer back")
 	case v.Disk == Outdated && v.PeerDisk != UpToDate:
-		return refuse("DRBD has marked its disk Outdated because the other host has newer data: every write fails")
+		return refuse("DRBD has marked the local disk Outdated because the peer has newer data: every write fails")
 	case v.Frozen && (!v.Suspended || v.Peer):
-		// Also where the record says so already: what was seen before the connection broke may still be on its way.
-		// During an operator's suspend-io only the record changes. It cannot wait, because resume-io ends DRBD's freeze, too.
-		return Step{Action: GoAlone, Why: "it has lost the other host, and writes stand still"}
-	case v.Disk == UpToDate && !v.together() && v.Peer:
-		return Step{Action: GoAlone, Why: "the other disk does not get what is written"}
+		// Write a new record even if the peer's disk is already listed as out of date, because a Rejoin from
+		// before the disconnect may still be in flight. During an operator's suspend-io, this step changes
+		// only the record. It cannot wait, because the operator's resume-io also ends DRBD's freeze.
+		return Step{Action: GoAlone, Why: "the peer is unreachable, and writes are frozen"}
+	case v.Disk == UpToDate && !v.inSync() && v.Peer:
+		return Step{Action: GoAlone, Why: "the peer's disk is not receiving writes"}
 	case v.Unsafe != "" && v.Own && v.Peer && v.Disk == UpToDate:
-		return Step{Action: GoAlone, Why: "DRBD's settings do not guarantee that the other disk gets what is written"}
+		return Step{Action: GoAlone, Why: "DRBD's settings do not guarantee that writes reach the peer's disk"}
 	case v.Suspended:
-		return suspended(v)
+		return refuseSuspended(v)
 	case !v.Mounted:
-		return Step{Action: Mount, Why: "this host holds the disk"}
-	case v.together() && (!v.Own || !v.Peer && v.Unsafe == "" && v.Unchecked == ""):
-		return Step{Action: Rejoin, Why: "both disks have everything again"}
+		return Step{Action: Mount, Why: "this host owns the disk"}
+	case v.inSync() && (!v.Own || !v.Peer && v.Unsafe == "" && v.Unchecked == ""):
+		return Step{Action: Rejoin, Why: "both disks are up to date again"}
 	case v.Connection == StandAlone:
-		return Step{Action: Adjust, Why: "it is not connected with the other host, and does not try"}
+		return Step{Action: Adjust, Why: "DRBD is disconnected from the peer and is not trying to reconnect"}
 	}
-	return wait("it holds the disk")
+	return wait("this host owns the disk and has mounted it")
 }
 
-// candidate: this host is to hold the disk and is not primary yet. The record has let it, and so its disk has everything,
-// unless DRBD knows better.
-func candidate(v View) Step {
+// nextAsCandidate returns the step for a host that owns the disk but is not the DRBD primary yet. The
+// ownership record has approved its disk, but DRBD's own disk state can still prevent the promotion.
+func nextAsCandidate(v View) Step {
 	switch {
 	case v.Disk == Diskless:
-		return Step{Action: Renew, Why: "it has no disk"}
+		return Step{Action: Renew, Why: "the local disk is detached"}
 	case v.Disk == Outdated && v.Accepted:
-		return refuse("DRBD refuses to use its disk, which is Outdated; to use it all the same run on that host: drbdadm primary --force %s", v.Resource)
+		return refuse("DRBD refuses to use the local disk, which is Outdated; to use it anyway, run on that host: drbdadm primary --force %s", v.Resource)
 	case v.Disk != UpToDate && v.Disk != Consistent:
-		return refuse("its disk is %s", v.Disk)
-	case v.Suspended: // the mount would hang
-		return suspended(v)
+		return refuse("the local disk cannot be promoted, because it is %s", v.Disk)
+	case v.Suspended:
+		// Mounting would hang while I/O is suspended.
+		return refuseSuspended(v)
 	case v.Connection == Connected && v.PeerRole == Primary && !v.Waited:
-		return wait("the other host is giving up the disk")
+		return wait("the peer is releasing the disk")
 	case v.Connection == Connected && v.PeerRole == Primary:
-		return Step{Action: Cut, Why: "the other host does not give up the disk"}
-	case !v.together():
-		return Step{Action: GoAlone, Why: "it takes over without the other disk"}
+		return Step{Action: Cut, Why: "the peer has not released the disk in time"}
+	case !v.inSync():
+		return Step{Action: GoAlone, Why: "this host takes over without the peer's disk"}
 	}
-	return Step{Action: Promote, Why: "it takes over"}
+	return Step{Action: Promote, Why: "this host takes over the disk"}
 }
 
-func suspended(v View) Step {
-	return refuse("an operator has suspended writes to its disk; to end that, run on that host: drbdadm resume-io %s", v.Resource)
+func refuseSuspended(v View) Step {
+	return refuse("an operator has suspended writes to the DRBD disk; to resume them, run on that host: drbdadm resume-io %s", v.Resource)
 }
 
-// leave makes a primary one no more. The agent stops the server meanwhile.
-func leave(v View, why string) Step {
+// releaseDisk returns the next step toward making a DRBD primary a secondary. The agent stops the server
+// concurrently.
+func releaseDisk(v View, why string) Step {
 	if v.Mounted {
 		return Step{Action: Unmount, Why: why}
 	}
 	return Step{Action: Demote, Why: why}
 }
 
-// follower: this host gets what the other one writes.
-func follower(v View) Step {
+// nextAsSecondary returns the step for a host that should receive the peer's writes.
+func nextAsSecondary(v View) Step {
 	switch {
 	case v.Disk == Diskless:
-		return Step{Action: Renew, Why: "it has no disk"}
+		return Step{Action: Renew, Why: "the local disk is detached"}
 	case v.Split:
-		return wait("an operator has to say whose changes go") // to connect would disturb him
+		// Reconnecting would interfere with the operator's repair.
+		return wait("split brain: an operator must choose which host's changes to discard")
 	case v.Connection == StandAlone:
-		return Step{Action: Adjust, Why: "it is not connected with the other host, and does not try"}
+		return Step{Action: Adjust, Why: "DRBD is disconnected from the peer and is not trying to reconnect"}
 	case v.Connection != Connected:
-		return wait("it waits for the other host")
+		return wait("waiting for the peer to connect")
 	}
-	return wait("it gets what the other host writes")
+	return wait("this host receives the peer's writes")
 }
 
 func wait(format string, args ...any) Step { return Step{Why: fmt.Sprintf(format, args...)} }

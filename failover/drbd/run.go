@@ -13,11 +13,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Execute is Run for the programs of this host. What touches a frozen disk cannot be killed: it is left behind, and ends when the
-// disk does.
+// Execute implements Run with real processes. When ctx ends, it kills the process but does not wait for it,
+// because a process that is blocked on a frozen disk cannot exit until the disk is unfrozen.
 func Execute(ctx context.Context, program string, args ...string) (string, error) {
-	cmd := exec.Command(find(program), args...) // not CommandContext: its Wait would wait for what cannot be killed
-	cmd.Env = []string{"PATH=" + strings.Join(directories, ":"), "LC_ALL=C"}
+	// With CommandContext, the caller would wait for a process that cannot be killed.
+	cmd := exec.Command(findProgram(program), args...)
+	cmd.Env = []string{"PATH=" + strings.Join(searchPath, ":"), "LC_ALL=C"}
 	cmd.Dir = "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	var output bytes.Buffer
@@ -36,15 +37,16 @@ func Execute(ctx context.Context, program string, args ...string) (string, error
 		return output.String(), err
 	case <-ctx.Done():
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
-		return "", fmt.Errorf("%s has not ended: %w", command, context.Cause(ctx))
+		return "", fmt.Errorf("%s did not finish: %w", command, context.Cause(ctx))
 	}
 }
 
-// directories are where root finds programs. Who runs `pgproxy check` may not have all of them in his PATH.
-var directories = []string{"/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/local/bin", "/usr/bin", "/bin"}
+// searchPath lists the directories in which root finds commands. A user who runs `pgproxy check` may not have
+// all of them in PATH.
+var searchPath = []string{"/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/local/bin", "/usr/bin", "/bin"}
 
-func find(program string) string {
-	for _, directory := range directories {
+func findProgram(program string) string {
+	for _, directory := range searchPath {
 		if path := filepath.Join(directory, program); unix.Access(path, unix.X_OK) == nil {
 			return path
 		}

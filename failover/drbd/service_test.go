@@ -16,7 +16,7 @@ import (
 
 var testConfig = Config{Kind: "drbd", Resource: drbdpair.Resource, Mount: "/data", Filesystem: "ext4"}
 
-// serviceOn returns a Service on a host of a model, which asks it as DRBD does.
+// serviceOn returns a Service for a simulated host, which calls the Service's handlers as DRBD would.
 func serviceOn(h *drbdpair.Host) *Service {
 	run := func(_ context.Context, program string, args ...string) (string, error) {
 		output, code := h.Run(program, args...)
@@ -29,11 +29,11 @@ func serviceOn(h *drbdpair.Host) *Service {
 		return output, nil
 	}
 	s := NewService(testConfig, run, slog.New(slog.DiscardHandler))
-	h.Handler = func() int { return FenceCode(s.answer(context.Background(), request{Fence: drbdpair.Resource}).Alone) }
+	h.Handler = func() int { return FenceCode(s.handle(context.Background(), request{Fence: drbdpair.Resource}).Alone) }
 	return s
 }
 
-// serve runs a Service on a host of a pair and returns its client.
+// serve runs s on a socket and returns a client for it.
 func serve(t *testing.T, s *Service) Client {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "s")
@@ -62,7 +62,7 @@ func TestClientTakesTheDisk(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if l, err := c.Look(t.Context()); err != nil || l.Role != Primary || !l.Mounted || !l.together() {
+	if l, err := c.Look(t.Context()); err != nil || l.Role != Primary || !l.Mounted || !l.inSync() {
 		t.Errorf("got %+v, %v; want a mounted primary", l, err)
 	}
 	other := serve(t, serviceOn(pair.Host(1)))
@@ -71,7 +71,8 @@ func TestClientTakesTheDisk(t *testing.T) {
 	}
 }
 
-// DRBD's handler gets a yes only while a promotion is under way that a majority knows of.
+// TestOnlyARecordedPromotionFences checks that the fence-peer handler succeeds only during a promotion that a
+// majority has recorded.
 func TestOnlyARecordedPromotionFences(t *testing.T) {
 	pair := drbdpair.New()
 	h := pair.Host(1)
@@ -99,7 +100,7 @@ func TestOnlyARecordedPromotionFences(t *testing.T) {
 
 func TestStrangeRequests(t *testing.T) {
 	c := serve(t, serviceOn(drbdpair.New().Host(0)))
-	if err := c.Do(t.Context(), "rm -rf", false); err == nil || !strings.Contains(err.Error(), "no step") {
+	if err := c.Do(t.Context(), "rm -rf", false); err == nil || !strings.Contains(err.Error(), "not a valid disk action") {
 		t.Errorf("got %v, want a refusal", err)
 	}
 	if alone, err := c.MayGoAlone(t.Context(), "r1"); alone || err != nil {
@@ -108,12 +109,13 @@ func TestStrangeRequests(t *testing.T) {
 	if err := c.Unfence(t.Context(), "r1"); err == nil || !strings.Contains(err.Error(), "not r1") {
 		t.Errorf("unfence-peer of another resource: got %v, want a refusal", err)
 	}
-	if _, err := (Client{Socket: "/nowhere"}).Look(t.Context()); err == nil || !strings.Contains(err.Error(), "pgproxy disk, which root has to run") {
+	if _, err := (Client{Socket: "/nowhere"}).Look(t.Context()); err == nil || !strings.Contains(err.Error(), "pgproxy disk, which must be running as root") {
 		t.Errorf("got %v, want an error that says what does not run", err)
 	}
 }
 
-// Who can write to the disk must get no other rights by it.
+// TestMountGivesNoRights checks that the disk is mounted with nosuid and nodev, so that write access to it
+// grants no other privileges.
 func TestMountGivesNoRights(t *testing.T) {
 	var last string
 	d := NewDevice(testConfig, func(_ context.Context, program string, args ...string) (string, error) {
@@ -133,9 +135,9 @@ func TestConfigurationNamesItsFaults(t *testing.T) {
 	}{
 		{testConfig, "/data/pg", ""},
 		{testConfig, "/data", ""},
-		{testConfig, "/var/lib/postgresql/15/main", "mount: agent.data_directory, /var/lib/postgresql/15/main, is not below /data: it would not be on the disk that both hosts have"},
-		{Config{Kind: "drbd", Resource: "r0", Mount: "/", Filesystem: "ext4"}, "/data", `mount: want the absolute path of a directory where nothing else is, got "/"`},
-		{Config{Kind: "drbd", Resource: "r0", Mount: "/var/lib/", Filesystem: "ext4"}, "/var/lib/pg", `mount: want the absolute path of a directory where nothing else is, got "/var/lib/"`},
+		{testConfig, "/var/lib/postgresql/15/main", "mount: agent.data_directory, /var/lib/postgresql/15/main, is not below /data, so it would not be on the DRBD disk"},
+		{Config{Kind: "drbd", Resource: "r0", Mount: "/", Filesystem: "ext4"}, "/data", `mount: want the absolute path of a dedicated mount point, got "/"`},
+		{Config{Kind: "drbd", Resource: "r0", Mount: "/var/lib/", Filesystem: "ext4"}, "/var/lib/pg", `mount: want the absolute path of a dedicated mount point, got "/var/lib/"`},
 		{Config{Kind: "ceph", Resource: "r0", Mount: "/data", Filesystem: "ext4"}, "/data", `kind: want drbd, got "ceph"`},
 		{Config{Kind: "drbd", Resource: "all", Mount: "/data", Filesystem: "ext4"}, "/data", `resource: want the name of one resource, as in DRBD's configuration, got "all"`},
 		{Config{Kind: "drbd", Resource: "r0", Mount: "/data"}, "/data", `filesystem: want the type of the file system, such as ext4 or xfs, got ""`},

@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// The texts of 8.4 are from drbd-utils 9.22 with the module 8.4.11, that of 9 from drbd-utils 9.33.
+// TestParseStatus parses real output: for DRBD 8.4 from drbd-utils 9.22 with module 8.4.11, and for DRBD 9
+// from drbd-utils 9.33.
 func TestParseStatus(t *testing.T) {
 	for name, c := range map[string]struct {
 		text string
@@ -46,7 +47,7 @@ func TestParseStatus(t *testing.T) {
   h2 node-id:1 connection:Connecting role:Unknown tls:no
       congested:no ap-in-flight:0 rs-in-flight:0
     volume:0 replication:Off peer-disk:Outdated resync-suspended:no
-`, Status{Role: Secondary, Disk: UpToDate, Connection: "Connecting", PeerRole: RoleUnknown, PeerDisk: Outdated, nine: true}},
+`, Status{Role: Secondary, Disk: UpToDate, Connection: "Connecting", PeerRole: RoleUnknown, PeerDisk: Outdated, isV9: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c.want.Configured = c.want.Role != ""
@@ -64,7 +65,7 @@ func TestParseStatus(t *testing.T) {
 func TestParseStatusRefuses(t *testing.T) {
 	for text, want := range map[string]string{
 		"":                                      "no role",
-		"r0 role:Primary disk:UpToDate done:x%": "is no number",
+		"r0 role:Primary disk:UpToDate done:x%": "is not a number",
 		"r0 role:Primary disk:UpToDate\n h2 connection:Connected role:Secondary\n h3 connection:Connected role:Secondary": "1 volumes and 2 other hosts, want one of each",
 	} {
 		if _, err := parseStatus(text); err == nil || !strings.Contains(err.Error(), want) {
@@ -73,7 +74,7 @@ func TestParseStatusRefuses(t *testing.T) {
 	}
 }
 
-// From a real pair whose hosts were both primary without each other.
+// TestParseWhatIsAhead parses the generations and out-of-sync sizes of a real pair in a split brain.
 func TestParseWhatIsAhead(t *testing.T) {
 	one, two := parseGenerations("250BD0002D836B05:ED0B111CD0051F11:0000000000000000:0000000000000000:1:1:1:0:0:0:0\n"),
 		parseGenerations("4EB35FCC261A9CF8:ED0B111CD0051F10:0000000000000000:0000000000000000:1:1:0:0:0:1:0\n")

@@ -10,11 +10,13 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// raise restarts the primary h1 with more than its standbys have, and makes the table later.
-func (w *world) raise() {
+// raisePrimaryLimits restarts the primary h1 with higher limits than its standbys have, and then creates the
+// table "later".
+func (w *world) raisePrimaryLimits() {
 	w.t.Helper()
 	h1 := w.hosts["h1"]
-	h1.stop() // it would start the server, too
+	// Stop the agent, which would otherwise restart the server itself.
+	h1.stop()
 	w.exec("h1", "ALTER SYSTEM SET max_connections = 150")
 	w.exec("h1", "ALTER SYSTEM SET max_locks_per_transaction = 70")
 	if err := h1.server.Restart(w.t.Context(), pgtest.StopFast); err != nil {
@@ -25,8 +27,8 @@ func (w *world) raise() {
 
 const hasLater = "SELECT to_regclass('later') IS NOT NULL"
 
-// restarts is how often the agent restarts a standby whose primary got more: before version 14 the server shuts down by
-// itself.
+// restarts returns how often the agent restarts a standby after the primary's limits were raised. Before
+// PostgreSQL 14, the standby shuts down by itself instead.
 func restarts(t *testing.T) int {
 	if binaries(t).Major < 14 {
 		return 0
@@ -34,18 +36,18 @@ func restarts(t *testing.T) int {
 	return 1
 }
 
-// TestPrimaryGetsMore: standbys that run with less than their primary has now get as much, and go on replaying. One
-// whose replay an operator has paused is left alone until it has come to that point.
+// TestPrimaryGetsMore checks that standbys are restarted with the primary's raised limits and resume replay.
+// A standby that an operator has paused is left alone until its replay reaches the change.
 func TestPrimaryGetsMore(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 2})
 	h2, h3 := w.hosts["h2"], w.hosts["h3"]
 	h2.waitStreaming("h1")
 	h3.waitStreaming("h1")
-	h3.remembered()
+	h3.waitLayoutSaved()
 	w.exec("h3", "SELECT pg_wal_replay_pause()")
 	before := postmasterOf(t, h3.cfg.DataDirectory)
-	w.raise()
-	h2.until(hasLater)
+	w.raisePrimaryLimits()
+	h2.waitTrue(hasLater)
 	h2.waitStreaming("h1")
 	if got := w.value("h2", "SELECT concat_ws(' ', current_setting('max_connections'), current_setting('max_locks_per_transaction'))"); got != "150 70" {
 		t.Errorf("it has %s", got)
@@ -53,12 +55,12 @@ func TestPrimaryGetsMore(t *testing.T) {
 	if n := h2.stepsOf(t, ActionRestartStandby); n != restarts(t) {
 		t.Errorf("%d restarts", n)
 	}
-	h3.until("SELECT pg_is_wal_replay_paused() AND pg_last_wal_receive_lsn() > pg_last_wal_replay_lsn()")
+	h3.waitTrue("SELECT pg_is_wal_replay_paused() AND pg_last_wal_receive_lsn() > pg_last_wal_replay_lsn()")
 	if l := h3.agent.Inspect(t.Context()); l.Task != "" || postmasterOf(t, h3.cfg.DataDirectory) != before {
 		t.Error("it was restarted although an operator has paused its replay")
 	}
 
-	// It does not come up again before its configuration is right.
+	// The server cannot start again until its configuration is corrected.
 	conf := filepath.Join(h3.cfg.DataDirectory, "postgresql.conf")
 	good, err := os.ReadFile(conf)
 	if err != nil {
@@ -70,44 +72,45 @@ func TestPrimaryGetsMore(t *testing.T) {
 	w.exec("h3", "SELECT pg_wal_replay_resume()")
 	h3.wait("said", func(l *cluster.Local) bool {
 		return l.Server == cluster.ServerStopped && strings.Contains(l.Trouble, "/nowhere") &&
-			strings.Contains(l.Trouble, "max_connections is 100, and 150 on its primary, max_locks_per_transaction is 64, and 70 on its primary")
+			strings.Contains(l.Trouble, "max_connections is 100, but 150 on the primary, max_locks_per_transaction is 64, but 70 on the primary")
 	})
 	if err := os.WriteFile(conf, good, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	h3.until(hasLater)
+	h3.waitTrue(hasLater)
 	h3.waitStreaming("h1")
 	if n := h3.stepsOf(t, ActionRestartStandby); n != restarts(t) {
 		t.Errorf("%d restarts", n)
 	}
 }
 
-// TestPromotedWithLess: a standby that has stopped replaying because its primary has more is promoted with all that it
-// has received. From version 14 on it is there until then, and is not stopped where it could not be started again.
+// TestPromotedWithLess checks that a standby whose replay is paused by too low a limit is promoted with all
+// WAL that it has received. From PostgreSQL 14 on, the standby keeps running until then, and the agent must
+// not stop it if it could not restart it.
 func TestPromotedWithLess(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
 	h2.waitStreaming("h1")
 	h2.stop()
 	before := postmasterOf(t, h2.cfg.DataDirectory)
-	w.raise()
-	if restarts(t) == 0 { // it has shut down, and its agent brings it back
+	w.raisePrimaryLimits()
+	if restarts(t) == 0 { // the standby has shut down, and its agent restarts it
 		h2.run()
-		h2.until(hasLater)
+		h2.waitTrue(hasLater)
 		h2.stop()
 	} else {
-		h2.until("SELECT pg_is_wal_replay_paused()")
+		h2.waitTrue("SELECT pg_is_wal_replay_paused()")
 		h2.cfg.StartCommand, h2.cfg.StopCommand = "exit 1", "exit 1"
 		h2.run()
 		h2.wait("said", func(l *cluster.Local) bool {
-			return l.Server == cluster.ServerStandby && strings.Contains(l.Trouble, "agent.start_command starts it with that: max_connections is 100, and 150 on its primary")
+			return l.Server == cluster.ServerStandby && strings.Contains(l.Trouble, "cannot override them with agent.start_command: max_connections is 100, but 150 on the primary")
 		})
 		h2.stop()
 		if now := postmasterOf(t, h2.cfg.DataDirectory); now != before {
 			t.Error("it was stopped")
 		}
 	}
-	h2.until("SELECT pg_last_wal_receive_lsn() >= '" + w.value("h1", "SELECT pg_current_wal_flush_lsn()") + "'")
+	h2.waitTrue("SELECT pg_last_wal_receive_lsn() >= '" + w.value("h1", "SELECT pg_current_wal_flush_lsn()") + "'")
 	if err := h1.server.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -13,11 +13,11 @@ import (
 	"sync"
 )
 
-// standbyLimits are the settings of which a standby must not have less than its primary: it does not start, or stops
-// replaying (PostgreSQL manual, "Hot Standby", "Administrator's Overview").
+// standbyLimits are the settings that must be at least as high on a standby as on its primary. Otherwise the
+// standby does not start, or pauses replay (PostgreSQL manual, "Hot Standby", "Administrator's Overview").
 var standbyLimits = [...]struct {
 	name    string
-	control string // its line in pg_controldata's output
+	control string // label of the setting in the output of pg_controldata
 }{
 	{"max_connections", "max_connections setting"},
 	{"max_worker_processes", "max_worker_processes setting"},
@@ -26,10 +26,10 @@ var standbyLimits = [...]struct {
 	{"max_locks_per_transaction", "max_locks_per_xact setting"},
 }
 
-// limits are the values of standbyLimits on a server.
+// limits holds the values of standbyLimits on one server.
 type limits [len(standbyLimits)]uint64
 
-// shortage is a setting of which a standby has less than its primary.
+// shortage is a setting that is lower on a standby than on its primary.
 type shortage struct {
 	name         string
 	own, primary uint64
@@ -47,16 +47,16 @@ func (own limits) below(primary limits) shortages {
 	return all
 }
 
-// String returns "" when there is none.
+// String describes the shortages. It returns "" if there are none.
 func (all shortages) String() string {
 	texts := make([]string, len(all))
 	for i, s := range all {
-		texts[i] = fmt.Sprintf("%s is %d, and %d on its primary", s.name, s.own, s.primary)
+		texts[i] = fmt.Sprintf("%s is %d, but %d on the primary", s.name, s.own, s.primary)
 	}
 	return strings.Join(texts, ", ")
 }
 
-// options give a standby as much as its primary has.
+// options returns the postgres options that raise the settings to the primary's values.
 func (all shortages) options() []string {
 	options := make([]string, len(all))
 	for i, s := range all {
@@ -73,7 +73,7 @@ func limitsQuery() string {
 	return "SELECT " + strings.Join(columns, ", ")
 }
 
-func queryLimits(ctx context.Context, conn asker) (limits, error) {
+func queryLimits(ctx context.Context, conn execer) (limits, error) {
 	row, err := query(ctx, conn, limitsQuery())
 	if err != nil {
 		return limits{}, err
@@ -83,19 +83,20 @@ func queryLimits(ctx context.Context, conn asker) (limits, error) {
 
 func parseLimits(row []string) (limits, error) {
 	var own limits
-	r := reader{row: row}
+	r := rowReader{row: row}
 	for i := range own {
 		own[i] = r.number()
 	}
 	return own, r.err
 }
 
-// insufficient says of which settings the running standby has less than its primary; "": of none. The server has what
-// it replays of the primary's settings in its control file before it compares them with its own (xlog_redo in xlog.c).
-func (a *Agent) insufficient(ctx context.Context) (string, error) {
-	results, err := a.session.exec(ctx, limitsQuery())
+// insufficientSettings describes the settings that are lower on the running standby than on its primary, or
+// returns "". It reads the primary's values from the control file, where replay stores them before comparing
+// them (xlog_redo in xlog.c).
+func (a *Agent) insufficientSettings(ctx context.Context) (string, error) {
+	results, err := a.localConn.exec(ctx, limitsQuery())
 	if err != nil {
-		return "", fmt.Errorf("ask the local server: %w", err)
+		return "", fmt.Errorf("query the local server: %w", err)
 	}
 	own, err := parseLimits(textRows(results[0])[0])
 	if err != nil {
@@ -108,37 +109,39 @@ func (a *Agent) insufficient(ctx context.Context) (string, error) {
 	return own.below(c.limits).String(), nil
 }
 
-// checkRestart returns why the running standby would not come up again with as much as its primary has.
+// checkRestart returns an error if the running standby could not be restarted with limits as high as the
+// primary's.
 func (a *Agent) checkRestart(ctx context.Context) error {
 	host, err := a.startup()
 	if err != nil {
 		return err
 	}
 	options := slices.Concat(a.configOption(), host.Options)
-	if _, err := a.configured(ctx, options, "port"); err != nil || a.cfg.StartCommand == "" {
+	if _, err := a.configuredValue(ctx, options, "port"); err != nil || a.cfg.StartCommand == "" {
 		return err
 	}
 	if short := a.configuredShortages(ctx, options); len(short) > 0 {
-		return fmt.Errorf("raise it in its configuration, agent.start_command starts it with that: %v", short)
+		return fmt.Errorf("raise these settings in the server's configuration, because pgproxy cannot override them with agent.start_command: %v", short)
 	}
 	return nil
 }
 
-// configuredShortages returns of which settings the configuration gives less to a standby, which is about to start, than
-// its primary had. A primary needs none.
+// configuredShortages returns the settings that the configuration of a stopped standby sets lower than its
+// primary had them. It returns nil for a server without standby.signal.
 func (a *Agent) configuredShortages(ctx context.Context, options []string) shortages {
 	if !exists(filepath.Join(a.dataDir(), "standby.signal")) {
 		return nil
 	}
 	c, err := a.readControl(ctx)
 	if err != nil {
-		return nil // the server itself says what is wrong
+		// The server reports the error itself when it starts.
+		return nil
 	}
 	own := c.limits
 	var asked sync.WaitGroup
 	for i, l := range standbyLimits {
 		asked.Go(func() {
-			value, err := a.configured(ctx, options, l.name)
+			value, err := a.configuredValue(ctx, options, l.name)
 			n, parseErr := strconv.ParseUint(value, 10, 31)
 			if err == nil && parseErr == nil {
 				own[i] = n
@@ -149,25 +152,27 @@ func (a *Agent) configuredShortages(ctx context.Context, options []string) short
 	return own.below(c.limits)
 }
 
-// configured returns what a server that does not run has for a setting. An error is mostly one of its configuration.
-func (a *Agent) configured(ctx context.Context, options []string, name string) (string, error) {
+// configuredValue returns the value that the configuration files and options give to a setting. The server
+// need not be running. An error usually means that the configuration is invalid.
+func (a *Agent) configuredValue(ctx context.Context, options []string, name string) (string, error) {
 	args := slices.Concat([]string{"-D", a.cfg.DataDirectory}, options, []string{"-C", name})
 	out, err := a.command(ctx, "postgres", args...).Output()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-		return "", fmt.Errorf("read its configuration: %s", lastLines(logPrefix.ReplaceAllString(string(exit.Stderr), "$1"), 3))
+		return "", fmt.Errorf("read the server's configuration: %s", lastLines(logPrefix.ReplaceAllString(string(exit.Stderr), "$1"), 3))
 	}
 	if err != nil {
-		return "", fmt.Errorf("read its configuration: %w", err)
+		return "", fmt.Errorf("read the server's configuration: %w", err)
 	}
 	return strings.TrimSpace(string(out)), nil
 }
 
-// logPrefix is what stands before a message of the server, such as the time: with it each attempt would have another
-// error.
+// logPrefix matches the prefix of a server log line, such as the timestamp. It is removed so that repeated
+// attempts produce the same error text.
 var logPrefix = regexp.MustCompile(`(?m)^.*?((?:LOG|FATAL|DETAIL|HINT): )`)
 
-// limitOption begins one of the options of shortages. The server takes hyphens for underscores; nobody else writes them,
-// and what the agent has added is not to be taken for the host's.
+// limitOption returns the prefix of the option with which the agent raises a limit. PostgreSQL accepts
+// hyphens in place of underscores. The agent uses that unusual spelling to distinguish its own options from
+// the host's.
 func limitOption(name string) string { return "--" + strings.ReplaceAll(name, "_", "-") + "=" }
 
 func isLimitOption(option string) bool {

@@ -17,42 +17,42 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
 
-// TestFollowRefused: a standby that streams is not pointed at where it would be refused, and
-// what is missing is named.
+// TestFollowRefused checks that a streaming standby is not redirected to a server that would reject its
+// login, and that the missing prerequisite is reported.
 func TestFollowRefused(t *testing.T) {
 	const others = "local all all trust\nhost all all 127.0.0.1/32 scram-sha-256\nhost replication all 127.0.0.1/32 scram-sha-256\n"
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "none")
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
 	const streams = "SELECT count(*) = 1 FROM pg_stat_wal_receiver WHERE status = 'streaming'"
-	h2.until(streams)
+	h2.waitTrue(streams)
 	conninfo := w.value("h2", "SHOW primary_conninfo")
-	h1.admit(t, "host replication repl 127.0.0.1/32 reject\n"+others)
+	h1.setHBA(t, "host replication repl 127.0.0.1/32 reject\n"+others)
 	h2.run()
-	l := h2.wait("refused", func(l *cluster.Local) bool { return strings.Contains(l.Trouble, "would not stream any more") })
+	l := h2.wait("refused", func(l *cluster.Local) bool { return strings.Contains(l.Trouble, "keeps its current connection") })
 	if got := w.value("h2", "SHOW primary_conninfo"); got != conninfo {
 		t.Errorf("it follows %s, and reports %s", got, l.Trouble)
 	}
-	h2.until(streams)
+	h2.waitTrue(streams)
 	lacks := h2.agent.Lacks(t.Context())
-	if len(lacks) != 1 || !strings.HasPrefix(lacks[0], "h1 does not let repl in from h2 (replication): pg_hba.conf rejects") {
+	if len(lacks) != 1 || !strings.HasPrefix(lacks[0], "h1 rejects the role repl from h2 (replication): pg_hba.conf rejects") {
 		t.Errorf("missing: %q", lacks)
 	}
 	if before, err := Missing(t.Context(), h2.cfg, "h2", h2.agent.deps.Password, h2.agent.deps.State().Backends, Bounds{}); err != nil || !slices.Equal(before, lacks) {
 		t.Errorf("without an agent: %q, %v", before, err)
 	}
-	h1.admit(t, others)
+	h1.setHBA(t, others)
 	h2.waitStreaming("h1")
 	if lacks := h2.agent.Lacks(t.Context()); len(lacks) != 0 {
 		t.Errorf("missing: %q", lacks)
 	}
 }
 
-// TestUnreachableServers: the probes tell of a server that does not answer, where there are any, but not of what the
-// options ask for.
+// TestUnreachableServers checks that an unreachable server is reported only if no probes are running, while a
+// TLS error is always reported.
 func TestUnreachableServers(t *testing.T) {
 	plain := fake.NewServer(t, func(conn net.Conn) {
 		fake.ReadStartup(conn)
-		_, _ = conn.Write([]byte{'N'}) // no TLS
+		_, _ = conn.Write([]byte{'N'}) // refuse TLS
 	})
 	closed := pgtest.FreePort(t)
 	backends := []cluster.Backend{{Name: "h1", Address: "127.0.0.1:1"}, {Name: "h2", Address: plain.Address}, {Name: "h3", Address: closed.Address()}}
@@ -65,12 +65,13 @@ func TestUnreachableServers(t *testing.T) {
 	}
 	a := &Agent{cfg: cfg, deps: Deps{Backend: "h1", Observations: func() map[string]cluster.Observation { return nil }}}
 	a.password.Store(new(string))
-	if probed, _ := a.missing(t.Context(), backends); !slices.Equal(probed, got[:1]) {
+	if probed, _ := a.checkPrerequisites(t.Context(), backends); !slices.Equal(probed, got[:1]) {
 		t.Errorf("with probes: %q", probed)
 	}
 }
 
-// TestLacksOfOneServerOnTwoHosts: nothing is replicated to the other host of the disk, and one of the two has no server.
+// TestLacksOfOneServerOnTwoHosts checks that the prerequisites of streaming replication do not apply between
+// the two hosts of a DRBD disk, only one of which runs a server.
 func TestLacksOfOneServerOnTwoHosts(t *testing.T) {
 	w := newWorld(t, pgtest.Options{}, "none")
 	h1 := w.hosts["h1"]
@@ -97,17 +98,17 @@ func TestLacksOfOneServerOnTwoHosts(t *testing.T) {
 	}
 }
 
-// admit replaces pg_hba.conf, which counts for new connections.
-func (h *host) admit(t *testing.T, rules string) {
+// setHBA replaces the server's pg_hba.conf. The rules apply to new connections.
+func (h *host) setHBA(t *testing.T, rules string) {
 	t.Helper()
 	if err := os.WriteFile(filepath.Join(h.cfg.DataDirectory, "pg_hba.conf"), []byte(rules), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	h.w.exec(h.name, "SELECT pg_reload_conf()")
-	h.until("SELECT count(*) = " + fmt.Sprint(strings.Count(rules, "\n")) + " FROM pg_hba_file_rules")
+	h.waitTrue("SELECT count(*) = " + fmt.Sprint(strings.Count(rules, "\n")) + " FROM pg_hba_file_rules")
 }
 
-// TestLacks names what a server needs before the failover that would show it.
+// TestLacks checks that missing prerequisites are reported before a failover needs them.
 func TestLacks(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Settings: map[string]string{
 		"wal_level": "minimal", "max_wal_senders": "0", "max_replication_slots": "0", "hot_standby": "off", "full_page_writes": "off",
@@ -116,7 +117,7 @@ func TestLacks(t *testing.T) {
 	h1 := w.hosts["h1"]
 	w.exec("h1", "REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text) FROM repl")
 	got := strings.Join(h1.agent.Lacks(t.Context()), "\n")
-	for _, want := range []string{"wal_level", "hot_standby", "full_page_writes", "max_wal_senders is 0", "has 0 names beside its own, and commits wait for 1", "setup-sql --replication repl"} {
+	for _, want := range []string{"wal_level", "hot_standby", "full_page_writes", "max_wal_senders is 0", "lists 0 other servers but requires 1", "setup-sql --replication repl"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("%s is not named in %s", want, got)
 		}
@@ -127,12 +128,13 @@ func TestLacks(t *testing.T) {
 	}
 }
 
-// TestReceiverAcknowledges: what only pg_receivewal has cannot be promoted.
+// TestReceiverAcknowledges checks that pg_receivewal is reported if it may confirm commits, because it cannot
+// be promoted.
 func TestReceiverAcknowledges(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"synchronous_standby_names": "ANY 1 (*)"}}, "h1")
 	h1 := w.hosts["h1"]
-	const missing = "lets pg_receivewal acknowledge"
-	if got := strings.Join(h1.agent.Lacks(t.Context()), "\n"); strings.Contains(got, "acknowledge") {
+	const missing = "lets pg_receivewal confirm commits"
+	if got := strings.Join(h1.agent.Lacks(t.Context()), "\n"); strings.Contains(got, "confirm commits") {
 		t.Errorf("with a standby only: %s", got)
 	}
 	cmd := exec.CommandContext(t.Context(), filepath.Join(binaries(t).Dir, "pg_receivewal"), "--synchronous", "--no-loop",
@@ -140,29 +142,31 @@ func TestReceiverAcknowledges(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = cmd.Wait() }) // the test's context has ended it
-	h1.until("SELECT count(*) = 1 FROM pg_stat_replication WHERE application_name = 'pg_receivewal' AND sync_state = 'quorum'")
+	t.Cleanup(func() { _ = cmd.Wait() }) // the test's context has killed the process
+	h1.waitTrue("SELECT count(*) = 1 FROM pg_stat_replication WHERE application_name = 'pg_receivewal' AND sync_state = 'quorum'")
 	if got := strings.Join(h1.agent.Lacks(t.Context()), "\n"); !strings.Contains(got, missing) {
 		t.Errorf("missing: %q", got)
 	}
 }
 
-// TestLacksSuperuser: an agent that may look, and not act, says so before it has to.
+// TestLacksSuperuser checks that an agent whose role is not a superuser reports that before a failover needs
+// the privilege.
 func TestLacksSuperuser(t *testing.T) {
 	w := newWorld(t, pgtest.Options{}, "none")
 	w.exec("h1", "CREATE ROLE looks LOGIN PASSWORD '"+pgtest.Password("looks")+"' IN ROLE pg_monitor")
 	h1 := w.hosts["h1"]
 	h1.cfg.Connect = h1.server.DSN("postgres", "looks")
 	h1.run()
-	if lacks := strings.Join(h1.agent.Lacks(t.Context()), "\n"); !strings.Contains(lacks, "looks is no superuser (agent.connect)") {
+	if lacks := strings.Join(h1.agent.Lacks(t.Context()), "\n"); !strings.Contains(lacks, "the role looks in agent.connect is not a superuser") {
 		t.Errorf("missing: %q", lacks)
 	}
 }
 
-// TestWaitsFromStart: the first good release of each version needs no update, and neither do later versions.
+// TestWaitsFromStart checks that the first fixed minor release of each major version needs no update, and
+// neither do later major versions.
 func TestWaitsFromStart(t *testing.T) {
 	for version, want := range map[uint64]string{150012: "15.13", 150013: "", 150018: "", 130020: "13.21", 170004: "17.5", 170005: "", 180000: ""} {
-		if got := waitsFromStart(version); got != want {
+		if got := releaseWithSyncFix(version); got != want {
 			t.Errorf("%d: update to %q, want %q", version, got, want)
 		}
 	}

@@ -16,8 +16,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestZombiePostmaster: the number of a killed postmaster is still taken, by itself until
-// process 1 has reaped it. The server starts at the first attempt.
+// TestZombiePostmaster checks that the server starts at the first attempt while the killed postmaster is
+// still a zombie, so that its process ID is in use.
 func TestZombiePostmaster(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h2 := w.hosts["h2"]
@@ -49,12 +49,12 @@ func TestZombiePostmaster(t *testing.T) {
 	}
 }
 
-// TestSilentServer: a lock is only released where nobody listens. A server in another container may hang, and the agent may
-// have no file descriptor left to ask it.
+// TestSilentServer checks that a lock file is removed only if certainly no server is listening. A server in
+// another container may hang, or the agent may have no file descriptor left to connect.
 func TestSilentServer(t *testing.T) {
 	dir := t.TempDir()
 	a := &Agent{cfg: Config{Connect: "port=5432 user=postgres host=" + dir, Timeout: 100 * time.Millisecond}}
-	if err := a.unanswered(t.Context()); err != nil {
+	if err := a.checkNoListener(t.Context()); err != nil {
 		t.Errorf("nobody has ever listened: %v", err)
 	}
 	silent, err := net.ListenUnix("unix", &net.UnixAddr{Name: filepath.Join(dir, ".s.PGSQL.5432")})
@@ -62,16 +62,16 @@ func TestSilentServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	silent.SetUnlinkOnClose(false)
-	if err := a.unanswered(t.Context()); err == nil {
+	if err := a.checkNoListener(t.Context()); err == nil {
 		t.Error("a server that hangs is taken for none")
 	}
-	if err := exhaustiontest.WithoutDescriptors(t, func() error { return a.unanswered(t.Context()) }); !errors.Is(err, syscall.EMFILE) {
+	if err := exhaustiontest.WithoutDescriptors(t, func() error { return a.checkNoListener(t.Context()) }); !errors.Is(err, syscall.EMFILE) {
 		t.Errorf("without a file descriptor: %v", err)
 	}
 	if err := silent.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.unanswered(t.Context()); err != nil {
+	if err := a.checkNoListener(t.Context()); err != nil {
 		t.Errorf("nobody listens any more: %v", err)
 	}
 }

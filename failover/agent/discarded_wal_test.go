@@ -26,7 +26,8 @@ Total                                          8                           372 [
 	}
 }
 
-// TestLossAfterFence: the old primary was without a quorum, and so a standby of nobody, when another one took its place.
+// TestLossAfterFence checks the report of discarded WAL for an old primary that was fenced, and so ran as a
+// standby without a source, when it was replaced.
 func TestLossAfterFence(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -34,7 +35,7 @@ func TestLossAfterFence(t *testing.T) {
 	h2.stop()
 	w.exec("h2", "ALTER SYSTEM SET primary_conninfo = ''")
 	w.exec("h2", "SELECT pg_reload_conf()")
-	h2.until("SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type = 'walreceiver'")
+	h2.waitTrue("SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type = 'walreceiver'")
 	w.exec("h1", "CREATE TABLE lost AS SELECT generate_series(1, 1000) AS n")
 	w.alone.Store(true)
 	h1.wait("fenced", func(l *cluster.Local) bool { return l.Server == cluster.ServerStandby && l.Task == "" })
@@ -44,7 +45,7 @@ func TestLossAfterFence(t *testing.T) {
 	w.failover("h2")
 	h1.run()
 	h1.waitStreaming("h2")
-	if lost := h1.lost.Load(); lost == nil || lost.Transactions != 1 || lost.Bytes < 1000 {
+	if lost := h1.reportedLoss.Load(); lost == nil || lost.Transactions != 1 || lost.Bytes < 1000 {
 		t.Errorf("%+v are said to be lost; it was a table with 1000 rows", lost)
 	}
 }

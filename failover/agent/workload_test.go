@@ -13,9 +13,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestFailoverDuringWork: the primary is lost while a report on the standby holds up its replay, the server lets the agent in no more,
-// the archive is behind, and one list of synchronous standbys is on all servers. The old primary comes back with all that lay in its
-// data directory.
+// TestFailoverDuringWork checks a failover under adverse conditions: a long query blocks replay on the
+// standby, the standby accepts no new logins of the agent, archiving lags, and all servers share one
+// synchronous_standby_names. The old primary must rejoin with all user files in its data directory.
 func TestFailoverDuringWork(t *testing.T) {
 	archive := t.TempDir()
 	if err := os.Chmod(archive, 0o777); err != nil {
@@ -31,7 +31,7 @@ func TestFailoverDuringWork(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, h := range []*host{h1, h2} {
-		h.admit(t, "local all all trust\nhost all all 127.0.0.1/32 scram-sha-256\nhost replication all 127.0.0.1/32 scram-sha-256\n")
+		h.setHBA(t, "local all all trust\nhost all all 127.0.0.1/32 scram-sha-256\nhost replication all 127.0.0.1/32 scram-sha-256\n")
 		h.cfg.Connect = strings.Replace(h.cfg.Connect, "user="+pgtest.Superuser, "user=agent", 1)
 		h.run()
 	}
@@ -48,12 +48,12 @@ func TestFailoverDuringWork(t *testing.T) {
 	if err := os.MkdirAll(filepath.Dir(dump), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(dump, make([]byte, maxKept+1), 0o600); err != nil {
+	if err := os.WriteFile(dump, make([]byte, maxConfigFileSize+1), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	w.exec("h1", "ALTER ROLE agent NOLOGIN; TRUNCATE r; INSERT INTO r VALUES (2), (3)")
 	segment := w.value("h1", "SELECT pg_walfile_name(pg_switch_wal())")
-	h2.until("SELECT wait_event_type = 'Lock' FROM pg_stat_activity WHERE backend_type = 'startup'")
+	h2.waitTrue("SELECT wait_event_type = 'Lock' FROM pg_stat_activity WHERE backend_type = 'startup'")
 	blockers := h2.agent.Blockers(t.Context())
 	if who := fmt.Sprintf("%d %s@postgres since 2", report.PgConn().PID(), pgtest.Superuser); !strings.HasPrefix(blockers, who) {
 		t.Errorf("the replay waits for %q, want %s...", blockers, who)
@@ -64,7 +64,7 @@ func TestFailoverDuringWork(t *testing.T) {
 	if !w.poll(func(context.Context) bool { return h2.ended.Load() != nil }) || *h2.ended.Load() != blockers {
 		t.Errorf("it has not told that it ended %s", blockers)
 	}
-	if err := h2.agent.endRestore(t.Context(), nil); err != nil {
+	if err := h2.agent.killHungRestore(t.Context(), nil); err != nil {
 		t.Errorf("a promotion that ends while it is looked for its restore_command: %v", err)
 	}
 	if n := w.value("h2", "SELECT count(*) FROM r"); n != "2" {
@@ -82,12 +82,12 @@ func TestFailoverDuringWork(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !w.poll(func(ctx context.Context) bool { return exists(filepath.Join(archive, segment)) }) {
-		w.late("%s is not in the archive", segment)
+		w.failTimeout("%s is not in the archive", segment)
 	}
 }
 
-// TestSwitchoverDuringWork: the primary is replaced while its archive hangs, and it has the recovery target of a restore, which means
-// nothing to a primary.
+// TestSwitchoverDuringWork checks a switchover while archive_command hangs and the old primary has a recovery
+// target that is left from a restore.
 func TestSwitchoverDuringWork(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"archive_mode": "on", "archive_command": "sleep 1000"}}, "h2")
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -112,11 +112,11 @@ func TestSwitchoverDuringWork(t *testing.T) {
 	w.adopt("h2")
 	w.exec("h2", "CREATE TABLE after_it (n int)")
 	h1.waitStreaming("h2")
-	h1.until("SELECT to_regclass('after_it') IS NOT NULL")
+	h1.waitTrue("SELECT to_regclass('after_it') IS NOT NULL")
 }
 
-// TestDelayedStandbyTakesOver: how far the log of a standby goes is known before it has replayed it, which recovery_min_apply_delay
-// puts off.
+// TestDelayedStandbyTakesOver checks that the end of a standby's WAL is known before recovery_min_apply_delay
+// lets the standby replay it.
 func TestDelayedStandbyTakesOver(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1})
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -140,10 +140,11 @@ func TestDelayedStandbyTakesOver(t *testing.T) {
 	}
 }
 
-// TestFailoverSlots: a slot that version 17 keeps on the standbys, too, follows its primary there and back.
+// TestFailoverSlots checks that a logical failover slot, which PostgreSQL 17 synchronizes to standbys,
+// survives a switchover and the switchover back.
 func TestFailoverSlots(t *testing.T) {
 	if binaries(t).Major < 17 {
-		pgtest.Long(t) // make test-ci has it on the newest version
+		pgtest.Long(t) // make test-ci runs this test on the newest version
 		t.Logf("version %d has no failover slots", binaries(t).Major)
 		return
 	}
@@ -151,7 +152,7 @@ func TestFailoverSlots(t *testing.T) {
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
 	h2.waitStreaming("h1")
 	w.exec("h1", "SELECT pg_create_logical_replication_slot('cdc', 'pgoutput', false, false, true)")
-	// A slot is synchronized once its consumer has gone on.
+	// A slot is synchronized only after its consumer has advanced it.
 	awaitSynced := func(standby, primary string) {
 		t.Helper()
 		if !w.poll(func(ctx context.Context) bool {
@@ -160,11 +161,12 @@ func TestFailoverSlots(t *testing.T) {
 			v, err := w.hosts[standby].server.QueryValue(ctx, "postgres", "SELECT count(*) = 1 FROM pg_replication_slots WHERE slot_name = 'cdc' AND synced AND NOT temporary")
 			return err == nil && v == "t"
 		}) {
-			w.late("%s has no slot of %s\n%s", standby, primary, w.hosts[standby].logTail())
+			w.failTimeout("%s has no slot of %s\n%s", standby, primary, w.hosts[standby].logTail())
 		}
 	}
 	awaitSynced("h2", "h1")
-	old := w.stopFor("h2") // after a failover, pg_rewind would remove it
+	// Use a switchover, because pg_rewind would remove the slot after a failover.
+	old := w.stopFor("h2")
 	h2.wait("all received", func(l *cluster.Local) bool { return l.End >= old.End })
 	w.do(cluster.Command{Kind: cluster.KindAdvance, Phase: cluster.PhasePromote, Backend: "h2"})
 	w.adopt("h2")

@@ -1,0 +1,176 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgprobe"
+)
+
+// loginTimeout limits the agent's login to the local server. A login can outlast the inspection that started
+// it; the server then counts as slow.
+const loginTimeout = 10 * time.Second
+
+// persistentConn is the agent's long-lived connection to the local server. Keeping it open saves the server a
+// new process for each inspection. It also identifies the process to examine when a query gets no response.
+type persistentConn struct {
+	open   func(context.Context) (*pgprobe.Conn, error)
+	runCtx context.Context // context of Run, which cancels connection attempts
+	tasks  sync.WaitGroup
+
+	mu struct {
+		sync.Mutex
+		conn    *pgprobe.Conn   // nil if no connection has been opened
+		opening *connectAttempt // connection attempt in progress, or nil
+		// connectingSince is when the first connection attempt since the server's last response began. It is
+		// zero if no attempt is waiting or has gone unanswered.
+		connectingSince time.Time
+		lastResponse    time.Time // when the server last responded to a login with an error
+
+		postmaster, process activity // activity of the postmaster and of the process that serves conn
+	}
+}
+
+// openLocalConn opens the persistent connection. If the server closes that connection, the agent inspects the
+// server immediately.
+func (a *Agent) openLocalConn(ctx context.Context) (*pgprobe.Conn, error) {
+	cfg, err := a.localConfig()
+	if err != nil {
+		return nil, err
+	}
+	pg, raw, err := pgprobe.Login(ctx, cfg, loginTimeout)
+	if err != nil {
+		return nil, fmt.Errorf("connect to the local server: %w", err)
+	}
+	return pgprobe.Keep(pg, raw, func() { a.background.Go(func() { a.Inspect(a.runCtx) }) }), nil
+}
+
+// connectAttempt is one attempt to open the persistent connection.
+type connectAttempt struct {
+	done chan struct{} // closed when the attempt has ended and err is set
+	err  error
+}
+
+// exec runs sql, and first opens the connection if necessary. If ctx ends before the response arrives, the
+// query stays pending on the connection.
+func (c *persistentConn) exec(ctx context.Context, sql string) ([]*pgconn.Result, error) {
+	for {
+		c.mu.Lock()
+		conn := c.mu.conn
+		c.mu.Unlock()
+		if conn == nil || conn.Ended() {
+			if err := c.reopen(ctx); err != nil {
+				return nil, err
+			}
+			continue
+		}
+		results, err := conn.Exec(ctx, sql)
+		if err == nil || ctx.Err() != nil {
+			return results, err
+		}
+		// AdminShutdown may have terminated only this session, so it is retried on a new connection.
+		if pgErr, ok := asPgError(err); ok && pgErr.Code != pgerrcode.AdminShutdown {
+			return nil, err
+		}
+		conn.Close()
+	}
+}
+
+// reopen waits for a new connection. Concurrent callers share one attempt.
+func (c *persistentConn) reopen(ctx context.Context) error {
+	c.mu.Lock()
+	o := c.mu.opening
+	if o == nil {
+		o = &connectAttempt{done: make(chan struct{})}
+		c.mu.opening = o
+		if c.mu.connectingSince.IsZero() {
+			c.mu.connectingSince = time.Now()
+		}
+		c.tasks.Go(func() { c.runAttempt(c.runCtx, o) })
+	}
+	c.mu.Unlock()
+	select {
+	case <-o.done:
+		return o.err
+	case <-ctx.Done():
+		return fmt.Errorf("connect to the local server: %w", ctx.Err())
+	}
+}
+
+func (c *persistentConn) runAttempt(ctx context.Context, o *connectAttempt) {
+	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
+	defer cancel()
+	defer close(o.done)
+	var conn *pgprobe.Conn
+	conn, o.err = c.open(ctx)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.opening = nil
+	if _, answered := asPgError(o.err); answered {
+		c.mu.connectingSince, c.mu.lastResponse = time.Time{}, time.Now()
+	}
+	if o.err == nil {
+		c.mu.conn, c.mu.connectingSince, c.mu.process = conn, time.Time{}, activity{}
+	}
+}
+
+// shutdown waits for a running connection attempt and closes the connection. Call it after runCtx is
+// canceled.
+func (c *persistentConn) shutdown() {
+	c.tasks.Wait()
+	c.close()
+}
+
+// close closes the connection. The next query opens a new one.
+func (c *persistentConn) close() {
+	c.mu.Lock()
+	conn := c.mu.conn
+	c.mu.conn = nil
+	c.mu.Unlock()
+	if conn != nil {
+		conn.Close()
+	}
+}
+
+// processEvidence returns the current activity of the server's processes. dir is the data directory, and
+// postmaster is the postmaster's process ID, or 0 if it is not running. It returns nil if the postmaster is
+// not visible in /proc.
+func (c *persistentConn) processEvidence(dir string, postmaster int) *cluster.ProcessEvidence {
+	now := time.Now()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e := &cluster.ProcessEvidence{Answered: since(now, c.mu.lastResponse), Unanswered: since(now, c.mu.connectingSince)}
+	state := stateOfProcess(dir, postmaster)
+	if state.unknown() {
+		return nil
+	}
+	c.mu.postmaster = c.mu.postmaster.observe(now, state, state.stopped())
+	e.Frozen = since(now, c.mu.postmaster.idle)
+	conn := c.mu.conn
+	if conn == nil || conn.Ended() {
+		e.Idle = e.Frozen
+		return e
+	}
+	state, q := stateOfProcess(dir, conn.PID()), conn.Question()
+	e.Answered, e.Unanswered = since(now, q.Answered), since(now, q.Asked)
+	// A running statement may legitimately sleep for a long time, for example on a lock. So a sleeping
+	// process counts as idle only if it has not begun to respond, which it does as soon as it is scheduled.
+	idle := !q.Asked.IsZero() && (state.stopped() || state.sleeps() && !q.Begun)
+	c.mu.process = c.mu.process.observe(now, state, idle)
+	e.Idle = since(now, c.mu.process.idle)
+	return e
+}
+
+// since returns the time from t to now, but at least one nanosecond. It returns 0 if t is the zero time.
+func since(now, t time.Time) time.Duration {
+	if t.IsZero() {
+		return 0
+	}
+	return max(now.Sub(t), 1)
+}

@@ -1,0 +1,348 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pgproxy/pgproxy/internal/pgproc"
+)
+
+// These suffixes name the siblings of a directory that a rebuild replaces. A directory with newSuffix holds a
+// base backup that no server has run on. A directory with oldSuffix holds the replaced data, and is removed
+// once the rebuilt server streams.
+const (
+	newSuffix = ".pgproxy-new"
+	oldSuffix = ".pgproxy-old"
+)
+
+// swap is the persistent record of a rebuild in progress. It is written before each phase.
+type swap struct {
+	Recovery uint64    `json:"recovery,omitempty"` // ID of the cluster.Recovery that requested the rebuild, or 0
+	Phase    swapPhase `json:"phase"`
+	InPlace  bool      `json:"in_place,omitempty"`
+	// Dirs are the directories that the rebuild replaces: external tablespaces, an external pg_wal, and
+	// always last the data directory.
+	Dirs []string `json:"dirs"`
+}
+
+type swapPhase string
+
+const (
+	swapCopying swapPhase = "copying" // the new directories are incomplete
+	swapMoving  swapPhase = "moving"  // the new directories are complete and are being moved into place
+	swapDone    swapPhase = "done"    // the new directories are in place; the old ones remain until the server streams
+)
+
+func (f files) swap() (*swap, error) { return readJSON[swap](f.path("rebuild.json")) }
+
+func (f files) setSwap(s *swap) error {
+	if s == nil {
+		return remove(f.path("rebuild.json"))
+	}
+	return writeJSON(f.path("rebuild.json"), s)
+}
+
+// resumeRebuild completes or rolls back a rebuild that was interrupted when pgproxy was killed. It runs
+// before the first inspection. If it fails, the next rebuild does the work, or the cleanup step once the
+// server streams.
+func (a *Agent) resumeRebuild() error {
+	s, err := a.files.swap()
+	if err != nil {
+		return err
+	}
+	dir := a.dataDir()
+	for _, d := range []string{dir, dir + newSuffix} {
+		if err := killBaseBackups(d); err != nil {
+			return err
+		}
+	}
+	running, err := pgproc.In(dir)
+	if err != nil {
+		return err
+	}
+	switch {
+	case s == nil:
+		// There is no record, but a directory with newSuffix is always safe to remove.
+		return removeAll(dir + newSuffix)
+	case s.Phase == swapMoving && exists(dir+newSuffix) && len(running) > 0:
+		// The old server has been started again. Its data directory is the first to be renamed, so nothing
+		// has been moved yet.
+		a.log.Warn("rebuild: the old server is running again; removing the base backup", "after", "an interruption")
+		return a.removeNewDirs(s)
+	case s.Phase == swapMoving:
+		a.log.Info("rebuild: replacing the old directories with the new ones", "after", "an interruption")
+		// If this fails, finishMove retries it.
+		return a.moveIntoPlace(s)
+	case s.Phase == swapCopying && !s.InPlace:
+		a.log.Info("rebuild: removing the incomplete base backup", "after", "an interruption")
+		return a.removeNewDirs(s)
+	}
+	// Either the rebuild is done, or it was in place and the marker causes it to be repeated.
+	return nil
+}
+
+// removeNewDirs removes the new directories of a rebuild. It first records them as incomplete, in case the
+// removal is interrupted.
+func (a *Agent) removeNewDirs(s *swap) error {
+	if s.Phase == swapMoving {
+		s.Phase = swapCopying
+		if err := a.files.setSwap(s); err != nil {
+			return err
+		}
+	}
+	for _, d := range s.Dirs {
+		if err := removeAll(d + newSuffix); err != nil {
+			return err
+		}
+	}
+	return a.files.setSwap(a.leftoversOf(s))
+}
+
+// leftoversOf returns the record to keep after the new directories of s have been removed. The record lists
+// the old directories of an earlier rebuild whose server never streamed. It is nil if there are none.
+func (a *Agent) leftoversOf(s *swap) *swap {
+	for _, d := range s.Dirs {
+		if exists(d + oldSuffix) {
+			return &swap{Phase: swapDone, Dirs: s.Dirs}
+		}
+	}
+	return nil
+}
+
+// missingDirError means that neither a directory nor its replacement exists.
+type missingDirError struct{ dir string }
+
+func (e *missingDirError) Error() string {
+	return e.dir + " does not exist: its disk may not be mounted"
+}
+
+// checkDirs returns a missingDirError if one of the directories cannot be found. For a tablespace that the
+// source has dropped, the directory with oldSuffix is sufficient.
+func (s *swap) checkDirs() error {
+	data := s.Dirs[len(s.Dirs)-1]
+	for _, d := range s.Dirs {
+		if !exists(d) && !exists(d+newSuffix) && (d == data || !exists(d+oldSuffix)) {
+			return &missingDirError{d}
+		}
+	}
+	return nil
+}
+
+// moveIntoPlace replaces the old directories with the new ones. It can be interrupted at any point and run
+// again. The old data directory is moved away first and the new one is moved in last, so that no server can
+// start in between. If a directory with oldSuffix already exists, the current directory comes from a rebuild
+// that never streamed, and is removed.
+func (a *Agent) moveIntoPlace(s *swap) error {
+	if err := s.checkDirs(); err != nil {
+		return err
+	}
+	data := s.Dirs[len(s.Dirs)-1]
+	if exists(data + newSuffix) {
+		if err := putAside(data); err != nil {
+			return err
+		}
+	}
+	// The host may have just restarted the old server, which would keep the port and the socket in use.
+	ctx, cancel := context.WithTimeout(context.Background(), immediateShutdownTimeout)
+	defer cancel()
+	if err := killAll(ctx, data+oldSuffix); err != nil {
+		return fmt.Errorf("kill old server: %w", err)
+	}
+	// Free the old server's shared memory, because the new server may need as much.
+	pgproc.FreeMemory(data + oldSuffix)
+	for _, d := range s.Dirs {
+		if !exists(d + newSuffix) {
+			continue
+		}
+		if err := putAside(d); err != nil {
+			return err
+		}
+		if err := rename(d+newSuffix, d); err != nil {
+			return err
+		}
+	}
+	if s.Recovery != 0 {
+		if err := a.files.setRebuilt(s.Recovery); err != nil {
+			return err
+		}
+	}
+	// The markers applied to the old data directory, not to the new one.
+	if err := errors.Join(a.files.unmark(data), a.files.setFenced(false)); err != nil {
+		return err
+	}
+	s.Phase = swapDone
+	return a.files.setSwap(s)
+}
+
+func putAside(dir string) error {
+	switch {
+	case !exists(dir):
+		return nil
+	case exists(dir + oldSuffix):
+		return errors.Join(rescueUserFiles(dir, dir+oldSuffix), removeAll(dir))
+	}
+	return rename(dir, dir+oldSuffix)
+}
+
+// removeLeftovers removes the directories that a finished or abandoned rebuild has left.
+func (a *Agent) removeLeftovers() error {
+	s, err := a.files.swap()
+	switch {
+	case err != nil || s == nil:
+		return err
+	case s.Phase == swapMoving, s.Phase == swapCopying && !s.InPlace:
+		// The new directories belong to a rebuild that is no longer wanted.
+		if err := a.removeNewDirs(s); err != nil {
+			return err
+		}
+	}
+	data := s.Dirs[len(s.Dirs)-1]
+	if exists(data+oldSuffix) && exists(data) {
+		names, err := userFiles(data + oldSuffix)
+		if err == nil {
+			err = moveUserFiles(data+oldSuffix, data, names)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	for _, d := range s.Dirs {
+		if err := removeAll(d + oldSuffix); err != nil {
+			return err
+		}
+	}
+	return a.files.setSwap(nil)
+}
+
+// removeAll removes a directory and its contents.
+func removeAll(dir string) error {
+	if err := os.RemoveAll(dir); err != nil {
+		return fmt.Errorf("remove directory: %w", err)
+	}
+	return nil
+}
+
+// emptyDir removes the contents of dir. It keeps dir itself, which may be a mount point.
+func emptyDir(dir string) error {
+	entries, err := os.ReadDir(dir)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("empty directory: %w", err)
+	}
+	for _, e := range entries {
+		if err := removeAll(filepath.Join(dir, e.Name())); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkRefillable returns an error if dir cannot be emptied, or cannot be created, for an in-place rebuild.
+// As a side effect, it removes empty subdirectories that this user cannot access.
+func checkRefillable(dir string) error {
+	if _, err := isMountPoint(mountTable, dir); err != nil {
+		return err
+	}
+	there := dir
+	for !exists(there) {
+		there = filepath.Dir(there)
+	}
+	const all = unix.R_OK | unix.W_OK | unix.X_OK
+	if err := unix.Access(there, all); err != nil {
+		return fmt.Errorf("no data was removed, because the base backup could not be written to %s: %s: %w", dir, there, err)
+	}
+	entries, err := os.ReadDir(dir)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("examine directory: %w", err)
+	}
+	for _, e := range entries {
+		// lost+found belongs to root, and pg_basebackup requires an empty directory. Removing it is safe,
+		// because fsck recreates it.
+		path := filepath.Join(dir, e.Name())
+		if e.IsDir() && unix.Access(path, all) != nil && os.Remove(path) != nil {
+			return fmt.Errorf("no data was removed, because %s belongs to another user and is not empty; move it elsewhere", path)
+		}
+	}
+	return nil
+}
+
+// checkReplaceable returns an error if a rebuild could not create a sibling of each of this server's
+// directories and swap it in.
+func (a *Agent) checkReplaceable() error {
+	data := a.dataDir()
+	dirs := []string{data}
+	links, err := filepath.Glob(filepath.Join(data, "pg_tblspc", "*"))
+	if err != nil {
+		return fmt.Errorf("list tablespaces: %w", err)
+	}
+	for _, link := range append(links, filepath.Join(data, "pg_wal")) {
+		if dir := resolve(link); dir != link {
+			dirs = append(dirs, dir)
+		}
+	}
+	for _, dir := range dirs {
+		if err := a.checkSiblingDir(dir); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkSiblingDir returns an error if no directory can be created next to dir and renamed to replace it.
+func (a *Agent) checkSiblingDir(dir string) error {
+	itself, err := isMountPoint(mountTable, dir)
+	if err != nil {
+		return err
+	}
+	if itself {
+		return final("cannot create a base backup next to %s: it is a mount point; %s", dir, a.inPlaceHint())
+	}
+	if err := unix.Access(filepath.Dir(dir), unix.W_OK|unix.X_OK); err != nil {
+		return final("cannot create a base backup next to %s: %w; %s", dir, err, a.inPlaceHint())
+	}
+	return nil
+}
+
+// mountTable is the file that lists the mount points that this process sees (proc_pid_mountinfo(5)).
+const mountTable = "/proc/self/mountinfo"
+
+var mountEscapes = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
+
+// isMountPoint reports whether dir is a mount point. It returns an error if there is a mount point below dir,
+// because that can be neither moved nor removed.
+func isMountPoint(table, dir string) (itself bool, err error) {
+	content, err := os.ReadFile(table)
+	if err != nil {
+		return false, fmt.Errorf("list mount points: %w", err)
+	}
+	for line := range strings.Lines(string(content)) {
+		point := mountEscapes.Replace(strings.Fields(line)[4])
+		if strings.HasPrefix(point, dir+"/") {
+			return false, fmt.Errorf("a rebuild cannot replace %s, because %s is a mount point: mount that disk elsewhere, and create a symbolic link to a directory on it",
+				dir, point)
+		}
+		itself = itself || point == dir
+	}
+	return itself, nil
+}
+
+func device(path string) (uint64, error) {
+	info, err := os.Stat(path)
+	if err != nil {
+		return 0, fmt.Errorf("examine directory: %w", err)
+	}
+	st, ok := info.Sys().(*syscall.Stat_t)
+	if !ok {
+		return 0, fmt.Errorf("examine directory %s: no device number", path)
+	}
+	return uint64(st.Dev), nil
+}

@@ -1,0 +1,87 @@
+package agent
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// bootID returns a string that changes with each start of the machine or container. An operator's manual
+// shutdown of the server is honored only until the next such start.
+func bootID() string {
+	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	first, _ := os.ReadFile("/proc/1/stat")
+	_, rest, _ := strings.Cut(string(first), ") ")
+	words := append(strings.Fields(rest), make([]string, 20)...)
+	return strings.TrimSpace(string(id)) + "/" + words[19] // starttime field of process 1 (proc_pid_stat(5))
+}
+
+// stopCause returns the saved reason why the server is stopped. It returns StoppedBeforeAgent if no reason
+// has been saved since the last boot.
+func (f files) stopCause() StopCause {
+	content, _ := os.ReadFile(f.path("stopped"))
+	cause, boot, _ := strings.Cut(strings.TrimSpace(string(content)), " ")
+	n, err := strconv.Atoi(cause)
+	if err != nil || boot != bootID() {
+		return StoppedBeforeAgent
+	}
+	return StopCause(n)
+}
+
+func (f files) setStopCause(cause StopCause) error {
+	if cause != StoppedByOperator && cause != StoppedFilled {
+		return remove(f.path("stopped"))
+	}
+	return writeFile(f.path("stopped"), fmt.Appendf(nil, "%d %s\n", cause, bootID()))
+}
+
+// saveStopCause writes the current StopCause to disk.
+func (a *Agent) saveStopCause() {
+	a.stopCauseMu.Lock()
+	defer a.stopCauseMu.Unlock()
+	if err := a.files.setStopCause(StopCause(a.stopCause.Load())); err != nil {
+		a.log.Warn("could not save why the server is stopped; pgproxy may start the server after its own restart", "err", err)
+	}
+}
+
+// binaryStamp returns the size and modification time of the postgres binary as a string, or "" if the binary
+// is not found.
+func (a *Agent) binaryStamp() string {
+	path, err := exec.LookPath(filepath.Join(a.cfg.BinDirectory, "postgres"))
+	if err != nil {
+		return ""
+	}
+	info, err := os.Stat(path)
+	if err != nil {
+		return ""
+	}
+	return fmt.Sprint(info.Size(), info.ModTime().UnixNano())
+}
+
+// packageManagers are the process names of package managers. A package manager stops the server for an
+// update, and may not start it again.
+var packageManagers = []string{"apt", "apt-get", "aptitude", "dpkg", "unattended-upgr", "dnf", "yum", "rpm", "zypper"}
+
+// packageManagerRunning reports whether one of the packageManagers is running.
+func packageManagerRunning() bool {
+	processes, _ := filepath.Glob("/proc/[0-9]*")
+	return slices.ContainsFunc(processes, isPackageManager)
+}
+
+// isPackageManager reports whether a directory in /proc belongs to a package manager. It excludes
+// unattended-upgrade-shutdown, which always runs and installs nothing. The kernel truncates that name to the
+// same string as unattended-upgrade.
+func isPackageManager(process string) bool {
+	// The process may have exited, and the name is then empty.
+	name, _ := os.ReadFile(filepath.Join(process, "comm"))
+	if !slices.Contains(packageManagers, strings.TrimSpace(string(name))) {
+		return false
+	}
+	command, _ := os.ReadFile(filepath.Join(process, "cmdline"))
+	// A zombie has an empty command line.
+	return len(command) > 0 && !strings.Contains(string(command), "unattended-upgrade-shutdown")
+}
