@@ -28,7 +28,7 @@ type lossyLink struct {
 }
 
 // carry takes a connection's bytes to the server at that address and back, until both sides have ended.
-func (k *lossyLink) carry(from net.Conn, address string) {
+func (k *lossyLink) relay(from net.Conn, address string) {
 	to, err := net.Dial("tcp", address)
 	if err != nil {
 		return
@@ -69,7 +69,7 @@ func (k *lossyLink) cut() {
 	})
 }
 
-func (k *lossyLink) mend() {
+func (k *lossyLink) restore() {
 	k.eachSocket(func(fd int) error {
 		err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0)
 		if errors.Is(err, unix.ENOENT) { // it has come since
@@ -105,7 +105,7 @@ func newLossy(t *testing.T) (*leased, *lossyLink) {
 			return
 		}
 		address := s.deps.Cluster.State().Backend("h1").Address
-		link := fake.NewServer(t, func(conn net.Conn) { k.carry(conn, address) })
+		link := fake.NewServer(t, func(conn net.Conn) { k.relay(conn, address) })
 		// From an address of its own, where no other program has had the port.
 		d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}, Control: pool.KeepPort}
 		s.dial = func(ctx context.Context, network, _ string) (net.Conn, error) {
@@ -155,7 +155,7 @@ func TestUnknownWriteNeverRunsLater(t *testing.T) {
 			l.awaitActive()
 			c.end(l)
 			wantCode(t, <-write, c.code)
-			link.mend()
+			link.restore()
 			l.sessionsEnd(link)
 			if got := l.ask("h1", "SELECT string_agg(n::text, ' ') FROM t"); got != "1" {
 				t.Errorf("rows %s", got)
@@ -185,7 +185,7 @@ func TestLastWriteOfAClientRuns(t *testing.T) {
 		return nil
 	})
 	l.Leave(netip.MustParseAddr("127.0.0.1"))
-	link.mend()
+	link.restore()
 	l.sessionsEnd(link)
 	if got := l.ask("h1", "SELECT string_agg(n::text, ' ' ORDER BY n) FROM t"); got != "1 2" {
 		t.Errorf("rows %s", got)

@@ -36,7 +36,7 @@ func (s *Server) watchListener(from net.Listener, a *admission.Acceptor) (admiss
 	}
 	_ = from.Close() // the runtime's poller would wake up for each connection, too
 	w := &watchedListener{acceptor: a}
-	if err := s.sessions.leastLoop().Add(&w.conn, fd, w); err != nil {
+	if err := s.sessions.leastLoadedLoop().Add(&w.conn, fd, w); err != nil {
 		return nil, err
 	}
 	return &w.conn, nil
@@ -99,7 +99,7 @@ func (f taskFunc) Turn(*netpoll.Loop) { f() }
 // socket. read is what has come already.
 func (c *startingConn) Secure(ctx context.Context, config *tls.Config, read []byte, timeout time.Duration) (tls.ConnectionState, error) {
 	k := c.socket
-	k.read = notify.NewSignal()
+	k.readReady = notify.NewSignal()
 	k.deadline = time.Now().Add(timeout)
 	k.owner.Store(nil)
 	first := newPrefixConn(k, read)
@@ -120,12 +120,12 @@ func (c *startingConn) Secure(ctx context.Context, config *tls.Config, read []by
 
 // takeOver makes an authenticated client one of the proxy, if there is room for it. ctx bounds its
 // session, which serve begins.
-func (s *Server) takeOver(ctx context.Context, a *admission.Client) (serve func(inTurn bool), err error) {
+func (s *Server) admitAuthenticated(ctx context.Context, a *admission.Client) (serve func(inLoop bool), err error) {
 	conn := a.Conn.(*startingConn)
 	k := conn.socket
-	c := &client{ClientInfo: a.ClientInfo, conn: k, raw: k, sock: k, loop: conn.loop, application: a.AppName, sentName: a.SentAppName()}
-	if c.sentName != c.AppName && s.connector.ServerMajor() >= 16 {
-		c.AppName = cleantext.ApplicationName(c.sentName, true)
+	c := &client{ClientInfo: a.ClientInfo, conn: k, raw: k, sock: k, loop: conn.loop, application: a.AppName, sentAppName: a.SentAppName()}
+	if c.sentAppName != c.AppName && s.connector.ServerMajor() >= 16 {
+		c.AppName = cleantext.ApplicationName(c.sentAppName, true)
 		c.application = c.AppName
 	}
 	if s.cfg.Load().Pool.AddHost {
@@ -140,17 +140,17 @@ func (s *Server) takeOver(ctx context.Context, a *admission.Client) (serve func(
 	}
 	k.keepUnread(a.Unread)
 	s.conns.Add(1)
-	return func(inTurn bool) { s.beginSession(ctx, c, inTurn) }, nil
+	return func(inLoop bool) { s.beginSession(ctx, c, inLoop) }, nil
 }
 
 // admit counts an authenticated client, which is told that it is in when its session
 // begins.
 func (s *Server) admit(c *client) error {
-	if err := s.countIn(c); err != nil {
+	if err := s.countClient(c); err != nil {
 		return err
 	}
-	c.renames = s.sessions.statements != nil && c.names()
-	if c.renames && c.SentAppName() != c.AppName { // the session compares it with the name that the server reports
+	c.overridesAppName = s.sessions.statements != nil && c.namesApplication()
+	if c.overridesAppName && c.SentAppName() != c.AppName { // the session compares it with the name that the server reports
 		c.setAppName(c.AppName)
 	}
 	c.Unsent = pgwire.AppendAuthentication(c.Unsent, pgwire.AuthOK, nil)
@@ -158,7 +158,7 @@ func (s *Server) admit(c *client) error {
 }
 
 // countIn counts a client, or returns the error for the limit that it would exceed.
-func (s *Server) countIn(c *client) error {
+func (s *Server) countClient(c *client) error {
 	if c.Console {
 		return s.admitConsole()
 	}
@@ -179,31 +179,31 @@ func (s *Server) countIn(c *client) error {
 
 // beginSession begins the session of a client that was admitted, at once where that does not wait. inTurn: the caller is the
 // client's event loop.
-func (s *Server) beginSession(ctx context.Context, c *client, inTurn bool) {
+func (s *Server) beginSession(ctx context.Context, c *client, inLoop bool) {
 	k := c.sock
-	alone := c.Replication != pgwire.ReplicationNone || c.Console // a goroutine serves it until its end
-	if !alone {
-		if params := s.sessions.paramsNow(c); params != nil {
-			s.sessions.startSessionNow(ctx, c, params, inTurn)
+	ownGoroutine := c.Replication != pgwire.ReplicationNone || c.Console // a goroutine serves it until its end
+	if !ownGoroutine {
+		if params := s.sessions.paramsIfReady(c); params != nil {
+			s.sessions.startSessionNow(ctx, c, params, inLoop)
 			return
 		}
-		k.read = notify.NewSignal()
+		k.readReady = notify.NewSignal()
 	}
 	k.owner.Store(nil)
 	go func() {
-		if alone {
+		if ownGoroutine {
 			if err := c.unwatch(s.cfg.Load().Listen.Keepalive); err != nil {
 				s.closeClient(c, err)
 				return
 			}
 		}
-		s.session(ctx, c)
+		s.serveClient(ctx, c)
 	}()
 }
 
 // session begins the session of a client that was admitted, which calls ended at its end. A replication
 // client, and one of PgBouncer's console, is served until its end. ctx bounds both.
-func (s *Server) session(ctx context.Context, c *client) {
+func (s *Server) serveClient(ctx context.Context, c *client) {
 	switch {
 	case c.Console:
 		s.closeClient(c, s.serveConsole(ctx, c))
@@ -230,12 +230,12 @@ func (s *Server) closeClient(c *client, err error) {
 // sessionEnded counts out a client whose session has ended.
 func (s *Server) sessionEnded(c *client) {
 	s.sessions.logins.loggedOut(c)
-	s.countOut(c)
+	s.uncountClient(c)
 	s.conns.Done()
 }
 
 // countOut counts out a client that was admitted.
-func (s *Server) countOut(c *client) {
+func (s *Server) uncountClient(c *client) {
 	if c.Console {
 		s.sessions.consoles.admitted.Add(-1)
 		return

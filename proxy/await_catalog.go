@@ -37,8 +37,8 @@ func startsVacuum(input []byte) bool {
 // holdsVacuum keeps input that begins with VACUUM until the reading of the catalog that is under way has ended, and
 // reports whether it does. The reading's snapshot may be older than the client's last commit, and VACUUM would then mark
 // no page all-visible. A reading that begins later does no harm. The lock is held.
-func (s *clientSession) holdsVacuum(input []byte) bool {
-	reading := s.env.catalog.reading.Load()
+func (s *clientSession) delayVacuum(input []byte) bool {
+	reading := s.env.catalog.loading.Load()
 	if reading == nil || !startsVacuum(input) {
 		return false
 	}

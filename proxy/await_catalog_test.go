@@ -60,7 +60,7 @@ func TestVacuumWaitsForTheCatalog(t *testing.T) {
 		}
 	}
 	slow <- l.pg.Primary()
-	l.sessions.catalogs.of(pgtest.AppDatabase).invalidate(false)
+	l.sessions.catalogs.forDatabase(pgtest.AppDatabase).invalidate(false)
 	<-holding
 	exec("SET synchronous_commit = on; INSERT INTO t SELECT generate_series(1, 1000)")
 	vacuumed := make(chan struct{})

@@ -12,22 +12,22 @@ const maxSampleWait = 100 * time.Millisecond
 
 // maxCrowdWait replaces maxSampleWait if the read would have to wait for the primary, too, and the
 // session holds nothing that others wait for.
-const maxCrowdWait = time.Second
+const maxSampleWaitPoolBusy = time.Second
 
 // awaitSamples has the core check each new sample until it stops waiting or bound is over. If it must
 // wait on after that it checks once per bound, since many sessions may do the same.
-func (s *clientSession) awaitSamples(ctx context.Context, bound time.Duration) {
-	timer := time.NewTimer(bound)
+func (s *clientSession) awaitSamples(ctx context.Context, timeout time.Duration) {
+	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	late := false
 	for waiting := true; waiting; {
 		changed := s.shared.sampler.Changed()
 		if late {
 			changed = nil
-			timer.Reset(bound)
+			timer.Reset(timeout)
 		}
 		s.mu.Lock()
-		s.progressed() // goOn asks again
+		s.noteProgress() // goOn asks again
 		s.mu.Unlock()
 		select {
 		case <-changed:

@@ -128,7 +128,7 @@ func BenchmarkEnvironment(b *testing.B) {
 	sh := benchServer(b, lb.ModeStatement, state, map[string]cluster.Observation{
 		"h2": {Alive: true, Ready: true, Role: cluster.RoleStandby, Timeline: 1},
 	}).sessions
-	sh.route()
+	sh.updateRouting()
 	for _, c := range []struct {
 		name, text, tag string
 		slot            session.Slot
@@ -143,8 +143,8 @@ func BenchmarkEnvironment(b *testing.B) {
 				s := &clientSession{shared: sh, client: testClient("u"), id: sh.lastID.Add(1)}
 				e := newSessionEnv(sh, s)
 				s.mu.core = session.New(e)
-				e.catalog.loaded(lbtest.Catalog(lbtest.Schema{Tables: []string{"pgbench_accounts"}}), false, 0, 0)
-				s.mu.servers[c.slot] = &attachedConn{loan: &pool.LeasedConn{BackendConn: &pool.BackendConn{Backend: "h2"}}}
+				e.catalog.install(lbtest.Catalog(lbtest.Schema{Tables: []string{"pgbench_accounts"}}), false, 0, 0)
+				s.mu.servers[c.slot] = &attachedConn{serverConn: &pool.LeasedConn{BackendConn: &pool.BackendConn{Backend: "h2"}}}
 				for pb.Next() {
 					e.Classify(text)
 					if c.slot == session.Standby {
@@ -154,7 +154,7 @@ func BenchmarkEnvironment(b *testing.B) {
 					}
 					e.Routed(c.slot)
 					s.clock.note(e.time(), stateIdle, stateActive, false)
-					e.tick(0)
+					e.setTime(0)
 					e.Completed(c.slot, tag)
 					e.Mark()
 					e.Answered(c.slot)
@@ -162,7 +162,7 @@ func BenchmarkEnvironment(b *testing.B) {
 						e.NoteWrites([]lb.Tables{{Known: true, Buckets: []uint16{7}}})
 					}
 					s.clock.note(e.time(), stateActive, stateIdle, false)
-					e.tick(0)
+					e.setTime(0)
 				}
 			})
 		})
@@ -173,7 +173,7 @@ func BenchmarkEnvironment(b *testing.B) {
 // before it is written, and after its answer was read.
 func BenchmarkHolds(b *testing.B) {
 	log := clustertest.NewLog(testState("h:1"))
-	t := pool.NewPrimaryTerm("h1", 1, log, always{})
+	t := pool.NewPrimaryTerm("h1", 1, log, unlimitedLease{})
 	for b.Loop() {
 		if !t.Valid() {
 			b.Fatal("does not hold")

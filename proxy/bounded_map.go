@@ -5,9 +5,9 @@ import "sync"
 // boundedMap holds a value for each of a bounded number of keys. With more keys, any one is dropped for
 // each new one, and drop tells those who still have its value to get another.
 type boundedMap[K comparable, V any] struct {
-	most  int
-	begin func() *V
-	drop  func(*V)
+	maxKeys  int
+	newValue func() *V
+	onEvict  func(*V)
 
 	mu struct {
 		sync.Mutex
@@ -25,14 +25,14 @@ func (r *boundedMap[K, V]) get(key K) *V {
 	if r.mu.values == nil {
 		r.mu.values = make(map[K]*V)
 	}
-	if len(r.mu.values) >= r.most {
+	if len(r.mu.values) >= r.maxKeys {
 		for k, old := range r.mu.values {
-			r.drop(old)
+			r.onEvict(old)
 			delete(r.mu.values, k)
 			break
 		}
 	}
-	v := r.begin()
+	v := r.newValue()
 	r.mu.values[key] = v
 	return v
 }

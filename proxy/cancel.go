@@ -28,7 +28,7 @@ const (
 	maxCancels    = 64
 	// elsewhereTimeout bounds the search for a session on the other members, the
 	// CancelRequest of the one that has it included.
-	elsewhereTimeout = 3 * time.Second
+	remoteCancelTimeout = 3 * time.Second
 )
 
 // canceler is a session whose statement can be cancelled.
@@ -36,7 +36,7 @@ type canceler interface {
 	// beginCancel returns the loan of the server that works for the session now, whose
 	// beginCancel it has called, or nil, and whether what it does may be a commit. It is
 	// called by other goroutines than the session's.
-	beginCancel() (loan *pool.LeasedConn, mayCommit bool)
+	beginCancel() (serverConn *pool.LeasedConn, mayCommit bool)
 	// cancelWaiting cancels a statement that no server works for yet; false: there is
 	// none. It blocks until ctx ends at most.
 	cancelWaiting(ctx context.Context) bool
@@ -45,15 +45,15 @@ type canceler interface {
 // cancelRegistry knows by which key each session is cancelled. The keys are our
 // own: a client never learns a server's.
 type cancelRegistry struct {
-	connector   *backend.Connector
-	waits       *commitWaits
-	elsewhere   func(ctx context.Context, pid uint32, secret []byte) bool // nil: there are no others
-	slots       chan struct{}
-	unknownKeys *cancelLimiter
-	refused     logthrottle.Throttle
-	kept        logthrottle.Throttle
-	outcomes    *prometheus.CounterVec
-	log         *slog.Logger
+	connector    *backend.Connector
+	syncRep      *syncRepChecker
+	cancelRemote func(ctx context.Context, pid uint32, secret []byte) bool // nil: there are no others
+	slots        chan struct{}
+	unknownKeys  *cancelLimiter
+	refusedLog   logthrottle.Throttle
+	withheldLog  logthrottle.Throttle
+	outcomes     *prometheus.CounterVec
+	log          *slog.Logger
 
 	mu struct {
 		sync.Mutex
@@ -63,15 +63,15 @@ type cancelRegistry struct {
 
 // cancelEntry is a session in the registry.
 type cancelEntry struct {
-	target canceler
-	next   *cancelEntry // with the same process id, as those of different servers may be
-	pid    uint32
-	len    uint8 // of the secret
-	bytes  [secretLen32]byte
+	target    canceler
+	next      *cancelEntry // with the same process id, as those of different servers may be
+	pid       uint32
+	secretLen uint8 // of the secret
+	secretBuf [secretLen32]byte
 }
 
 // secret is what a CancelRequest has to show beside the process id.
-func (e *cancelEntry) secret() []byte { return e.bytes[:e.len] }
+func (e *cancelEntry) secret() []byte { return e.secretBuf[:e.secretLen] }
 
 // What becomes of a CancelRequest: labels of pgproxy_cancels_total.
 const (
@@ -85,9 +85,9 @@ const (
 	cancelRefused   = "refused"   // this member does not know the key, and its sender guesses too much
 )
 
-func newCancelRegistry(to *backend.Connector, w *commitWaits, deps Deps) (*cancelRegistry, error) {
+func newCancelRegistry(to *backend.Connector, w *syncRepChecker, deps Deps) (*cancelRegistry, error) {
 	r := &cancelRegistry{
-		connector: to, waits: w, elsewhere: deps.CancelElsewhere,
+		connector: to, syncRep: w, cancelRemote: deps.CancelElsewhere,
 		slots: make(chan struct{}, maxCancels), unknownKeys: newCancelLimiter(), log: deps.Logger,
 		outcomes: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "pgproxy_cancels_total",
@@ -109,9 +109,9 @@ func (r *cancelRegistry) count(outcome string) { r.outcomes.WithLabelValues(outc
 // register makes a key for a session that is told the process id pid. long: the
 // client speaks protocol 3.2. unregister must be called once, when the session ends.
 func (r *cancelRegistry) register(pid uint32, long bool, target canceler) *cancelEntry {
-	e := &cancelEntry{pid: pid, target: target, len: secretLen30}
+	e := &cancelEntry{pid: pid, target: target, secretLen: secretLen30}
 	if long {
-		e.len = secretLen32
+		e.secretLen = secretLen32
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -155,33 +155,33 @@ func (r *cancelRegistry) find(pid uint32, secret []byte) *cancelEntry {
 // for on the others. A key that nobody has, and a session with which no server is busy,
 // are passed over in silence.
 func (r *cancelRegistry) cancel(ctx context.Context, from netip.AddrPort, pid uint32, secret []byte) error {
-	if known, err := r.here(ctx, pid, secret); known {
+	if known, err := r.cancelLocal(ctx, pid, secret); known {
 		return err
 	}
-	if r.elsewhere == nil || len(secret) != secretLen30 && len(secret) != secretLen32 {
+	if r.cancelRemote == nil || len(secret) != secretLen30 && len(secret) != secretLen32 {
 		r.count(cancelUnknown)
 		return nil
 	}
 	if !r.unknownKeys.allow(from.Addr()) {
 		r.count(cancelRefused)
-		if n := r.refused.Count(""); n > 0 {
+		if n := r.refusedLog.Count(""); n > 0 {
 			r.log.Info("cancel requests refused: too many with unknown keys from one address", "client", admission.AddrName(from), "times", n)
 		}
 		return nil
 	}
-	ctx, done := context.WithTimeout(ctx, elsewhereTimeout)
+	ctx, done := context.WithTimeout(ctx, remoteCancelTimeout)
 	defer done()
-	if !r.elsewhere(ctx, pid, secret) {
+	if !r.cancelRemote(ctx, pid, secret) {
 		r.count(cancelUnknown)
 		return nil
 	}
-	r.unknownKeys.giveBack(from.Addr())
+	r.unknownKeys.refund(from.Addr())
 	r.count(cancelElsewhere)
 	return nil
 }
 
 // here cancels what runs for the session with that key, if this member has it.
-func (r *cancelRegistry) here(ctx context.Context, pid uint32, secret []byte) (known bool, err error) {
+func (r *cancelRegistry) cancelLocal(ctx context.Context, pid uint32, secret []byte) (known bool, err error) {
 	r.mu.Lock()
 	e := r.find(pid, secret)
 	r.mu.Unlock()
@@ -194,11 +194,11 @@ func (r *cancelRegistry) here(ctx context.Context, pid uint32, secret []byte) (k
 		r.count(cancelWaited)
 		return true, nil
 	}
-	return true, r.cancelFor(ctx, e.target)
+	return true, r.cancelSession(ctx, e.target)
 }
 
 // cancelFor cancels what runs for a session, if anything does.
-func (r *cancelRegistry) cancelFor(ctx context.Context, target canceler) error {
+func (r *cancelRegistry) cancelSession(ctx context.Context, target canceler) error {
 	ctx, done := context.WithTimeout(ctx, cancelTimeout)
 	defer done()
 	select {
@@ -208,33 +208,33 @@ func (r *cancelRegistry) cancelFor(ctx context.Context, target canceler) error {
 		r.count(cancelFailed)
 		return fmt.Errorf("wait to cancel: %w", ctx.Err())
 	}
-	loan, mayCommit := target.beginCancel()
-	if loan == nil {
+	serverConn, mayCommit := target.beginCancel()
+	if serverConn == nil {
 		r.count(cancelIdle)
 		return nil
 	}
-	return r.send(ctx, loan, mayCommit)
+	return r.send(ctx, serverConn, mayCommit)
 }
 
 // send sends a CancelRequest to the server of a loan after its beginCancel, and ends
 // what that began. A commit that waits for a synchronous standby is left alone; one that
 // begins to wait after the look is answered with a warning, which is not taken for
 // success.
-func (r *cancelRegistry) send(ctx context.Context, loan *pool.LeasedConn, mayCommit bool) error {
+func (r *cancelRegistry) send(ctx context.Context, serverConn *pool.LeasedConn, mayCommit bool) error {
 	lost := false
-	defer func() { loan.EndCancel(lost) }()
+	defer func() { serverConn.EndCancel(lost) }()
 	if mayCommit {
-		if forbidden, why := r.waits.forbidsCancel(ctx, loan); forbidden {
+		if forbidden, why := r.syncRep.forbidsCancel(ctx, serverConn); forbidden {
 			r.count(cancelCommit)
-			if n := r.kept.Count(""); n > 0 {
+			if n := r.withheldLog.Count(""); n > 0 {
 				r.log.Info("cancel request not passed on: a commit waits for a synchronous standby, or may do so",
-					"backend", loan.Backend, "times", n, "error", why)
+					"backend", serverConn.Backend, "times", n, "error", why)
 			}
 			return nil
 		}
 	}
 	var err error
-	if lost, err = r.connector.Cancel(ctx, loan.Address, loan.PID, loan.Secret); err != nil {
+	if lost, err = r.connector.Cancel(ctx, serverConn.Address, serverConn.PID, serverConn.Secret); err != nil {
 		r.count(cancelFailed)
 		return err
 	}

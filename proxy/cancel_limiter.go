@@ -21,7 +21,7 @@ const (
 	maxLimitedNetworks = 4096
 	// sweepInterval is how often networks with nothing to remember are forgotten, when
 	// there are maxLimitedNetworks.
-	sweepInterval = time.Second
+	limiterSweepInterval = time.Second
 )
 
 // cancelLimiter bounds the CancelRequests with unknown keys, by network.
@@ -29,7 +29,7 @@ type cancelLimiter struct {
 	mu struct {
 		sync.Mutex
 		byNetwork map[netip.Prefix]*cancelBudget
-		rest      cancelBudget // of the networks that are not in byNetwork
+		overflow  cancelBudget // of the networks that are not in byNetwork
 		swept     time.Time
 	}
 }
@@ -52,7 +52,7 @@ func (l *cancelLimiter) allow(from netip.Addr) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
-	b := l.of(halfopen.Network(from), now)
+	b := l.budgetFor(halfopen.Network(from), now)
 	b.refill(now)
 	if b.used+1 > unknownKeyBurst {
 		return false
@@ -62,7 +62,7 @@ func (l *cancelLimiter) allow(from netip.Addr) bool {
 }
 
 // giveBack undoes allow: the key was a real one.
-func (l *cancelLimiter) giveBack(from netip.Addr) {
+func (l *cancelLimiter) refund(from netip.Addr) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if a := l.mu.byNetwork[halfopen.Network(from)]; a != nil {
@@ -71,7 +71,7 @@ func (l *cancelLimiter) giveBack(from netip.Addr) {
 }
 
 // of returns the budget of a network; the lock is held.
-func (l *cancelLimiter) of(key netip.Prefix, now time.Time) *cancelBudget {
+func (l *cancelLimiter) budgetFor(key netip.Prefix, now time.Time) *cancelBudget {
 	if a := l.mu.byNetwork[key]; a != nil {
 		return a
 	}
@@ -79,7 +79,7 @@ func (l *cancelLimiter) of(key netip.Prefix, now time.Time) *cancelBudget {
 		l.sweep(now)
 	}
 	if len(l.mu.byNetwork) >= maxLimitedNetworks {
-		return &l.mu.rest
+		return &l.mu.overflow
 	}
 	b := new(cancelBudget)
 	l.mu.byNetwork[key] = b
@@ -88,7 +88,7 @@ func (l *cancelLimiter) of(key netip.Prefix, now time.Time) *cancelBudget {
 
 // sweep forgets the networks whose budget is full again.
 func (l *cancelLimiter) sweep(now time.Time) {
-	if now.Sub(l.mu.swept) < sweepInterval {
+	if now.Sub(l.mu.swept) < limiterSweepInterval {
 		return
 	}
 	l.mu.swept = now

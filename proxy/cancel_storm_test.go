@@ -51,7 +51,7 @@ func storm(t *testing.T, l *leased) {
 	var wg sync.WaitGroup
 	var struck atomic.Int64
 	for i := range stormSessions {
-		s := &stormy{
+		s := &stormSession{
 			t: t, name: i, conn: l.client(), began: began,
 			random: rand.New(rand.NewPCG(seed, uint64(i))),
 		}
@@ -76,7 +76,7 @@ func storm(t *testing.T, l *leased) {
 }
 
 // stormy is one session of a storm and what is known of its cancels.
-type stormy struct {
+type stormSession struct {
 	t      *testing.T
 	name   int
 	conn   *pgx.Conn
@@ -94,7 +94,7 @@ type stormy struct {
 type span struct{ start, end time.Duration }
 
 // cancel sends cancel requests until ctx ends.
-func (s *stormy) cancel(ctx context.Context, random *rand.Rand) {
+func (s *stormSession) cancel(ctx context.Context, random *rand.Rand) {
 	for ctx.Err() == nil {
 		pause := time.NewTimer(time.Duration(random.IntN(8000)) * time.Microsecond)
 		select {
@@ -119,7 +119,7 @@ func (s *stormy) cancel(ctx context.Context, random *rand.Rand) {
 
 // cancelledIn reports that a cancel of the session was under way at some moment of that
 // time.
-func (s *stormy) cancelledIn(d span) bool {
+func (s *stormSession) cancelledIn(d span) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.ContainsFunc(s.mu.cancels, func(c span) bool {
@@ -128,7 +128,7 @@ func (s *stormy) cancelledIn(d span) bool {
 }
 
 // step runs a short statement, or a transaction of some.
-func (s *stormy) step() {
+func (s *stormSession) step() {
 	if s.random.IntN(3) > 0 {
 		s.exec(s.statement())
 		return
@@ -151,7 +151,7 @@ func (s *stormy) step() {
 	s.t.Errorf("session %d: no end of its transaction", s.name)
 }
 
-func (s *stormy) statement() string {
+func (s *stormSession) statement() string {
 	switch s.random.IntN(3) {
 	case 0:
 		return fmt.Sprintf("SELECT pg_sleep(%f)", s.random.Float64()/200)
@@ -162,7 +162,7 @@ func (s *stormy) statement() string {
 }
 
 // exec runs a statement, which nobody but the session itself may have cancelled.
-func (s *stormy) exec(sql string) bool {
+func (s *stormSession) exec(sql string) bool {
 	d := span{start: time.Since(s.began)}
 	_, err := s.conn.Exec(context.WithoutCancel(s.t.Context()), sql, pgx.QueryExecModeSimpleProtocol)
 	d.end = time.Since(s.began)

@@ -13,16 +13,16 @@ import (
 )
 
 // commitWaitQuery tells what a process waits for, and whether the monitor may know.
-const commitWaitQuery = `SELECT coalesce(wait_event, ''), coalesce(state <> 'disabled', false)
+const waitEventQuery = `SELECT coalesce(wait_event, ''), coalesce(state <> 'disabled', false)
 FROM pg_stat_activity WHERE pid = $1`
 
-var errNotAllowedToSee = errors.New("the server does not say what the process waits for")
+var errWaitEventHidden = errors.New("the server does not say what the process waits for")
 
 // commitWaits asks the primary whether a process waits for a synchronous standby to
 // confirm its commit. PostgreSQL makes a commit that is cancelled then visible although
 // no standby may have it: after a failover it would be gone. It is safe for concurrent
 // use.
-type commitWaits struct {
+type syncRepChecker struct {
 	cluster   Cluster
 	connector *backend.Connector
 
@@ -32,24 +32,24 @@ type commitWaits struct {
 	closed bool
 }
 
-func newCommitWaits(c Cluster, to *backend.Connector) *commitWaits {
-	return &commitWaits{cluster: c, connector: to, lock: make(chan struct{}, 1)}
+func newSyncRepChecker(c Cluster, to *backend.Connector) *syncRepChecker {
+	return &syncRepChecker{cluster: c, connector: to, lock: make(chan struct{}, 1)}
 }
 
 // forbidsCancel reports that the server of a loan must not be told to cancel what it
 // does, which may be a commit. Without synchronous standbys it costs nothing. err is why
 // the server was not asked or did not answer; then it is to be feared.
-func (w *commitWaits) forbidsCancel(ctx context.Context, loan *pool.LeasedConn) (forbidden bool, err error) {
-	if loan.Term == nil || w.cluster.State().Sync.Method == cluster.SyncNone {
+func (w *syncRepChecker) forbidsCancel(ctx context.Context, serverConn *pool.LeasedConn) (forbidden bool, err error) {
+	if serverConn.Term == nil || w.cluster.State().Sync.Method == cluster.SyncNone {
 		return false, nil
 	}
 	ctx, done := context.WithTimeout(ctx, w.connector.Patience)
 	defer done()
-	waits, err := w.ask(ctx, loan)
+	waits, err := w.inSyncRepWait(ctx, serverConn)
 	return waits || err != nil, err
 }
 
-func (w *commitWaits) ask(ctx context.Context, loan *pool.LeasedConn) (waits bool, err error) {
+func (w *syncRepChecker) inSyncRepWait(ctx context.Context, serverConn *pool.LeasedConn) (waits bool, err error) {
 	select {
 	case w.lock <- struct{}{}:
 		defer func() { <-w.lock }()
@@ -59,29 +59,29 @@ func (w *commitWaits) ask(ctx context.Context, loan *pool.LeasedConn) (waits boo
 	if w.closed {
 		return false, net.ErrClosed
 	}
-	if t := termOf(loan.Term); w.conn == nil || !w.conn.Current(t) {
-		w.drop()
-		b := cluster.Backend{Name: loan.Backend, Address: loan.Address}
+	if t := termOf(serverConn.Term); w.conn == nil || !w.conn.Current(t) {
+		w.closeConn()
+		b := cluster.Backend{Name: serverConn.Backend, Address: serverConn.Address}
 		if w.conn, err = w.connector.OpenMonitor(ctx, b, t, "", w.connector.Patience); err != nil {
 			return false, err
 		}
 	}
 	var event string
 	var visible bool
-	err = w.conn.QueryRow(ctx, commitWaitQuery, int32(loan.PID)).Scan(&event, &visible)
+	err = w.conn.QueryRow(ctx, waitEventQuery, int32(serverConn.PID)).Scan(&event, &visible)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		return false, nil // it has ended
 	case err != nil:
 		return false, err
 	case !visible:
-		return false, errNotAllowedToSee
+		return false, errWaitEventHidden
 	}
 	return event == "SyncRep", nil
 }
 
 // drop closes the connection; the lock is held.
-func (w *commitWaits) drop() {
+func (w *syncRepChecker) closeConn() {
 	if w.conn != nil {
 		w.conn.Close()
 		w.conn = nil
@@ -89,9 +89,9 @@ func (w *commitWaits) drop() {
 }
 
 // close ends the connection; who asks afterwards gets no answer.
-func (w *commitWaits) close() {
+func (w *syncRepChecker) close() {
 	w.lock <- struct{}{}
 	defer func() { <-w.lock }()
-	w.drop()
+	w.closeConn()
 	w.closed = true
 }

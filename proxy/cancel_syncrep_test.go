@@ -81,7 +81,7 @@ func TestCancelOfACommitThatWaitsForAStandby(t *testing.T) {
 				}
 			}
 		}
-		if err := l.cancelInVain(conn, commit, i+1); err != nil {
+		if err := l.cancelIgnored(conn, commit, i+1); err != nil {
 			t.Errorf("%s: %v", commit, err)
 		}
 	}
@@ -89,7 +89,7 @@ func TestCancelOfACommitThatWaitsForAStandby(t *testing.T) {
 
 // cancelInVain runs what waits for a standby at its end, has it cancelled meanwhile, which
 // is the n-th cancel of the test and must not be passed on, and lets it end.
-func (l *leased) cancelInVain(conn *pgx.Conn, sql string, n int) error {
+func (l *leased) cancelIgnored(conn *pgx.Conn, sql string, n int) error {
 	l.t.Helper()
 	done := l.run(conn, sql)
 	l.await("h1", ofClients(waitsForStandby), "1")
@@ -135,7 +135,7 @@ func TestCancelWhenNobodyKnowsWhatTheServerWaitsFor(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if err := l.cancelInVain(conn, "DELETE FROM t; INSERT INTO t VALUES (1)", i+1); err != nil {
+		if err := l.cancelIgnored(conn, "DELETE FROM t; INSERT INTO t VALUES (1)", i+1); err != nil {
 			t.Errorf("%s: %v", reason, err)
 		}
 	}
@@ -144,7 +144,7 @@ func TestCancelWhenNobodyKnowsWhatTheServerWaitsFor(t *testing.T) {
 func TestCancelWithoutSynchronousStandbysAsksNobody(t *testing.T) {
 	l := newWaiting(t, false, func(_ *Config, s *Server) {
 		if s != nil {
-			s.waits.connector = nil
+			s.syncRep.connector = nil
 		}
 	})
 	conn := l.client()

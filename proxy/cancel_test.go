@@ -28,7 +28,7 @@ func cancelServer(t *testing.T) (*fake.Server, chan []byte) {
 	return fake.NewServer(t, func(conn net.Conn) { got <- fake.ReadStartup(conn) }), got
 }
 
-func loanOn(address string, pid uint32) *pool.LeasedConn {
+func connOn(address string, pid uint32) *pool.LeasedConn {
 	return &pool.LeasedConn{BackendConn: &pool.BackendConn{Address: address, PID: pid, Secret: []byte("real")}}
 }
 
@@ -39,8 +39,8 @@ func TestCancelGoesToTheRightServer(t *testing.T) {
 	cfg.BackendTLS.Mode = backend.SSLDisable
 	s := serveTest(t, cfg, newFakeCluster(testState()), Deps{}, nil)
 	// Two sessions on two servers that happen to have equal process ids.
-	key1, end1 := registered(s.cancels, 42, false, loanTarget{loanOn(first.Address, 42)})
-	key2, end2 := registered(s.cancels, 42, true, loanTarget{loanOn(second.Address, 7)})
+	key1, end1 := registered(s.cancels, 42, false, connCanceler{connOn(first.Address, 42)})
+	key2, end2 := registered(s.cancels, 42, true, connCanceler{connOn(second.Address, 7)})
 	defer end1()
 	if len(key1) != 4 || len(key2) != 32 {
 		t.Fatalf("keys of %d and %d bytes", len(key1), len(key2))
@@ -103,7 +103,7 @@ func TestCancelByEveryWay(t *testing.T) {
 		},
 	} {
 		for _, long := range []bool{false, true} {
-			key, end := registered(s.cancels, 42, long, loanTarget{loanOn(server.Address, 7)})
+			key, end := registered(s.cancels, 42, long, connCanceler{connOn(server.Address, 7)})
 			conn := dial()
 			send(t, conn, pgwire.AppendCancelRequest(nil, 42, key))
 			wantClosed(t, conn)
@@ -171,8 +171,8 @@ func wantOutcomes(t *testing.T, r *cancelRegistry, want map[string]int) {
 // noTarget is a session with which no server is busy.
 type noTarget struct{}
 
-func (noTarget) beginCancel() (loan *pool.LeasedConn, mayCommit bool) { return nil, false }
-func (noTarget) cancelWaiting(context.Context) bool                   { return false }
+func (noTarget) beginCancel() (serverConn *pool.LeasedConn, mayCommit bool) { return nil, false }
+func (noTarget) cancelWaiting(context.Context) bool                         { return false }
 
 func TestCancelWithoutServer(t *testing.T) {
 	r := testCancels(t, nil)
@@ -284,7 +284,7 @@ func TestCancelLimiterIsBounded(t *testing.T) {
 		if allowed != maxLimitedNetworks+unknownKeyBurst || len(g.mu.byNetwork) != maxLimitedNetworks {
 			t.Errorf("%d allowed, %d remembered, want %d and %d", allowed, len(g.mu.byNetwork), maxLimitedNetworks+unknownKeyBurst, maxLimitedNetworks)
 		}
-		advance(sweepInterval)
+		advance(limiterSweepInterval)
 		if !g.allow(from(-1)) || len(g.mu.byNetwork) != 1 {
 			t.Errorf("%d are remembered that have nothing to be remembered", len(g.mu.byNetwork)-1)
 		}

@@ -15,19 +15,19 @@ import (
 )
 
 // noticing is a client that keeps its notices.
-type noticing struct {
+type noticeClient struct {
 	*pgx.Conn
 	t       *testing.T
 	notices []string
 }
 
-func (l *leased) noticing(t *testing.T, params map[string]string) *noticing {
+func (l *leased) noticing(t *testing.T, params map[string]string) *noticeClient {
 	t.Helper()
 	cfg, err := pgx.ParseConfig(appDSN(l.Server, ""))
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &noticing{t: t}
+	c := &noticeClient{t: t}
 	cfg.RuntimeParams = params
 	cfg.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) { c.notices = append(c.notices, n.Message) }
 	if c.Conn, err = pgx.ConnectConfig(t.Context(), cfg); err != nil {
@@ -36,7 +36,7 @@ func (l *leased) noticing(t *testing.T, params map[string]string) *noticing {
 	return c
 }
 
-func (c *noticing) do(texts ...string) {
+func (c *noticeClient) do(texts ...string) {
 	c.t.Helper()
 	for _, sql := range texts {
 		if _, err := c.Exec(c.t.Context(), sql); err != nil {
@@ -46,7 +46,7 @@ func (c *noticing) do(texts ...string) {
 }
 
 // hears checks which notices the client gets of one of each level.
-func (c *noticing) hears(want ...string) {
+func (c *noticeClient) wantNotices(want ...string) {
 	c.t.Helper()
 	c.notices = nil
 	c.do("DO $$BEGIN RAISE INFO 'info'; RAISE NOTICE 'notice'; RAISE WARNING 'warning'; END$$")
@@ -98,8 +98,8 @@ func TestCancelledWaitOfAQuietClient(t *testing.T) {
 					l.await("h1", ofClients(waitsForStandby), "1")
 					l.exec("h1", "postgres", "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE "+waitsForStandby)
 					wantCode(t, l.end(done), "08007")
-					client.hears(c.hears...)
-					client.hears(c.hears...)
+					client.wantNotices(c.hears...)
+					client.wantNotices(c.hears...)
 					c.commit = insert
 				}
 				if err := client.Close(t.Context()); err != nil || c.name == "role" {
@@ -107,7 +107,7 @@ func TestCancelledWaitOfAQuietClient(t *testing.T) {
 				}
 				next := l.noticing(t, nil)
 				defer next.Close(t.Context())
-				next.hears("info", "notice", "warning")
+				next.wantNotices("info", "notice", "warning")
 			})
 		}
 	}

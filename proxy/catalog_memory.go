@@ -15,7 +15,7 @@ const (
 	// is in use would only have it read again at once.
 	catalogInUse = 10 * time.Second
 	// evictionLogGap is the least time between two warnings that balance.catalog_memory is exceeded.
-	evictionLogGap = 10 * time.Minute
+	evictionLogInterval = 10 * time.Minute
 )
 
 // limitMemory calls sweep periodically and whenever a catalog has grown, until ctx ends.
@@ -30,7 +30,7 @@ func (c *catalogs) limitMemory(ctx context.Context) {
 		case <-tick.C:
 		case <-c.grown:
 		}
-		if size, limit := c.sweep(); size > limit && time.Since(logged) > evictionLogGap {
+		if size, limit := c.sweep(); size > limit && time.Since(logged) > evictionLogInterval {
 			logged = time.Now()
 			c.log.Warn("catalogs exceed balance.catalog_memory; the least recently used ones are dropped, and read again on their next use",
 				"bytes", size, "catalog_memory", limit)
@@ -45,18 +45,18 @@ func (c *catalogs) sweep() (size, limit int64) {
 	all := slices.Collect(maps.Values(c.mu.byDatabase))
 	c.mu.Unlock()
 	type loaded struct {
-		*catalogOf
+		*databaseCatalog
 		catalog *lb.Catalog
 		lastUse int64
 	}
 	var kept []loaded
 	users := make(map[*lb.Catalog]int) // equal databases share one catalog
 	for _, d := range all {
-		cat := d.known.Load().catalog
+		cat := d.current.Load().catalog
 		if cat == nil || d.unused() && d.evict() {
 			continue
 		}
-		kept = append(kept, loaded{d, cat, d.used.Load()})
+		kept = append(kept, loaded{d, cat, d.lastUsed.Load()})
 		if users[cat]++; users[cat] == 1 {
 			size += int64(cat.Size())
 		}
@@ -82,14 +82,14 @@ func (c *catalogs) sweep() (size, limit int64) {
 }
 
 // evict forgets the catalog. It returns false if that is not possible now, because the catalog is being read.
-func (d *catalogOf) evict() bool {
+func (d *databaseCatalog) evict() bool {
 	if d.queued.Swap(true) {
 		return false
 	}
 	d.forget()
 	d.queued.Store(false)
-	if monotonic()-d.used.Load() < int64(catalogInUse) { // a session has come meanwhile
-		d.want()
+	if monotonic()-d.lastUsed.Load() < int64(catalogInUse) { // a session has come meanwhile
+		d.requestLoad()
 	}
 	return true
 }

@@ -39,17 +39,17 @@ func TestCatalogMemory(t *testing.T) {
 			{"unused ones go below the limit too", "", watchIdle + catalogInUse, ""},
 		} {
 			for _, name := range step.use {
-				d := c.of(string(name))
+				d := c.forDatabase(string(name))
 				d.get(monotonic())
 				if d.attempts.Load() == 0 {
-					d.want() // as its first session does
+					d.requestLoad() // as its first session does
 				}
-				advance(useStep + time.Millisecond)
+				advance(lastUsedResolution + time.Millisecond)
 			}
 			advance(step.wait)
 			got := ""
 			for _, name := range "ABCDabcde" {
-				if c.of(string(name)).known.Load().catalog != nil {
+				if c.forDatabase(string(name)).current.Load().catalog != nil {
 					got += string(name)
 				}
 			}

@@ -12,38 +12,38 @@ import (
 func (e *sessionEnv) Choose(attached string, hint lb.Target) string {
 	cfg := &e.shared.cfg.Load().Balance
 	r := e.shared.routing.Load()
-	e.redirect()
+	e.updateRedirect()
 	switch {
-	case e.own.client.readOnly:
+	case e.session.client.readOnly:
 		return "" // what is in slot Primary, see read_only.go
 	case r == nil || cfg.Mode == lb.ModeOff || cfg.Consistency == lb.ConsistencyPrimary:
 		return ""
-	case r.primary != primaryOpen, e.own.mu.yielding, // a session may know of a pause before the routing does
-		hint == lb.ToStandby, e.forced == "standby":
-		return e.someStandby(r, attached)
-	case e.forced == "primary":
+	case r.primary != primaryOpen, e.session.mu.draining, // a session may know of a pause before the routing does
+		hint == lb.ToStandby, e.redirectTarget == "standby":
+		return e.keepOrPickStandby(r, attached)
+	case e.redirectTarget == "primary":
 		return ""
-	case e.forced != "":
-		return e.ifUsable(r, e.forced)
-	case e.atHome(cfg) && (e.home == "" || e.usable(r, e.home)):
-		return e.home
-	case !e.homeChosen:
+	case e.redirectTarget != "":
+		return e.ifUsable(r, e.redirectTarget)
+	case e.keepsReadBackend(cfg) && (e.readBackend == "" || e.usable(r, e.readBackend)):
+		return e.readBackend
+	case !e.readBackendChosen:
 		// Among all new sessions each server gets its share exactly.
 		if i := e.shared.roundRobin.Next(r.all); i >= 0 && !r.all[i].Primary {
-			return e.chooseHome(e.ifUsable(r, r.all[i].Name))
+			return e.setReadBackend(e.ifUsable(r, r.all[i].Name))
 		}
-		return e.chooseHome("")
+		return e.setReadBackend("")
 	case e.rotation.Primary(r.primaryWeight, r.standbyWeight):
-		return e.chooseHome("")
+		return e.setReadBackend("")
 	}
-	return e.chooseHome(e.someStandby(r, cmp.Or(attached, e.home)))
+	return e.setReadBackend(e.keepOrPickStandby(r, cmp.Or(attached, e.readBackend)))
 }
 
 // LongPoolWait reports that a session which went from that standby to the primary would wait
 // in a long queue for one of them.
 func (e *sessionEnv) LongPoolWait(standby string) bool {
 	p := e.shared.pools
-	return p.Queued() > 0 && p.Crowded(e.own.client.request(), e.shared.cluster.State().Primary, standby)
+	return p.Queued() > 0 && p.Crowded(e.session.client.request(), e.shared.cluster.State().Primary, standby)
 }
 
 // anyStandby picks a standby for a session that cannot start on the primary; ""
@@ -54,12 +54,12 @@ func (e *sessionEnv) anyStandby() string {
 	if r == nil || cfg.Mode == lb.ModeOff || cfg.Consistency == lb.ConsistencyPrimary {
 		return ""
 	}
-	return e.someStandby(r, "")
+	return e.keepOrPickStandby(r, "")
 }
 
 // someStandby keeps the session's standby, or picks another one by weight; "" there
 // is none.
-func (e *sessionEnv) someStandby(r *routing, attached string) string {
+func (e *sessionEnv) keepOrPickStandby(r *routing, attached string) string {
 	if attached != "" && e.usable(r, attached) {
 		return attached
 	}
@@ -89,7 +89,7 @@ func (e *sessionEnv) ifUsable(r *routing, name string) string {
 
 // usable reports that a standby may get reads of this session now.
 func (e *sessionEnv) usable(r *routing, name string) bool {
-	if name == e.shunned && e.time() < e.until {
+	if name == e.avoided && e.time() < e.avoidedUntil {
 		return false
 	}
 	for i := range r.standbys {
@@ -102,28 +102,28 @@ func (e *sessionEnv) usable(r *routing, name string) bool {
 
 // homeTime is for how long a session that must not go back in time reads from the
 // same server: to come back from the primary costs a wait for a sample.
-const homeTime = time.Second
+const readBackendTime = time.Second
 
 // atHome reports that the choice made last still holds.
-func (e *sessionEnv) atHome(cfg *lb.Config) bool {
+func (e *sessionEnv) keepsReadBackend(cfg *lb.Config) bool {
 	switch {
-	case !e.homeChosen:
+	case !e.readBackendChosen:
 		return false
 	case cfg.Mode == lb.ModeSession:
 		return true
 	case cfg.Consistency == lb.ConsistencyEventual:
 		return false
 	}
-	return e.time()-e.since < int64(homeTime)
+	return e.time()-e.readBackendSince < int64(readBackendTime)
 }
 
 // chooseHome makes a server the session's home; "" is the primary.
-func (e *sessionEnv) chooseHome(name string) string {
-	e.homeChosen, e.home, e.since = true, name, e.time()
+func (e *sessionEnv) setReadBackend(name string) string {
+	e.readBackendChosen, e.readBackend, e.readBackendSince = true, name, e.time()
 	return name
 }
 
 // avoid keeps the session from trying a standby again at once.
 func (e *sessionEnv) avoid(backend string) {
-	e.shunned, e.until = backend, e.time()+int64(shunTime)
+	e.avoided, e.avoidedUntil = backend, e.time()+int64(standbyAvoidTime)
 }

@@ -27,20 +27,20 @@ type client struct {
 	sock *socket
 
 	application string // the client's application_name, cleaned for operators, without the address of addHost
-	sentName    string // the same as the client has sent it, only for balance.redirects
+	sentAppName string // the same as the client has sent it, only for balance.redirects
 	// renames: a server connection that another application has opened will do, since
 	// the session gives its own name to each that it gets (transaction mode).
-	renames bool
+	overridesAppName bool
 	// readOnly: see read_only.go.
 	readOnly bool
 	// byReadOnlyPort: it has come by listen.read_only.
 	byReadOnlyPort bool
 
-	requested atomic.Pointer[pool.Request] // see request
+	poolRequest atomic.Pointer[pool.Request] // see request
 
-	began time.Time // when the log was told of it; zero: it was not
+	loggedInAt time.Time // when the log was told of it; zero: it was not
 	// served is the last server connection that it had. Who serves the client writes it.
-	served struct {
+	lastServer struct {
 		backend string // "" none
 		pid     uint32
 		standby bool // it was one to a standby
@@ -73,7 +73,7 @@ func (c *client) setAppName(name string) {
 
 // names reports that application_name is what the startup parameter of that name says:
 // options may say something else, and without it the role may.
-func (c *client) names() bool {
+func (c *client) namesApplication() bool {
 	named := false
 	for _, p := range c.Params {
 		if p.Name == "options" {
@@ -85,19 +85,19 @@ func (c *client) names() bool {
 }
 
 // tell sends what is unsent and b, in one piece.
-func (c *client) tell(b []byte) error {
+func (c *client) send(b []byte) error {
 	_, err := c.conn.Write(c.TakeUnsent(b))
 	return err
 }
 
 // protocol32 tells whether the client takes cancel keys of protocol 3.2.
-func (c *client) protocol32() bool { return c.Protocol >= pgwire.Version32 }
+func (c *client) usesProtocol32() bool { return c.Protocol >= pgwire.Version32 }
 
 // tellLast sends what a client is told before its connection is closed, without
 // waiting for one that does not read.
-func (c *client) tellLast(b []byte) {
+func (c *client) sendFinal(b []byte) {
 	_ = c.conn.SetDeadline(time.Now().Add(time.Second))
-	_ = c.tell(b)
+	_ = c.send(b)
 }
 
 // lingerTime is how long a client may go on sending that has been told the end.

@@ -11,7 +11,7 @@ import (
 // request returns what the pool is asked for in the name of the client. It is made when it is
 // first asked for.
 func (c *client) request() *pool.Request {
-	if r := c.requested.Load(); r != nil {
+	if r := c.poolRequest.Load(); r != nil {
 		return r
 	}
 	by := c.login()
@@ -20,15 +20,15 @@ func (c *client) request() *pool.Request {
 	if c.loop != nil {
 		q.Worker = c.loop
 	}
-	c.requested.CompareAndSwap(nil, pool.NewRequest(q))
-	return c.requested.Load()
+	c.poolRequest.CompareAndSwap(nil, pool.NewRequest(q))
+	return c.poolRequest.Load()
 }
 
 // want tells what the client's session looks for in the next connection.
-func (c *client) want(w session.Wants) {
+func (c *client) setWants(w session.Wants) {
 	r := c.request()
 	if next := r.LookingFor(w); next != r {
-		c.requested.Store(next)
+		c.poolRequest.Store(next)
 	}
 }
 
@@ -36,9 +36,9 @@ func (c *client) want(w session.Wants) {
 // keep it with the last request, and log in by it while the client's session goes on.
 type clientLogin struct {
 	backend.Identity
-	appName string     // the application_name among Params
-	renames bool       // as in client
-	loop    *eventLoop // that serves the connection; nil: it blocks
+	appName          string     // the application_name among Params
+	overridesAppName bool       // as in client
+	loop             *eventLoop // that serves the connection; nil: it blocks
 }
 
 // login is how server connections are opened for the client.
@@ -47,7 +47,7 @@ func (c *client) login() *clientLogin {
 		Identity: backend.Identity{
 			User: c.User, Database: c.Database, Params: c.Params, Replication: c.Replication, Credential: c.Credential, Account: c.Account,
 		},
-		appName: c.AppName, renames: c.renames, loop: c.loop,
+		appName: c.AppName, overridesAppName: c.overridesAppName, loop: c.loop,
 	}
 }
 
@@ -62,7 +62,7 @@ func (l *clientLogin) keys(a *auth.Account) (key, basis pool.Key) {
 	b := make([]byte, 0, 256) // on the stack
 	b = append(append(append(b, l.Database...), 0), l.User...)
 	b = a.AppendIdentity(b)
-	if l.renames {
+	if l.overridesAppName {
 		b = append(b, 0, 1) // apart from those who have no name to give
 	}
 	if l.loop != nil {
@@ -76,7 +76,7 @@ func (l *clientLogin) keys(a *auth.Account) (key, basis pool.Key) {
 	case auth.CredentialMD5, auth.CredentialSCRAM, auth.CredentialPassword, auth.CredentialUnknown:
 	}
 	for _, p := range l.Params {
-		if !l.renames || !isApplicationName(p) {
+		if !l.overridesAppName || !isApplicationName(p) {
 			b = append(append(b, 0), p.Name...)
 			b = append(append(b, 0), p.Value...)
 		}

@@ -13,8 +13,8 @@ import (
 const commitNoticeAfter = 2 * time.Second
 
 // explainWaits tells the clients whose commits wait for a standby that there is none, until ctx ends.
-func (sh *sessions) explainWaits(ctx context.Context) {
-	var told map[*clientSession]int64
+func (sh *sessions) notifyCommitWaits(ctx context.Context) {
+	var notified map[*clientSession]int64
 	tick := time.NewTicker(commitNoticeAfter / 2)
 	defer tick.Stop()
 	for {
@@ -23,13 +23,13 @@ func (sh *sessions) explainWaits(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		told = sh.explainWait(whyCommitsWait(sh.cluster.State(), sh.observed()), told)
+		notified = sh.notifyCommitWait(whyCommitsWait(sh.cluster.State(), sh.observed()), notified)
 	}
 }
 
 // explainWait tells those clients why; "": nothing. told are the sessions that know, by since when their statement runs. It
 // returns them as they are now.
-func (sh *sessions) explainWait(why string, told map[*clientSession]int64) map[*clientSession]int64 {
+func (sh *sessions) notifyCommitWait(why string, notified map[*clientSession]int64) map[*clientSession]int64 {
 	if why == "" {
 		return nil
 	}
@@ -39,8 +39,8 @@ func (sh *sessions) explainWait(why string, told map[*clientSession]int64) map[*
 		if s.env.commit.pid.Load() == 0 || a.state != stateActive || monotonic()-a.since < int64(commitNoticeAfter) {
 			continue
 		}
-		if now[s] = a.since; told[s] != a.since {
-			s.hearBy(func(core *session.Core) { core.Notice(why) })
+		if now[s] = a.since; notified[s] != a.since {
+			s.callCore(func(core *session.Core) { core.Notice(why) })
 		}
 	}
 	return now

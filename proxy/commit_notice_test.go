@@ -58,7 +58,7 @@ func TestClientLearnsWhyItsCommitWaits(t *testing.T) {
 // TestWaitExplainedToEnded: a session that has ended is not kept in memory while other commits wait.
 func TestWaitExplainedToEnded(t *testing.T) {
 	sh := &sessions{}
-	if told := sh.explainWait("because", map[*clientSession]int64{{}: 1}); len(told) > 0 {
+	if told := sh.notifyCommitWait("because", map[*clientSession]int64{{}: 1}); len(told) > 0 {
 		t.Errorf("%d sessions are remembered", len(told))
 	}
 }

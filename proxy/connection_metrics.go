@@ -62,7 +62,7 @@ func (c connectionCollector) Collect(ch chan<- prometheus.Metric) {
 	pinned := make(map[string]int)
 	for _, s := range sh.all() {
 		states[s.state.Load().String()]++
-		_, _, pins := s.bound()
+		_, _, pins := s.serversAndPins()
 		for _, p := range pins {
 			pinned[p.Reason]++
 		}

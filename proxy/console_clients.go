@@ -39,19 +39,19 @@ type consoles struct {
 
 	mu struct {
 		sync.Mutex
-		byID map[uint64]*consoleClient
-		over bool // pgproxy is shutting down
+		byID         map[uint64]*consoleClient
+		shuttingDown bool // pgproxy is shutting down
 	}
 }
 
 // consoleClient is the session of one such client.
 type consoleClient struct {
 	*client
-	id       uint64
-	began    time.Time
-	lastShow atomic.Int64            // monotonic time of its last SHOW command, or of its start
-	why      atomic.Pointer[pgError] // set when the session is to end
-	ended    chan struct{}           // closed when it has ended
+	id        uint64
+	began     time.Time
+	lastShow  atomic.Int64            // monotonic time of its last SHOW command, or of its start
+	endReason atomic.Pointer[pgError] // set when the session is to end
+	ended     chan struct{}           // closed when it has ended
 }
 
 // admitConsole counts an authenticated client of the console.
@@ -83,22 +83,22 @@ func (s *Server) serveConsole(ctx context.Context, c *client) error {
 		out = pgwire.AppendParameterStatus(out, p.Name, p.Value)
 	}
 	out = pgwire.AppendBackendKeyData(out, 0, make([]byte, 4)) // there is nothing to cancel
-	if err := c.tell(pgwire.AppendReadyForQuery(out, pgwire.TxIdle)); err != nil {
+	if err := c.send(pgwire.AppendReadyForQuery(out, pgwire.TxIdle)); err != nil {
 		return err
 	}
 	err := console.Serve(c.conn, func(show string) [][]any {
 		k.lastShow.Store(monotonic())
 		return s.consoleRows(show)
 	})
-	if why := k.why.Load(); why != nil && errors.Is(err, os.ErrDeadlineExceeded) {
-		c.tellLast(why.Encode(pgwire.SeverityFatal))
+	if why := k.endReason.Load(); why != nil && errors.Is(err, os.ErrDeadlineExceeded) {
+		c.sendFinal(why.Encode(pgwire.SeverityFatal))
 	}
 	return err
 }
 
 // end ends the session with that error. A response that is being sent gets another second.
 func (k *consoleClient) end(why *pgError) {
-	if k.why.CompareAndSwap(nil, why) {
+	if k.endReason.CompareAndSwap(nil, why) {
 		_ = k.raw.SetWriteDeadline(time.Now().Add(time.Second))
 		_ = k.raw.SetReadDeadline(time.Unix(1, 0))
 	}
@@ -114,7 +114,7 @@ func (all *consoles) enter(k *consoleClient) {
 		all.mu.byID = make(map[uint64]*consoleClient)
 	}
 	all.mu.byID[k.id] = k
-	if all.mu.over {
+	if all.mu.shuttingDown {
 		k.end(errShutdown)
 	}
 }
@@ -140,7 +140,7 @@ func (all *consoles) kill(id uint64) bool {
 func (all *consoles) shutDown() {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	all.mu.over = true
+	all.mu.shuttingDown = true
 	for _, k := range all.mu.byID {
 		k.end(errShutdown)
 	}

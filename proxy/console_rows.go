@@ -82,10 +82,10 @@ func (p *consolePool) open() int {
 	return p.servers.Used + p.servers.Idle + p.servers.Cleaning + p.servers.Opening
 }
 
-func (s *Server) pooled() map[userOf]*consolePool {
-	all := make(map[userOf]*consolePool)
+func (s *Server) consolePoolStats() map[userDatabase]*consolePool {
+	all := make(map[userDatabase]*consolePool)
 	of := func(user, database string) *consolePool {
-		key := userOf{user, database}
+		key := userDatabase{user, database}
 		if all[key] == nil {
 			all[key] = new(consolePool)
 		}
@@ -113,8 +113,8 @@ func (s *Server) pooled() map[userOf]*consolePool {
 
 func (s *Server) consolePools() (rows [][]any) {
 	mode := string(s.cfg.Load().Pool.Mode)
-	all := s.pooled()
-	for _, key := range slices.SortedFunc(maps.Keys(all), func(a, b userOf) int {
+	all := s.consolePoolStats()
+	for _, key := range slices.SortedFunc(maps.Keys(all), func(a, b userDatabase) int {
 		return cmp.Or(strings.Compare(a.database, b.database), strings.Compare(a.user, b.user))
 	}) {
 		p := all[key]
@@ -150,8 +150,8 @@ func (s *Server) consoleClients() (rows [][]any) {
 	now := monotonic()
 	for _, cs := range s.sessions.all() {
 		state, link, waited := "idle", "", time.Duration(0)
-		if loan := cs.firstLoan(); loan != nil {
-			state, link = "active", strconv.FormatUint(loan.ID, 10)
+		if serverConn := cs.anyServerConn(); serverConn != nil {
+			state, link = "active", strconv.FormatUint(serverConn.ID, 10)
 		}
 		if since := cs.waiting(); since != 0 {
 			state, waited = "waiting", time.Duration(now-since)
@@ -165,12 +165,12 @@ func (s *Server) consoleClients() (rows [][]any) {
 }
 
 // firstLoan returns one of the session's server connections; nil: it has none.
-func (s *clientSession) firstLoan() *pool.BackendConn {
+func (s *clientSession) anyServerConn() *pool.BackendConn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for slot := session.Primary; slot <= session.Standby; slot++ {
 		if sv := s.mu.servers[slot]; sv != nil {
-			return sv.loan.BackendConn
+			return sv.serverConn.BackendConn
 		}
 	}
 	return nil
@@ -179,8 +179,8 @@ func (s *clientSession) firstLoan() *pool.BackendConn {
 func (s *Server) consoleServers() (rows [][]any) {
 	users := make(map[uint64]*clientSession) // by server connection
 	for _, cs := range s.sessions.all() {
-		if loan := cs.firstLoan(); loan != nil {
-			users[loan.ID] = cs
+		if serverConn := cs.anyServerConn(); serverConn != nil {
+			users[serverConn.ID] = cs
 		}
 	}
 	state := s.deps.Cluster.State()
@@ -259,7 +259,7 @@ func (s *Server) consoleStats(show string) (rows [][]any) {
 }
 
 // bounds returns the entry of limits that holds for a role or a database as a whole; without one it bounds nothing.
-func (s *Server) bounds(user, database string) LimitConfig {
+func (s *Server) limitsFor(user, database string) LimitConfig {
 	for _, l := range s.cfg.Load().Limits {
 		if l.User == user && l.Database == database {
 			return l
@@ -270,7 +270,7 @@ func (s *Server) bounds(user, database string) LimitConfig {
 
 func (s *Server) consoleDatabases() (rows [][]any) {
 	clients, servers := make(map[string]int), make(map[string]int)
-	for key, p := range s.pooled() {
+	for key, p := range s.consolePoolStats() {
 		clients[key.database] += p.clients + p.waiting
 		servers[key.database] += p.open()
 	}
@@ -281,7 +281,7 @@ func (s *Server) consoleDatabases() (rows [][]any) {
 	}
 	names, _, _ := s.sessions.databases.report()
 	for _, name := range names {
-		bounds := s.bounds("", name)
+		bounds := s.limitsFor("", name)
 		rows = append(rows, []any{
 			name, host, port, name, nil, cfg.Size, cfg.Min, 0, int(cfg.Lifetime / time.Second), string(cfg.Mode), nil,
 			bounds.MaxConnections, servers[name], bounds.MaxClients, clients[name], oneIf(s.sessions.paused.Load()), 0,
@@ -292,7 +292,7 @@ func (s *Server) consoleDatabases() (rows [][]any) {
 
 func (s *Server) consoleUsers() (rows [][]any) {
 	clients, servers := make(map[string]int), make(map[string]int)
-	for key, p := range s.pooled() {
+	for key, p := range s.consolePoolStats() {
 		clients[key.user] += p.clients + p.waiting
 		servers[key.user] += p.open()
 	}
@@ -300,7 +300,7 @@ func (s *Server) consoleUsers() (rows [][]any) {
 		clients[c.User]++
 	}
 	for _, name := range slices.Sorted(maps.Keys(clients)) {
-		bounds := s.bounds(name, "")
+		bounds := s.limitsFor(name, "")
 		rows = append(rows, []any{name, "", "", nil, bounds.MaxConnections, servers[name], bounds.MaxClients, clients[name]})
 	}
 	return rows
@@ -332,20 +332,20 @@ func (s *Server) consoleLists() [][]any {
 }
 
 func (s *Server) consoleConfig() (rows [][]any) {
-	standard := settings(&Config{Listen: DefaultListen(), Auth: DefaultAuth(), Pool: pool.Default(), BackendTLS: backend.DefaultTLS()})
-	for i, now := range settings(s.cfg.Load()) {
-		rows = append(rows, []any{now.key, now.value, standard[i].value, yesOrNo(!now.fixed)})
+	standard := pgbouncerSettings(&Config{Listen: DefaultListen(), Auth: DefaultAuth(), Pool: pool.Default(), BackendTLS: backend.DefaultTLS()})
+	for i, now := range pgbouncerSettings(s.cfg.Load()) {
+		rows = append(rows, []any{now.key, now.value, standard[i].value, yesOrNo(!now.needsRestart)})
 	}
 	return rows
 }
 
 // setting is a key of pgproxy.yaml by the name that it has in pgbouncer.ini.
 type setting struct {
-	key, value string
-	fixed      bool // it needs a restart
+	key, value   string
+	needsRestart bool // it needs a restart
 }
 
-func settings(cfg *Config) []setting {
+func pgbouncerSettings(cfg *Config) []setting {
 	seconds := func(d time.Duration) string { return strconv.Itoa(int(d / time.Second)) }
 	address, _ := pgaddr.Parse(cfg.Listen.Address) // "": there is none
 	return []setting{

@@ -56,7 +56,7 @@ func TestConsoleAnswers(t *testing.T) {
 	s, stop := serveConsole(t, false)
 	d := s.sessions.databases.of("app", 0)
 	d.add(statQueries, 123_456_789)
-	d.spent(statQueryTime, 0, 5_000_000)
+	d.addDuration(statQueryTime, 0, 5_000_000)
 	conn := connect(t, dsn(s.Addr(), "stats", "x", "pgbouncer", ""))
 	empty := []string{"servers", "MEM", "DNS_HOSTS", "DNS_ZONES", "PEERS", "PEER_POOLS"}
 	for _, what := range []string{"pools", "CLIENTS;", "servers", "STATS", "STATS_TOTALS", "STATS_AVERAGES", "TOTALS", "DATABASES", "LISTS", "CONFIG", "VERSION", "USERS", "STATE", "SOCKETS", "ACTIVE_SOCKETS", "MEM", "DNS_HOSTS", "DNS_ZONES", "PEERS", "PEER_POOLS", "client_encoding"} {

@@ -24,7 +24,7 @@ const (
 	kindDelete
 	kindDDL
 	kindOther
-	kinds
+	numKinds
 )
 
 func kindOf(tag []byte) kind {
@@ -53,7 +53,7 @@ type route uint8
 const (
 	routePrimary route = iota
 	routeStandby
-	routes
+	numRoutes
 )
 
 func routeOf(slot session.Slot) route {
@@ -75,7 +75,7 @@ func (r route) String() string {
 type backendCounters []counterShard
 
 type counterShard struct {
-	statements     [routes][kinds]atomic.Uint64
+	statements     [numRoutes][numKinds]atomic.Uint64
 	fatals, errors atomic.Uint64
 	_              [16]byte
 }
@@ -94,7 +94,7 @@ func (c *counterShard) failed(fatal bool) {
 
 // totals are backendCounters added up.
 type totals struct {
-	statements     [routes][kinds]uint64
+	statements     [numRoutes][numKinds]uint64
 	fatals, errors uint64
 }
 
@@ -112,11 +112,11 @@ func (c backendCounters) sum() (sum totals) {
 	return sum
 }
 
-func (t *totals) of(k kind) uint64 {
+func (t *totals) byKind(k kind) uint64 {
 	return t.statements[routePrimary][k] + t.statements[routeStandby][k]
 }
 
-func (t *totals) by(r route) (n uint64) {
+func (t *totals) byRoute(r route) (n uint64) {
 	for _, of := range t.statements[r] {
 		n += of
 	}
@@ -126,22 +126,22 @@ func (t *totals) by(r route) (n uint64) {
 // The upper bounds of a histogram's buckets are leastBound and, from each to the next,
 // four times as much.
 const (
-	leastBound = 100 * time.Microsecond
-	bounds     = 10
+	firstBucketBound = 100 * time.Microsecond
+	numBucketBounds  = 10
 )
 
 // histogram counts durations.
 type histogram []histogramShard
 
 type histogramShard struct {
-	buckets [bounds + 1]atomic.Uint64 // the last one has no bound
-	sum     atomic.Int64              // nanoseconds
+	buckets [numBucketBounds + 1]atomic.Uint64 // the last one has no bound
+	sum     atomic.Int64                       // nanoseconds
 	_       [32]byte
 }
 
 func (h histogram) observe(shard int, d time.Duration) {
 	i := 0
-	for bound := leastBound; i < bounds && d > bound; bound *= 4 {
+	for bound := firstBucketBound; i < numBucketBounds && d > bound; bound *= 4 {
 		i++
 	}
 	h[shard].buckets[i].Add(1)
@@ -152,15 +152,15 @@ func (h histogram) observe(shard int, d time.Duration) {
 func (h histogram) metric(desc *prometheus.Desc, labels ...string) prometheus.Metric {
 	var count uint64
 	var sum time.Duration
-	upTo := make(map[float64]uint64, bounds)
-	for i, bound := range prometheus.ExponentialBuckets(leastBound.Seconds(), 4, bounds) {
+	upTo := make(map[float64]uint64, numBucketBounds)
+	for i, bound := range prometheus.ExponentialBuckets(firstBucketBound.Seconds(), 4, numBucketBounds) {
 		for s := range h {
 			count += h[s].buckets[i].Load()
 		}
 		upTo[bound] = count
 	}
 	for s := range h {
-		count += h[s].buckets[bounds].Load()
+		count += h[s].buckets[numBucketBounds].Load()
 		sum += time.Duration(h[s].sum.Load())
 	}
 	return prometheus.MustNewConstHistogram(desc, count, sum.Seconds(), upTo, labels...)

@@ -40,7 +40,7 @@ type databaseShard struct {
 func (d *databaseShard) add(stat databaseStat, n uint64) { d.counters[stat].Add(n) }
 
 // spent adds a time.
-func (d *databaseShard) spent(stat databaseStat, from, to int64) {
+func (d *databaseShard) addDuration(stat databaseStat, from, to int64) {
 	d.add(stat, uint64(max(to-from, 0)))
 }
 
@@ -118,14 +118,14 @@ func (d *databaseStats) report() (names []string, totals, averages map[string]da
 	defer d.mu.Unlock()
 	totals, averages = d.sum(), make(map[string]databaseTotals)
 	for name, now := range totals {
-		averages[name] = now.since(d.mu.older.totals[name], time.Since(d.mu.older.at))
+		averages[name] = now.averagesSince(d.mu.older.totals[name], time.Since(d.mu.older.at))
 	}
 	return slices.Sorted(maps.Keys(totals)), totals, averages
 }
 
 // since returns the averages from before to t: times for each transaction, query or server connection, the rest for each
 // second.
-func (t databaseTotals) since(before databaseTotals, elapsed time.Duration) (average databaseTotals) {
+func (t databaseTotals) averagesSince(before databaseTotals, elapsed time.Duration) (average databaseTotals) {
 	for stat := range t {
 		t[stat] -= before[stat]
 	}

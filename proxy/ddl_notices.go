@@ -11,13 +11,13 @@ import (
 )
 
 // watchLack is the reason why the DDL of a database is not reported.
-type watchLack uint8
+type watchProblem uint8
 
 const (
-	lackNothing watchLack = iota
-	lackTrigger           // the event trigger is missing, disabled or somebody else's
-	lackConnect           // the monitor role may not connect
-	lackPlace             // maxWatched others are in use
+	watchOK           watchProblem = iota
+	watchNoTrigger                 // the event trigger is missing, disabled or somebody else's
+	watchNoConnect                 // the monitor role may not connect
+	watchLimitReached              // maxWatched others are in use
 )
 
 // maxNamedDatabases is how many databases with the same lack get a notice each. More share one notice.
@@ -25,47 +25,47 @@ const maxNamedDatabases = 5
 
 // lacks records why a database is not watched, and logs a change. lackPlace has no remedy in the database, so only
 // the first database with it gets a warning.
-func (w *ddlWatch) lacks(database string, lack watchLack) {
+func (w *ddlWatch) setProblem(database string, problem watchProblem) {
 	w.mu.Lock()
-	before, known := w.mu.lacks[database]
-	w.mu.lacks[database] = lack
+	before, known := w.mu.problems[database]
+	w.mu.problems[database] = problem
 	w.mu.Unlock()
 	switch {
-	case before == lack && known:
-	case lack == lackNothing:
+	case before == problem && known:
+	case problem == watchOK:
 		w.log.Info("schema changes are told of", "database", database)
-	case lack == lackPlace && w.warnedFull.Swap(true):
-		w.log.Debug(w.explain(lack, database))
+	case problem == watchLimitReached && w.warnedFull.Swap(true):
+		w.log.Debug(w.explain(problem, database))
 	default:
-		w.log.Warn(w.explain(lack, database))
+		w.log.Warn(w.explain(problem, database))
 	}
 }
 
 // notices says which databases are not watched, and why.
 func (w *ddlWatch) notices() []string {
-	byLack := make(map[watchLack][]string)
+	byProblem := make(map[watchProblem][]string)
 	w.mu.Lock()
-	for database, lack := range w.mu.lacks {
-		byLack[lack] = append(byLack[lack], database)
+	for database, problem := range w.mu.problems {
+		byProblem[problem] = append(byProblem[problem], database)
 	}
 	w.mu.Unlock()
 	var all []string
-	for _, lack := range []watchLack{lackTrigger, lackConnect, lackPlace} {
-		databases := byLack[lack]
+	for _, problem := range []watchProblem{watchNoTrigger, watchNoConnect, watchLimitReached} {
+		databases := byProblem[problem]
 		slices.Sort(databases)
 		if len(databases) > maxNamedDatabases {
-			all = append(all, w.explain(lack, databases...))
+			all = append(all, w.explain(problem, databases...))
 			continue
 		}
 		for _, database := range databases {
-			all = append(all, w.explain(lack, database))
+			all = append(all, w.explain(problem, database))
 		}
 	}
 	return all
 }
 
 // explain says what one database lacks, or more than maxNamedDatabases do, what it costs and what an administrator can do.
-func (w *ddlWatch) explain(lack watchLack, databases ...string) string {
+func (w *ddlWatch) explain(problem watchProblem, databases ...string) string {
 	first := databases[0]
 	subject, does, run, target := "database "+strconv.Quote(first), "does", "run", shellquote.Word(first)
 	if cleantext.Name(first) != first {
@@ -85,14 +85,14 @@ func (w *ddlWatch) explain(lack watchLack, databases ...string) string {
 	}
 	run += " | psql -h PRIMARY -U postgres -d " + target
 	const cost = "; until then server connections are reset after each write, and the catalog is read every 10 s"
-	switch lack {
-	case lackTrigger:
+	switch problem {
+	case watchNoTrigger:
 		return fmt.Sprintf("%s %s not tell of schema changes: a superuser must %s%s", subject, does, run, cost)
-	case lackConnect:
+	case watchNoConnect:
 		return fmt.Sprintf("the monitor role may not connect to %s (GRANT CONNECT): a superuser must %s%s", subject, run, cost)
-	case lackPlace:
+	case watchLimitReached:
 		return fmt.Sprintf("schema changes in %s are not listened for: %d others are in use%s", subject, maxWatched, cost)
-	case lackNothing:
+	case watchOK:
 	}
 	return ""
 }

@@ -24,9 +24,9 @@ func awaitSchema(t *testing.T, s *Server, what string, holds func(*schema) bool)
 
 func awaitSchemaOf(t *testing.T, s *Server, database, what string, holds func(*schema) bool) *schema {
 	t.Helper()
-	d := s.sessions.catalogs.of(database)
+	d := s.sessions.catalogs.forDatabase(database)
 	for deadline := time.Now().Add(testPatience); ; {
-		now := d.known.Load()
+		now := d.current.Load()
 		if holds(now) {
 			return now
 		}
@@ -43,11 +43,11 @@ func proven(s *schema) bool { return s.trust == trustProven }
 // as long as a busy machine may take.
 func awaitCatalog(t *testing.T, s *Server, database string) {
 	t.Helper()
-	d := s.sessions.catalogs.of(database)
-	d.await(t.Context())
+	d := s.sessions.catalogs.forDatabase(database)
+	d.awaitFirstLoad(t.Context())
 	awaitSchemaOf(t, s, database, "read", func(now *schema) bool {
 		if now.catalog == nil { // the attempt has failed, and no statement asks for another one
-			d.want()
+			d.requestLoad()
 		}
 		return now.catalog != nil
 	})
@@ -63,7 +63,7 @@ func TestSchemaChangesAreKnown(t *testing.T) {
 	value(t, client, "1")
 	direct := connect(t, dsn(mustResolve(t, primary.Address()), pgtest.Superuser, pgtest.Password(pgtest.Superuser), pgtest.AppDatabase, ""))
 	changes := func() uint64 {
-		d := s.sessions.catalogs.of(pgtest.AppDatabase)
+		d := s.sessions.catalogs.forDatabase(pgtest.AppDatabase)
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		return d.mu.changes
@@ -127,7 +127,7 @@ func TestWithoutEventTrigger(t *testing.T) {
 	if n := s.Notices(); len(n) != 1 || n[0][:len(run)] != run {
 		t.Errorf("notices: %q", n)
 	}
-	if now := s.sessions.catalogs.of(pgtest.AppDatabase).known.Load(); now.trust != trustAge {
+	if now := s.sessions.catalogs.forDatabase(pgtest.AppDatabase).current.Load(); now.trust != trustUnwatched {
 		t.Error("it counts as watched")
 	}
 	exec := func(sql string) {

@@ -37,14 +37,14 @@ func newWatchTest(t *testing.T) *watchTest {
 	log := slog.New(slog.DiscardHandler)
 	w.ddlWatch = &ddlWatch{
 		changed: func() <-chan struct{} { return nil }, needed: func() bool { return true }, user: func() string { return "pgproxy" }, log: log,
-		wanted: make(chan *catalogOf, maxWatched),
+		requests: make(chan *databaseCatalog, maxWatched),
 		open: func(context.Context, string) (*ddlListener, error) {
 			w.opened.Add(1)
 			if err := w.refusal.Load(); err != nil {
 				return nil, err
 			}
 			return &ddlListener{
-				complete: func(context.Context) (bool, error) { return w.complete.Load(), nil },
+				triggerInstalled: func(context.Context) (bool, error) { return w.complete.Load(), nil },
 				next: func(ctx context.Context) (told string, err error) {
 					select {
 					case err := <-w.told:
@@ -57,11 +57,11 @@ func newWatchTest(t *testing.T) *watchTest {
 			}, nil
 		},
 	}
-	w.mu.lacks, w.mu.ends = make(map[string]watchLack), make(map[*catalogOf]context.CancelCauseFunc)
+	w.mu.problems, w.mu.cancels = make(map[string]watchProblem), make(map[*databaseCatalog]context.CancelCauseFunc)
 	w.catalogs = newCatalogs(lb.Default(), func(context.Context, string) (*lb.Catalog, bool, error) {
 		return lbtest.Catalog(lbtest.Schema{}), w.behind.Load(), nil
 	}, log)
-	w.catalogs.watch = w.want
+	w.catalogs.watch = w.request
 	ctx, cancel := context.WithCancel(t.Context())
 	t.Cleanup(func() { cancel(); synctest.Wait() })
 	go w.run(ctx)
@@ -70,8 +70,8 @@ func newWatchTest(t *testing.T) *watchTest {
 }
 
 // use is a statement in that database; the catalog is read behind it.
-func (w *watchTest) use(database string) *catalogOf {
-	d := w.catalogs.of(database)
+func (w *watchTest) use(database string) *databaseCatalog {
+	d := w.catalogs.forDatabase(database)
 	d.get(monotonic())
 	advance(time.Second)
 	return d
@@ -81,17 +81,17 @@ func (w *watchTest) use(database string) *catalogOf {
 func TestFirstSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWatchTest(t)
-		d := w.catalogs.of("app")
-		d.await(t.Context())
-		if now := d.known.Load(); !proven(now) || d.attempts.Load() != 1 {
+		d := w.catalogs.forDatabase("app")
+		d.awaitFirstLoad(t.Context())
+		if now := d.current.Load(); !proven(now) || d.attempts.Load() != 1 {
 			t.Errorf("after %d readings: %+v", d.attempts.Load(), now)
 		}
 
 		w.refusal.Store(&pgconn.PgError{Code: pgerrcode.InsufficientPrivilege})
 		begin := time.Now()
-		d = w.catalogs.of("refused")
-		d.await(t.Context())
-		if now := d.known.Load(); now.catalog == nil || time.Since(begin) > 0 {
+		d = w.catalogs.forDatabase("refused")
+		d.awaitFirstLoad(t.Context())
+		if now := d.current.Load(); now.catalog == nil || time.Since(begin) > 0 {
 			t.Errorf("where nobody tells of DDL a session waited %v, %+v", time.Since(begin), now)
 		}
 	})
@@ -101,45 +101,45 @@ func TestWatchOfADatabase(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWatchTest(t)
 		d := w.use("app")
-		first := d.known.Load()
+		first := d.current.Load()
 		if !proven(first) {
 			t.Fatalf("not proven: %+v", first)
 		}
 
 		w.told <- nil
 		synctest.Wait()
-		if now := d.known.Load(); now.trust != trustChanged || now.version == first.version {
+		if now := d.current.Load(); now.trust != trustChanged || now.version == first.version {
 			t.Errorf("after DDL: %+v", now)
 		}
 		advance(time.Second)
-		second := d.known.Load()
+		second := d.current.Load()
 		if !proven(second) || second.version == first.version {
 			t.Errorf("read again: %+v", second)
 		}
 
 		w.told <- errors.New("connection lost")
 		synctest.Wait()
-		if now := d.known.Load(); now.trust != trustUnheard {
+		if now := d.current.Load(); now.trust != trustListenerLost {
 			t.Errorf("without a connection: %+v", now)
 		}
 		advance(time.Second)
-		if now := d.known.Load(); !proven(now) || now.version == second.version || w.opened.Load() != 2 {
+		if now := d.current.Load(); !proven(now) || now.version == second.version || w.opened.Load() != 2 {
 			t.Errorf("listening again by connection %d: %+v", w.opened.Load(), now)
 		}
 
 		w.complete.Store(false) // disabled, which nobody tells of
-		advance(watchCheck)
-		if now := d.known.Load(); now.trust != trustAge || len(w.notices()) != 1 {
+		advance(watchCheckInterval)
+		if now := d.current.Load(); now.trust != trustUnwatched || len(w.notices()) != 1 {
 			t.Errorf("without the trigger: %+v, %q", now, w.notices())
 		}
 
-		advance(watchIdle + watchCheck)
-		if d.followed.Load() {
+		advance(watchIdle + watchCheckInterval)
+		if d.watching.Load() {
 			t.Error("a database that nobody uses is still watched")
 		}
 		w.complete.Store(true)
-		if w.use("app"); w.opened.Load() != 3 || !proven(d.known.Load()) {
-			t.Errorf("used again: %d connections, %+v", w.opened.Load(), d.known.Load())
+		if w.use("app"); w.opened.Load() != 3 || !proven(d.current.Load()) {
+			t.Errorf("used again: %d connections, %+v", w.opened.Load(), d.current.Load())
 		}
 	})
 }
@@ -160,13 +160,13 @@ func TestUnheardSettings(t *testing.T) {
 		w.told <- nil
 		for _, when := range []string{"told of DDL", "read meanwhile"} {
 			synctest.Wait()
-			if now := d.known.Load(); now.trust != trustNewSettings {
+			if now := d.current.Load(); now.trust != trustNewSettings {
 				t.Errorf("%s: %+v", when, now)
 			}
 			advance(watchRetry)
 		}
-		if advance(time.Second); !proven(d.known.Load()) {
-			t.Errorf("read again: %+v", d.known.Load())
+		if advance(time.Second); !proven(d.current.Load()) {
+			t.Errorf("read again: %+v", d.current.Load())
 		}
 	})
 }
@@ -180,13 +180,13 @@ func TestStandbyProvesNothing(t *testing.T) {
 		w.behind.Store(true)
 		w.told <- nil
 		advance(time.Second)
-		if now := d.known.Load(); now.trust != trustAge {
+		if now := d.current.Load(); now.trust != trustUnwatched {
 			t.Errorf("read from a standby: %+v", now)
 		}
 		w.behind.Store(false)
 		advance(unwatchedRefresh)
-		if w.use("app"); !proven(d.known.Load()) {
-			t.Errorf("read from the primary again: %+v", d.known.Load())
+		if w.use("app"); !proven(d.current.Load()) {
+			t.Errorf("read from the primary again: %+v", d.current.Load())
 		}
 	})
 }
@@ -218,17 +218,17 @@ func TestWatchMakesWay(t *testing.T) {
 		w := newWatchTest(t)
 		d := w.use("app")
 		for i, end := range []func(){
-			w.makeWay,
+			w.suspend,
 			func() { w.told <- &pgconn.PgError{Code: pgerrcode.AdminShutdown} },
 		} {
 			end()
-			advance(watchAway - time.Millisecond)
-			if w.opened.Load() != int32(i+1) || proven(d.known.Load()) {
-				t.Errorf("%d connections instead of %d, %+v", w.opened.Load(), i+1, d.known.Load())
+			advance(watchSuspendTime - time.Millisecond)
+			if w.opened.Load() != int32(i+1) || proven(d.current.Load()) {
+				t.Errorf("%d connections instead of %d, %+v", w.opened.Load(), i+1, d.current.Load())
 			}
 			advance(time.Second)
-			if w.opened.Load() != int32(i+2) || !proven(d.known.Load()) {
-				t.Errorf("afterwards %d connections, %+v", w.opened.Load(), d.known.Load())
+			if w.opened.Load() != int32(i+2) || !proven(d.current.Load()) {
+				t.Errorf("afterwards %d connections, %+v", w.opened.Load(), d.current.Load())
 			}
 		}
 	})
@@ -265,8 +265,8 @@ func TestRefusedWatch(t *testing.T) {
 		w.use("my app")
 		w.refusal.Store(nil)
 		advance(maxWatchRetry)
-		if n := w.notices(); len(n) > 0 || !proven(d.known.Load()) {
-			t.Errorf("after the grant: %q, %+v", n, d.known.Load())
+		if n := w.notices(); len(n) > 0 || !proven(d.current.Load()) {
+			t.Errorf("after the grant: %q, %+v", n, d.current.Load())
 		}
 	})
 }
@@ -289,7 +289,7 @@ func TestDroppedDatabase(t *testing.T) {
 			}
 			return load(ctx, database)
 		}
-		w.catalogs.forgotten = func(database string) {
+		w.catalogs.onForget = func(database string) {
 			forgetting.Lock()
 			defer forgetting.Unlock()
 			forgotten[database] = true
@@ -315,19 +315,19 @@ func TestDroppedDatabase(t *testing.T) {
 			}
 		}
 		w.refusal.Store(nil)
-		d, began := w.catalogs.of("new"), time.Now()
-		d.await(t.Context())
-		if waited := time.Since(began); waited > 0 || d.known.Load().catalog == nil {
+		d, began := w.catalogs.forDatabase("new"), time.Now()
+		d.awaitFirstLoad(t.Context())
+		if waited := time.Since(began); waited > 0 || d.current.Load().catalog == nil {
 			t.Errorf("another database's first session waited for %v", waited)
 		}
 
 		w.use("new")
 		advance(watchIdle + 2*time.Minute)
-		if d.known.Load().catalog != nil || !forgotten["new"] {
+		if d.current.Load().catalog != nil || !forgotten["new"] {
 			t.Errorf("kept although nobody uses it: %v", forgotten)
 		}
-		if w.use("new"); !proven(d.known.Load()) {
-			t.Errorf("used again: %+v", d.known.Load())
+		if w.use("new"); !proven(d.current.Load()) {
+			t.Errorf("used again: %+v", d.current.Load())
 		}
 	})
 }

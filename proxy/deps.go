@@ -76,8 +76,8 @@ type HealthStats struct {
 }
 
 // always is the Lease of a Server that was given none.
-type always struct{}
+type unlimitedLease struct{}
 
-func (always) Left(string) time.Duration { return math.MaxInt64 }
+func (unlimitedLease) Left(string) time.Duration { return math.MaxInt64 }
 
-func (always) Changed() <-chan struct{} { return nil }
+func (unlimitedLease) Changed() <-chan struct{} { return nil }

@@ -22,16 +22,16 @@ type descriptors struct {
 }
 
 // mostReserved bounds descriptors.reserve. A member with an agent takes some dozens for itself.
-const mostReserved = 200
+const maxReserve = 200
 
 // allDescriptors reads the limit of this process, which an operator may change at any time (prlimit).
-func allDescriptors() descriptors {
+func descriptorBudget() descriptors {
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
 		return descriptors{limit: math.MaxInt32} // there is no such error for this process
 	}
 	most := int(min(limit.Cur, math.MaxInt32))
-	return descriptors{limit: most, reserve: min(most/8, mostReserved)}
+	return descriptors{limit: most, reserve: min(most/8, maxReserve)}
 }
 
 // forClients returns how many sockets of clients and of their connections to servers there may be before no further client gets in.
@@ -47,8 +47,8 @@ func (s *Server) sockets() int {
 
 // crowded reports that a further client may only come in the place of one that has not authenticated yet. It is
 // called for each client that is accepted.
-func (s *Server) crowded() bool {
-	most := allDescriptors().forClients()
+func (s *Server) descriptorsLow() bool {
+	most := descriptorBudget().forClients()
 	s.clientSockets.Store(int64(most))
 	return s.sockets()+s.admitter.Starting() >= most
 }
@@ -63,9 +63,9 @@ type connectFunc = func(context.Context, cluster.Backend, *pool.PrimaryTerm, *po
 
 // withinDescriptors has connect fail as on a server that is full where too few descriptors are left: so clients wait for the
 // connections that there are, and nobody takes the server for lost.
-func (s *Server) withinDescriptors(connect connectFunc) connectFunc {
+func (s *Server) limitDescriptors(connect connectFunc) connectFunc {
 	return func(ctx context.Context, b cluster.Backend, t *pool.PrimaryTerm, r *pool.Request) (*pool.BackendConn, error) {
-		if s.sockets()+s.admitter.Starting() > allDescriptors().forServers() { // the one to be opened is counted
+		if s.sockets()+s.admitter.Starting() > descriptorBudget().forServers() { // the one to be opened is counted
 			return nil, errNoDescriptor(b.Name)
 		}
 		conn, err := connect(ctx, b, t, r)

@@ -20,7 +20,7 @@ import (
 func TestNoDescriptorForServer(t *testing.T) {
 	s := newTest(t, testConfig(t), newFakeCluster(testState()), Deps{})
 	dial := func(failure error) error {
-		_, err := s.withinDescriptors(func(context.Context, cluster.Backend, *pool.PrimaryTerm, *pool.Request) (*pool.BackendConn, error) {
+		_, err := s.limitDescriptors(func(context.Context, cluster.Backend, *pool.PrimaryTerm, *pool.Request) (*pool.BackendConn, error) {
 			return nil, fmt.Errorf("connect: %w", failure)
 		})(t.Context(), cluster.Backend{Name: "h1"}, nil, nil)
 		return err

@@ -12,22 +12,22 @@ import (
 // eventLoop is a loop and what the sessions use while it serves them.
 type eventLoop struct {
 	*netpoll.Loop
-	index int              // among the loops
-	o     outputs          // of the session that is served
-	late  []*clientSession // those that wait for the end of the turn
-	kept  []byte           // their output
-	batch lateBatch
+	index         int              // among the loops
+	outputs       outputs          // of the session that is served
+	deferred      []*clientSession // those that wait for the end of the turn
+	deferredBytes []byte           // their output
+	batch         deferredBatch
 }
 
 func newEventLoop(index int) (*eventLoop, error) {
-	l := &eventLoop{index: index, kept: make([]byte, 0, maxKept)}
+	l := &eventLoop{index: index, deferredBytes: make([]byte, 0, maxDeferredBytes)}
 	var err error
 	l.Loop, err = netpoll.New(l, monotonic)
 	return l, err
 }
 
 // ownerOf returns the eventLoop that a loop is of.
-func ownerOf(l *netpoll.Loop) *eventLoop { return l.Owner().(*eventLoop) }
+func eventLoopOf(l *netpoll.Loop) *eventLoop { return l.Owner().(*eventLoop) }
 
 // newLoops makes the event loops that the configuration asks for, and says in the log what they run on.
 func newLoops(cfg *ListenConfig, log *slog.Logger) ([]*eventLoop, error) {

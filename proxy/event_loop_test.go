@@ -48,7 +48,7 @@ func TestRingForbidden(t *testing.T) {
 // TestLateWriteWithoutLease: what was queued for the end of a turn while the lease was held does not reach the primary when the lease
 // has ended by then (S1). Other servers get theirs.
 func TestLateWriteWithoutLease(t *testing.T) {
-	st := newStage(testState("h:1"))
+	st := newFakeLeasedCluster(testState("h:1"))
 	l := &eventLoop{Loop: runLoop(t)}
 	s := &clientSession{}
 	var servers [session.Standby + 1]io.Reader
@@ -67,9 +67,9 @@ func TestLateWriteWithoutLease(t *testing.T) {
 			for _, sv := range s.mu.servers[session.Primary:] {
 				sv.queue = []byte(text)
 			}
-			l.late = []*clientSession{s}
-			l.sendLate()
-			l.late = nil
+			l.deferred = []*clientSession{s}
+			l.sendDeferred()
+			l.deferred = nil
 		}))
 		<-done
 	}

@@ -72,7 +72,7 @@ type fakeCluster struct{ *clustertest.Log }
 func newFakeCluster(s cluster.State) *fakeCluster { return &fakeCluster{clustertest.NewLog(s)} }
 
 // knows makes a Server know roles by that function instead of the auth query.
-func (s *Server) knows(t *testing.T, lookup func(ctx context.Context, user string) (auth.Role, error)) {
+func (s *Server) setRoleLookup(t *testing.T, lookup func(ctx context.Context, user string) (auth.Role, error)) {
 	t.Helper()
 	var err error
 	s.auth, err = newAuthenticator(s.cfg.Load(), auth.NewStore(auth.StoreConfig{AuthQuery: lookup}), s.connector, nil)
@@ -98,11 +98,11 @@ func newTest(t *testing.T, cfg Config, c Cluster, deps Deps) *Server {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.knows(t, func(_ context.Context, user string) (auth.Role, error) {
+	s.setRoleLookup(t, func(_ context.Context, user string) (auth.Role, error) {
 		return auth.Role{Name: user, Exists: true, CanLogin: true}, nil
 	})
 	s.handle = func(_ context.Context, c *client) error {
-		return c.tell(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
+		return c.send(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
 	}
 	return s
 }
@@ -232,7 +232,7 @@ func wantMessage(t *testing.T, conn net.Conn, want byte) []byte {
 }
 
 // wantIn reads what a client is told that gets in.
-func wantIn(t *testing.T, conn net.Conn) {
+func wantLoggedIn(t *testing.T, conn net.Conn) {
 	t.Helper()
 	if body := wantMessage(t, conn, pgwire.Authentication); !bytes.Equal(body, make([]byte, 4)) {
 		t.Fatalf("authentication %x", body)

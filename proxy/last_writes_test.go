@@ -10,20 +10,20 @@ func TestLastWrites(t *testing.T) {
 	f := newLastWrites()
 	want := func(user string, mark uint64, ok bool) {
 		t.Helper()
-		if got, known := f.of(userOf{user, "d"}); known != ok || ok && got != mark {
+		if got, known := f.of(userDatabase{user, "d"}); known != ok || ok && got != mark {
 			t.Errorf("%s: %d, %t, want %d, %t", user, got, known, mark, ok)
 		}
 	}
 	want("a", 0, false)
-	first := f.note(nil, userOf{"a", "d"}, 0) // before any sample was asked for
+	first := f.note(nil, userDatabase{"a", "d"}, 0) // before any sample was asked for
 	want("a", 0, true)
 	want("b", 0, false)
-	second := f.note(nil, userOf{"a", "d"}, 7)
-	if f.note(first, userOf{"a", "d"}, 5) != second { // read before the other one's, noted after it
+	second := f.note(nil, userDatabase{"a", "d"}, 7)
+	if f.note(first, userDatabase{"a", "d"}, 5) != second { // read before the other one's, noted after it
 		t.Error("two sessions of a user have last writes of their own")
 	}
 	want("a", 7, true)
-	f.note(first, userOf{"a", "d"}, 8)
+	f.note(first, userDatabase{"a", "d"}, 8)
 	want("a", 8, true)
 }
 
@@ -31,18 +31,18 @@ func TestLastWrites(t *testing.T) {
 // the old last write.
 func TestLastWritesAreBounded(t *testing.T) {
 	f := newLastWrites()
-	kept := f.note(nil, userOf{"kept", "d"}, 1)
-	for i := 0; kept.mark.Load() != forgotten; i++ {
-		f.note(nil, userOf{strconv.Itoa(i), "d"}, 2)
+	kept := f.note(nil, userDatabase{"kept", "d"}, 1)
+	for i := 0; kept.mark.Load() != evictedMark; i++ {
+		f.note(nil, userDatabase{strconv.Itoa(i), "d"}, 2)
 		if n := len(f.mu.values); n > maxLastWrites {
 			t.Fatalf("%d users", n)
 		}
 	}
-	if _, ok := f.of(userOf{"kept", "d"}); ok {
+	if _, ok := f.of(userDatabase{"kept", "d"}); ok {
 		t.Error("not forgotten")
 	}
-	f.note(kept, userOf{"kept", "d"}, 3)
-	if mark, ok := f.of(userOf{"kept", "d"}); !ok || mark != 3 {
+	f.note(kept, userDatabase{"kept", "d"}, 3)
+	if mark, ok := f.of(userDatabase{"kept", "d"}); !ok || mark != 3 {
 		t.Errorf("%d, %t, want 3", mark, ok)
 	}
 }
@@ -55,12 +55,12 @@ func TestLastWritesOfManySessions(t *testing.T) {
 		sessions.Go(func() {
 			var at *userLastWrite
 			for mark := range uint64(1000) {
-				at = f.note(at, userOf{"u", "d"}, mark*8+i)
+				at = f.note(at, userDatabase{"u", "d"}, mark*8+i)
 			}
 		})
 	}
 	sessions.Wait()
-	if mark, ok := f.of(userOf{"u", "d"}); !ok || mark != 7999 {
+	if mark, ok := f.of(userDatabase{"u", "d"}); !ok || mark != 7999 {
 		t.Errorf("%d, %t, want 7999", mark, ok)
 	}
 }
@@ -73,7 +73,7 @@ func BenchmarkLastWrites(b *testing.B) {
 	b.RunParallel(func(pb *testing.PB) {
 		var at *userLastWrite
 		for i := uint64(0); pb.Next(); i++ {
-			at = f.note(at, userOf{"user", "d"}, i/64)
+			at = f.note(at, userDatabase{"user", "d"}, i/64)
 		}
 	})
 }

@@ -6,8 +6,8 @@ import "github.com/pgproxy/pgproxy/proxy/netpoll"
 
 // maxLate bounds one such write, and maxKept all of them, in bytes.
 const (
-	maxLate = 4 << 10
-	maxKept = 64 << 10
+	maxDeferredWrite = 4 << 10
+	maxDeferredBytes = 64 << 10
 )
 
 // deferWrite copies short output that can wait for the end of the turn; nil: it is to be written now.
@@ -19,26 +19,26 @@ func (l *eventLoop) deferWrite(s *clientSession, pieces [][]byte) []byte {
 	for _, p := range pieces {
 		size += len(p)
 	}
-	from := len(l.kept)
-	if !l.defers(s) || size > maxLate || from+size > maxKept {
+	from := len(l.deferredBytes)
+	if !l.canDefer(s) || size > maxDeferredWrite || from+size > maxDeferredBytes {
 		return nil
 	}
-	l.serveLate(s)
+	l.deferSession(s)
 	for _, p := range pieces {
-		l.kept = append(l.kept, p...)
+		l.deferredBytes = append(l.deferredBytes, p...)
 	}
-	return l.kept[from:len(l.kept):len(l.kept)]
+	return l.deferredBytes[from:len(l.deferredBytes):len(l.deferredBytes)]
 }
 
 // defers reports that the session may leave work to the end of this turn. Another loop than its client's has a buffer of its own,
 // and ends its turn at another time.
-func (l *eventLoop) defers(s *clientSession) bool { return l == s.client.loop && l.Crowded() }
+func (l *eventLoop) canDefer(s *clientSession) bool { return l == s.client.loop && l.Crowded() }
 
 // serveLate has the session served again at the end of the turn. Until then it does not end, unless it is aborted.
-func (l *eventLoop) serveLate(s *clientSession) {
-	if !s.io.late {
-		s.io.late = true
-		if l.late = append(l.late, s); len(l.late) == 1 {
+func (l *eventLoop) deferSession(s *clientSession) {
+	if !s.io.deferred {
+		s.io.deferred = true
+		if l.deferred = append(l.deferred, s); len(l.deferred) == 1 {
 			l.AtEnd(l)
 		}
 	}
@@ -46,36 +46,36 @@ func (l *eventLoop) serveLate(s *clientSession) {
 
 // Turn is the end of a turn.
 func (l *eventLoop) Turn(*netpoll.Loop) {
-	l.sendLate()
-	for i := 0; i < len(l.late); i++ { // one that goes on may have more
-		s := l.late[i]
-		l.late[i] = nil
+	l.sendDeferred()
+	for i := 0; i < len(l.deferred); i++ { // one that goes on may have more
+		s := l.deferred[i]
+		l.deferred[i] = nil
 		s.serve(l, func() {
-			s.io.late = false
-			s.writeLate()
+			s.io.deferred = false
+			s.flushDeferred()
 		})
 	}
-	l.late, l.kept = l.late[:0], l.kept[:0]
+	l.deferred, l.deferredBytes = l.deferred[:0], l.deferredBytes[:0]
 }
 
 // lateBatch is what sendLate hands over.
-type lateBatch struct {
+type deferredBatch struct {
 	locked []*clientSession
 	sends  []netpoll.Send
-	from   []lateWrite // of each of sends
+	from   []deferredWrite // of each of sends
 }
 
 // lateWrite is whose bytes they are.
-type lateWrite struct {
+type deferredWrite struct {
 	session *clientSession
 	peer    *outbound
 }
 
 // sendLate hands what waits to all sockets at once, and takes what they have taken out of the queues. All else is left to
 // writeLate: TLS, a full socket, an error, a lease that has ended, and a session that somebody else has locked.
-func (l *eventLoop) sendLate() {
+func (l *eventLoop) sendDeferred() {
 	b := &l.batch
-	for _, s := range l.late {
+	for _, s := range l.deferred {
 		if !s.mu.TryLock() { // the loop holds the locks of others
 			continue
 		}
@@ -102,9 +102,9 @@ func (l *eventLoop) sendLate() {
 }
 
 // add takes what waits for a peer. The lease is compared here, and not when the bytes were queued (S1).
-func (b *lateBatch) add(s *clientSession, p *outbound) {
-	if p.state == writeDeferred && len(p.queue) > 0 && p.sock.tls == nil && p.sock.leased() {
+func (b *deferredBatch) add(s *clientSession, p *outbound) {
+	if p.state == writeDeferred && len(p.queue) > 0 && p.sock.tls == nil && p.sock.leaseValid() {
 		b.sends = append(b.sends, netpoll.Send{To: &p.sock.conn, Bytes: p.queue})
-		b.from = append(b.from, lateWrite{s, p})
+		b.from = append(b.from, deferredWrite{s, p})
 	}
 }

@@ -26,7 +26,7 @@ func TestClientsComeAndGoInOneTurn(t *testing.T) {
 		eventually(t, "wait for the goroutines that got connections", func() error { return noneSpawned(s.sessions) })
 		leaving := inside
 		inside = nil
-		betweenTurns(s.sessions.loops[0], func() {
+		betweenIterations(s.sessions.loops[0], func() {
 			for _, conn := range leaving {
 				send(t, conn, pgwire.AppendEmpty(nil, pgwire.Terminate))
 			}
@@ -52,7 +52,7 @@ func TestClientsComeAndGoInOneTurn(t *testing.T) {
 			}
 		}
 	}
-	betweenTurns(s.sessions.loops[0], func() { // the last answer has been counted
+	betweenIterations(s.sessions.loops[0], func() { // the last answer has been counted
 		if _, totals, _ := s.sessions.databases.report(); totals["app"][statSent] != answered {
 			t.Errorf("%d bytes are counted as sent, want %d", totals["app"][statSent], answered)
 		}
@@ -73,7 +73,7 @@ func noneSpawned(sh *sessions) error {
 }
 
 // betweenTurns calls f while the loop stands still: all that f sends comes in one turn.
-func betweenTurns(l *eventLoop, f func()) {
+func betweenIterations(l *eventLoop, f func()) {
 	stands, goOn := make(chan struct{}), make(chan struct{})
 	defer close(goOn)
 	l.Post(taskFunc(func() {

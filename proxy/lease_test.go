@@ -87,7 +87,7 @@ func TestLeaseOfWhatRuns(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			l := newLeased(t, 0, nil)
 			conn := l.client()
-			open := l.shut("h1")
+			open := l.blockStatements("h1")
 			done := make(chan error)
 			go func() {
 				_, err := conn.Exec(t.Context(), "INSERT INTO t SELECT 1 FROM "+waits)
@@ -164,7 +164,7 @@ func TestLeaseOfACopy(t *testing.T) {
 // TestLeaseOfAPipeline: of several batches in flight none is answered any more.
 func TestLeaseOfAPipeline(t *testing.T) {
 	l := newLeased(t, 0, nil)
-	open := l.shut("h1")
+	open := l.blockStatements("h1")
 	p := l.client().PgConn().StartPipeline(t.Context())
 	for _, sql := range []string{"INSERT INTO t VALUES (1)", "INSERT INTO t SELECT 2 FROM " + waits, "INSERT INTO t VALUES (3)"} {
 		p.SendQueryParams(sql, nil, nil, nil, nil)
@@ -250,8 +250,8 @@ func TestLeaseReadsGoOn(t *testing.T) {
 		}
 	})
 	// Before the schema is known reads go to the primary, and what has seen that stays there.
-	for d := l.sessions.catalogs.of(pgtest.AppDatabase); d.known.Load().catalog == nil; {
-		d.await(t.Context())
+	for d := l.sessions.catalogs.forDatabase(pgtest.AppDatabase); d.current.Load().catalog == nil; {
+		d.awaitFirstLoad(t.Context())
 	}
 	conn := l.client()
 	if got := value(t, conn, "SELECT count(*) FROM t"); got != "0" { // its home is somewhere now

@@ -19,13 +19,13 @@ type limits struct {
 
 // stallLooks is how often a client that takes nothing is looked at within the time
 // that it has: what it took is only seen by comparing.
-const stallLooks = 4
+const stallChecks = 4
 
 func newLimits(entries []LimitConfig) *limits {
 	l := &limits{entries: entries}
 	for i := range entries {
 		e := &entries[i]
-		for _, bound := range []time.Duration{e.Query, e.Transaction, e.IdleInTransaction, e.Idle, e.Stalled / stallLooks} {
+		for _, bound := range []time.Duration{e.Query, e.Transaction, e.IdleInTransaction, e.Idle, e.Stalled / stallChecks} {
 			if bound > 0 && (l.shortest == 0 || bound < l.shortest) {
 				l.shortest = bound
 			}
@@ -51,7 +51,7 @@ func (l *limits) of(user, database string) *LimitConfig {
 type clientCounts struct {
 	mu struct {
 		sync.Mutex
-		byKey map[userOf]int
+		byKey map[userDatabase]int
 		// byEntry counts those of each entry of limits, by its index.
 		byEntry []int
 		limits  *limits
@@ -60,7 +60,7 @@ type clientCounts struct {
 
 func newClientCounts() *clientCounts {
 	c := &clientCounts{}
-	c.mu.byKey = make(map[userOf]int)
+	c.mu.byKey = make(map[userDatabase]int)
 	return c
 }
 
@@ -81,7 +81,7 @@ func (c *clientCounts) enter(l *limits, user, database string) error {
 		}
 		c.mu.byEntry[i]++
 	}
-	c.mu.byKey[userOf{user, database}]++
+	c.mu.byKey[userDatabase{user, database}]++
 	return nil
 }
 
@@ -89,7 +89,7 @@ func (c *clientCounts) enter(l *limits, user, database string) error {
 func (c *clientCounts) leave(user, database string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	key := userOf{user, database}
+	key := userDatabase{user, database}
 	if c.mu.byKey[key]--; c.mu.byKey[key] == 0 {
 		delete(c.mu.byKey, key)
 	}

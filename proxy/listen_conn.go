@@ -30,9 +30,9 @@ const prepareListening = "SELECT set_config(name, '0', false) FROM pg_settings W
 const listenComment = "-- LISTEN for the clients of pgproxy"
 
 var (
-	errNobodyListens  = errors.New("nobody listens any more")
-	errListenerSilent = errors.New("the server does not answer")
-	errNotResumed     = errors.New("the server does not listen to what was listened to before")
+	errNoSubscribers   = errors.New("nobody listens any more")
+	errListenerTimeout = errors.New("the server does not answer")
+	errNotResumed      = errors.New("the server does not listen to what was listened to before")
 )
 
 // openListener opens a connection to the primary that listens for the clients of a database.
@@ -61,7 +61,7 @@ func (c *listenConn) send(statements []string) error {
 	for _, sql := range statements {
 		b = pgwire.AppendQuery(b, sql)
 	}
-	_ = c.conn.SetWriteDeadline(time.Now().Add(watchAnswer))
+	_ = c.conn.SetWriteDeadline(time.Now().Add(watchQueryTimeout))
 	_, err := c.conn.Write(b)
 	return err
 }

@@ -53,7 +53,7 @@ func TestKeepaliveOfClients(t *testing.T) {
 		s.handle = func(_ context.Context, c *client) error {
 			seen <- c.raw
 			seen <- nil // it was looked at
-			return c.tell(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
+			return c.send(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
 		}
 	})
 	first := cfg.Listen.Keepalive
@@ -70,6 +70,6 @@ func TestKeepaliveOfClients(t *testing.T) {
 			t.Errorf("keepalive %+v, want %+v", got, want)
 		}
 		<-seen
-		wantIn(t, conn)
+		wantLoggedIn(t, conn)
 	}
 }

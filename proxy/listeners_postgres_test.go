@@ -17,23 +17,23 @@ import (
 )
 
 // hearing is a client that notes the payloads of its notifications; its own process is "own".
-type hearing struct {
+type listeningClient struct {
 	*pgx.Conn
-	heard []string
+	payloads []string
 }
 
-func hearingClient(t *testing.T, s *Server) *hearing {
+func newListeningClient(t *testing.T, s *Server) *listeningClient {
 	t.Helper()
 	config, err := pgx.ParseConfig(appDSN(s, ""))
 	if err != nil {
 		t.Fatal(err)
 	}
-	h := &hearing{}
+	h := &listeningClient{}
 	config.OnNotification = func(c *pgconn.PgConn, n *pgconn.Notification) {
 		if n.PID == c.PID() {
 			n.Payload += " own"
 		}
-		h.heard = append(h.heard, n.Channel+" "+n.Payload)
+		h.payloads = append(h.payloads, n.Channel+" "+n.Payload)
 	}
 	if h.Conn, err = pgx.ConnectConfig(t.Context(), config); err != nil {
 		t.Fatal(err)
@@ -43,7 +43,7 @@ func hearingClient(t *testing.T, s *Server) *hearing {
 }
 
 // run runs statements, each as a simple query.
-func (h *hearing) run(t *testing.T, statements ...string) {
+func (h *listeningClient) run(t *testing.T, statements ...string) {
 	t.Helper()
 	for _, sql := range statements {
 		if _, err := h.PgConn().Exec(t.Context(), sql).ReadAll(); err != nil {
@@ -53,13 +53,13 @@ func (h *hearing) run(t *testing.T, statements ...string) {
 }
 
 // await waits for so many notifications.
-func (h *hearing) await(t *testing.T, n int) {
+func (h *listeningClient) await(t *testing.T, n int) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testPatience)
 	defer cancel()
-	for len(h.heard) < n {
+	for len(h.payloads) < n {
 		if err := h.PgConn().WaitForNotification(ctx); err != nil {
-			t.Fatalf("%d of %d notifications, %v", len(h.heard), n, err)
+			t.Fatalf("%d of %d notifications, %v", len(h.payloads), n, err)
 		}
 	}
 }
@@ -68,9 +68,9 @@ func (h *hearing) await(t *testing.T, n int) {
 // asked for, once and in order, whatever it does meanwhile.
 func TestListenersShareAConnection(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 2 })
-	clients := make([]*hearing, 6)
+	clients := make([]*listeningClient, 6)
 	for i := range clients {
-		clients[i] = hearingClient(t, l.Server)
+		clients[i] = newListeningClient(t, l.Server)
 		clients[i].run(t, `LISTEN jobs; LISTEN "Own `+fmt.Sprint(i)+`"`)
 	}
 	const rounds = 20
@@ -89,8 +89,8 @@ func TestListenersShareAConnection(t *testing.T) {
 		for j, c := range clients {
 			own := fmt.Sprintf(`"Own %d"`, j)
 			c.run(t, fmt.Sprintf("NOTIFY %s, '%d'", own, i))
-			if last := fmt.Sprintf("Own %d %d own", j, i); !slices.Contains(c.heard, last) {
-				t.Fatalf("client %d: ReadyForQuery comes before %q: %q", j, last, c.heard)
+			if last := fmt.Sprintf("Own %d %d own", j, i); !slices.Contains(c.payloads, last) {
+				t.Fatalf("client %d: ReadyForQuery comes before %q: %q", j, last, c.payloads)
 			}
 		}
 	}
@@ -104,7 +104,7 @@ func TestListenersShareAConnection(t *testing.T) {
 			for i := range rounds {
 				want = append(want, fmt.Sprintf(kind, i))
 			}
-			got := slices.DeleteFunc(slices.Clone(c.heard), func(n string) bool { return strings.HasPrefix(n, "jobs") != strings.HasPrefix(kind, "jobs") })
+			got := slices.DeleteFunc(slices.Clone(c.payloads), func(n string) bool { return strings.HasPrefix(n, "jobs") != strings.HasPrefix(kind, "jobs") })
 			if !slices.Equal(got, want) {
 				t.Errorf("client %d has heard %q, want %q", j, got, want)
 			}
@@ -112,11 +112,11 @@ func TestListenersShareAConnection(t *testing.T) {
 	}
 
 	c := clients[0]
-	c.heard = nil
+	c.payloads = nil
 	c.run(t, "BEGIN", "UNLISTEN jobs", "ROLLBACK", "BEGIN", "LISTEN never", "ROLLBACK", "NOTIFY jobs, 'still'", "NOTIFY never", "UNLISTEN jobs", "NOTIFY jobs, 'over'", "DISCARD ALL", `NOTIFY "Own 0"`,
 		"LISTEN a", "DO $$ BEGIN LISTEN b; END $$", "NOTIFY b")
-	if want := []string{"jobs still own", "b  own"}; !slices.Equal(c.heard, want) {
-		t.Errorf("heard %q, want %q", c.heard, want)
+	if want := []string{"jobs still own", "b  own"}; !slices.Equal(c.payloads, want) {
+		t.Errorf("heard %q, want %q", c.payloads, want)
 	}
 	for _, c := range clients {
 		if err := c.Close(t.Context()); err != nil {
@@ -130,7 +130,7 @@ func TestListenersShareAConnection(t *testing.T) {
 // the client has its answer. No notification comes twice.
 func TestListenHoldsFromItsCommit(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode = pool.Transaction })
-	c := hearingClient(t, l.Server)
+	c := newListeningClient(t, l.Server)
 	other := connect(t, l.pg.Primary().DSN(pgtest.AppDatabase, pgtest.AppUser))
 	const rounds, each = 10, 20
 	var want []string
@@ -157,15 +157,15 @@ func TestListenHoldsFromItsCommit(t *testing.T) {
 		c.await(t, len(want))
 	}
 	c.run(t, "NOTIFY c0, 'last'")
-	if want = append(want, "c0 last own"); !slices.Equal(c.heard, want) {
-		t.Errorf("heard %q, want %q", c.heard, want)
+	if want = append(want, "c0 last own"); !slices.Equal(c.payloads, want) {
+		t.Errorf("heard %q, want %q", c.payloads, want)
 	}
 }
 
 // TestListenersHearEverything: names that need quotes or are cut, long payloads, and one who does not read.
 func TestListenersHearEverything(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode = pool.Transaction })
-	c := hearingClient(t, l.Server)
+	c := newListeningClient(t, l.Server)
 	other := connect(t, l.pg.Primary().DSN(pgtest.AppDatabase, pgtest.AppUser))
 	notify := func(channel, payload string) {
 		t.Helper()
@@ -184,13 +184,13 @@ func TestListenersHearEverything(t *testing.T) {
 	c.run(t, `LISTEN "`+long+`y"`) // is cut, as PostgreSQL does
 	notify(long, "cut")
 	want = append(want, long+" cut")
-	if c.await(t, len(want)); !slices.Equal(c.heard, want) {
-		t.Errorf("heard %.200q, want %.200q", c.heard, want)
+	if c.await(t, len(want)); !slices.Equal(c.payloads, want) {
+		t.Errorf("heard %.200q, want %.200q", c.payloads, want)
 	}
 
 	c.run(t, "UNLISTEN *", "LISTEN a")
-	c.heard = nil
-	deaf := hearingClient(t, l.Server)
+	c.payloads = nil
+	deaf := newListeningClient(t, l.Server)
 	deaf.run(t, "LISTEN a")
 	const each = 500
 	for sent := 0; l.clients.Load() > 1; sent += each {
@@ -198,7 +198,7 @@ func TestListenersHearEverything(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.await(t, sent+each) // one who does not read holds up nobody
-		for i, heard := range c.heard[sent:] {
+		for i, heard := range c.payloads[sent:] {
 			if !strings.HasPrefix(heard, fmt.Sprintf("a %dx", sent+i)) {
 				t.Fatalf("notification %d is %.20q", sent+i, heard)
 			}
@@ -212,7 +212,7 @@ func TestListenersHearEverything(t *testing.T) {
 // TestListenWithoutASharedConnection: where the server gives none, clients hear by their own connections.
 func TestListenWithoutASharedConnection(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Listen.OnFailover = pool.Transaction, ListenKeep })
-	c, late := hearingClient(t, l.Server), hearingClient(t, l.Server)
+	c, late := newListeningClient(t, l.Server), newListeningClient(t, l.Server)
 	for _, sql := range []string{"BEGIN", "SELECT 1", "COMMIT"} { // so that there is a connection for each
 		late.run(t, sql)
 		c.run(t, sql)
@@ -228,11 +228,11 @@ func TestListenWithoutASharedConnection(t *testing.T) {
 	l.exec("h1", pgtest.AppDatabase, "NOTIFY a, '3'; NOTIFY b, '4'")
 	c.await(t, 3)
 	late.await(t, 4)
-	if want := []string{"a 2 own", "a 3", "b 4"}; !slices.Equal(c.heard, want) {
-		t.Errorf("heard %q, want %q", c.heard, want)
+	if want := []string{"a 2 own", "a 3", "b 4"}; !slices.Equal(c.payloads, want) {
+		t.Errorf("heard %q, want %q", c.payloads, want)
 	}
-	if want := []string{"late 0 own", "a 1", "a 2", "a 3"}; !slices.Equal(late.heard, want) {
-		t.Errorf("the late one has heard %q, want %q", late.heard, want)
+	if want := []string{"late 0 own", "a 1", "a 2", "a 3"}; !slices.Equal(late.payloads, want) {
+		t.Errorf("the late one has heard %q, want %q", late.payloads, want)
 	}
 }
 
@@ -244,27 +244,27 @@ func TestListenersOfARenamedDatabase(t *testing.T) {
 	})
 	const leave = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE datname = 'app'"
 	execAlone(t, l.pg.Primary(), leave, "CREATE DATABASE other TEMPLATE app")
-	before := hearingClient(t, l.Server)
+	before := newListeningClient(t, l.Server)
 	execAlone(t, l.pg.Primary(),
 		"ALTER DATABASE app ALLOW_CONNECTIONS false", leave,
 		"ALTER DATABASE app RENAME TO old", "ALTER DATABASE other RENAME TO app", "ALTER DATABASE old ALLOW_CONNECTIONS true",
 	)
-	after := hearingClient(t, l.Server)
+	after := newListeningClient(t, l.Server)
 	before.run(t, "LISTEN a")
 	after.run(t, "LISTEN a")
 	l.exec("h1", "old", "NOTIFY a, 'old'")
 	l.exec("h1", "app", "NOTIFY a, 'new'")
 	before.await(t, 1)
 	after.await(t, 1)
-	if before.heard[0] != "a old" || after.heard[0] != "a new" {
-		t.Errorf("the client from before has heard %q, the one from after %q", before.heard, after.heard)
+	if before.payloads[0] != "a old" || after.payloads[0] != "a new" {
+		t.Errorf("the client from before has heard %q, the one from after %q", before.payloads, after.payloads)
 	}
 }
 
 // TestListenersKeepListening: with listen.on_failover keep clients hear again when there is a primary.
 func TestListenersKeepListening(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Listen.OnFailover = pool.Transaction, ListenKeep })
-	c := hearingClient(t, l.Server)
+	c := newListeningClient(t, l.Server)
 	c.run(t, "LISTEN a")
 	server := l.pg.Primary()
 	if err := server.Restart(t.Context(), pgtest.StopFast); err != nil {
@@ -295,7 +295,7 @@ func TestListenersKeepListening(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.run(t, "NOTIFY a, 'and'")
-	if want := []string{"a again", "a and own"}; !slices.Equal(slices.Compact(c.heard), want) {
-		t.Errorf("heard %q, want %q", c.heard, want)
+	if want := []string{"a again", "a and own"}; !slices.Equal(slices.Compact(c.payloads), want) {
+		t.Errorf("heard %q, want %q", c.payloads, want)
 	}
 }

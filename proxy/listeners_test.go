@@ -7,22 +7,22 @@ import (
 )
 
 // deafHearer is a session that nobody tells anything.
-type deafHearer struct{ _ byte }
+type noopSubscriber struct{ _ byte }
 
-func (*deafHearer) joined(bool) {}
-func (*deafHearer) hear([]byte) {}
-func (*deafHearer) deafen()     {}
+func (*noopSubscriber) subscribed(bool) {}
+func (*noopSubscriber) deliver([]byte)  {}
+func (*noopSubscriber) disconnected()   {}
 
 // TestLeavingWakesNoListener: each client of transaction mode says at its end that it listens to nothing. While
 // there is no connection each wake is another try to get one.
 func TestLeavingWakesNoListener(t *testing.T) {
-	ls := newListeners(nil, nil, nil, nil, slog.New(slog.DiscardHandler))
+	ls := newListenHub(nil, nil, nil, nil, slog.New(slog.DiscardHandler))
 	of := listenedDatabase{name: "app"}
-	listens := &deafHearer{}
+	listens := &noopSubscriber{}
 	ls.set(listens, of, []string{"a"}, "UTF8", true)
-	wake := ls.mu.of[of].wake
+	wake := ls.mu.byDatabase[of].wake
 	<-wake
-	if ls.set(&deafHearer{}, of, nil, "", false); len(wake) > 0 {
+	if ls.set(&noopSubscriber{}, of, nil, "", false); len(wake) > 0 {
 		t.Error("one who has never listened wakes the listener")
 	}
 	if ls.set(listens, of, nil, "", false); len(wake) == 0 {
@@ -31,48 +31,48 @@ func TestLeavingWakesNoListener(t *testing.T) {
 }
 
 // toldHearer notes what it is told.
-type toldHearer struct{ told []string }
+type recordingSubscriber struct{ calls []string }
 
-func (h *toldHearer) joined(ok bool) {
-	h.told = append(h.told, map[bool]string{true: "joined", false: "refused"}[ok])
+func (h *recordingSubscriber) subscribed(ok bool) {
+	h.calls = append(h.calls, map[bool]string{true: "joined", false: "refused"}[ok])
 }
-func (*toldHearer) hear([]byte) {}
-func (h *toldHearer) deafen()   { h.told = append(h.told, "deafened") }
+func (*recordingSubscriber) deliver([]byte)  {}
+func (h *recordingSubscriber) disconnected() { h.calls = append(h.calls, "deafened") }
 
 // TestRefusedListensAnew: who was refused listens to nothing. What it says without waiting for an answer does not change
 // that, and its next LISTEN is for all its channels.
 func TestRefusedListensAnew(t *testing.T) {
-	ls := newListeners(nil, nil, nil, nil, slog.New(slog.DiscardHandler))
-	of, conn, h := listenedDatabase{name: "app"}, &listenConn{encoding: "UTF8"}, &toldHearer{}
+	ls := newListenHub(nil, nil, nil, nil, slog.New(slog.DiscardHandler))
+	of, conn, h := listenedDatabase{name: "app"}, &listenConn{encoding: "UTF8"}, &recordingSubscriber{}
 	ls.set(h, of, []string{"a"}, "UTF8", true)
-	l := ls.mu.of[of]
-	l.refuse()
+	l := ls.mu.byDatabase[of]
+	l.failPending()
 	ls.set(h, of, []string{"a"}, "UTF8", false) // UNLISTEN of another channel
 	ls.set(h, of, []string{"a", "c"}, "UTF8", true)
 	want := []string{`LISTEN "a";LISTEN "c";` + listenComment}
 	if got := l.nextRequests(conn); !slices.Equal(got, want) {
 		t.Errorf("the connection gets %q, want %q", got, want)
 	}
-	if err := l.answered(true); err != nil || !slices.Equal(h.told, []string{"refused", "joined"}) {
-		t.Errorf("the session was told %q, %v", h.told, err)
+	if err := l.handleResponse(true); err != nil || !slices.Equal(h.calls, []string{"refused", "joined"}) {
+		t.Errorf("the session was told %q, %v", h.calls, err)
 	}
 }
 
 // TestLostWhileJoining: who waits for the answer to another LISTEN when the connection is lost is told once, and nothing is
 // left of it.
 func TestLostWhileJoining(t *testing.T) {
-	ls := newListeners(nil, nil, nil, nil, slog.New(slog.DiscardHandler))
-	of, conn, h := listenedDatabase{name: "app"}, &listenConn{encoding: "UTF8"}, &toldHearer{}
+	ls := newListenHub(nil, nil, nil, nil, slog.New(slog.DiscardHandler))
+	of, conn, h := listenedDatabase{name: "app"}, &listenConn{encoding: "UTF8"}, &recordingSubscriber{}
 	ls.set(h, of, []string{"a"}, "UTF8", true)
-	l := ls.mu.of[of]
+	l := ls.mu.byDatabase[of]
 	l.nextRequests(conn)
-	if err := l.answered(true); err != nil {
+	if err := l.handleResponse(true); err != nil {
 		t.Fatal(err)
 	}
 	ls.set(h, of, []string{"b"}, "UTF8", true)
 	l.nextRequests(conn)
-	if l.lost(false); !slices.Equal(h.told, []string{"joined", "deafened"}) {
-		t.Errorf("the session was told %q", h.told)
+	if l.connectionLost(false); !slices.Equal(h.calls, []string{"joined", "deafened"}) {
+		t.Errorf("the session was told %q", h.calls)
 	}
 	if !l.unused() || len(l.requests)+len(l.sent) > 0 {
 		t.Errorf("left: %v, %v", l.requests, l.sent)

@@ -86,29 +86,29 @@ func (l *loginLog) write() {
 
 // loggedIn logs that the client's session begins. loan is nil where it gets a server connection with its
 // first statement.
-func (l *loginLog) loggedIn(c *client, loan *pool.LeasedConn) {
+func (l *loginLog) loggedIn(c *client, serverConn *pool.LeasedConn) {
 	if !l.on() {
 		return
 	}
-	c.began = time.Now()
+	c.loggedInAt = time.Now()
 	about := c.describe()
-	if loan != nil {
-		c.served.backend, c.served.pid = loan.Backend, loan.PID
-		about = append(about, c.servedBy()...)
+	if serverConn != nil {
+		c.lastServer.backend, c.lastServer.pid = serverConn.Backend, serverConn.PID
+		about = append(about, c.lastServerAttrs()...)
 	}
-	l.add(c.began, "client logged in", about)
+	l.add(c.loggedInAt, "client logged in", about)
 }
 
 // loggedOut logs the end of a session whose beginning was logged, with the server process that it had last. The servers'
 // logs have pgproxy's address and that process.
 func (l *loginLog) loggedOut(c *client) {
-	if c.began.IsZero() {
+	if c.loggedInAt.IsZero() {
 		return
 	}
 	now := time.Now()
-	about := append(c.describe(), slog.String("after", now.Sub(c.began).Round(time.Millisecond).String()))
-	if c.served.backend != "" {
-		about = append(about, c.servedBy()...)
+	about := append(c.describe(), slog.String("after", now.Sub(c.loggedInAt).Round(time.Millisecond).String()))
+	if c.lastServer.backend != "" {
+		about = append(about, c.lastServerAttrs()...)
 	}
 	l.add(now, "client left", about)
 }
@@ -119,6 +119,6 @@ func (c *client) describe() []slog.Attr {
 		slog.Bool("tls", c.raw != c.conn || c.sock != nil && c.sock.tls != nil))
 }
 
-func (c *client) servedBy() []slog.Attr {
-	return []slog.Attr{slog.String("backend", c.served.backend), slog.Uint64("server_pid", uint64(c.served.pid))}
+func (c *client) lastServerAttrs() []slog.Attr {
+	return []slog.Attr{slog.String("backend", c.lastServer.backend), slog.Uint64("server_pid", uint64(c.lastServer.pid))}
 }

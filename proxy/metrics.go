@@ -13,8 +13,8 @@ import (
 
 // metrics are the instruments of the data path, and the counters of SHOW.
 type metrics struct {
-	shards   int               // of each counter and histogram
-	duration [routes]histogram // of statements
+	shards   int                  // of each counter and histogram
+	duration [numRoutes]histogram // of statements
 	poolWait histogram
 	stalls   prometheus.Counter
 	limits   *prometheus.CounterVec // by limit
@@ -94,11 +94,11 @@ func (c statementCollector) Describe(ch chan<- *prometheus.Desc) {
 func (c statementCollector) Collect(ch chan<- prometheus.Metric) {
 	for backend, counters := range *c.metrics.byBackend.Load() {
 		sum := counters.sum()
-		for r := range routes {
-			ch <- prometheus.MustNewConstMetric(statementsTotal, prometheus.CounterValue, float64(sum.by(r)), backend, r.String())
+		for r := range numRoutes {
+			ch <- prometheus.MustNewConstMetric(statementsTotal, prometheus.CounterValue, float64(sum.byRoute(r)), backend, r.String())
 		}
 	}
-	for r := range routes {
+	for r := range numRoutes {
 		ch <- c.metrics.duration[r].metric(statementDuration, r.String())
 	}
 	ch <- c.metrics.poolWait.metric(poolWaits)

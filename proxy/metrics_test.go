@@ -85,7 +85,7 @@ func TestStatementsAreCounted(t *testing.T) {
 		t.Errorf("durations %q, want %q", got, want)
 	}
 	sum := m.of("h1").sum()
-	if sum.of(kindInsert) != 8000 || sum.of(kindOther) != 8000 || sum.errors != 8000 || sum.fatals != 0 {
+	if sum.byKind(kindInsert) != 8000 || sum.byKind(kindOther) != 8000 || sum.errors != 8000 || sum.fatals != 0 {
 		t.Errorf("h1: %+v", sum)
 	}
 	if sum := m.of("added").sum(); sum.fatals != 8000 || sum.errors != 0 {

@@ -35,7 +35,7 @@ func (s *Server) Sessions() []SessionInfo {
 	var all []SessionInfo
 	now := monotonic()
 	for _, cs := range s.sessions.all() {
-		backends, pids, pinned := cs.bound()
+		backends, pids, pinned := cs.serversAndPins()
 		a := cs.activity()
 		var transaction time.Duration
 		if a.transaction != 0 {
@@ -60,12 +60,12 @@ func (s *Server) Sessions() []SessionInfo {
 
 // bound names the servers that the session is connected to, and what pins it to the
 // primary.
-func (s *clientSession) bound() (names []string, pids []uint32, pinned []session.Pin) {
+func (s *clientSession) serversAndPins() (names []string, pids []uint32, pinned []session.Pin) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for slot := session.Primary; slot <= session.Standby; slot++ {
 		if sv := s.mu.servers[slot]; sv != nil {
-			names, pids = append(names, sv.loan.Backend), append(pids, sv.loan.PID)
+			names, pids = append(names, sv.serverConn.Backend), append(pids, sv.serverConn.PID)
 		}
 	}
 	return names, pids, s.mu.core.Pins()
@@ -86,12 +86,12 @@ func (s *Server) Kill(id uint64) error {
 	if cs == nil {
 		return ErrNoSession
 	}
-	loan, mayCommit := cs.beginCancel()
+	serverConn, mayCommit := cs.beginCancel()
 	cs.end(func() *pgError { return errKilled })
-	if loan != nil {
+	if serverConn != nil {
 		ctx, done := context.WithTimeout(context.Background(), killTimeout)
 		defer done()
-		if err := s.cancels.send(ctx, loan, mayCommit); err != nil {
+		if err := s.cancels.send(ctx, serverConn, mayCommit); err != nil {
 			s.log.Warn("statement of a killed session not cancelled", "session", id, "error", err)
 		}
 	}

@@ -8,7 +8,7 @@ type primaryPause struct {
 
 // yield tells every session when nothing new is to begin on the primary, or it may
 // again. before is what it returned last.
-func (sh *sessions) yield(before primaryPause) primaryPause {
+func (sh *sessions) announcePause(before primaryPause) primaryPause {
 	state := sh.cluster.State()
 	now := primaryPause{paused: state.Paused != nil}
 	if o := drainingSwitchover(state); o != nil {
@@ -22,7 +22,7 @@ func (sh *sessions) yield(before primaryPause) primaryPause {
 		s.recheck()
 	}
 	if now.drain != 0 {
-		sh.switchoverDrain.noteAllTold(now.drain)
+		sh.switchoverDrain.noteAllNotified(now.drain)
 	}
 	sh.paused.Store(now.paused)
 	return now

@@ -15,7 +15,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-func (st *stage) pause(on bool) {
+func (st *fakeLeasedCluster) pause(on bool) {
 	st.change(func(s *cluster.State) {
 		s.Paused = nil
 		if on {

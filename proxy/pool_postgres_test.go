@@ -35,7 +35,7 @@ func realPools(t *testing.T) (*pool.Pool, *backend.Connector, cluster.Backend, *
 	cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1
 	to := testConnector(t)
 	p := pool.New(cfg.pools(), pool.Deps{
-		Cluster: log, Lease: always{}, Connect: loginBy(to), RequestProbe: func(string) {}, Nudge: func() {}, Waited: func(time.Duration) {},
+		Cluster: log, Lease: unlimitedLease{}, Connect: poolConnectFunc(to), RequestProbe: func(string) {}, Nudge: func() {}, Waited: func(time.Duration) {},
 		GoesOn: func(context.Context, string, uint64) bool { return true }, Log: slog.New(slog.DiscardHandler),
 	})
 	ctx, stop := context.WithCancel(context.Background())
@@ -86,7 +86,7 @@ func TestPostgresLateCancelHitsNobodyElse(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.adopt(sc.BackendConn, p) // as each session does
+		c.adoptAccount(sc.BackendConn, p) // as each session does
 		var cancels sync.WaitGroup
 		for range 3 {
 			if !sc.BeginCancel() {

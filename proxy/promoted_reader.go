@@ -22,16 +22,16 @@ func (sv *attachedConn) toPrimary() bool { return sv.sock.term.Load() != nil }
 
 // keepPromoted applies both rules to a connection whose server the state names as the primary. The lock is held.
 func (s *clientSession) keepPromoted(sv *attachedConn) {
-	b := s.shared.cluster.State().Backend(sv.loan.Backend)
+	b := s.shared.cluster.State().Backend(sv.serverConn.Backend)
 	if b == nil {
 		return // it was removed just now, and the pool closes the connection
 	}
 	term, err := s.shared.pools.Term(*b)
 	switch {
 	case err == nil && term != nil:
-		sv.awaitsLease, s.client.served.standby = false, false
-		if !sv.sock.enter(term) {
-			s.lose(session.Primary, sv)
+		sv.awaitsLease, s.client.lastServer.standby = false, false
+		if !sv.sock.joinTerm(term) {
+			s.serverLost(session.Primary, sv)
 		}
 	case !sv.awaitsLease && !s.over():
 		sv.awaitsLease = true
@@ -66,7 +66,7 @@ func (s *clientSession) awaitLease(ctx context.Context) {
 		case <-timeout.C:
 			s.update(func() {
 				if s.awaitsLease() {
-					s.lose(session.Primary, s.mu.servers[session.Primary])
+					s.serverLost(session.Primary, s.mu.servers[session.Primary])
 				}
 			})
 			return

@@ -30,7 +30,7 @@ type ReadAddress struct {
 }
 
 // readerRetry is how often a read-only session looks for a server while there is none.
-const readerRetry = 50 * time.Millisecond
+const readOnlyServerRetry = 50 * time.Millisecond
 
 // makeReadOnly has all transactions of a client's session begin read-only. The last value of a parameter counts.
 func (c *client) makeReadOnly() {
@@ -40,7 +40,7 @@ func (c *client) makeReadOnly() {
 
 // readAddress returns the address for read-only sessions by which the client has come; nil: another one.
 func (c *Config) readAddress(by *client) *ReadAddress {
-	i := slices.IndexFunc(c.ReadAddresses, func(a ReadAddress) bool { return a.Addr == arrival(by) })
+	i := slices.IndexFunc(c.ReadAddresses, func(a ReadAddress) bool { return a.Addr == arrivalAddr(by) })
 	if i < 0 {
 		return nil
 	}
@@ -54,33 +54,35 @@ func (c *Config) standbysOnly(by *client) bool {
 }
 
 // reads reports that a standby serves read-only sessions.
-func (r *routing) reads(name string) bool {
-	return r != nil && slices.ContainsFunc(r.readers, func(c lb.Candidate) bool { return c.Name == name })
+func (r *routing) servesReadOnly(name string) bool {
+	return r != nil && slices.ContainsFunc(r.readOnlyStandbys, func(c lb.Candidate) bool { return c.Name == name })
 }
 
 // reader returns the server of a read-only session; nil: there is none now. The lock is held.
-func (s *clientSession) reader() *cluster.Backend {
+func (s *clientSession) readOnlyServer() *cluster.Backend {
 	sh, e, state := s.shared, s.env, s.shared.cluster.State()
 	r, cfg := sh.routing.Load(), sh.cfg.Load()
 	if r == nil {
 		return nil
 	}
-	fit := func(name string) bool { return r.reads(name) && !(name == e.shunned && e.time() < e.until) }
+	fit := func(name string) bool {
+		return r.servesReadOnly(name) && !(name == e.avoided && e.time() < e.avoidedUntil)
+	}
 	address := cfg.readAddress(s.client)
-	if e.home == "" && address != nil { // its holder was chosen for the server there
+	if e.readBackend == "" && address != nil { // its holder was chosen for the server there
 		if i := slices.IndexFunc(state.Backends, func(b cluster.Backend) bool { return b.Agent != "" && b.Agent == cfg.Member }); i >= 0 {
-			e.home = state.Backends[i].Name
+			e.readBackend = state.Backends[i].Name
 		}
 	}
-	if !fit(e.home) {
-		e.home = ""
-		if i := sh.readerRoundRobin.Next(r.readers); i >= 0 && fit(r.readers[i].Name) {
-			e.home = r.readers[i].Name
-		} else if i := slices.IndexFunc(r.readers, func(c lb.Candidate) bool { return fit(c.Name) }); i >= 0 { // none has a weight
-			e.home = r.readers[i].Name
+	if !fit(e.readBackend) {
+		e.readBackend = ""
+		if i := sh.readOnlyRoundRobin.Next(r.readOnlyStandbys); i >= 0 && fit(r.readOnlyStandbys[i].Name) {
+			e.readBackend = r.readOnlyStandbys[i].Name
+		} else if i := slices.IndexFunc(r.readOnlyStandbys, func(c lb.Candidate) bool { return fit(c.Name) }); i >= 0 { // none has a weight
+			e.readBackend = r.readOnlyStandbys[i].Name
 		}
 	}
-	if b := upStandby(state, e.home); b != nil {
+	if b := upStandby(state, e.readBackend); b != nil {
 		return b
 	}
 	if cfg.standbysOnly(s.client) || state.PrimaryBlocked() {
@@ -90,17 +92,17 @@ func (s *clientSession) reader() *cluster.Backend {
 }
 
 // anyReader returns a standby for a replication client; nil: there is none.
-func (sh *sessions) anyReader() *cluster.Backend {
+func (sh *sessions) anyReadOnlyStandby() *cluster.Backend {
 	r := sh.routing.Load()
-	if r == nil || len(r.readers) == 0 {
+	if r == nil || len(r.readOnlyStandbys) == 0 {
 		return nil
 	}
-	i := max(sh.readerRoundRobin.Next(r.readers), 0)
-	return upStandby(sh.cluster.State(), r.readers[i].Name)
+	i := max(sh.readOnlyRoundRobin.Next(r.readOnlyStandbys), 0)
+	return upStandby(sh.cluster.State(), r.readOnlyStandbys[i].Name)
 }
 
 // onReader calls try with the session's server, and with the next one as long as that may help, for hold.timeout at most.
-func (s *clientSession) onReader(ctx context.Context, try func(ctx context.Context, b *cluster.Backend) error) error {
+func (s *clientSession) tryReadOnlyServers(ctx context.Context, try func(ctx context.Context, b *cluster.Backend) error) error {
 	timeout := s.shared.cfg.Load().Hold.Timeout
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, &pgError{
 		Code: pgerrcode.CannotConnectNow, Message: fmt.Sprintf("pgproxy: no server for a read-only session within %v", timeout),
@@ -108,18 +110,18 @@ func (s *clientSession) onReader(ctx context.Context, try func(ctx context.Conte
 	defer cancel()
 	for {
 		s.mu.Lock()
-		b := s.reader()
-		s.env.tick(0)
+		b := s.readOnlyServer()
+		s.env.setTime(0)
 		s.mu.Unlock()
 		if b != nil {
 			err := try(ctx, b)
 			if err == nil || !pool.MayRetry(err) {
 				return err
 			}
-			s.avoidReader(b.Name)
+			s.avoidReadOnlyServer(b.Name)
 		}
 		select {
-		case <-time.After(readerRetry):
+		case <-time.After(readOnlyServerRetry):
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
@@ -128,31 +130,31 @@ func (s *clientSession) onReader(ctx context.Context, try func(ctx context.Conte
 
 // acquireReader returns a connection for a read-only session, the one for which w waits unless that is nil or its server
 // is lost.
-func (s *clientSession) acquireReader(ctx context.Context, w *pool.Waiter) (loan *pool.LeasedConn, err error) {
+func (s *clientSession) acquireReadOnly(ctx context.Context, w *pool.Waiter) (serverConn *pool.LeasedConn, err error) {
 	if w != nil {
-		if loan, err = w.Wait(ctx); err == nil || !pool.MayRetry(err) || ctx.Err() != nil {
-			return loan, err
+		if serverConn, err = w.Wait(ctx); err == nil || !pool.MayRetry(err) || ctx.Err() != nil {
+			return serverConn, err
 		}
-		s.avoidReader("")
+		s.avoidReadOnlyServer("")
 	}
-	err = s.onReader(ctx, func(ctx context.Context, b *cluster.Backend) (err error) {
-		loan, err = s.shared.pools.Acquire(ctx, *b, s.client.request())
+	err = s.tryReadOnlyServers(ctx, func(ctx context.Context, b *cluster.Backend) (err error) {
+		serverConn, err = s.shared.pools.Acquire(ctx, *b, s.client.request())
 		return err
 	})
-	return loan, err
+	return serverConn, err
 }
 
 // avoidReader keeps the session from trying a server again at once; "": the standby that it has chosen last.
-func (s *clientSession) avoidReader(name string) {
+func (s *clientSession) avoidReadOnlyServer(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.env.avoid(cmp.Or(name, s.env.home))
-	s.env.tick(0)
+	s.env.avoid(cmp.Or(name, s.env.readBackend))
+	s.env.setTime(0)
 }
 
 // firstReader is firstServer for a read-only session.
-func (s *clientSession) firstReader(ctx context.Context) (first startState, err error) {
-	err = s.onReader(ctx, func(ctx context.Context, b *cluster.Backend) (err error) {
+func (s *clientSession) firstReadOnlyServer(ctx context.Context) (first startState, err error) {
+	err = s.tryReadOnlyServers(ctx, func(ctx context.Context, b *cluster.Backend) (err error) {
 		first, err = s.startOn(ctx, session.Primary, b)
 		return err
 	})
@@ -161,17 +163,17 @@ func (s *clientSession) firstReader(ctx context.Context) (first startState, err 
 
 // changeReader has the core let go of a server that is not the session's any more, as soon as nothing runs there. The
 // lock is held.
-func (s *clientSession) changeReader() {
+func (s *clientSession) recheckReadOnlyServer() {
 	state, core := s.shared.cluster.State(), s.mu.core
 	blocked := false
 	if sv := s.mu.servers[session.Primary]; sv != nil {
 		r := s.shared.routing.Load()
 		primary := sv.toPrimary()
-		promoted := !primary && state.Primary == sv.loan.Backend
+		promoted := !primary && state.Primary == sv.serverConn.Backend
 		blocked = (primary || promoted) && state.PrimaryBlocked()
-		core.SetWritable(primary || promoted || state.Operation != nil && state.Operation.Candidate == sv.loan.Backend)
-		fallsBack := primary && !blocked && (r == nil || len(r.readers) == 0) && !s.shared.cfg.Load().standbysOnly(s.client)
-		if stays := r.reads(sv.loan.Backend) || fallsBack; !stays {
+		core.SetWritable(primary || promoted || state.Operation != nil && state.Operation.Candidate == sv.serverConn.Backend)
+		fallsBack := primary && !blocked && (r == nil || len(r.readOnlyStandbys) == 0) && !s.shared.cfg.Load().standbysOnly(s.client)
+		if stays := r.servesReadOnly(sv.serverConn.Backend) || fallsBack; !stays {
 			core.SetDraining(true)
 		}
 		if promoted && (core.KeepsIdle() || core.OnPrimary()) {
@@ -179,7 +181,7 @@ func (s *clientSession) changeReader() {
 		}
 	}
 	core.SetDraining(blocked)
-	s.mu.yielding = blocked
+	s.mu.draining = blocked
 	s.limitQueuedWait()
 	if o := drainingSwitchover(state); o != nil {
 		s.shared.switchoverDrain.note(o.ID, s, s.onPrimary())
@@ -194,8 +196,8 @@ func (s *clientSession) onPrimary() bool {
 
 // ranOn returns the slot that stands for the kind of server on which something has run: a read-only session has a standby
 // in that of the primary. The lock is held.
-func (s *clientSession) ranOn(slot session.Slot) session.Slot {
-	if s.client.readOnly && s.client.served.standby { // it may have given the connection back
+func (s *clientSession) effectiveSlot(slot session.Slot) session.Slot {
+	if s.client.readOnly && s.client.lastServer.standby { // it may have given the connection back
 		return session.Standby
 	}
 	return slot

@@ -45,7 +45,7 @@ func (r *readers) lag(late map[string]float64, standbys int) {
 	r.late.Store(&late)
 	r.change(func(*cluster.State) {})
 	eventually(r.t, "the routing", func() error {
-		if n := len(r.sessions.routing.Load().readers); n != standbys {
+		if n := len(r.sessions.routing.Load().readOnlyStandbys); n != standbys {
 			return &pgconn.PgError{Message: "not yet"}
 		}
 		return nil

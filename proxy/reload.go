@@ -56,7 +56,7 @@ func (s *Server) PrepareReload(cfg Config, monitorPassword string) (use func(), 
 		s.pools.Configure(cfg.pools())
 		s.sessions.setLimits(cfg.Limits)
 		if !sameBalancing {
-			s.sessions.balance(cfg.Balance, classifier, redirects)
+			s.sessions.setBalancing(cfg.Balance, classifier, redirects)
 		}
 	}, nil
 }

@@ -165,8 +165,8 @@ func TestReloadBalancing(t *testing.T) {
 	for _, s := range l.sessions.all() {
 		s.mu.Lock()
 		s.env.Choose("", lb.ToAny)
-		if s.env.forced != "standby" {
-			t.Errorf("redirected to %q", s.env.forced)
+		if s.env.redirectTarget != "standby" {
+			t.Errorf("redirected to %q", s.env.redirectTarget)
 		}
 		s.mu.Unlock()
 	}

@@ -19,51 +19,51 @@ import (
 
 // halfClosed is how long the client of a replication connection may go on after
 // its server has ended.
-const halfClosed = 10 * time.Second
+const halfCloseTimeout = 10 * time.Second
 
 // serveReplication gives a replication client (pg_basebackup, pg_receivewal, a
 // standby) a connection of its own to the primary and copies bytes both ways until
 // both have ended.
 func (s *Server) serveReplication(ctx context.Context, c *client) error {
 	defer context.AfterFunc(ctx, func() { _ = c.raw.Close() })()
-	loan, err := s.dedicated(ctx, c)
+	serverConn, err := s.acquireDedicated(ctx, c)
 	if err != nil {
-		c.tellLast(fatalResponse(err))
+		c.sendFinal(fatalResponse(err))
 		return err
 	}
-	defer loan.Close()
-	defer context.AfterFunc(ctx, func() { _ = pool.Abandon(loan.Raw) })()
+	defer serverConn.Close()
+	defer context.AfterFunc(ctx, func() { _ = pool.Abandon(serverConn.Raw) })()
 
-	s.sessions.logins.loggedIn(c, loan)
-	key := s.cancels.register(loan.PID, c.protocol32(), loanTarget{loan})
+	s.sessions.logins.loggedIn(c, serverConn)
+	key := s.cancels.register(serverConn.PID, c.usesProtocol32(), connCanceler{serverConn})
 	defer s.cancels.unregister(key)
-	out := loan.Notices
-	for _, p := range loan.Params {
+	out := serverConn.Notices
+	for _, p := range serverConn.Params {
 		out = pgwire.AppendParameterStatus(out, p.Name, p.Value)
 	}
-	out = pgwire.AppendBackendKeyData(out, loan.PID, key.secret())
-	if err := c.tell(pgwire.AppendReadyForQuery(out, pgwire.TxIdle)); err != nil {
+	out = pgwire.AppendBackendKeyData(out, serverConn.PID, key.secret())
+	if err := c.send(pgwire.AppendReadyForQuery(out, pgwire.TxIdle)); err != nil {
 		return fmt.Errorf("send startup: %w", err)
 	}
 
 	var up sync.WaitGroup
 	up.Go(func() {
-		if _, err := io.Copy(loan.Conn, c.conn); errors.Is(err, pool.ErrNoLease) {
-			_ = pool.Abandon(loan.Raw) // what the server still has to say must not be forwarded
+		if _, err := io.Copy(serverConn.Conn, c.conn); errors.Is(err, pool.ErrNoLease) {
+			_ = pool.Abandon(serverConn.Raw) // what the server still has to say must not be forwarded
 		}
-		closeWrite(loan.Conn)
+		closeWrite(serverConn.Conn)
 	})
-	_, err = io.Copy(c.conn, loan.Conn)
+	_, err = io.Copy(c.conn, serverConn.Conn)
 	closeWrite(c.conn)
-	_ = c.raw.SetReadDeadline(time.Now().Add(halfClosed))
+	_ = c.raw.SetReadDeadline(time.Now().Add(halfCloseTimeout))
 	up.Wait()
 	return err
 }
 
 // dedicated logs a replication client in on the primary, or on a standby where it has come for that.
-func (s *Server) dedicated(ctx context.Context, c *client) (*pool.LeasedConn, error) {
+func (s *Server) acquireDedicated(ctx context.Context, c *client) (*pool.LeasedConn, error) {
 	if c.readOnly {
-		b := s.sessions.anyReader()
+		b := s.sessions.anyReadOnlyStandby()
 		if b == nil {
 			return nil, &pgError{Code: pgerrcode.CannotConnectNow, Message: "pgproxy: there is no standby"}
 		}
@@ -78,16 +78,16 @@ func (s *Server) dedicated(ctx context.Context, c *client) (*pool.LeasedConn, er
 }
 
 // loanTarget makes one loan the target of cancel requests.
-type loanTarget struct{ loan *pool.LeasedConn }
+type connCanceler struct{ serverConn *pool.LeasedConn }
 
-func (t loanTarget) beginCancel() (loan *pool.LeasedConn, mayCommit bool) {
-	if !t.loan.BeginCancel() {
+func (t connCanceler) beginCancel() (serverConn *pool.LeasedConn, mayCommit bool) {
+	if !t.serverConn.BeginCancel() {
 		return nil, false
 	}
-	return t.loan, true
+	return t.serverConn, true
 }
 
-func (t loanTarget) cancelWaiting(context.Context) bool { return false }
+func (t connCanceler) cancelWaiting(context.Context) bool { return false }
 
 // unwatch makes the client's connection one that blocks.
 func (c *client) unwatch(keepalive admission.KeepaliveConfig) error {
@@ -103,8 +103,8 @@ func (c *client) unwatch(keepalive admission.KeepaliveConfig) error {
 	if k.tls != nil {
 		c.conn = k.tls
 	}
-	if len(k.rest) > 0 {
-		c.conn = newPrefixConn(c.conn, k.rest)
+	if len(k.unread) > 0 {
+		c.conn = newPrefixConn(c.conn, k.unread)
 	}
 	return nil
 }
@@ -125,12 +125,12 @@ func (s *socket) unwatch() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.under == nil {
-		s.rest = append(s.rest, unread...)
+	if s.transport == nil {
+		s.unread = append(s.unread, unread...)
 		return conn, nil
 	}
-	if s.under.Conn, s.under.sock = conn, nil; len(unread) > 0 {
-		s.under.Conn = newPrefixConn(conn, unread)
+	if s.transport.Conn, s.transport.sock = conn, nil; len(unread) > 0 {
+		s.transport.Conn = newPrefixConn(conn, unread)
 	}
 	return conn, nil
 }

@@ -36,7 +36,7 @@ type Server struct {
 	accounts func(ctx context.Context, name auth.AccountName) *auth.Access
 	pools    *pool.Pool
 	cancels  *cancelRegistry
-	waits    *commitWaits
+	syncRep  *syncRepChecker
 	admitter *admission.Admitter
 
 	sessions     *sessions
@@ -59,7 +59,7 @@ type Server struct {
 // no connection.
 func New(cfg Config, deps Deps) (*Server, error) {
 	if deps.Lease == nil {
-		deps.Lease = always{}
+		deps.Lease = unlimitedLease{}
 	}
 	if deps.Nudge == nil {
 		deps.Nudge = func() {}
@@ -69,7 +69,7 @@ func New(cfg Config, deps Deps) (*Server, error) {
 		ready: make(chan struct{}),
 	}
 	s.cfg.Store(&cfg)
-	s.clientSockets.Store(int64(allDescriptors().forClients()))
+	s.clientSockets.Store(int64(descriptorBudget().forClients()))
 	admitting, err := admission.NewRules(cfg.Listen.admission(), s.log)
 	if err != nil {
 		return nil, err
@@ -86,14 +86,14 @@ func New(cfg Config, deps Deps) (*Server, error) {
 		return nil, err
 	}
 	s.pools = pool.New(cfg.pools(), pool.Deps{
-		Cluster: deps.Cluster, Lease: deps.Lease, Connect: s.withinDescriptors(loginBy(s.connector)), RequestProbe: deps.RequestProbe, Nudge: deps.Nudge, Log: s.log,
+		Cluster: deps.Cluster, Lease: deps.Lease, Connect: s.limitDescriptors(poolConnectFunc(s.connector)), RequestProbe: deps.RequestProbe, Nudge: deps.Nudge, Log: s.log,
 		GoesOn: func(ctx context.Context, backend string, began uint64) bool {
-			return s.sessions.goesOn(ctx, backend, began)
+			return s.sessions.stillRunning(ctx, backend, began)
 		},
 		Waited: func(d time.Duration) { s.sessions.metrics.poolWait.observe(0, d) },
 	})
-	s.waits = newCommitWaits(deps.Cluster, s.connector)
-	if s.cancels, err = newCancelRegistry(s.connector, s.waits, deps); err != nil {
+	s.syncRep = newSyncRepChecker(deps.Cluster, s.connector)
+	if s.cancels, err = newCancelRegistry(s.connector, s.syncRep, deps); err != nil {
 		return nil, err
 	}
 	if s.sessions, err = newSessions(cfg, deps, s.pools, s.cancels, s.connector, s.admitter.Starting); err != nil {
@@ -125,7 +125,9 @@ func (s *Server) BarrierAcknowledged() uint64 { return s.pools.BarrierAcknowledg
 
 // Notices says what the databases in use lack that an administrator can give them, and whom the built-in
 // rules have refused.
-func (s *Server) Notices() []string { return append(s.sessions.watch.notices(), s.auth.Notices()...) }
+func (s *Server) Notices() []string {
+	return append(s.sessions.ddlWatch.notices(), s.auth.Notices()...)
+}
 
 // Ready is closed when all listeners accept.
 func (s *Server) Ready() <-chan struct{} { return s.ready }
@@ -168,14 +170,14 @@ func (s *Server) Run(ctx context.Context) error {
 		}
 		looped <- err
 	}()
-	defer context.AfterFunc(serving, s.sessions.end)()
+	defer context.AfterFunc(serving, s.sessions.endAll)()
 	if err := s.admitter.Accept(accepting, serving); err != nil {
 		stopAccepting(err)
 	}
 	close(s.ready)
 	s.log.Info("accepting clients", "address", s.addr.String())
-	if most, wanted := allDescriptors().forClients(), s.cfg.Load().Listen.MaxClients; most < wanted {
-		s.log.Warn("the limit of open files (LimitNOFILE, ulimit -n) does not allow listen.max_clients", "max_clients", wanted, "allows", most)
+	if limit, wanted := descriptorBudget().forClients(), s.cfg.Load().Listen.MaxClients; limit < wanted {
+		s.log.Warn("the limit of open files (LimitNOFILE, ulimit -n) does not allow listen.max_clients", "max_clients", wanted, "allows", limit)
 	}
 
 	s.followConsoleRoles(accepting) // until pgproxy stops
@@ -187,9 +189,9 @@ func (s *Server) Run(ctx context.Context) error {
 	s.conns.Wait()
 	overdue.Stop()
 	stopServing(nil)
-	s.sessions.shown.running.Wait()
+	s.sessions.visibility.running.Wait()
 	s.connector.Close()
-	s.waits.close()
+	s.syncRep.close()
 	stopPooling()
 	pooled.Wait()
 	stopLooping()
@@ -204,7 +206,7 @@ func (s *Server) Run(ctx context.Context) error {
 // has it, and reports whether it has. It is for the other members, whose clients know
 // them.
 func (s *Server) CancelHere(ctx context.Context, pid uint32, secret []byte) bool {
-	known, err := s.cancels.here(ctx, pid, secret)
+	known, err := s.cancels.cancelLocal(ctx, pid, secret)
 	if err != nil {
 		s.log.Warn("cancel request of another member not forwarded", "error", err)
 	}
@@ -252,9 +254,9 @@ func (s *Server) admitterDeps() admission.Deps {
 		Cancel: func(ctx context.Context, from netip.AddrPort, pid uint32, secret []byte) error {
 			return s.cancels.cancel(ctx, from, pid, secret)
 		},
-		Crowded: s.crowded,
-		Admit:   s.takeOver,
-		Open:    func() admission.Conn { return &startingConn{socket: new(socket), loop: s.sessions.leastLoop()} },
+		Crowded: s.descriptorsLow,
+		Admit:   s.admitAuthenticated,
+		Open:    func() admission.Conn { return &startingConn{socket: new(socket), loop: s.sessions.leastLoadedLoop()} },
 		Listen:  s.watchListener,
 		Log:     s.log,
 	}

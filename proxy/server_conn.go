@@ -23,7 +23,7 @@ func termOf(t *pool.PrimaryTerm) backend.Term {
 }
 
 // loginBy logs clients in on a backend for the pools.
-func loginBy(to *backend.Connector) func(ctx context.Context, b cluster.Backend, t *pool.PrimaryTerm, r *pool.Request) (*pool.BackendConn, error) {
+func poolConnectFunc(to *backend.Connector) func(ctx context.Context, b cluster.Backend, t *pool.PrimaryTerm, r *pool.Request) (*pool.BackendConn, error) {
 	return func(ctx context.Context, b cluster.Backend, t *pool.PrimaryTerm, r *pool.Request) (*pool.BackendConn, error) {
 		by := r.Login.(*clientLogin)
 		l, err := to.LogIn(ctx, b, termOf(t), &by.Identity)
@@ -73,7 +73,7 @@ func newBackendConn(l *backend.Conn, b cluster.Backend, t *pool.PrimaryTerm, by 
 
 // adopt makes what the login of a connection has found the client's own: its session has not
 // begun, and this is the newer truth.
-func (c *client) adopt(l *pool.BackendConn, p *pool.Pool) {
+func (c *client) adoptAccount(l *pool.BackendConn, p *pool.Pool) {
 	old := c.request()
 	if l.Key == old.Key {
 		return
@@ -81,14 +81,14 @@ func (c *client) adopt(l *pool.BackendConn, p *pool.Pool) {
 	c.Account, c.Asked = l.Owner.(*connExtras).account, l.Created
 	now := *old.Requester
 	now.Key, now.Basis, now.Since, now.Login = l.Key, l.Basis, l.Created, c.login()
-	c.requested.Store(pool.NewRequest(now))
+	c.poolRequest.Store(pool.NewRequest(now))
 	p.Renew(old, c.request())
 }
 
 // restores returns the settings that the client's login had and that of a connection has not,
 // because they were changed in between. Behind a RESET of the connection they are to be made
 // again. One whose default is not known stays as the connection has it: no value could be given.
-func (c *client) restores(l *pool.BackendConn) []session.Setting {
+func (c *client) settingsToRestore(l *pool.BackendConn) []session.Setting {
 	if l.Key == c.request().Key {
 		return nil
 	}
@@ -99,7 +99,7 @@ func (c *client) restores(l *pool.BackendConn) []session.Setting {
 	had, has := c.Account.SettingList(), login.account.SettingList()
 	var all []session.Setting
 	add := func(name, value string) {
-		if def, _ := login.defaults.Of(name); !def.Fixed && !c.sets(name) {
+		if def, _ := login.defaults.Of(name); !def.Fixed && !c.setsAtStartup(name) {
 			all = append(all, session.Setting{Name: name, Value: value})
 		}
 	}
@@ -119,7 +119,7 @@ func (c *client) restores(l *pool.BackendConn) []session.Setting {
 
 // sets reports that the client has given a setting itself when it connected, which counts for
 // more than what the server keeps for its role.
-func (c *client) sets(name string) bool {
+func (c *client) setsAtStartup(name string) bool {
 	for _, p := range c.Params {
 		if strings.EqualFold(p.Name, name) {
 			return true
@@ -140,7 +140,7 @@ func (c *client) defaultIsolation() string {
 		switch {
 		case strings.EqualFold(p.Name, "default_transaction_isolation"):
 			return strings.ToLower(p.Value) // it counts for more than options
-		case p.Name == "options" && c.sets("default_transaction_isolation"):
+		case p.Name == "options" && c.setsAtStartup("default_transaction_isolation"):
 			level = isolationIn(p.Value)
 		}
 	}

@@ -23,11 +23,11 @@ func TestRestores(t *testing.T) {
 	}
 	l := &pool.BackendConn{Owner: login}
 	l.Key, l.Basis = c.login().keys(&login.account)
-	if got := fmt.Sprint(c.restores(l)); got != "[{search_path blue} {jit on}]" {
+	if got := fmt.Sprint(c.settingsToRestore(l)); got != "[{search_path blue} {jit on}]" {
 		t.Errorf("restores %s", got)
 	}
 	l.Key = c.request().Key
-	if got := c.restores(l); got != nil {
+	if got := c.settingsToRestore(l); got != nil {
 		t.Errorf("the same account: restores %v", got)
 	}
 }

@@ -14,40 +14,40 @@ import (
 // goroutines, and serialises the calls of the core. Event loops move the bytes
 // (session_input.go, session_output.go). No lock is held across I/O that blocks.
 type clientSession struct {
-	shared   *sessions
-	client   *client
-	env      *sessionEnv
-	id       uint64
-	began    time.Time
-	within   context.Context // of all sessions
-	cond     sync.Cond       // on mu: something may have changed for a goroutine that waits
-	state    stateValue      // written under mu
-	clock    clock
-	cancels  *cancelEntry // in the registry
-	io       ioState
-	asOwner  socketOwner     // the session itself, as its sockets know it
-	timeouts sessionTimeouts // the sweep's
+	shared    *sessions
+	client    *client
+	env       *sessionEnv
+	id        uint64
+	began     time.Time
+	parentCtx context.Context // of all sessions
+	cond      sync.Cond       // on mu: something may have changed for a goroutine that waits
+	state     stateValue      // written under mu
+	clock     activityClock
+	cancelKey *cancelEntry // in the registry
+	io        ioState
+	asOwner   socketOwner     // the session itself, as its sockets know it
+	timeouts  sessionTimeouts // the sweep's
 
 	mu struct {
 		sync.Mutex
-		core             *session.Core
-		client           outbound
-		servers          [session.Standby + 1]*attachedConn
-		ctx              context.Context // ends with the session; nil: nobody has asked for it
-		cancel           context.CancelFunc
-		spawned          int  // goroutines that do something for the session
-		waiting          int  // goroutines in wait
-		progress         bool // something that the core waits for may have come since goOn looked
-		stage            sessionStage
-		attaching        session.Slot            // gets a connection; None: no slot does
-		unattach         context.CancelCauseFunc // gives that up
-		shownAsked       uint32                  // number of the core's last question to sessions.shown
-		checkingShutdown bool                    // a goroutine finds out what a 57P01 means
-		yielding         bool                    // the core was told to let go of the primary
-		pauseTimer       *time.Timer             // ends the wait of a batch that is queued beside its connection to the primary; nil: none is
-		sampling         bool                    // a goroutine waits for a sample
-		linger           time.Time               // until then the core keeps its connection to the primary; zero: it does not
-		timing           bool                    // a goroutine sees to that
+		core               *session.Core
+		client             outbound
+		servers            [session.Standby + 1]*attachedConn
+		ctx                context.Context // ends with the session; nil: nobody has asked for it
+		cancel             context.CancelFunc
+		spawned            int  // goroutines that do something for the session
+		waiting            int  // goroutines in wait
+		progress           bool // something that the core waits for may have come since goOn looked
+		stage              sessionStage
+		attaching          session.Slot            // gets a connection; None: no slot does
+		cancelAttach       context.CancelCauseFunc // gives that up
+		visibilityRequest  uint32                  // number of the core's last question to sessions.shown
+		checkingShutdown   bool                    // a goroutine finds out what a 57P01 means
+		draining           bool                    // the core was told to let go of the primary
+		pauseTimer         *time.Timer             // ends the wait of a batch that is queued beside its connection to the primary; nil: none is
+		sampling           bool                    // a goroutine waits for a sample
+		lingerUntil        time.Time               // until then the core keeps its connection to the primary; zero: it does not
+		lingerTimerRunning bool                    // a goroutine sees to that
 
 		cancelling bool // see cancelOverdue
 	}
@@ -91,18 +91,18 @@ func (s *stateValue) store(state sessionState) {
 // attachedConn is a server connection in one of the session's slots.
 type attachedConn struct {
 	outbound
-	slot    session.Slot
-	loan    *pool.LeasedConn
-	kept    bool // the session keeps it between two transactions
-	unread  bool // bytes have come that nobody took
-	stalled bool // it is not read until the client has taken what waits for it
+	slot       session.Slot
+	serverConn *pool.LeasedConn
+	pinned     bool // the session keeps it between two transactions
+	unread     bool // bytes have come that nobody took
+	stalled    bool // it is not read until the client has taken what waits for it
 
 	awaitsLease bool // its standby was promoted, and this member has no lease on it yet
 }
 
 // newSession makes the session of a client. ctx ends when all sessions are to end at once.
 func (sh *sessions) newSession(ctx context.Context, c *client) *clientSession {
-	s := &clientSession{shared: sh, client: c, id: sh.lastID.Add(1), began: time.Now(), within: ctx}
+	s := &clientSession{shared: sh, client: c, id: sh.lastID.Add(1), began: time.Now(), parentCtx: ctx}
 	s.cond.L, s.asOwner = &s.mu, s
 	s.env = newSessionEnv(sh, s)
 	s.mu.core = session.New(s.env)
@@ -112,7 +112,7 @@ func (sh *sessions) newSession(ctx context.Context, c *client) *clientSession {
 // context ends with the session. The lock is held.
 func (s *clientSession) context() context.Context {
 	if s.mu.ctx == nil {
-		s.mu.ctx, s.mu.cancel = context.WithCancel(s.within)
+		s.mu.ctx, s.mu.cancel = context.WithCancel(s.parentCtx)
 		if s.over() {
 			s.mu.cancel()
 		}
@@ -144,7 +144,7 @@ func (s *clientSession) recheck() {
 func (s *clientSession) locked(f func()) {
 	s.mu.Lock()
 	f()
-	done := s.advance()
+	done := s.advanceEnd()
 	s.mu.Unlock()
 	if done {
 		s.shared.sessionEnded(s.client)
@@ -156,7 +156,7 @@ func (s *clientSession) serve(l *eventLoop, f func()) {
 	s.locked(func() {
 		s.io.serving = l
 		f()
-		s.goOn(l)
+		s.resumeInput(l)
 		s.io.serving = nil
 	})
 }
@@ -165,13 +165,13 @@ func (s *clientSession) serve(l *eventLoop, f func()) {
 func (s *clientSession) update(f func()) {
 	s.locked(func() {
 		f()
-		s.progressed()
+		s.noteProgress()
 		s.flush()
 	})
 }
 
 // progressed has the core asked again for what it did not take. The lock is held.
-func (s *clientSession) progressed() {
+func (s *clientSession) noteProgress() {
 	s.mu.progress = true
 	s.wakeLoop()
 }
@@ -192,9 +192,9 @@ func (s *clientSession) wakeAll() {
 // noteState publishes what the session does. The lock is held.
 func (s *clientSession) noteState() {
 	was := s.state.Load()
-	if sv := s.mu.servers[session.Primary]; sv != nil && sv.kept != s.mu.core.Pinned() {
-		sv.kept = !sv.kept
-		s.shared.pools.SetKept(sv.loan, sv.kept)
+	if sv := s.mu.servers[session.Primary]; sv != nil && sv.pinned != s.mu.core.Pinned() {
+		sv.pinned = !sv.pinned
+		s.shared.pools.SetKept(sv.serverConn, sv.pinned)
 	}
 	switch {
 	case s.mu.core.Busy() != session.None:

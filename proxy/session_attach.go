@@ -18,12 +18,12 @@ func (s *clientSession) applyRequests() (placed session.Slot) {
 	for _, d := range want.Released {
 		if sv := s.mu.servers[d.Slot]; sv != nil {
 			s.mu.servers[d.Slot] = nil
-			s.giveBack(sv, d)
+			s.release(sv, d)
 		}
 	}
 	if want.Conn.Slot != session.None && s.mu.attaching == session.None && !s.over() {
 		if s.shared.statements != nil {
-			s.client.want(s.mu.core.Wants())
+			s.client.setWants(s.mu.core.Wants())
 		}
 		if s.attachIdle(want.Conn) {
 			placed = want.Conn.Slot
@@ -36,7 +36,7 @@ func (s *clientSession) applyRequests() (placed session.Slot) {
 		}
 	}
 	if want.Shown.Number > 0 {
-		s.askShown(want.Shown)
+		s.checkVisibility(want.Shown)
 	}
 	if want.Ended != nil && !s.mu.checkingShutdown && !s.over() {
 		s.mu.checkingShutdown = true
@@ -45,37 +45,37 @@ func (s *clientSession) applyRequests() (placed session.Slot) {
 	}
 	if want.Sample && !s.mu.sampling && !s.over() {
 		s.mu.sampling = true
-		ctx, bound := s.context(), maxSampleWait
+		ctx, timeout := s.context(), maxSampleWait
 		if s.mu.servers == ([session.Standby + 1]*attachedConn{}) && s.env.LongPoolWait("") {
-			bound = maxCrowdWait
+			timeout = maxSampleWaitPoolBusy
 		}
-		s.spawn(func() { s.awaitSamples(ctx, bound) })
+		s.spawn(func() { s.awaitSamples(ctx, timeout) })
 	}
 	s.limitLinger(want.Linger)
 	if want.Listen != nil {
-		s.shared.listeners.set(s, s.listenedDatabase(), want.Listen.Names, want.Listen.Encoding, want.Listen.Waits)
+		s.shared.listenHub.set(s, s.listenedDatabase(), want.Listen.Names, want.Listen.Encoding, want.Listen.Waits)
 	}
 	return placed
 }
 
 // fillSlot puts a server connection into a slot. The lock is held.
-func (s *clientSession) fillSlot(slot session.Slot, loan *pool.LeasedConn) {
-	conn := loan.Owner.(*connExtras)
+func (s *clientSession) fillSlot(slot session.Slot, serverConn *pool.LeasedConn) {
+	conn := serverConn.Owner.(*connExtras)
 	sv := &conn.attached
-	s.client.served.backend, s.client.served.pid, s.client.served.standby = loan.Backend, loan.PID, loan.Term == nil
-	*sv = attachedConn{outbound: outbound{sock: conn.sock}, slot: slot, loan: loan}
+	s.client.lastServer.backend, s.client.lastServer.pid, s.client.lastServer.standby = serverConn.Backend, serverConn.PID, serverConn.Term == nil
+	*sv = attachedConn{outbound: outbound{sock: conn.sock}, slot: slot, serverConn: serverConn}
 	s.mu.servers[slot] = sv
 	s.env.database.add(statAssignments, 1)
 	if since := s.io.waitsSince.Swap(0); since != 0 {
-		s.env.database.spent(statWaitTime, since, s.env.time())
+		s.env.database.addDuration(statWaitTime, since, s.env.time())
 	}
 	var defaults []pgwire.Parameter
-	if loan.Defaults != nil {
-		defaults = loan.Defaults.Params
+	if serverConn.Defaults != nil {
+		defaults = serverConn.Defaults.Params
 	}
 	s.mu.core.Attach(slot, session.Attachment{
-		Defaults: defaults, Backend: loan.Backend, ID: loan.ID, Fresh: loan.Fresh, Writable: loan.Term != nil, Server: loan.Started, State: loan.State,
-		Uses: loan.Uses, PID: loan.PID, Name: conn.appName, Restores: s.client.restores(loan.BackendConn),
+		Defaults: defaults, Backend: serverConn.Backend, ID: serverConn.ID, Fresh: serverConn.Fresh, Writable: serverConn.Term != nil, Server: serverConn.Started, State: serverConn.State,
+		Uses: serverConn.Uses, PID: serverConn.PID, Name: conn.appName, Restores: s.client.settingsToRestore(serverConn.BackendConn),
 	})
 	_ = sv.sock.conn.Move(s.client.loop.Loop) // after an error it is closed, which Resume tells
 	sv.sock.owner.Store(&s.asOwner)
@@ -99,7 +99,7 @@ var errRerouted = errors.New("a standby may serve the session")
 // is none. The lock is held.
 func (s *clientSession) beginAttach(slot session.Slot, backend string, w *pool.Waiter) {
 	ctx, stop := context.WithCancelCause(s.context())
-	s.mu.attaching, s.mu.unattach = slot, stop
+	s.mu.attaching, s.mu.cancelAttach = slot, stop
 	s.wakeAll()
 	s.spawn(func() {
 		defer stop(nil)
@@ -109,23 +109,23 @@ func (s *clientSession) beginAttach(slot session.Slot, backend string, w *pool.W
 
 // attach gets the server connection that the core waits for.
 func (s *clientSession) attach(ctx context.Context, slot session.Slot, backend string, w *pool.Waiter) {
-	var loan *pool.LeasedConn
+	var serverConn *pool.LeasedConn
 	var err error
 	if w == nil {
-		loan = s.acquireExact(ctx)
+		serverConn = s.acquireExact(ctx)
 	}
-	if loan == nil {
-		loan, err = s.acquire(ctx, slot, backend, w)
+	if serverConn == nil {
+		serverConn, err = s.acquire(ctx, slot, backend, w)
 	}
-	if loan != nil {
+	if serverConn != nil {
 		var placed, unwanted bool
 		s.locked(func() {
 			why := context.Cause(ctx)
 			unwanted = errors.Is(why, errCanceled) || errors.Is(why, errRerouted) || s.primaryBlocked(slot) // a block may have begun meanwhile
 			if placed = !unwanted && !s.over() && !s.mu.core.Closed(); placed {
 				s.mu.attaching = session.None
-				s.fillSlot(slot, loan)
-				s.progressed()
+				s.fillSlot(slot, serverConn)
+				s.noteProgress()
 				s.flush()
 			}
 		})
@@ -133,9 +133,9 @@ func (s *clientSession) attach(ctx context.Context, slot session.Slot, backend s
 		case placed:
 			return
 		case unwanted:
-			s.shared.pools.Release(loan, true)
+			s.shared.pools.Release(serverConn, true)
 		default: // the session is over
-			loan.Close()
+			serverConn.Close()
 		}
 	}
 	s.locked(func() { s.attachEnded(ctx, slot, backend, err) })
@@ -161,47 +161,47 @@ func (s *clientSession) attachEnded(ctx context.Context, slot session.Slot, back
 		}
 		s.mu.core.AttachFailed(slot, errorResponse(err))
 	}
-	s.progressed()
+	s.noteProgress()
 	s.flush()
 }
 
 // attachIdle attaches a connection that nobody uses at once, if there is one. The lock
 // is held.
 func (s *clientSession) attachIdle(want session.ConnRequest) bool {
-	b := s.anyOn(want)
+	b := s.backendFor(want)
 	if b == nil {
 		return false
 	}
-	loan, ok := s.shared.pools.TryAcquire(*b, s.client.request())
+	serverConn, ok := s.shared.pools.TryAcquire(*b, s.client.request())
 	switch {
 	case !ok:
 		return false
-	case !s.mu.core.Suits(loan.State):
-		s.spawn(func() { s.closeUnsuitable(loan) })
+	case !s.mu.core.Suits(serverConn.State):
+		s.spawn(func() { s.closeUnsuitable(serverConn) })
 		return false
 	}
-	s.fillSlot(want.Slot, loan)
-	s.progressed()
+	s.fillSlot(want.Slot, serverConn)
+	s.noteProgress()
 	return true
 }
 
 // attachWanted attaches the connection for which the core waits, if there is an idle one and
 // the core has not just given back what is in the slot: emit takes that out first.
-func (s *clientSession) attachWanted() bool {
+func (s *clientSession) attachRequested() bool {
 	want := s.mu.core.Requests().Conn
 	return want.Slot != session.None && s.mu.servers[want.Slot] == nil && s.mu.attaching == session.None && !s.over() && s.attachIdle(want)
 }
 
 // anyOn returns the server of a wanted connection, if any one to it will do and something may begin
 // there now; nil: attach has to see to it. The lock is held.
-func (s *clientSession) anyOn(want session.ConnRequest) *cluster.Backend {
+func (s *clientSession) backendFor(want session.ConnRequest) *cluster.Backend {
 	state := s.shared.cluster.State()
 	if want.Exact || s.shared.statements == nil {
 		return nil
 	}
 	if want.Slot == session.Primary {
 		if s.client.readOnly {
-			return s.reader()
+			return s.readOnlyServer()
 		}
 		if state.PrimaryBlocked() {
 			return nil
@@ -220,9 +220,9 @@ func upStandby(state *cluster.State, name string) *cluster.Backend {
 }
 
 // closeUnsuitable closes a connection that does not suit the session.
-func (s *clientSession) closeUnsuitable(loan *pool.LeasedConn) {
-	loan.Terminate()
-	loan.CloseFor(pool.LoginUnsuitable)
+func (s *clientSession) closeUnsuitable(serverConn *pool.LeasedConn) {
+	serverConn.Terminate()
+	serverConn.CloseFor(pool.LoginUnsuitable)
 }
 
 // acquireExact returns the connection of the session's last write when the core wants
@@ -239,27 +239,27 @@ func (s *clientSession) acquireExact(ctx context.Context) *pool.LeasedConn {
 }
 
 // acquire returns a connection that suits the session, the first one by w unless that is nil.
-func (s *clientSession) acquire(ctx context.Context, slot session.Slot, backend string, w *pool.Waiter) (loan *pool.LeasedConn, err error) {
+func (s *clientSession) acquire(ctx context.Context, slot session.Slot, backend string, w *pool.Waiter) (serverConn *pool.LeasedConn, err error) {
 	switch {
 	case s.client.readOnly:
-		loan, err = s.acquireReader(ctx, w)
+		serverConn, err = s.acquireReadOnly(ctx, w)
 	case w != nil:
-		loan, err = w.Wait(ctx)
+		serverConn, err = w.Wait(ctx)
 	case slot == session.Primary:
-		loan, err = s.shared.pools.AcquirePrimary(ctx, s.client.request())
+		serverConn, err = s.shared.pools.AcquirePrimary(ctx, s.client.request())
 	default:
-		loan, err = s.acquireStandby(ctx, backend)
+		serverConn, err = s.acquireStandby(ctx, backend)
 	}
 	for err == nil {
 		s.mu.Lock()
-		suits := s.mu.core.Suits(loan.State)
+		suits := s.mu.core.Suits(serverConn.State)
 		s.mu.Unlock()
 		if suits {
 			break
 		}
-		loan, err = s.shared.pools.Exchange(ctx, loan, s.client.request())
+		serverConn, err = s.shared.pools.Exchange(ctx, serverConn, s.client.request())
 	}
-	return loan, err
+	return serverConn, err
 }
 
 func (s *clientSession) acquireStandby(ctx context.Context, backend string) (*pool.LeasedConn, error) {
@@ -272,25 +272,25 @@ func (s *clientSession) acquireStandby(ctx context.Context, backend string) (*po
 
 // poolWait is a session's place in the queue for a server connection (pool.Waiter).
 type poolWait struct {
-	w       *pool.Waiter // nil: it has not waited there yet
-	backend string       // the standby that the core wants
-	givenUp error        // why it is to stop waiting; nil: it is not
+	w           *pool.Waiter // nil: it has not waited there yet
+	backend     string       // the standby that the core wants
+	cancelCause error        // why it is to stop waiting; nil: it is not
 }
 
 // enqueue waits for a server connection without a goroutine. It returns false if the session cannot wait that way.
 func (s *clientSession) enqueue(want session.ConnRequest) bool {
-	b := s.anyOn(want)
+	b := s.backendFor(want)
 	if b == nil {
 		return false
 	}
 	if s.io.poolWait.w == nil {
 		s.io.poolWait.w = s.shared.pools.NewWaiter(func() { s.client.loop.Post((*onAcquired)(s)) })
 	}
-	s.io.poolWait.backend, s.io.poolWait.givenUp = want.Standby, nil
+	s.io.poolWait.backend, s.io.poolWait.cancelCause = want.Standby, nil
 	if !s.io.poolWait.w.Enqueue(*b, s.client.request()) {
 		return false
 	}
-	s.mu.attaching, s.mu.unattach = want.Slot, s.leaveQueue
+	s.mu.attaching, s.mu.cancelAttach = want.Slot, s.leaveQueue
 	s.mu.spawned++ // the session is not over before onAcquired.Turn
 	s.wakeAll()
 	return true
@@ -298,7 +298,7 @@ func (s *clientSession) enqueue(want session.ConnRequest) bool {
 
 // leaveQueue gives up waiting.
 func (s *clientSession) leaveQueue(why error) {
-	s.io.poolWait.givenUp = why
+	s.io.poolWait.cancelCause = why
 	s.io.poolWait.w.GiveUp(why)
 }
 
@@ -307,7 +307,7 @@ type onAcquired clientSession
 
 // Turn attaches what the session has waited for.
 func (q *onAcquired) Turn(l *netpoll.Loop) {
-	s, owner := (*clientSession)(q), ownerOf(l)
+	s, owner := (*clientSession)(q), eventLoopOf(l)
 	s.serve(owner, func() { s.attachAcquired(owner) })
 }
 
@@ -315,62 +315,62 @@ func (q *onAcquired) Turn(l *netpoll.Loop) {
 func (s *clientSession) attachAcquired(l *eventLoop) {
 	s.mu.spawned--
 	w, slot := s.io.poolWait.w, s.mu.attaching
-	wanted := s.io.poolWait.givenUp == nil && !s.mu.core.Closed() && !s.primaryBlocked(slot)
-	loan, ok := w.Take(func(left *session.ConnState) bool { return wanted && s.mu.core.Suits(left) })
+	wanted := s.io.poolWait.cancelCause == nil && !s.mu.core.Closed() && !s.primaryBlocked(slot)
+	serverConn, ok := w.Take(func(left *session.ConnState) bool { return wanted && s.mu.core.Suits(left) })
 	if !ok {
 		s.io.poolWait.w = nil // it is the goroutine's now
 		s.beginAttach(slot, s.io.poolWait.backend, w)
-		if why := s.io.poolWait.givenUp; why != nil {
-			s.mu.unattach(why)
+		if why := s.io.poolWait.cancelCause; why != nil {
+			s.mu.cancelAttach(why)
 		}
 		return
 	}
 	s.mu.attaching = session.None
-	s.fillSlot(slot, loan)
-	s.progressed()
-	s.emit(&l.o, nil)
+	s.fillSlot(slot, serverConn)
+	s.noteProgress()
+	s.emit(&l.outputs, nil)
 }
 
 // HasWaiters reports that another session waits for a connection like the one in that slot.
 func (e *sessionEnv) HasWaiters(slot session.Slot) bool {
-	sv := e.own.mu.servers[slot]
-	return sv != nil && e.shared.pools.Awaited(sv.loan)
+	sv := e.session.mu.servers[slot]
+	return sv != nil && e.shared.pools.Awaited(sv.serverConn)
 }
 
 // lose takes out a server connection that has ended. The lock is held.
-func (s *clientSession) lose(slot session.Slot, sv *attachedConn) {
+func (s *clientSession) serverLost(slot session.Slot, sv *attachedConn) {
 	s.mu.servers[slot] = nil
-	sv.loan.MarkBroken()
+	sv.serverConn.MarkBroken()
 	s.mu.core.ServerClosed(slot)
 	s.closeServer(sv)
 }
 
 // giveBack gives a connection back at once: nobody else reads or writes it.
-func (s *clientSession) giveBack(sv *attachedConn, left session.Detachment) {
-	s.writeNow(&sv.outbound)
+func (s *clientSession) release(sv *attachedConn, left session.Detachment) {
+	s.flushDeferredTo(&sv.outbound)
 	sv.sock.owner.Store(nil)
-	unread := sv.unread || sv.state != writeReady || len(sv.sock.rest) > 0
-	sv.sock.rest = nil
-	loan := sv.loan
+	unread := sv.unread || sv.state != writeReady || len(sv.sock.unread) > 0
+	sv.sock.unread = nil
+	serverConn := sv.serverConn
 	switch {
 	case left.Disposal == session.Abandon:
-		loan.Abandon()
+		serverConn.Abandon()
 	case left.Disposal == session.Finish, unread:
-		loan.Terminate()
+		serverConn.Terminate()
 	default:
-		loan.Tx, loan.State = left.Tx, left.State
-		s.shared.pools.Release(loan, left.Clean)
+		serverConn.Tx, serverConn.State = left.Tx, left.State
+		s.shared.pools.Release(serverConn, left.Clean)
 		return
 	}
-	loan.CloseFor(pool.LoginLeftover)
+	serverConn.CloseFor(pool.LoginLeftover)
 }
 
 // closeServer closes a connection that has ended, or whose lease has: what the core does not run again its client is
 // told of.
 func (s *clientSession) closeServer(sv *attachedConn) {
 	sv.sock.owner.Store(nil)
-	sv.sock.rest = nil
+	sv.sock.unread = nil
 	_ = pool.Abandon(sv.sock)
-	sv.loan.Close()
-	s.shared.requestProbe(sv.loan.Backend)
+	sv.serverConn.Close()
+	s.shared.requestProbe(sv.serverConn.Backend)
 }

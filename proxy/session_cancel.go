@@ -9,13 +9,13 @@ import (
 )
 
 // beginCancel begins to cancel what the server does that works for the session.
-func (s *clientSession) beginCancel() (loan *pool.LeasedConn, mayCommit bool) {
+func (s *clientSession) beginCancel() (serverConn *pool.LeasedConn, mayCommit bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.writeLate() // a server that has not got the statement has nothing to cancel
+	s.flushDeferred() // a server that has not got the statement has nothing to cancel
 	slot := s.mu.core.Busy()
-	if sv := s.mu.servers[slot]; sv != nil && sv.loan.BeginCancel() {
-		return sv.loan, slot == session.Primary && s.mu.core.MayCommit()
+	if sv := s.mu.servers[slot]; sv != nil && sv.serverConn.BeginCancel() {
+		return sv.serverConn, slot == session.Primary && s.mu.core.MayCommit()
 	}
 	return nil, false
 }
@@ -35,12 +35,12 @@ func (s *clientSession) cancelWaiting(ctx context.Context) (canceled bool) {
 			switch {
 			case s.mu.core.Queued():
 				s.mu.core.FailQueued(errCanceled.Encode(pgwire.SeverityError))
-				s.progressed()
+				s.noteProgress()
 				s.flush()
 				canceled = true
 				return
 			case s.mu.attaching != session.None:
-				s.mu.unattach(errCanceled)
+				s.mu.cancelAttach(errCanceled)
 				if s.mu.attaching == session.Primary {
 					canceled = true
 					return

@@ -19,29 +19,29 @@ func (e *sessionEnv) Classify(sql []byte) *lb.Verdict {
 	switch {
 	case v.Unknown:
 		if known.trust != trustProven { // what it calls may have been made a moment ago
-			e.catalog.doubt(e.own)
+			e.catalog.recheckAfterLoad(e.session)
 		}
-	case v.Evaluates && known.trust == trustUnheard && v.Read:
+	case v.Evaluates && known.trust == trustListenerLost && v.Read:
 		w := *v // a standby can answer it while the primary is away
 		unprove(&w)
 		return &w
-	case v.Evaluates && known.trust >= trustUnheard:
+	case v.Evaluates && known.trust >= trustListenerLost:
 		w := notRead(v, "the catalog is being read again")
 		w.Unknown = true
 		w.Asks, w.OnlySettings = true, false
 		w.AskedSettings = slices.Concat(v.AskedSettings, known.catalog.ChangedSettings())
-		if known.trust.lacksSettings() {
+		if known.trust.mayMissSettings() {
 			w.AsksLater = true
-			e.catalog.doubt(e.own)
+			e.catalog.recheckAfterLoad(e.session)
 		}
 		unprove(w)
 		return w
-	case (v.Read || v.Inner) && classifier.Denied(e.own.client.Database, &buf.Scratch, e.time()):
+	case (v.Read || v.Inner) && classifier.Denied(e.session.client.Database, &buf.Scratch, e.time()):
 		w := notRead(v, "a standby has refused it")
 		w.Inner = false // of an EXECUTE
 		return w
 	case v.Effects&lb.EffectBegin != 0 && v.Effects&lb.EffectReadOnly != 0:
-		return v.UnderIsolation(e.own.client.defaultIsolation(), sql)
+		return v.UnderIsolation(e.session.client.defaultIsolation(), sql)
 	}
 	return v
 }
@@ -52,7 +52,7 @@ func (e *sessionEnv) CatalogReads() uint64 { return e.catalog.attempts.Load() }
 // Sharing tells what is proven of the session's database now.
 func (e *sessionEnv) Sharing() session.Sharing {
 	denials := e.shared.denials.Load() // prepared statements are classified again after each
-	known := e.catalog.known.Load()
+	known := e.catalog.current.Load()
 	s := session.Sharing{Schema: known.version + denials, Traits: known.catalog.Traits()}
 	if known.trust == trustProven {
 		s.Proof = known.version

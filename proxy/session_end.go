@@ -27,7 +27,7 @@ func (s *clientSession) over() bool { return s.mu.stage >= stageOver }
 // there is none any more, and the session goes on.
 func (s *clientSession) end(reason func() *pgError) (ended bool) {
 	late := time.AfterFunc(killTimeout, s.abort)
-	told := false
+	notified := false
 	s.locked(func() {
 		why := reason()
 		if why == nil {
@@ -35,12 +35,12 @@ func (s *clientSession) end(reason func() *pgError) (ended bool) {
 		}
 		ended = true
 		s.mu.core.End(why.Encode(pgwire.SeverityFatal))
-		s.giveAllBack() // before the client is told, who may send it again at once
-		s.progressed()
+		s.releaseAll() // before the client is told, who may send it again at once
+		s.noteProgress()
 		s.flush()
-		told = s.mu.client.state == writeReady
+		notified = s.mu.client.state == writeReady
 	})
-	if told || !ended {
+	if notified || !ended {
 		late.Stop()
 	}
 	return ended
@@ -57,7 +57,7 @@ func (s *clientSession) abort() {
 
 // whyEnded returns what a client is told whose address leaves, or for whom a stop does not wait any longer. The lock is
 // held.
-func (s *clientSession) whyEnded() *pgError {
+func (s *clientSession) shutdownError() *pgError {
 	if s.mu.core.Busy() == session.Primary {
 		return errShutdownUnknown
 	}
@@ -69,7 +69,7 @@ func (s *clientSession) markOver() {
 	s.mu.stage = max(s.mu.stage, stageOver)
 	s.stopPauseTimer()
 	if s.mu.attaching != session.None {
-		s.mu.unattach(context.Canceled)
+		s.mu.cancelAttach(context.Canceled)
 	}
 	if s.mu.cancel != nil {
 		s.mu.cancel()
@@ -80,20 +80,20 @@ func (s *clientSession) markOver() {
 // unregister undoes open: nobody finds the session any more.
 func (s *clientSession) unregister() {
 	s.env.commit.end()
-	s.shared.cancels.unregister(s.cancels)
-	s.shared.listeners.set(s, s.listenedDatabase(), nil, "", false)
+	s.shared.cancels.unregister(s.cancelKey)
+	s.shared.listenHub.set(s, s.listenedDatabase(), nil, "", false)
 	s.shared.remove(s)
 }
 
 // advance ends the session when that is over, the client has what there is for it, and it does not wait for the end of its
 // loop's turn. It returns true once: when all that worked for the session has ended, too. The lock is held.
-func (s *clientSession) advance() (done bool) {
-	if s.mu.stage < stageReleased && (s.over() || s.mu.core.Closed() && s.mu.client.state == writeReady && !s.io.late) {
-		s.writeLate()
+func (s *clientSession) advanceEnd() (done bool) {
+	if s.mu.stage < stageReleased && (s.over() || s.mu.core.Closed() && s.mu.client.state == writeReady && !s.io.deferred) {
+		s.flushDeferred()
 		aborted := s.over()
 		s.markOver()
 		s.mu.stage = stageReleased
-		s.giveAllBack()
+		s.releaseAll()
 		s.unregister()
 		s.closeClient(aborted)
 	}
@@ -105,12 +105,12 @@ func (s *clientSession) advance() (done bool) {
 }
 
 // giveAllBack gives back what is in the slots.
-func (s *clientSession) giveAllBack() {
+func (s *clientSession) releaseAll() {
 	for slot, sv := range s.mu.servers {
 		if sv != nil {
 			left := s.mu.core.Leave(session.Slot(slot))
 			s.mu.servers[slot] = nil
-			s.giveBack(sv, left)
+			s.release(sv, left)
 		}
 	}
 }
@@ -120,13 +120,13 @@ func (s *clientSession) giveAllBack() {
 func (s *clientSession) closeClient(aborted bool) {
 	k := s.client.sock
 	if k.tls != nil && !aborted {
-		k.partTLS()
+		k.closeTLS()
 	}
 	if aborted || !k.conn.Unread() {
 		_ = k.Close()
 		return
 	}
-	k.read = notify.NewSignal()
+	k.readReady = notify.NewSignal()
 	k.owner.Store(nil)
 	s.spawn(func() {
 		awaitClientClose(s.client)

@@ -15,48 +15,48 @@ import (
 // sessionEnv answers what a session's core asks of its surroundings. It is used
 // under the session's lock. Times are monotonic's.
 type sessionEnv struct {
-	shared *sessions
-	own    *clientSession
-	now    int64 // of the turn under way; 0: not read yet
-	shard  int   // of the metrics, in which the session counts
+	shared  *sessions
+	session *clientSession
+	now     int64 // of the turn under way; 0: not read yet
+	shard   int   // of the metrics, in which the session counts
 	// counted is where the statements of the server that was in each slot last are.
-	counted [session.Standby + 1]struct {
+	slotCounters [session.Standby + 1]struct {
 		backend string
 		shard   *counterShard
 	}
 	database *databaseShard // where what the client does is counted, too
 
 	settings lb.LexSettings
-	catalog  *catalogOf
+	catalog  *databaseCatalog
 	rotation lb.Turn
 	// forced is the target of the first redirect that matches; "" none.
-	forced     string
-	redirects  *lb.Redirects // that forced was taken from
-	homeChosen bool          // a choice was made:
-	home       string        // the server of the session's reads, "" the primary,
-	since      int64         // at that time
-	shunned    string        // a standby to which no connection could be made,
-	until      int64         // and until when it is not tried again
+	redirectTarget    string
+	redirects         *lb.Redirects // that forced was taken from
+	readBackendChosen bool          // a choice was made:
+	readBackend       string        // the server of the session's reads, "" the primary,
+	readBackendSince  int64         // at that time
+	avoided           string        // a standby to which no connection could be made,
+	avoidedUntil      int64         // and until when it is not tried again
 
 	catalogWait *readOnlyWait // nil: no statement of a read-only session waits for the catalog
 
-	wrote  *userLastWrite // where the user's last write is noted; nil: the session has not written
-	writes *tableWrites   // of its database; nil: nobody has asked
-	commit sessionCommit  // what it is committing
-	shown  int64          // when a standby has answered last
-	asked  int64          // when the batch under way was sent
+	userWrite           *userLastWrite // where the user's last write is noted; nil: the session has not written
+	writes              *tableWrites   // of its database; nil: nobody has asked
+	commit              sessionCommit  // what it is committing
+	lastStandbyResponse int64          // when a standby has answered last
+	batchSentAt         int64          // when the batch under way was sent
 }
 
 // shunTime is for how long a session does not try a standby again that refused it.
-const shunTime = time.Second
+const standbyAvoidTime = time.Second
 
 func newSessionEnv(sh *sessions, s *clientSession) *sessionEnv {
 	e := &sessionEnv{
 		shared:   sh,
-		own:      s,
+		session:  s,
 		shard:    int(s.id % uint64(sh.metrics.shards)),
 		settings: lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true},
-		catalog:  sh.catalogs.of(s.client.Database),
+		catalog:  sh.catalogs.forDatabase(s.client.Database),
 		rotation: lb.NewTurn(s.id % idRange),
 	}
 	sh.connector.OfferGuest(s.client.User, s.client.Database, s.client.Credential)
@@ -70,7 +70,7 @@ func newSessionEnv(sh *sessions, s *clientSession) *sessionEnv {
 
 // tick gives the time of the core's calls that follow. A driver that has the time of its
 // turn gives it before them. 0 ends a turn: who needs the time next reads the clock, once.
-func (e *sessionEnv) tick(now int64) { e.now = now }
+func (e *sessionEnv) setTime(now int64) { e.now = now }
 
 // time returns the time of the turn.
 func (e *sessionEnv) time() int64 {
@@ -81,10 +81,10 @@ func (e *sessionEnv) time() int64 {
 }
 
 // redirect keeps forced in step with the configuration.
-func (e *sessionEnv) redirect() {
+func (e *sessionEnv) updateRedirect() {
 	if now := e.shared.redirects.Load(); now != e.redirects {
 		e.redirects = now
-		e.forced, _ = now.Match(e.own.client.User, e.own.client.Database, e.own.client.sentName)
+		e.redirectTarget, _ = now.Match(e.session.client.User, e.session.client.Database, e.session.client.sentAppName)
 	}
 }
 
@@ -99,8 +99,8 @@ var scratches = sync.Pool{New: func() any { return new(scratch) }}
 
 // ParameterStatus notes the settings that decide how a text is read: those that the client knows of.
 func (e *sessionEnv) ParameterStatus(slot session.Slot, name, value []byte, own bool) {
-	if sv := e.own.mu.servers[slot]; sv != nil {
-		sv.loan.NoteParameter(string(name), string(value))
+	if sv := e.session.mu.servers[slot]; sv != nil {
+		sv.serverConn.NoteParameter(string(name), string(value))
 	}
 	if !own {
 		return
@@ -126,7 +126,7 @@ func safeEncoding(name []byte) bool {
 }
 
 // Show returns the SELECT that stands for one of pgpool's SHOW commands.
-func (e *sessionEnv) Show(name string) string { return (&reporter{e.shared}).sql(name, e.own) }
+func (e *sessionEnv) Show(name string) string { return (&reporter{e.shared}).sql(name, e.session) }
 
 // Samples returns the latest log positions, nil when they are not the recorded
 // primary's.
@@ -146,7 +146,7 @@ func (e *sessionEnv) RequestSample() { e.shared.sampler.Request() }
 
 // ReadsOwnWrites reports whether the session must see its writes and not go back in time.
 func (e *sessionEnv) ReadsOwnWrites() bool {
-	if e.own.client.readOnly {
+	if e.session.client.readOnly {
 		return false // it writes nothing, and stays with its standby
 	}
 	switch e.shared.cfg.Load().Balance.Consistency {
@@ -171,18 +171,20 @@ func (e *sessionEnv) Synchronous() bool { return e.shared.cluster.State().Guaran
 // DenyOnStandby sends statements with that fingerprint to the primary for a while.
 func (e *sessionEnv) DenyOnStandby(sql []byte) {
 	now := e.time()
-	e.shared.classifier.Load().Deny(e.own.client.Database, e.settings, sql, now, now+int64(distrustTime))
+	e.shared.classifier.Load().Deny(e.session.client.Database, e.settings, sql, now, now+int64(denyTime))
 	e.shared.denials.Add(1)
 	denials := &e.shared.denials // and not the session
-	time.AfterFunc(distrustTime, func() { denials.Add(1) })
+	time.AfterFunc(denyTime, func() { denials.Add(1) })
 }
 
 // NotePrimaryOnly has read-only transactions that begin so begin on the primary for a while.
-func (e *sessionEnv) NotePrimaryOnly(first *lb.Verdict) { e.shared.boundReads.add(first, e.time()) }
+func (e *sessionEnv) NotePrimaryOnly(first *lb.Verdict) {
+	e.shared.primaryOnlyReads.add(first, e.time())
+}
 
 // IsPrimaryOnly reports such a one.
 func (e *sessionEnv) IsPrimaryOnly(first *lb.Verdict) bool {
-	return e.shared.boundReads.has(first, e.time)
+	return e.shared.primaryOnlyReads.has(first, e.time)
 }
 
 // NoteNoLastValue saves the server questions that it answers with an error.
@@ -200,35 +202,35 @@ func (e *sessionEnv) ClockOff(standby string) bool {
 // CloseIdle closes the connections to that server that nobody uses, and those that listen for DDL.
 // The server waits for their end for a while by itself.
 func (e *sessionEnv) CloseIdle(slot session.Slot) {
-	e.shared.watch.makeWay()
-	if sv := e.own.mu.servers[slot]; sv != nil {
-		backend := sv.loan.Backend
-		e.own.spawn(func() { e.shared.pools.CloseIdle(backend) })
+	e.shared.ddlWatch.suspend()
+	if sv := e.session.mu.servers[slot]; sv != nil {
+		backend := sv.serverConn.Backend
+		e.session.spawn(func() { e.shared.pools.CloseIdle(backend) })
 	}
 }
 
 // NoteWrites notes the user's last write, and those to the tables.
 func (e *sessionEnv) NoteWrites(tables []lb.Tables) {
-	if e.own.client.readOnly {
+	if e.session.client.readOnly {
 		return
 	}
 	mark := e.Mark()
-	e.wrote = e.shared.lastWrites.note(e.wrote, userOf{e.own.client.User, e.own.client.Database}, mark)
+	e.userWrite = e.shared.lastWrites.note(e.userWrite, userDatabase{e.session.client.User, e.session.client.Database}, mark)
 	if len(tables) > 0 {
-		e.writes = e.shared.writes.note(e.writes, e.own.client.Database, tables, mark)
+		e.writes = e.shared.writes.note(e.writes, e.session.client.Database, tables, mark)
 	}
 }
 
 // beginBehindWrites has the session begin where the user's last one ended.
-func (e *sessionEnv) beginBehindWrites(start *session.Start) {
-	if e.own.client.readOnly {
+func (e *sessionEnv) startAfterLastWrite(start *session.Start) {
+	if e.session.client.readOnly {
 		return
 	}
 	if e.shared.cfg.Load().Balance.Consistency == lb.ConsistencyUser {
 		start.FirstReadWaits = true
 		return
 	}
-	start.Mark, start.Written = e.shared.lastWrites.of(userOf{e.own.client.User, e.own.client.Database})
+	start.Mark, start.Written = e.shared.lastWrites.of(userDatabase{e.session.client.User, e.session.client.Database})
 	start.FirstReadWaits = start.Written
 }
 
@@ -238,7 +240,7 @@ func (e *sessionEnv) LastWrite(tables lb.Tables) (round uint64) {
 	if r := e.shared.routing.Load(); r == nil || r.primary == primaryAbsent || !e.ReadsOwnWrites() {
 		return 0
 	}
-	e.writes, round = e.shared.writes.last(e.writes, e.own.client.Database, tables)
+	e.writes, round = e.shared.writes.last(e.writes, e.session.client.Database, tables)
 	if round != session.InFlight && e.shared.cfg.Load().Balance.Consistency != lb.ConsistencyUser {
 		return 0
 	}
@@ -252,23 +254,23 @@ func (e *sessionEnv) SetWritesInFlight(tables []lb.Tables) {
 		e.commit.end()
 		return
 	}
-	if r := e.shared.routing.Load(); r == nil || !r.commitsWait || e.own.client.readOnly {
+	if r := e.shared.routing.Load(); r == nil || !r.commitsWait || e.session.client.readOnly {
 		return
 	}
-	if sv := e.own.mu.servers[session.Primary]; sv != nil {
-		e.commit.begin(e.shared.writes.of(e.own.client.Database, tables), tables, sv.loan.PID)
+	if sv := e.session.mu.servers[session.Primary]; sv != nil {
+		e.commit.begin(e.shared.writes.of(e.session.client.Database, tables), tables, sv.serverConn.PID)
 	}
 }
 
 // counters returns what counts for the server in a slot; nil: there is none.
 func (e *sessionEnv) counters(slot session.Slot) *counterShard {
-	sv := e.own.mu.servers[slot]
+	sv := e.session.mu.servers[slot]
 	if sv == nil {
 		return nil
 	}
-	c := &e.counted[slot]
-	if c.shard == nil || c.backend != sv.loan.Backend {
-		c.backend, c.shard = sv.loan.Backend, &e.shared.metrics.of(sv.loan.Backend)[e.shard]
+	c := &e.slotCounters[slot]
+	if c.shard == nil || c.backend != sv.serverConn.Backend {
+		c.backend, c.shard = sv.serverConn.Backend, &e.shared.metrics.of(sv.serverConn.Backend)[e.shard]
 	}
 	return c.shard
 }
@@ -276,9 +278,9 @@ func (e *sessionEnv) counters(slot session.Slot) *counterShard {
 // Completed counts a statement by its command tag.
 func (e *sessionEnv) Completed(slot session.Slot, tag []byte) {
 	if c := e.counters(slot); c != nil {
-		c.completed(e.own.ranOn(slot), tag)
+		c.completed(e.session.effectiveSlot(slot), tag)
 	}
-	e.own.clock.committed = e.own.clock.committed || string(tag) == "COMMIT"
+	e.session.clock.committed = e.session.clock.committed || string(tag) == "COMMIT"
 }
 
 // Failed counts an error.
@@ -290,26 +292,26 @@ func (e *sessionEnv) Failed(slot session.Slot, fatal bool) {
 
 // SuspectPrimary asks for a write probe.
 func (e *sessionEnv) SuspectPrimary() {
-	if !e.own.client.readOnly {
-		e.shared.suspicions.Add(1)
+	if !e.session.client.readOnly {
+		e.shared.suspectErrors.Add(1)
 	}
 }
 
 // Routed notes when a batch was sent.
-func (e *sessionEnv) Routed(session.Slot) { e.asked = e.time() }
+func (e *sessionEnv) Routed(session.Slot) { e.batchSentAt = e.time() }
 
 // Answered measures how long it took.
 func (e *sessionEnv) Answered(slot session.Slot) {
 	e.catalogWait = nil
 	if slot == session.Standby {
-		e.shown = e.time()
+		e.lastStandbyResponse = e.time()
 	}
-	e.shared.metrics.duration[routeOf(e.own.ranOn(slot))].observe(e.shard, time.Duration(e.time()-e.asked))
+	e.shared.metrics.duration[routeOf(e.session.effectiveSlot(slot))].observe(e.shard, time.Duration(e.time()-e.batchSentAt))
 	e.database.add(statQueries, 1)
-	e.database.spent(statQueryTime, e.asked, e.time())
-	if !e.own.mu.core.InTransaction() {
+	e.database.addDuration(statQueryTime, e.batchSentAt, e.time())
+	if !e.session.mu.core.InTransaction() {
 		e.database.add(statTransactions, 1)
-		e.database.spent(statTransactionTime, cmp.Or(e.own.clock.transaction.Load(), e.asked), e.time())
+		e.database.addDuration(statTransactionTime, cmp.Or(e.session.clock.transaction.Load(), e.batchSentAt), e.time())
 	}
-	e.own.clock.answered = true
+	e.session.clock.answered = true
 }

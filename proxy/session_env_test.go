@@ -17,11 +17,11 @@ func TestSessionsKeepTheirStandby(t *testing.T) {
 	got := make(map[string]int)
 	for range 64 {
 		env := newSessionEnv(s.sessions, s.sessions.newSession(t.Context(), testClient("u")))
-		env.tick(now)
+		env.setTime(now)
 		first := env.Choose("", lb.ToAny)
 		got[first]++
 		for n := range 5 {
-			env.tick(now + int64(n+1)*int64(homeTime))
+			env.setTime(now + int64(n+1)*int64(readBackendTime))
 			if again := env.Choose("", lb.ToAny); again != first {
 				t.Fatalf("%s, and then %s", first, again)
 			}
@@ -39,7 +39,7 @@ func TestAnotherStandbyWhereOneRefuses(t *testing.T) {
 	standbys := []lb.Candidate{{Name: "h4"}, {Name: "h2", Weight: 1}, {Name: "h3", Weight: 1}}
 	s.sessions.routing.Store(&routing{standbys: standbys, all: standbys, standbyWeight: 2, primary: primaryBlocked})
 	env := newSessionEnv(s.sessions, s.sessions.newSession(t.Context(), testClient("u")))
-	env.tick(monotonic())
+	env.setTime(monotonic())
 	env.avoid("h2")
 	for range 4 {
 		if got := env.Choose("h2", lb.ToAny); got != "h3" {
@@ -57,8 +57,8 @@ func TestNothingIsProvenWhileTheCatalogIsRead(t *testing.T) {
 	env := newSessionEnv(s.sessions, s.sessions.newSession(t.Context(), testClient("u")))
 	env.settings = lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true}
 	catalog := lbtest.Catalog(lbtest.Schema{Functions: []lbtest.Function{{Name: "lower"}}})
-	for trust, current := range map[trust]bool{trustAge: true, trustProven: true, trustUnheard: false, trustChanged: false, trustNewSettings: false} {
-		env.catalog.known.Store(&schema{catalog: catalog, version: 1, trust: trust})
+	for trust, current := range map[trust]bool{trustUnwatched: true, trustProven: true, trustListenerLost: false, trustChanged: false, trustNewSettings: false} {
+		env.catalog.current.Store(&schema{catalog: catalog, version: 1, trust: trust})
 		v := env.Classify([]byte("SELECT lower('A')"))
 		for what, proven := range map[string]bool{
 			"leaves nothing": v.Clean, "leaves no values of sequences": v.NoNextval, "asks for none": v.NoCurrval,
@@ -78,7 +78,7 @@ func TestDeniedStatementsThatArePrepared(t *testing.T) {
 	env := newSessionEnv(s.sessions, s.sessions.newSession(t.Context(), testClient("u")))
 	other := newSessionEnv(s.sessions, s.sessions.newSession(t.Context(), testClient("u")))
 	catalog := lbtest.Catalog(lbtest.Schema{Functions: []lbtest.Function{{Name: "lower"}}})
-	env.catalog.known.Store(&schema{catalog: catalog, version: 1, trust: trustProven})
+	env.catalog.current.Store(&schema{catalog: catalog, version: 1, trust: trustProven})
 	for _, sql := range []string{"SELECT lower('A')", "PREPARE p AS SELECT lower('A')", "EXECUTE p ('A')"} {
 		before := other.Sharing().Schema
 		if v := other.Classify([]byte(sql)); !v.Read && !v.Inner {

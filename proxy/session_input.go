@@ -17,15 +17,15 @@ const _ uint = netpoll.BufferLen - session.MinBuffer
 
 // ioState is where the event loops are with a session. Its lock guards it.
 type ioState struct {
-	serving      *eventLoop // sees to it: what has progressed is looked at before that ends; nil: none does
-	late         bool       // in late of a loop
-	posted       bool       // its loop is to see to it
-	yielded      bool       // the core has stopped to let other sessions run, and goes on in the next turn
-	inputBlocked bool       // what the client has sent waits for progress
-	vacuumHeld   bool       // see holdsVacuum
-	uncounted    int32      // bytes of the response to the startup packet that are still to be sent
-	poolWait     poolWait
-	waitsSince   atomic.Int64 // it waits for a server connection; 0: it does not
+	serving          *eventLoop // sees to it: what has progressed is looked at before that ends; nil: none does
+	deferred         bool       // in late of a loop
+	posted           bool       // its loop is to see to it
+	yielded          bool       // the core has stopped to let other sessions run, and goes on in the next turn
+	inputBlocked     bool       // what the client has sent waits for progress
+	vacuumHeld       bool       // see holdsVacuum
+	startupBytesLeft int32      // bytes of the response to the startup packet that are still to be sent
+	poolWait         poolWait
+	waitsSince       atomic.Int64 // it waits for a server connection; 0: it does not
 }
 
 // watchClient makes the session the owner of its client's socket. The lock is held: the loop waits for it.
@@ -33,9 +33,9 @@ func (s *clientSession) watchClient() {
 	k := s.client.sock
 	s.mu.client = outbound{sock: k}
 	k.owner.Store(&s.asOwner)
-	if len(k.rest) > 0 { // a client that does not wait for ReadyForQuery
+	if len(k.unread) > 0 { // a client that does not wait for ReadyForQuery
 		s.io.inputBlocked = true
-		s.progressed()
+		s.noteProgress()
 	}
 	k.conn.Resume()
 }
@@ -51,7 +51,7 @@ func (s *clientSession) wakeLoop() {
 
 // Turn sees to what has progressed.
 func (s *clientSession) Turn(l *netpoll.Loop) {
-	s.serve(ownerOf(l), func() {
+	s.serve(eventLoopOf(l), func() {
 		s.mu.progress = s.mu.progress || s.io.yielded
 		s.io.posted, s.io.yielded = false, false
 	})
@@ -59,12 +59,12 @@ func (s *clientSession) Turn(l *netpoll.Loop) {
 
 // longTurn is the age of a turn from which on a session leaves the rest of a long pipeline for the next turn. Messages
 // that each cost much would otherwise add up, as far as the buffer holds them.
-const longTurn = 50 * time.Millisecond
+const longIteration = 50 * time.Millisecond
 
 // Yield reports that the turn has become long, and has the loop serve the session again in the next one.
 func (e *sessionEnv) Yield() bool {
-	s := e.own
-	if s.io.serving == nil || monotonic()-s.io.serving.Now() < int64(longTurn) {
+	s := e.session
+	if s.io.serving == nil || monotonic()-s.io.serving.Now() < int64(longIteration) {
 		return false
 	}
 	s.io.yielded = true
@@ -84,8 +84,8 @@ func (s *clientSession) readable(l *eventLoop, k *socket) (again bool) {
 			again = s.readServer(l, sv)
 		case k == s.client.sock:
 			again = s.readClient(l)
-			if s.mu.core.Closed() && l.defers(s) { // closing sends a packet, too
-				l.serveLate(s)
+			if s.mu.core.Closed() && l.canDefer(s) { // closing sends a packet, too
+				l.deferSession(s)
 			}
 		}
 	})
@@ -98,21 +98,21 @@ func (s *clientSession) readServer(l *eventLoop, sv *attachedConn) (again bool) 
 		return false
 	}
 	buf, k, slot := l.Buffer(), sv.sock, sv.slot
-	n := copy(buf, k.rest)
+	n := copy(buf, k.unread)
 	r, err := k.tryRead(buf[n:])
 	if errors.Is(err, netpoll.ErrWouldBlock) {
 		return false
 	}
 	n += r
-	k.rest = k.rest[:0] // it is in buf; giveBack looks at it
-	s.env.tick(l.Now())
+	k.unread = k.unread[:0] // it is in buf; giveBack looks at it
+	s.env.setTime(l.Now())
 	done := s.mu.core.Server(slot, buf[:n])
 	sv.unread = done < n
 	if err != nil {
-		s.lose(slot, sv)
+		s.serverLost(slot, sv)
 	}
-	s.progressed()
-	s.emit(&l.o, buf[:n])
+	s.noteProgress()
+	s.emit(&l.outputs, buf[:n])
 	if s.mu.servers[slot] == sv { // else it may be another session's already
 		k.keepUnread(buf[done:n])
 	}
@@ -120,24 +120,24 @@ func (s *clientSession) readServer(l *eventLoop, sv *attachedConn) (again bool) 
 }
 
 func (s *clientSession) readClient(l *eventLoop) (again bool) {
-	if s.mu.stage >= stageClientGone || s.mu.core.Closed() || s.waits() {
+	if s.mu.stage >= stageClientGone || s.mu.core.Closed() || s.inputMustWait() {
 		return false
 	}
 	buf, k := l.Buffer(), s.client.sock
-	n := copy(buf, k.rest)
+	n := copy(buf, k.unread)
 	r, err := k.tryRead(buf[n:])
 	switch {
 	case errors.Is(err, netpoll.ErrWouldBlock):
 		return false
 	case err != nil:
 		s.mu.stage = stageClientGone
-		s.env.tick(l.Now())
+		s.env.setTime(l.Now())
 		s.mu.core.ClientGone()
-		s.emit(&l.o, nil)
+		s.emit(&l.outputs, nil)
 		return false
 	}
 	s.env.database.add(statReceived, uint64(r))
-	if !s.holdsVacuum(buf[:n+r]) {
+	if !s.delayVacuum(buf[:n+r]) {
 		s.feed(l, buf[:n+r])
 	}
 	return !s.io.inputBlocked
@@ -145,7 +145,7 @@ func (s *clientSession) readClient(l *eventLoop) (again bool) {
 
 // waits reports that nothing is to be taken from the client now; progressed is called when
 // that has changed.
-func (s *clientSession) waits() bool {
+func (s *clientSession) inputMustWait() bool {
 	// What pgproxy answers itself comes without end, too.
 	s.io.inputBlocked = s.io.inputBlocked || s.mu.cancelling || s.io.vacuumHeld || s.addrDraining() || len(s.mu.client.queue) > maxQueued
 	for _, sv := range s.mu.servers {
@@ -156,20 +156,20 @@ func (s *clientSession) waits() bool {
 
 // feed gives the core what the client has sent.
 func (s *clientSession) feed(l *eventLoop, b []byte) {
-	s.env.tick(l.Now())
-	s.keepToLease()
+	s.env.setTime(l.Now())
+	s.enforceLease()
 	if s.awaitsLease() {
 		s.io.inputBlocked = true
 		s.client.sock.keepUnread(b)
 		return
 	}
 	done := s.mu.core.Client(b)
-	for done == 0 && !s.io.yielded && s.attachWanted() { // most often for a transaction in transaction mode
+	for done == 0 && !s.io.yielded && s.attachRequested() { // most often for a transaction in transaction mode
 		done = s.mu.core.Client(b)
 	}
-	s.clock.answeredHere = !s.mu.core.ToClient().Empty()
+	s.clock.answeredLocally = !s.mu.core.ToClient().Empty()
 	s.io.inputBlocked = s.mu.core.Paused()
-	s.emit(&l.o, b)
+	s.emit(&l.outputs, b)
 	s.client.sock.keepUnread(b[done:])
 	if s.io.inputBlocked && !s.mu.core.Paused() { // what it waited for has come with that
 		s.mu.progress = true
@@ -177,17 +177,17 @@ func (s *clientSession) feed(l *eventLoop, b []byte) {
 }
 
 // goOn gives the core again what it did not take, as long as there is progress.
-func (s *clientSession) goOn(l *eventLoop) {
+func (s *clientSession) resumeInput(l *eventLoop) {
 	for s.mu.progress && !s.io.yielded && !s.over() && !s.mu.core.Closed() {
 		s.mu.progress = false
 		if !s.io.inputBlocked || s.mu.stage >= stageClientGone {
 			return
 		}
 		s.io.inputBlocked = false
-		if s.waits() {
+		if s.inputMustWait() {
 			return
 		}
-		s.feed(l, s.client.sock.rest)
+		s.feed(l, s.client.sock.unread)
 		if !s.io.inputBlocked {
 			s.client.sock.conn.Resume()
 		}

@@ -47,7 +47,7 @@ func TestAnswerInPiecesKeepsItsConnection(t *testing.T) {
 		s.sessions.catalogs.load = func(context.Context, string) (*lb.Catalog, bool, error) {
 			return lbtest.Catalog(lbtest.Schema{}), false, nil
 		}
-		s.sessions.catalogs.watch = func(*catalogOf) bool { return false } // it would open connections, too
+		s.sessions.catalogs.watch = func(*databaseCatalog) bool { return false } // it would open connections, too
 	})
 	conn := dialTest(t, s.Addr())
 	send(t, conn, startupFor("user", "u"))
@@ -155,7 +155,7 @@ func TestServerOfASlowClientWaits(t *testing.T) {
 // TestSocketWithoutLease: nothing is written to a primary without a lease, and the
 // connection is closed, so that who waits for its answer learns that none comes.
 func TestSocketWithoutLease(t *testing.T) {
-	st := newStage(testState("h:1"))
+	st := newFakeLeasedCluster(testState("h:1"))
 	tn := pool.NewPrimaryTerm("h1", 1, st, st)
 	var closed weak.Pointer[socket]
 	t.Run("write", func(t *testing.T) { // at its end there is no loop that may still know the socket

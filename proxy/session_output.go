@@ -27,7 +27,7 @@ const (
 )
 
 // writing is what a call of the core has put out for a peer.
-type writing struct {
+type pendingWrite struct {
 	to     *outbound
 	pieces [][]byte
 	own    []byte // the core's own bytes among them, and then its next buffer
@@ -35,7 +35,7 @@ type writing struct {
 
 // collect takes what the core has put out for a peer: to be written, or into the queue behind what
 // the socket has not taken yet.
-func (w *writing) collect(p *outbound, out *session.Output, input []byte) {
+func (w *pendingWrite) collect(p *outbound, out *session.Output, input []byte) {
 	if out.Empty() {
 		return
 	}
@@ -53,13 +53,13 @@ func (w *writing) collect(p *outbound, out *session.Output, input []byte) {
 }
 
 // outputs are what is written after one call of the core, reused.
-type outputs [3]writing
+type outputs [3]pendingWrite
 
 // flush writes what a call of the core has put out outside of a loop's turn, after all that was
 // put out before. The lock is held.
 func (s *clientSession) flush() {
 	var o outputs
-	s.writeLate()
+	s.flushDeferred()
 	s.emit(&o, nil)
 }
 
@@ -68,7 +68,7 @@ func (s *clientSession) emit(o *outputs, input []byte) {
 	if raw := s.shared.shutdown.Load(); raw != nil {
 		s.mu.core.Shutdown(*raw)
 	}
-	s.yield()
+	s.applyPrimaryBlock()
 	s.mu.core.Settle() // first: it may have something to ask before it gives a connection back
 	o[0].collect(&s.mu.client, s.mu.core.ToClient(), input)
 	for slot := session.Primary; slot <= session.Standby; slot++ {
@@ -83,7 +83,7 @@ func (s *clientSession) emit(o *outputs, input []byte) {
 		o[slot].collect(&s.mu.servers[slot].outbound, s.mu.core.ToServer(slot), nil)
 	}
 	s.noteState()
-	s.env.tick(0)
+	s.env.setTime(0)
 	for i := len(o) - 1; i >= 0; i-- { // the servers first: they have work to do
 		if o[i].to != nil {
 			s.write(&o[i])
@@ -92,7 +92,7 @@ func (s *clientSession) emit(o *outputs, input []byte) {
 }
 
 // write hands to a socket what was collected for it.
-func (s *clientSession) write(w *writing) {
+func (s *clientSession) write(w *pendingWrite) {
 	p := w.to
 	w.to = nil
 	if p == &s.mu.client {
@@ -110,24 +110,24 @@ func (s *clientSession) write(w *writing) {
 }
 
 // writeResponse writes the response to the startup packet, which is the first output of a session.
-func (s *clientSession) writeResponse(w *writing, response []byte) {
-	s.io.uncounted = int32(len(response))
+func (s *clientSession) writeResponse(w *pendingWrite, response []byte) {
+	s.io.startupBytesLeft = int32(len(response))
 	w.to, w.pieces = &s.mu.client, append(w.pieces[:0], response)
 	s.write(w)
 }
 
 // writeLate writes what waits for the end of the turn; the servers first, as emit does.
-func (s *clientSession) writeLate() {
+func (s *clientSession) flushDeferred() {
 	for _, sv := range s.mu.servers {
 		if sv != nil {
-			s.writeNow(&sv.outbound)
+			s.flushDeferredTo(&sv.outbound)
 		}
 	}
-	s.writeNow(&s.mu.client)
+	s.flushDeferredTo(&s.mu.client)
 }
 
 // writeNow writes what waits for the end of the turn, if anything does.
-func (s *clientSession) writeNow(p *outbound) {
+func (s *clientSession) flushDeferredTo(p *outbound) {
 	switch {
 	case p.state != writeDeferred:
 	case len(p.queue) == 0: // sendLate has written it
@@ -152,7 +152,7 @@ func (s *clientSession) send(p *outbound, pieces [][]byte) {
 		return
 	}
 	s.countSent(p, n)
-	p.queue = after(p.queue, pieces, n)
+	p.queue = unsentBytes(p.queue, pieces, n)
 	if len(p.queue) > 0 || p.sock.hasPendingWrite() {
 		p.state = writeBlocked
 		return
@@ -163,8 +163,8 @@ func (s *clientSession) send(p *outbound, pieces [][]byte) {
 // countSent counts n bytes that a socket has taken.
 func (s *clientSession) countSent(p *outbound, n int) {
 	if p == &s.mu.client {
-		login := min(n, int(s.io.uncounted))
-		s.io.uncounted -= int32(login)
+		login := min(n, int(s.io.startupBytesLeft))
+		s.io.startupBytesLeft -= int32(login)
 		s.env.database.add(statSent, uint64(n-login))
 	}
 }
@@ -174,16 +174,16 @@ func (s *clientSession) written(p *outbound) {
 	p.state, p.queue = writeReady, nil
 	if p == &s.mu.client {
 		s.clock.writes.Add(1)
-		s.unstall()
+		s.resumeServers()
 	}
 	if s.io.inputBlocked {
-		s.progressed()
+		s.noteProgress()
 	}
 }
 
 // after returns what follows the first n bytes of the pieces, in queue, which may be one of
 // them.
-func after(queue []byte, pieces [][]byte, n int) []byte {
+func unsentBytes(queue []byte, pieces [][]byte, n int) []byte {
 	kept := queue[:0]
 	for _, p := range pieces {
 		skip := min(n, len(p))
@@ -194,7 +194,7 @@ func after(queue []byte, pieces [][]byte, n int) []byte {
 }
 
 // unstall has the servers read again, since the client has taken what there was.
-func (s *clientSession) unstall() {
+func (s *clientSession) resumeServers() {
 	for _, sv := range s.mu.servers {
 		if sv != nil && sv.stalled {
 			sv.stalled = false

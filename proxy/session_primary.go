@@ -21,10 +21,10 @@ func drainingSwitchover(state *cluster.State) *cluster.Operation {
 // checkShutdown finds out why the primary has ended a connection by 57P01: the server stops, or
 // it goes on and an administrator meant this one (pg_terminate_backend).
 func (s *clientSession) checkShutdown(ctx context.Context, from session.ServerRun) {
-	goesOn := s.shared.goesOn(ctx, from.Backend, from.Run)
+	stillRunning := s.shared.stillRunning(ctx, from.Backend, from.Run)
 	s.update(func() {
 		s.mu.checkingShutdown = false
-		s.mu.core.ShutdownChecked(goesOn)
+		s.mu.core.ShutdownChecked(stillRunning)
 	})
 }
 
@@ -32,29 +32,29 @@ func (s *clientSession) checkShutdown(ctx context.Context, from session.ServerRu
 // from the client, so that no statement is given to a server which is not the primary
 // any more: it is queued instead. That the write itself looks again is for a process
 // that is paused in between; then the outcome is called unknown.
-func (s *clientSession) keepToLease() {
-	if sv := s.mu.servers[session.Primary]; sv != nil && !sv.sock.leased() {
-		s.lose(session.Primary, sv)
+func (s *clientSession) enforceLease() {
+	if sv := s.mu.servers[session.Primary]; sv != nil && !sv.sock.leaseValid() {
+		s.serverLost(session.Primary, sv)
 	}
-	s.yield()
+	s.applyPrimaryBlock()
 }
 
 // yield has the core let go of a primary on which nothing new is to begin. The lock is
 // held.
-func (s *clientSession) yield() {
+func (s *clientSession) applyPrimaryBlock() {
 	if s.client.readOnly {
-		s.changeReader()
+		s.recheckReadOnlyServer()
 		return
 	}
 	state := s.shared.cluster.State()
 	blocked := state.PrimaryBlocked()
-	if !blocked && !s.mu.yielding {
+	if !blocked && !s.mu.draining {
 		return
 	}
-	s.mu.yielding = blocked
+	s.mu.draining = blocked
 	s.mu.core.SetDraining(blocked)
 	if s.mu.attaching == session.Primary && s.mu.core.Requests().Conn.Slot != session.Primary {
-		s.mu.unattach(errRerouted)
+		s.mu.cancelAttach(errRerouted)
 	}
 	s.limitQueuedWait()
 	if o := drainingSwitchover(state); o != nil {
@@ -65,7 +65,7 @@ func (s *clientSession) yield() {
 // limitQueuedWait keeps to hold.timeout for a batch that waits beside a connection to the
 // primary which the session cannot give back. The lock is held.
 func (s *clientSession) limitQueuedWait() {
-	switch waits := s.mu.yielding && s.mu.core.Queued() && !s.over(); {
+	switch waits := s.mu.draining && s.mu.core.Queued() && !s.over(); {
 	case !waits:
 		s.stopPauseTimer()
 	case s.mu.pauseTimer == nil:
@@ -77,7 +77,7 @@ func (s *clientSession) limitQueuedWait() {
 				}
 				s.mu.pauseTimer = nil
 				s.mu.core.FailQueued(s.shared.pools.Refuse(s.shared.cfg.Load().Hold.Timeout).Encode(pgwire.SeverityError))
-				s.progressed()
+				s.noteProgress()
 				s.flush()
 			})
 		})
@@ -98,13 +98,13 @@ func (s *clientSession) stopPauseTimer() {
 func (s *clientSession) limitLinger(lingers bool) {
 	switch {
 	case !lingers:
-		s.mu.linger = time.Time{}
+		s.mu.lingerUntil = time.Time{}
 		return
-	case s.mu.linger.IsZero():
-		s.mu.linger = time.Now().Add(session.LingerTime)
+	case s.mu.lingerUntil.IsZero():
+		s.mu.lingerUntil = time.Now().Add(session.LingerTime)
 	}
-	if !s.mu.timing && !s.over() {
-		s.mu.timing = true
+	if !s.mu.lingerTimerRunning && !s.over() {
+		s.mu.lingerTimerRunning = true
 		ctx := s.context()
 		s.spawn(func() { s.endLinger(ctx) })
 	}
@@ -120,13 +120,13 @@ func (s *clientSession) endLinger(ctx context.Context) {
 		case <-ctx.Done():
 		}
 		s.locked(func() {
-			left := time.Until(s.mu.linger)
+			left := time.Until(s.mu.lingerUntil)
 			if ended = left <= 0 || ctx.Err() != nil; !ended {
 				timer.Reset(left)
 				return
 			}
 			s.mu.core.StopLingering()
-			s.mu.timing = false
+			s.mu.lingerTimerRunning = false
 			s.flush()
 		})
 	}

@@ -17,7 +17,7 @@ import (
 // startState is what a session starts with.
 type startState struct {
 	slot        session.Slot
-	loan        *pool.LeasedConn // nil: it gets one for each transaction
+	serverConn  *pool.LeasedConn // nil: it gets one for each transaction
 	pid         uint32
 	params      []pgwire.Parameter
 	notices     []byte
@@ -30,19 +30,19 @@ func (sh *sessions) startSession(ctx context.Context, c *client) error {
 	s := sh.newSession(ctx, c)
 	first, err := s.firstServer(ctx)
 	if err != nil {
-		return errors.Join(err, c.tell(fatalResponse(err)))
+		return errors.Join(err, c.send(fatalResponse(err)))
 	}
 	// Before it is read, a function that the session calls may be anything.
-	s.env.catalog.await(ctx)
+	s.env.catalog.awaitFirstLoad(ctx)
 	s.open(nil, first)
 	return nil
 }
 
 // startSessionNow is startSession for a client whose initial parameters are known (paramsNow). It does not block. inTurn: the
 // caller is the client's event loop.
-func (sh *sessions) startSessionNow(ctx context.Context, c *client, params *pool.InitialParams, inTurn bool) {
+func (sh *sessions) startSessionNow(ctx context.Context, c *client, params *pool.InitialParams, inLoop bool) {
 	var l *eventLoop
-	if inTurn {
+	if inLoop {
 		l = c.loop
 	}
 	s := sh.newSession(ctx, c)
@@ -53,8 +53,8 @@ func (sh *sessions) startSessionNow(ctx context.Context, c *client, params *pool
 // sessions and look at them, and has its bytes moved. It does not block. l is the loop in whose turn that is; nil: in none.
 func (s *clientSession) open(l *eventLoop, first startState) {
 	sh, c := s.shared, s.client
-	s.cancels = sh.cancels.register(first.pid, c.protocol32(), s)
-	sh.logins.loggedIn(c, first.loan)
+	s.cancelKey = sh.cancels.register(first.pid, c.usesProtocol32(), s)
+	sh.logins.loggedIn(c, first.serverConn)
 	buf := responseBuffers.Get().(*responseBuffer)
 	defer responseBuffers.Put(buf)
 	response := s.startupResponse(buf[:0], &first)
@@ -63,17 +63,17 @@ func (s *clientSession) open(l *eventLoop, first startState) {
 		s.mu.core.Begin(start)
 		s.watchClient()
 		sh.add(s)
-		if first.loan != nil {
-			s.fillSlot(first.slot, first.loan)
+		if first.serverConn != nil {
+			s.fillSlot(first.slot, first.serverConn)
 		}
 		s.writeResponse(&o[0], response)
-		s.emit(o, nil)             // a recheck of all sessions may have left it out
-		if s.within.Err() != nil { // and so may their abort
+		s.emit(o, nil)                // a recheck of all sessions may have left it out
+		if s.parentCtx.Err() != nil { // and so may their abort
 			s.markOver()
 		}
 	}
 	if l != nil {
-		s.serve(l, func() { begin(&l.o) })
+		s.serve(l, func() { begin(&l.outputs) })
 	} else {
 		s.locked(func() { begin(new(outputs)) })
 	}
@@ -84,11 +84,11 @@ func (s *clientSession) coreStart(first startState) session.Start {
 	sh, c := s.shared, s.client
 	start := session.Start{Params: first.params, ReadOnly: c.readOnly}
 	if first.slot == session.Primary || first.duringPause { // without one nobody can say where a write was; reads go on
-		s.env.beginBehindWrites(&start)
+		s.env.startAfterLastWrite(&start)
 	}
 	if sh.statements != nil {
 		start.Statements, start.MaxStatements = sh.statements, sh.cfg.Load().Pool.Statements
-		start.PID, start.Renames, start.AppName = first.pid, c.renames, c.AppName
+		start.PID, start.Renames, start.AppName = first.pid, c.overridesAppName, c.AppName
 		start.SharesListens = !c.readOnly // else its server says what it thinks of LISTEN
 	}
 	return start
@@ -107,13 +107,13 @@ func (s *clientSession) startupResponse(b []byte, first *startState) []byte {
 		first.params[i].Value = "off"
 	}
 	for _, p := range first.params {
-		if s.client.renames && isApplicationName(p) {
+		if s.client.overridesAppName && isApplicationName(p) {
 			p.Value = s.client.AppName
 		}
 		b = pgwire.AppendParameterStatus(b, p.Name, p.Value)
 		s.env.ParameterStatus(session.Primary, []byte(p.Name), []byte(p.Value), true)
 	}
-	b = pgwire.AppendBackendKeyData(b, first.pid, s.cancels.secret())
+	b = pgwire.AppendBackendKeyData(b, first.pid, s.cancelKey.secret())
 	b = append(b, first.notices...)
 	return pgwire.AppendReadyForQuery(b, pgwire.TxIdle)
 }
@@ -123,7 +123,7 @@ func isHotStandby(p pgwire.Parameter) bool { return p.Name == "in_hot_standby" }
 // ownPID is the process id that a client is told whose session has no server of its own:
 // none that Linux gives to a process (they end at 1<<22), so that nobody who signals it
 // hits the server of another session.
-func (s *clientSession) ownPID() uint32 { return 1<<30 | uint32(s.id)&(1<<30-1) }
+func (s *clientSession) syntheticPID() uint32 { return 1<<30 | uint32(s.id)&(1<<30-1) }
 
 // firstServer gets what the session starts with from the primary, or from a standby
 // while the primary cannot be reached. During a pause a standby comes first: what the
@@ -134,7 +134,7 @@ func (s *clientSession) firstServer(ctx context.Context) (startState, error) {
 		return startState{}, err
 	}
 	if s.client.readOnly {
-		return s.firstReader(ctx)
+		return s.firstReadOnlyServer(ctx)
 	}
 	state := sh.cluster.State()
 	b := upPrimary(state)
@@ -153,11 +153,11 @@ func (s *clientSession) firstServer(ctx context.Context) (startState, error) {
 	if first, ok := s.startOnStandby(ctx); ok {
 		return first, nil
 	}
-	loan, err := sh.pools.AcquirePrimaryFirst(ctx, s.client.request())
+	serverConn, err := sh.pools.AcquirePrimaryFirst(ctx, s.client.request())
 	if err != nil {
 		return startState{}, err
 	}
-	return s.startWith(session.Primary, loan), nil
+	return s.startWith(session.Primary, serverConn), nil
 }
 
 // startOnStandby is startOn with any standby. It returns false if none can be had.
@@ -176,43 +176,43 @@ func (s *clientSession) startOn(ctx context.Context, slot session.Slot, b *clust
 	if known := sh.knownParams(*b, s.client); known != nil {
 		return s.startWithParams(slot, known), nil
 	}
-	loan, err := sh.pools.AcquireFirst(ctx, *b, s.client.request())
+	serverConn, err := sh.pools.AcquireFirst(ctx, *b, s.client.request())
 	if err != nil {
 		return startState{}, err
 	}
 	if sh.statements == nil {
-		return s.startWith(slot, loan), nil
+		return s.startWith(slot, serverConn), nil
 	}
-	s.client.adopt(loan.BackendConn, sh.pools)
-	params := sh.pools.ParamsOf(loan)
-	sh.pools.Release(loan, true)
+	s.client.adoptAccount(serverConn.BackendConn, sh.pools)
+	params := sh.pools.ParamsOf(serverConn)
+	sh.pools.Release(serverConn, true)
 	return s.startWithParams(slot, params), nil
 }
 
 // startWithParams starts a session that gets a connection for each transaction.
 func (s *clientSession) startWithParams(slot session.Slot, known *pool.InitialParams) startState {
-	return startState{slot: slot, pid: s.ownPID(), params: known.Params, notices: known.Notices}
+	return startState{slot: slot, pid: s.syntheticPID(), params: known.Params, notices: known.Notices}
 }
 
-func (s *clientSession) startWith(slot session.Slot, loan *pool.LeasedConn) startState {
-	s.client.adopt(loan.BackendConn, s.shared.pools)
-	first := startState{slot: slot, loan: loan, pid: loan.PID, params: loan.Params}
-	if loan.Fresh {
-		first.notices = loan.Notices
+func (s *clientSession) startWith(slot session.Slot, serverConn *pool.LeasedConn) startState {
+	s.client.adoptAccount(serverConn.BackendConn, s.shared.pools)
+	first := startState{slot: slot, serverConn: serverConn, pid: serverConn.PID, params: serverConn.Params}
+	if serverConn.Fresh {
+		first.notices = serverConn.Notices
 	}
 	if s.shared.statements != nil {
-		first.pid = s.ownPID()
+		first.pid = s.syntheticPID()
 	}
 	return first
 }
 
 // paramsNow returns the initial parameters with which a session can start without waiting for
 // anything; nil: there is none.
-func (sh *sessions) paramsNow(c *client) *pool.InitialParams {
+func (sh *sessions) paramsIfReady(c *client) *pool.InitialParams {
 	state := sh.cluster.State()
 	b := upPrimary(state)
-	if c.readOnly || sh.statements == nil || b == nil || state.PrimaryBlock() == cluster.BlockAll || sh.drainOf(c) != nil ||
-		sh.catalogs.of(c.Database).known.Load().catalog == nil {
+	if c.readOnly || sh.statements == nil || b == nil || state.PrimaryBlock() == cluster.BlockAll || sh.addrDrainFor(c) != nil ||
+		sh.catalogs.forDatabase(c.Database).current.Load().catalog == nil {
 		return nil
 	}
 	return sh.knownParams(*b, c)

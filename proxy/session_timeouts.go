@@ -23,19 +23,19 @@ const (
 
 // clock publishes since when a session does what it does, in monotonic's time. It is
 // written under the session's lock and read by the sweep without.
-type clock struct {
+type activityClock struct {
 	since       atomic.Int64  // its state began; while it is active: the statement that is being answered
 	transaction atomic.Int64  // it has been in a transaction block; 0: it is in none
 	writes      atomic.Uint64 // begun and ended writes to the client: odd while one is under way
 
-	answered     bool // a batch was answered since note was called,
-	committed    bool // a transaction was committed,
-	answeredHere bool // the client was answered without a server
+	answered        bool // a batch was answered since note was called,
+	committed       bool // a transaction was committed,
+	answeredLocally bool // the client was answered without a server
 }
 
 // note is called when the state of the session may have changed.
-func (c *clock) note(now int64, was, is sessionState, inTransaction bool) {
-	if is != was || c.answered || c.answeredHere && is != stateActive {
+func (c *activityClock) note(now int64, was, is sessionState, inTransaction bool) {
+	if is != was || c.answered || c.answeredLocally && is != stateActive {
 		c.since.Store(now)
 	}
 	switch began := c.transaction.Load(); {
@@ -44,7 +44,7 @@ func (c *clock) note(now int64, was, is sessionState, inTransaction bool) {
 	case inTransaction && (began == 0 || c.committed): // also for AND CHAIN
 		c.transaction.Store(now)
 	}
-	c.answered, c.committed, c.answeredHere = false, false, false
+	c.answered, c.committed, c.answeredLocally = false, false, false
 }
 
 // sessionTimeouts is what the sweep knows of a session. Only the sweep uses it, but for ending.
@@ -56,9 +56,9 @@ type sessionTimeouts struct {
 	cancelled   int64 // activity.since of the statement that was cancelled; 0 none
 	cancelledAt int64
 
-	writes uint64 // clock.writes when the client was last looked at
-	taken  uint64 // what it had taken
-	moved  int64  // when it was last seen to take something; 0: nothing waits for it
+	writes       uint64 // clock.writes when the client was last looked at
+	acked        uint64 // what it had taken
+	lastProgress int64  // when it was last seen to take something; 0: nothing waits for it
 }
 
 // activity is what a session does, and since when.
@@ -74,7 +74,7 @@ func (s *clientSession) activity() activity {
 // violation is what a session does beyond a limit.
 type violation struct {
 	limit    limitKey      // "": nothing
-	bound    time.Duration // its value
+	timeout  time.Duration // its value
 	cancel   bool          // cancel the statement; else end the session
 	activity activity
 }
@@ -86,7 +86,7 @@ func (t *sessionTimeouts) check(a activity, now int64) (v violation, next int64)
 	next = never
 	bound := func(limit limitKey, began int64, bound time.Duration) {
 		if end := began + int64(bound); began != 0 && bound > 0 && end < next {
-			v, next = violation{limit: limit, bound: bound, activity: a}, end
+			v, next = violation{limit: limit, timeout: bound, activity: a}, end
 		}
 	}
 	bound(limitTransaction, a.transaction, e.Transaction)
@@ -117,16 +117,16 @@ func (t *sessionTimeouts) check(a activity, now int64) (v violation, next int64)
 
 // stalled tells whether the client has taken nothing of what waits for it for too
 // long, and when to look again. taken counts the bytes that it has taken.
-func (t *sessionTimeouts) stalled(writes, taken uint64, now int64) (late bool, next int64) {
+func (t *sessionTimeouts) stalled(writes, acked uint64, now int64) (late bool, next int64) {
 	bound := int64(t.entry.Stalled)
-	if t.moved == 0 || writes != t.writes || taken != t.taken {
-		t.writes, t.taken, t.moved = writes, taken, now
+	if t.lastProgress == 0 || writes != t.writes || acked != t.acked {
+		t.writes, t.acked, t.lastProgress = writes, acked, now
 	}
-	return now-t.moved >= bound, min(t.moved+bound, now+bound/stallLooks)
+	return now-t.lastProgress >= bound, min(t.lastProgress+bound, now+bound/stallChecks)
 }
 
 // enforce keeps the sessions to their limits until ctx ends.
-func (sh *sessions) enforce(ctx context.Context) {
+func (sh *sessions) enforceLimits(ctx context.Context) {
 	var acts sync.WaitGroup
 	defer acts.Wait()
 	timer := time.NewTimer(0)
@@ -135,7 +135,7 @@ func (sh *sessions) enforce(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-sh.relimit:
+		case <-sh.limitsChanged:
 		case <-timer.C:
 		}
 		l := sh.limits.Load()
@@ -144,7 +144,7 @@ func (sh *sessions) enforce(ctx context.Context) {
 			continue
 		}
 		timer.Reset(sh.sweep(l, func(s *clientSession, v violation) {
-			acts.Go(func() { sh.act(ctx, s, v) })
+			acts.Go(func() { sh.handleViolation(ctx, s, v) })
 		}))
 	}
 }
@@ -178,14 +178,14 @@ func (sh *sessions) sweep(l *limits, act func(*clientSession, violation)) time.D
 		if t.entry.Stalled > 0 && s.clock.writes.Load()%2 == 1 {
 			writing = append(writing, s)
 		} else {
-			t.moved = 0
+			t.lastProgress = 0
 		}
 	}
 	sh.mu.Unlock()
 	for _, s := range writing {
 		stalled, at := s.timeouts.stalled(s.clock.writes.Load(), bytesAcked(s.client.raw), now)
 		if stalled {
-			late = append(late, overdue{s, violation{limit: limitStalled, bound: s.timeouts.entry.Stalled}})
+			late = append(late, overdue{s, violation{limit: limitStalled, timeout: s.timeouts.entry.Stalled}})
 		}
 		next = min(next, at)
 	}
@@ -205,7 +205,7 @@ func (sh *sessions) sweep(l *limits, act func(*clientSession, violation)) time.D
 }
 
 // act cancels the statement of a session or ends it.
-func (sh *sessions) act(ctx context.Context, s *clientSession, v violation) {
+func (sh *sessions) handleViolation(ctx context.Context, s *clientSession, v violation) {
 	var did bool
 	var err error
 	switch {
@@ -228,7 +228,7 @@ func (sh *sessions) act(ctx context.Context, s *clientSession, v violation) {
 		return
 	}
 	sh.metrics.limited(v.limit)
-	sh.log.Info("a session is beyond its limit", "limit", string(v.limit), "bound", v.bound, "cancel", v.cancel,
+	sh.log.Info("a session is beyond its limit", "limit", string(v.limit), "bound", v.timeout, "cancel", v.cancel,
 		"session", s.id, "client", s.client.Addr(), "user", s.client.User, "database", s.client.Database, "error", err)
 }
 
@@ -243,10 +243,10 @@ func (s *clientSession) cancelOverdue(ctx context.Context, seen activity) (did b
 	}
 	s.mu.cancelling = true
 	s.mu.Unlock()
-	err = s.shared.cancels.cancelFor(ctx, s)
+	err = s.shared.cancels.cancelSession(ctx, s)
 	s.mu.Lock()
 	s.mu.cancelling = false
-	s.progressed()
+	s.noteProgress()
 	s.mu.Unlock()
 	return true, err
 }
@@ -264,7 +264,7 @@ func (v *violation) clientError() *pgError {
 		code, what = pgerrcode.IdleInTransactionSessionTimeout, "idle in a transaction for longer than "
 	case limitIdle, limitMaxClients, limitStalled:
 	}
-	what += v.bound.String()
+	what += v.timeout.String()
 	if v.activity.state == stateActive {
 		what += ", and the server does not cancel it: its outcome is unknown"
 	}

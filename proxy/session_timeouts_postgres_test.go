@@ -17,7 +17,7 @@ import (
 
 // soon is a limit that strikes what does not end by itself. What is to end well runs without: on a busy
 // machine it may take longer than any.
-const soon = 50 * time.Millisecond
+const shortLimit = 50 * time.Millisecond
 
 // limited has limits in force, each for a user of its own.
 type limited struct {
@@ -98,7 +98,7 @@ func startEndlessCopy(t *testing.T, l *limited) <-chan error {
 		ended <- err
 	}()
 	l.await("h1", "SELECT count(*)::text FROM pg_stat_activity WHERE usename = 'copy' AND query LIKE 'COPY%' AND wait_event = 'ClientRead'", "1")
-	l.limit(LimitConfig{User: "copy", Query: soon})
+	l.limit(LimitConfig{User: "copy", Query: shortLimit})
 	return ended
 }
 
@@ -118,7 +118,7 @@ func testQueryLimit(t *testing.T, l *limited) {
 	conn := l.as(t, "query")
 	strike := func() {
 		t.Helper()
-		defer l.limit(LimitConfig{User: "query", Query: soon})()
+		defer l.limit(LimitConfig{User: "query", Query: shortLimit})()
 		_, err := conn.Exec(t.Context(), "SELECT pg_sleep(600)")
 		wantCancelled(t, err)
 	}
@@ -158,7 +158,7 @@ func testQueryLimit(t *testing.T, l *limited) {
 }
 
 // clockOf returns the clock of the only session of a user.
-func (l *leased) clockOf(t *testing.T, user string) *clock {
+func (l *leased) clockOf(t *testing.T, user string) *activityClock {
 	t.Helper()
 	var found []*clientSession
 	for _, s := range l.sessions.all() {
@@ -174,7 +174,7 @@ func (l *leased) clockOf(t *testing.T, user string) *clock {
 
 func testTransactionLimit(t *testing.T, l *limited) {
 	const gone = "pgproxy: terminating connection: a transaction lasted longer than 50ms"
-	limit := LimitConfig{User: "transaction", Transaction: soon}
+	limit := LimitConfig{User: "transaction", Transaction: shortLimit}
 	conn := l.as(t, "transaction")
 	exec(t, conn, "BEGIN") // one transaction after the other
 	began := l.clockOf(t, "transaction").transaction.Load
@@ -222,13 +222,13 @@ func testTransactionLimit(t *testing.T, l *limited) {
 func testIdleInTransactionLimit(t *testing.T, l *limited) {
 	const gone = "pgproxy: terminating connection: idle in a transaction for longer than 50ms"
 	working, idle := l.as(t, "waiting"), l.as(t, "waiting")
-	open := l.shut("h1")
+	open := l.blockStatements("h1")
 	exec(t, idle, "BEGIN")
 	exec(t, working, "BEGIN")
 	exec(t, working, "LOCK TABLE t")
 	done := l.run(working, "SELECT "+waits)
 	l.await("h1", "SELECT count(*)::text FROM pg_stat_activity WHERE usename = 'waiting' AND "+waiting, "1")
-	defer l.limit(LimitConfig{User: "waiting", IdleInTransaction: soon})()
+	defer l.limit(LimitConfig{User: "waiting", IdleInTransaction: shortLimit})()
 	wantEnd(t, idle, pgerrcode.IdleInTransactionSessionTimeout, gone)
 	open()
 	if err := l.end(done); err != nil {
@@ -248,7 +248,7 @@ func testOpenPipelineLimit(t *testing.T, l *limited) {
 	wantMessage(t, conn, pgwire.ParseComplete)
 	wantMessage(t, conn, pgwire.BindComplete)
 	wantMessage(t, conn, pgwire.CommandComplete)
-	defer l.limit(LimitConfig{User: "waiting", IdleInTransaction: soon})()
+	defer l.limit(LimitConfig{User: "waiting", IdleInTransaction: shortLimit})()
 	wantError(t, conn, pgerrcode.IdleInTransactionSessionTimeout, "pgproxy: terminating connection: idle in a transaction for longer than 50ms")
 	wantClosed(t, conn)
 	l.await("h1", "SELECT count(*)::text FROM pg_locks WHERE relation = 't'::regclass", "0")
@@ -259,11 +259,11 @@ func testOpenPipelineLimit(t *testing.T, l *limited) {
 func testIdleLimit(t *testing.T, l *limited) {
 	const gone = "pgproxy: terminating connection: idle for longer than 50ms"
 	working, within, idle := l.as(t, "idle"), l.as(t, "idle"), l.as(t, "idle")
-	open := l.shut("h1")
+	open := l.blockStatements("h1")
 	exec(t, within, "BEGIN")
 	done := l.run(working, "SELECT "+waits)
 	l.await("h1", "SELECT count(*)::text FROM pg_stat_activity WHERE usename = 'idle' AND "+waiting, "1")
-	defer l.limit(LimitConfig{User: "idle", Idle: soon})()
+	defer l.limit(LimitConfig{User: "idle", Idle: shortLimit})()
 	wantEnd(t, idle, pgerrcode.IdleSessionTimeout, gone)
 	open()
 	if err := l.end(done); err != nil {

@@ -66,7 +66,7 @@ func TestCheckTimeouts(t *testing.T) {
 }
 
 func TestClock(t *testing.T) {
-	var c clock
+	var c activityClock
 	now := int64(time.Hour)
 	tick := func() int64 { now += int64(time.Second); return now }
 	want := func(since, transaction int64) {
@@ -82,14 +82,14 @@ func TestClock(t *testing.T) {
 	c.note(now, stateIdle, stateIdle, false) // something came that is no whole message
 	want(first, 0)
 	own := tick()
-	c.answeredHere = true
+	c.answeredLocally = true
 	c.note(now, stateIdle, stateIdle, false)
 	want(own, 0)
 	asked := tick()
 	c.note(now, stateIdle, stateActive, false)
 	want(asked, 0)
 	tick()
-	c.answeredHere = true
+	c.answeredLocally = true
 	c.note(now, stateActive, stateActive, false) // more of an answer
 	want(asked, 0)
 	began := tick()
@@ -140,11 +140,11 @@ func TestEnforce(t *testing.T) {
 				defer enforcing(t, sh)()
 				var free []*clientSession
 				for state := stateIdle; state <= stateQueued; state++ {
-					s, _ := actor(t, sh, "free", state, c.transaction)
+					s, _ := fakeSession(t, sh, "free", state, c.transaction)
 					free = append(free, s)
 				}
 				began := time.Now()
-				s, conn := actor(t, sh, "bound", c.state, c.transaction)
+				s, conn := fakeSession(t, sh, "bound", c.state, c.transaction)
 				for !s.isOver() {
 					advance(minSweep / 2)
 				}
@@ -179,13 +179,13 @@ func configWith(t *testing.T, entries ...LimitConfig) Config {
 
 // actor is a session that says that it does something, and does nothing. client is the other end
 // of its connection.
-func actor(t *testing.T, sh *sessions, user string, state sessionState, transaction bool) (s *clientSession, client net.Conn) {
+func fakeSession(t *testing.T, sh *sessions, user string, state sessionState, transaction bool) (s *clientSession, client net.Conn) {
 	t.Helper()
 	near, client := tcpPair(t)
 	c := testClient(user)
-	c.watch(t, sh.leastLoop(), near)
+	c.watch(t, sh.leastLoadedLoop(), near)
 	s = sh.newSession(t.Context(), c)
-	s.cancels = sh.cancels.register(0, false, s)
+	s.cancelKey = sh.cancels.register(0, false, s)
 	s.watchClient()
 	s.state.store(state)
 	if transaction {
@@ -214,7 +214,7 @@ func enforcing(t *testing.T, sh *sessions) (stop func()) {
 	sh.loops, sh.sessionEnded = []*eventLoop{l}, func(*client) {}
 	ctx, cancel := context.WithCancel(t.Context())
 	enforced := make(chan struct{})
-	go func() { sh.enforce(ctx); close(enforced) }()
+	go func() { sh.enforceLimits(ctx); close(enforced) }()
 	return func() {
 		cancel()
 		<-enforced
@@ -227,7 +227,7 @@ func TestLimitsChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sh := newTest(t, configWith(t), newFakeCluster(testState("h:1")), Deps{}).sessions
 		defer enforcing(t, sh)()
-		s, _ := actor(t, sh, "u", stateIdle, false)
+		s, _ := fakeSession(t, sh, "u", stateIdle, false)
 		advance(time.Hour)
 		if s.isOver() {
 			t.Fatal("ended without a limit")

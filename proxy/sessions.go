@@ -23,56 +23,56 @@ import (
 
 // sessions is what all sessions share.
 type sessions struct {
-	cfg             atomic.Pointer[Config] // in force; see Server.Reload
-	cluster         Cluster
-	lease           pool.Lease
-	observed        func() map[string]cluster.Observation
-	seen            func() <-chan struct{} // closed when observed is about to return newer ones; nil: never
-	requestProbe    func(backend string)
-	goesOn          func(ctx context.Context, backend string, began uint64) bool
-	sampler         Sampler
-	pools           *pool.Pool
-	loops           []*eventLoop  // never empty once Server.Run has begun
-	sessionEnded    func(*client) // a session has ended that went on by itself
-	cancels         *cancelRegistry
-	connector       *backend.Connector
-	statements      *session.Statements // nil: a session keeps its server connections
-	classifier      atomic.Pointer[lb.Classifier]
-	denials         atomic.Uint64 // how often sessions have called DenyOnStandby
-	redirects       atomic.Pointer[lb.Redirects]
-	catalogs        *catalogs
-	watch           *ddlWatch
-	listeners       *listeners
-	shown           *shownRounds
-	lastWrites      *lastWrites
-	writes          *writes
-	boundReads      verdictDenylist // first queries of read-only transactions that a standby could not go on with
-	noLastVal       verdictDenylist // statements behind which a server cannot tell lastval
-	switchoverDrain *switchoverDrain
-	metrics         *metrics
-	databases       *databaseStats
-	health          func(backend string) HealthStats
-	version         string // of pgproxy
-	log             *slog.Logger
-	logins          *loginLog
-	consoles        consoles
+	cfg                 atomic.Pointer[Config] // in force; see Server.Reload
+	cluster             Cluster
+	lease               pool.Lease
+	observed            func() map[string]cluster.Observation
+	observationsChanged func() <-chan struct{} // closed when observed is about to return newer ones; nil: never
+	requestProbe        func(backend string)
+	stillRunning        func(ctx context.Context, backend string, began uint64) bool
+	sampler             Sampler
+	pools               *pool.Pool
+	loops               []*eventLoop  // never empty once Server.Run has begun
+	sessionEnded        func(*client) // a session has ended that went on by itself
+	cancels             *cancelRegistry
+	connector           *backend.Connector
+	statements          *session.Statements // nil: a session keeps its server connections
+	classifier          atomic.Pointer[lb.Classifier]
+	denials             atomic.Uint64 // how often sessions have called DenyOnStandby
+	redirects           atomic.Pointer[lb.Redirects]
+	catalogs            *catalogs
+	ddlWatch            *ddlWatch
+	listenHub           *listenHub
+	visibility          *visibilityChecker
+	lastWrites          *lastWrites
+	writes              *writeTracker
+	primaryOnlyReads    verdictDenylist // first queries of read-only transactions that a standby could not go on with
+	noLastVal           verdictDenylist // statements behind which a server cannot tell lastval
+	switchoverDrain     *switchoverDrain
+	metrics             *metrics
+	databases           *databaseStats
+	health              func(backend string) HealthStats
+	version             string // of pgproxy
+	log                 *slog.Logger
+	logins              *loginLog
+	consoles            consoles
 
-	firstID    uint64 // lastID before the first session
-	lastID     atomic.Uint64
-	suspicions atomic.Uint64 // calls of sessionEnv.SuspectPrimary
-	routing    atomic.Pointer[routing]
-	addrDrain  atomic.Pointer[addrDrain]
-	paused     atomic.Bool            // every session has been told of the pause
-	limits     atomic.Pointer[limits] // see setLimits
-	relimit    notify.Signal          // limits has changed
-	reroute    notify.Signal          // cfg has changed
-	counts     *clientCounts
-	shutdown   atomic.Pointer[[]byte] // what idle sessions are told when all are to end
+	firstID       uint64 // lastID before the first session
+	lastID        atomic.Uint64
+	suspectErrors atomic.Uint64 // calls of sessionEnv.SuspectPrimary
+	routing       atomic.Pointer[routing]
+	addrDrain     atomic.Pointer[addrDrain]
+	paused        atomic.Bool            // every session has been told of the pause
+	limits        atomic.Pointer[limits] // see setLimits
+	limitsChanged notify.Signal          // limits has changed
+	configChanged notify.Signal          // cfg has changed
+	counts        *clientCounts
+	shutdown      atomic.Pointer[[]byte] // what idle sessions are told when all are to end
 
-	roundRobin        lb.WeightedRoundRobin // over all servers, for the first choice of a session
-	standbyRoundRobin lb.WeightedRoundRobin // over the standbys
-	readerRoundRobin  lb.WeightedRoundRobin // over those for read-only sessions
-	starting          func() int            // connections that have not authenticated yet
+	roundRobin         lb.WeightedRoundRobin // over all servers, for the first choice of a session
+	standbyRoundRobin  lb.WeightedRoundRobin // over the standbys
+	readOnlyRoundRobin lb.WeightedRoundRobin // over those for read-only sessions
+	starting           func() int            // connections that have not authenticated yet
 
 	mu struct {
 		sync.Mutex
@@ -87,15 +87,15 @@ const idRange = 1e6
 // newSessions makes what sessions share; none of it does anything before run.
 func newSessions(cfg Config, deps Deps, p *pool.Pool, c *cancelRegistry, to *backend.Connector, starting func() int) (*sessions, error) {
 	sh := &sessions{
-		cluster: deps.Cluster, lease: deps.Lease, observed: deps.Observations, seen: deps.ObservationsChanged, requestProbe: deps.RequestProbe, goesOn: deps.GoesOn, sampler: deps.Sampler,
-		pools: p, cancels: c, connector: to, lastWrites: newLastWrites(), writes: newWrites(deps.Sampler), switchoverDrain: newSwitchoverDrain(deps.Nudge), log: deps.Logger, starting: starting,
+		cluster: deps.Cluster, lease: deps.Lease, observed: deps.Observations, observationsChanged: deps.ObservationsChanged, requestProbe: deps.RequestProbe, stillRunning: deps.GoesOn, sampler: deps.Sampler,
+		pools: p, cancels: c, connector: to, lastWrites: newLastWrites(), writes: newWriteTracker(deps.Sampler), switchoverDrain: newSwitchoverDrain(deps.Nudge), log: deps.Logger, starting: starting,
 		health: deps.HealthStats, version: deps.Version,
 	}
 	sh.mu.byID = make(map[uint64]*clientSession)
-	sh.shown = newShownRounds(deps.Cluster, to, sh.committing)
+	sh.visibility = newVisibilityChecker(deps.Cluster, to, sh.committingPIDs)
 	sh.firstID = idRange * (1 + rand.Uint64N(1e9))
 	sh.lastID.Store(sh.firstID)
-	sh.counts, sh.relimit, sh.reroute = newClientCounts(), notify.NewSignal(), notify.NewSignal()
+	sh.counts, sh.limitsChanged, sh.configChanged = newClientCounts(), notify.NewSignal(), notify.NewSignal()
 	sh.setLimits(cfg.Limits)
 	sh.cfg.Store(&cfg)
 	sh.logins = newLoginLog(deps.Logger, func() bool { return sh.cfg.Load().LogConnections })
@@ -111,31 +111,31 @@ func newSessions(cfg Config, deps Deps, p *pool.Pool, c *cancelRegistry, to *bac
 	sh.metrics = newMetrics()
 	sh.databases = newDatabaseStats(sh.metrics.shards)
 	sh.catalogs = newCatalogs(cfg.Balance, to.Catalog, deps.Logger)
-	sh.catalogs.forgotten = to.ForgetCatalog
-	sh.watch = newDDLWatch(onPrimary(sh, openDDLListener), deps.Cluster, sh.needsSchema, to.MonitorUser, deps.Logger)
-	sh.catalogs.watch = sh.watch.want
-	sh.listeners = newListeners(onPrimary(sh, openListener), deps.Cluster.Changed, sh.lease.Changed, func() bool { return sh.cfg.Load().Listen.OnFailover == ListenKeep }, deps.Logger)
+	sh.catalogs.onForget = to.ForgetCatalog
+	sh.ddlWatch = newDDLWatch(primaryOpener(sh, openDDLListener), deps.Cluster, sh.needsSchema, to.MonitorUser, deps.Logger)
+	sh.catalogs.watch = sh.ddlWatch.request
+	sh.listenHub = newListenHub(primaryOpener(sh, openListener), deps.Cluster.Changed, sh.lease.Changed, func() bool { return sh.cfg.Load().Listen.OnFailover == ListenKeep }, deps.Logger)
 	return sh, nil
 }
 
 // routing is what balancing needs of the cluster, made anew when something
 // changed and not for each statement.
 type routing struct {
-	standbys      []lb.Candidate // those that may get reads
-	readers       []lb.Candidate // and those that serve read-only sessions
-	all           []lb.Candidate // the same and the primary
-	standbyWeight int
-	primaryWeight int
-	commitsWait   bool // for synchronous standbys
-	primary       primaryUse
+	standbys         []lb.Candidate // those that may get reads
+	readOnlyStandbys []lb.Candidate // and those that serve read-only sessions
+	all              []lb.Candidate // the same and the primary
+	standbyWeight    int
+	primaryWeight    int
+	commitsWait      bool // for synchronous standbys
+	primary          primaryAvailability
 }
 
 // primaryUse tells what the primary is good for.
-type primaryUse uint8
+type primaryAvailability uint8
 
 const (
-	primaryAbsent  primaryUse = iota // there is none that may be used: nobody can say where the last writes were
-	primaryBlocked                   // nothing new may begin there: even reads with a weight for it go to standbys
+	primaryAbsent  primaryAvailability = iota // there is none that may be used: nobody can say where the last writes were
+	primaryBlocked                            // nothing new may begin there: even reads with a weight for it go to standbys
 	primaryOpen
 )
 
@@ -153,10 +153,10 @@ func (sh *sessions) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { sh.catalogs.run(ctx) })
-	wg.Go(func() { sh.watch.run(ctx) })
-	wg.Go(func() { sh.listeners.run(ctx) })
-	wg.Go(func() { sh.enforce(ctx) })
-	wg.Go(func() { sh.explainWaits(ctx) })
+	wg.Go(func() { sh.ddlWatch.run(ctx) })
+	wg.Go(func() { sh.listenHub.run(ctx) })
+	wg.Go(func() { sh.enforceLimits(ctx) })
+	wg.Go(func() { sh.notifyCommitWaits(ctx) })
 	wg.Go(func() { sh.logins.run(ctx) })
 	wg.Go(func() { sh.databases.run(ctx) })
 	lapse := time.NewTimer(0)
@@ -166,12 +166,12 @@ func (sh *sessions) run(ctx context.Context) {
 	for {
 		changed, leased := sh.cluster.Changed(), sh.lease.Changed()
 		var seen <-chan struct{}
-		if sh.seen != nil {
-			seen = sh.seen()
+		if sh.observationsChanged != nil {
+			seen = sh.observationsChanged()
 		}
-		announced = sh.yield(announced)
-		sh.keepRoom(probed)
-		if remaining := sh.route(); remaining > 0 {
+		announced = sh.announcePause(announced)
+		sh.reportFreeSlots(probed)
+		if remaining := sh.updateRouting(); remaining > 0 {
 			lapse.Reset(remaining)
 		} else {
 			lapse.Stop()
@@ -182,7 +182,7 @@ func (sh *sessions) run(ctx context.Context) {
 		case <-changed:
 		case <-leased:
 		case <-seen:
-		case <-sh.reroute:
+		case <-sh.configChanged:
 		case <-lapse.C:
 		}
 	}
@@ -198,10 +198,10 @@ func (sh *sessions) needsSchema() bool {
 
 // route computes the routing and returns for how long it holds; 0: until something
 // changes. That a lease has run out is for the clock to say.
-func (sh *sessions) route() time.Duration {
+func (sh *sessions) updateRouting() time.Duration {
 	state := sh.cluster.State()
 	r := &routing{standbys: lb.UsableStandbys(state, sh.observed(), sh.cfg.Load().Balance.MaxLag)}
-	r.readers = lb.CurrentStandbys(state, sh.observed(), sh.cfg.Load().Balance.MaxLag)
+	r.readOnlyStandbys = lb.CurrentStandbys(state, sh.observed(), sh.cfg.Load().Balance.MaxLag)
 	r.all = slices.Clone(r.standbys)
 	var remaining time.Duration
 	r.commitsWait = state.Sync.Method != cluster.SyncNone || sh.observed()[state.Primary].SyncNames != ""
@@ -224,7 +224,7 @@ func (sh *sessions) route() time.Duration {
 
 // keepRoom tells the pools what each probe has found out about the slots of its server. probed is when the last one
 // of each backend was.
-func (sh *sessions) keepRoom(probed map[string]time.Time) {
+func (sh *sessions) reportFreeSlots(probed map[string]time.Time) {
 	for name, o := range sh.observed() {
 		if o.Slots > 0 && o.At.After(probed[name]) {
 			probed[name] = o.At
@@ -242,9 +242,9 @@ func (sh *sessions) shutDown(raw []byte) {
 }
 
 // end ends every session at once, whatever it does, and tells its client.
-func (sh *sessions) end() {
+func (sh *sessions) endAll() {
 	for _, s := range sh.all() {
-		s.end(s.whyEnded)
+		s.end(s.shutdownError)
 	}
 }
 
@@ -275,7 +275,7 @@ func (sh *sessions) all() []*clientSession {
 // beyond a max_clients that is smaller now stay.
 func (sh *sessions) setLimits(entries []LimitConfig) {
 	sh.limits.Store(newLimits(entries))
-	sh.relimit.Set()
+	sh.limitsChanged.Set()
 }
 
 // enter counts a client for limits[].max_clients.
@@ -288,7 +288,7 @@ func (sh *sessions) enter(c *client) error {
 }
 
 // committing returns the server processes of the primary that commit for a session.
-func (sh *sessions) committing() (pids []uint32) {
+func (sh *sessions) committingPIDs() (pids []uint32) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
 	for _, s := range sh.mu.byID {
@@ -300,7 +300,7 @@ func (sh *sessions) committing() (pids []uint32) {
 }
 
 // onPrimary has connections opened to the present primary, beside the pools.
-func onPrimary[C, For any](sh *sessions, open func(context.Context, *backend.Connector, cluster.Backend, backend.Term, For) (C, error)) func(context.Context, For) (C, error) {
+func primaryOpener[C, For any](sh *sessions, open func(context.Context, *backend.Connector, cluster.Backend, backend.Term, For) (C, error)) func(context.Context, For) (C, error) {
 	return func(ctx context.Context, of For) (conn C, err error) {
 		state := sh.cluster.State()
 		b := state.Backend(state.Primary)
@@ -318,11 +318,11 @@ func onPrimary[C, For any](sh *sessions, open func(context.Context, *backend.Con
 // reconfigure puts another configuration in force, also for the routing.
 func (sh *sessions) reconfigure(cfg *Config) {
 	sh.cfg.Store(cfg)
-	sh.reroute.Set()
+	sh.configChanged.Set()
 }
 
 // balance puts another balancing in force. What the old classifier knows is lost.
-func (sh *sessions) balance(cfg lb.Config, c *lb.Classifier, r *lb.Redirects) {
+func (sh *sessions) setBalancing(cfg lb.Config, c *lb.Classifier, r *lb.Redirects) {
 	sh.classifier.Store(c)
 	sh.redirects.Store(r)
 	sh.catalogs.configure(cfg)
@@ -338,6 +338,6 @@ func (sh *sessions) runLoops(ctx context.Context) error {
 }
 
 // leastLoop returns the event loop that serves fewest connections.
-func (sh *sessions) leastLoop() *eventLoop {
+func (sh *sessions) leastLoadedLoop() *eventLoop {
 	return slices.MinFunc(sh.loops, func(a, b *eventLoop) int { return cmp.Compare(a.Conns(), b.Conns()) })
 }

@@ -12,7 +12,7 @@ import (
 
 // endingLease is a lease that is not renewed.
 type endingLease struct {
-	always
+	unlimitedLease
 	end time.Time
 }
 
@@ -29,7 +29,7 @@ func TestRoutingFollows(t *testing.T) {
 		var observations atomic.Value
 		observations.Store(map[string]cluster.Observation{})
 		sh.observed = func() map[string]cluster.Observation { return observations.Load().(map[string]cluster.Observation) }
-		sh.seen = func() <-chan struct{} { return seen }
+		sh.observationsChanged = func() <-chan struct{} { return seen }
 		ctx, stop := context.WithCancel(t.Context())
 		ended := make(chan struct{})
 		go func() { sh.run(ctx); close(ended) }()

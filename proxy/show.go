@@ -80,7 +80,7 @@ func lastRouteOf(s *clientSession) [][]string {
 	if s.client.readOnly {
 		last.Why = "the session is read-only"
 	}
-	return [][]string{{map[session.Slot]string{session.Primary: "primary", session.Standby: "standby"}[s.ranOn(last.Slot)], last.Why}}
+	return [][]string{{map[session.Slot]string{session.Primary: "primary", session.Standby: "standby"}[s.effectiveSlot(last.Slot)], last.Why}}
 }
 
 // selectOf writes rows of text as a query that any server can answer.
@@ -134,10 +134,10 @@ func (r *reporter) nodes(s *clientSession) (rows [][]string) {
 		}
 		sum := sh.metrics.of(b.Name).sum()
 		rows = append(rows, []string{
-			strconv.Itoa(i), address.Host, address.Port, b.Status.String(), reached(o),
+			strconv.Itoa(i), address.Host, address.Port, b.Status.String(), pgStatus(o),
 			fmt.Sprintf("%.6f", weight), roleOf(b), o.Role.String(),
-			number(sum.of(kindSelect)), strconv.FormatBool(s.readsFrom() == b.Name),
-			delayOf(b, o), o.ReplicaState, o.SyncState, stamp(b.Since),
+			number(sum.byKind(kindSelect)), strconv.FormatBool(s.readsFrom() == b.Name),
+			delayOf(b, o), o.ReplicaState, o.SyncState, formatTime(b.Since),
 		})
 	}
 	return rows
@@ -145,7 +145,7 @@ func (r *reporter) nodes(s *clientSession) (rows [][]string) {
 
 func roleOf(b cluster.Backend) string { return b.Role.String() }
 
-func reached(o cluster.Observation) string {
+func pgStatus(o cluster.Observation) string {
 	switch {
 	case o.Ready:
 		return "up"
@@ -168,8 +168,8 @@ func (r *reporter) backends() (rows [][]string) {
 		sum := r.sessions.metrics.of(b.Name).sum()
 		rows = append(rows, []string{
 			strconv.Itoa(i), address.Host, address.Port, b.Status.String(), roleOf(b),
-			number(sum.of(kindSelect)), number(sum.of(kindInsert)), number(sum.of(kindUpdate)), number(sum.of(kindDelete)),
-			number(sum.of(kindDDL)), number(sum.of(kindOther)),
+			number(sum.byKind(kindSelect)), number(sum.byKind(kindInsert)), number(sum.byKind(kindUpdate)), number(sum.byKind(kindDelete)),
+			number(sum.byKind(kindDDL)), number(sum.byKind(kindOther)),
 			"0", number(sum.fatals), number(sum.errors), // a panic ends the connection without a word of its own
 		})
 	}
@@ -181,11 +181,11 @@ func (r *reporter) healthChecks() (rows [][]string) {
 		address, _ := pgaddr.Parse(b.Address) // validated with the configuration
 		h := r.sessions.health(b.Name)
 		rows = append(rows, []string{
-			strconv.Itoa(i), address.Host, address.Port, b.Status.String(), roleOf(b), stamp(b.Since),
+			strconv.Itoa(i), address.Host, address.Port, b.Status.String(), roleOf(b), formatTime(b.Since),
 			number(h.Total), number(h.Success), number(h.Fail), number(h.Skip), number(h.Retry),
 			fmt.Sprintf("%f", h.AverageRetry), number(h.MaxRetry),
 			milliseconds(h.MaxDuration), milliseconds(h.MinDuration), fmt.Sprintf("%f", h.AverageDuration.Seconds()*1e3),
-			stamp(h.Last), stamp(h.LastSuccess), stamp(h.LastSkip), stamp(h.LastFail),
+			formatTime(h.Last), formatTime(h.LastSuccess), formatTime(h.LastSkip), formatTime(h.LastFail),
 		})
 	}
 	return rows
@@ -195,12 +195,12 @@ func (r *reporter) healthChecks() (rows [][]string) {
 func (r *reporter) processes() (rows [][]string) {
 	for _, s := range r.sessions.all() {
 		rows = append(rows, []string{
-			number(s.id), stamp(s.began), "1", s.client.Database, s.client.User,
-			stamp(s.began), "1", processStatus(s.state.Load()),
+			number(s.id), formatTime(s.began), "1", s.client.Database, s.client.User,
+			formatTime(s.began), "1", processStatus(s.state.Load()),
 		})
 	}
 	for _, k := range r.sessions.consoles.list() {
-		rows = append(rows, []string{number(k.id), stamp(k.began), "1", k.Database, k.User, stamp(k.began), "1", processStatus(stateIdle)})
+		rows = append(rows, []string{number(k.id), formatTime(k.began), "1", k.Database, k.User, formatTime(k.began), "1", processStatus(stateIdle)})
 	}
 	return rows
 }
@@ -229,8 +229,8 @@ func (r *reporter) pools() (rows [][]string) {
 			connected, status = "1", "Execute command"
 		}
 		rows = append(rows, []string{
-			number(c.ID), stamp(c.Created), number(c.Uses), strconv.Itoa(i), strconv.Itoa(index[c.Backend]),
-			c.Database, c.User, stamp(c.Created), stamp(c.IdleSince), "", idleSeconds(c),
+			number(c.ID), formatTime(c.Created), number(c.Uses), strconv.Itoa(i), strconv.Itoa(index[c.Backend]),
+			c.Database, c.User, formatTime(c.Created), formatTime(c.IdleSince), "", idleSeconds(c),
 			"3", "0", number(c.Uses), number(uint64(c.PID)), connected, status,
 			"0", "", "", "", // whose client it is, and what runs there, is not for everybody
 		})
@@ -277,10 +277,10 @@ func idleSeconds(c pool.ConnInfo) string {
 // is held.
 func (s *clientSession) readsFrom() string {
 	if sv := s.mu.servers[session.Standby]; sv != nil {
-		return sv.loan.Backend
+		return sv.serverConn.Backend
 	}
 	if sv := s.mu.servers[session.Primary]; sv != nil {
-		return sv.loan.Backend
+		return sv.serverConn.Backend
 	}
 	return ""
 }
@@ -290,7 +290,7 @@ func number(n uint64) string { return strconv.FormatUint(n, 10) }
 func milliseconds(d time.Duration) string { return strconv.FormatInt(d.Milliseconds(), 10) }
 
 // stamp writes a time as pgpool does, "" when it has not happened.
-func stamp(t time.Time) string {
+func formatTime(t time.Time) string {
 	if t.IsZero() {
 		return ""
 	}

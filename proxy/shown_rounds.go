@@ -46,137 +46,137 @@ import (
 // while this member holds the lease: each connection to it is of its present term.
 //
 // A standby that is gone cannot be asked. What it has shown may be gone, too.
-type shownRounds struct {
-	cluster    Cluster
-	query      func(context.Context, cluster.Backend, string) ([]string, error) // backend.Connector.Ask
-	committing func() []uint32                                                  // see sessions.committing
-	running    sync.WaitGroup
+type visibilityChecker struct {
+	cluster        Cluster
+	query          func(context.Context, cluster.Backend, string) ([]string, error) // backend.Connector.Ask
+	committingPIDs func() []uint32                                                  // see sessions.committing
+	running        sync.WaitGroup
 
 	mu struct {
 		sync.Mutex
-		asked map[string][]shownQuestion // by standby; it has an entry while there are rounds for it
+		pending map[string][]visibilityRequest // by standby; it has an entry while there are rounds for it
 	}
 }
 
 // shownQuestion is what a session wants to know of a standby.
-type shownQuestion struct {
-	since  int64 // when that has answered the session last, in monotonic's time
-	answer func(shows bool)
+type visibilityRequest struct {
+	since int64 // when that has answered the session last, in monotonic's time
+	done  func(shows bool)
 }
 
 const (
-	askShown    = "SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())"
-	askSnapshot = "SELECT pg_catalog.pg_current_snapshot()"
+	standbyXmaxQuery     = "SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())"
+	primarySnapshotQuery = "SELECT pg_catalog.pg_current_snapshot()"
 	// askCommitted is rule 5.
-	askCommitted = "SELECT x FROM pg_catalog.unnest('{%s}'::pg_catalog.xid8[]) x WHERE pg_catalog.pg_xact_status(x) = 'committed'"
+	committedXIDsQuery = "SELECT x FROM pg_catalog.unnest('{%s}'::pg_catalog.xid8[]) x WHERE pg_catalog.pg_xact_status(x) = 'committed'"
 	// askEnding is rule 6. It returns microseconds; a commit of which nothing is known counts as an old one.
-	askEnding = "SELECT coalesce((extract(epoch FROM pg_catalog.clock_timestamp() - a.query_start) * 1000000)::pg_catalog.int8, 1000000000000000)" +
+	commitAgeQuery = "SELECT coalesce((extract(epoch FROM pg_catalog.clock_timestamp() - a.query_start) * 1000000)::pg_catalog.int8, 1000000000000000)" +
 		" FROM pg_catalog.unnest('{%s}'::pg_catalog.xid8[]) x LEFT JOIN pg_catalog.pg_locks l ON l.locktype = 'transactionid'" +
 		" AND l.mode = 'ExclusiveLock' AND l.granted AND l.transactionid = pg_catalog.xid(x) LEFT JOIN pg_catalog.pg_stat_activity a USING (pid)" +
 		" WHERE NOT pg_catalog.pg_visible_in_snapshot(x, pg_catalog.pg_current_snapshot()) AND NOT coalesce(l.pid = ANY ('{%s}'), false)"
 	// maxChecked bounds the transactions that are looked for. If there are more, the two servers do not belong together.
-	maxChecked = 10000
+	maxCheckedXIDs = 10000
 	// roundTimeout bounds a round. A busy server may take long for a login, but then it has the connection for the next ones.
-	roundTimeout = 5 * time.Second
+	visibilityRoundTimeout = 5 * time.Second
 	// unseenMargin is what the measuring of a time may be off by.
-	unseenMargin = 2 * time.Millisecond
+	visibilityMargin = 2 * time.Millisecond
 )
 
-func newShownRounds(c Cluster, to *backend.Connector, committing func() []uint32) *shownRounds {
-	r := &shownRounds{cluster: c, query: to.Ask, committing: committing}
-	r.mu.asked = make(map[string][]shownQuestion)
+func newVisibilityChecker(c Cluster, to *backend.Connector, committing func() []uint32) *visibilityChecker {
+	r := &visibilityChecker{cluster: c, query: to.Ask, committingPIDs: committing}
+	r.mu.pending = make(map[string][]visibilityRequest)
 	return r
 }
 
 // ask has the next round for that standby answer a question.
-func (r *shownRounds) ask(standby string, q shownQuestion) {
+func (r *visibilityChecker) submit(standby string, q visibilityRequest) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	asked, running := r.mu.asked[standby]
-	r.mu.asked[standby] = append(asked, q)
+	pending, running := r.mu.pending[standby]
+	r.mu.pending[standby] = append(pending, q)
 	if !running {
 		r.running.Go(func() { r.run(standby) })
 	}
 }
 
 // run makes rounds for a standby as long as there are questions.
-func (r *shownRounds) run(standby string) {
+func (r *visibilityChecker) run(standby string) {
 	for {
 		r.mu.Lock()
-		asked := r.mu.asked[standby]
-		if r.mu.asked[standby] = nil; len(asked) == 0 {
-			delete(r.mu.asked, standby)
+		pending := r.mu.pending[standby]
+		if r.mu.pending[standby] = nil; len(pending) == 0 {
+			delete(r.mu.pending, standby)
 			r.mu.Unlock()
 			return
 		}
 		r.mu.Unlock()
-		lacksFrom, err := r.round(standby)
-		for _, q := range asked {
-			q.answer(err == nil && q.since+int64(unseenMargin) < lacksFrom)
+		invisibleSince, err := r.round(standby)
+		for _, q := range pending {
+			q.done(err == nil && q.since+int64(visibilityMargin) < invisibleSince)
 		}
 	}
 }
 
 // showsAll is later than any time.
-const showsAll = math.MaxInt64
+const allVisible = math.MaxInt64
 
 // round asks both servers. It returns since when the oldest commit has been ending that the standby shows and the
 // primary does not; showsAll: there is none.
-func (r *shownRounds) round(standby string) (lacksFrom int64, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), roundTimeout)
+func (r *visibilityChecker) round(standby string) (invisibleSince int64, err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), visibilityRoundTimeout)
 	defer cancel()
 	state := r.cluster.State()
 	s, p := upStandby(state, standby), state.Backend(state.Primary)
 	switch {
 	case s == nil:
-		return showsAll, nil
+		return allVisible, nil
 	case p == nil:
 		return 0, pool.ErrRetryable
 	}
 	var snapshot []string
 	var primaryErr error
 	var both sync.WaitGroup
-	both.Go(func() { snapshot, primaryErr = r.query(ctx, *p, askSnapshot) })
-	xmax, err := r.query(ctx, *s, askShown)
+	both.Go(func() { snapshot, primaryErr = r.query(ctx, *p, primarySnapshotQuery) })
+	xmax, err := r.query(ctx, *s, standbyXmaxQuery)
 	both.Wait()
 	switch {
-	case isGone(err):
-		return showsAll, nil
+	case isUnreachable(err):
+		return allVisible, nil
 	case err != nil || primaryErr != nil:
 		return 0, errors.Join(err, primaryErr)
 	}
 	xids, err := runningBelow(snapshot, xmax)
-	if err != nil || len(xids) == 0 || len(xids) > maxChecked {
-		return showsAll, err
+	if err != nil || len(xids) == 0 || len(xids) > maxCheckedXIDs {
+		return allVisible, err
 	}
-	committed, err := r.query(ctx, *s, fmt.Sprintf(askCommitted, strings.Join(xids, ",")))
-	if isGone(err) || err == nil && len(committed) == 0 {
-		return showsAll, nil
+	committed, err := r.query(ctx, *s, fmt.Sprintf(committedXIDsQuery, strings.Join(xids, ",")))
+	if isUnreachable(err) || err == nil && len(committed) == 0 {
+		return allVisible, nil
 	} else if err != nil {
 		return 0, err
 	}
 	var own []string
-	for _, pid := range r.committing() {
+	for _, pid := range r.committingPIDs() {
 		own = append(own, strconv.FormatUint(uint64(pid), 10))
 	}
 	now := monotonic()
-	ending, err := r.query(ctx, *p, fmt.Sprintf(askEnding, strings.Join(committed, ","), strings.Join(own, ",")))
+	ending, err := r.query(ctx, *p, fmt.Sprintf(commitAgeQuery, strings.Join(committed, ","), strings.Join(own, ",")))
 	if err != nil {
 		return 0, err
 	}
-	lacksFrom = showsAll
+	invisibleSince = allVisible
 	for _, text := range ending {
 		micros, err := strconv.ParseInt(text, 10, 64)
 		if err != nil {
 			return 0, fmt.Errorf("read for how long a commit has been ending: %w", err)
 		}
-		lacksFrom = min(lacksFrom, now-micros*int64(time.Microsecond))
+		invisibleSince = min(invisibleSince, now-micros*int64(time.Microsecond))
 	}
-	return lacksFrom, nil
+	return invisibleSince, nil
 }
 
 // isGone reports an error of a server that cannot be asked. One that is only too busy can be asked again.
-func isGone(err error) bool {
+func isUnreachable(err error) bool {
 	var refused *pgconn.PgError
 	busy := errors.Is(err, context.DeadlineExceeded) || errors.As(err, &refused) && pgerrcode.IsInsufficientResources(refused.Code)
 	return err != nil && !busy
@@ -205,19 +205,19 @@ func runningBelow(snapshot, xmax []string) (xids []string, err error) {
 			xids = append(xids, x)
 		}
 	}
-	for x := next; x < end && len(xids) <= maxChecked; x++ {
+	for x := next; x < end && len(xids) <= maxCheckedXIDs; x++ {
 		xids = append(xids, strconv.FormatUint(x, 10))
 	}
 	return xids, nil
 }
 
 // askShown has the question of the core answered, if there is a new one. The lock is held.
-func (s *clientSession) askShown(question session.ShownQuestion) {
-	if question.Number == s.mu.shownAsked || s.over() {
+func (s *clientSession) checkVisibility(question session.ShownQuestion) {
+	if question.Number == s.mu.visibilityRequest || s.over() {
 		return
 	}
-	s.mu.shownAsked = question.Number
-	s.shared.shown.ask(question.Standby, shownQuestion{since: s.env.shown, answer: func(shows bool) {
-		s.hearBy(func(core *session.Core) { core.ShownChecked(question.Number, shows) })
+	s.mu.visibilityRequest = question.Number
+	s.shared.visibility.submit(question.Standby, visibilityRequest{since: s.env.lastStandbyResponse, done: func(shows bool) {
+		s.callCore(func(core *session.Core) { core.ShownChecked(question.Number, shows) })
 	}})
 }

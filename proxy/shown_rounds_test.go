@@ -15,18 +15,18 @@ import (
 )
 
 // shownTest has rounds whose servers answer what the test says.
-type shownTest struct {
-	*shownRounds
+type visibilityTest struct {
+	*visibilityChecker
 	mu      sync.Mutex
 	queries int
 	answers map[string][]string // by the start of the query
 	err     error               // of the standby
 }
 
-func newShownTest(answers map[string][]string) *shownTest {
-	st := &shownTest{answers: answers}
-	st.shownRounds = &shownRounds{cluster: newFakeCluster(testState("h:1", "h:2")), committing: func() []uint32 { return []uint32{7} }}
-	st.shownRounds.mu.asked = make(map[string][]shownQuestion)
+func newVisibilityTest(answers map[string][]string) *visibilityTest {
+	st := &visibilityTest{answers: answers}
+	st.visibilityChecker = &visibilityChecker{cluster: newFakeCluster(testState("h:1", "h:2")), committingPIDs: func() []uint32 { return []uint32{7} }}
+	st.visibilityChecker.mu.pending = make(map[string][]visibilityRequest)
 	st.query = func(_ context.Context, b cluster.Backend, sql string) ([]string, error) {
 		<-time.After(time.Millisecond) // by the bubble's clock
 		st.mu.Lock()
@@ -46,13 +46,13 @@ func newShownTest(answers map[string][]string) *shownTest {
 }
 
 // shows asks for a session that the standby has answered at that time.
-func (st *shownTest) shows(standby string, since int64) bool {
+func (st *visibilityTest) visible(standby string, since int64) bool {
 	answer := make(chan bool, 1)
-	st.ask(standby, shownQuestion{since: since, answer: func(shows bool) { answer <- shows }})
+	st.submit(standby, visibilityRequest{since: since, done: func(shows bool) { answer <- shows }})
 	return <-answer
 }
 
-func committedQuery(xids string) string { return fmt.Sprintf(askCommitted, xids) }
+func committedQuery(xids string) string { return fmt.Sprintf(committedXIDsQuery, xids) }
 
 // TestShownByThePrimary: what a standby may have shown of what runs on the primary is looked for there.
 func TestShownByThePrimary(t *testing.T) {
@@ -75,11 +75,11 @@ func TestShownByThePrimary(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				st := newShownTest(map[string][]string{
-					askShown: {c.xmax}, askSnapshot: {c.snapshot}, committedQuery("101,108,109"): c.committed,
+				st := newVisibilityTest(map[string][]string{
+					standbyXmaxQuery: {c.xmax}, primarySnapshotQuery: {c.snapshot}, committedQuery("101,108,109"): c.committed,
 					"SELECT coalesce": c.ending,
 				})
-				if got := st.shows("h2", monotonic()+c.since); got != c.want {
+				if got := st.visible("h2", monotonic()+c.since); got != c.want {
 					t.Errorf("the primary shows all: %v", got)
 				}
 			})
@@ -90,11 +90,11 @@ func TestShownByThePrimary(t *testing.T) {
 // TestCrowdSharesRounds: all that ask while a round is under way are answered by the next one.
 func TestCrowdSharesRounds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		st := newShownTest(map[string][]string{askShown: {"105"}, askSnapshot: {"105:105:"}})
+		st := newVisibilityTest(map[string][]string{standbyXmaxQuery: {"105"}, primarySnapshotQuery: {"105:105:"}})
 		var crowd sync.WaitGroup
 		for range 5000 {
 			crowd.Go(func() {
-				if !st.shows("h2", monotonic()) {
+				if !st.visible("h2", monotonic()) {
 					t.Error("the primary lacks something")
 				}
 			})
@@ -110,15 +110,15 @@ func TestCrowdSharesRounds(t *testing.T) {
 // TestShownByLostStandby: a standby that cannot be asked holds nobody up. One that is only too busy is asked again.
 func TestShownByLostStandby(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		st := newShownTest(map[string][]string{askShown: {"105"}, askSnapshot: {"105:105:"}})
+		st := newVisibilityTest(map[string][]string{standbyXmaxQuery: {"105"}, primarySnapshotQuery: {"105:105:"}})
 		for err, want := range map[error]bool{
 			&pgconn.PgError{Code: "57P01"}: true, &pgconn.PgError{Code: "53300"}: false, context.DeadlineExceeded: false,
 		} {
-			if st.err = err; st.shows("h2", monotonic()) != want {
+			if st.err = err; st.visible("h2", monotonic()) != want {
 				t.Errorf("%v: the primary shows all: %v", err, !want)
 			}
 		}
-		if !st.shows("h9", monotonic()) {
+		if !st.visible("h9", monotonic()) {
 			t.Error("a standby that is none holds sessions up")
 		}
 	})

@@ -33,15 +33,15 @@ type socket struct {
 	// term is set if the peer is the primary, and nil otherwise. It is set at most once.
 	term atomic.Pointer[pool.PrimaryTerm]
 	// tls is above the socket, and under is between the two; nil: there is no TLS.
-	tls   *tls.Conn
-	under *tlsTransport
+	tls       *tls.Conn
+	transport *tlsTransport
 	// owner is told of what comes; nil: who reads is.
 	owner atomic.Pointer[socketOwner]
 	// rest is what was read and the core has not taken. Of the session's lock.
-	rest []byte
+	unread []byte
 
-	read     notify.Signal // there is something to read, and no owner
-	deadline time.Time
+	readReady notify.Signal // there is something to read, and no owner
+	deadline  time.Time
 }
 
 var _ net.Conn = (*socket)(nil)
@@ -61,14 +61,14 @@ func newSocket(l *netpoll.Loop, conn net.Conn, t *pool.PrimaryTerm) (*socket, er
 	if err != nil {
 		return nil, err
 	}
-	k := &socket{read: notify.NewSignal()}
+	k := &socket{readReady: notify.NewSignal()}
 	if under != nil {
 		k.secure(secured.(*tls.Conn), under)
 	}
 	if err := l.Add(&k.conn, fd, k); err != nil {
 		return nil, err
 	}
-	if t != nil && !k.enter(t) {
+	if t != nil && !k.joinTerm(t) {
 		_ = k.conn.Close()
 		return nil, pool.ErrNoLease
 	}
@@ -82,7 +82,7 @@ func newSocket(l *netpoll.Loop, conn net.Conn, t *pool.PrimaryTerm) (*socket, er
 
 // enter makes the socket a connection of the term: from now on bytes pass only under the lease, and the socket is closed
 // when the term ends. It returns false if the term has ended already, and the socket is then unusable.
-func (s *socket) enter(t *pool.PrimaryTerm) bool {
+func (s *socket) joinTerm(t *pool.PrimaryTerm) bool {
 	s.term.Store(t)
 	return t.Enter(s)
 }
@@ -90,9 +90,9 @@ func (s *socket) enter(t *pool.PrimaryTerm) bool {
 // Readable tells the owner, or the one who reads.
 func (s *socket) Readable(l *netpoll.Loop) (again bool) {
 	if by := s.owner.Load(); by != nil {
-		return (*by).readable(ownerOf(l), s)
+		return (*by).readable(eventLoopOf(l), s)
 	}
-	s.read.Set()
+	s.readReady.Set()
 	return false
 }
 
@@ -110,7 +110,7 @@ func (s *socket) ServedBy(worker any) bool {
 }
 
 // leased reports that bytes may pass now: the peer is no primary, or the lease is held.
-func (s *socket) leased() bool {
+func (s *socket) leaseValid() bool {
 	t := s.term.Load()
 	return t == nil || t.Valid()
 }
@@ -126,7 +126,7 @@ func (s *socket) tryRead(b []byte) (n int, err error) {
 	default:
 		n, err = s.conn.Read(b)
 	}
-	if n > 0 && !s.leased() {
+	if n > 0 && !s.leaseValid() {
 		return 0, pool.ErrNoLease
 	}
 	return n, err
@@ -143,7 +143,7 @@ func (s *socket) tryWrite(pieces [][]byte) (int, error) {
 // tryWriteRaw writes to the socket, to a primary only while the lease is held. Else it is closed:
 // the lease may be there again before anybody looks, and no answer would ever come.
 func (s *socket) tryWriteRaw(pieces [][]byte) (int, error) {
-	if !s.leased() {
+	if !s.leaseValid() {
 		_ = pool.Abandon(s)
 		return 0, pool.ErrNoLease
 	}
@@ -152,9 +152,9 @@ func (s *socket) tryWriteRaw(pieces [][]byte) (int, error) {
 
 // Read waits for what comes.
 func (s *socket) Read(b []byte) (int, error) {
-	if len(s.rest) > 0 || len(b) == 0 {
-		n := copy(b, s.rest)
-		s.rest = s.rest[n:]
+	if len(s.unread) > 0 || len(b) == 0 {
+		n := copy(b, s.unread)
+		s.unread = s.unread[n:]
 		return n, nil
 	}
 	for {
@@ -162,11 +162,11 @@ func (s *socket) Read(b []byte) (int, error) {
 			return n, err
 		}
 		if s.deadline.IsZero() {
-			<-s.read
+			<-s.readReady
 			continue
 		}
 		select {
-		case <-s.read:
+		case <-s.readReady:
 		case <-time.After(time.Until(s.deadline)):
 			return 0, os.ErrDeadlineExceeded
 		}
@@ -254,10 +254,10 @@ func (rawSocket) Write(func(uintptr) bool) error { return errors.ErrUnsupported 
 // keepUnread keeps what the session's core has not taken.
 func (s *socket) keepUnread(b []byte) {
 	if len(b) == 0 {
-		s.rest = nil
+		s.unread = nil
 		return
 	}
-	s.rest = append(s.rest[:0], b...)
+	s.unread = append(s.unread[:0], b...)
 }
 
 // prefixConn gives out bytes that were read from a connection before the rest.

@@ -18,7 +18,7 @@ type tlsTransport struct {
 	net.Conn
 	sock    *socket // nil: Conn is used
 	records *[]byte // gather what is written; nil: it is sent at once
-	rest    []byte  // of what was sent
+	pending []byte  // of what was sent
 }
 
 // transportOf returns what is below a connection with TLS; nil: it has none.
@@ -52,31 +52,31 @@ func (t *tlsTransport) Write(b []byte) (int, error) {
 // send writes what the socket takes; the rest waits.
 func (t *tlsTransport) send(b []byte) error {
 	n := 0
-	if len(t.rest) == 0 {
+	if len(t.pending) == 0 {
 		var err error
 		if n, err = t.sock.tryWriteRaw([][]byte{b}); err != nil {
 			return err
 		}
 	}
-	t.rest = append(t.rest, b[n:]...)
+	t.pending = append(t.pending, b[n:]...)
 	return nil
 }
 
 // flush writes what waits, as far as the socket takes it.
 func (t *tlsTransport) flush() error {
-	if len(t.rest) == 0 {
+	if len(t.pending) == 0 {
 		return nil
 	}
-	n, err := t.sock.tryWriteRaw([][]byte{t.rest})
-	if t.rest = t.rest[n:]; len(t.rest) == 0 {
-		t.rest = nil
+	n, err := t.sock.tryWriteRaw([][]byte{t.pending})
+	if t.pending = t.pending[n:]; len(t.pending) == 0 {
+		t.pending = nil
 	}
 	return err
 }
 
 // secure puts TLS above a socket, which nothing uses yet.
 func (s *socket) secure(conn *tls.Conn, under *tlsTransport) {
-	s.tls, s.under = conn, under
+	s.tls, s.transport = conn, under
 	under.sock = s
 }
 
@@ -100,24 +100,24 @@ func (s *socket) tryReadTLS(b []byte) (n int, err error) {
 const maxRecord = 16 << 10
 
 // maxGathered is how much is encrypted for one system call at most, in bytes.
-const maxGathered = netpoll.BufferLen
+const maxTLSWrite = netpoll.BufferLen
 
 // gathered are buffers for the records of so much.
-var gathered = sync.Pool{New: func() any {
-	b := make([]byte, 0, maxGathered+maxGathered/maxRecord*100)
+var recordBuffers = sync.Pool{New: func() any {
+	b := make([]byte, 0, maxTLSWrite+maxTLSWrite/maxRecord*100)
 	return &b
 }}
 
 // tryWriteTLS is tryWrite with TLS: some of what it takes may still wait, see hasPendingWrite.
 func (s *socket) tryWriteTLS(pieces [][]byte) (n int, err error) {
-	if err := s.under.flush(); err != nil {
+	if err := s.transport.flush(); err != nil {
 		return 0, err
 	}
 	if len(pieces) > 1 {
 		pieces = [][]byte{bytes.Join(pieces, nil)}
 	}
 	for b := pieces[0]; len(b) > 0 && !s.hasPendingWrite(); {
-		r, err := s.writeTLS(b[:min(len(b), maxGathered)])
+		r, err := s.writeTLS(b[:min(len(b), maxTLSWrite)])
 		n += r
 		if err != nil {
 			return n, err
@@ -132,21 +132,21 @@ func (s *socket) writeTLS(b []byte) (n int, err error) {
 	if len(b) <= maxRecord {
 		return s.tls.Write(b)
 	}
-	s.under.records = gathered.Get().(*[]byte)
+	s.transport.records = recordBuffers.Get().(*[]byte)
 	n, err = s.tls.Write(b)
-	records := s.under.records
-	s.under.records = nil
+	records := s.transport.records
+	s.transport.records = nil
 	if err == nil {
-		err = s.under.send(*records)
+		err = s.transport.send(*records)
 	}
 	*records = (*records)[:0]
-	gathered.Put(records)
+	recordBuffers.Put(records)
 	return n, err
 }
 
 // hasPendingWrite reports that bytes which tryWrite has taken wait for the socket to take more: tryWrite, of
 // nothing too, goes on with them.
-func (s *socket) hasPendingWrite() bool { return s.under != nil && len(s.under.rest) > 0 }
+func (s *socket) hasPendingWrite() bool { return s.transport != nil && len(s.transport.pending) > 0 }
 
 // quietTLS is Quiet with TLS. What has come may be of TLS itself, as a session ticket.
 func (s *socket) quietTLS() bool {
@@ -157,7 +157,7 @@ func (s *socket) quietTLS() bool {
 }
 
 // partTLS tells the peer the end of TLS, and takes in its own.
-func (s *socket) partTLS() {
+func (s *socket) closeTLS() {
 	_ = s.tls.CloseWrite() // a hint
 	s.conn.Again()
 	var b [1]byte

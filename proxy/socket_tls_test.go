@@ -92,8 +92,8 @@ func TestSecureSocketWaitsForItsPeer(t *testing.T) {
 		if put() {
 			t.Fatal("everything is taken although nobody reads")
 		}
-		if len(k.under.rest) > 2*maxGathered {
-			t.Fatalf("%d bytes wait for a full socket", len(k.under.rest))
+		if len(k.transport.pending) > 2*maxTLSWrite {
+			t.Fatalf("%d bytes wait for a full socket", len(k.transport.pending))
 		}
 	}
 	sum := make(chan [32]byte)

@@ -23,7 +23,7 @@ import (
 const testPatience = time.Minute
 
 // stage is the Cluster and the Lease of a Server under test.
-type stage struct {
+type fakeLeasedCluster struct {
 	mu struct {
 		sync.Mutex
 		state   *cluster.State
@@ -33,26 +33,26 @@ type stage struct {
 	nudged notify.Signal
 }
 
-func newStage(state cluster.State) *stage {
-	st := &stage{nudged: notify.NewSignal()}
+func newFakeLeasedCluster(state cluster.State) *fakeLeasedCluster {
+	st := &fakeLeasedCluster{nudged: notify.NewSignal()}
 	st.mu.state, st.mu.changed = &state, make(chan struct{})
 	st.mu.until = time.Now().Add(time.Hour)
 	return st
 }
 
-func (st *stage) State() *cluster.State {
+func (st *fakeLeasedCluster) State() *cluster.State {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return st.mu.state
 }
 
-func (st *stage) Changed() <-chan struct{} {
+func (st *fakeLeasedCluster) Changed() <-chan struct{} {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return st.mu.changed
 }
 
-func (st *stage) Left(backend string) time.Duration {
+func (st *fakeLeasedCluster) Left(backend string) time.Duration {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if backend != st.mu.state.Primary {
@@ -61,10 +61,10 @@ func (st *stage) Left(backend string) time.Duration {
 	return time.Until(st.mu.until)
 }
 
-func (st *stage) nudge() { st.nudged.Set() }
+func (st *fakeLeasedCluster) nudge() { st.nudged.Set() }
 
 // lease makes the lease end in that time, and says so.
-func (st *stage) lease(d time.Duration) {
+func (st *fakeLeasedCluster) lease(d time.Duration) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	st.mu.until = time.Now().Add(d)
@@ -74,14 +74,14 @@ func (st *stage) lease(d time.Duration) {
 
 // lapse makes the lease one that has run out, and nobody looks at the clock by
 // himself: so it is for a process that was paused.
-func (st *stage) lapse() {
+func (st *fakeLeasedCluster) lapse() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	st.mu.until = time.Now().Add(-time.Second)
 }
 
 // change makes the next State.
-func (st *stage) change(f func(s *cluster.State)) {
+func (st *fakeLeasedCluster) change(f func(s *cluster.State)) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	next := *st.mu.state
@@ -97,7 +97,7 @@ func (st *stage) change(f func(s *cluster.State)) {
 }
 
 // begin begins an operation in that phase, or takes it on.
-func (st *stage) begin(id uint64, kind cluster.OperationKind, phase cluster.Phase) {
+func (st *fakeLeasedCluster) begin(id uint64, kind cluster.OperationKind, phase cluster.Phase) {
 	st.change(func(s *cluster.State) {
 		old := s.Primary
 		if s.Operation != nil {
@@ -112,7 +112,7 @@ func (st *stage) begin(id uint64, kind cluster.OperationKind, phase cluster.Phas
 }
 
 // adopt ends the operation with that primary.
-func (st *stage) adopt(name string, timeline uint32) {
+func (st *fakeLeasedCluster) adopt(name string, timeline uint32) {
 	st.change(func(s *cluster.State) {
 		s.Operation, s.Primary, s.Timeline = nil, name, timeline
 		s.Backend(name).Role = cluster.RolePrimary
@@ -122,7 +122,7 @@ func (st *stage) adopt(name string, timeline uint32) {
 // leased is a Server in front of a real cluster, with a lease.
 type leased struct {
 	*Server
-	*stage
+	*fakeLeasedCluster
 	t    *testing.T
 	pg   *pgtest.Cluster
 	stop func() // ends the Server
@@ -137,7 +137,7 @@ func newLeased(t *testing.T, standbys int, change func(*Config, *Server)) *lease
 	for _, s := range pg.Servers {
 		addresses = append(addresses, s.Address())
 	}
-	l := &leased{stage: newStage(testState(addresses...)), t: t, pg: pg}
+	l := &leased{fakeLeasedCluster: newFakeLeasedCluster(testState(addresses...)), t: t, pg: pg}
 	l.exec("h1", "postgres", lookupSQL)
 	l.exec("h1", pgtest.AppDatabase, "CREATE TABLE t (n int PRIMARY KEY); ALTER TABLE t OWNER TO app")
 	if err := pg.WaitForCatchup(t.Context()); err != nil {
@@ -155,10 +155,10 @@ func newLeased(t *testing.T, standbys int, change func(*Config, *Server)) *lease
 		MonitorPassword: pgtest.Password(pgtest.MonitorUser),
 		Sampler:         noSampler{},
 		HealthStats:     func(string) HealthStats { return HealthStats{} },
-		Lease:           l.stage,
+		Lease:           l.fakeLeasedCluster,
 		Nudge:           l.nudge,
 	}
-	s := newTest(t, cfg, l.stage, deps)
+	s := newTest(t, cfg, l.fakeLeasedCluster, deps)
 	s.handle, s.connector.Patience = nil, testPatience
 	settings := cfg.pools()
 	settings.Retry = time.Hour // what is queued goes on when something happens, not because it asks
@@ -216,7 +216,7 @@ const (
 )
 
 // shut holds statements on a server until open is called, or the end of the test.
-func (l *leased) shut(server string) (open func()) {
+func (l *leased) blockStatements(server string) (open func()) {
 	l.t.Helper()
 	conn, err := l.pg.Server(server).Conn(l.t.Context(), pgtest.AppDatabase, pgtest.Superuser)
 	if err != nil {

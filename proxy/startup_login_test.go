@@ -43,7 +43,7 @@ func scramServer(t testing.TB) *Server {
 		t.Fatal(err)
 	}
 	s.handle = func(_ context.Context, c *client) error {
-		return c.tell(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
+		return c.send(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
 	}
 	return s
 }
@@ -134,7 +134,7 @@ func TestClientDoesNotWaitForTheRequestOfItsPassword(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := serveTest(t, cfg, newFakeCluster(testState()), Deps{}, func(s *Server) {
-		s.knows(t, func(_ context.Context, user string) (auth.Role, error) {
+		s.setRoleLookup(t, func(_ context.Context, user string) (auth.Role, error) {
 			return auth.Role{Name: user, Exists: true, CanLogin: true, Verifier: v}, nil
 		})
 	})
@@ -142,7 +142,7 @@ func TestClientDoesNotWaitForTheRequestOfItsPassword(t *testing.T) {
 	send(t, conn, startupFor("user", "a"), pgwire.AppendMessage(nil, pgwire.Password, []byte("pencil\x00")),
 		pgwire.AppendQuery(nil, "SELECT 'longer than the password'"))
 	wantMessage(t, conn, pgwire.Authentication)
-	wantIn(t, conn)
+	wantLoggedIn(t, conn)
 }
 
 // BenchmarkLogin is a login by SCRAM over loopback, up to ReadyForQuery; the client's half,

@@ -36,7 +36,7 @@ func TestTLSModes(t *testing.T) {
 		send(t, conn, sslRequest)
 		wantByte(t, conn, 'N')
 		send(t, conn, startupFor("user", "a"))
-		wantIn(t, conn)
+		wantLoggedIn(t, conn)
 	})
 	t.Run("allow", func(t *testing.T) {
 		cfg := testConfig(t)
@@ -44,14 +44,14 @@ func TestTLSModes(t *testing.T) {
 		s := serveTest(t, cfg, newFakeCluster(testState()), Deps{}, nil)
 		conn := dialTest(t, s.Addr())
 		send(t, conn, startupFor("user", "a"))
-		wantIn(t, conn)
+		wantLoggedIn(t, conn)
 
 		conn = dialTest(t, s.Addr())
 		send(t, conn, sslRequest)
 		wantByte(t, conn, 'S')
 		tc := tlsOver(t, conn, a)
 		send(t, tc, startupFor("user", "a"))
-		wantIn(t, tc)
+		wantLoggedIn(t, tc)
 		wantClosed(t, tc)
 	})
 	t.Run("require", func(t *testing.T) {
@@ -68,7 +68,7 @@ func TestTLSModes(t *testing.T) {
 		send(t, conn, sslRequest)
 		wantByte(t, conn, 'N')
 		send(t, conn, startupFor("user", "a"))
-		wantIn(t, conn)
+		wantLoggedIn(t, conn)
 	})
 	t.Run("old versions", func(t *testing.T) {
 		cfg := testConfig(t)
@@ -96,7 +96,7 @@ func TestDirectTLS(t *testing.T) {
 
 	tc = tlsOver(t, dialTest(t, s.Addr()), a, "postgresql")
 	send(t, tc, startupFor("user", "a"))
-	wantIn(t, tc)
+	wantLoggedIn(t, tc)
 
 	tc = tlsOver(t, dialTest(t, s.Addr()), a)
 	wantClosed(t, tc)
@@ -141,7 +141,7 @@ func TestEncryptionRequestsInEitherOrder(t *testing.T) {
 			wantByte(t, conn, 'N')
 		}
 		send(t, conn, startupFor("user", "a"))
-		wantIn(t, conn)
+		wantLoggedIn(t, conn)
 	}
 	conn := dialTest(t, s.Addr())
 	send(t, conn, gssRequest)
@@ -155,7 +155,7 @@ func TestProtocolVersions(t *testing.T) {
 	s := serveTest(t, testConfig(t), newFakeCluster(testState()), Deps{}, func(s *Server) {
 		s.handle = func(_ context.Context, c *client) error {
 			seen.Store(c.Protocol)
-			return c.tell(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
+			return c.send(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
 		}
 	})
 	for _, tc := range []struct {
@@ -183,7 +183,7 @@ func TestProtocolVersions(t *testing.T) {
 				t.Errorf("%x: negotiated %v", tc.asked, body)
 			}
 		}
-		wantIn(t, conn)
+		wantLoggedIn(t, conn)
 		if got := seen.Load(); got != tc.got {
 			t.Errorf("asked for %x, session has %x", tc.asked, got)
 		}
@@ -195,7 +195,7 @@ func TestStartupPacket(t *testing.T) {
 	s := serveTest(t, testConfig(t), newFakeCluster(testState()), Deps{}, func(s *Server) {
 		s.handle = func(_ context.Context, c *client) error {
 			clients <- c
-			return c.tell(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
+			return c.send(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
 		}
 	})
 	long := strings.Repeat("x", 70)
@@ -205,7 +205,7 @@ func TestStartupPacket(t *testing.T) {
 	for _, part := range [][]byte{packet[:3], packet[3:6], packet[6:40], packet[40:]} {
 		send(t, conn, part)
 	}
-	wantIn(t, conn)
+	wantLoggedIn(t, conn)
 	seen := <-clients
 	if seen.User != long[:63] || seen.Database != long[:63] || seen.AppName != "app" || len(seen.Params) != 2 {
 		t.Errorf("client = %+v", seen)
@@ -252,7 +252,7 @@ func TestOversizedPassword(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.Auth.HBAFile = "" // scram
 	s := serveTest(t, cfg, newFakeCluster(testState()), Deps{}, func(s *Server) {
-		s.knows(t, func(_ context.Context, user string) (auth.Role, error) { return auth.Role{Name: user}, nil })
+		s.setRoleLookup(t, func(_ context.Context, user string) (auth.Role, error) { return auth.Role{Name: user}, nil })
 	})
 	for _, length := range [][]byte{{0, 1, 0, 4}, {0x7f, 0xff, 0xff, 0xff}, {0xff, 0xff, 0xff, 0xff}, {0, 0, 0, 3}} {
 		conn := dialTest(t, s.Addr())
@@ -275,14 +275,14 @@ func TestMaxClients(t *testing.T) {
 	leave := make(chan struct{})
 	s := serveTest(t, cfg, newFakeCluster(testState()), Deps{}, func(s *Server) {
 		s.handle = func(_ context.Context, c *client) error {
-			err := c.tell(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
+			err := c.send(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
 			<-leave
 			return err
 		}
 	})
 	first := dialTest(t, s.Addr())
 	send(t, first, startupFor("user", "a"))
-	wantIn(t, first)
+	wantLoggedIn(t, first)
 	second := dialTest(t, s.Addr())
 	send(t, second, startupFor("user", "a"))
 	wantError(t, second, "53300", "pgproxy: sorry, too many clients already")
@@ -294,7 +294,7 @@ func TestMaxClients(t *testing.T) {
 	}
 	third := dialTest(t, s.Addr())
 	send(t, third, startupFor("user", "a"))
-	wantIn(t, third)
+	wantLoggedIn(t, third)
 }
 
 func TestHalfOpenFlood(t *testing.T) {
@@ -310,7 +310,7 @@ func TestHalfOpenFlood(t *testing.T) {
 	// It waits behind the flood, and gets in although nobody of the flood gives up.
 	conn := dialTest(t, s.Addr())
 	send(t, conn, startupFor("user", "a"))
-	wantIn(t, conn)
+	wantLoggedIn(t, conn)
 	wantError(t, flood[0], "53300", "pgproxy: too many connections are authenticating")
 	wantClosed(t, flood[0])
 }
@@ -378,7 +378,7 @@ func TestClientCertificate(t *testing.T) {
 
 	tc := connect(alice)
 	send(t, tc, startupFor("user", "alice"))
-	wantIn(t, tc)
+	wantLoggedIn(t, tc)
 
 	tc = connect(alice)
 	send(t, tc, startupFor("user", "bob"))
@@ -425,7 +425,7 @@ func TestUnixSocket(t *testing.T) {
 	}
 	conn := dialTest(t, s.Addr())
 	send(t, conn, startupFor("user", "a"))
-	wantIn(t, conn)
+	wantLoggedIn(t, conn)
 
 	contains(t, newTest(t, cfg, newFakeCluster(testState()), Deps{}).Run(t.Context()), "another server has it")
 	stop()
@@ -440,7 +440,7 @@ func TestShutdown(t *testing.T) {
 	s := newTest(t, cfg, newFakeCluster(testState()), Deps{})
 	finish := make(chan struct{})
 	s.handle = func(ctx context.Context, c *client) error {
-		_ = c.tell(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
+		_ = c.send(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
 		<-finish
 		_, err := c.conn.Write(errShutdown.Encode(pgwire.SeverityFatal))
 		return err
@@ -448,7 +448,7 @@ func TestShutdown(t *testing.T) {
 	stop := runTest(t, s)
 	session := dialTest(t, s.Addr())
 	send(t, session, startupFor("user", "a"))
-	wantIn(t, session)
+	wantLoggedIn(t, session)
 	half := dialTest(t, s.Addr())
 	send(t, half, sslRequest)
 	wantByte(t, half, 'N')
@@ -472,14 +472,14 @@ func TestDrainIsBounded(t *testing.T) {
 	cfg.Listen.Drain = time.Millisecond
 	s := newTest(t, cfg, newFakeCluster(testState()), Deps{})
 	s.handle = func(ctx context.Context, c *client) error {
-		_ = c.tell(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
+		_ = c.send(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
 		<-ctx.Done()
 		return nil
 	}
 	stop := runTest(t, s)
 	conn := dialTest(t, s.Addr())
 	send(t, conn, startupFor("user", "a"))
-	wantIn(t, conn)
+	wantLoggedIn(t, conn)
 	stop()
 	wantClosed(t, conn)
 }

@@ -13,9 +13,9 @@ type switchoverDrain struct {
 
 	mu struct {
 		sync.Mutex
-		id      uint64 // of the operation that the rest is about
-		visited bool   // every session has been told
-		running map[*clientSession]struct{}
+		id          uint64 // of the operation that the rest is about
+		allNotified bool   // every session has been told
+		running     map[*clientSession]struct{}
 	}
 }
 
@@ -39,7 +39,9 @@ func (d *switchoverDrain) note(id uint64, s *clientSession, running bool) {
 
 // noteAllTold tells that every session has been told. One that was not there yet begins
 // nothing.
-func (d *switchoverDrain) noteAllTold(id uint64) { d.change(id, func() { d.mu.visited = true }) }
+func (d *switchoverDrain) noteAllNotified(id uint64) {
+	d.change(id, func() { d.mu.allNotified = true })
+}
 
 // sessionEnded tells that a session has ended.
 func (d *switchoverDrain) sessionEnded(s *clientSession) {
@@ -60,11 +62,11 @@ func (d *switchoverDrain) change(id uint64, f func()) {
 		return
 	}
 	if id > d.mu.id {
-		d.mu.id, d.mu.visited = id, false
+		d.mu.id, d.mu.allNotified = id, false
 		clear(d.mu.running)
 	}
 	f()
-	ended := d.mu.visited && len(d.mu.running) == 0
+	ended := d.mu.allNotified && len(d.mu.running) == 0
 	d.mu.Unlock()
 	if ended && d.done.Swap(id) != id {
 		d.nudge()

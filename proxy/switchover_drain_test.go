@@ -11,7 +11,7 @@ func TestDrainsOfAnEndedSession(t *testing.T) {
 	d.sessionEnded(ended)
 	d.note(1, ended, true)
 	d.note(1, running, true)
-	d.noteAllTold(1)
+	d.noteAllNotified(1)
 	if d.done.Load() != 0 {
 		t.Error("done while a session has something running")
 	}

@@ -128,7 +128,7 @@ func TestDrain(t *testing.T) {
 	if _, err := idle.Exec(ctx, "SET application_name = 'idle'"); err != nil {
 		t.Fatal(err)
 	}
-	open := l.shut("h1")
+	open := l.blockStatements("h1")
 	worked := l.run(working, "INSERT INTO t SELECT 1 FROM "+waits)
 	l.await("h1", ofClients(waiting), "1")
 

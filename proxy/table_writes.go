@@ -10,7 +10,7 @@ import (
 
 // writes remembers when the tables of each database were written to last, by anybody, so that a
 // read on a standby waits for those only which it needs.
-type writes struct {
+type writeTracker struct {
 	boundedMap[string, tableWrites]
 	shared tableWrites // those that may have changed what all databases share: they count for each
 }
@@ -19,7 +19,7 @@ type writes struct {
 // answer was read, which is the round of sampling that has it for sure. Sessions keep it, and
 // read and write it without a lock.
 type tableWrites struct {
-	gone     atomic.Bool              // another one has taken its place, or will
+	evicted  atomic.Bool              // another one has taken its place, or will
 	inFlight atomic.Pointer[inFlight] // nil: commits have not waited for standbys yet
 	_        [120]byte                // what follows is written all the time
 	any      atomic.Uint64            // the last write
@@ -31,28 +31,28 @@ type tableWrites struct {
 // for each new one: then it counts as if all of it had just been written to.
 const maxDatabases = 1000
 
-func newWrites(s Sampler) *writes {
-	return &writes{boundedMap: boundedMap[string, tableWrites]{
-		most: maxDatabases,
-		begin: func() *tableWrites { // what was written before is unknown
+func newWriteTracker(s Sampler) *writeTracker {
+	return &writeTracker{boundedMap: boundedMap[string, tableWrites]{
+		maxKeys: maxDatabases,
+		newValue: func() *tableWrites { // what was written before is unknown
 			t, round := new(tableWrites), s.Mark()+1
 			t.any.Store(round)
 			t.unknown.Store(round)
 			return t
 		},
-		drop: func(t *tableWrites) { t.gone.Store(true) },
+		onEvict: func(t *tableWrites) { t.evicted.Store(true) },
 	}}
 }
 
 // raise takes the mark of a write, unless that of a later one is there: the marks of two sessions
 // may come out of order.
-func raise(at *atomic.Uint64, round uint64) {
+func storeMax(at *atomic.Uint64, round uint64) {
 	for old := at.Load(); old < round && !at.CompareAndSwap(old, round); old = at.Load() {
 	}
 }
 
 // note remembers writes. at is what the session's last call has returned; nil: this is the first.
-func (w *writes) note(at *tableWrites, database string, tables []lb.Tables, mark uint64) *tableWrites {
+func (w *writeTracker) note(at *tableWrites, database string, tables []lb.Tables, mark uint64) *tableWrites {
 	if changesShared(tables) {
 		w.shared.note(tables, mark+1)
 		return at
@@ -61,7 +61,7 @@ func (w *writes) note(at *tableWrites, database string, tables []lb.Tables, mark
 		if at != nil {
 			at.note(tables, mark+1)
 			// What takes its place is made later, and begins with a later mark.
-			if !at.gone.Load() {
+			if !at.evicted.Load() {
 				return at
 			}
 		}
@@ -70,7 +70,7 @@ func (w *writes) note(at *tableWrites, database string, tables []lb.Tables, mark
 }
 
 // of returns where the commits of such writes are counted.
-func (w *writes) of(database string, tables []lb.Tables) *tableWrites {
+func (w *writeTracker) of(database string, tables []lb.Tables) *tableWrites {
 	if changesShared(tables) {
 		return &w.shared
 	}
@@ -82,26 +82,26 @@ func changesShared(tables []lb.Tables) bool {
 }
 
 func (t *tableWrites) note(tables []lb.Tables, round uint64) {
-	raise(&t.any, round)
+	storeMax(&t.any, round)
 	for _, set := range tables {
 		if !set.Known {
-			raise(&t.unknown, round)
+			storeMax(&t.unknown, round)
 		}
 		for _, i := range set.Buckets {
-			raise(&t.tables[i%lb.TableBuckets], round)
+			storeMax(&t.tables[i%lb.TableBuckets], round)
 		}
 	}
 }
 
 // last returns the round that a read of these tables needs. at is as in note.
-func (w *writes) last(at *tableWrites, database string, tables lb.Tables) (*tableWrites, uint64) {
+func (w *writeTracker) last(at *tableWrites, database string, tables lb.Tables) (*tableWrites, uint64) {
 	for {
 		if at != nil {
 			round := max(at.last(tables), w.shared.last(tables))
 			if at.inFlight.Load().has(tables) || w.shared.inFlight.Load().has(tables) {
 				round = session.InFlight
 			}
-			if !at.gone.Load() {
+			if !at.evicted.Load() {
 				return at, round
 			}
 		}

@@ -22,7 +22,7 @@ func tables(marks ...uint16) lb.Tables { return lb.Tables{Known: true, Buckets: 
 // A read waits for the tables that it reads, and for writes of which nobody knows to what.
 func TestWritesCountByTable(t *testing.T) {
 	r := &countedRounds{}
-	w := newWrites(r)
+	w := newWriteTracker(r)
 	write := func(database string, to ...lb.Tables) {
 		r.round++
 		w.note(nil, database, to, r.round)
@@ -62,9 +62,9 @@ func TestWritesCountByTable(t *testing.T) {
 // A database that was forgotten counts as written to, for sessions that knew it, too.
 func TestWritesAreBounded(t *testing.T) {
 	r := &countedRounds{}
-	w := newWrites(r)
+	w := newWriteTracker(r)
 	kept := w.note(nil, "kept", []lb.Tables{tables(1)}, 0)
-	for i := 0; !kept.gone.Load(); i++ {
+	for i := 0; !kept.evicted.Load(); i++ {
 		w.note(nil, strconv.Itoa(i), nil, 0)
 		if n := len(w.mu.values); n > maxDatabases {
 			t.Fatalf("%d databases", n)
@@ -82,7 +82,7 @@ func TestWritesAreBounded(t *testing.T) {
 
 // However the sessions meet, the last write counts.
 func TestWritesOfManySessions(t *testing.T) {
-	w := newWrites(&countedRounds{})
+	w := newWriteTracker(&countedRounds{})
 	var sessions sync.WaitGroup
 	for i := range uint64(8) {
 		sessions.Go(func() {
@@ -103,7 +103,7 @@ func TestWritesOfManySessions(t *testing.T) {
 // BenchmarkWrites is a write and a read of each of several sessions, many of them between two
 // samples.
 func BenchmarkWrites(b *testing.B) {
-	w := newWrites(&countedRounds{})
+	w := newWriteTracker(&countedRounds{})
 	b.ReportAllocs()
 	b.RunParallel(func(pb *testing.PB) {
 		var at *tableWrites
@@ -117,7 +117,7 @@ func BenchmarkWrites(b *testing.B) {
 
 // What a session is committing keeps reads of those tables from the standbys, and no others.
 func TestCommitsUnderWay(t *testing.T) {
-	w := newWrites(&countedRounds{})
+	w := newWriteTracker(&countedRounds{})
 	at := w.get("d")
 	var a, b sessionCommit
 	want := func(tables lb.Tables, flies bool) {

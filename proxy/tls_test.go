@@ -34,7 +34,7 @@ func (r *resumer) connect() bool {
 	r.t.Helper()
 	tc := tls.Client(dialTest(r.t, r.addr), r.config)
 	send(r.t, tc, startupFor("user", "alice"))
-	wantIn(r.t, tc) // the ticket comes before that
+	wantLoggedIn(r.t, tc) // the ticket comes before that
 	return tc.ConnectionState().DidResume
 }
 

@@ -11,12 +11,12 @@ import (
 // Traffic describes what the clients experience on the primary. It counts the statements that have taken at least slow.
 func (s *Server) Traffic(slow time.Duration) outcome.Traffic {
 	sh := s.sessions
-	t := outcome.Traffic{Errors: sh.suspicions.Load(), Refused: s.pools.Refused(), Served: sh.lastID.Load() - sh.firstID}
+	t := outcome.Traffic{Errors: sh.suspectErrors.Load(), Refused: s.pools.Refused(), Served: sh.lastID.Load() - sh.firstID}
 	for _, counters := range *sh.metrics.byBackend.Load() {
 		sum := counters.sum()
-		t.Writes += sum.of(kindInsert) + sum.of(kindUpdate) + sum.of(kindDelete)
-		t.OnPrimary += sum.by(routePrimary)
-		t.Served += sum.by(routePrimary) + sum.by(routeStandby)
+		t.Writes += sum.byKind(kindInsert) + sum.byKind(kindUpdate) + sum.byKind(kindDelete)
+		t.OnPrimary += sum.byRoute(routePrimary)
+		t.Served += sum.byRoute(routePrimary) + sum.byRoute(routeStandby)
 	}
 	now, mono := time.Now(), monotonic()
 	sh.mu.Lock()

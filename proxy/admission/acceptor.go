@@ -101,7 +101,7 @@ func (a *Acceptor) Readable(watched func(Conn)) (again bool) {
 		if none {
 			return false
 		}
-		if crowded := a.enter(fd, from, watched); crowded {
+		if crowded := a.startClient(fd, from, watched); crowded {
 			return true // whose place it has taken is closed first
 		}
 	}
@@ -133,7 +133,7 @@ func (a *Acceptor) resume() {
 
 // enter starts a connection when it has its slot; until then nobody else is accepted. crowded: there was only room for it in the
 // place of another one. The lock is held.
-func (a *Acceptor) enter(fd int, from netip.AddrPort, watched func(Conn)) (crowded bool) {
+func (a *Acceptor) startClient(fd int, from netip.AddrPort, watched func(Conn)) (crowded bool) {
 	admitter := a.admitter
 	s := admitter.newStartup(from, a.serving)
 	s.ReadOnly = a.readOnly
@@ -146,7 +146,7 @@ func (a *Acceptor) enter(fd int, from netip.AddrPort, watched func(Conn)) (crowd
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if admitter.halfOpen.Try(s.slot) <= 0 {
-		if s.start(fd); !s.mu.over {
+		if s.start(fd); !s.mu.done {
 			watched(s.Conn)
 		}
 		return s.slot.Replaces
@@ -160,7 +160,7 @@ func (a *Acceptor) enter(fd int, from netip.AddrPort, watched func(Conn)) (crowd
 			s.start(fd)
 			return
 		}
-		s.mu.over = true // who evicts it meanwhile must not close what no loop has
+		s.mu.done = true // who evicts it meanwhile must not close what no loop has
 		s.slot.Leave()
 		closeFD(fd)
 		admitter.starting.Done()

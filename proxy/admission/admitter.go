@@ -33,7 +33,7 @@ type Deps struct {
 	// Admit takes an authenticated client, or says why there is no room for it. serve begins its
 	// session, which ctx bounds and which owns the connection from then on; it does not wait. inTurn: it is called
 	// by Startup.Readable.
-	Admit func(ctx context.Context, c *Client) (serve func(inTurn bool), err error)
+	Admit func(ctx context.Context, c *Client) (serve func(inLoop bool), err error)
 
 	// Open makes the connection of a client that was accepted.
 	Open func() Conn

@@ -104,7 +104,7 @@ func (c *ClientInfo) TakeUnsent(b []byte) []byte {
 }
 
 // tell sends what is unsent and b.
-func (c *Client) tell(b []byte) error {
+func (c *Client) send(b []byte) error {
 	b = c.TakeUnsent(b)
 	if len(b) == 0 {
 		return nil

@@ -30,23 +30,23 @@ var errEvicted = &pgwire.Error{Code: pgerrcode.TooManyConnections, Message: "pgp
 // what is in Unsent, and does what is needed. One goroutine at a time uses it.
 type exchange struct {
 	Client
-	admitter *Admitter
-	spoke    func() // the client has sent its first packet
-	layer    layer
-	info     auth.ConnInfo
+	admitter      *Admitter
+	onFirstPacket func() // the client has sent its first packet
+	layer         layer
+	info          auth.ConnInfo
 
-	requested        bool // encryption, once at least
-	sslDone, gssDone bool
-	certificate      *certificate // needTLS: what the handshake shows
-	direct           bool         // it began with the handshake
-	request          []byte       // needCancel: the body of the CancelRequest
+	encryptionRequested bool // encryption, once at least
+	sslDone, gssDone    bool
+	certificate         *certificate // needTLS: what the handshake shows
+	direct              bool         // it began with the handshake
+	request             []byte       // needCancel: the body of the CancelRequest
 
-	auth   *auth.Exchange // nil: the startup message has not come
-	access *auth.Access   // of the role and the database that the client names; nil: not known
-	asked  time.Time      // when it was asked for; zero: it was not
-	step   auth.Step      // the last one
-	typ    byte           // needAuth: the message for the exchange
-	body   []byte         // of it; valid as long as what advance was given
+	auth       *auth.Exchange // nil: the startup message has not come
+	access     *auth.Access   // of the role and the database that the client names; nil: not known
+	accessTime time.Time      // when it was asked for; zero: it was not
+	step       auth.Step      // the last one
+	typ        byte           // needAuth: the message for the exchange
+	body       []byte         // of it; valid as long as what advance was given
 }
 
 // layer is what the client's messages are above.
@@ -74,20 +74,20 @@ const (
 // *auth.Error are to be told to the client.
 func (x *exchange) advance(b []byte) (used int, n need, err error) {
 	if x.auth != nil {
-		return x.message(b)
+		return x.handleAuthMessage(b)
 	}
-	return x.packet(b)
+	return x.handlePacket(b)
 }
 
 // packet takes a packet before the authentication. Each request for encryption may come
 // once, in either order, until one is granted (ProcessStartupPacket in PostgreSQL's
 // postmaster.c).
-func (x *exchange) packet(b []byte) (used int, n need, err error) {
+func (x *exchange) handlePacket(b []byte) (used int, n need, err error) {
 	if len(b) < 4 {
 		return 0, needBytes, nil
 	}
-	x.spoke()
-	if b[0] == 0x16 && !x.requested { // the type of a TLS handshake record
+	x.onFirstPacket()
+	if b[0] == 0x16 && !x.encryptionRequested { // the type of a TLS handshake record
 		return 0, needTLS, x.directTLS()
 	}
 	length := int32(binary.BigEndian.Uint32(b))
@@ -102,7 +102,7 @@ func (x *exchange) packet(b []byte) (used int, n need, err error) {
 	code := pgwire.RequestCode(body)
 	switch {
 	case length == 8 && (code == pgwire.SSLRequestCode && !x.sslDone || code == pgwire.GSSENCRequestCode && !x.gssDone):
-		n, err = x.encryption(code, len(b) > used)
+		n, err = x.handleEncryptionRequest(code, len(b) > used)
 		return used, n, err
 	case code == pgwire.CancelRequestCode:
 		x.request = bytes.Clone(body)
@@ -117,7 +117,7 @@ func (x *exchange) packet(b []byte) (used int, n need, err error) {
 			Hint: "Connect with sslmode=require or a stricter one.",
 		}
 	}
-	x.identify()
+	x.fillConnInfo()
 	x.auth = x.admitter.deps.Authenticate(x.info)
 	return used, needAuth, nil
 }
@@ -125,8 +125,8 @@ func (x *exchange) packet(b []byte) (used int, n need, err error) {
 // encryption answers an SSLRequest or a GSSENCRequest. early: something was sent
 // before the answer. It would be taken for encrypted after the handshake although
 // anybody may have injected it (CVE-2021-23214).
-func (x *exchange) encryption(code uint32, early bool) (need, error) {
-	x.requested = true
+func (x *exchange) handleEncryptionRequest(code uint32, early bool) (need, error) {
+	x.encryptionRequested = true
 	x.gssDone = x.gssDone || code == pgwire.GSSENCRequestCode
 	kind := "GSSAPI encryption"
 	if code == pgwire.SSLRequestCode {
@@ -166,8 +166,8 @@ func (x *exchange) directTLS() error {
 
 // secured takes the end of the handshake. Direct TLS without the protocol's name by ALPN is
 // refused: the bytes could be meant for another kind of server.
-func (x *exchange) secured(state tls.ConnectionState) error {
-	x.layer, x.requested, x.sslDone, x.gssDone = layerTLS, true, true, true
+func (x *exchange) finishHandshake(state tls.ConnectionState) error {
+	x.layer, x.encryptionRequested, x.sslDone, x.gssDone = layerTLS, true, true, true
 	if x.direct && state.NegotiatedProtocol != alpn {
 		return fmt.Errorf("direct TLS without ALPN: %w", errSilent)
 	}
@@ -214,7 +214,7 @@ func (x *exchange) parse(body []byte) error {
 func truncateName(s string) string { return s[:min(len(s), pgwire.MaxName)] }
 
 // identify notes what the HBA rules look at.
-func (x *exchange) identify() {
+func (x *exchange) fillConnInfo() {
 	x.info.Local, x.info.Remote = x.Local(), x.Remote.Addr()
 	x.info.User, x.info.Database = x.User, x.Database
 	x.info.Replication = x.Replication == pgwire.ReplicationPhysical
@@ -225,7 +225,7 @@ func (x *exchange) identify() {
 
 // message takes a message of the authentication. One whose length cannot be is ended as
 // PostgreSQL does it, but the type is what is wrong first.
-func (x *exchange) message(b []byte) (used int, n need, err error) {
+func (x *exchange) handleAuthMessage(b []byte) (used int, n need, err error) {
 	if len(b) < pgwire.HeaderLen {
 		return 0, needBytes, nil
 	}
@@ -253,21 +253,21 @@ func (x *exchange) message(b []byte) (used int, n need, err error) {
 
 // accessAge is how old what is known of a client's role may be when the client is let in. Clients that connect for
 // each transaction would otherwise cost the primary a question each.
-const accessAge = 200 * time.Millisecond
+const maxAccessAge = 200 * time.Millisecond
 
 // prompt reports that proceed neither asks a server nor computes for long.
-func (x *exchange) prompt() bool { return x.identified() && x.auth.Prompt() }
+func (x *exchange) canProceedInline() bool { return x.hasFreshAccess() && x.auth.Prompt() }
 
 // identified reports that enough is known of the client's role for its next message, without asking a server.
-func (x *exchange) identified() bool {
-	if !x.asked.IsZero() && (!x.auth.Concludes() || time.Since(x.asked) < accessAge) {
+func (x *exchange) hasFreshAccess() bool {
+	if !x.accessTime.IsZero() && (!x.auth.Concludes() || time.Since(x.accessTime) < maxAccessAge) {
 		return true
 	}
-	access := x.admitter.deps.RecentAccess(x.account(), accessAge)
+	access := x.admitter.deps.RecentAccess(x.account(), maxAccessAge)
 	if access == nil {
 		return false
 	}
-	x.know(access, access.Asked)
+	x.setAccess(access, access.Asked)
 	return true
 }
 
@@ -276,8 +276,8 @@ func (x *exchange) account() auth.AccountName {
 }
 
 // know takes what the role and the database were at that time.
-func (x *exchange) know(access *auth.Access, at time.Time) {
-	x.access, x.asked = access, at
+func (x *exchange) setAccess(access *auth.Access, at time.Time) {
+	x.access, x.accessTime = access, at
 	if access != nil {
 		x.auth.Know(access.Present())
 		x.Account, x.Asked = access.Account, at
@@ -286,10 +286,10 @@ func (x *exchange) know(access *auth.Access, at time.Time) {
 
 // identifyAndProceed asks what the role and the database are now, if that is not known, and goes on. When nobody can be asked
 // the login goes on by what is cached.
-func (x *exchange) identifyAndProceed(ctx context.Context) (need, error) {
-	if !x.identified() {
+func (x *exchange) lookUpAndProceed(ctx context.Context) (need, error) {
+	if !x.hasFreshAccess() {
 		at := time.Now()
-		x.know(x.admitter.deps.Access(ctx, x.account()), at)
+		x.setAccess(x.admitter.deps.Access(ctx, x.account()), at)
 	}
 	return x.proceed(ctx)
 }

@@ -9,14 +9,14 @@ import (
 // dataWait is how long the kernel keeps a connection to itself whose client has not sent
 // anything, in seconds. It counts in retransmissions, the first of which comes after a
 // second.
-const dataWait = 1
+const deferAcceptSeconds = 1
 
 // setDeferAccept has a listening socket give out connections when there is something to read
 // (tcp(7), TCP_DEFER_ACCEPT): it is the client who begins, and to wait for its first packet
 // after accept costs a turn of the scheduler.
 func setDeferAccept(socket controller) error {
 	return control(socket, func(fd int) error {
-		return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_DEFER_ACCEPT, dataWait)
+		return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_DEFER_ACCEPT, deferAcceptSeconds)
 	})
 }
 

@@ -23,11 +23,11 @@ type Startup struct {
 
 	mu struct {
 		sync.Mutex
-		rest   []byte                  // read, and not used yet
-		work   context.CancelCauseFunc // ends what a goroutine does for it; nil: none does
-		cause  error                   // why it is to end, once that goroutine has ended
-		over   bool                    // closed, or handed to the session
-		inTurn bool                    // Readable has the lock
+		unread     []byte                  // read, and not used yet
+		cancelWork context.CancelCauseFunc // ends what a goroutine does for it; nil: none does
+		cause      error                   // why it is to end, once that goroutine has ended
+		done       bool                    // closed, or handed to the session
+		inLoop     bool                    // Readable has the lock
 	}
 }
 
@@ -36,7 +36,7 @@ func (a *Admitter) newStartup(from netip.AddrPort, serving context.Context) *Sta
 	s := &Startup{serving: serving}
 	s.Conn, s.Remote, s.admitter = a.deps.Open(), from, a
 	s.slot = a.halfOpen.NewSlot(from.Addr(), s.evicted)
-	s.slot.Local, s.spoke = s.Conn.LocalAddr, s.slot.Spoke
+	s.slot.Local, s.onFirstPacket = s.Conn.LocalAddr, s.slot.Spoke
 	return s
 }
 
@@ -44,10 +44,10 @@ func (a *Admitter) newStartup(from netip.AddrPort, serving context.Context) *Sta
 func (s *Startup) Readable(buf []byte) (again bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mu.over || s.mu.work != nil {
+	if s.mu.done || s.mu.cancelWork != nil {
 		return false
 	}
-	n := copy(buf, s.mu.rest)
+	n := copy(buf, s.mu.unread)
 	r, err := s.Conn.Take(buf[n:])
 	switch {
 	case errors.Is(err, errWouldBlock):
@@ -57,10 +57,10 @@ func (s *Startup) Readable(buf []byte) (again bool) {
 		s.closeWith(fmt.Errorf("read: %w: %w", err, errSilent))
 		return false
 	}
-	s.mu.inTurn = true
+	s.mu.inLoop = true
 	s.feed(buf[:n+r])
-	s.mu.inTurn = false
-	return !s.mu.over && s.mu.work == nil
+	s.mu.inLoop = false
+	return !s.mu.done && s.mu.cancelWork == nil
 }
 
 // feed takes what the client has sent, as far as it is complete. The lock is held, as by
@@ -68,29 +68,29 @@ func (s *Startup) Readable(buf []byte) (again bool) {
 func (s *Startup) feed(b []byte) {
 	for {
 		used, need, err := s.advance(b)
-		later := err == nil && need == needAuth && !s.prompt()
+		later := err == nil && need == needAuth && !s.canProceedInline()
 		switch {
 		case later:
 			s.body = bytes.Clone(s.body)
 		case err == nil && need == needAuth:
 			need, err = s.proceed(s.serving)
 		}
-		s.mu.rest = append(s.mu.rest[:0], b[used:]...) // body may have been there
+		s.mu.unread = append(s.mu.unread[:0], b[used:]...) // body may have been there
 		if later {
-			s.spawn(s.identifyAndProceed)
+			s.spawn(s.lookUpAndProceed)
 			return
 		}
-		if !s.goOn(need, err) || used == 0 {
+		if !s.dispatch(need, err) || used == 0 {
 			return
 		}
-		b = s.mu.rest
+		b = s.mu.unread
 	}
 }
 
 // goOn does what the startup needs. It returns false if nothing is to be taken from the client now.
-func (s *Startup) goOn(n need, err error) bool {
+func (s *Startup) dispatch(n need, err error) bool {
 	if err == nil && n != needSession {
-		if err = s.tell(nil); err != nil {
+		if err = s.send(nil); err != nil {
 			err = fmt.Errorf("answer: %w: %w", err, errSilent)
 		}
 	}
@@ -114,18 +114,18 @@ func (s *Startup) goOn(n need, err error) bool {
 // spawn has a goroutine do what may wait, and goes on when that is done.
 func (s *Startup) spawn(f func(ctx context.Context) (need, error)) {
 	ctx, end := context.WithCancelCause(s.serving)
-	s.mu.work = end
+	s.mu.cancelWork = end
 	go func() {
 		n, err := f(ctx)
 		end(nil)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.mu.work = nil
+		s.mu.cancelWork = nil
 		if s.mu.cause != nil {
 			err = s.mu.cause
 		}
-		if s.goOn(n, err) {
-			s.feed(s.mu.rest)
+		if s.dispatch(n, err) {
+			s.feed(s.mu.unread)
 			s.Conn.Resume()
 		}
 	}()
@@ -134,12 +134,12 @@ func (s *Startup) spawn(f func(ctx context.Context) (need, error)) {
 // encrypt makes the connection a TLS connection.
 func (s *Startup) encrypt(ctx context.Context) (need, error) {
 	s.layer = layerHandshake
-	state, err := s.Conn.Secure(ctx, s.certificate.config, s.mu.rest, s.admitter.rules.Load().Startup.Timeout)
+	state, err := s.Conn.Secure(ctx, s.certificate.config, s.mu.unread, s.admitter.rules.Load().Startup.Timeout)
 	if err != nil {
 		return needTLS, fmt.Errorf("TLS handshake: %w: %w", err, errSilent)
 	}
-	s.mu.rest = nil
-	return needBytes, s.secured(state)
+	s.mu.unread = nil
+	return needBytes, s.finishHandshake(state)
 }
 
 // cancel carries out a CancelRequest. The client learns nothing but the end of the
@@ -173,10 +173,10 @@ func (s *Startup) end(cause error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.mu.over:
-	case s.mu.work != nil:
+	case s.mu.done:
+	case s.mu.cancelWork != nil:
 		s.mu.cause = cause
-		s.mu.work(cause)
+		s.mu.cancelWork(cause)
 	default:
 		s.closeWith(cause)
 	}
@@ -184,11 +184,11 @@ func (s *Startup) end(cause error) {
 
 // closeWith closes the connection. The client is told of the error, if it may know it.
 func (s *Startup) closeWith(err error) {
-	s.mu.over = true
+	s.mu.done = true
 	s.slot.Leave()
 	if s.layer != layerHandshake {
 		if message := errorResponse(err); message != nil {
-			_ = s.tell(message) // without waiting for one that does not read
+			_ = s.send(message) // without waiting for one that does not read
 		}
 		if s.layer == layerTLS {
 			_ = s.Conn.CloseWrite() // a hint
@@ -214,14 +214,14 @@ func errorResponse(err error) []byte {
 
 // admit has the client's session begin.
 func (s *Startup) admit() {
-	s.Unread = s.mu.rest
+	s.Unread = s.mu.unread
 	serve, err := s.admitter.deps.Admit(s.serving, &s.Client)
 	if err != nil {
 		s.closeWith(err)
 		return
 	}
-	s.mu.over, s.mu.rest = true, nil
+	s.mu.done, s.mu.unread = true, nil
 	s.slot.Leave()
-	serve(s.mu.inTurn)
+	serve(s.mu.inLoop)
 	s.admitter.starting.Done()
 }

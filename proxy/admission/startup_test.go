@@ -158,7 +158,7 @@ func TestRecentLogin(t *testing.T) {
 				return nil
 			}
 			d.RecentAccess = func(name auth.AccountName, age time.Duration) *auth.Access {
-				if name != (auth.AccountName{User: "ann", Database: "ann"}) || age != accessAge {
+				if name != (auth.AccountName{User: "ann", Database: "ann"}) || age != maxAccessAge {
 					t.Errorf("asked for %v of the last %v", name, age)
 				}
 				return known

@@ -19,14 +19,14 @@ type command struct {
 }
 
 // orders are PgBouncer's commands that change something, and what does the same here.
-var orders = map[string]string{
+var controlCommands = map[string]string{
 	"PAUSE": "pgproxy pause", "RESUME": "pgproxy resume", "SUSPEND": "pgproxy pause", "WAIT_CLOSE": "pgproxy pause --wait 30s",
 	"RELOAD": "pgproxy reload", "KILL": "pgproxy kill ID", "KILL_CLIENT": "pgproxy kill ID", "RECONNECT": "pgproxy kill ID",
 	"SHUTDOWN": "systemctl stop pgproxy", "DISABLE": "pgproxy reload, after a line with reject in auth.hba_file", "ENABLE": "pgproxy reload, after a change of auth.hba_file",
 }
 
 // ofDrivers are settings that drivers set for themselves when they connect.
-var ofDrivers = []string{
+var driverSettings = []string{
 	"application_name", "bytea_output", "client_encoding", "client_min_messages", "datestyle", "extra_float_digits", "intervalstyle",
 	"names", "session", "standard_conforming_strings", "timezone", "time",
 }
@@ -59,13 +59,13 @@ func parse(sql string) (command, *pgwire.Error) {
 	case "SET":
 		if len(words) > 1 {
 			name, _, _ := strings.Cut(words[1], "=")
-			if slices.Contains(ofDrivers, strings.ToLower(name)) {
+			if slices.Contains(driverSettings, strings.ToLower(name)) {
 				return command{tag: "SET"}, nil
 			}
 		}
 		return command{}, refuse(first, "a change of pgproxy.yaml")
 	default:
-		if ours := orders[first]; ours != "" {
+		if ours := controlCommands[first]; ours != "" {
 			return command{}, refuse(first, ours)
 		}
 	}
@@ -75,10 +75,10 @@ func parse(sql string) (command, *pgwire.Error) {
 	}
 }
 
-func refuse(order, ours string) *pgwire.Error {
+func refuse(name, ours string) *pgwire.Error {
 	return &pgwire.Error{
 		Code:    pgerrcode.FeatureNotSupported,
-		Message: fmt.Sprintf("pgproxy: %s is not possible here: on pgproxy's host it is %s", order, ours),
+		Message: fmt.Sprintf("pgproxy: %s is not possible here: on pgproxy's host it is %s", name, ours),
 	}
 }
 

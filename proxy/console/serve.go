@@ -19,7 +19,7 @@ import (
 const maxBody = 64 << 10
 
 // maxKept bounds the prepared statements and the portals of one client.
-const maxKept = 1000
+const maxStatements = 1000
 
 // Source returns the rows of SHOW and a word: a string, an int, or nil for NULL, for each column of columns.txt.
 type Source func(show string) [][]any
@@ -149,7 +149,7 @@ func (c *client) extended(m pgproto3.FrontendMessage) *pgwire.Error {
 		if err != nil {
 			return err
 		}
-		if len(c.statements) == maxKept {
+		if len(c.statements) == maxStatements {
 			return &pgwire.Error{Code: pgerrcode.ProgramLimitExceeded, Message: "pgproxy: too many prepared statements in PgBouncer's console"}
 		}
 		c.statements[m.Name] = cmd
@@ -159,7 +159,7 @@ func (c *client) extended(m pgproto3.FrontendMessage) *pgwire.Error {
 		if !known {
 			return unknown(pgerrcode.InvalidSQLStatementName, "prepared statement", m.PreparedStatement)
 		}
-		if len(c.portals) == maxKept {
+		if len(c.portals) == maxStatements {
 			clear(c.portals)
 		}
 		c.portals[m.DestinationPortal] = portal{cmd, append([]int16(nil), m.ResultFormatCodes...)}

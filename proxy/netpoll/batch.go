@@ -39,7 +39,7 @@ func RingWorks() error {
 }
 
 // enlist locks a connection for a call, if one is wanted. It does not wait: the loop holds the locks of others.
-func (l *Loop) enlist(c *Conn, b []byte, wanted func(*Conn) bool) {
+func (l *Loop) addCall(c *Conn, b []byte, wanted func(*Conn) bool) {
 	if len(l.calls) == maxCalls || !c.mu.TryLock() {
 		return
 	}
@@ -72,15 +72,15 @@ func (l *Loop) makeCalls(op uint8) []call {
 
 // aheadMessage is how much is read ahead of one connection, in bytes. Their buffers begin in different lines of the caches.
 const (
-	aheadMessage = 4 << 10
-	aheadStride  = aheadMessage + 128
+	readAheadLen    = 4 << 10
+	readAheadStride = readAheadLen + 128
 )
 
 // readAhead reads from the connections of these events what is short, before anybody is told.
 func (l *Loop) readAhead(served []*Conn, events []unix.EpollEvent) {
 	for i, c := range served {
 		if c != nil && events[i].Events == unix.EPOLLIN {
-			l.enlist(c, l.ahead[len(l.calls)*aheadStride:][:aheadMessage], (*Conn).readsAhead)
+			l.addCall(c, l.ahead[len(l.calls)*readAheadStride:][:readAheadLen], (*Conn).canReadAhead)
 		}
 	}
 	calls := l.makeCalls(opRecv)
@@ -88,7 +88,7 @@ func (l *Loop) readAhead(served []*Conn, events []unix.EpollEvent) {
 		c, b := calls[i].conn, calls[i].bytes
 		if n := c.received(calls[i].n, len(b), calls[i].errno); n > 0 {
 			c.mu.ahead = b[:n:n]
-			l.early = append(l.early, c)
+			l.readAheadConns = append(l.readAheadConns, c)
 		}
 		c.mu.Unlock()
 	}
@@ -96,19 +96,19 @@ func (l *Loop) readAhead(served []*Conn, events []unix.EpollEvent) {
 }
 
 // readsAhead reports that the connection may be read for whoever will ask. The lock is held.
-func (c *Conn) readsAhead() bool {
-	return c.mu.reads && c.mu.readable && c.mu.failed == nil && len(c.mu.ahead) == 0
+func (c *Conn) canReadAhead() bool {
+	return c.mu.everRead && c.mu.readable && c.mu.failed == nil && len(c.mu.ahead) == 0
 }
 
 // keepAhead takes what nobody has asked for out of the loop's buffer.
-func (l *Loop) keepAhead() {
-	for i, c := range l.early {
+func (l *Loop) saveReadAhead() {
+	for i, c := range l.readAheadConns {
 		c.mu.Lock()
 		c.mu.ahead = append([]byte(nil), c.mu.ahead...) // nil, if it is empty
 		c.mu.Unlock()
-		l.early[i] = nil
+		l.readAheadConns[i] = nil
 	}
-	l.early = l.early[:0]
+	l.readAheadConns = l.readAheadConns[:0]
 }
 
 // Send is bytes for a connection.
@@ -122,7 +122,7 @@ type Send struct {
 // whatever reason, is left to Write, which reports the reason. It is for the loop's goroutine.
 func (l *Loop) SendAll(sends []Send) {
 	for _, s := range sends {
-		l.enlist(s.To, s.Bytes, (*Conn).unblocked)
+		l.addCall(s.To, s.Bytes, (*Conn).unblocked)
 	}
 	calls := l.makeCalls(opSend)
 	next := 0

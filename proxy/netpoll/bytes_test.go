@@ -17,9 +17,9 @@ type echo struct {
 	Conn
 	loops []*Loop
 
-	mu    sync.Mutex // as a session's
-	queue []byte     // what the socket has not taken
-	reads int
+	mu       sync.Mutex // as a session's
+	queue    []byte     // what the socket has not taken
+	everRead int
 }
 
 func (e *echo) Readable(l *Loop) (again bool) {
@@ -36,12 +36,12 @@ func (e *echo) Readable(l *Loop) (again bool) {
 		return false
 	}
 	e.queue = bytes.Clone(l.Buffer()[:n])
-	if e.reads++; e.reads%3 == 0 {
+	if e.everRead++; e.everRead%3 == 0 {
 		go e.Writable(l)
 		return false
 	}
 	e.write()
-	if e.reads%7 == 0 && len(e.queue) == 0 {
+	if e.everRead%7 == 0 && len(e.queue) == 0 {
 		_ = e.Move(e.loops[rand.IntN(len(e.loops))]) // fails when it is closed
 	}
 	return len(e.queue) == 0

@@ -21,24 +21,24 @@ type Conn struct {
 
 	mu struct {
 		sync.Mutex
-		loop     *Loop
-		place    int32 // in the loop, with
-		gen      uint32
-		fd       int    // -1: closed
-		waits    bool   // in again of a loop
-		readable bool   // since the last event not all was read
-		owed     bool   // Again: the handler is to read, whatever the socket has
-		ended    bool   // the peer has closed, or the socket has an error: no other event comes
-		blocked  bool   // a write did not take everything; EPOLLOUT is asked for
-		reads    bool   // somebody has read: it is no listener
-		ahead    []byte // was read, and nobody has asked for it yet
-		failed   error  // what reading has ended with
+		loop      *Loop
+		slot      int32 // in the loop, with
+		gen       uint32
+		fd        int    // -1: closed
+		queued    bool   // in again of a loop
+		readable  bool   // since the last event not all was read
+		forceRead bool   // Again: the handler is to read, whatever the socket has
+		ended     bool   // the peer has closed, or the socket has an error: no other event comes
+		blocked   bool   // a write did not take everything; EPOLLOUT is asked for
+		everRead  bool   // somebody has read: it is no listener
+		ahead     []byte // was read, and nobody has asked for it yet
+		failed    error  // what reading has ended with
 	}
 }
 
 // watched are the events of a connection: edge-triggered, and the peer's end of stream
 // apart from its bytes.
-const watched = unix.EPOLLIN | unix.EPOLLRDHUP | unix.EPOLLET&0xffffffff
+const watchedEvents = unix.EPOLLIN | unix.EPOLLRDHUP | unix.EPOLLET&0xffffffff
 
 // Add has the loop watch a non-blocking stream socket, whose descriptor it owns from now
 // on, also after an error. c is zero and gets the connection.
@@ -53,13 +53,13 @@ func (l *Loop) Add(c *Conn, fd int, h Handler) error {
 // join has a loop watch the connection; after an error it is closed. The lock is held.
 func (c *Conn) join(l *Loop) error {
 	c.mu.loop = l
-	err := l.enter(c)
+	err := l.allocSlot(c)
 	if err == nil {
-		ev := event(watched, c.mu.place, c.mu.gen)
+		ev := event(watchedEvents, c.mu.slot, c.mu.gen)
 		if err = unix.EpollCtl(l.epoll, unix.EPOLL_CTL_ADD, c.mu.fd, &ev); err == nil {
 			return nil
 		}
-		l.leave(c.mu.place)
+		l.freeSlot(c.mu.slot)
 	}
 	_ = unix.Close(c.mu.fd)
 	c.mu.fd = -1
@@ -85,7 +85,7 @@ func (c *Conn) Move(to *Loop) error {
 		return nil
 	}
 	_ = unix.EpollCtl(c.mu.loop.epoll, unix.EPOLL_CTL_DEL, c.mu.fd, nil) // fails only on a bad descriptor
-	c.mu.loop.leave(c.mu.place)
+	c.mu.loop.freeSlot(c.mu.slot)
 	c.mu.blocked = false
 	return c.join(to)
 }
@@ -105,7 +105,7 @@ func (c *Conn) Resume() {
 func (c *Conn) Again() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.owed = true
+	c.mu.forceRead = true
 }
 
 // Turn tells the handler of what there is to read, on the loop that watches the connection now.
@@ -118,7 +118,7 @@ func (c *Conn) Turn(l *Loop) {
 	case on != l:
 		on.Post(c)
 	default:
-		c.tell(l)
+		c.notifyReadable(l)
 	}
 }
 
@@ -127,25 +127,25 @@ func (c *Conn) Turn(l *Loop) {
 func (c *Conn) pending() bool { return c.unread() || c.mu.fd < 0 }
 
 // unread reports that there may be something to read. The lock is held.
-func (c *Conn) unread() bool { return c.mu.readable || c.mu.owed || len(c.mu.ahead) > 0 }
+func (c *Conn) unread() bool { return c.mu.readable || c.mu.forceRead || len(c.mu.ahead) > 0 }
 
 // tell calls the handler, and has it called in the next turn if it wants that.
-func (c *Conn) tell(l *Loop) {
+func (c *Conn) notifyReadable(l *Loop) {
 	if !c.handler.Readable(l) {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.mu.waits && c.pending() {
-		c.mu.waits = true
+	if !c.mu.queued && c.pending() {
+		c.mu.queued = true
 		l.again = append(l.again, c)
 	}
 }
 
 // turnAgain is the turn of a connection in again.
-func (c *Conn) turnAgain(l *Loop) {
+func (c *Conn) serveAgain(l *Loop) {
 	c.mu.Lock()
-	c.mu.waits = false
+	c.mu.queued = false
 	c.mu.Unlock()
 	c.Turn(l)
 }
@@ -158,7 +158,7 @@ const (
 )
 
 // note takes what an event says about reading.
-func (c *Conn) note(events uint32) {
+func (c *Conn) recordEvents(events uint32) {
 	if events&readEvents == 0 {
 		return
 	}
@@ -169,7 +169,7 @@ func (c *Conn) note(events uint32) {
 }
 
 // announce tells the handler of an event that was noted.
-func (c *Conn) announce(l *Loop, events uint32) {
+func (c *Conn) dispatch(l *Loop, events uint32) {
 	c.mu.Lock()
 	if c.mu.fd < 0 || c.mu.loop != l { // the loop to which it has gone has events of its own
 		c.mu.Unlock()
@@ -185,14 +185,14 @@ func (c *Conn) announce(l *Loop, events uint32) {
 		c.handler.Writable(l)
 	}
 	if readable {
-		c.tell(l)
+		c.notifyReadable(l)
 	}
 }
 
 // unblock asks for EPOLLOUT no more. The lock is held.
 func (c *Conn) unblock() {
 	c.mu.blocked = false
-	ev := event(watched, c.mu.place, c.mu.gen)
+	ev := event(watchedEvents, c.mu.slot, c.mu.gen)
 	_ = unix.EpollCtl(c.mu.loop.epoll, unix.EPOLL_CTL_MOD, c.mu.fd, &ev) // fails only on a bad descriptor
 }
 
@@ -204,8 +204,8 @@ func (c *Conn) Read(b []byte) (int, error) {
 	if c.mu.fd < 0 {
 		return 0, ErrClosed
 	}
-	c.mu.reads = true
-	c.mu.readable, c.mu.owed = c.mu.readable || c.mu.owed, false
+	c.mu.everRead = true
+	c.mu.readable, c.mu.forceRead = c.mu.readable || c.mu.forceRead, false
 	n := copy(b, c.mu.ahead)
 	if c.mu.ahead = c.mu.ahead[n:]; len(c.mu.ahead) == 0 {
 		c.mu.ahead = nil
@@ -256,7 +256,7 @@ func (c *Conn) received(n, room int, e syscall.Errno) int {
 func (c *Conn) Quiet() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.fd >= 0 && !c.unread() && c.mu.loop.hasJustLooked() {
+	if c.mu.fd >= 0 && !c.unread() && c.mu.loop.polledRecently() {
 		return true
 	}
 	if len(c.mu.ahead) > 0 || c.mu.failed != nil {
@@ -367,7 +367,7 @@ func (c *Conn) Release() (fd int, unread []byte, err error) {
 	}
 	unread = bytes.Clone(c.mu.ahead)
 	_ = unix.EpollCtl(c.mu.loop.epoll, unix.EPOLL_CTL_DEL, fd, nil) // fails only on a bad descriptor
-	c.mu.loop.leave(c.mu.place)
+	c.mu.loop.freeSlot(c.mu.slot)
 	c.mu.fd = -1
 	return fd, unread, nil
 }
@@ -412,7 +412,7 @@ func (c *Conn) Write(pieces [][]byte) (n int, err error) {
 
 // block asks to be told when the socket takes more. The lock is held.
 func (c *Conn) block() error {
-	ev := event(watched|unix.EPOLLOUT, c.mu.place, c.mu.gen)
+	ev := event(watchedEvents|unix.EPOLLOUT, c.mu.slot, c.mu.gen)
 	if err := unix.EpollCtl(c.mu.loop.epoll, unix.EPOLL_CTL_MOD, c.mu.fd, &ev); err != nil {
 		return err
 	}
@@ -477,7 +477,7 @@ func (c *Conn) Close() error {
 	c.mu.fd = -1
 	err := unix.Close(fd)
 	l := c.mu.loop
-	l.leave(c.mu.place)
+	l.freeSlot(c.mu.slot)
 	c.mu.Unlock()
 	l.Post(c)
 	return err

@@ -23,7 +23,7 @@ import (
 func TestReadsAll(t *testing.T) {
 	l, _ := start(t)
 	var senders sync.WaitGroup
-	for _, buffer := range []int{7, 1000, aheadMessage, BufferLen} {
+	for _, buffer := range []int{7, 1000, readAheadLen, BufferLen} {
 		c := newCollector(buffer)
 		fd, peer := pair(t)
 		must(t, l.Add(&c.Conn, fd, c))
@@ -269,10 +269,10 @@ func TestPlaceOfAnother(t *testing.T) {
 			replace()
 		}
 		l.serve(n)
-		if next.mu.place != old.mu.place || told {
-			t.Errorf("%s: place %d for %d, told of what another connection has got: %v", while, next.mu.place, old.mu.place, told)
+		if next.mu.slot != old.mu.slot || told {
+			t.Errorf("%s: place %d for %d, told of what another connection has got: %v", while, next.mu.slot, old.mu.slot, told)
 		}
-		l.shut()
+		l.shutdown()
 	}
 }
 
@@ -432,7 +432,7 @@ func TestAgainOutlastsAnEvent(t *testing.T) {
 	}
 	do(l, func(l *Loop) {
 		c.Again()
-		c.note(unix.EPOLLIN)
+		c.recordEvents(unix.EPOLLIN)
 		l.readAhead([]*Conn{c}, []unix.EpollEvent{{Events: unix.EPOLLIN}})
 	})
 	c.Resume()

@@ -21,22 +21,22 @@ type Loop struct {
 	clock       func() int64
 
 	// The rest up to mu is of the goroutine that runs it.
-	buffer []byte
-	events [maxEvents]unix.EpollEvent
-	served [maxEvents]*Conn
-	again  []*Conn // with more to read, to be served in the next turn
-	spare  []*Conn
-	tasks  []Task
-	ending []Task // of AtEnd
-	waited int    // how many have been served since those were done
-	ahead  []byte // what was read before anybody asked; of early
-	early  []*Conn
-	calls  []call // that are about to be made
-	ring   *ring  // nil: each is a system call
-	crowd  bool
-	now    int64
-	yields int64 // when it last let other goroutines run
-	policy policy
+	buffer           []byte
+	events           [maxEvents]unix.EpollEvent
+	served           [maxEvents]*Conn
+	again            []*Conn // with more to read, to be served in the next turn
+	spare            []*Conn
+	tasks            []Task
+	atEnd            []Task // of AtEnd
+	servedSinceAtEnd int    // how many have been served since those were done
+	ahead            []byte // what was read before anybody asked; of early
+	readAheadConns   []*Conn
+	calls            []call // that are about to be made
+	ring             *ring  // nil: each is a system call
+	crowded          bool
+	now              int64
+	lastYield        int64 // when it last let other goroutines run
+	policy           policy
 
 	mu struct {
 		sync.Mutex
@@ -47,11 +47,11 @@ type Loop struct {
 		sleeping bool // about to wait without a bound
 		closed   bool
 	}
-	looked atomic.Int64 // when all events that there were have last been noted
-	turn   atomic.Int64 // when the running turn began; 0: the loop waits
-	thread atomic.Int32 // the ID of the thread that runs it
-	open   atomic.Int64
-	wakers sync.WaitGroup // who writes to wake; none begins once closed is set
+	lastPoll       atomic.Int64 // when all events that there were have last been noted
+	iterationStart atomic.Int64 // when the running turn began; 0: the loop waits
+	thread         atomic.Int32 // the ID of the thread that runs it
+	open           atomic.Int64
+	wakers         sync.WaitGroup // who writes to wake; none begins once closed is set
 }
 
 // New makes a loop that is served by Run. clock gives the time in nanoseconds since some
@@ -66,8 +66,8 @@ func New(owner any, clock func() int64) (*Loop, error) {
 		_ = unix.Close(epoll)
 		return nil, fmt.Errorf("create an eventfd: %w", err)
 	}
-	l := &Loop{epoll: epoll, wake: wake, owner: owner, clock: clock, buffer: make([]byte, BufferLen), ahead: make([]byte, maxCalls*aheadStride)}
-	ev := event(watched, wakePlace, 0) // each write is an edge: nobody has to read it
+	l := &Loop{epoll: epoll, wake: wake, owner: owner, clock: clock, buffer: make([]byte, BufferLen), ahead: make([]byte, maxCalls*readAheadStride)}
+	ev := event(watchedEvents, wakeSlot, 0) // each write is an edge: nobody has to read it
 	if err := unix.EpollCtl(epoll, unix.EPOLL_CTL_ADD, wake, &ev); err != nil {
 		_ = unix.Close(epoll)
 		_ = unix.Close(wake)
@@ -77,12 +77,12 @@ func New(owner any, clock func() int64) (*Loop, error) {
 }
 
 // wakePlace stands for the loop's own eventfd.
-const wakePlace = -1
+const wakeSlot = -1
 
 // event makes what epoll gives back for a connection: its place, and which of those that
 // had the place it is.
-func event(events uint32, place int32, gen uint32) unix.EpollEvent {
-	return unix.EpollEvent{Events: events, Fd: place, Pad: int32(gen)}
+func event(events uint32, slot int32, gen uint32) unix.EpollEvent {
+	return unix.EpollEvent{Events: events, Fd: slot, Pad: int32(gen)}
 }
 
 // Owner returns what the loop was made for.
@@ -96,17 +96,17 @@ func (l *Loop) Now() int64 { return l.now }
 
 // Crowded reports that more is to be done in this turn than for one connection. It is for the
 // loop's goroutine.
-func (l *Loop) Crowded() bool { return l.crowd }
+func (l *Loop) Crowded() bool { return l.crowded }
 
 // AtEnd has something done at the end of this turn, or when some more connections have been served.
 // It is for the loop's goroutine.
-func (l *Loop) AtEnd(t Task) { l.ending = append(l.ending, t) }
+func (l *Loop) AtEnd(t Task) { l.atEnd = append(l.atEnd, t) }
 
 // lookTime is for how long after a loop has noted all events it is taken to know them, in
 // nanoseconds.
-const lookTime = int64(5 * time.Millisecond)
+const pollFreshness = int64(5 * time.Millisecond)
 
-func (l *Loop) hasJustLooked() bool { return l.clock()-l.looked.Load() < lookTime }
+func (l *Loop) polledRecently() bool { return l.clock()-l.lastPoll.Load() < pollFreshness }
 
 // Conns returns how many connections the loop serves.
 func (l *Loop) Conns() int { return int(l.open.Load()) }
@@ -132,11 +132,11 @@ func (l *Loop) Post(t Task) {
 
 // Run serves until ctx ends; then it closes what is still open.
 func (l *Loop) Run(ctx context.Context) error {
-	defer l.shut()
+	defer l.shutdown()
 	l.policy.takeThread()
 	defer l.policy.releaseThread()
 	l.thread.Store(int32(unix.Gettid()))
-	defer context.AfterFunc(ctx, func() { l.Post(nothing{}) })()
+	defer context.AfterFunc(ctx, func() { l.Post(noopTask{}) })()
 	for ctx.Err() == nil {
 		n, err := l.wait()
 		if err != nil {
@@ -145,14 +145,14 @@ func (l *Loop) Run(ctx context.Context) error {
 		l.fetch(n)
 		l.now = l.clock()
 		l.policy.note(l.now, n)
-		if l.now-l.yields > l.policy.yieldAfter() {
+		if l.now-l.lastYield > l.policy.yieldAfter() {
 			l.policy.yield()
 			l.thread.Store(int32(unix.Gettid()))
-			l.yields = l.now
+			l.lastYield = l.now
 		}
-		l.turn.Store(l.now)
+		l.iterationStart.Store(l.now)
 		l.serve(n)
-		l.turn.Store(0)
+		l.iterationStart.Store(0)
 	}
 	return nil
 }
@@ -160,18 +160,18 @@ func (l *Loop) Run(ctx context.Context) error {
 // Running returns when the running turn began, and the CPU time of the loop's thread. Two CPU times can be compared only
 // within one turn, because the thread may change between turns. ok is false between turns. Any goroutine may call it.
 func (l *Loop) Running() (began int64, cpu time.Duration, ok bool) {
-	if began = l.turn.Load(); began == 0 {
+	if began = l.iterationStart.Load(); began == 0 {
 		return 0, 0, false
 	}
 	const perThread = 6 // CPUCLOCK_PERTHREAD_MASK | CPUCLOCK_SCHED, as in pthread_getcpuclockid(3)
 	var ts unix.Timespec
 	err := unix.ClockGettime(^l.thread.Load()<<3|perThread, &ts)
-	return began, time.Duration(ts.Nano()), err == nil && l.turn.Load() == began
+	return began, time.Duration(ts.Nano()), err == nil && l.iterationStart.Load() == began
 }
 
-type nothing struct{}
+type noopTask struct{}
 
-func (nothing) Turn(*Loop) {}
+func (noopTask) Turn(*Loop) {}
 
 // wait waits until there is something to do, and returns how many events there are.
 func (l *Loop) wait() (int, error) {
@@ -197,7 +197,7 @@ func (l *Loop) fetch(n int) {
 	for i := range l.events[:n] {
 		e := &l.events[i]
 		l.served[i] = nil
-		if e.Fd != wakePlace {
+		if e.Fd != wakeSlot {
 			if c := l.mu.conns[e.Fd]; c != nil && l.mu.gens[e.Fd] == uint32(e.Pad) {
 				l.served[i] = c
 			}
@@ -215,13 +215,13 @@ func (l *Loop) serve(n int) {
 	work := len(l.tasks) + len(again)
 	for i, c := range l.served[:n] {
 		if c != nil {
-			c.note(l.events[i].Events)
+			c.recordEvents(l.events[i].Events)
 			work++
 		}
 	}
-	l.crowd = work > 1
+	l.crowded = work > 1
 	if n < maxEvents { // else there may be more
-		l.looked.Store(l.now)
+		l.lastPoll.Store(l.now)
 	}
 	for from := 0; from < n; from += maxCalls {
 		served, events := l.served[from:min(n, from+maxCalls)], l.events[from:]
@@ -233,47 +233,47 @@ func (l *Loop) serve(n int) {
 				continue
 			}
 			served[i] = nil
-			c.announce(l, events[i].Events)
-			l.count()
+			c.dispatch(l, events[i].Events)
+			l.countServed()
 		}
-		l.keepAhead()
+		l.saveReadAhead()
 	}
 	for i, t := range l.tasks {
 		l.tasks[i] = nil
 		t.Turn(l)
-		l.count()
+		l.countServed()
 	}
 	for i, c := range again {
 		again[i] = nil
-		c.turnAgain(l)
-		l.count()
+		c.serveAgain(l)
+		l.countServed()
 	}
 	l.spare = again
-	l.end()
+	l.runAtEnd()
 }
 
 // maxWait is after how many connections, at the latest, is done what waits for the end of the turn.
-const maxWait = 32
+const maxServedBeforeAtEnd = 32
 
 // count counts one that has been served.
-func (l *Loop) count() {
-	if l.waited++; l.waited == maxWait {
-		l.end()
+func (l *Loop) countServed() {
+	if l.servedSinceAtEnd++; l.servedSinceAtEnd == maxServedBeforeAtEnd {
+		l.runAtEnd()
 	}
 }
 
 // end does what waits for the end of the turn.
-func (l *Loop) end() {
-	l.waited = 0
-	for i := 0; i < len(l.ending); i++ { // one may add another
-		l.ending[i].Turn(l)
-		l.ending[i] = nil
+func (l *Loop) runAtEnd() {
+	l.servedSinceAtEnd = 0
+	for i := 0; i < len(l.atEnd); i++ { // one may add another
+		l.atEnd[i].Turn(l)
+		l.atEnd[i] = nil
 	}
-	l.ending = l.ending[:0]
+	l.atEnd = l.atEnd[:0]
 }
 
 // shut ends the loop.
-func (l *Loop) shut() {
+func (l *Loop) shutdown() {
 	l.mu.Lock()
 	l.mu.closed = true
 	conns := make([]*Conn, 0, len(l.mu.conns))
@@ -295,30 +295,30 @@ func (l *Loop) shut() {
 }
 
 // enter gives a connection, whose lock is held, a place.
-func (l *Loop) enter(c *Conn) error {
+func (l *Loop) allocSlot(c *Conn) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.mu.closed {
 		return ErrClosed
 	}
 	if k := len(l.mu.free); k > 0 {
-		c.mu.place, l.mu.free = l.mu.free[k-1], l.mu.free[:k-1]
+		c.mu.slot, l.mu.free = l.mu.free[k-1], l.mu.free[:k-1]
 	} else {
-		c.mu.place = int32(len(l.mu.conns))
+		c.mu.slot = int32(len(l.mu.conns))
 		l.mu.conns, l.mu.gens = append(l.mu.conns, nil), append(l.mu.gens, 0)
 	}
-	l.mu.gens[c.mu.place]++
-	c.mu.gen = l.mu.gens[c.mu.place]
-	l.mu.conns[c.mu.place] = c
+	l.mu.gens[c.mu.slot]++
+	c.mu.gen = l.mu.gens[c.mu.slot]
+	l.mu.conns[c.mu.slot] = c
 	l.open.Add(1)
 	return nil
 }
 
 // leave frees a place.
-func (l *Loop) leave(place int32) {
+func (l *Loop) freeSlot(slot int32) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.mu.conns[place] = nil
-	l.mu.free = append(l.mu.free, place)
+	l.mu.conns[slot] = nil
+	l.mu.free = append(l.mu.free, slot)
 	l.open.Add(-1)
 }

@@ -21,10 +21,10 @@ const (
 // makes room, and then has more to do at once. On a free processor that changes nothing,
 // and a loop with little to do is not kept waiting.
 type policy struct {
-	own    bool // it may be changed
-	busy   bool // it is SCHED_BATCH
-	since  int64
-	events int64 // since then
+	changeable bool // it may be changed
+	busy       bool // it is SCHED_BATCH
+	since      int64
+	events     int64 // since then
 }
 
 // note takes a turn with that many events.
@@ -42,7 +42,7 @@ func (p *policy) takeThread() {
 	runtime.LockOSThread()
 	// Another policy than the usual one was chosen by whoever runs the process.
 	now, _, e := unix.RawSyscall(unix.SYS_SCHED_GETSCHEDULER, 0, 0, 0)
-	p.own = e == 0 && now == unix.SCHED_NORMAL
+	p.changeable = e == 0 && now == unix.SCHED_NORMAL
 }
 
 func (p *policy) releaseThread() {
@@ -74,14 +74,14 @@ func (p *policy) yield() {
 // set makes the thread one of a busy loop, or not. Where that is not permitted it stays as
 // it is.
 func (p *policy) set(busy bool) {
-	if !p.own || p.busy == busy {
+	if !p.changeable || p.busy == busy {
 		return
 	}
 	want := unix.SCHED_NORMAL
 	if busy {
 		want = unix.SCHED_BATCH
 	}
-	p.own, p.busy = schedule(want), busy
+	p.changeable, p.busy = schedule(want), busy
 }
 
 // schedule gives this thread a policy. It returns false if that is not permitted. sched_setattr would do it,
